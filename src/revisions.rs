@@ -125,7 +125,7 @@ async fn take_back(
     why: &str,
 ) -> Result<(), String> {
     let Written { mut document, text } = written(edition(view, Some(trial.back_to.0))?)?;
-    providers.fill(&mut document).await?;
+    providers.fill(view, &mut document).await?;
     let note = Note {
         at: world.clock.wall(),
         by: "quorumgate".to_owned(),
@@ -133,7 +133,7 @@ async fn take_back(
         text,
         lasting: Lasting::Back(trial.since),
     };
-    match replica.apply_document(Arc::new(document), None, Some(note)).await {
+    match replica.apply_document(Arc::new(document), Some(view.revision), Some(note)).await {
         Ok(_) => Ok(()),
         // Somebody has confirmed it at the last moment, or was first.
         Err(ProposeError::Refused(_)) if replica.view().trial != Some(trial) => Ok(()),

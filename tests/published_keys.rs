@@ -5,6 +5,7 @@
 
 mod support;
 
+use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex};
@@ -101,6 +102,56 @@ fn keys_are_fetched_of_an_issuer_that_no_route_accepts() {
         cluster.get(0, "/shop", Some(&signer.token(&provider.issuer(), "api", json!({})))).status,
         200
     );
+}
+
+#[test]
+fn a_canary_with_other_keys_leaves_the_published_ones_to_all_other_clients() {
+    // given an issuer with published keys
+    let provider = Provider::start();
+    let signer = Signer::new("first");
+    provider.publish(&[&signer]);
+    let with =
+        |keys| gateway(&format!("main: {{issuer: \"{}\", audiences: [api]{keys}}}", provider.issuer()));
+    let cluster = Cluster::start_behind(1, &with(""), ", trusted_proxies: [127.0.0.1/32]", "");
+    // when half of all clients try a secret in their place
+    let tried = with(", keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]");
+    let tried = tried.replace("@UPSTREAM@", &cluster.upstream.address.to_string());
+    std::fs::write(cluster.folder.path().join("tried.yaml"), tried).expect("written");
+    support::ok(&cluster.run(&["apply", "tried.yaml", "--canary", "50%"]));
+    // then the provider's tokens are still good for the other half
+    let bearer = format!("Bearer {}", signer.token(&provider.issuer(), "api", json!({})));
+    let status = |client| {
+        let headers = [("authorization", &*bearer), ("x-forwarded-for", &format!("192.0.2.{client}"))];
+        support::request(cluster.nodes[0].http, "GET", "/shop", &headers, "").expect("it runs").status
+    };
+    assert_eq!((1..=40).map(status).collect::<BTreeSet<_>>(), [200, 401].into());
+}
+
+#[test]
+fn changes_at_the_same_time_are_all_made_unless_they_expect_a_revision() {
+    // given published keys, which each change takes over from the revision before it
+    let provider = Provider::start();
+    provider.publish(&[&Signer::new("first")]);
+    let with =
+        |audience| gateway(&format!("main: {{issuer: \"{}\", audiences: [a{audience}]}}", provider.issuer()));
+    let cluster = Cluster::start(3, &with(0));
+    let apply_six = |first: usize, path: &str| {
+        let apply = |number: usize| {
+            let text = with(number).replace("@UPSTREAM@", "127.0.0.1:1");
+            support::request(cluster.nodes[number % 3].admin, "POST", path, &[], &text)
+                .expect("it runs")
+                .status
+        };
+        let mut statuses = std::thread::scope(|scope| {
+            let threads: [_; 6] = std::array::from_fn(|place| scope.spawn(move || apply(first + place)));
+            threads.map(|thread| thread.join().expect("no panic"))
+        });
+        statuses.sort_unstable();
+        statuses
+    };
+    // when all nodes are asked at once, then those that were overtaken try again by themselves
+    assert_eq!(apply_six(10, "/v1/document"), [200; 6]);
+    assert_eq!(apply_six(20, "/v1/document?expected=7"), [200, 409, 409, 409, 409, 409]);
 }
 
 #[test]

@@ -116,6 +116,15 @@ impl Issuer {
         self.keys.is_empty() && is_read_here
     }
 
+    /// Whether it holds all that the provider of `other` publishes for `other`.
+    pub fn has_keys_for(&self, other: &Self) -> bool {
+        !self.published.is_empty()
+            && self.has_published_keys()
+            && other.has_published_keys()
+            && (&self.issuer, &self.jwks_url) == (&other.issuer, &other.jwks_url)
+            && (other.login.is_none() || self.published_endpoints.is_some())
+    }
+
     /// The keys in force.
     pub fn keys_in_force(&self) -> &[Key] {
         if self.has_published_keys() { &self.published } else { &self.keys }

@@ -1,6 +1,7 @@
 //! `/v1/document` and `/v1/revisions`: the gateway configuration, shown, replaced, tried out and taken back.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,15 +9,17 @@ use axum::Extension;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use cluster::replica::Applied;
+use cluster::replica::{Applied, ProposeError};
+use cluster::state::command::DocumentRefused;
 use cluster::state::documents::{Edition, Lasting, Note};
 use cluster::state::ids::Revision;
 use cluster::view::{UPGRADE_ALL, View};
 use config::difference::{Difference, differences};
 use config::gateway::GatewayConfiguration;
-use config::identity::KeyMaterial;
+use config::identity::{Issuer, KeyMaterial};
 use config::units::Part;
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use super::keys::duration;
 use super::operators::{self, By, Role, sender};
@@ -31,6 +34,10 @@ pub const WRITTEN: &str = "application/vnd.quorumgate.written+json";
 /// How long some clients try a configuration, if nobody says it.
 const CANARY_WITHIN: Duration = Duration::from_secs(3_600);
 const MESSAGE_CHARS_MAX: usize = 1_000;
+/// How often a change is made that others overtake.
+const ATTEMPTS: usize = 16;
+/// How long this node may take to learn of a revision that the leader has.
+const CATCH_UP_WITHIN: Duration = Duration::from_secs(2);
 
 #[derive(Debug, serde::Deserialize)]
 pub struct Which {
@@ -214,7 +221,6 @@ pub async fn confirm(State(door): State<Arc<Door>>, Query(which): Query<Which>) 
 ///
 /// - `by`: who asks for it.
 pub(super) async fn change(door: &Door, by: By, written: Written, wishes: Wishes) -> Response {
-    let (mut document, text) = (written.document, written.text);
     let lasting = match lasting(&wishes) {
         Ok(lasting) => lasting,
         Err(why) => return problem(StatusCode::BAD_REQUEST, &why),
@@ -224,97 +230,81 @@ pub(super) async fn change(door: &Door, by: By, written: Written, wishes: Wishes
         let why = "this node belongs to no cluster: run `quorumgate cluster init`, or let it join one";
         return problem(StatusCode::CONFLICT, why);
     }
-    if let Err(text) = door.providers.fill(&mut document).await {
-        return problem(StatusCode::UNPROCESSABLE_ENTITY, &text);
+    if let Some(wanted) = wishes.expected {
+        catches_up(door, Revision(wanted)).await;
+    }
+    for _ in 0..ATTEMPTS {
+        if let Break(response) = attempt(door, &by, written.clone(), &wishes, lasting).await {
+            return response;
+        }
+    }
+    let why = format!(
+        "others have changed the configuration {ATTEMPTS} times meanwhile, so yours was not applied: try again"
+    );
+    problem(StatusCode::CONFLICT, &why)
+}
+
+/// Whether this node knows a revision, at once or after a short wait.
+async fn catches_up(door: &Door, revision: Revision) -> bool {
+    let mut views = door.replica.views();
+    matches!(timeout(CATCH_UP_WITHIN, views.wait_for(|view| view.revision >= revision)).await, Ok(Ok(_)))
+}
+
+/// Makes a change on top of the revision that this node knows. `Continue`: another change came first, and nothing was done.
+async fn attempt(
+    door: &Door,
+    by: &By,
+    written: Written,
+    wishes: &Wishes,
+    lasting: Lasting,
+) -> ControlFlow<Response> {
+    let Written { mut document, text } = written;
+    let view = door.replica.view();
+    if let Err(text) = door.providers.fill(&view, &mut document).await {
+        return Break(problem(StatusCode::UNPROCESSABLE_ENTITY, &text));
     }
     // Proposes nothing to the cluster that this node cannot use itself.
     let document = match door.routes.prepare(document).await {
         Ok(document) => document,
-        Err(text) => return problem(StatusCode::UNPROCESSABLE_ENTITY, &text),
+        Err(text) => return Break(problem(StatusCode::UNPROCESSABLE_ENTITY, &text)),
     };
-    let view = door.replica.view();
-    let unknown = document.unknown_with(view.protocol);
-    if !unknown.is_empty() {
-        let unknown = unknown.join(", ");
-        let why = format!("found {unknown}, which nodes of an older version would ignore: {UPGRADE_ALL}");
-        return problem(StatusCode::CONFLICT, &why);
-    }
-    if let Err(why) = tenants::have_their_plans(&view, &document) {
-        return problem(StatusCode::CONFLICT, &why);
-    }
     let is_canary = matches!(lasting, Lasting::Trial { clients: Some(_), .. });
-    // What the others have meanwhile.
-    let others =
-        || revisions::edition(&view, view.trial.map(|trial| trial.back_to.0)).and_then(revisions::written);
-    if is_canary
-        && let Ok(Written { document: held, .. }) = others()
-        && (&held.quotas, &held.plans, &held.tenants)
-            != (&document.quotas, &document.plans, &document.tenants)
-    {
-        let why = "found other quotas, plans or tenants, which cannot hold for some clients alone: change them for all, without a canary";
-        return problem(StatusCode::CONFLICT, why);
+    // By a new view, since tenants change without a revision.
+    if let Err(why) = fits(&door.replica.view(), &document, is_canary) {
+        return Break(problem(StatusCode::CONFLICT, &why));
     }
-    let mut expected = wishes.expected.map(Revision);
-    // What somebody may change is found by comparing with what this node has in force.
-    if let Some(wanted) = expected.filter(|wanted| by.role < Role::Owner && *wanted != view.revision) {
-        let why = format!(
-            "found revision {} in force on this node, wanted {}: look at it, and try again",
-            view.revision.0, wanted.0
-        );
-        return problem(StatusCode::CONFLICT, &why);
+    // The revision that keys were taken from, or that the change was compared with, must still be in force.
+    let needs_base = is_canary
+        || by.team.is_some()
+        || by.role < Role::Owner
+        || document.issuers.iter().any(Issuer::has_published_keys);
+    let (base, wanted) = (needs_base.then_some(view.revision), wishes.expected.map(Revision));
+    if let Some((found, expected)) = base.zip(wanted).filter(|(base, wanted)| base != wanted) {
+        return Break(problem(StatusCode::CONFLICT, &DocumentRefused::Stale { found, expected }.to_string()));
     }
-    if let Some(team) = &by.team {
-        let held = view.document.as_deref().cloned().unwrap_or_default();
-        let permitted = match view.trial {
-            Some(_) => {
-                Err("found a configuration on trial, wanted none: whoever tries it decides first".to_owned())
-            }
-            None => super::team::permits(team, &held, &document),
-        };
-        if let Err(why) = permitted {
-            return operators::refuse(door, &by, why).await;
-        }
-        expected = expected.or(Some(view.revision));
-    }
-    if by.role < Role::Owner {
-        let issuers_of = |document| credentials::issuers(&view.keyring, document);
-        let issuers = issuers_of(&document);
-        if issuers != view.document.as_deref().map(issuers_of).unwrap_or_default() {
-            let why = "found a change of an issuer by whose tokens operators log in, wanted the role owner";
-            return operators::refuse(door, &by, why.to_owned()).await;
-        }
-        let accepts_them = |document: &GatewayConfiguration| {
-            let mut accesses = document.routes.iter().filter_map(|route| route.access.token());
-            accesses.any(|access| issuers.iter().any(|issuer| access.issuers.contains(&issuer.name)))
-        };
-        if accepts_them(&document) && !view.document.as_deref().is_some_and(accepts_them) {
-            let why = "found a route that accepts the tokens by which operators log in, wanted the role owner: they could not log in any more";
-            return operators::refuse(door, &by, why.to_owned()).await;
-        }
-        // Else this could take back what an owner has changed meanwhile.
-        expected = expected.or((!issuers.is_empty()).then_some(view.revision));
+    if let Err(why) = permits(by, &view, &document) {
+        return Break(operators::refuse(door, by, why).await);
     }
     if wishes.dry_run {
-        return plan(&view, &document, text.as_deref());
+        return Break(plan(&view, &document, text.as_deref()));
     }
     let in_vain = tenants::changed_in_vain(&view, &document);
     let note = Note {
         at: door.world.clock.wall(),
-        by: by.name,
+        by: by.name.clone(),
         message: wishes.message.chars().filter(|it| !it.is_control()).take(MESSAGE_CHARS_MAX).collect(),
         text: text.filter(|text| text.len() <= Note::TEXT_BYTES_MAX),
         lasting,
     };
-    // What a canary is compared with must still be in force.
-    let expected = expected.or(is_canary.then_some(view.revision));
-    match door.replica.apply_document(Arc::new(document), expected, Some(note)).await {
+    let before = view.revision.0;
+    match door.replica.apply_document(Arc::new(document), wanted.or(base), Some(note)).await {
         Ok(applied) => {
             // The first configuration opens the client ports. Waits for that, so that a client can connect once this has
             // returned.
             door.probe.wait_until_open().await;
             let Applied { revision, unconfirmed, incomplete } = applied;
             let trial = door.replica.view().trial.filter(|trial| trial.since <= revision);
-            axum::Json(json!({
+            let answer = json!({
                 "revision": revision.0,
                 "changed": revision > view.revision,
                 "back_to": trial.map(|trial| trial.back_to.0),
@@ -322,18 +312,73 @@ pub(super) async fn change(door: &Door, by: By, written: Written, wishes: Wishes
                 "unconfirmed": unconfirmed,
                 "incomplete": incomplete.into_iter().collect::<BTreeMap<_, _>>(),
                 "tenants_with_records": in_vain,
-            }))
-            .into_response()
+            });
+            Break(axum::Json(answer).into_response())
+        }
+        Err(ProposeError::Refused(_))
+            if needs_base && wanted.is_none() && catches_up(door, Revision(before + 1)).await =>
+        {
+            Continue(())
         }
         Err(error) => {
-            let before = view.revision.0;
             let advice = format!(
                 "Revision {before} was in force before. When `quorumgate cluster status` shows a quorum again, a \
                  higher revision means that the change was made; to apply the document once more does no harm"
             );
-            refused(&error, &advice)
+            Break(refused(&error, &advice))
         }
     }
+}
+
+/// Whether the cluster can take this configuration.
+fn fits(view: &View, document: &GatewayConfiguration, is_canary: bool) -> Result<(), String> {
+    let unknown = document.unknown_with(view.protocol);
+    if !unknown.is_empty() {
+        let unknown = unknown.join(", ");
+        return Err(format!("found {unknown}, which nodes of an older version would ignore: {UPGRADE_ALL}"));
+    }
+    tenants::have_their_plans(view, document)?;
+    // What the others have meanwhile.
+    let others =
+        || revisions::edition(view, view.trial.map(|trial| trial.back_to.0)).and_then(revisions::written);
+    if is_canary
+        && let Ok(Written { document: held, .. }) = others()
+        && (&held.quotas, &held.plans, &held.tenants)
+            != (&document.quotas, &document.plans, &document.tenants)
+    {
+        let why = "found other quotas, plans or tenants, which cannot hold for some clients alone: change them for all, without a canary";
+        return Err(why.to_owned());
+    }
+    Ok(())
+}
+
+/// Whether an operator may replace the configuration of `view` with this one.
+fn permits(by: &By, view: &View, document: &GatewayConfiguration) -> Result<(), String> {
+    if let Some(team) = &by.team {
+        if view.trial.is_some() {
+            return Err(
+                "found a configuration on trial, wanted none: whoever tries it decides first".to_owned()
+            );
+        }
+        super::team::permits(team, &view.document.clone().unwrap_or_default(), document)?;
+    }
+    if by.role < Role::Owner {
+        let issuers_of = |document| credentials::issuers(&view.keyring, document);
+        let issuers = issuers_of(document);
+        if issuers != view.document.as_deref().map(issuers_of).unwrap_or_default() {
+            let why = "found a change of an issuer by whose tokens operators log in, wanted the role owner";
+            return Err(why.to_owned());
+        }
+        let accepts_them = |document: &GatewayConfiguration| {
+            let mut accesses = document.routes.iter().filter_map(|route| route.access.token());
+            accesses.any(|access| issuers.iter().any(|issuer| access.issuers.contains(&issuer.name)))
+        };
+        if accepts_them(document) && !view.document.as_deref().is_some_and(accepts_them) {
+            let why = "found a route that accepts the tokens by which operators log in, wanted the role owner: they could not log in any more";
+            return Err(why.to_owned());
+        }
+    }
+    Ok(())
 }
 
 /// For how long a change is wished for.

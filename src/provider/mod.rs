@@ -21,6 +21,7 @@ use bytes::Bytes;
 use cluster::fatal::panic_text;
 use cluster::replica::{ProposeError, Replica};
 use cluster::state::documents::{Lasting, Note};
+use cluster::view::View;
 use cluster::world::{BootNs, World};
 use config::gateway::GatewayConfiguration;
 use config::identity::{Issuer, Key, LoginEndpoints};
@@ -87,65 +88,61 @@ impl Providers {
         Ok(actor.get_cell())
     }
 
-    /// Fills in the keys that providers publish: those that the cluster has, and for new issuers what the provider says now.
+    /// Fills in the keys that providers publish: those that `view` has, and for new issuers what the provider says now.
+    ///
+    /// The result may only replace the revision of `view`. A later one may have newer keys, which it would take back.
     ///
     /// # Errors
     /// All issuers whose keys cannot be had, one line each.
-    pub async fn fill(&self, document: &mut GatewayConfiguration) -> Result<(), String> {
-        let known = |issuer: &Issuer| {
-            let present = self.replica.view().document.clone()?;
-            let known = present.issuers.iter().find(|known| is_same(known, issuer));
-            known.map(Publication::of)
-        };
-        // Of an earlier revision, when the provider's keys were others perhaps: the next look finds those.
-        let is_kept = |issuer: &Issuer| Publication::of(issuer) != Publication::default();
-        let fetched = join_all(document.issuers.iter().map(|issuer| async {
-            if !issuer.has_published_keys() || known(issuer).is_some() || is_kept(issuer) {
-                return Ok(Publication::default());
-            }
-            self.fetch(issuer).await.map_err(|why| format!("issuers.{}: {why}", issuer.name))
-        }))
-        .await;
-        let problems: Vec<String> = fetched.iter().filter_map(|fetched| fetched.clone().err()).collect();
-        if !problems.is_empty() {
-            return Err(problems.join("\n"));
-        }
-        for (issuer, fetched) in document.issuers.iter_mut().zip(fetched.into_iter().flatten()) {
-            // Read again, for the cluster's may have changed meanwhile.
-            match known(issuer) {
-                _ if !issuer.has_published_keys() => Publication::default().put_into(issuer),
-                Some(known) => known.put_into(issuer),
-                None if is_kept(issuer) => {}
-                None => fetched.put_into(issuer),
-            }
-        }
-        Ok(())
+    pub async fn fill(&self, view: &View, document: &mut GatewayConfiguration) -> Result<(), String> {
+        let filled = join_all(document.issuers.iter_mut().map(|issuer| async {
+            let mut in_force = view.document.iter().flat_map(|document| &document.issuers);
+            let published = match in_force.find(|known| known.has_keys_for(issuer)) {
+                Some(known) => Publication::of(known),
+                None if !issuer.has_published_keys() => Publication::default(),
+                // Of an earlier revision, when the provider's keys were others perhaps: the next look finds those.
+                None if Publication::of(issuer) != Publication::default() => return Ok(()),
+                None => self.fetch(issuer).await.map_err(|why| format!("issuers.{}: {why}", issuer.name))?,
+            };
+            published.put_into(issuer);
+            Ok(())
+        }));
+        let problems: Vec<String> = filled.await.into_iter().filter_map(Result::err).collect();
+        if problems.is_empty() { Ok(()) } else { Err(problems.join("\n")) }
     }
 
-    /// The leader looks what all providers publish. Whether they have answered.
+    /// The leader looks what all providers publish. Whether all of it is in force.
     async fn look(&self) -> bool {
         let view = self.replica.view();
         let Some(document) = view.document.as_ref().filter(|_| view.is_leader) else { return true };
         let published: Vec<&Issuer> = document.issuers.iter().filter(|it| it.has_published_keys()).collect();
         self.looks.lock().retain(|name, _| published.iter().any(|issuer| issuer.name == *name));
-        join_all(published.into_iter().map(|issuer| self.renew(issuer))).await;
-        self.looks.lock().values().all(|look| look.problem.is_none())
+        !join_all(published.into_iter().map(|issuer| self.renew(issuer))).await.contains(&false)
     }
 
-    /// Has the cluster agree on what a provider publishes, if it differs from what is in force.
-    async fn renew(&self, issuer: &Issuer) {
+    /// Has the cluster agree on what a provider publishes. Whether that is in force.
+    ///
+    /// - `issuer`: as it is in force before the provider is asked.
+    async fn renew(&self, issuer: &Issuer) -> bool {
         let name = &issuer.name;
         let fetched = self.fetch(issuer).await;
         self.note(name, fetched.as_ref().err());
         let published = match fetched {
             Ok(published) => published,
-            Err(why) => return warn!(issuer = %name, why, "the provider's keys stay as they were"),
+            Err(why) => {
+                warn!(issuer = %name, why, "the provider's keys stay as they were");
+                return false;
+            }
         };
         for _ in 0..ATTEMPTS {
             let view = self.replica.view();
-            let Some(mut next) = view.document.as_deref().cloned() else { return };
-            let held = next.issuers.iter_mut().find(|held| is_same(held, issuer));
-            let Some(held) = held.filter(|held| Publication::of(held) != published) else { return };
+            let mut next = view.document.as_deref().cloned().unwrap_or_default();
+            let held = next.issuers.iter_mut().find(|held| held.has_keys_for(issuer));
+            let Some(held) = held.filter(|held| Publication::of(held) != published) else { return true };
+            // Another leader has asked meanwhile, and its answer may be the newer one.
+            if Publication::of(held) != Publication::of(issuer) {
+                return false;
+            }
             published.clone().put_into(held);
             let text = view.history.back().and_then(|edition| edition.note.as_ref()?.text.clone());
             let note = Note {
@@ -157,15 +154,18 @@ impl Providers {
             };
             match self.replica.apply_document(Arc::new(next), Some(view.revision), Some(note)).await {
                 Ok(applied) => {
-                    return info!(issuer = %name, revision = applied.revision.0, "the provider has other keys");
+                    info!(issuer = %name, revision = applied.revision.0, "the provider has other keys");
+                    return true;
                 }
                 // Somebody else has changed the configuration at the same time.
                 Err(ProposeError::Refused(_)) => self.caller.world.clock.sleep(AGAIN_AFTER).await,
                 Err(why) => {
-                    return warn!(issuer = %name, %why, "the provider's new keys are not in force yet");
+                    warn!(issuer = %name, %why, "the provider's new keys are not in force yet");
+                    return false;
                 }
             }
         }
+        false
     }
 
     fn note(&self, name: &IssuerName, problem: Option<&String>) {
@@ -242,14 +242,6 @@ pub fn tokens(world: World, folder: PathBuf) -> login::Ask {
     })
 }
 
-/// Whether both have their keys from the same place.
-fn is_same(known: &Issuer, issuer: &Issuer) -> bool {
-    !known.published.is_empty()
-        && known.has_published_keys()
-        && (&known.issuer, &known.jwks_url) == (&issuer.issuer, &issuer.jwks_url)
-        && (issuer.login.is_none() || known.published_endpoints.is_some())
-}
-
 /// Supervises the task that looks.
 struct Keeper;
 
@@ -292,8 +284,8 @@ async fn keep_looking(providers: Providers) {
             () = providers.replica.keys_wanted() => {}
             () = clock.sleep(wait) => {}
         }
-        let have_answered = providers.look().await;
+        let are_in_force = providers.look().await;
         clock.sleep(LOOK_EVERY_MIN).await;
-        wait = if have_answered { LOOK_EVERY } else { Duration::ZERO };
+        wait = if are_in_force { LOOK_EVERY } else { Duration::ZERO };
     }
 }

@@ -393,10 +393,8 @@ impl Shared {
             .map_err(|_| "this version does not read the one before".to_owned())?;
         // Keys of providers may have changed since.
         for issuer in &mut document.issuers {
-            let newest = view.document.iter().flat_map(|newest| &newest.issuers);
-            if let Some(same) =
-                newest.into_iter().find(|it| it.name == issuer.name && it.issuer == issuer.issuer)
-            {
+            let mut newest = view.document.iter().flat_map(|newest| &newest.issuers);
+            if let Some(same) = newest.find(|it| it.has_keys_for(issuer)) {
                 issuer.published.clone_from(&same.published);
                 issuer.published_endpoints.clone_from(&same.published_endpoints);
             }
