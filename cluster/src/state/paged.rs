@@ -1,14 +1,14 @@
 //! A sorted map in pages by hash: a clone shares the pages, and a change copies only the page it touches.
 //!
 //! A page is a sorted vector, not a tree: a million small pages cost less memory, and a page is copied in one piece.
-//! Pages lie in groups, which clones share too, so that a clone takes as many steps as there are groups; a group that
-//! was never written to has no pages, so that a walk over a map of few keys is short.
+//! Pages lie in groups, which clones share too, so that a clone takes as many steps as there are groups. A group knows
+//! which of its pages hold anything, so that a walk over a map of few keys is short.
 
 use std::fmt::Debug;
 use std::sync::Arc;
 
 /// Pages of a group: as many as there are groups of a real ledger, so that neither a clone nor a change copies many.
-const GROUP: usize = 128;
+const GROUP: usize = u128::BITS as usize;
 /// Places that a full page grows by: few, for there are many pages.
 const GROWTH: usize = 4;
 
@@ -23,19 +23,31 @@ pub(super) fn mixed(number: u64) -> u64 {
     number.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
+/// The places of the bits that are set, the lowest first.
+fn ones(mut bits: u128) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let place = bits.trailing_zeros() as usize;
+        bits &= bits.checked_sub(1)?;
+        Some(place)
+    })
+}
+
 type Page<K, V> = Arc<Vec<(K, V)>>;
 
 /// A map. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Paged<K, V> {
     groups: Vec<Arc<Vec<Page<K, V>>>>,
+    /// For each group, a bit for each page that is not empty.
+    used: Vec<u128>,
     count: usize,
 }
 
 impl<K, V> Paged<K, V> {
     /// All of it, page by page, each in the order of its keys.
     pub fn iter(&self) -> impl Iterator<Item = &(K, V)> {
-        self.groups.iter().flat_map(|group| group.iter()).flat_map(|page| page.iter())
+        let groups = self.groups.iter().zip(&self.used).filter(|(_, used)| **used != 0);
+        groups.flat_map(|(group, used)| ones(*used).flat_map(|place| group[place].iter()))
     }
 
     /// Pages of both, side by side, but for those that they share. Both must have the same number of pages.
@@ -69,7 +81,8 @@ impl<K: Debug, V: Debug> Debug for Paged<K, V> {
 impl<K: PageKey, V: Clone> Paged<K, V> {
     pub fn new(count: usize) -> Self {
         assert!(count > 0, "a key needs a page");
-        Self { groups: vec![Arc::default(); count.div_ceil(GROUP)], count }
+        let groups = count.div_ceil(GROUP);
+        Self { groups: vec![Arc::default(); groups], used: vec![0; groups], count }
     }
 
     /// Number of pages.
@@ -127,7 +140,9 @@ impl<K: PageKey, V: Clone> Paged<K, V> {
 
     /// Sets a value; the one before.
     pub fn set(&mut self, key: K, value: V) -> Option<V> {
-        let page = self.page_mut(self.page_of(&key));
+        let place = self.page_of(&key);
+        self.used[place / GROUP] |= 1 << (place % GROUP);
+        let page = self.page_mut(place);
         match page.binary_search_by(|(held, _)| held.cmp(&key)) {
             Ok(at) => Some(std::mem::replace(&mut page[at].1, value)),
             Err(at) => {
@@ -149,6 +164,9 @@ impl<K: PageKey, V: Clone> Paged<K, V> {
         if page.capacity() > 2 * (page.len() + GROWTH) {
             page.shrink_to(page.len() + GROWTH);
         }
+        if page.is_empty() {
+            self.used[place / GROUP] &= !(1 << (place % GROUP));
+        }
         Some(value)
     }
 
@@ -169,5 +187,38 @@ impl<K: PageKey, V: Clone> Paged<K, V> {
         let page = self.page(page);
         let from = after.map_or(0, |after| page.partition_point(|(key, _)| *key <= after));
         &page[from..page.len().min(from.saturating_add(most))]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    impl PageKey for u8 {
+        fn number(&self) -> u64 {
+            (*self).into()
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_walk_finds_all_keys_in_the_order_of_their_pages(pages in 1..3 * GROUP, changes: Vec<u8>) {
+            let (mut paged, mut keys) = (Paged::new(pages), BTreeSet::new());
+            for key in changes {
+                if keys.remove(&key) {
+                    paged.remove(&key);
+                } else {
+                    keys.insert(key);
+                    paged.set(key, ());
+                }
+            }
+            let mut wanted = Vec::from_iter(keys);
+            wanted.sort_by_key(|key| paged.page_of(key));
+            prop_assert_eq!(paged.iter().map(|(key, ())| *key).collect::<Vec<_>>(), wanted);
+        }
     }
 }
