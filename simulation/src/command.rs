@@ -74,6 +74,9 @@ enum Command {
         /// Do not fail if some kind of event never happened. For few seeds; files or kinds of your own imply it.
         #[arg(long)]
         any_coverage: bool,
+        /// Run all seeds, also after one has broken a promise. Each such seed is named at once.
+        #[arg(long)]
+        keep_going: bool,
         /// Where the failing plan is written, made smaller; a page that shows it is written beside it.
         #[arg(long, default_value = "shrunk.yaml", value_name = "FILE")]
         shrink_to: PathBuf,
@@ -258,14 +261,14 @@ impl Cli {
                 let read = plans.iter().map(|file| Ok((file.display().to_string(), Plan::read(file)?)));
                 run(&all_mistakes(read)?, jobs, out, junit.as_deref())
             }
-            Command::Sweep { seeds, jobs, draw, any_coverage, shrink_to, junit } => {
+            Command::Sweep { seeds, jobs, draw, any_coverage, keep_going, shrink_to, junit } => {
                 let drawing = Arc::new(draw.simulation().load()?);
                 // Most mistakes in a file are mistakes for every seed.
                 drawing.plan(Some(seeds.start))?;
                 let itself = std::env::current_exe().map_err(io)?;
                 let drawn = drawing.clone();
                 let plan = Box::new(move |seed| drawn.plan(Some(seed)));
-                let sweep = Sweep { seeds, jobs, program: itself, plan };
+                let sweep = Sweep { seeds, jobs, keep_going, program: itself, plan };
                 let swept = sweep.run().map_err(io)?;
                 say!("{}{}", swept.table(), swept.speed());
                 for report in &swept.broken {

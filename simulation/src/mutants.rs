@@ -155,7 +155,8 @@ fn sweep(
 ) -> Result<Searched, String> {
     let (seeds, jobs) = (options.seeds.clone(), options.jobs);
     let drawn = plan.clone();
-    let swept = Sweep { seeds, jobs, program, plan: Box::new(move |seed| Ok(drawn(seed))) };
+    let swept =
+        Sweep { seeds, jobs, keep_going: false, program, plan: Box::new(move |seed| Ok(drawn(seed))) };
     let swept = swept.run().map_err(|error| error.to_string())?;
     let found = swept.broken.into_iter().next();
     if let Some(report) = &found {

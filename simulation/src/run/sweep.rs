@@ -20,6 +20,8 @@ pub struct Sweep {
     pub seeds: Range<u64>,
     /// Processes at once.
     pub jobs: usize,
+    /// Whether the other seeds are run after one has broken a promise.
+    pub keep_going: bool,
     /// The simulator that runs them.
     pub program: PathBuf,
     /// Makes the plan of a seed, or says what is wrong with it.
@@ -34,7 +36,7 @@ pub struct Swept {
     /// In how many seeds each thing happened.
     pub seeds: BTreeMap<String, u64>,
     /// Failed runs, the worst first: unmet expectations last, else the smallest seed first. More than one if several
-    /// ran at the same time.
+    /// ran at the same time, or the sweep kept going.
     pub broken: Vec<Report>,
     /// A seed that has no plan, and why.
     pub mistake: Option<(u64, String)>,
@@ -88,8 +90,12 @@ impl Sweep {
                     };
                     let report = process::run_by(&self.program, &plan, &Files::default())?;
                     let mut swept = swept.lock().expect("no panic happens while sums are locked");
-                    if report.broken.is_some() {
-                        stop.store(true, Ordering::Relaxed);
+                    match &report.broken {
+                        Some(broken) if self.keep_going => {
+                            note!("seed {seed} breaks {}: {}", broken.promise, broken.how)
+                        }
+                        Some(_) => stop.store(true, Ordering::Relaxed),
+                        None => {}
                     }
                     swept.add(report);
                     self.show(swept.ran.len() as u64, begun);
