@@ -284,11 +284,14 @@ impl Managed {
         }
         let retry = Duration::from_nanos(reply.retry_after_ns);
         let capped = retry.min(REFUSAL_MAX);
-        self.prefetch_from = now.plus(capped.max(PREFETCH_GAP));
+        // The next batch may leave early by as long as it takes to reach a far leader.
+        let took = Duration::from_nanos(now.since(sent));
+        let early = if took >= Cycle::LONG { took / 2 } else { Duration::ZERO };
+        self.prefetch_from = now.plus(capped.max(PREFETCH_GAP).saturating_sub(early));
         if item.need == 0 {
             return Told::Fine;
         }
-        self.ask_at = now.plus(capped.max(Duration::from_millis(1)));
+        self.ask_at = now.plus(capped.saturating_sub(early).max(Duration::from_millis(1)));
         if reply.hold {
             return Told::HoldOn(capped);
         }

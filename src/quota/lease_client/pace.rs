@@ -65,6 +65,9 @@ impl Cycle {
     /// The longest failover (`cluster::leader::times`).
     pub const FAILOVER_MAX: Duration = Duration::from_millis(2500);
 
+    /// If a batch takes this long, the leader is far away: what just misses a batch waits long for the next one.
+    pub const LONG: Duration = Duration::from_millis(100);
+
     /// Before anything was measured.
     pub fn new() -> Self {
         let guess = Duration::from_millis(250);

@@ -16,6 +16,9 @@ use super::{LeaseClient, Output};
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// Short, because a key without tokens loses the refill of half this time at the end of a failover.
 const BACKOFF_MAX: Duration = Duration::from_millis(40);
+/// Requests that waited for a reply spend its tokens within this time. A batch that closes sooner reports them as held, and they
+/// block the bucket's refill until the batch after it.
+const SPENT_WITHIN: Duration = Duration::from_millis(2);
 
 /// The state of the exchange.
 #[derive(Debug)]
@@ -159,8 +162,12 @@ impl LeaseClient {
             // The ledger has applied the batch, and so heard of the session.
             self.allowances.lock().keep_session(batch.sent.plus(ALLOWANCE_TTL));
         }
-        self.session.cycle.answered(Duration::from_nanos(now.since(batch.sent)));
+        let took = Duration::from_nanos(now.since(batch.sent));
+        self.session.cycle.answered(took);
         self.session.heard(now);
+        if took >= Cycle::LONG && self.waiting() > 0 {
+            self.session.quiet_until = now.plus(SPENT_WITHIN);
+        }
         for (item, granted) in batch.ask.items.iter().zip(&reply.items) {
             assert_eq!(item.key, granted.key, "a reply answers the items in their order");
             self.dirty.insert(item.key);
