@@ -6,11 +6,15 @@
 //! no answer twice in a row has lost the leader, and asks the other voters whether they have lost it too. Once a majority has, the
 //! one of them with the longest log stands for election, and voters need not wait for the end of the old lease.
 //!
+//! A leader whose answers were late gets more time, for nodes may be far or busy. But not one that stalls again and again while the
+//! other voters answer: its links flap, and any of them would lead better.
+//!
 //! Terms, votes and logs are compared as in any election, so an error here costs an election and nothing else. The timeouts of the
 //! consensus core still find whatever is not noticed here.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +42,10 @@ const FIRST_WITHIN: Duration = Duration::from_secs(2);
 const RECONNECT_AFTER: Duration = Duration::from_millis(50);
 /// How late the other voters' answers may be, at least.
 const VOTERS_WITHIN: Duration = Duration::from_millis(100);
+/// If the leader's answer is this late, the other voters are asked for comparison.
+const COMPARE_AFTER: Duration = Duration::from_millis(100);
+/// A leader stalls if it is still silent this long after they have answered.
+const STALLS_AFTER: Duration = Duration::from_millis(50);
 /// Between two questions to the other voters.
 const ASK_AGAIN: Duration = Duration::from_millis(15);
 /// The time that a candidate with a longer log has to be elected.
@@ -68,6 +76,21 @@ impl Delay {
 
     fn allows(self, least: Duration) -> Duration {
         least.max(self.0 * 4)
+    }
+}
+
+/// A bit for each of the last eight questions: the leader stalled, and the other voters did not.
+#[derive(Clone, Copy, Debug, Default)]
+struct Stalls(u8);
+
+impl Stalls {
+    fn saw(&mut self, has_stalled: bool) {
+        self.0 = self.0 << 1 | u8::from(has_stalled);
+    }
+
+    /// One or two are lost packets. A leader that is always slower than the others is merely far.
+    fn is_flapping(self) -> bool {
+        (3..u8::BITS).contains(&self.0.count_ones())
     }
 }
 
@@ -122,19 +145,48 @@ async fn ask_leader(context: &Context, to: &Target, term: u64, hold: Duration, l
     }
 }
 
+/// Waits for the leader's answer. If the leader stalls meanwhile, also yields how long the other voters took to answer.
+async fn compare(
+    context: &Context,
+    raft_node: &RaftNode,
+    leader: LeaderV1,
+    answer: impl Future<Output = Sign>,
+) -> (Sign, Option<Delay>) {
+    let mut answer = pin!(answer);
+    let others = async {
+        sleep(HOLD + COMPARE_AFTER).await;
+        let began = Instant::now();
+        ask_voters(context, raft_node, leader, FIRST_WITHIN).await;
+        let took = Delay(began.elapsed());
+        sleep(STALLS_AFTER).await;
+        took
+    };
+    tokio::select! {
+        biased;
+        sign = &mut answer => (sign, None),
+        took = others => (answer.await, Some(took)),
+    }
+}
+
 /// Never ends: a change of the role ends it.
 async fn watch(context: &Context, raft_node: &RaftNode, leader: LeaderV1, target: &Target) {
-    let (mut delay, mut hold, mut late) = (Delay(FIRST_WITHIN / 4), Duration::ZERO, FIRST_WITHIN);
+    let (mut delay, mut hold) = (Delay(FIRST_WITHIN / 4), Duration::ZERO);
+    let (mut stalls, mut of_others) = (Stalls::default(), Delay::default());
     loop {
-        let began = Instant::now();
-        let why = match ask_leader(context, target, leader.term, hold, late).await {
+        let granted = if stalls.is_flapping() { of_others } else { delay };
+        let (began, late) = (Instant::now(), granted.allows(LATE));
+        let answer = ask_leader(context, target, leader.term, hold, late);
+        let (sign, stall) = compare(context, raft_node, leader, answer).await;
+        stalls.saw(stall.is_some());
+        of_others = stall.unwrap_or(of_others);
+        let why = match sign {
             Sign::Leads => {
                 if hold.is_zero() {
                     delay = Delay::default();
                 }
                 // An answer that is later than that was there, and this node itself stood still.
                 delay.saw(began.elapsed().saturating_sub(hold).min(late));
-                (hold, late) = (HOLD, delay.allows(LATE));
+                hold = HOLD;
                 continue;
             }
             Sign::Unknown => {
@@ -149,7 +201,7 @@ async fn watch(context: &Context, raft_node: &RaftNode, leader: LeaderV1, target
                 why.to_string()
             }
         };
-        let patience = delay.allows(CONFIRM_WITHIN);
+        let patience = granted.allows(CONFIRM_WITHIN);
         if let Sign::Leads | Sign::Unknown =
             ask_leader(context, target, leader.term, Duration::ZERO, patience).await
         {
@@ -283,6 +335,19 @@ mod tests {
         let five = [BTreeSet::from([1, 2, 3, 4, 5])];
         let lost = BTreeMap::from([(2, at(3, 10)), (3, at(3, 11)), (4, at(2, 99)), (5, at(3, 11))]);
         assert_eq!(successor(&five, &lost), Some(3));
+    }
+
+    #[test]
+    fn a_leader_flaps_if_it_stalls_often_but_not_always() {
+        let is_flapping = |answers: &str| {
+            let mut stalls = Stalls::default();
+            answers.chars().for_each(|answer| stalls.saw(answer == 'x'));
+            stalls.is_flapping()
+        };
+        assert!(is_flapping("x..x..x"));
+        assert!(!is_flapping("x...x...x...x"), "lost packets");
+        assert!(!is_flapping("..xxxxxxxx"), "a far leader");
+        assert!(!is_flapping("x.x.x.x......"), "it is over");
     }
 
     #[test]
