@@ -116,13 +116,22 @@ impl Issuer {
         self.keys.is_empty() && is_read_here
     }
 
-    /// Whether it holds all that the provider of `other` publishes for `other`.
+    /// Whether it holds the keys that the provider of `other` publishes.
     pub fn has_keys_for(&self, other: &Self) -> bool {
         !self.published.is_empty()
             && self.has_published_keys()
             && other.has_published_keys()
             && (&self.issuer, &self.jwks_url) == (&other.issuer, &other.jwks_url)
-            && (other.login.is_none() || self.published_endpoints.is_some())
+    }
+
+    /// Takes over what its provider publishes, if the issuers of a newer configuration know that.
+    pub fn update_published(&mut self, newer: &[Self]) {
+        let Some(known) = newer.iter().find(|known| known.has_keys_for(self)) else { return };
+        self.published.clone_from(&known.published);
+        // One without a login may know the keys alone.
+        if known.published_endpoints.is_some() {
+            self.published_endpoints.clone_from(&known.published_endpoints);
+        }
     }
 
     /// The keys in force.
@@ -476,5 +485,29 @@ impl Kind for Keys {
 
     fn check(&self, keys: &Vec<Key>, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
         list(section::<Key>(), KEYS_MAX).at_least(1, "").check(keys, path, findings);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn publishing(kid: &str) -> Issuer {
+        let material = KeyMaterial::PublicPem(String::new());
+        let key = Key { kid: Some(kid.to_owned()), algorithm: Algorithm::RS256, material };
+        let name = IssuerName::parse("main").expect("a name");
+        Issuer { published: vec![key], ..Issuer::of(name, "https://id.example".to_owned()) }
+    }
+
+    #[test]
+    fn newer_keys_of_the_same_provider_are_taken_over_and_the_endpoints_stay() {
+        let url = WebUrl::parse("https://id.example/a").expect("a URL");
+        let endpoints = LoginEndpoints { authorization: url.clone(), token: url.clone(), end_session: None };
+        let with_login = |kid| Issuer { published_endpoints: Some(endpoints.clone()), ..publishing(kid) };
+        let mut issuer = with_login("old");
+        issuer.update_published(&[Issuer { jwks_url: Some(url), ..publishing("from elsewhere") }]);
+        assert_eq!(issuer, with_login("old"));
+        issuer.update_published(&[publishing("new")]);
+        assert_eq!(issuer, with_login("new"));
     }
 }

@@ -220,7 +220,7 @@ pub async fn confirm(State(door): State<Arc<Door>>, Query(which): Query<Which>) 
 /// Makes a change, or says what it would change.
 ///
 /// - `by`: who asks for it.
-pub(super) async fn change(door: &Door, by: By, written: Written, wishes: Wishes) -> Response {
+pub(super) async fn change(door: &Door, by: By, mut written: Written, wishes: Wishes) -> Response {
     let lasting = match lasting(&wishes) {
         Ok(lasting) => lasting,
         Err(why) => return problem(StatusCode::BAD_REQUEST, &why),
@@ -234,7 +234,7 @@ pub(super) async fn change(door: &Door, by: By, written: Written, wishes: Wishes
         catches_up(door, Revision(wanted)).await;
     }
     for _ in 0..ATTEMPTS {
-        if let Break(response) = attempt(door, &by, written.clone(), &wishes, lasting).await {
+        if let Break(response) = attempt(door, &by, &mut written, &wishes, lasting).await {
             return response;
         }
     }
@@ -251,26 +251,33 @@ async fn catches_up(door: &Door, revision: Revision) -> bool {
 }
 
 /// Makes a change on top of the revision that this node knows. `Continue`: another change came first, and nothing was done.
+///
+/// - `written`: keeps the keys that were fetched, for the next attempt.
 async fn attempt(
     door: &Door,
     by: &By,
-    written: Written,
+    written: &mut Written,
     wishes: &Wishes,
     lasting: Lasting,
 ) -> ControlFlow<Response> {
-    let Written { mut document, text } = written;
+    let Written { document, text } = written;
     let view = door.replica.view();
-    if let Err(text) = door.providers.fill(&view, &mut document).await {
+    let keys_of = view.revision;
+    if let Err(text) = door.providers.fill(&view, document).await {
         return Break(problem(StatusCode::UNPROCESSABLE_ENTITY, &text));
     }
     // Proposes nothing to the cluster that this node cannot use itself.
-    let document = match door.routes.prepare(document).await {
+    let document = match door.routes.prepare(document.clone()).await {
         Ok(document) => document,
         Err(text) => return Break(problem(StatusCode::UNPROCESSABLE_ENTITY, &text)),
     };
     let is_canary = matches!(lasting, Lasting::Trial { clients: Some(_), .. });
-    // By a new view, since tenants change without a revision.
-    if let Err(why) = fits(&door.replica.view(), &document, is_canary) {
+    // That may have taken long, and tenants and operators change without a revision.
+    let view = door.replica.view();
+    if view.revision != keys_of {
+        return Continue(());
+    }
+    if let Err(why) = fits(&view, &document, is_canary) {
         return Break(problem(StatusCode::CONFLICT, &why));
     }
     // The revision that keys were taken from, or that the change was compared with, must still be in force.
@@ -293,7 +300,7 @@ async fn attempt(
         at: door.world.clock.wall(),
         by: by.name.clone(),
         message: wishes.message.chars().filter(|it| !it.is_control()).take(MESSAGE_CHARS_MAX).collect(),
-        text: text.filter(|text| text.len() <= Note::TEXT_BYTES_MAX),
+        text: text.clone().filter(|text| text.len() <= Note::TEXT_BYTES_MAX),
         lasting,
     };
     let before = view.revision.0;

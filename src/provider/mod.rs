@@ -96,15 +96,15 @@ impl Providers {
     /// All issuers whose keys cannot be had, one line each.
     pub async fn fill(&self, view: &View, document: &mut GatewayConfiguration) -> Result<(), String> {
         let filled = join_all(document.issuers.iter_mut().map(|issuer| async {
-            let mut in_force = view.document.iter().flat_map(|document| &document.issuers);
-            let published = match in_force.find(|known| known.has_keys_for(issuer)) {
-                Some(known) => Publication::of(known),
-                None if !issuer.has_published_keys() => Publication::default(),
-                // Of an earlier revision, when the provider's keys were others perhaps: the next look finds those.
-                None if Publication::of(issuer) != Publication::default() => return Ok(()),
-                None => self.fetch(issuer).await.map_err(|why| format!("issuers.{}: {why}", issuer.name))?,
-            };
-            published.put_into(issuer);
+            // If the cluster knows none, an earlier revision keeps its own until the next look.
+            issuer.update_published(view.document.as_ref().map_or(&[], |in_force| &in_force.issuers));
+            let lacks_endpoints = issuer.login.is_some() && issuer.published_endpoints.is_none();
+            if !issuer.has_published_keys() {
+                Publication::default().put_into(issuer);
+            } else if issuer.published.is_empty() || lacks_endpoints {
+                let fetched = self.fetch(issuer).await;
+                fetched.map_err(|why| format!("issuers.{}: {why}", issuer.name))?.put_into(issuer);
+            }
             Ok(())
         }));
         let problems: Vec<String> = filled.await.into_iter().filter_map(Result::err).collect();

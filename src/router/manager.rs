@@ -392,12 +392,8 @@ impl Shared {
         let mut document = GatewayConfiguration::from_canonical_json(&kept.json)
             .map_err(|_| "this version does not read the one before".to_owned())?;
         // Keys of providers may have changed since.
-        for issuer in &mut document.issuers {
-            let mut newest = view.document.iter().flat_map(|newest| &newest.issuers);
-            if let Some(same) = newest.find(|it| it.has_keys_for(issuer)) {
-                issuer.published.clone_from(&same.published);
-                issuer.published_endpoints.clone_from(&same.published_endpoints);
-            }
+        if let Some(newest) = &view.document {
+            document.issuers.iter_mut().for_each(|issuer| issuer.update_published(&newest.issuers));
         }
         let source = Source { revision: trial.back_to, document: Arc::new(document), secret };
         let published = Arc::new(self.compile(source, last).await?);
