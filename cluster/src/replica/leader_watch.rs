@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep};
 
 use crate::context::Context;
@@ -79,18 +80,19 @@ impl Delay {
     }
 }
 
-/// A bit for each of the last eight questions: the leader stalled, and the other voters did not.
+/// A bit for each of the last twelve questions: the leader stalled, and the other voters did not.
 #[derive(Clone, Copy, Debug, Default)]
-struct Stalls(u8);
+struct Stalls(u16);
 
 impl Stalls {
     fn saw(&mut self, has_stalled: bool) {
-        self.0 = self.0 << 1 | u8::from(has_stalled);
+        self.0 = (self.0 << 1 | u16::from(has_stalled)) & 0xfff;
     }
 
-    /// One or two are lost packets. A leader that is always slower than the others is merely far.
+    /// One or two are lost packets. A leader that is slow all the time is merely far or busy.
     fn is_flapping(self) -> bool {
-        (3..u8::BITS).contains(&self.0.count_ones())
+        let beginnings = self.0 & !(self.0 >> 1);
+        self.0.count_ones() >= 3 && beginnings.count_ones() >= 2
     }
 }
 
@@ -156,15 +158,20 @@ async fn compare(
     let others = async {
         sleep(HOLD + COMPARE_AFTER).await;
         let began = Instant::now();
-        ask_voters(context, raft_node, leader, FIRST_WITHIN).await;
+        let mut answers: FuturesUnordered<_> = questions(context, raft_node, leader, FIRST_WITHIN).collect();
+        let mut reached = BTreeMap::from([(raft_node.raft_id.0, None)]);
+        // Until those that have answered could elect one.
+        while successor(&voters(raft_node), &reached).is_none() {
+            reached.extend(answers.next().await?.map(|(id, answer)| (id, answer.last)));
+        }
         let took = Delay(began.elapsed());
         sleep(STALLS_AFTER).await;
-        took
+        Some(took)
     };
     tokio::select! {
         biased;
         sign = &mut answer => (sign, None),
-        took = others => (answer.await, Some(took)),
+        took = others => (answer.await, took),
     }
 }
 
@@ -233,8 +240,7 @@ async fn replace(context: &Context, raft_node: &RaftNode, leader: LeaderV1, targ
     let succeed = async {
         loop {
             let lost = ask_voters(context, raft_node, leader, delay.allows(VOTERS_WITHIN)).await;
-            let voters = raft_node.role.borrow().membership.membership().get_joint_config().clone();
-            match successor(&voters, &lost) {
+            match successor(&voters(raft_node), &lost) {
                 Some(next) if next == raft_node.raft_id.0 => {
                     let stands = raft_node.service.stand_for_election(leader.term).await;
                     tracing::info!(term = leader.term, stands, "a majority has lost the leader");
@@ -261,19 +267,29 @@ async fn ask_voters(
     leader: LeaderV1,
     within: Duration,
 ) -> BTreeMap<u64, Option<LogIdV1>> {
-    let others = raft_node.other_voters().into_iter().filter(|id| *id != leader.node);
-    let questions =
-        others.filter_map(|id| Some((id, raft_node.member(id)?))).map(|(id, target)| async move {
-            let payload = Bytes::from(codec::encode(&leader));
-            // Never by way of another member, for that may be the lost leader.
-            let asked = context.peers.call_directly(&target, Lane::Raft, kind::LOST, payload, within);
-            let answer = asked.await.ok()?;
-            let LostAnswerV1 { lost, last } = codec::decode(&answer).ok()?;
-            lost.then_some((id, last))
-        });
-    let mut lost: BTreeMap<_, _> = join_all(questions).await.into_iter().flatten().collect();
-    lost.insert(raft_node.raft_id.0, last_entry(raft_node));
-    lost
+    let answers = join_all(questions(context, raft_node, leader, within)).await.into_iter().flatten();
+    let lost = answers.filter(|(_, answer)| answer.lost).map(|(id, answer)| (id, answer.last));
+    lost.chain([(raft_node.raft_id.0, last_entry(raft_node))]).collect()
+}
+
+/// Asks each of the other voters whether it has lost the leader. None: it did not answer.
+fn questions(
+    context: &Context,
+    raft_node: &RaftNode,
+    leader: LeaderV1,
+    within: Duration,
+) -> impl Iterator<Item = impl Future<Output = Option<(u64, LostAnswerV1)>>> {
+    let others = raft_node.other_voters().into_iter().filter(move |id| *id != leader.node);
+    others.map(move |id| async move {
+        let (target, payload) = (raft_node.member(id)?, Bytes::from(codec::encode(&leader)));
+        // Never by way of another member, for that may be the lost leader.
+        let asked = context.peers.call_directly(&target, Lane::Raft, kind::LOST, payload, within);
+        Some((id, codec::decode(&asked.await.ok()?).ok()?))
+    })
+}
+
+fn voters(raft_node: &RaftNode) -> Vec<BTreeSet<u64>> {
+    raft_node.role.borrow().membership.membership().get_joint_config().clone()
 }
 
 /// Who follows a leader that these voters have lost: the one with the longest log, then the lowest id. None: they are no majority.
@@ -345,9 +361,10 @@ mod tests {
             stalls.is_flapping()
         };
         assert!(is_flapping("x..x..x"));
-        assert!(!is_flapping("x...x...x...x"), "lost packets");
-        assert!(!is_flapping("..xxxxxxxx"), "a far leader");
-        assert!(!is_flapping("x.x.x.x......"), "it is over");
+        assert!(is_flapping("xxxx.xxxx"));
+        assert!(!is_flapping("x.....x.....x.....x"), "lost packets");
+        assert!((0..20).all(|count| !is_flapping(&"x".repeat(count))), "a far leader");
+        assert!(!is_flapping("x.x.x.x........"), "it is over");
     }
 
     #[test]
