@@ -29,16 +29,17 @@ def row(what, figure):
 class Node:
     """One node of the cluster."""
 
-    def __init__(self, binary, folder, number, ports):
-        """`ports`: three of each node."""
-        self.name, (peer, self.http, self.admin) = f"node-{number}", ports[number]
+    def __init__(self, binary, folder, number, ports, group):
+        """`ports`: three of each node. `group`: the id of its process's group, by which a packet filter knows it; or None."""
+        self.group = group
+        self.name, (self.peer, self.http, self.admin) = f"node-{number}", ports[number]
         self.data, self.command = folder / self.name, [binary, "run", "--config", folder / f"{self.name}.yaml"]
         peers = ", ".join(f'node-{other}: "127.0.0.1:{its[0]}"' for other, its in enumerate(ports) if other != number)
         (folder / f"{self.name}.yaml").write_text(f"""
 name: {self.name}
 data: {self.name}
 cluster:
-  listen: "127.0.0.1:{peer}"
+  listen: "127.0.0.1:{self.peer}"
   peers: {{{peers}}}
   tls: {{ca: pki/ca.pem, certificate: pki/{self.name}.pem, key: pki/{self.name}.key}}
 http: {{listen: "127.0.0.1:{self.http}"}}
@@ -49,7 +50,7 @@ limits: {{drain_delay: 0s}}
         self.start()
 
     def start(self):
-        self.process = subprocess.Popen(self.command, stdout=self.log, stderr=self.log)
+        self.process = subprocess.Popen(self.command, stdout=self.log, stderr=self.log, group=self.group)
 
     def end(self):
         self.process.terminate()
@@ -130,7 +131,7 @@ class Connection:
 
 
 @contextlib.contextmanager
-def cluster(binary, document):
+def cluster(binary, document, groups=NODES * (None,)):
     """Three nodes that serve this gateway configuration, with the secret `dev.secret`. They end with the block."""
     secret, numbers = secrets.token_hex(32).encode(), free_ports(3 * NODES)
     ports = [numbers[first : first + 3] for first in range(0, len(numbers), 3)]
@@ -141,7 +142,7 @@ def cluster(binary, document):
         names = [f"node-{number}" for number in range(NODES)]
         run([binary, "pki", "--out", folder / "pki", *names])
         try:
-            nodes.extend(Node(binary, folder, number, ports) for number in range(NODES))
+            nodes.extend(Node(binary, folder, number, ports, group) for number, group in enumerate(groups))
             until("a node that listens", nodes[0].metrics)
             run([binary, "cluster", "init", "--apply", folder / "gateway.yaml", "--admin", f"127.0.0.1:{nodes[0].admin}"])
             for node in nodes:
