@@ -70,9 +70,9 @@ impl Promise for Keys {
                 self.last_change = at;
                 self.asked.retain(|(node, _), _| node != host);
             }
-            // Whoever applies a configuration may ask for the keys of an issuer that is new.
-            Event::EditionSent { .. } => self.is_applying = true,
-            Event::EditionInForce { .. } => {
+            // Whoever applies a configuration may ask for the keys of an issuer that is new to the node that is asked.
+            Event::EditionSent { .. } | Event::TrialSent { .. } => self.is_applying = true,
+            Event::EditionInForce { .. } | Event::TrialInForce { .. } => {
                 self.is_applying = false;
                 self.asked.clear();
             }
