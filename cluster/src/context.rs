@@ -220,6 +220,7 @@ impl Context {
             progress: Mutex::default(),
             transfers,
             lost_leader: Mutex::default(),
+            succeeds: Mutex::default(),
             introductions: Mutex::default(),
             introducing: tokio::sync::Mutex::default(),
         });

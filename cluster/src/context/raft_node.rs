@@ -47,6 +47,8 @@ pub(crate) struct RaftNode {
     pub transfers: Transfers,
     /// The leader that does not answer this node; none: it does, or there is none.
     pub lost_leader: Mutex<Option<LeaderV1>>,
+    /// The lost leader in whose place this node stands for election, or is about to, and until when others leave that to it.
+    pub succeeds: Mutex<Option<(LeaderV1, Instant)>>,
     pub introductions: Mutex<Introductions>,
     /// Held while the other members are asked about a caller.
     pub introducing: tokio::sync::Mutex<()>,

@@ -6,6 +6,9 @@
 //! no answer twice in a row has lost the leader, and asks the other voters whether they have lost it too. Once a majority has, the
 //! one of them with the longest log stands for election, and voters need not wait for the end of the old lease.
 //!
+//! Of five voters, one may lose the leader just after three others have chosen. If it stood too, the votes would split. So a candidate
+//! that was not chosen by all announces itself and asks once more: of two candidates that reach each other, one learns of the other.
+//!
 //! A leader whose answers were late gets more time, for nodes may be far or busy. But not one that stalls again and again while the
 //! other voters answer: its links flap, and any of them would lead better.
 //!
@@ -49,8 +52,10 @@ const COMPARE_AFTER: Duration = Duration::from_millis(100);
 const STALLS_AFTER: Duration = Duration::from_millis(50);
 /// Between two questions to the other voters.
 const ASK_AGAIN: Duration = Duration::from_millis(15);
-/// The time that a candidate with a longer log has to be elected.
-const PRECEDENCE: Duration = Duration::from_millis(100);
+/// The same, once it seems that only the way between the leader and this node is cut.
+const ASK_AGAIN_LATER: Duration = Duration::from_millis(100);
+/// The time that a candidate has to be elected.
+const STAND_AGAIN: Duration = Duration::from_millis(300);
 /// The other voters are asked now and then although the leader lives, so that connections are open when votes are needed.
 const KEEP_OPEN_EVERY: Duration = Duration::from_secs(30);
 /// A leader of an older version, which does not know the question, is asked again after this time.
@@ -239,17 +244,13 @@ async fn replace(context: &Context, raft_node: &RaftNode, leader: LeaderV1, targ
     let begun = Instant::now();
     let succeed = async {
         loop {
-            let lost = ask_voters(context, raft_node, leader, delay.allows(VOTERS_WITHIN)).await;
-            match successor(&voters(raft_node), &lost) {
-                Some(next) if next == raft_node.raft_id.0 => {
-                    let stands = raft_node.service.stand_for_election(leader.term).await;
-                    tracing::info!(term = leader.term, stands, "a majority has lost the leader");
-                    sleep(PRECEDENCE * 3).await;
-                }
-                Some(_) => sleep(PRECEDENCE).await,
-                // Only the way between the leader and this node is cut.
-                None if begun.elapsed() > FIRST_WITHIN => sleep(PRECEDENCE).await,
-                None => sleep(ASK_AGAIN).await,
+            if is_chosen(context, raft_node, leader, delay.allows(VOTERS_WITHIN)).await {
+                let stands = raft_node.service.stand_for_election(leader.term).await;
+                tracing::info!(term = leader.term, stands, "a majority has lost the leader");
+                sleep(STAND_AGAIN).await;
+            } else {
+                *raft_node.succeeds.lock() = None;
+                sleep(if begun.elapsed() > FIRST_WITHIN { ASK_AGAIN_LATER } else { ASK_AGAIN }).await;
             }
         }
     };
@@ -258,6 +259,22 @@ async fn replace(context: &Context, raft_node: &RaftNode, leader: LeaderV1, targ
         () = is_back => {}
         () = succeed => {}
     }
+}
+
+/// Whether this node is to stand for election. If so, the other voters learn it when they ask.
+async fn is_chosen(context: &Context, raft_node: &RaftNode, leader: LeaderV1, within: Duration) -> bool {
+    let is_next = |lost: &_| successor(&voters(raft_node), lost) == Some(raft_node.raft_id.0);
+    let began = Instant::now();
+    let lost = ask_voters(context, raft_node, leader, within).await;
+    if !is_next(&lost) {
+        return false;
+    }
+    *raft_node.succeeds.lock() = Some((leader, Instant::now() + within + STAND_AGAIN));
+    let is_unanimous = raft_node.other_voters().iter().all(|id| *id == leader.node || lost.contains_key(id));
+    // A silent voter is not waited for twice.
+    is_unanimous
+        || began.elapsed() >= within
+        || is_next(&ask_voters(context, raft_node, leader, within).await)
 }
 
 /// The last entries of all voters that have lost the leader, this node's own among them.
@@ -321,6 +338,9 @@ pub(crate) async fn answer_watch(raft_node: &RaftNode, question: WatchV1) -> Wat
 
 /// Answers whether this node has lost that leader too.
 pub(crate) fn answer_lost(raft_node: &RaftNode, leader: LeaderV1) -> LostAnswerV1 {
+    if raft_node.succeeds.lock().is_some_and(|(lost, until)| lost == leader && Instant::now() < until) {
+        return LostAnswerV1 { lost: true, last: Some(LogIdV1 { term: leader.term + 1, index: 0 }) };
+    }
     LostAnswerV1 { lost: *raft_node.lost_leader.lock() == Some(leader), last: last_entry(raft_node) }
 }
 

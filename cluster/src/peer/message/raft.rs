@@ -132,7 +132,7 @@ pub struct LeaderV1 {
 pub(crate) struct LostAnswerV1 {
     /// Whether the leader gives the answering node no answer.
     pub lost: bool,
-    /// The answering node's last entry.
+    /// The answering node's last entry. A candidate names the next term instead, so that no log is longer than its own.
     pub last: Option<LogIdV1>,
 }
 
