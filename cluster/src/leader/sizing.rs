@@ -127,8 +127,8 @@ pub(crate) fn grant(level: &Level, request: &ItemRequest) -> Tokens {
         let scaled = u128::from(tokens) * u128::from(request.demand) / (u128::from(all) * u128::from(parts));
         u64::try_from(scaled).unwrap_or(u64::MAX)
     };
-    // Rounded up, so that a share of less than a token is one.
-    let share = share_of(avail, 1).saturating_add(1);
+    // What is lent counts: others have got their shares already. Rounded up, so that a share of less than a token is one.
+    let share = share_of(avail.saturating_add(level.out), 1).saturating_add(1);
     let base = request.need.saturating_sub(request.held).min(request.min.max(share)).min(avail);
     let holding = request.held.saturating_add(base);
     let room = holdable(&level.limit, request).min(request.want).saturating_sub(holding);
@@ -228,6 +228,8 @@ mod tests {
         let request = ItemRequest { demand_all: 10 * 50_000, ..waiting(30, 50) };
         // then it gets a tenth, rounded up
         assert_eq!(grant(&level(per_second(100, 100), 10), &request), 2);
+        // also of the tokens that are lent
+        assert_eq!(grant(&Level { out: 50, ..level(per_second(100, 100), 10) }, &request), 7);
     }
 
     #[test]

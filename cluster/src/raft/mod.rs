@@ -9,11 +9,13 @@
 //! incoming   a snapshot that is being received
 //! machine    applies entries
 //! network    calls to other nodes
+//! appends    the order of append requests
 //! serve      calls from other nodes
 //! check      whether a call is valid (pure)
 //! offline    the disk of a stopped node
 //! ```
 
+mod appends;
 pub mod backend;
 pub(crate) mod check;
 pub mod incoming;

@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::ids::NodeName;
+use futures_util::stream::{BoxStream, Stream, StreamExt};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend};
@@ -21,11 +22,11 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::check;
 use super::machine::Shared;
 use super::snapshot::{Snapshot, SnapshotData};
 use super::types::{PeerNode, StoredMembership, TypeConfig, Vote};
 use super::wire;
+use super::{appends, check};
 use crate::HISTORY;
 use crate::blocking::blocking;
 use crate::peer::codec;
@@ -39,7 +40,7 @@ use crate::peer::proof::proof;
 use crate::peer::{CallError, Lane, Peers, Target};
 use crate::refusals::Refusals;
 use crate::state::ids::RaftId;
-use crate::world::World;
+use crate::world::{BoxFuture, World};
 
 /// A busy follower may need longer for its sync than openraft's heartbeat interval; heartbeats go their own way.
 const APPEND_WITHIN: Duration = Duration::from_secs(2);
@@ -205,6 +206,19 @@ impl Client {
         codec::decode(&answer).map_err(|e| unreachable(e.to_string()))
     }
 
+    async fn append(
+        &self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        within: Duration,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, Failed> {
+        let within = if self.lane == Lane::Heartbeat { within } else { within.max(APPEND_WITHIN) };
+        let reply: AppendReplyV1 = self.call(kind::APPEND, &AppendV1::from(&rpc), within).await?;
+        if let AppendReplyV1::HigherVote(vote) = reply {
+            self.check(vote, rpc.vote)?;
+        }
+        Ok(reply.into())
+    }
+
     /// Checks the vote in an answer to a call of the term `ours`.
     fn check(&self, answered: VoteV1, ours: Vote) -> Result<(), Unreachable<TypeConfig>> {
         check::term(answered.term, ours.leader_id.term).map_err(|refused| {
@@ -222,15 +236,20 @@ impl RaftNetworkV2<TypeConfig> for Client {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, Failed> {
-        let within = match self.lane {
-            Lane::Heartbeat => option.hard_ttl(),
-            _ => option.hard_ttl().max(APPEND_WITHIN),
-        };
-        let reply: AppendReplyV1 = self.call(kind::APPEND, &AppendV1::from(&rpc), within).await?;
-        if let AppendReplyV1::HigherVote(vote) = reply {
-            self.check(vote, rpc.vote)?;
-        }
-        Ok(reply.into())
+        self.append(rpc, option.hard_ttl()).await
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, Failed>>, Failed>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        let (client, within) = (&*self, option.hard_ttl());
+        let answers = appends::answers(requests, move |request| client.append(request, within));
+        Box::pin(std::future::ready(Ok(answers.boxed())))
     }
 
     async fn vote(

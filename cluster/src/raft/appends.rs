@@ -1,0 +1,102 @@
+//! Sends openraft's append requests to one follower, one after the other.
+//!
+//! After each commit, openraft sends a request without entries to announce it. If the next entry waited for that answer, its commit
+//! would take two round trips. So it does not wait: it announces the commit too, and its answer stands for both.
+//!
+//! Requests with entries never overlap. After a broken connection they could arrive out of order, and openraft would take the
+//! answer to one as a sign of life from the time when a later one was sent.
+
+use futures_util::stream::{Stream, StreamExt, unfold};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
+
+use super::types::TypeConfig;
+
+type Request = AppendEntriesRequest<TypeConfig>;
+
+/// The follower's answers. They end with the first request that it has not taken in full.
+pub(super) fn answers<E, F>(
+    requests: impl Stream<Item = Request> + Unpin,
+    send: impl Fn(Request) -> F + Copy,
+) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, E>>
+where
+    F: Future<Output = Result<AppendEntriesResponse<TypeConfig>, E>>,
+{
+    unfold(Some((requests.fuse(), false)), move |state| async move {
+        let (mut requests, has_answered) = state?;
+        let mut request = requests.next().await?;
+        loop {
+            let previous = request.prev_log_id;
+            let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+            tokio::select! {
+                biased;
+                answer = send(request) => {
+                    let answer = answer.map(|answer| answer.into_stream_result(previous, last));
+                    let has_all = matches!(answer, Ok(Ok(matching)) if matching == last);
+                    return Some((answer, has_all.then_some((requests, true))));
+                }
+                // Before the first answer, openraft may still back off, and would delay the next request once more.
+                Some(next) = requests.next(), if has_answered && last == previous => request = next,
+            }
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+    use std::time::Duration;
+
+    use openraft::entry::RaftEntry;
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+    use crate::peer::message::log::LogIdV1;
+    use crate::raft::types::{Entry, LogId, Vote};
+
+    type Response = AppendEntriesResponse<TypeConfig>;
+
+    fn id(index: u64) -> LogId {
+        LogIdV1 { term: 1, index }.into()
+    }
+
+    /// Sends requests with these entries. For each answer: after how many round trips it came, and the index that it confirms.
+    async fn confirmed(
+        entries: &[Range<u64>],
+        answer: fn() -> Result<Response, ()>,
+    ) -> Vec<(u64, Option<u64>)> {
+        let requests = entries.iter().map(|entries| Request {
+            vote: Vote::new_committed(1, 1),
+            prev_log_id: Some(id(entries.start - 1)),
+            leader_commit: None,
+            entries: entries.clone().map(|index| Entry::new_blank(id(index))).collect(),
+        });
+        let send = |_| async {
+            sleep(Duration::from_secs(1)).await;
+            answer()
+        };
+        let began = Instant::now();
+        let indexes =
+            answers(futures_util::stream::iter(requests), send).map(|answer| Some(answer.ok()?.ok()??.index));
+        indexes.map(|index| (began.elapsed().as_secs(), index)).collect().await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn entries_wait_for_other_entries_and_not_for_the_news_of_a_commit() {
+        let found = confirmed(&[1..2, 2..2, 2..4, 4..5, 5..5], || Ok(Response::Success)).await;
+        assert_eq!(found, [(1, Some(1)), (2, Some(3)), (3, Some(4)), (4, Some(4))]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_first_answer_is_always_waited_for() {
+        let found = confirmed(&[2..2, 2..3], || Ok(Response::Success)).await;
+        assert_eq!(found, [(1, Some(1)), (2, Some(2))]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn nothing_follows_a_request_that_was_not_taken_in_full() {
+        let two = [1..3, 3..4];
+        assert_eq!(confirmed(&two, || Err(())).await, [(1, None)]);
+        assert_eq!(confirmed(&two, || Ok(Response::Conflict)).await, [(1, None)]);
+        assert_eq!(confirmed(&two, || Ok(Response::PartialSuccess(Some(id(1))))).await, [(1, Some(1))]);
+    }
+}
