@@ -239,3 +239,39 @@ fn slow_clients_are_closed_in_time_and_harm_nobody() {
     }
     drop(unread);
 }
+
+#[test]
+fn idle_connections_need_little_memory_and_give_it_back() {
+    const CONNECTIONS: usize = 3000;
+    // given a node that has answered before
+    let gateway = "upstreams: {}\nroutes: [{name: all, match: {path: /}, respond: {status: 200, body: ok}, access: public}]";
+    let cluster = Cluster::start_with(1, gateway, "limits: {idle_timeout: 600s, connections_max: 4000}\n");
+    let ask = |mut client: &TcpStream| {
+        client.write_all(b"GET / HTTP/1.1\r\nhost: api\r\n\r\n").expect("it is open");
+        let mut answer = [0; 1024];
+        assert!(client.read(&mut answer).is_ok() && answer.starts_with(b"HTTP/1.1 200"));
+    };
+    let connections = || {
+        std::iter::repeat_with(|| TcpStream::connect(cluster.nodes[0].http).expect("it listens")).inspect(ask)
+    };
+    connections().take(CONNECTIONS).for_each(drop);
+    let before_kib = cluster.memory_kib(0);
+    let falls_to = |bytes_each: usize| {
+        let until = Instant::now() + PATIENCE;
+        loop {
+            let found = (cluster.memory_kib(0).saturating_sub(before_kib) << 10) / CONNECTIONS;
+            if found <= bytes_each {
+                return println!("{found} bytes for each connection");
+            }
+            assert!(Instant::now() < until, "{found} bytes for each connection, wanted {bytes_each}");
+            std::thread::sleep(LOOK_EVERY);
+        }
+    };
+    // when many clients have had an answer, and keep their connections
+    let clients: Vec<TcpStream> = connections().take(CONNECTIONS).collect();
+    // then each needs little, and is still served
+    falls_to(8_000);
+    clients.iter().for_each(ask);
+    drop(clients);
+    falls_to(4_000);
+}

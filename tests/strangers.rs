@@ -191,10 +191,7 @@ impl Victim<'_> {
     }
 
     fn memory_kb(&self) -> u64 {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.cluster.pid(self.index)));
-        let status = status.expect("it runs");
-        let line = status.lines().find(|line| line.starts_with("VmRSS:")).expect("resident memory");
-        line.split_whitespace().nth(1).and_then(|kb| kb.parse().ok()).expect("a number")
+        self.cluster.memory_kib(self.index) as u64
     }
 }
 

@@ -1,16 +1,10 @@
-//! One client connection: an actor that owns the task which drives hyper. Both end together.
-//!
-//! The client's first bytes decide between HTTP/1.1 and HTTP/2.
-//!
-//! The actor's handlers never wait for the connection. The task does, and reports its end as a message. The listener sends
-//! `Drain`.
+//! One client connection: PROXY protocol, TLS, then requests. The client's first bytes decide between HTTP/1.1 and HTTP/2.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
-use std::panic::AssertUnwindSafe;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -18,24 +12,20 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster::fatal::panic_text;
 use cluster::hooks::panic_point;
 use cluster::world::Stream;
 use config::action::Scheme;
+use config::node::Limits;
 use futures_util::FutureExt;
 use futures_util::task::AtomicWaker;
 use http::header::{self, HeaderValue};
 use http::{StatusCode, Version};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::io::AsyncWriteExt;
-use tokio::sync::OwnedSemaphorePermit;
-use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
-use tracing::{debug, error};
 
 use super::http1::interim::{Before, Told};
 use super::http1::linger::Rest;
@@ -59,10 +49,6 @@ pub struct Accepted {
     pub stream: Box<dyn Stream>,
     /// The peer's address.
     pub peer: SocketAddr,
-    /// This thread's gateway.
-    pub gateway: Arc<Gateway>,
-    /// Counts the connection against [`Budget`](super::listener::Budget) until it is dropped.
-    pub permit: OwnedSemaphorePermit,
     /// Settings of the port that accepted it.
     pub entrance: Entrance,
 }
@@ -78,15 +64,6 @@ pub struct Entrance {
     pub port: u16,
     /// The node is about to stop: each connection closes after its next response, so that clients move to other nodes.
     pub stopping: Arc<AtomicBool>,
-}
-
-/// Messages to the actor.
-#[derive(Debug)]
-pub enum Msg {
-    /// From the listener: finish the current request, then close.
-    Drain,
-    /// From the connection's own task: it has ended.
-    Ended(End),
 }
 
 /// Why a connection ended.
@@ -106,20 +83,6 @@ pub enum End {
     Foreign(&'static str),
     /// The TLS handshake failed.
     Unsecured(Failed),
-    /// A bug: the text of the panic.
-    Panicked(String),
-}
-
-/// The actor.
-#[derive(Debug)]
-pub struct ConnectionActor;
-
-/// The actor's state.
-pub struct State {
-    gateway: Arc<Gateway>,
-    drain: Arc<Drain>,
-    task: AbortHandle,
-    peer: SocketAddr,
 }
 
 /// Tells the connection's task to finish the current request and close.
@@ -132,7 +95,11 @@ pub(super) struct Drain {
 }
 
 impl Drain {
-    /// Requests the drain. Called by the actor, or by an HTTP/2 connection on a node that stops.
+    pub(super) fn new(entrance: &Entrance) -> Self {
+        Self { wanted: AtomicBool::new(false), task: AtomicWaker::new(), stopping: entrance.stopping.clone() }
+    }
+
+    /// Requests the drain. Called by the handler, or by an HTTP/2 connection on a node that stops.
     pub(super) fn want(&self) {
         self.wanted.store(true, Ordering::Release);
         self.task.wake();
@@ -149,67 +116,59 @@ impl Drain {
     }
 }
 
-impl Actor for ConnectionActor {
-    type Msg = Msg;
-    type State = State;
-    type Arguments = Accepted;
+/// A connection that needs a handler.
+pub(super) enum Connection {
+    Accepted(Accepted),
+    /// Its next request began at that time.
+    Woken(Idle, Instant),
+}
 
-    async fn pre_start(&self, me: ActorRef<Msg>, accepted: Accepted) -> Result<State, ActorProcessingErr> {
-        let Accepted { stream, peer, gateway, permit, entrance } = accepted;
-        let drain = Arc::new(Drain { stopping: entrance.stopping.clone(), ..Drain::default() });
-        gateway.recorder.connection_opened();
-        let served = AssertUnwindSafe(serve(stream, entrance, peer, gateway.clone(), drain.clone()));
-        // Boxed, since a task is moved several times before it runs.
-        let served = Box::pin(served.catch_unwind());
-        let task = tokio::spawn(async move {
-            let end = served.await.unwrap_or_else(|panic| End::Panicked(panic_text(panic.as_ref())));
-            drop(permit);
-            // The actor may have stopped already.
-            let _ = me.send_message(Msg::Ended(end));
-        });
-        Ok(State { gateway, drain, task: task.abort_handle(), peer })
+impl Connection {
+    /// Serves it until it ends, or is idle.
+    pub(super) async fn serve(self, gateway: &Arc<Gateway>, drain: &Arc<Drain>) -> ControlFlow<End, Idle> {
+        let (idle, begun) = match self {
+            Self::Accepted(accepted) => open(accepted, gateway, drain).await?,
+            Self::Woken(idle, begun) => (idle, begun),
+        };
+        // Boxed, so that a client that has sent nothing needs only the memory of this future.
+        Box::pin(http1(idle, begun, gateway, drain)).await
     }
+}
 
-    async fn handle(&self, me: ActorRef<Msg>, msg: Msg, state: &mut State) -> Result<(), ActorProcessingErr> {
-        match msg {
-            Msg::Drain => state.drain.want(),
-            Msg::Ended(end) => {
-                match end {
-                    End::Panicked(text) => {
-                        error!(peer = %state.peer, panic = text, "connection task panicked")
-                    }
-                    end => debug!(peer = %state.peer, ?end, "connection ended"),
-                }
-                me.stop(None);
-            }
+/// An HTTP/1.1 connection without hyper and its buffers.
+pub(super) struct Idle {
+    stream: Ahead<Box<dyn Stream>>,
+    caller: Arc<Caller>,
+}
+
+impl Idle {
+    /// Waits until the next request begins, or the connection ends.
+    pub(super) async fn wait(self, limits: &Limits, drain: &Drain) -> Result<Connection, End> {
+        let Self { stream, caller } = self;
+        let idle_timeout = limits.idle_timeout.saturating_sub(BUFFERS_KEPT);
+        match Opening::new(stream, Spoken::Http1, limits.head_timeout, idle_timeout).hear(drain).await {
+            Opened::Http1(stream, begun) => Ok(Connection::Woken(Self { stream, caller }, begun)),
+            Opened::Http2(_) => unreachable!("only HTTP/1.1 is expected"),
+            Opened::Late(_, late) => Err(End::Late(late)),
+            Opened::Not(end) => Err(end),
         }
-        Ok(())
     }
 }
 
-/// Stops the task, however the actor ends.
-impl Drop for State {
-    fn drop(&mut self) {
-        self.task.abort();
-        self.gateway.recorder.connection_closed();
-    }
-}
-
-/// Serves a connection until it ends.
-async fn serve(
-    mut stream: Box<dyn Stream>,
-    entrance: Entrance,
-    mut peer: SocketAddr,
-    gateway: Arc<Gateway>,
-    drain: Arc<Drain>,
-) -> End {
+/// Serves a new connection until an HTTP/1.1 request begins, and says when it began. Serves any other connection to its end.
+async fn open(
+    accepted: Accepted,
+    gateway: &Arc<Gateway>,
+    drain: &Arc<Drain>,
+) -> ControlFlow<End, (Idle, Instant)> {
+    let Accepted { mut stream, mut peer, entrance } = accepted;
     let limits = &gateway.limits;
     if entrance.proxies.announces(peer.ip()) {
         match Box::pin(proxy_protocol::hear(&mut stream, limits.head_timeout)).await {
             Ok(source) => peer = source.unwrap_or(peer),
             Err(what) => {
                 gateway.recorder.connection_failed(what);
-                return End::Foreign(what);
+                return ControlFlow::Break(End::Foreign(what));
             }
         }
     }
@@ -225,7 +184,7 @@ async fn serve(
             Ok(secured) => secured,
             Err(failed) => {
                 gateway.recorder.connection_failed(failed.slug());
-                return End::Unsecured(failed);
+                return ControlFlow::Break(End::Unsecured(failed));
             }
         };
         // Over TLS, only ALPN selects HTTP/2 (RFC 9113 section 3.2).
@@ -234,52 +193,36 @@ async fn serve(
         stream = secured.stream;
     }
     let caller = Arc::new(caller);
-    let (mut ahead, mut idle_timeout) = (Ahead::new(stream, Bytes::new()), limits.idle_timeout);
-    loop {
-        let opening = Opening::new(ahead, spoken, limits.head_timeout, idle_timeout);
-        match opening.hear(&drain).await {
-            Opened::Http1(stream, begun) => {
-                // Boxed, so that an idle connection needs only the memory of this future.
-                let served = http1(stream, begun, caller.clone(), gateway.clone(), drain.clone());
-                match Box::pin(served).await {
-                    ControlFlow::Continue(idle) => ahead = idle,
-                    ControlFlow::Break(end) => return end,
-                }
-                spoken = Spoken::Http1;
-                idle_timeout = limits.idle_timeout.saturating_sub(BUFFERS_KEPT);
-            }
-            // Boxed: otherwise the more common HTTP/1.1 connections would carry its size.
-            Opened::Http2(stream) => {
-                return Box::pin(super::http2::serve(stream, caller, gateway.clone(), drain)).await;
-            }
-            Opened::Late(mut stream, late) => {
-                if late == Late::Head {
-                    say_late(&mut stream, limits.body_idle_timeout).await;
-                    Box::pin(Rest::new(stream, None).drop_all(limits)).await;
-                }
-                return End::Late(late);
-            }
-            Opened::Not(end) => {
-                if let End::Foreign(what) = end {
-                    gateway.recorder.connection_failed(what);
-                }
-                return end;
-            }
+    let opening =
+        Opening::new(Ahead::new(stream, Bytes::new()), spoken, limits.head_timeout, limits.idle_timeout);
+    ControlFlow::Break(match opening.hear(drain).await {
+        Opened::Http1(stream, begun) => return ControlFlow::Continue((Idle { stream, caller }, begun)),
+        // Boxed: otherwise the more common HTTP/1.1 connections would carry its size.
+        Opened::Http2(stream) => {
+            Box::pin(super::http2::serve(stream, caller, gateway.clone(), drain.clone())).await
         }
-    }
+        Opened::Late(mut stream, late) => {
+            if late == Late::Head {
+                say_late(&mut stream, limits.body_idle_timeout).await;
+                Box::pin(Rest::new(stream, None).drop_all(limits)).await;
+            }
+            End::Late(late)
+        }
+        Opened::Not(end) => {
+            if let End::Foreign(what) = end {
+                gateway.recorder.connection_failed(what);
+            }
+            end
+        }
+    })
 }
 
-/// How long an idle HTTP/1.1 connection keeps hyper's buffers.
-const BUFFERS_KEPT: Duration = Duration::from_secs(2);
+/// How long an idle HTTP/1.1 connection keeps its handler and hyper's buffers.
+pub(super) const BUFFERS_KEPT: Duration = Duration::from_secs(2);
 
 /// Serves HTTP/1.1 until the connection ends, or was idle for [`BUFFERS_KEPT`]. `begun`: when the first request head began.
-async fn http1(
-    stream: Ahead<Box<dyn Stream>>,
-    begun: Instant,
-    caller: Arc<Caller>,
-    gateway: Arc<Gateway>,
-    drain: Arc<Drain>,
-) -> ControlFlow<End, Ahead<Box<dyn Stream>>> {
+async fn http1(idle: Idle, begun: Instant, gateway: &Gateway, drain: &Drain) -> ControlFlow<End, Idle> {
+    let Idle { stream, caller } = idle;
     let limits = &gateway.limits;
     let idle_timeout = limits.idle_timeout.min(BUFFERS_KEPT);
     let pace = Arc::new(Pace::begun(begun, limits.head_timeout, idle_timeout));
@@ -287,16 +230,13 @@ async fn http1(
     let stream = Strict::new(stream, caller.peer, limits.head_bytes_max, aside.clone());
     let before = Before::default();
     let stream = Told::new(Paced::new(stream, pace.clone()), before.clone());
-    let next = Arc::new(Mutex::new(None::<Box<Tunnel>>));
+    let next = Mutex::new(None::<Box<Tunnel>>);
     let service = {
-        let (gateway, pace, next, aside) = (gateway.clone(), pace.clone(), next.clone(), aside.clone());
-        let (drain, requests) = (drain.clone(), AtomicUsize::new(0));
+        let (caller, pace, next, aside, before) = (&caller, &pace, &next, &aside, &before);
+        let requests = AtomicUsize::new(0);
         service_fn(move |request: http::Request<hyper::body::Incoming>| {
             pace.request();
             let number = requests.fetch_add(1, Ordering::Relaxed) + 1;
-            let (gateway, pace, caller) = (gateway.clone(), pace.clone(), caller.clone());
-            let (aside, next, before) = (aside.clone(), next.clone(), before.clone());
-            let drain = drain.clone();
             let is_chunked = request.headers().contains_key(header::TRANSFER_ENCODING);
             // HTTP/1.0 has no interim responses.
             let interim = (request.version() == Version::HTTP_11).then(Arc::<Interim>::default);
@@ -304,8 +244,8 @@ async fn http1(
                 panic_point("connection");
                 // Not before the first poll: until then, hyper reads what has come of a body that is refused here.
                 let request = request.map(|body| Some(Incoming::Http1(body)));
-                let begun = journey::begin(&gateway, &caller, request);
-                let mut answer = pin!(journey::answer(&gateway, begun, interim.clone()));
+                let begun = journey::begin(gateway, caller, request);
+                let mut answer = pin!(journey::answer(gateway, begun, interim.clone()));
                 let mut answered = match interim {
                     Some(interim) => {
                         poll_fn(|cx| interim.poll_answer(answer.as_mut(), cx, |it| before.tell(&it))).await
@@ -323,13 +263,12 @@ async fn http1(
                 if let Some(tunnel) = answered.body_mut().take_tunnel() {
                     *next.lock() = Some(tunnel);
                 }
-                Ok::<_, Infallible>(answered.map(|body| Watch::new(body, pace)))
+                Ok::<_, Infallible>(answered.map(|body| Watch::new(body, pace.clone())))
             }
         })
     };
     let mut builder = http1::Builder::new();
     builder
-        .timer(TokioTimer::new())
         .header_read_timeout(None)
         .half_close(false)
         .max_buf_size(limits.head_bytes_max.max(BUFFER_BYTES_MIN))
@@ -363,7 +302,10 @@ async fn http1(
     let mut stream = parts.io.into_inner();
     if let End::Late(Late::Idle) = end {
         let stream = stream.into_inner().into_inner().into_inner().into_inner();
-        return ControlFlow::Continue(Ahead::new(stream, parts.read_buf));
+        return ControlFlow::Continue(Idle {
+            stream: Ahead::new(stream, parts.read_buf),
+            caller: caller.clone(),
+        });
     }
     let tunnel = next.lock().take();
     if let (End::Closed, Some(tunnel)) = (&end, tunnel) {

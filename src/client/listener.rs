@@ -1,5 +1,5 @@
 //! Accepts connections for one data-plane thread: an actor that owns one accept loop per port and supervises the
-//! connections.
+//! handlers.
 //!
 //! The node owns the sockets, so a restarted listener continues with the same accept queues. A connection is counted against
 //! `Budget` before anything is spawned for it.
@@ -20,7 +20,8 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tracing::{error, warn};
 
-use super::connection::{self, Accepted, ConnectionActor, Entrance};
+use super::connection::{Accepted, Entrance};
+use super::handler::Handlers;
 use crate::journey::Gateway;
 use crate::restarts::{Restart, Restarts};
 
@@ -143,7 +144,7 @@ struct AcceptLoop {
     door: Door,
     gateway: Arc<Gateway>,
     budget: Budget,
-    open: Arc<watch::Sender<u32>>,
+    handlers: Arc<Handlers>,
     closing: watch::Receiver<bool>,
 }
 
@@ -158,16 +159,17 @@ pub struct State {
     /// One per socket.
     loops: Vec<AcceptLoop>,
     gateway: Arc<Gateway>,
-    open: Arc<watch::Sender<u32>>,
+    handlers: Arc<Handlers>,
     /// Set to true: the accept loops close their sockets.
     closing: watch::Sender<bool>,
     restarts: Restarts,
 }
 
-/// Stops the accept loops, however the actor ends, and so releases the sockets.
+/// However the actor ends: releases the sockets, and closes the connections.
 impl Drop for State {
     fn drop(&mut self) {
         self.accepting.iter().for_each(JoinHandle::abort);
+        self.handlers.stop();
     }
 }
 
@@ -182,13 +184,13 @@ impl Actor for ListenerActor {
 
     async fn pre_start(&self, me: ActorRef<Msg>, arguments: Arguments) -> Result<State, ActorProcessingErr> {
         let Arguments { doors, gateway, budget, open } = arguments;
-        let open = Arc::new(open);
+        let handlers = Handlers::new(gateway.clone(), me.get_cell(), open);
         let (closing, closed) = watch::channel(false);
         let accept_loop = |door| AcceptLoop {
             door,
             gateway: gateway.clone(),
             budget: budget.clone(),
-            open: open.clone(),
+            handlers: handlers.clone(),
             closing: closed.clone(),
         };
         let loops: Vec<AcceptLoop> = doors.into_iter().map(accept_loop).collect();
@@ -197,7 +199,7 @@ impl Actor for ListenerActor {
             .enumerate()
             .map(|(place, accept_loop)| begin(place, accept_loop, me.clone()))
             .collect();
-        Ok(State { accepting, loops, gateway, open, closing, restarts: Restarts::default() })
+        Ok(State { accepting, loops, gateway, handlers, closing, restarts: Restarts::default() })
     }
 
     async fn handle(&self, me: ActorRef<Msg>, msg: Msg, state: &mut State) -> Result<(), ActorProcessingErr> {
@@ -210,10 +212,7 @@ impl Actor for ListenerActor {
                 }
                 // The node may have stopped waiting.
                 let _ = closed.send(());
-                for connection in me.get_cell().get_children() {
-                    // Fails if the connection has just ended.
-                    let _ = connection.send_message(connection::Msg::Drain);
-                }
+                state.handlers.drain();
                 Ok(())
             }
             Msg::Panicked(..) if *state.closing.borrow() => Ok(()),
@@ -233,23 +232,11 @@ impl Actor for ListenerActor {
         &self,
         _: ActorRef<Msg>,
         event: SupervisionEvent,
-        state: &mut State,
+        _: &mut State,
     ) -> Result<(), ActorProcessingErr> {
-        match event {
-            SupervisionEvent::ActorFailed(_, reason) => {
-                error!(%reason, "connection actor failed");
-                state.open.send_modify(|open| *open = open.saturating_sub(1));
-            }
-            SupervisionEvent::ActorTerminated(..) => {
-                state.open.send_modify(|open| *open = open.saturating_sub(1))
-            }
-            SupervisionEvent::ActorStarted(_) | SupervisionEvent::ProcessGroupChanged(_) => {}
+        if let SupervisionEvent::ActorFailed(_, reason) = event {
+            error!(%reason, "connection handler failed");
         }
-        Ok(())
-    }
-
-    async fn post_stop(&self, me: ActorRef<Msg>, _: &mut State) -> Result<(), ActorProcessingErr> {
-        me.get_cell().stop_children(None);
         Ok(())
     }
 }
@@ -264,7 +251,7 @@ const QUEUE_SEEN_WITHIN: Duration = Duration::from_millis(1);
 
 /// Spawns an accept loop. A panic is reported as a message.
 fn begin(place: usize, accept_loop: &AcceptLoop, me: ActorRef<Msg>) -> JoinHandle<()> {
-    let accepting = AssertUnwindSafe(accept(accept_loop.clone(), me.get_cell())).catch_unwind();
+    let accepting = AssertUnwindSafe(accept(accept_loop.clone())).catch_unwind();
     tokio::spawn(async move {
         if let Err(panic) = accepting.await {
             // The actor may have stopped already.
@@ -275,7 +262,7 @@ fn begin(place: usize, accept_loop: &AcceptLoop, me: ActorRef<Msg>) -> JoinHandl
 
 /// Accepts connections until told to close. Then accepts those that the kernel has already queued, because their clients may
 /// have sent a request. Later connections are refused by the kernel.
-async fn accept(accept_loop: AcceptLoop, me: ActorCell) {
+async fn accept(accept_loop: AcceptLoop) {
     let mut closing = accept_loop.closing.clone();
     // An aborted earlier loop may still hold the lock until its next await.
     let mut socket = accept_loop.door.socket.lock().await;
@@ -291,7 +278,7 @@ async fn accept(accept_loop: AcceptLoop, me: ActorCell) {
         match accepted {
             Ok((stream, peer)) => {
                 back_off = BACK_OFF_MIN;
-                accept_loop.spawn_connection(stream, peer, &me).await;
+                accept_loop.hand_over(stream, peer).await;
             }
             Err(error) if concerns_one_client(&error) => {}
             Err(error) => {
@@ -303,7 +290,7 @@ async fn accept(accept_loop: AcceptLoop, me: ActorCell) {
     }
     for _ in 0..QUEUE_MAX {
         match timeout(QUEUE_SEEN_WITHIN, listening.accept()).await {
-            Ok(Ok((stream, peer))) => accept_loop.spawn_connection(stream, peer, &me).await,
+            Ok(Ok((stream, peer))) => accept_loop.hand_over(stream, peer).await,
             Ok(Err(error)) if concerns_one_client(&error) => {}
             _ => break,
         }
@@ -312,18 +299,12 @@ async fn accept(accept_loop: AcceptLoop, me: ActorCell) {
 }
 
 impl AcceptLoop {
-    async fn spawn_connection(&self, stream: Box<dyn Stream>, peer: SocketAddr, me: &ActorCell) {
+    async fn hand_over(&self, stream: Box<dyn Stream>, peer: SocketAddr) {
         panic_point("listener");
         let Ok(permit) = self.budget.places.clone().try_acquire_owned() else {
             return self.gateway.recorder.connection_refused();
         };
-        let (gateway, entrance) = (self.gateway.clone(), self.door.entrance.clone());
-        let accepted = Accepted { stream, peer, gateway, permit, entrance };
-        self.open.send_modify(|open| *open += 1);
-        if let Err(error) = Actor::spawn_linked(None, ConnectionActor, accepted, me.clone()).await {
-            self.open.send_modify(|open| *open = open.saturating_sub(1));
-            warn!(%error, "connection actor did not start");
-        }
+        self.handlers.accept(Accepted { stream, peer, entrance: self.door.entrance.clone() }, permit).await;
     }
 }
 
@@ -343,7 +324,9 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
-    use crate::journey::tests::quiet_gateway;
+    use crate::client::connection::BUFFERS_KEPT;
+    use crate::client::handler::SPARE_MAX;
+    use crate::journey::tests::{Node, quiet_gateway};
     use crate::telemetry::Telemetry;
 
     /// A socket whose connections come from a channel.
@@ -363,25 +346,6 @@ mod tests {
         }
         fn local_addr(&self) -> SocketAddr {
             ([127, 0, 0, 1], 80).into()
-        }
-    }
-
-    struct Node;
-
-    impl Actor for Node {
-        type Msg = ();
-        type State = ();
-        type Arguments = ();
-        async fn pre_start(&self, _: ActorRef<()>, (): ()) -> Result<(), ActorProcessingErr> {
-            Ok(())
-        }
-        async fn handle_supervisor_evt(
-            &self,
-            _: ActorRef<()>,
-            _: SupervisionEvent,
-            (): &mut (),
-        ) -> Result<(), ActorProcessingErr> {
-            Ok(())
         }
     }
 
@@ -417,13 +381,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_listener_that_drains_closes_its_socket_and_serves_who_is_in_the_queue() {
         // given a client in the accept queue that has sent its request
-        let (clients, socket) = mpsc::channel(8);
-        let telemetry = Telemetry::new();
-        let (node, _) = Actor::spawn(None, Node, ()).await.expect("the node starts");
-        let door = Door::new(Box::new(Channel(socket)), Entrance::default());
-        let listener =
-            Listener::start(vec![door], quiet_gateway(&telemetry), Budget::new(8), node.get_cell()).await;
-        let listener = listener.expect("the listener starts");
+        let (clients, listener) = listening(&Telemetry::new()).await;
         sleep(Duration::from_millis(1)).await;
         let (mut client, theirs) = tokio::io::duplex(1 << 16);
         client.write_all(b"GET /v1 HTTP/1.1\r\nhost: api.test\r\n\r\n").await.expect("written");
@@ -435,6 +393,104 @@ mod tests {
         client.read_to_string(&mut answer).await.expect("an answer, and the end");
         assert!(answer.starts_with("HTTP/1.1 502"), "{answer}");
         assert!(clients.is_closed());
+    }
+
+    /// A listener with room for many connections.
+    async fn listening(telemetry: &Telemetry) -> (mpsc::Sender<DuplexStream>, Listener) {
+        let (clients, socket) = mpsc::channel(8);
+        let (node, _) = Actor::spawn(None, Node, ()).await.expect("the node starts");
+        let door = Door::new(Box::new(Channel(socket)), Entrance::default());
+        let listener =
+            Listener::start(vec![door], quiet_gateway(telemetry), Budget::new(1000), node.get_cell());
+        (clients, listener.await.expect("the listener starts"))
+    }
+
+    const GET: &[u8] = b"GET /v1 HTTP/1.1\r\nhost: api.test\r\n\r\n";
+
+    async fn is_answered(client: &mut DuplexStream) -> bool {
+        let mut answer = [0; 4096];
+        client.read(&mut answer).await.is_ok() && answer.starts_with(b"HTTP/1.1 50")
+    }
+
+    /// Connections that have had a request, and have been idle for so long that they have no handler.
+    async fn idle(clients: &mpsc::Sender<DuplexStream>, count: usize) -> Vec<DuplexStream> {
+        let mut idle = Vec::new();
+        for _ in 0..count {
+            idle.push(connect(clients).await);
+        }
+        for client in &mut idle {
+            client.write_all(GET).await.expect("written");
+            assert!(is_answered(client).await);
+        }
+        sleep(BUFFERS_KEPT * 2).await;
+        idle
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_handler_serves_one_connection_after_the_other() {
+        let (clients, listener) = listening(&Telemetry::new()).await;
+        for _ in 0..3 {
+            let mut client = connect(&clients).await;
+            client.write_all(GET).await.expect("written");
+            assert!(is_answered(&mut client).await);
+            drop(client);
+            sleep(Duration::from_millis(1)).await;
+            assert_eq!(listener.cell().get_children().len(), 1);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_connection_has_no_handler_until_its_next_request() {
+        // given more idle connections than handlers
+        let telemetry = Telemetry::new();
+        let (clients, listener) = listening(&telemetry).await;
+        let mut idle = idle(&clients, 2 * SPARE_MAX).await;
+        assert_eq!(listener.cell().get_children().len(), SPARE_MAX);
+        // when all send again
+        for client in &mut idle {
+            client.write_all(GET).await.expect("written");
+        }
+        // then all are answered, and each is counted once
+        for client in &mut idle {
+            assert!(is_answered(client).await);
+        }
+        assert_eq!(telemetry.summary().connections, idle.len() as u64);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_drain_closes_idle_connections_and_answers_one_that_has_just_sent() {
+        // given two idle connections
+        let (node, _) = Actor::spawn(None, Node, ()).await.expect("the node starts");
+        let (gateway, (open, counted)) = (quiet_gateway(&Telemetry::new()), watch::channel(0));
+        let handlers = Handlers::new(gateway.clone(), node.get_cell(), open);
+        let ((clients, socket), (_closes, closing)) = (mpsc::channel(8), watch::channel(false));
+        let door = Door::new(Box::new(Channel(socket)), Entrance::default());
+        tokio::spawn(accept(AcceptLoop {
+            door,
+            gateway,
+            budget: Budget::new(8),
+            handlers: handlers.clone(),
+            closing,
+        }));
+        let mut idle = idle(&clients, 2).await;
+        // when one sends, and has no handler yet when the handlers are told to drain
+        idle[0].write_all(GET).await.expect("written");
+        handlers.drain();
+        // then it is answered, and both are closed
+        assert!(is_answered(&mut idle[0]).await);
+        assert!(is_closed(&mut idle[0]).await && is_closed(&mut idle[1]).await);
+        sleep(Duration::from_millis(1)).await;
+        assert_eq!(*counted.borrow(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_connections_end_with_a_listener_that_is_killed() {
+        let telemetry = Telemetry::new();
+        let (clients, listener) = listening(&telemetry).await;
+        let mut idle = idle(&clients, 1).await;
+        listener.actor.kill();
+        assert!(is_closed(&mut idle[0]).await);
+        assert_eq!(telemetry.summary().connections, 0);
     }
 
     /// Like [`Channel`]. `None`: a client that disconnected before it was accepted.
@@ -469,10 +525,10 @@ mod tests {
             door: Door::new(Box::new(Fickle(socket)), Entrance::default()),
             gateway: quiet_gateway(&telemetry),
             budget: Budget::new(8),
-            open: Arc::new(watch::channel(0).0),
+            handlers: Handlers::new(quiet_gateway(&telemetry), node.get_cell(), watch::Sender::new(0)),
             closing: watch::channel(true).1,
         };
-        accept(accept_loop, node.get_cell()).await;
+        accept(accept_loop).await;
         // then the other client gets its response, and new connections are refused
         let mut answer = String::new();
         client.read_to_string(&mut answer).await.expect("an answer, and the end");

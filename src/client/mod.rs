@@ -1,12 +1,16 @@
 //! Accepts client connections and reads requests from them.
 //!
 //! ```text
-//! listener (actor)  accepts within the process's budget; supervises its connections
-//! connection (actor)  one client: PROXY protocol, TLS, then HTTP/1.1 or HTTP/2, each request through the journey
+//! listener (actor)  accepts within the process's budget; supervises its handlers
+//! handler (actor)   serves one connection at a time
+//! connection        PROXY protocol, TLS, then HTTP/1.1 or HTTP/2, each request through the journey
 //! ```
 
 /// One client's connection.
 pub mod connection;
+
+/// The actors that serve connections.
+pub(crate) mod handler;
 
 /// Works around gaps in hyper's HTTP/1.1.
 mod http1;

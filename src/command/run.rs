@@ -114,7 +114,7 @@ pub fn log_to_stderr(log: &LogFile) -> Result<(), String> {
 
 /// What is hidden of libraries, unless the operator's filter names them or enables `debug` for everything. The Raft library logs each
 /// of its steps at every level, and this program logs what an operator needs to know of them. The actors' library describes each actor
-/// for its own lines, which is work for nothing at each new connection: it has an actor.
+/// for its own lines, which is work for nothing at each new connection handler.
 const HIDDEN: [(&str, &str); 2] = [(LOG_TARGET, "off"), ("ractor", "warn")];
 
 /// The operator's filter.

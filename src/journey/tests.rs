@@ -18,7 +18,7 @@ use config::path::Path;
 use config::route::{Access, Match, Route};
 use config::upstream::{Endpoint, Upstream};
 use parking_lot::Mutex;
-use ractor::{Actor, ActorRef};
+use ractor::{Actor, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep};
@@ -26,7 +26,8 @@ use tokio::time::{Instant, sleep};
 use super::Gateway;
 use crate::auth::secrets::Secret;
 use crate::auth::{AccessRule, Logins, Looked, Tokens};
-use crate::client::connection::{Accepted, ConnectionActor, Entrance, Msg};
+use crate::client::connection::{Accepted, Entrance};
+use crate::client::handler::Handlers;
 use crate::evidence::Checks;
 use crate::message::caller::Proxies;
 use crate::message::received::{Received, RequestIds};
@@ -302,7 +303,7 @@ fn gateway(net: Arc<dyn Net>, rule: Arc<RouteRule>, telemetry: &Telemetry) -> Ar
 /// A client at its connection, and all that it can see.
 pub(crate) struct Client {
     pub(crate) stream: DuplexStream,
-    actor: ActorRef<Msg>,
+    handlers: Arc<Handlers>,
     net: Arc<TestNet>,
     pub(crate) telemetry: Telemetry,
     gateway: Arc<Gateway>,
@@ -337,20 +338,20 @@ impl Client {
         let (stream, theirs) = tokio::io::duplex(1 << 16);
         let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().expect("one is free");
         let peer = ([192, 0, 2, 9], 4000).into();
-        let accepted =
-            Accepted { stream: Box::new(theirs), peer, gateway: gateway.clone(), permit, entrance };
-        let (actor, _) = Actor::spawn(None, ConnectionActor, accepted).await.expect("the actor starts");
-        Self { stream, actor, net, telemetry, gateway }
+        let (node, _) = Actor::spawn(None, Node, ()).await.expect("the node starts");
+        let handlers = Handlers::new(gateway.clone(), node.get_cell(), tokio::sync::watch::Sender::new(0));
+        handlers.accept(Accepted { stream: Box::new(theirs), peer, entrance }, permit).await;
+        Self { stream, handlers, net, telemetry, gateway }
     }
 
     /// Lets the connection end after its requests.
     pub(crate) fn drain(&self) {
-        self.actor.send_message(Msg::Drain).expect("the actor lives");
+        self.handlers.drain();
     }
 
     /// Closes the connection.
     pub(crate) fn cut(&self) {
-        self.actor.stop(None);
+        self.handlers.stop();
     }
 
     async fn send(&mut self, text: &str) {
@@ -377,6 +378,26 @@ impl Client {
 
     pub(crate) fn seen(&self) -> Vec<String> {
         self.net.seen.lock().clone()
+    }
+}
+
+/// A supervisor that outlives its children.
+pub(crate) struct Node;
+
+impl Actor for Node {
+    type Msg = ();
+    type State = ();
+    type Arguments = ();
+    async fn pre_start(&self, _: ActorRef<()>, (): ()) -> Result<(), ActorProcessingErr> {
+        Ok(())
+    }
+    async fn handle_supervisor_evt(
+        &self,
+        _: ActorRef<()>,
+        _: SupervisionEvent,
+        (): &mut (),
+    ) -> Result<(), ActorProcessingErr> {
+        Ok(())
     }
 }
 

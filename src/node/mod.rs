@@ -4,7 +4,7 @@
 //! run ── replica (domains of its own)
 //!     ├─ tree (actor): quota, routes, providers            the calling domain
 //!     ├─ admin API                                         the calling domain
-//!     └─ worker 0 … n (actor each): listener ─ connections   a domain each
+//!     └─ worker 0 … n (actor each): listener ─ handlers      a domain each
 //! ```
 
 mod tree;

@@ -5,7 +5,7 @@
 - Nobody asks.
 - One tenant asks every 2 s.
 - 1000 tenants ask every 2 s each.
-- Connections are open, and nothing is sent over them.
+- Connections are open, and nothing is sent over them. Then they are closed.
 
 Figures of the first three are for the whole cluster. Everything is on loopback, and ends with this process.
 """
@@ -28,8 +28,8 @@ routes:
   - {name: all, match: {path: /}, respond: {status: 200, body: ok}, access: {issuers: [dev]}, quotas: [per-tenant]}
 """
 EVERY_S = 2
-# Hyper's buffers are given back after 2 s.
-REST_S = 4
+# A connection frees its buffers after 2 s, and the allocator gives them back some seconds later.
+REST_S = 15
 
 
 def used(nodes):
@@ -87,8 +87,11 @@ def measure(nodes, secret, options):
     for number in range(options.connections):
         connections.append(Connection(nodes[0].http))
         get(connections[-1], tokens[number % len(tokens)])
-    time.sleep(REST_S)
-    row(f"memory for each of {options.connections}, after a request", f"{(nodes[0].memory() - before) / options.connections / 1000:.1f} kB")
+    for when in "idle after a request", "closed":
+        time.sleep(REST_S)
+        row(f"memory for each of {options.connections}, {when}", f"{(nodes[0].memory() - before) / options.connections / 1000:.1f} kB")
+        for connection in connections:
+            connection.socket.close()
 
 
 def main():

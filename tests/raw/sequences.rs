@@ -21,11 +21,9 @@ pub struct Held {
 impl Bench {
     pub fn held(&self) -> Held {
         let process = format!("/proc/{}", self.cluster.pid(0));
-        let status = std::fs::read_to_string(format!("{process}/status")).expect("it runs");
-        let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix(" kB"));
         Held {
             descriptors: std::fs::read_dir(format!("{process}/fd")).expect("it runs").count(),
-            resident_kib: resident.and_then(|kib| kib.trim().parse().ok()).expect("a number"),
+            resident_kib: self.cluster.memory_kib(0),
         }
     }
 

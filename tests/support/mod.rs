@@ -547,6 +547,13 @@ impl Cluster {
         self.nodes[index].child.as_ref().expect("it is running").id()
     }
 
+    /// A node's resident memory.
+    pub fn memory_kib(&self, index: usize) -> usize {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid(index))).expect("it runs");
+        let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix(" kB"));
+        resident.and_then(|kib| kib.trim().parse().ok()).expect("a number")
+    }
+
     pub fn signal(&self, index: usize, signal: rustix::process::Signal) {
         let child = self.nodes[index].child.as_ref().expect("it is running");
         let pid = rustix::process::Pid::from_child(child);

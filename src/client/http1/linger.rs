@@ -5,6 +5,7 @@
 //! 9.6).
 
 use std::future::poll_fn;
+use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
@@ -35,11 +36,10 @@ impl<S: AsyncRead + Unpin> Rest<S> {
     pub(crate) async fn drop_all(mut self, limits: &Limits) {
         // If the task has used up its tokio budget, reads return `Pending` even if there is data.
         tokio::task::yield_now().await;
-        let mut piece = [0; PIECE_BYTES];
         let mut left_bytes = limits.linger_bytes_max;
         let all = async {
             while left_bytes > 0 {
-                let Ok(Some(count)) = timeout(SILENCE_MAX, self.read(&mut piece)).await else { return };
+                let Ok(Some(count)) = timeout(SILENCE_MAX, self.read()).await else { return };
                 left_bytes = left_bytes.saturating_sub(count as u64);
             }
         };
@@ -48,9 +48,10 @@ impl<S: AsyncRead + Unpin> Rest<S> {
     }
 
     /// Returns the number of bytes read. `None`: there is nothing more to wait for.
-    async fn read(&mut self, piece: &mut [u8]) -> Option<usize> {
+    async fn read(&mut self) -> Option<usize> {
         poll_fn(|cx| {
-            let mut buf = ReadBuf::new(piece);
+            let mut piece = [MaybeUninit::uninit(); PIECE_BYTES];
+            let mut buf = ReadBuf::uninit(&mut piece);
             match Pin::new(&mut self.stream).poll_read(cx, &mut buf) {
                 Poll::Pending if self.scan.as_ref().is_some_and(Scan::is_between_requests) => {
                     Poll::Ready(None)
