@@ -465,12 +465,14 @@ fn mark(headers: &mut HeaderMap, id: RequestId, standings: &[Standing]) {
     }
     // A quota's name is plain ASCII without quotes, so both are structured field lists.
     let limit = listed(standings, |text, standing| {
-        write!(text, "\"{}\";r={}", standing.quota.name.as_str(), standing.left)?;
-        if standing.left > 0 { Ok(()) } else { write!(text, ";t={}", standing.reset_s.max(1)) }
+        parameter(text, b'r', standing.left);
+        if standing.left == 0 {
+            parameter(text, b't', standing.reset_s.max(1));
+        }
     });
     let policy = listed(standings, |text, standing| {
-        let (name, q, w) = (standing.quota.name.as_str(), standing.limit.burst, window_s(standing));
-        write!(text, "\"{name}\";q={q};w={w}")
+        parameter(text, b'q', standing.limit.burst);
+        parameter(text, b'w', window_s(standing));
     });
     if let (Some(limit), Some(policy)) = (limit, policy) {
         headers.insert(RATE_LIMIT, limit);
@@ -478,20 +480,26 @@ fn mark(headers: &mut HeaderMap, id: RequestId, standings: &[Standing]) {
     }
 }
 
-/// One item a standing, comma separated.
-fn listed(
-    standings: &[Standing],
-    item: impl Fn(&mut BytesMut, &Standing) -> std::fmt::Result,
-) -> Option<HeaderValue> {
+/// The quoted name of each quota with its parameters, comma separated.
+fn listed(standings: &[Standing], parameters: impl Fn(&mut BytesMut, &Standing)) -> Option<HeaderValue> {
     header_values::value(|text| {
         for (place, standing) in standings.iter().enumerate() {
             if place > 0 {
-                text.write_str(", ")?;
+                text.extend_from_slice(b", ");
             }
-            item(text, standing)?;
+            text.extend_from_slice(b"\"");
+            text.extend_from_slice(standing.quota.name.as_str().as_bytes());
+            text.extend_from_slice(b"\"");
+            parameters(text, standing);
         }
         Ok(())
     })
+}
+
+/// Appends `;name=value`.
+fn parameter(text: &mut BytesMut, name: u8, value: u64) {
+    text.extend_from_slice(&[b';', name, b'=']);
+    text.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
 }
 
 /// Seconds in which an empty bucket is full again, rounded up.

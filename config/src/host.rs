@@ -19,8 +19,8 @@ pub fn compared(host: &str) -> Option<Cow<'_, str>> {
     }
     let name = host.strip_suffix('.').unwrap_or(host);
     let in_label = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
-    let is_label = |label: &str| !label.is_empty() && label.bytes().all(in_label);
-    if !name.split('.').all(is_label) {
+    let is_label = |label: &[u8]| !label.is_empty() && label.iter().copied().all(in_label);
+    if !name.as_bytes().split(|b| *b == b'.').all(is_label) {
         return None;
     }
     let is_lower = !name.bytes().any(|b| b.is_ascii_uppercase());

@@ -83,7 +83,9 @@ fn authorization(headers: &HeaderMap) -> Result<Option<Credential<'_>>, AuthRefu
             return Err(AuthRefusal::Malformed { reason: "more than one Authorization header" });
         }
     };
-    let text = field.to_str().map_err(|_| AuthRefusal::Malformed { reason: "not visible ASCII" })?;
+    // Tokens are long, and `to_str` looks at one byte at a time. No header value has control characters.
+    let text = std::str::from_utf8(field.as_bytes()).ok().filter(|text| text.is_ascii());
+    let text = text.ok_or(AuthRefusal::Malformed { reason: "not visible ASCII" })?;
     let (scheme, rest) = text.split_once(' ').unwrap_or((text, ""));
     let value = rest.trim_matches(' ');
     if scheme.eq_ignore_ascii_case("basic") {
@@ -92,8 +94,7 @@ fn authorization(headers: &HeaderMap) -> Result<Option<Credential<'_>>, AuthRefu
     if !scheme.eq_ignore_ascii_case("bearer") {
         return Ok(None);
     }
-    // Bytes, not characters: the text is ASCII, and this runs for each request.
-    if value.is_empty() || value.bytes().any(|b| matches!(b, b' ' | b'\t' | b',')) {
+    if value.is_empty() || memchr::memchr3(b' ', b'\t', b',', value.as_bytes()).is_some() {
         return Err(AuthRefusal::Malformed { reason: "not one token after Bearer" });
     }
     Ok(Some(Credential { text: value.into(), user: None }))

@@ -14,7 +14,7 @@ use std::io;
 use std::sync::Arc;
 
 use cluster::state::ids::{LimitId, Revision};
-use cluster::state::key::{KeyValues, key, limit_id};
+use cluster::state::key::{KeyValues, key_in, limit_id};
 use config::access::{CredentialPlace, TokenAccess};
 use config::action::{Action, ChosenBy, Partition, PartitionBy, Split, SplitBy};
 use config::flag::{Flag, FlagName};
@@ -452,6 +452,7 @@ fn host_of(route: &Route) -> Result<Option<HeaderValue>, String> {
 
 /// Computes a request's bucket. Allocates only for claims and headers.
 fn key_of(quota: Arc<Quota>, secret: [u8; 16]) -> KeyOf {
+    let limit = limit_id(&quota);
     let others: Vec<KeyPart> = quota
         .key
         .iter()
@@ -476,7 +477,7 @@ fn key_of(quota: Arc<Quota>, secret: [u8; 16]) -> KeyOf {
             address: Some(received.address()),
             others: &others,
         };
-        key(&secret, &quota, &values)
+        key_in(limit, &secret, &quota, &values)
     })
 }
 

@@ -116,18 +116,24 @@ pub fn share(secret: &[u8; 16], draw: Draw<'_>, drawn: Drawn<'_>) -> u64 {
 /// Key spaces of addresses and headers without an authenticated part are folded into `Key::SHARED_SLOTS` slots, for good:
 /// a key that moved between a slot and a bucket of its own would get a second burst.
 pub fn key(secret: &[u8; 16], quota: &Quota, values: &KeyValues<'_>) -> Key {
-    let limit = limit_id(quota);
+    key_in(limit_id(quota), secret, quota, values)
+}
+
+/// As [`key`], for a caller that knows the quota's [`limit_id`].
+pub fn key_in(limit: LimitId, secret: &[u8; 16], quota: &Quota, values: &KeyValues<'_>) -> Key {
+    let tenant = values.tenant.filter(|_| quota.key.contains(&KeyPart::Tenant));
+    let tenant = tenant.map_or(0, |tenant| tenant_hash(secret, tenant));
+    if quota.key == [KeyPart::Tenant] && tenant != 0 {
+        return Key { limit, tenant, value: tenant };
+    }
     let mut parts = Parts::under(secret);
     parts.0.write_u8(b'K');
     parts.0.write(&limit.0.to_le_bytes());
-    let (mut tenant, mut others) = (0, values.others.iter());
+    let mut others = values.others.iter();
     for part in &quota.key {
         parts.0.write_u8(part_tag(part));
         match part {
-            KeyPart::Tenant => {
-                parts.text(values.tenant);
-                tenant = values.tenant.map_or(0, |tenant| tenant_hash(secret, tenant));
-            }
+            KeyPart::Tenant => parts.text(values.tenant),
             KeyPart::Client => parts.text(values.client),
             KeyPart::Route => parts.text(values.route),
             KeyPart::Address => parts.address(values.address),
@@ -135,9 +141,6 @@ pub fn key(secret: &[u8; 16], quota: &Quota, values: &KeyValues<'_>) -> Key {
                 parts.text(others.next().and_then(|value| value.as_deref()));
             }
         }
-    }
-    if quota.key == [KeyPart::Tenant] && tenant != 0 {
-        return Key { limit, tenant, value: tenant };
     }
     let hash = parts.0.finish();
     let shared = quota.is_screen() && quota.key.iter().any(KeyPart::is_free);
