@@ -88,14 +88,11 @@ impl Demo {
             self.upgrade_from.map(|old| old.canonicalize().map_err(|e| format!("{}: {e}", old.display())));
         let old = old.transpose()?;
         let mut scene = match self.scenario {
+            Scenario::Mixed if old.is_some() => players::UPGRADE,
             Scenario::Mixed | Scenario::Overload => players::MIXED,
             Scenario::Tiny => players::TINY,
             Scenario::Skew => players::SKEW,
         };
-        if old.is_some() {
-            // A node that ends leaves some tokens unused until the others have them.
-            scene.floor_per_mille -= 20;
-        }
         scene.floor_per_mille = self.floor.map_or(scene.floor_per_mille, |percent| u64::from(percent) * 10);
         let document = if self.scenario == Scenario::Overload {
             let players = [&players::CALM[..], &[players::GREEDY, players::KNOCKING]].concat();

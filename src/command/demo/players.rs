@@ -125,6 +125,14 @@ pub const MIXED: Scene = Scene {
     each_node_within: None,
 };
 
+/// The same without the busiest tenant: nodes start all the time, and the others serve their requests.
+pub const UPGRADE: Scene = Scene {
+    players: MIXED.players.split_at(1).1,
+    // A node that ends leaves some tokens unused until the others have them.
+    floor_per_mille: 970,
+    ..MIXED
+};
+
 /// Fewer tokens a second than there are nodes. Requests come 29 times a second: with 30, even a perfect bucket would give all
 /// tokens to the same nodes.
 pub const TINY: Scene = Scene {
