@@ -18,6 +18,7 @@ import random
 import re
 import signal
 import statistics
+import sys
 import time
 
 from cluster import NODES, cluster, run, tenant, token, until
@@ -101,9 +102,9 @@ class Load:
                 return await self.send(who, number, token)
             writer.write(b"GET / HTTP/1.1\r\nhost: a\r\nauthorization: Bearer " + token + b"\r\n\r\n")
             head = await reader.readuntil(b"\r\n\r\n")
-            await reader.readexactly(int(re.search(rb"content-length: (\d+)", head)[1]))
+            body = await reader.readexactly(int(re.search(rb"content-length: (\d+)", head)[1]))
             idle.append((reader, writer))
-            status = head.split()[1].decode()
+            status = b" ".join([head.split()[1], *re.findall(rb"problem:([\w-]+)", body)]).decode()
         except (OSError, EOFError):
             status = "lost"
         self.answers.append(Answer(who, node, status, sent, time.monotonic()))
@@ -127,6 +128,8 @@ async def lose_leader(nodes, load, fault):
     load.ready = nodes
     await asyncio.sleep(REST_S)
     calm = [answer for answer in load.answers if answer.who.is_calm]
+    if back := [it for it in calm if it.node is leader and it.sent > begun and it.status != "200"]:
+        print(f"the old leader, ready again, refused {len(back)} from {back[0].came - begun:.2f} to {back[-1].came - begun:.2f} s", file=sys.stderr)
     is_hit = lambda answer: answer.node is leader and answer.sent < begun
     return took_s, list(itertools.filterfalse(is_hit, calm)), list(filter(is_hit, calm))
 
