@@ -1,12 +1,11 @@
 //! Nobody below its limit notices that the leader is gone: requests wait for its successor, which is elected at once.
 
-mod support;
-
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use support::{AtEnd, Cluster, GATEWAY, PATIENCE};
+
+use crate::support::{self, AtEnd, Cluster, GATEWAY, PATIENCE};
 
 /// Each sends some four requests a second, of the hundred that it may.
 const TENANTS: usize = 12;

@@ -1,11 +1,9 @@
 //! A node whose data directory is gone joins anew under its name and is brought up by a snapshot, while the others serve.
 
-mod support;
-
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use support::{AtEnd, Cluster, GATEWAY, PATIENCE};
+use crate::support::{self, AtEnd, Cluster, GATEWAY, PATIENCE};
 
 #[test]
 fn a_wiped_node_comes_back_by_a_snapshot_and_the_others_serve_all_the_time() {

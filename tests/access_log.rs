@@ -1,9 +1,8 @@
 //! The access log has a line for each request, with who, what and why; and none is lost when its file is moved.
 
-mod support;
-
 use serde_json::Value;
-use support::{Cluster, GATEWAY, quorumgate};
+
+use crate::support::{self, Cluster, GATEWAY, quorumgate};
 
 #[test]
 fn every_request_has_its_line_wherever_the_file_goes() {

@@ -1,13 +1,11 @@
 //! SIGTERM ends a node in order: it hands its leadership over, gives its leases back and ends with exit code 0. So it does
 //! while the node leaves its cluster.
-#![allow(clippy::disallowed_methods)] // Tests stand outside the product: clients of their own.
-
-mod support;
 
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use support::{Cluster, GATEWAY, PATIENCE, gateway_with_stock};
+
+use crate::support::{self, Cluster, GATEWAY, PATIENCE, gateway_with_stock};
 
 #[test]
 fn a_leader_that_is_told_to_end_hands_over_at_once_and_gives_its_leases_back() {

@@ -1,8 +1,6 @@
 //! What clients are told, through any node.
 
-mod support;
-
-use support::{Cluster, GATEWAY, request};
+use crate::support::{self, Cluster, GATEWAY, request};
 
 #[test]
 fn every_node_gives_every_answer_of_the_readme() {

@@ -1,13 +1,11 @@
 //! A node behind a balancer believes whom its file names, and nobody else: who asks is then not who connects.
-#![allow(clippy::disallowed_methods)] // Clients of the test's own.
-
-mod support;
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 
 use socket2::{Domain, Socket, Type};
-use support::{Cluster, PATIENCE};
+
+use crate::support::{self, Cluster, PATIENCE};
 
 const GATEWAY: &str = "
 upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"]}}

@@ -1,12 +1,10 @@
 //! A canary is moved by `apply` while requests come: none fails, shares follow the weights, and tenants move only where
 //! the weights move them.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use support::{AtEnd, Cluster, Upstream};
+use crate::support::{AtEnd, Cluster, Upstream};
 
 const TENANTS: usize = 100;
 

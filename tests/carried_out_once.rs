@@ -1,15 +1,11 @@
 //! A request with an `Idempotency-Key` is carried out once, to whatever node and however often it is sent, also when a node dies with it.
 
-#![allow(clippy::disallowed_methods)] // A service of its own, outside the product.
-
-mod support;
-
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use support::service::{Does, Service};
-use support::{Answer, Cluster, request};
+use crate::support::service::{Does, Service};
+use crate::support::{Answer, Cluster, request};
 
 /// How often the service got each key.
 type Paid = Arc<Mutex<BTreeMap<String, usize>>>;

@@ -1,15 +1,13 @@
 //! Certificates and their CA are replaced while the cluster serves: no leader is lost, no request fails, and what is not
 //! good never comes into force.
-#![allow(clippy::disallowed_methods)] // An operator stands outside the product: clocks and files of its own.
-
-mod support;
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use rcgen::{CertificateParams, Issuer, KeyPair};
-use support::*;
+
+use crate::support::{self, *};
 
 const DAY: Duration = Duration::from_secs(86_400);
 /// Both ends of a connection judge each other again within this; see the README.

@@ -1,11 +1,9 @@
 //! A changed limit is in force on every node at one revision, keeps what was spent, and mints nothing.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use support::{AtEnd, Cluster, GATEWAY, PATIENCE, refilled};
+use crate::support::{self, AtEnd, Cluster, GATEWAY, PATIENCE, refilled};
 
 #[test]
 fn a_changed_limit_keeps_what_was_spent() {

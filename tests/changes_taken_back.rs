@@ -1,11 +1,9 @@
 //! A change of the configuration can be looked at before, found afterwards, and taken back; one on trial goes back by itself.
 
-mod support;
-
 use std::collections::BTreeSet;
 use std::process::Output;
 
-use support::{Cluster, GATEWAY, request};
+use crate::support::{Cluster, GATEWAY, request};
 
 fn said(output: &Output) -> String {
     assert!(output.status.success(), "{output:?}");

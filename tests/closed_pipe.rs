@@ -1,8 +1,5 @@
 //! A command whose reader has gone, as in `quorumgate cluster status | head -1`, ends without a word; and one whose reader
 //! is a program prints JSON.
-#![allow(clippy::disallowed_methods)] // A node of the test's own.
-
-mod support;
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -11,7 +8,8 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use clap::CommandFactory;
-use support::{Cluster, quorumgate};
+
+use crate::support::{self, Cluster, quorumgate};
 
 /// What a shell says of a program that SIGPIPE ended.
 const READER_GONE: i32 = 141;

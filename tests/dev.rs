@@ -1,11 +1,9 @@
 //! One node in front of one's own service, without a file.
 
-mod support;
-
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use support::{PATIENCE, Upstream, port, request};
+use crate::support::{self, PATIENCE, Upstream, port, request};
 
 #[test]
 fn dev_limits_a_service_from_its_first_minute() {

@@ -1,10 +1,8 @@
 //! "In force on every node" is true when `apply` says it; and what a node cannot use of a document, it closes.
 
-mod support;
-
 use std::path::Path;
 
-use support::{Cluster, GATEWAY, OWN_SECRET, own_secret, quorumgate, request};
+use crate::support::{self, Cluster, GATEWAY, OWN_SECRET, own_secret, quorumgate, request};
 
 const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----
 MIIBbjCCAROgAwIBAgIUGK0IZxG5LTkIUlI5D8VQhqxf6yowCgYIKoZIzj0EAwIw

@@ -1,13 +1,10 @@
 //! A client that sends all of its request before it reads anything gets its answer, whoever gave it, and however early.
-#![allow(clippy::disallowed_methods)] // Clients and an upstream of the test's own.
-
-mod support;
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
-use support::{Cluster, GATEWAY, PATIENCE};
+use crate::support::{self, Cluster, GATEWAY, PATIENCE};
 
 const ATTEMPTS: usize = 10;
 

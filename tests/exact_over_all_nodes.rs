@@ -1,11 +1,9 @@
 //! A quota is exact over all nodes together, however requests are spread.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use support::{Cluster, GATEWAY, refilled};
+use crate::support::{self, Cluster, GATEWAY, refilled};
 
 #[test]
 fn five_a_minute_admits_exactly_five_of_thirty_at_once_over_three_nodes() {

@@ -1,13 +1,11 @@
 //! The README's "A cluster by hand", typed as it is printed.
 
-mod support;
-
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use support::{PATIENCE, quorumgate, request};
+use crate::support::{PATIENCE, quorumgate, request};
 
 /// Every address that the example files and the echo upstream use.
 const PORTS: [u16; 10] = [7101, 7102, 7103, 8101, 8102, 8103, 9000, 9101, 9102, 9103];

@@ -1,13 +1,10 @@
 //! A script knows by the exit code how a command went, and people read on a terminal what to do next.
-#![allow(clippy::disallowed_methods)] // A node of the test's own.
-
-mod support;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
 
-use support::{Cluster, quorumgate};
+use crate::support::{self, Cluster, quorumgate};
 
 const GATEWAY: &str = "
 upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"]}}

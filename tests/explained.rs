@@ -1,8 +1,6 @@
 //! Any node says why a request was refused, who asks most, and how the cluster is; web pages of others learn nothing.
 
-mod support;
-
-use support::{Cluster, GATEWAY, request};
+use crate::support::{self, Cluster, GATEWAY, request};
 
 #[test]
 fn a_refusal_is_explained_by_every_node() {

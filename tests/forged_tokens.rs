@@ -1,8 +1,5 @@
 //! What others have tried on gateways: tokens that are forged, confused or malformed, and headers that pretend. All of it is refused, on
 //! every node, with the same words; nothing of it reaches the service or a log.
-#![allow(clippy::disallowed_methods)] // Forgers have clocks of their own.
-
-mod support;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -11,7 +8,8 @@ use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use serde_json::{Value, json};
-use support::{Cluster, request};
+
+use crate::support::{Cluster, request};
 
 const ISSUER: &str = "https://id.example";
 

@@ -1,8 +1,6 @@
 //! Clients of both kinds of port, with both kinds of HTTP: certificates are swapped under their load, and tools that others
 //! wrote get the same answers.
 
-mod support;
-
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -18,7 +16,8 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
-use support::{AtEnd, Cluster, PATIENCE, port, quorumgate};
+
+use crate::support::{self, AtEnd, Cluster, PATIENCE, port, quorumgate};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 

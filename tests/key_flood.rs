@@ -1,7 +1,5 @@
 //! Keys that cost nothing to mint: a flood of them harms no tenant beside it, and nothing of it stays.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -11,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use quorumgate::auth::jwt::mint::{Grant, mint};
 use socket2::{Domain, Socket, Type};
-use support::{AtEnd, Cluster, PATIENCE};
+
+use crate::support::{self, AtEnd, Cluster, PATIENCE};
 
 const DOCUMENT: &str = "
 upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"], response_timeout: 5s}}

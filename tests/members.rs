@@ -2,17 +2,13 @@
 //! types; then each of three is replaced in turn, and one moves. Nobody who keeps within a limit notices, and nobody gets
 //! more than the limit.
 
-#![allow(clippy::disallowed_methods)] // Tests stand outside the product: clients of their own.
-
-mod support;
-
 use std::process::Output;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use support::{Cluster, GATEWAY, gateway_with_stock, quorumgate, request};
+use crate::support::{self, Cluster, GATEWAY, gateway_with_stock, quorumgate, request};
 
 /// Of the quota `tight`.
 const RATE: f64 = 20.0;

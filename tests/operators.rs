@@ -1,12 +1,10 @@
 //! Operators on other machines need TLS and a token or a certificate, do what their role permits, and all of it can be read afterwards.
 
-mod support;
-
 use std::process::{Command, Output};
 use std::time::Instant;
 
-use support::signer::Signer;
-use support::{Cluster, GATEWAY, PATIENCE, ok, port, refused, request};
+use crate::support::signer::Signer;
+use crate::support::{self, Cluster, GATEWAY, PATIENCE, ok, port, refused, request};
 
 /// Opens the admin API of the only node to other machines, and returns its port there.
 ///

@@ -1,13 +1,11 @@
 //! A panic in each part of a node in turn: what starts again, what clients see. Only a build with debug assertions has a way
 //! to make a node panic.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use support::{Cluster, GATEWAY, PATIENCE, request};
+use crate::support::{self, Cluster, GATEWAY, PATIENCE, request};
 
 fn arm(cluster: &Cluster, index: usize, part: &str, times: u32) {
     let path = format!("/v1/test/panic/{part}/{times}");

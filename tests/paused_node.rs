@@ -1,12 +1,11 @@
 //! A node that stands still for ten seconds and then goes on admits nothing that its leases no longer cover.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use support::{Cluster, GATEWAY, PATIENCE};
+
+use crate::support::{self, Cluster, GATEWAY, PATIENCE};
 
 #[test]
 fn a_paused_follower_does_not_spend_leases_that_the_cluster_has_written_off() {

@@ -1,10 +1,6 @@
 //! An issuer without keys in the configuration: the cluster has those that its provider publishes, also when these change, and
 //! when the provider is gone.
 
-#![allow(clippy::disallowed_methods)] // A provider of its own, outside the product.
-
-mod support;
-
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -12,8 +8,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use support::signer::Signer;
-use support::{Answer, Cluster, PATIENCE};
+
+use crate::support::signer::Signer;
+use crate::support::{self, Answer, Cluster, PATIENCE};
 
 /// An OpenID provider as far as a gateway sees it.
 struct Provider {

@@ -4,8 +4,6 @@
 //! `QUORUM_LOST_SECONDS=20` makes the loss as long as the one in the README's table; the default is shorter and passes
 //! through the same phases.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -13,7 +11,8 @@ use std::sync::atomic::{AtomicU8, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use support::{Answer, AtEnd, Cluster, PATIENCE, request};
+
+use crate::support::{self, Answer, AtEnd, Cluster, PATIENCE, request};
 
 const RATE: f64 = 30.0;
 const BURST: f64 = 90.0;

@@ -1,18 +1,16 @@
 //! Whatever two readers could understand in two ways is refused, and nothing malformed reaches an upstream.
 
-mod raw;
-mod support;
-
 use std::time::{Duration, Instant};
 
-use raw::Bench;
-use raw::case::Case;
-use raw::client::Client;
-use raw::mutation::{Chance, mutated};
-use raw::recorder::Event;
-use raw::sequence::{self, Sequence};
-use raw::sequences;
-use raw::talk::Talk;
+use crate::raw::case::Case;
+use crate::raw::client::Client;
+use crate::raw::mutation::{Chance, mutated};
+use crate::raw::recorder::Event;
+use crate::raw::sequence::{self, Sequence};
+use crate::raw::sequences;
+use crate::raw::talk::Talk;
+use crate::raw::{self, Bench};
+use crate::support;
 
 #[test]
 fn every_raw_request_has_its_outcome_and_no_victim_notices() {

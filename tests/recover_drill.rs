@@ -1,8 +1,6 @@
 //! The drill for the day when a majority of the disks is gone, with the README's commands.
 
-mod support;
-
-use support::{Cluster, GATEWAY, quorumgate};
+use crate::support::{self, Cluster, GATEWAY, quorumgate};
 
 fn run(cluster: &Cluster, args: &[&str]) -> (bool, String) {
     let output = quorumgate(cluster.folder.path(), args);

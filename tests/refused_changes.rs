@@ -1,8 +1,6 @@
 //! A change that is not made says what was found, what was wanted, and that nothing has changed.
 
-mod support;
-
-use support::{Cluster, quorumgate, request};
+use crate::support::{self, Cluster, quorumgate, request};
 
 const GATEWAY: &str = "
 upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"]}}

@@ -2,9 +2,7 @@
 //!
 //! `at_most: 10 in any 1h` is a bucket of 5 that gains 5 in an hour, so within these minutes it admits 5 and not one more.
 
-mod support;
-
-use support::{Answer, Cluster, GATEWAY};
+use crate::support::{self, Answer, Cluster, GATEWAY};
 
 #[test]
 fn a_spent_quota_stays_spent_over_kills_of_every_node() {

@@ -1,7 +1,5 @@
 //! Nodes are restarted one after the other while clients send requests through a load balancer: none fails.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -9,7 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use support::{AtEnd, Cluster, GATEWAY, PATIENCE, request};
+
+use crate::support::{self, AtEnd, Cluster, GATEWAY, PATIENCE, request};
 
 /// Clients of the balancer, each with so many requests a second: 400 a second together.
 const CLIENTS: usize = 8;

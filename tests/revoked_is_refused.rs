@@ -1,11 +1,9 @@
 //! What was revoked is refused by every node once the command has returned: tokens and API keys, under load, and by a node that
 //! could not be told.
 
-mod support;
-
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use support::{Answer, AtEnd, Cluster, PATIENCE, always, quorumgate, request};
+use crate::support::{self, Answer, AtEnd, Cluster, PATIENCE, always, quorumgate, request};
 
 const GATEWAY: &str = "
 upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"]}}

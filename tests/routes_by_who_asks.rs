@@ -1,7 +1,4 @@
 //! `config/examples/routing.yaml`, asked route by route: who sends a request, and what it says of itself, decides where it goes.
-#![allow(clippy::disallowed_methods)] // Upstreams of the test's own.
-
-mod support;
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -9,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use support::{Answer, Cluster, PATIENCE, Upstream, port, quorumgate, request};
+use crate::support::{self, Answer, Cluster, PATIENCE, Upstream, port, quorumgate, request};
 
 /// How long the mirror may be silent.
 const SILENT: Duration = Duration::from_secs(60);

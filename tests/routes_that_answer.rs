@@ -1,10 +1,8 @@
 //! Redirects and answers of the document's own, as a client of a real node meets them.
 
-mod support;
-
 use std::collections::BTreeMap;
 
-use support::{Cluster, GATEWAY, request};
+use crate::support::{self, Cluster, GATEWAY, request};
 
 fn gateway() -> String {
     let routes = "routes:

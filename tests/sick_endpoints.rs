@@ -1,11 +1,7 @@
 //! Endpoints that are sick in different ways, beside one that is well: their clients notice nothing, and they are left alone.
 
-#![allow(clippy::disallowed_methods)] // Services of its own, outside the product.
-
-mod support;
-
-use support::service::{Does, Service};
-use support::{Cluster, request};
+use crate::support::service::{Does, Service};
+use crate::support::{self, Cluster, request};
 
 fn good() -> Does {
     Does::Answers("200 OK", String::new())

@@ -1,8 +1,5 @@
 //! Slow and idle clients of many kinds, 200 of each at once: each is closed in time, nobody else notices, and nothing of
 //! them is left.
-#![allow(clippy::disallowed_methods)] // Clients and an upstream of the test's own.
-
-mod support;
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -10,7 +7,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use support::*;
+use crate::support::*;
 
 const OF_EACH: usize = 200;
 const LIMITS: &str = "limits: {head_timeout: 2s, idle_timeout: 2s, body_idle_timeout: 2s, tls_handshake_timeout: 2s, \

@@ -1,10 +1,8 @@
 //! A node that has lost its majority says so, says how old its figures are, and changes nothing.
 
-mod support;
-
 use std::time::{Duration, Instant};
 
-use support::{Cluster, PATIENCE};
+use crate::support::{Cluster, PATIENCE};
 
 const GATEWAY: &str = "
 upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"]}}

@@ -1,8 +1,6 @@
 //! A node whose disk fails ends with exit code 74 and says why; the others go on; on a disk that works it goes on too.
 
-mod support;
-
-use support::{Cluster, GATEWAY};
+use crate::support::{self, Cluster, GATEWAY};
 
 fn a_disk_fills_up(on_the_leader: bool) {
     // given a tenant that has spent 4 of its 10 tokens of this hour

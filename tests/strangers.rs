@@ -1,7 +1,4 @@
 //! The door for peers, abused in every way we could think of: a reason in the log, and nothing else harmed.
-#![allow(clippy::disallowed_methods)] // A stranger stands outside the product: clients and clocks of its own.
-
-mod support;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -13,7 +10,8 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_tim
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, HandshakeKind, RootCertStore, StreamOwned};
-use support::*;
+
+use crate::support::{self, *};
 
 /// Strangers that keep the door busy at once, and how often each comes.
 const HAMMERS: usize = 8;

@@ -1,8 +1,6 @@
 //! One tenant's limit is changed on every node, without a new configuration, and restarts keep it.
 
-mod support;
-
-use support::{Cluster, GATEWAY, ok, refused};
+use crate::support::{Cluster, GATEWAY, ok, refused};
 
 #[test]
 fn a_tenants_limit_is_changed_without_a_new_configuration() {

@@ -103,6 +103,19 @@ fn every_page_that_the_sources_name_is_there() {
 }
 
 #[test]
+fn every_file_of_tests_belongs_to_a_test_program() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let (modules, manifest) = (include_str!("main.rs"), include_str!("../Cargo.toml"));
+    for file in sources(&root.join("tests")).iter().filter(|file| file.parent() == Some(&root.join("tests")))
+    {
+        let name = file.file_stem().expect("it has a name").to_string_lossy();
+        let is_named =
+            modules.contains(&format!("mod {name};")) || manifest.contains(&format!("name = \"{name}\""));
+        assert!(is_named || name == "main", "tests/{name}.rs never runs: add `mod {name};` to tests/main.rs");
+    }
+}
+
+#[test]
 fn arrows_between_rooms_never_turn_round() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let forbidden: [(&str, &[&str]); 2] = [

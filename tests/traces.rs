@@ -1,12 +1,11 @@
 //! A trace joins client, gateway and service; whether there is one is the client's choice, and else chance.
 
-mod support;
-
 use std::sync::{Arc, Mutex};
 
 use serde_json::Value;
-use support::service::{Does, Service};
-use support::{Cluster, GATEWAY};
+
+use crate::support::service::{Does, Service};
+use crate::support::{self, Cluster, GATEWAY};
 
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 const CLIENT: &str = "b7ad6b7169203331";

@@ -1,15 +1,14 @@
 //! What goes wrong in the cluster is told to whoever wants to know, and can be told afterwards and repeated by the simulator.
 
-mod support;
-
 use std::sync::{Arc, Mutex};
 
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
-use support::service::{Does, Service};
-use support::{Cluster, GATEWAY, gateway_with_stock, ok};
+
+use crate::support::service::{Does, Service};
+use crate::support::{self, Cluster, GATEWAY, gateway_with_stock, ok};
 
 const SECRET: &str = "a-test-secret-that-protects-nothing-at-all";
 

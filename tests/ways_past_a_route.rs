@@ -1,11 +1,9 @@
 //! However a request is spelled, it does not get past the route that guards what its service would serve.
 
-mod support;
-
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use support::{Cluster, PATIENCE, request};
+use crate::support::{Cluster, PATIENCE, request};
 
 /// What a guard answers. The upstream, which everything else reaches, says 200.
 const GUARDED: u16 = 403;

@@ -1,9 +1,7 @@
 //! Web pages of other origins: their browsers' questions are answered before tokens and quotas, and they can read every response,
 //! refusals too.
 
-mod support;
-
-use support::{Answer, Cluster, request};
+use crate::support::{self, Answer, Cluster, request};
 
 const GATEWAY: &str = "
 upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"]}}

@@ -1,10 +1,11 @@
 //! Starts real nodes on loopback ports of their own, and speaks HTTP with them like anybody would.
-#![allow(dead_code)] // Each test file uses its own part of this.
+#![allow(dead_code)] // Each test program uses its own part of this.
 #![allow(clippy::disallowed_methods)] // Tests stand outside the product: clients and upstreams of their own.
 
 pub mod service;
 pub mod signer;
 
+use std::collections::VecDeque;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -216,15 +217,19 @@ fn dechunk(mut text: &str) -> String {
 
 /// Ports of this process, below the range from which the kernel takes ports for outgoing connections. Nobody listens on one until
 /// its node has started, and other processes of tests look for theirs meanwhile: so each is claimed by the UDP socket of the same
-/// number, which nothing here needs, for as long as this process lives.
+/// number, which nothing here needs, until this process has claimed many more.
 pub fn port() -> u16 {
+    /// A process may have no more than 1024 open files.
+    const CLAIMS_MAX: usize = 256;
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    static CLAIMS: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
+    static CLAIMS: Mutex<VecDeque<UdpSocket>> = Mutex::new(VecDeque::new());
     loop {
         let offset = NEXT.fetch_add(1, Ordering::SeqCst);
         let port = 10_000 + (u16::try_from(std::process::id() % 15_000).unwrap_or(0) + offset) % 20_000;
         let Ok(claim) = UdpSocket::bind(("127.0.0.1", port)) else { continue };
-        CLAIMS.lock().expect("no panic").push(claim);
+        let mut claims = CLAIMS.lock().expect("no panic");
+        claims.push_front(claim);
+        claims.truncate(CLAIMS_MAX);
         // Asked, and not tried: a listener of ours would live on in a process that another test starts at this moment.
         if TcpStream::connect(("127.0.0.1", port)).is_err() {
             return port;
