@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::leader::times::FAILOVER_MAX;
+use cluster::leader::times::{ELECTED_WITHIN, FAILOVER_MAX};
 use cluster::replica::{LeaveState, Replica};
 use cluster::state::ids::Revision;
 use cluster::world::World;
@@ -217,7 +217,8 @@ impl Probe {
             }
         }
         match self.quota_manager.silent() {
-            Some(silent) if silent >= FAILOVER_MAX => {
+            // From then on requests are refused, also while the quorum that was last confirmed still counts as held.
+            Some(silent) if silent >= ELECTED_WITHIN => {
                 let silent = silent.as_secs();
                 let detail = format!(
                     "no leader has answered for {silent} s: quotas admit what leases hold, then nothing, or their local \

@@ -46,7 +46,8 @@ routes:
   - {name: all, match: {path: /}, respond: {status: 200, body: ok}, access: {issuers: [dev]}, quotas: [per-tenant]}
 tenants:
 """ + "".join(f"  {tenant(number)}: {{limits: {{per-tenant: {it.limit}}}}}\n" for number, it in enumerate(TENANTS))
-FAULT_S = 2
+# Not always the same: how soon connections are made again depends on the moment at which a fault ends.
+FAULT_S = 1.5, 3
 # With the fault, longer than the leases of a killed node last.
 REST_S = 5
 
@@ -123,7 +124,7 @@ async def lose_leader(nodes, load, fault):
         begun = time.monotonic()
         await asyncio.to_thread(until, "a successor", lambda: leader_of(load.ready), every_s=0.005)
         took_s = time.monotonic() - begun
-        await asyncio.sleep(FAULT_S - took_s)
+        await asyncio.sleep(random.uniform(*FAULT_S) - took_s)
     await asyncio.to_thread(until, "the old leader", leader.is_ready)
     load.ready = nodes
     await asyncio.sleep(REST_S)
