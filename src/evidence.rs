@@ -58,7 +58,7 @@ const NOT_OURS: AuthRefusal =
     AuthRefusal::Invalid { reason: "neither a token nor an API key that the route takes" };
 
 /// The charges of one request.
-pub type Charges = SmallVec<[Charge; 2]>;
+pub type Charges = SmallVec<[Charge; 3]>;
 
 /// Charges that were paid, all at one instant. There is at least one.
 #[derive(Debug)]

@@ -9,19 +9,19 @@
 //! move the hand, under a lock. Each follows a verification, which costs a hundred times more.
 
 use std::collections::VecDeque;
-use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use cluster::state::ids::Revision;
 use parking_lot::Mutex;
+use rustc_hash::FxBuildHasher;
 
 use super::jwt::policy::Verified;
 
 /// Verified tokens, bounded. Shared by all data-plane threads.
 #[derive(Debug)]
 pub struct Cache {
-    entries: papaya::HashMap<Tail, Arc<Entry>, BuildHasherDefault<TailHasher>>,
+    entries: papaya::HashMap<Tail, Arc<Entry>, FxBuildHasher>,
     /// The keys of `entries`, oldest first. Held whenever `entries` changes.
     order: Mutex<VecDeque<Tail>>,
     entries_max: usize,
@@ -36,26 +36,6 @@ struct Tail(u64);
 impl Tail {
     fn of(token: &str) -> Option<Self> {
         token.as_bytes().last_chunk::<8>().map(|bytes| Self(u64::from_le_bytes(*bytes)))
-    }
-}
-
-/// Spreads a tail's bits; base64 letters alone use too few of them.
-#[derive(Default)]
-struct TailHasher(u64);
-
-impl Hasher for TailHasher {
-    fn write(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            self.write_u64(u64::from(*byte));
-        }
-    }
-    fn write_u64(&mut self, word: u64) {
-        // The golden ratio's bits (Knuth, volume 3, section 6.4), folded so that the high ones matter to all.
-        let product = (u128::from(self.0 ^ word)).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
-        self.0 = (product >> 64) as u64 ^ product as u64;
-    }
-    fn finish(&self) -> u64 {
-        self.0
     }
 }
 
@@ -85,7 +65,7 @@ impl Cache {
     /// Holds up to `entries_max` tokens; 0 disables the cache.
     pub fn new(entries_max: u32) -> Self {
         Self {
-            entries: papaya::HashMap::with_hasher(BuildHasherDefault::default()),
+            entries: papaya::HashMap::with_hasher(FxBuildHasher),
             order: Mutex::default(),
             entries_max: entries_max as usize,
             hits: AtomicU64::new(0),

@@ -338,9 +338,10 @@ fn host(parts: &Parts) -> Result<Box<str>, Refusal> {
 
 /// Splits `host[:port]`, and normalizes the host.
 fn host_and_port(text: &str) -> Option<(Cow<'_, str>, Option<u16>)> {
-    let end = text.find(']').map_or(0, |bracket| bracket + 1);
-    let end = text[end..].find(':').map_or(text.len(), |colon| end + colon);
-    let (host, rest) = text.split_at(end);
+    // From the right, since an IPv6 address has colons of its own.
+    let last = text.bytes().rposition(|byte| matches!(byte, b':' | b']'));
+    let colon = last.filter(|at| text.as_bytes()[*at] == b':');
+    let (host, rest) = text.split_at(colon.unwrap_or(text.len()));
     let port = match rest.strip_prefix(':') {
         None | Some("") => None,
         Some(digits) if digits.bytes().all(|b| b.is_ascii_digit()) => Some(digits.parse().ok()?),

@@ -22,6 +22,7 @@ use config::ids::QuotaName;
 use config::node::Limits;
 use config::quota::OnQuorumLoss;
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, RpcReplyPort, SpawnErr};
+use rustc_hash::FxBuildHasher;
 use smallvec::SmallVec;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -84,7 +85,7 @@ struct Shared {
     pushes: Mutex<mpsc::Receiver<Push>>,
     bounds: Bounds,
     actor: ArcSwapOption<ActorRef<Msg>>,
-    entries: papaya::HashMap<Key, Arc<Entry>>,
+    entries: papaya::HashMap<Key, Arc<Entry>, FxBuildHasher>,
     counts: papaya::HashMap<QuotaName, Arc<Counts>>,
     allowances: SharedAllowances,
     /// Since when the ledger has not answered; 0: all requests are answered.
@@ -137,7 +138,7 @@ impl QuotaManager {
             pushes: Mutex::new(pushes),
             bounds,
             actor: ArcSwapOption::empty(),
-            entries: papaya::HashMap::new(),
+            entries: papaya::HashMap::default(),
             counts: papaya::HashMap::new(),
             allowances: Allowances::shared(bounds.keys_max),
             silent_since_ns: AtomicU64::new(0),

@@ -37,7 +37,7 @@ pub struct Charge {
 }
 
 /// The state of a request's keys.
-pub type Standings = SmallVec<[Standing; 2]>;
+pub type Standings = SmallVec<[Standing; 3]>;
 
 /// A request was admitted: the tokens are spent, on every key.
 #[derive(Clone, Debug, PartialEq, Eq)]

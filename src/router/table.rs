@@ -284,8 +284,8 @@ impl Shelf {
     pub(crate) fn of_host<'s>(&'s self, host: &str) -> impl Iterator<Item = (HostFit, &'s [usize])> {
         let exact = self.by_host.get(host).map(|places| (HostFit::EXACT, places.as_slice()));
         // There is no label before a leading dot.
-        let dots = host.match_indices('.').map(|(at, _)| at).filter(|at| *at > 0);
-        let dots = dots.take_while(|_| !self.by_wildcard.is_empty());
+        let searched = if self.by_wildcard.is_empty() { 0 } else { host.len() };
+        let dots = (1..searched).filter(|at| host.as_bytes()[*at] == b'.');
         let wildcards = dots.filter_map(|at| {
             let below = &host[at..];
             Some((HostFit::wildcard(below), self.by_wildcard.get(below)?.as_slice()))
