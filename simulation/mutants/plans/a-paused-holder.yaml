@@ -1,33 +1,22 @@
 # A node that holds tokens is paused for longer than their lease. When it resumes, more requests wait for it than the bucket holds,
-# and the bucket has been full again meanwhile. The route is public, because a node with a stale view refuses tokens.
+# and the bucket has been full again meanwhile. The steady client is below its limit, so that the node holds many tokens. The route is
+# public, because a node with a stale view refuses tokens.
 seed: 0
-for: 44s
-calm: 9s
+for: 22s
+calm: 7s
 nodes: 3
 network: {delay: 1ms to 2ms}
 disk: {sync: 0s to 1ms}
-snapshot_after_entries: 20000
 faults:
-  - at 4s pause node-1 for 11s
-  - at 21s pause node-1 for 11s
+  - at 4s pause node-1 for 9s
 traffic:
-  - {route: orders, tenant: tenant-0, rate: 10/s, at_once: 1, spread: in turn, method: GET, token: good}
-  - {route: open, tenant: tenant-1, rate: 1/55ms, at_once: 8, spread: skewed, method: GET, token: good}
+  - {route: open, tenant: steady, rate: 10/s, spread: to node-1}
+  - {route: open, tenant: sudden, rate: 5/s, at_once: 40, spread: to node-1}
 gateway:
   - |
     upstreams:
-      first: {endpoints: ["http://first.example"], response_timeout: 2s, body_idle_timeout: 2s, connect_timeout: 1s}
-      second: {endpoints: ["http://second.example"], response_timeout: 2s, body_idle_timeout: 2s, connect_timeout: 1s}
-    issuers:
-      dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
+      first: {endpoints: ["http://first.example"]}
     quotas:
-      per-tenant: {key: tenant, limit: {rate: 50/s, burst: 50}}
-      per-client: {key: client, limit: {rate: 60/s, burst: 120}}
-      per-address: {key: address, limit: {rate: 20/s, burst: 40}}
-    tenants:
-      tenant-0: {limits: {per-tenant: {rate: 100/s, burst: 500}}}
-      tenant-1: {limits: {per-tenant: {rate: 10/s, burst: 10}}}
+      per-route: {key: route, limit: {rate: 20/s, burst: 30}}
     routes:
-      - {name: orders, match: {path: /orders}, upstream: first, access: {issuers: [dev], scopes: []}, quotas: [per-tenant, per-client]}
-      - {name: reports, match: {path: /reports}, upstream: second, access: {issuers: [dev], scopes: []}, quotas: [per-tenant]}
-      - {name: open, match: {path: /open}, upstream: first, access: public, quotas: [per-address]}
+      - {name: open, match: {path: /open}, upstream: first, access: public, quotas: [per-route]}
