@@ -49,6 +49,9 @@ pub struct Options {
     /// Processes at once.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
+    /// How much the copy is optimised. 0 builds sooner and runs much slower: for mistakes that the first run finds.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(..=3))]
+    opt_level: u8,
     /// Where the copy is built. A copy from an earlier run is used again.
     #[arg(long, value_name = "DIR", default_value = "target/of-mutants")]
     scratch: PathBuf,
@@ -129,11 +132,11 @@ fn plant(mutant: &Mutant, scratch: &Scratch, options: &Options) -> Result<Findin
         Search::Test(command) => test(command, scratch)?,
         Search::Random => {
             let plan = |seed| Plan::draw(seed, None, FOR_MS, &faults::NAMES);
-            sweep(scratch.build()?, plan, options)?
+            sweep(scratch.build(options.opt_level)?, plan, options)?
         }
         Search::Plan(file) => {
             let plan = Plan::read(&scratch.tree().join(file))?;
-            replay(scratch.build()?, &plan, options)?
+            replay(scratch.build(options.opt_level)?, &plan, options)?
         }
     };
     Ok(Finding {

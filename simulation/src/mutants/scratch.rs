@@ -108,12 +108,12 @@ impl Scratch {
     ///
     /// # Errors
     /// If it does not compile.
-    pub fn build(&self) -> Result<PathBuf, String> {
+    pub fn build(&self, opt_level: u8) -> Result<PathBuf, String> {
         let mut cargo = self.command("cargo");
         // With the features of the whole workspace, as `cargo build --release --workspace` chooses them.
         cargo.args(["build", "--quiet", "--release", "--workspace", "--bin", PACKAGE]);
         for package in OURS {
-            cargo.args(["--config", &format!("profile.release.package.{package}.opt-level=1")]);
+            cargo.args(["--config", &format!("profile.release.package.{package}.opt-level={opt_level}")]);
         }
         said(&mut cargo)?.map_err(|said| format!("it does not compile, mend the patch:\n{}", last(&said)))?;
         Ok(self.target.join("release").join(PACKAGE))
