@@ -116,14 +116,18 @@ impl SimulatedCluster {
             return None;
         }
         self.upgrades_from = self.now + UPGRADE_EVERY_MS * MS_NS;
-        let members = self.operator.members.all();
-        let stays = |it: &HostNumber| members.contains(it) && !self.faults.may_leave(*it);
-        if !self.older.remove(&number) && self.older.iter().any(stays) {
+        if !self.older.remove(&number) && self.an_older_node_stays() {
             self.older.insert(number);
         }
         self.kill(number);
         self.start_again_after(number, RESTART_MS);
         Some(())
+    }
+
+    /// Whether the cluster has to keep to the older protocol.
+    fn an_older_node_stays(&self) -> bool {
+        let members = self.operator.members.all();
+        self.older.iter().any(|it| members.contains(it) && !self.faults.may_leave(*it))
     }
 
     /// Does what a fault does, and returns how to undo it. None: there is no node that it can hit.
@@ -338,7 +342,12 @@ impl SimulatedCluster {
         for disk in self.disks.values() {
             disk.clear_faults();
         }
+        let may_refuse_older = !self.an_older_node_stays();
         for number in self.operator.members.all() {
+            // As its log asks. Until it is upgraded, nobody tells it that it was removed.
+            if may_refuse_older && self.older.remove(&number) {
+                self.kill(number);
+            }
             self.start_again_after(number, 1);
         }
     }
