@@ -357,10 +357,10 @@ fn a_leader_alone_keeps_every_rule_while_the_others_are_dead() {
 
 #[test]
 fn a_node_that_refuses_requests_for_want_of_a_leader_does_not_say_that_it_is_ready() {
-    // given a leader that is cut off from the others
-    let cluster = Cluster::start(3, DOCUMENT);
+    // given a leader that has lost the others
+    let mut cluster = Cluster::start(3, DOCUMENT);
     let alone = cluster.leader();
-    (0..3).filter(|node| *node != alone).for_each(|node| cluster.signal(node, Signal::STOP));
+    (0..3).filter(|node| *node != alone).for_each(|node| cluster.kill(node));
     // when it has refused its first request, long before it takes the quorum for lost
     assert_eq!(what(&cluster.get(alone, "/slow-share/1", None)), "503 quota-undecided");
     // then it says so

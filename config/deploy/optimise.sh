@@ -2,7 +2,7 @@
 # Builds the fastest binary, by profile-guided optimisation: a first build counts what a gateway does under load, and a second
 # one is laid out by these counts. Prints where the binary is.
 #
-#   sh config/deploy/package.sh "$(sh config/deploy/optimise.sh)"
+#   binary=$(sh config/deploy/optimise.sh) && sh config/deploy/package.sh "$binary"
 #
 # Needs Python, curl, and the `llvm-profdata` of the compiler's own LLVM: `rustup component add llvm-tools`, or set LLVM_PROFDATA.
 set -eu

@@ -217,7 +217,7 @@ impl Probe {
             }
         }
         match self.quota_manager.silent() {
-            // From then on requests are refused, also while the quorum that was last confirmed still counts as held.
+            // From then on, requests without a lease are refused, although the quorum may still count as held.
             Some(silent) if silent >= ELECTED_WITHIN => {
                 let silent = silent.as_secs();
                 let detail = format!(

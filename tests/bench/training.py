@@ -47,7 +47,7 @@ def send(url, count, *options, statuses=("200",)):
     done = subprocess.run([*command, *options, f"{url}?[1-{count}]"], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, timeout=10 * PATIENCE_S)
     found = collections.Counter(done.stderr.split())
     print(f"{url}: {dict(found)}", flush=True)
-    if any(status not in found for status in statuses):
+    if sum(found[status] for status in statuses) < 0.9 * count:
         raise RuntimeError(f"{url}: found {dict(found)}, wanted {statuses}")
 
 

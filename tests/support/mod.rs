@@ -219,7 +219,7 @@ fn dechunk(mut text: &str) -> String {
 /// its node has started, and other processes of tests look for theirs meanwhile: so each is claimed by the UDP socket of the same
 /// number, which nothing here needs, until this process has claimed many more.
 pub fn port() -> u16 {
-    /// A process may have no more than 1024 open files.
+    /// Each is an open file, and some tests need thousands of those.
     const CLAIMS_MAX: usize = 256;
     static NEXT: AtomicU16 = AtomicU16::new(0);
     static CLAIMS: Mutex<VecDeque<UdpSocket>> = Mutex::new(VecDeque::new());
