@@ -29,7 +29,7 @@ def row(what, figure):
 class Node:
     """One node of the cluster."""
 
-    def __init__(self, binary, folder, number, ports, group):
+    def __init__(self, binary, folder, number, ports, group, settings=""):
         """`ports`: three of each node. `group`: the id of its process's group, by which a packet filter knows it; or None."""
         self.group = group
         self.name, (self.peer, self.http, self.admin) = f"node-{number}", ports[number]
@@ -45,6 +45,7 @@ cluster:
 http: {{listen: "127.0.0.1:{self.http}"}}
 admin: {{listen: "127.0.0.1:{self.admin}"}}
 limits: {{drain_delay: 0s}}
+{settings}
 """)
         self.log = open(folder / f"{self.name}.log", "a")
         self.start()
@@ -131,7 +132,7 @@ class Connection:
 
 
 @contextlib.contextmanager
-def cluster(binary, document, groups=NODES * (None,)):
+def cluster(binary, document, groups=NODES * (None,), last_node_settings=""):
     """Three nodes that serve this gateway configuration, with the secret `dev.secret`. They end with the block."""
     secret, numbers = secrets.token_hex(32).encode(), free_ports(3 * NODES)
     ports = [numbers[first : first + 3] for first in range(0, len(numbers), 3)]
@@ -142,7 +143,8 @@ def cluster(binary, document, groups=NODES * (None,)):
         names = [f"node-{number}" for number in range(NODES)]
         run([binary, "pki", "--out", folder / "pki", *names])
         try:
-            nodes.extend(Node(binary, folder, number, ports, group) for number, group in enumerate(groups))
+            settings = {NODES - 1: last_node_settings}
+            nodes.extend(Node(binary, folder, number, ports, group, settings.get(number, "")) for number, group in enumerate(groups))
             until("a node that listens", nodes[0].metrics)
             run([binary, "cluster", "init", "--apply", folder / "gateway.yaml", "--admin", f"127.0.0.1:{nodes[0].admin}"])
             for node in nodes:

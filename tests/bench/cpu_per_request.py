@@ -1,0 +1,117 @@
+"""CPU time per request of one or more builds, as a ratio to plain proxying by nginx.
+
+    python3 tests/bench/cpu_per_request.py target/dist/quorumgate [OTHER_BINARY...]
+
+Each build runs as three nodes, of which one gets the load; the CPU time of all three counts. The proxies run on one core, and the
+load generator and the upstream on another. Runs are interleaved, and each figure is the median of the ratios within a round.
+Needs two cores, nginx, wrk and h2load.
+"""
+
+import argparse
+import contextlib
+import dataclasses
+import os
+import pathlib
+import re
+import statistics
+import subprocess
+import tempfile
+
+from cluster import cluster, run
+from gateway import free_ports
+from workloads import WORKLOADS, configuration, has_calendar_quotas, nginx
+
+CONNECTIONS = 64
+ROTATE = """
+local requests, index = {}, 0
+for request in io.open("FILE"):read("*a"):gmatch(".-\\r\\n\\r\\n") do requests[#requests + 1] = request end
+index = math.floor(START * #requests)
+function request() index = index % #requests + 1; return requests[index] end
+"""
+
+
+@dataclasses.dataclass
+class Proxy:
+    name: str
+    pids: list
+    http: int
+    https: int
+    secret: bytes
+    has_monthly: bool = True
+
+    def cpu_ns(self):
+        threads = (thread for pid in self.pids for thread in pathlib.Path(f"/proc/{pid}/task").iterdir())
+        return sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads)
+
+
+def load(proxy, workload, requests_file, seconds, start):
+    """Returns CPU µs per request, and the p99 latency in ms if the tool reports it. `start`: where in the tenants to begin, 0 to 1."""
+    script = requests_file.with_suffix(".lua")
+    script.write_text(ROTATE.replace("FILE", str(requests_file)).replace("START", str(start)))
+    command = ["wrk", "-t1", f"-c{CONNECTIONS}", f"-d{seconds}", "--latency", "-s", script, f"http://127.0.0.1:{proxy.http}"]
+    if workload.http2_over_tls:
+        command = ["h2load", "-c8", f"-m{CONNECTIONS // 8}", f"-D{seconds}", f"https://127.0.0.1:{proxy.https}{workload.path}"]
+    before = proxy.cpu_ns()
+    report = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    used_ns = proxy.cpu_ns() - before
+    if re.search(r"Non-2xx|\b[1-9]\d* [45]xx", report):
+        raise RuntimeError(f"{proxy.name} rejected requests:\n{report}")
+    requests = int(re.search(r"(\d+) (?:requests in|succeeded)", report)[1])
+    p99 = re.search(r"99%\s+([\d.]+)(us|ms|s)", report)
+    return used_ns / requests / 1000, p99 and float(p99[1]) * {"us": 0.001, "ms": 1, "s": 1000}[p99[2]]
+
+
+def compare(name, proxies, folder, options):
+    workload = WORKLOADS[name]
+    proxies = [proxy for proxy in proxies if proxy.has_monthly or "monthly" not in name]
+    files = [folder / f"requests-{number}" for number in range(len(proxies))]
+    for proxy, file in zip(proxies, files, strict=True):
+        file.write_bytes(b"".join(workload.requests(proxy.secret)))
+        load(proxy, workload, file, max(1, workload.tenants // 10_000), 0)
+    rounds = [
+        [load(proxy, workload, file, options.seconds, number / options.rounds) for proxy, file in zip(proxies, files, strict=True)]
+        for number in range(options.rounds)
+    ]
+    for index, proxy in enumerate(proxies):
+        ratios = [results[index][0] / results[0][0] for results in rounds]
+        cpu_us = statistics.median(results[index][0] for results in rounds)
+        p99 = "" if workload.http2_over_tls else f"   p99 {statistics.median(results[index][1] for results in rounds):.1f} ms"
+        spread = f"{min(ratios):.2f}-{max(ratios):.2f}"
+        print(f"{name:22} {proxy.name:24} {cpu_us:6.1f} µs   ratio {statistics.median(ratios):.2f} ({spread}){p99}", flush=True)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("binaries", type=pathlib.Path, nargs="+")
+    parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
+    parser.add_argument("--rounds", type=int, default=7)
+    parser.add_argument("--seconds", type=int, default=2)
+    parser.add_argument("--routes", type=int, default=0, help="additional routes that no request matches")
+    options = parser.parse_args()
+    load_core, proxy_core = sorted(os.sched_getaffinity(0))[:2]
+    # Above the ports that the nodes take.
+    upstream, http, https = free_ports(20 * len(options.binaries) + 3)[-3:]
+    with contextlib.ExitStack() as stack:
+        folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        run([options.binaries[0].resolve(), "pki", "--out", folder, "localhost"])
+        certificate, key = folder / "localhost.pem", folder / "localhost.key"
+        # Child processes inherit the affinity, and a node starts one worker per core that it may use.
+        os.sched_setaffinity(0, {proxy_core})
+        listen = f"listen 127.0.0.1:{http}; listen 127.0.0.1:{https} ssl http2; ssl_certificate {certificate}; ssl_certificate_key {key};"
+        reference = stack.enter_context(nginx(folder / "proxy", listen + " ssl_protocols TLSv1.3;", upstream))
+        proxies = [Proxy("nginx", [reference.pid], http, https, b"unused")]
+        for binary in options.binaries:
+            has_monthly = has_calendar_quotas(binary.resolve())
+            tls_port = free_ports(10)[-1]
+            tls = f'https: {{listen: "127.0.0.1:{tls_port}", certificates: [{{certificate: {certificate}, key: {key}}}]}}'
+            text = configuration(upstream, has_monthly, options.routes)
+            nodes, secret = stack.enter_context(cluster(binary.resolve(), text, last_node_settings=tls))
+            proxies.append(Proxy(str(binary), [node.process.pid for node in nodes], nodes[-1].http, tls_port, secret, has_monthly))
+        os.sched_setaffinity(0, {load_core})
+        stack.enter_context(nginx(folder / "upstream", f"listen 127.0.0.1:{upstream};"))
+        for name in options.workloads:
+            compare(name, proxies, folder, options)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,121 @@
+"""Instructions per request on the worker thread, counted by callgrind. Unlike CPU time, they do not depend on the machine's load.
+
+    python3 tests/bench/instructions.py --binary target/release/quorumgate --baseline OLD_BINARY
+
+With a baseline, it fails if a workload needs over 3 % more instructions. Needs Valgrind and nginx.
+"""
+
+import argparse
+import pathlib
+import re
+import secrets
+import socket
+import subprocess
+import sys
+import tempfile
+
+from cluster import run
+from gateway import PATIENCE_S, free_ports, until
+from workloads import WORKLOADS, configuration, has_calendar_quotas, nginx
+
+REGRESSION = 1.03
+DEFAULT_WORKLOADS = ["plain", "new-connection", "jwt", "jwt-3-quotas", "jwt-3-quotas-monthly", "1000-tenants"]
+# A node records its first few thousand requests for `explain`, and later only a sample.
+WARM_UP_REQUESTS = 8000
+REQUESTS = 2000
+NODE = """
+name: node-1
+data: ./data
+cluster: {{listen: "127.0.0.1:{}", plaintext: true}}
+http: {{listen: "127.0.0.1:{}", workers: 1}}
+admin: {{listen: "127.0.0.1:{}"}}
+"""
+
+
+def send(port, workload, requests, count):
+    """Sends one request at a time, so that every run batches alike."""
+    connection = None
+    for number in range(count):
+        connection = connection or socket.create_connection(("127.0.0.1", port), PATIENCE_S)
+        connection.sendall(requests[number % len(requests)])
+        response = connection.recv(65536)
+        if not response.startswith(b"HTTP/1.1 200"):
+            raise RuntimeError(f"{workload.path}: {response!r}")
+        while not response.endswith(100 * b"x"):
+            response += connection.recv(65536) or sys.exit(f"{workload.path}: truncated response {response!r}")
+        if not workload.keep_alive:
+            connection.close()
+            connection = None
+
+
+def measure(binary, names, folder):
+    """Instructions per request, by workload. Leaves each workload's profile in `folder`."""
+    upstream, peer, http, admin = free_ports(4)
+    secret = secrets.token_hex(32).encode()
+    has_monthly = has_calendar_quotas(binary)
+    (folder / "dev.secret").write_bytes(secret)
+    (folder / "node.yaml").write_text(NODE.format(peer, http, admin))
+    (folder / "gateway.yaml").write_text(configuration(upstream, has_monthly))
+    callgrind = ["valgrind", "--tool=callgrind", "--separate-threads=yes", "--instr-atstart=no", "--callgrind-out-file=counts"]
+    counts = {}
+    with nginx(folder / "nginx", f"listen 127.0.0.1:{upstream};"), open(folder / "log", "w") as log:
+        node = subprocess.Popen([*callgrind, binary, "run", "--config", "node.yaml"], cwd=folder, stdout=log, stderr=log)
+
+        def control(option):
+            subprocess.run(["callgrind_control", option, str(node.pid)], check=True, capture_output=True)
+
+        try:
+            until("the admin API", lambda: socket.create_connection(("127.0.0.1", admin)).close() or True)
+            run([binary, "cluster", "init", "--apply", folder / "gateway.yaml", "--admin", f"127.0.0.1:{admin}"])
+            send(http, WORKLOADS["plain"], WORKLOADS["plain"].requests(secret), WARM_UP_REQUESTS)
+            for name in names:
+                if "monthly" in name and not has_monthly:
+                    continue
+                workload = WORKLOADS[name]
+                requests = workload.requests(secret)
+                send(http, workload, requests, max(REQUESTS, 2 * len(requests)))
+                control("--instr=on")
+                control("--zero")
+                send(http, workload, requests, REQUESTS)
+                control("--dump")
+                control("--instr=off")
+                counts[name] = keep_busiest_thread(folder, name) / REQUESTS
+        finally:
+            node.kill()
+    return counts
+
+
+def keep_busiest_thread(folder, name):
+    """Keeps the worker thread's profile as NAME.callgrind, and returns its instructions."""
+    totals = {file: int(re.search(r"^totals: (\d+)", file.read_text(), re.MULTILINE)[1]) for file in folder.glob("counts.*-*")}
+    worker = max(totals, key=totals.get)
+    worker.rename(folder / f"{name}.callgrind")
+    for file in totals:
+        file.unlink(missing_ok=True)
+    return totals[worker]
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--binary", type=pathlib.Path, required=True)
+    parser.add_argument("--baseline", type=pathlib.Path)
+    parser.add_argument("--workloads", nargs="+", choices=DEFAULT_WORKLOADS, default=DEFAULT_WORKLOADS)
+    parser.add_argument("--profiles", type=pathlib.Path, help="a folder for the profiles of --binary, for callgrind_annotate")
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory() as new, tempfile.TemporaryDirectory() as old:
+        counts = measure(options.binary.resolve(), options.workloads, pathlib.Path(new))
+        baseline = measure(options.baseline.resolve(), options.workloads, pathlib.Path(old)) if options.baseline else {}
+        if options.profiles:
+            options.profiles.mkdir(parents=True, exist_ok=True)
+            for profile in pathlib.Path(new).glob("*.callgrind"):
+                (options.profiles / profile.name).write_bytes(profile.read_bytes())
+    ratios = {name: counts[name] / baseline[name] for name in baseline.keys() & counts.keys()}
+    for name, count in counts.items():
+        comparison = f"   baseline {baseline[name]:8.0f}   ratio {ratios[name]:.3f}" if name in ratios else ""
+        print(f"{name:22} {count:8.0f}{comparison}")
+    if regressions := [name for name, ratio in ratios.items() if ratio > REGRESSION]:
+        sys.exit(f"Over 3 % more instructions than the baseline: {', '.join(sorted(regressions))}")
+
+
+if __name__ == "__main__":
+    main()
