@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # Settings and functions that .ci/run and .ci/extended share.
 export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0
-# These builds are neither profiled nor shipped, so line tables and link-time optimisation would only take time.
-export CARGO_PROFILE_RELEASE_DEBUG=false CARGO_PROFILE_RELEASE_LTO=off
+# These builds are neither profiled nor shipped, so link-time optimization would only take time.
+export CARGO_PROFILE_RELEASE_LTO=off
 # The tests' clients, such as curl and Python's urllib, would send loopback requests to a configured proxy.
 export no_proxy="localhost,127.0.0.1,::1,${no_proxy:-${NO_PROXY:-}}"
 export NO_PROXY=$no_proxy

@@ -3,15 +3,10 @@
 #
 #   sh config/deploy/image.sh [BINARY] [NAME:TAG]
 #
-# Without BINARY, it is built first, optimised.
+# Without BINARY, build.sh builds it first.
 set -eu
 root=$(cd "$(dirname "$0")/../.." && pwd)
-binary=${1:-}
-if [ -z "$binary" ]; then
-    # Without the flags of .cargo/config.toml, which only the simulator needs: they make each task slower.
-    (cd "$root" && RUSTFLAGS= cargo build --profile dist --bin quorumgate)
-    binary=$root/target/dist/quorumgate
-fi
+binary=${1:-$(sh "$root/config/deploy/build.sh")}
 context=$(mktemp -d)
 trap 'rm -rf "$context"' EXIT
 mkdir -p "$context/root/etc/ssl/certs" "$context/own/data" "$context/own/files"

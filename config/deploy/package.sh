@@ -3,16 +3,11 @@
 #
 #   sh config/deploy/package.sh [BINARY] [FOLDER]
 #
-# Without BINARY, it is built first, optimised.
+# Without BINARY, build.sh builds it first.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
-binary=${1:-}
-if [ -z "$binary" ]; then
-    # Without the flags of .cargo/config.toml, which only the simulator needs: they make each task slower.
-    (cd "$root" && RUSTFLAGS= cargo build --profile dist --bin quorumgate)
-    binary=$root/target/dist/quorumgate
-fi
+binary=${1:-$(sh "$root/config/deploy/build.sh")}
 version=$("$binary" --version | cut -d ' ' -f 2)
 tree=$(mktemp -d)
 trap 'rm -rf "$tree"' EXIT

@@ -11,7 +11,7 @@ compose() {
         docker-compose --file "$here/compose.yaml" --project-name quorumgate "$@"
     fi
 }
-sh "$here/image.sh" "$@"
+PGO=${PGO:-off} sh "$here/image.sh" "$@"
 compose up --detach
 for node in node-1 node-2 node-3; do
     compose exec -T "$node" /quorumgate cluster join

@@ -1,0 +1,22 @@
+#!/bin/sh
+# Builds the binary that packages and images ship, and prints its path. It uses profile-guided optimization if the tools of
+# optimise.sh are installed, unless PGO=off. The debug information is moved to PATH.debug.
+set -eu
+cd "$(dirname "$0")/../.."
+profdata=${LLVM_PROFDATA:-$(rustc --print sysroot)/lib/rustlib/$(rustc --print host-tuple)/bin/llvm-profdata}
+has() { command -v "$1" >/dev/null; }
+
+if [ "${PGO:-}" != off ] && has "$profdata" && has python3 && has curl; then
+    built=$(sh config/deploy/optimise.sh)
+else
+    [ "${PGO:-}" = off ] || echo "Building without PGO, which needs python3, curl and \`rustup component add llvm-tools\`." >&2
+    # Without the flags of .cargo/config.toml, which only the simulator needs: they make each task slower.
+    RUSTFLAGS='' cargo build --profile dist --bin quorumgate --target-dir target
+    built=target/dist/quorumgate
+fi
+
+binary=$PWD/target/shipped/quorumgate
+mkdir -p target/shipped
+objcopy --only-keep-debug --compress-debug-sections "$built" "$binary.debug"
+objcopy --strip-all --add-gnu-debuglink="$binary.debug" "$built" "$binary"
+echo "$binary"
