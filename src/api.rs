@@ -21,6 +21,7 @@ mod problem;
 pub mod revocations;
 pub mod schema;
 pub mod tenants;
+pub mod usage;
 
 pub use call::{ApiError, Call, Reply};
 pub use command_error::{CommandError, CommandFailure, TransportError};

@@ -1,4 +1,4 @@
-//! The cluster overview, alerts, events, request records, upstream endpoints and API versions.
+//! The cluster overview, alerts, events, request records, routes, tenants, upstream endpoints and API versions.
 //!
 //! Nodes also exchange several of these types, so their JSON must stay readable by the previous release.
 
@@ -7,7 +7,9 @@ mod events;
 mod nodes;
 mod overview;
 mod requests;
+mod routes;
 mod slo;
+mod tenants;
 mod upstreams;
 mod versions;
 
@@ -19,7 +21,9 @@ pub use self::events::*;
 pub use self::nodes::*;
 pub use self::overview::*;
 pub use self::requests::*;
+pub use self::routes::*;
 pub use self::slo::*;
+pub use self::tenants::*;
 pub use self::upstreams::*;
 pub use self::versions::*;
 

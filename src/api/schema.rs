@@ -39,4 +39,12 @@ patterns! {
     Scope = "^[!#-\\[\\]-~]{1,64}$";
     /// A request ID.
     RequestId = "^[0-9a-f]{32}$";
+    /// A selector or the name of a quota period.
+    Period = "^(current|previous|all|never|20[0-9]{2}-(0[1-9]|1[0-2])-(0[1-9]|1[0-9]|2[0-8]))$";
+    /// A position in the list of usage.
+    Cursor = "^[0-9a-f]{64}$";
+    /// The idempotency key of a grant or a reset.
+    GrantId = "^[!-~]{1,128}$";
+    /// A positive amount of a quota.
+    Amount = "^[1-9][0-9]{0,8}$";
 }

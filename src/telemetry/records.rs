@@ -253,6 +253,8 @@ impl Record {
             reason: self.reason.map(str::to_owned),
             why: self.why.as_deref().map(str::to_owned),
             limits: self.violated.iter().map(exhausted).collect(),
+            shadow_rejections: Vec::new(),
+            charges: Vec::new(),
             admitted_us: self.admitted_after.map(us),
             upstream_us: self.upstream_waited.map(us),
             head_us: us(self.head_after),

@@ -75,6 +75,12 @@ pub struct RequestRecord {
     pub why: Option<String>,
     /// The quotas that were exhausted.
     pub limits: Vec<ExhaustedQuota>,
+    /// The quotas in shadow mode that would have rejected the request.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shadow_rejections: Vec<String>,
+    /// The costs that were settled after the response.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub charges: Vec<QuotaCharge>,
     /// Time from arrival to admission.
     pub admitted_us: Option<u64>,
     /// Time spent waiting for the upstream.
@@ -90,7 +96,19 @@ pub struct RequestRecord {
 pub struct ExhaustedQuota {
     pub quota: String,
     pub limit: QuotaLimit,
-    /// Remaining tokens.
+    /// Remaining tokens or slots, or the whole part of the remaining amount.
     pub left: u64,
     pub retry_after_ms: u64,
+}
+
+/// What one request was charged in one quota. Amounts are decimal strings, in `unit`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct QuotaCharge {
+    pub quota: String,
+    /// `requests`, `tokens`, or a currency such as `USD`.
+    pub unit: String,
+    pub reserved: String,
+    pub used: String,
+    /// The part of the reservation whose real cost is unknown.
+    pub lost: String,
 }

@@ -1,0 +1,49 @@
+//! The routes of the active configuration, with their recent traffic.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::api::{EmptyBody, NoQuery, Operation};
+
+pub const ROUTES: Operation<NoQuery, EmptyBody, RouteList> = Operation::get(
+    "listRoutes",
+    "/v1/routes",
+    "List routes with their traffic, errors and latency of the last 5 to 10 minutes, over all nodes.",
+);
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct RouteList {
+    /// Start of the window, in Unix milliseconds; 0 if there was no traffic.
+    pub from_ms: u64,
+    /// The current time, in Unix milliseconds.
+    pub at_ms: u64,
+    /// The number of routes in the active configuration.
+    pub count: usize,
+    /// Busiest first, then by name; at most 1000.
+    pub routes: Vec<RouteTraffic>,
+    /// Nodes that did not respond.
+    pub unreachable: Vec<String>,
+}
+
+/// The traffic of one route. Percentiles are of the time to the response head, without requests that the gateway rejected.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct RouteTraffic {
+    /// Null for requests without a route, and for routes beyond the first 500 with traffic.
+    pub route: Option<String>,
+    /// The path that the route matches. Null if it is not in the active configuration.
+    pub path: Option<String>,
+    pub upstreams: Vec<String>,
+    pub quotas: Vec<String>,
+    pub requests: u64,
+    /// 429 responses.
+    pub rate_limited: u64,
+    /// Other 4xx responses.
+    pub rejected: u64,
+    /// 5xx responses.
+    pub failed: u64,
+    pub p50_us: u64,
+    pub p90_us: u64,
+    pub p99_us: u64,
+}

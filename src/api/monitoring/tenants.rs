@@ -1,0 +1,47 @@
+//! Tenant search, and the tenants that quotas in shadow mode would have rejected.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::TenantRequests;
+use crate::api::{EmptyBody, Operation, PageSize};
+
+pub const SEARCH_TENANTS: Operation<TenantSearchQuery, EmptyBody, TenantMatches> = Operation::get(
+    "searchTenants",
+    "/v1/search/tenants",
+    "Find tenants by the start of their ID, in tenant records, the configuration, API keys, usage and recent traffic.",
+);
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct TenantSearchQuery {
+    /// The start of the ID. ASCII letters match in either case.
+    pub prefix: String,
+    /// The maximum number of tenants to return. Default: 1000.
+    pub limit: Option<PageSize>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct TenantMatches {
+    /// Sorted by ID.
+    pub tenants: Vec<TenantMatch>,
+    /// Whether more tenants match.
+    pub is_more: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TenantMatch {
+    pub tenant: String,
+    pub plan: Option<String>,
+}
+
+/// The requests that one quota in shadow mode would have rejected.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ShadowRejections {
+    pub quota: String,
+    /// The exact count over all tenants.
+    pub total: u64,
+    /// Highest count first.
+    pub tenants: Vec<TenantRequests>,
+}
