@@ -2,6 +2,7 @@
 //! they run low.
 //!
 //! ```text
+//! cost                     what a meter reserves and measures
 //! lease_cell    (atomics)  one lease: its tokens and its deadline          reserve -> commit | return
 //! entry         (atomics)  one key: its cell, and what the manager publishes
 //! rejection     (pure)     a rejection by the leader                       cost -> Retry-After | not rejected
@@ -11,6 +12,7 @@
 //! manager       (actor)    runs the lease client; requests need it only if leases and allowances lack tokens
 //! ```
 
+pub mod cost;
 mod entry;
 mod lease_cell;
 mod lease_client;

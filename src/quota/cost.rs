@@ -1,0 +1,61 @@
+//! Costs that are measured from the request and the response, such as the tokens of a language model.
+//!
+//! A meter states the worst case before admission, and reads the real cost while the response passes. The pipeline
+//! reserves the first and settles the second, without knowing the API's format.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{HeaderMap, StatusCode};
+
+/// The cost of one request in each unit. `None`: the meter does not measure that unit, so the route's own cost applies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Cost {
+    pub requests: Option<u64>,
+    pub tokens: Option<u64>,
+    /// In billionths of the currency.
+    pub money: Option<u64>,
+}
+
+/// The usage that a response has reported so far.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Measurement {
+    pub cost: Cost,
+    /// Whether this is the final usage. If not, the rest of the reservation is lost.
+    pub is_complete: bool,
+    /// Includes `cached_tokens`.
+    pub input_tokens: u64,
+    pub cached_tokens: u64,
+    pub output_tokens: u64,
+}
+
+/// Reads the usage from an upstream's response, before compression. It is not called for the gateway's own responses.
+pub trait ResponseMeter: Send + Sync {
+    /// Called once, before any data. A meter that may change the body's length must remove `Content-Length`.
+    fn on_head(&mut self, status: StatusCode, headers: &mut HeaderMap);
+
+    /// Returns the bytes to forward now, which may be none.
+    fn on_data(&mut self, data: Bytes) -> Bytes;
+
+    /// Called once if the body completes. Returns the bytes that were held back.
+    fn on_end(&mut self) -> Bytes;
+
+    /// Called once, when the response has completed or failed.
+    fn measurement(&self) -> Measurement;
+}
+
+/// A request that a meter has accepted.
+pub struct Metered {
+    /// The worst case.
+    pub reservation: Cost,
+    /// The model by which usage is broken down.
+    pub model: Option<Arc<str>>,
+    pub meter: Box<dyn ResponseMeter>,
+}
+
+impl fmt::Debug for Metered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Metered").field(&self.reservation).field(&self.model).finish()
+    }
+}
