@@ -12,6 +12,7 @@
 //! certificate    client certificates (mTLS) as credentials
 //! caller_id      (pure) the identity of a caller, for caches and replays
 //! api_key_usage  when API keys were last used
+//! quota_keys     the cached quota keys of an identity
 //! secrets        reads the secrets and keys that a gateway configuration names
 //! ```
 pub mod actor;
@@ -25,6 +26,7 @@ mod identity;
 mod introspection;
 pub mod jwt;
 pub mod login;
+mod quota_keys;
 pub mod secrets;
 mod token_kind;
 

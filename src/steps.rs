@@ -25,12 +25,14 @@ use crate::message::body::ClientBody;
 use crate::message::credential;
 use crate::message::received::{Arrival, Received};
 use crate::message::upgrade;
+use crate::quota::cost::Metered;
 use crate::quota::{Admission, Charge, QuotaManager};
 use crate::refusal::Refusal;
 use crate::router::decision_headers::AuthResult;
 use crate::router::forward_auth::ForwardAuthClient;
 use crate::router::freshness::Freshness;
 use crate::router::jwks_refresh::JwksRefresh;
+use crate::router::quota_key::KeySource;
 use crate::router::rule::ChargeRule;
 use crate::router::{FindRoute, Found, MatchInput, PreRoutingAuth, RouteRule};
 
@@ -105,11 +107,16 @@ impl PaidCharges {
         auth: AuthResult<'_>,
     ) -> Charges {
         let headers = rule.headers_for_decisions(received, auth);
-        let request = MatchInput { headers: &headers, ..MatchInput::of(received) };
         let with_origin = auth.identity.is_some() && checks.quotas.keys_have_origin();
+        let request = KeySource {
+            headers: &headers,
+            address: received.address(),
+            identity: auth.identity,
+            with_origin,
+        };
         let charge = |charge: &ChargeRule| Charge {
             quota: charge.quota.clone(),
-            key: charge.key.of(&rule.route.name, &request, auth.identity, with_origin),
+            key: charge.key.of(&request),
             cost: charge.cost,
         };
         rules.iter().map(charge).collect()
@@ -122,7 +129,7 @@ pub struct Routed {
     received: Received,
     rule: Arc<RouteRule>,
     /// The result of verifying the token, if routing needed its claims. Authentication reuses it.
-    verification: Option<Verification>,
+    verification: Option<Box<Verification>>,
     /// The browser login session, if the request has no valid credential of its own.
     session: Option<Box<login::Session>>,
 }
@@ -192,7 +199,7 @@ impl Routed {
                 what: "the route does not allow an upgrade to this protocol",
             });
         }
-        Ok(Self { rule, verification: looked, received, session: None })
+        Ok(Self { rule, verification: looked.map(Box::new), received, session: None })
     }
 
     pub fn rule(&self) -> &Arc<RouteRule> {
@@ -272,9 +279,16 @@ pub struct Authenticated {
     identity: Option<Arc<Identity>>,
     /// The headers of the forward-auth response. `None`: the route has no forward auth.
     forward_auth_headers: Option<Box<HeaderMap>>,
+    /// `None`: the route has no meter.
+    metered: Option<Box<Metered>>,
 }
 
 impl Authenticated {
+    /// Makes admission reserve the meter's worst case, and the response pass through the meter.
+    pub fn set_metered(&mut self, metered: Metered) {
+        self.metered = Some(Box::new(metered));
+    }
+
     /// `None`: the route is public.
     pub fn identity(&self) -> Option<&Arc<Identity>> {
         self.identity.as_ref()

@@ -9,6 +9,7 @@ use config::ids::TenantId;
 
 use super::certificate::PeerCertificate;
 use super::error::AuthError;
+use super::quota_keys::QuotaKeyCache;
 
 /// The client of a request, according to a verified token, API key or client certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,6 +36,7 @@ pub struct Identity {
     pub scopes: Box<[Box<str>]>,
     /// The values of the claims that routes match on. Other claims are not kept.
     pub claims: BTreeMap<Box<str>, Box<[Box<str>]>>,
+    pub quota_keys: QuotaKeyCache,
 }
 
 impl Identity {

@@ -309,7 +309,7 @@ impl Compiler<'_> {
         for charge in &route.charges {
             let quota = self.quotas.get(&charge.quota);
             let quota = quota.ok_or_else(|| RouteError::undefined("quota", &charge.quota))?;
-            let rule = self.charge(quota, charge.cost, &decision_headers)?;
+            let rule = self.charge(route, quota, charge.cost, &decision_headers)?;
             if seen.contains(&rule.quota.limit_id) {
                 return Err(RouteError::DuplicateQuota { quota: charge.quota.clone() });
             }
@@ -384,6 +384,7 @@ impl Compiler<'_> {
 
     fn charge(
         &self,
+        route: &Route,
         quota: &Arc<Quota>,
         cost: u64,
         headers: &DecisionHeaders,
@@ -392,7 +393,12 @@ impl Compiler<'_> {
         let cost = u32::try_from(cost).ok().filter(|_| fits);
         let cost = cost.ok_or_else(|| RouteError::Cost { quota: quota.name.clone() })?;
         let rule = &self.rules[&limit_id(quota)];
-        let key = QuotaKey::new(Arc::clone(quota), self.source.secret, headers.needs_authentication(quota));
+        let key = QuotaKey::new(
+            Arc::clone(quota),
+            route.name.clone(),
+            self.source.secret,
+            headers.needs_authentication(quota),
+        );
         Ok(ChargeRule { quota: Arc::clone(rule), cost, key })
     }
 

@@ -129,16 +129,16 @@ impl RouteRule {
         received: &Received,
         auth: AuthResult<'_>,
     ) -> Result<Option<usize>, Refusal> {
+        let Some(choice) = &self.choice else { return Ok((!self.upstreams.is_empty()).then_some(0)) };
         let headers = self.headers_for_decisions(received, auth);
         let request = MatchInput { headers: &headers, ..MatchInput::of(received) };
         let identity = auth.identity;
-        match &self.choice {
-            None => Ok((!self.upstreams.is_empty()).then_some(0)),
-            Some(Choice::Split(split)) => {
+        match choice {
+            Choice::Split(split) => {
                 let name = self.route.name.as_str();
                 Ok(Some(split.branch(name, &request, identity, received.arrival().id)))
             }
-            Some(Choice::Partition(partition)) => {
+            Choice::Partition(partition) => {
                 partition.upstream_index(&request, identity).map(Some).ok_or(Refusal::NoPartition)
             }
         }

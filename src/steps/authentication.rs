@@ -67,7 +67,7 @@ impl Authenticated {
                 Some(Box::new(checks.forward_auth.authorize(Arc::clone(rule), question, arrival).await?))
             }
         };
-        Ok(Self { limited, identity, forward_auth_headers: permitted })
+        Ok(Self { limited, identity, forward_auth_headers: permitted, metered: None })
     }
 }
 
@@ -105,7 +105,7 @@ impl Routed {
             let client = self.received.address().into();
             let introspected =
                 checks.tokens.introspect(&rule.verifiers, &rule.locations, credential, client).await;
-            self.verification = Some(introspected);
+            self.verification = Some(Box::new(introspected));
         }
         Ok(())
     }
@@ -134,7 +134,7 @@ impl Routed {
         if !checks.freshness.trusts(self.rule.route.access.serve_stale_for()) {
             return Err(Refusal::StaleView);
         }
-        let looked = self.verification.take();
+        let looked = self.verification.take().map(|verification| *verification);
         let now = checks.world.clock.wall();
         if let Some(session) = &self.session {
             let RouteLogin { access, login, forwarded, .. } = self.login().ok_or(AuthError::Missing)?;

@@ -214,6 +214,7 @@ impl Policy {
                 .iter()
                 .filter_map(|name| Some((name.clone(), values(find(claims, name)?))))
                 .collect(),
+            quota_keys: Default::default(),
         })
     }
 
