@@ -27,18 +27,25 @@ pub type SharedAllowances = Arc<Mutex<Allowances>>;
 /// How long a request may take to commit tokens from an allowance, which refills meanwhile.
 const COMMIT_WITHIN: Duration = Duration::from_millis(100);
 
-/// Requests may take from one allowance directly eight times in a burst, and then once per this interval,
-/// because each takes a shared lock. A busier key goes through the lease client, which gets a lease for it.
-const DIRECT_EVERY: Duration = Duration::from_millis(125);
-const DIRECT_AHEAD: Duration = Duration::from_secs(1);
+/// Requests may take from one allowance directly 50 times in a burst, and then once per this interval, because
+/// each takes a shared lock. A busier key goes through the lease client, which gets a lease for it. Below this
+/// rate, renewing a lease through the log would cost more than the lock.
+const DIRECT_EVERY: Duration = Duration::from_millis(10);
+const DIRECT_AHEAD: Duration = Duration::from_millis(500);
 
-/// Stored allowances that are swept whenever one is stored, or finds no room.
+/// Stored allowances that are swept whenever one is added, or finds no room.
 const SWEEP_COUNT: usize = 2;
+/// They are also swept this often while stored ones are used, so that those of a past flood are released.
+const SWEEP_EVERY: Duration = Duration::from_millis(1);
+/// While there is room, an allowance stays stored for this long after a direct use, because another may follow.
+const RETAIN: Duration = Duration::from_millis(500);
 
 /// An allowance that may not be full.
 #[derive(Clone, Copy, Debug)]
 struct Used {
     share: Share,
+    /// The allowance's own rate and burst. It is dropped when its limit changes.
+    limit: Limit,
     /// Advances by [`DIRECT_EVERY`] with each request that takes from it directly.
     direct_until: BootNs,
 }
@@ -59,6 +66,7 @@ pub struct Allowances {
     is_reserved: bool,
     rekeyed_at: BootNs,
     cursor: Option<Key>,
+    next_sweep: BootNs,
     /// The ledger reserves this node's allowances at least until then.
     session_until: BootNs,
     /// This node's view of the limits is valid until then.
@@ -81,6 +89,7 @@ impl Allowances {
             is_reserved: true,
             rekeyed_at: BootNs(0),
             cursor: None,
+            next_sweep: BootNs(0),
             session_until: BootNs(0),
             view_until: BootNs(0),
             latest: BootNs(0),
@@ -186,16 +195,7 @@ impl Allowances {
 
     /// Takes `cost` of a key's allowance, or nothing.
     pub fn take(&mut self, key: Key, cost: u32, now: BootNs) -> bool {
-        let now = self.latest(now);
-        if self.used.len() >= self.used_max {
-            self.sweep(now);
-        }
-        let Some((mut used, limit)) = self.find(key, now) else { return false };
-        let taken = used.share.take(cost, now, limit, 1);
-        if taken {
-            self.store(key, used, now);
-        }
-        taken
+        self.spend(key, now, |used, now| used.share.take(cost, now, used.limit, 1))
     }
 
     /// Takes all of these costs or none, for a request that bypasses the lease client. Leaves half of each
@@ -208,14 +208,17 @@ impl Allowances {
     }
 
     fn take_direct(&mut self, key: Key, cost: u32, now: BootNs) -> bool {
-        let direct_until = self.used.get(&key).map_or(now, |used| used.direct_until.max(now));
-        let half = self.limit(key).map_or(0, |limit| u32::try_from(limit.burst / 2).unwrap_or(u32::MAX));
-        if direct_until >= now.plus(DIRECT_AHEAD) || !self.take(key, cost.saturating_add(half), now) {
-            return false;
-        }
-        self.put_back(key, half);
-        self.used.entry(key).and_modify(|used| used.direct_until = direct_until.plus(DIRECT_EVERY));
-        true
+        self.spend(key, now, |used, now| {
+            let direct_until = used.direct_until.max(now);
+            let half = u32::try_from(used.limit.burst / 2).unwrap_or(u32::MAX);
+            let Some(with_half) = cost.checked_add(half) else { return false };
+            if direct_until >= now.plus(DIRECT_AHEAD) || !used.share.take(with_half, now, used.limit, 1) {
+                return false;
+            }
+            used.share.put_back(half);
+            used.direct_until = direct_until.plus(DIRECT_EVERY);
+            true
+        })
     }
 
     /// Returns what [`Allowances::take`] took for a request that was not admitted.
@@ -225,12 +228,11 @@ impl Allowances {
 
     /// Takes all of a key's allowance.
     pub fn take_all(&mut self, key: Key, now: BootNs) -> Tokens {
-        let now = self.latest(now);
-        let Some((mut used, limit)) = self.find(key, now) else { return 0 };
-        let all = used.share.take_all(now, limit, 1);
-        if all > 0 {
-            self.store(key, used, now);
-        }
+        let mut all = 0;
+        self.spend(key, now, |used, now| {
+            all = used.share.take_all(now, used.limit, 1);
+            all > 0
+        });
         all
     }
 
@@ -239,43 +241,42 @@ impl Allowances {
         self.latest
     }
 
-    /// A key's allowance and its limit, if it may be spent.
-    fn find(&self, key: Key, now: BootNs) -> Option<(Used, Limit)> {
-        let since = self.since.filter(|_| now < self.until())?;
-        let limit = self.limit(key)?;
-        let fresh = || {
-            let changed =
-                self.changed.get(&key.limit).max(self.changed_tenants.get(&(key.limit, key.tenant)));
-            Used { share: Share::new(changed.copied().unwrap_or(since)), direct_until: BootNs(0) }
-        };
-        match self.used.get(&key) {
-            Some(used) => Some((*used, limit)),
-            None => (self.used.len() < self.used_max).then(|| (fresh(), limit)),
+    /// Calls `take` with a key's allowance if it may be spent, and returns whether `take` took anything.
+    fn spend(&mut self, key: Key, now: BootNs, take: impl FnOnce(&mut Used, BootNs) -> bool) -> bool {
+        let now = self.latest(now);
+        let Some(since) = self.since.filter(|_| now < self.until() && self.is_reserved) else { return false };
+        if now >= self.next_sweep {
+            self.sweep(now);
         }
-    }
-
-    fn limit(&self, key: Key) -> Option<Limit> {
-        allowance(self.amounts.limit(key).filter(|_| self.is_reserved)?)
-    }
-
-    fn store(&mut self, key: Key, used: Used, now: BootNs) {
-        self.used.insert(key, used);
+        if let Some(used) = self.used.get_mut(&key) {
+            return take(used, now);
+        }
+        let Some(limit) = self.amounts.limit(key).and_then(allowance) else { return false };
         self.sweep(now);
+        let changed = self.changed.get(&key.limit).max(self.changed_tenants.get(&(key.limit, key.tenant)));
+        let share = Share::new(changed.copied().unwrap_or(since));
+        let mut used = Used { share, limit, direct_until: BootNs(0) };
+        let taken = self.used.len() < self.used_max && take(&mut used, now);
+        if taken {
+            self.used.insert(key, used);
+        }
+        taken
     }
 
     /// Drops a few allowances that are full again and not busy.
     fn sweep(&mut self, now: BootNs) {
-        for _ in 0..SWEEP_COUNT {
-            let from = self.cursor.map_or(Unbounded, Excluded);
-            self.cursor = self.used.range((from, Unbounded)).next().map(|(key, _)| *key);
-            let Some(key) = self.cursor else { return };
-            let limit = self.limit(key);
-            let is_unused = |used: &mut Used| {
-                used.direct_until <= now && limit.is_none_or(|limit| used.share.is_full(now, limit, 1))
-            };
-            if self.used.get_mut(&key).is_some_and(is_unused) {
-                self.used.remove(&key);
+        self.next_sweep = now.plus(SWEEP_EVERY);
+        let retain = if self.used.len() < self.used_max / 2 { RETAIN } else { Duration::ZERO };
+        let from = self.cursor.take().map_or(Unbounded, Excluded);
+        let mut unused = [None; SWEEP_COUNT];
+        for (slot, (key, used)) in unused.iter_mut().zip(self.used.range_mut((from, Unbounded))) {
+            self.cursor = Some(*key);
+            if used.direct_until.plus(retain) <= now && used.share.is_full(now, used.limit, 1) {
+                *slot = Some(*key);
             }
+        }
+        for key in unused.iter().flatten() {
+            self.used.remove(key);
         }
     }
 }
@@ -356,13 +357,23 @@ mod tests {
         // given allowances of 781 per second with burst 3125
         let mut allowances = allowances(10);
         allowances.change(BootNs(0), amounts(100_000, 100_000));
-        // when requests on two keys come every 10 ms for two seconds, and again later
+        // when requests on two keys come every ms for two seconds, and again later
         let mut taken = |from: u64| {
-            let keys = (0..100).map(|n| (key(n % 2), BootNs(from + n * S / 100)));
+            let keys = (0..1_000).map(|n| (key(n % 2), BootNs(from + n * S / 1_000)));
             keys.filter(|(key, now)| allowances.take_each(&[(*key, 1)], *now)).count()
         };
-        // then each key gets eight direct takes at once, and eight more per second
-        assert_eq!([taken(10 * S), taken(11 * S), taken(20 * S)], [32, 16, 32]);
+        // then each key gets 50 direct takes at once, and 100 more per second
+        assert_eq!([taken(10 * S), taken(11 * S), taken(20 * S)], [300, 200, 300]);
+    }
+
+    #[test]
+    fn the_allowances_of_a_past_flood_are_released_by_later_traffic_on_one_key() {
+        let mut allowances = allowances(10_000);
+        allowances.change(BootNs(0), amounts(100_000, 100_000));
+        assert!((0..1_000).all(|value| allowances.take_each(&[(key(value), 1)], BootNs(10 * S))));
+        assert_eq!(allowances.used.len(), 1_000);
+        assert!((0..600).all(|n| allowances.take_each(&[(key(0), 1)], BootNs(20 * S + n * S / 50))));
+        assert_eq!(allowances.used.len(), 1);
     }
 
     #[test]

@@ -66,10 +66,12 @@ impl Share {
         let fresh = u128::from(now.since(self.at)) * u128::from(limit.tokens) + self.rest;
         self.at = self.at.max(now);
         let burst = burst(limit, gateways);
-        self.tokens = u64::try_from(fresh / per).unwrap_or(u64::MAX).saturating_add(self.tokens);
-        self.rest = fresh % per;
-        if self.tokens >= burst {
+        // Most allowances are full again at each use, which needs no division.
+        if fresh >= u128::from(burst.saturating_sub(self.tokens)).saturating_mul(per) {
             (self.tokens, self.rest) = (burst, 0);
+        } else {
+            self.tokens += u64::try_from(fresh / per).expect("less than the burst");
+            self.rest = fresh % per;
         }
     }
 }
