@@ -4,9 +4,11 @@
 //! ```text
 //! cost                     what a meter reserves and measures
 //! lease_cell    (atomics)  one lease: its tokens and its deadline          reserve -> commit | return
+//! open_costs    (pure)     a lease's reservations for late costs          settle -> refund | debt
 //! entry         (atomics)  one key: its cell, and what the manager publishes
 //! rejection     (pure)     a rejection by the leader                       cost -> Retry-After | not rejected
-//! hold                     one request's tokens, on all its keys or none   -> admitted at one instant
+//! late_cost                one request's reservation on one key, until its cost is known
+//! reservation              one request's tokens, on all its keys or none   -> admitted at one instant
 //! shares                   per-tenant shares of this node's keys and waiting requests
 //! lease_client  (sans-IO)  the session with the ledger                     events -> outputs
 //! manager       (actor)    runs the lease client; requests need it only if leases and allowances lack tokens
@@ -14,16 +16,18 @@
 
 pub mod cost;
 mod entry;
+mod late_cost;
 mod lease_cell;
 mod lease_client;
 pub mod manager;
+mod open_costs;
 mod rejection;
 mod reservation;
 pub mod rule;
 mod shares;
 mod sync;
 
-pub use manager::{Ledger, QuotaManager};
+pub use manager::{LateCosts, Ledger, PendingAdmission, QuotaManager, ShadowAdmission};
 pub use rule::{
     Admission, Charge, ChargeIndexes, QuotaError, QuotaRule, QuotaStats, QuotaStatus, QuotaStatuses, Stats,
     Usage, Violation,

@@ -118,6 +118,7 @@ impl PaidCharges {
             quota: charge.quota.clone(),
             key: charge.key.of(&request),
             cost: charge.cost,
+            is_late: false,
         };
         rules.iter().map(charge).collect()
     }

@@ -37,7 +37,7 @@ pub struct LeaseRequestItem {
     pub held: Tokens,
     /// Tokens spent under `lid` so far. Without a lease: tokens that the node returns from its allowance.
     pub spent: Tokens,
-    /// Total cost of all waiting requests, or 0.
+    /// Total cost of all waiting requests and unpaid overruns, plus the held tokens that are reserved for late costs.
     pub need: Tokens,
     /// Cost of the first waiter minus the tokens held, or 0. It is granted in full or not at all.
     pub min: Tokens,

@@ -16,6 +16,9 @@ use super::lease_cell::LeaseCell;
 use super::rejection::Rejection;
 use super::rule::{Charge, QuotaStats, QuotaStatus, Usage};
 
+/// The longest `Retry-After` of a request that refunds could pay. They can come at any time.
+const RESERVED_RETRY_AFTER: Duration = Duration::from_secs(1);
+
 /// Counters of one quota, shared by its keys.
 #[derive(Debug, Default)]
 pub struct Counts {
@@ -24,6 +27,8 @@ pub struct Counts {
     undecided: AtomicU64,
     shared: AtomicU64,
     keys_full: AtomicU64,
+    shadow_rejected: AtomicU64,
+    shadow_undecided: AtomicU64,
 }
 
 impl Counts {
@@ -44,6 +49,12 @@ impl Counts {
     pub fn keys_full(&self) {
         self.keys_full.fetch_add(1, Relaxed);
     }
+    pub fn shadow_rejected(&self) {
+        self.shadow_rejected.fetch_add(1, Relaxed);
+    }
+    pub fn shadow_undecided(&self) {
+        self.shadow_undecided.fetch_add(1, Relaxed);
+    }
     pub fn read(&self) -> QuotaStats {
         QuotaStats {
             admitted: self.admitted.load(Relaxed),
@@ -51,6 +62,8 @@ impl Counts {
             undecided: self.undecided.load(Relaxed),
             shared: self.shared.load(Relaxed),
             keys_full: self.keys_full.load(Relaxed),
+            shadow_rejected: self.shadow_rejected.load(Relaxed),
+            shadow_undecided: self.shadow_undecided.load(Relaxed),
         }
     }
 }
@@ -69,6 +82,8 @@ pub struct Entry {
     /// A request that leaves fewer tokens than this wakes the manager, but not before `wake_from_ns`.
     low: AtomicU32,
     wake_from_ns: AtomicU64,
+    /// Settling a late cost wakes the manager.
+    wakes_on_settle: AtomicBool,
     /// The manager was woken, and has not polled yet.
     woken: AtomicBool,
     /// When the cached rejection expires.
@@ -95,6 +110,7 @@ impl Entry {
             missed_at_ns: AtomicU64::new(0),
             low: AtomicU32::new(0),
             wake_from_ns: AtomicU64::new(0),
+            wakes_on_settle: AtomicBool::new(false),
             woken: AtomicBool::new(false),
             rejected_until_ns: AtomicU64::new(0),
             rejection: Default::default(),
@@ -115,23 +131,29 @@ impl Entry {
     /// until the next token.
     pub fn status(&self, charge: &Charge) -> QuotaStatus {
         let limit = self.limit();
-        let left = self.left();
+        let left = self.left(limit);
         let reset_s = if left > 0 { 0 } else { one_token(limit).as_millis().div_ceil(1000) as u64 };
         QuotaStatus { quota: Arc::clone(&charge.quota), limit, left, reset_s }
     }
 
-    fn left(&self) -> u64 {
+    fn left(&self, limit: Limit) -> u64 {
         let central = u64::try_from(self.left.load(Relaxed)).unwrap_or(0);
-        self.cell.held().tokens.saturating_add(central).min(self.limit().burst)
+        self.cell.free().saturating_add(central).saturating_sub(self.cell.debt()).min(limit.burst)
     }
 
     /// How much of its limit is in use here.
     pub fn usage(&self, key: Key) -> Usage {
-        Usage { key, limit: self.limit(), left: self.left(), demand_per_ks: self.wanted_per_ks.load(Relaxed) }
+        let limit = self.limit();
+        Usage { key, limit, left: self.left(limit), demand_per_ks: self.wanted_per_ks.load(Relaxed) }
     }
 
     pub fn has_waiters(&self) -> bool {
         self.waiting.load(Relaxed) > 0
+    }
+
+    /// Whether an allowance may pay `charge`. It cannot hold a reservation, and an overrun is paid first.
+    pub fn permits_allowance(&self, charge: &Charge) -> bool {
+        !charge.is_late && self.cell.debt() == 0
     }
 
     /// Counts a request that found too few tokens at `now` as demand.
@@ -142,8 +164,8 @@ impl Entry {
 
     /// Tokens that a request of this cost needs beyond those that the lease can pay at `now`.
     pub fn lacking(&self, cost: u32, now: BootNs) -> u64 {
-        let held = if now.0 < self.cell.deadline_ns() { self.cell.held().tokens } else { 0 };
-        u64::from(cost).saturating_sub(held)
+        let held = if now.0 < self.cell.deadline_ns() { self.cell.free() } else { 0 };
+        u64::from(cost).saturating_add(self.cell.debt()).saturating_sub(held)
     }
 
     /// The `Retry-After` of a request of this cost, if the cached rejection applies to it.
@@ -153,7 +175,16 @@ impl Entry {
         }
         let [tokens, available, retry_at_ns] = [0, 1, 2].map(|i| self.rejection[i].load(Relaxed));
         let rejection = Rejection { tokens, available, retry_at: BootNs(retry_at_ns) };
-        rejection.retry_after(self.lacking(cost, now), self.limit(), now)
+        self.retry_after(rejection, cost, now)
+    }
+
+    /// The `Retry-After` of a request of this cost, if `rejection` applies to it.
+    pub fn retry_after(&self, rejection: Rejection, cost: u32, now: BootNs) -> Option<Duration> {
+        let lacking = self.lacking(cost, now);
+        let refill = rejection.retry_after(lacking, self.limit(), now)?;
+        let reserved = self.cell.late_held();
+        let refunds_suffice = reserved > 0 && lacking <= reserved.saturating_add(rejection.available);
+        Some(if refunds_suffice { refill.min(RESERVED_RETRY_AFTER) } else { refill })
     }
 
     /// Whether a request that left `left` tokens must wake the manager. True only once until the manager has
@@ -172,6 +203,17 @@ impl Entry {
         }
         self.missed(cost, now);
         !self.woken.swap(true, Relaxed)
+    }
+
+    /// Whether a request that has settled a late cost must wake the manager.
+    pub fn was_settled(&self) -> bool {
+        (self.wakes_on_settle.load(Relaxed) || self.has_waiters() || self.cell.debt() > 0)
+            && !self.woken.swap(true, Relaxed)
+    }
+
+    /// Manager: sets whether every settlement wakes it.
+    pub fn set_wakes_on_settle(&self, wakes: bool) {
+        self.wakes_on_settle.store(wakes, Relaxed);
     }
 
     /// Manager: the number of waiters.

@@ -9,13 +9,20 @@
 //! and the request would still be admitted later: B + 1 at one instant. Reserved tokens count as held, so the refill waits
 //! for the request.
 //!
+//! A *late cost* stays reserved until its request ends. Such reservations can exceed the word's field and outlive many
+//! generations, so they are kept beside the word, under a lock. Tokens move between the two only under that lock, and the manager
+//! takes it to read both. Requests with a fixed cost never take it.
+//!
 //! The manager (one thread at a time) closes, adds, renews and drops.
 //!
 //! loom explores the interleavings: `RUSTFLAGS="--cfg loom" cargo test --release --manifest-path
 //! tests/loom/Cargo.toml`. That is a separate package, because tokio and hyper do not build under
 //! `cfg(loom)`.
 
-use super::sync::{AtomicU64, Ordering};
+use std::sync::PoisonError;
+
+use super::open_costs::{OpenCostId, OpenCosts};
+use super::sync::{AtomicU64, Mutex, Ordering};
 
 const TOKENS_BITS: u32 = 32;
 const RESERVED_BITS: u32 = 24;
@@ -52,6 +59,10 @@ impl Word {
 pub struct LeaseCell {
     word: AtomicU64,
     deadline_ns: AtomicU64,
+    late: Mutex<OpenCosts>,
+    /// Copies of the totals in `late`, for requests that do not take the lock.
+    late_held: AtomicU64,
+    debt: AtomicU64,
 }
 
 /// Tokens of one cell, reserved for one request. Pass it to [`LeaseCell::commit`] or
@@ -74,11 +85,18 @@ pub struct Held {
     pub tokens: u64,
     /// Tokens reserved and not yet committed.
     pub reserved: u64,
+    /// Tokens reserved for late costs.
+    pub late: u64,
 }
 
 impl Held {
     /// All tokens that are not spent.
     pub fn total(self) -> u64 {
+        self.without_late() + self.late
+    }
+
+    /// The tokens that no admitted request has a claim on.
+    pub fn without_late(self) -> u64 {
         self.tokens + self.reserved
     }
 }
@@ -92,7 +110,13 @@ impl Default for LeaseCell {
 impl LeaseCell {
     /// A cell without a lease.
     pub fn new() -> Self {
-        Self { word: AtomicU64::new(0), deadline_ns: AtomicU64::new(0) }
+        Self {
+            word: AtomicU64::new(0),
+            deadline_ns: AtomicU64::new(0),
+            late: Mutex::new(OpenCosts::default()),
+            late_held: AtomicU64::new(0),
+            debt: AtomicU64::new(0),
+        }
     }
 
     /// Request: reserves `cost` tokens, if there are that many.
@@ -137,10 +161,83 @@ impl LeaseCell {
         reserved.checked_sub(cost).expect("a live generation holds every reservation made in it")
     }
 
-    /// The tokens held, in one atomic read.
+    /// Request: reserves `cost` tokens until [`LeaseCell::settle`], if there are that many. Also returns the
+    /// deadline for these tokens.
+    pub fn reserve_late(&self, cost: u32) -> Option<(OpenCostId, u64)> {
+        self.with_late(|late| {
+            let deadline_ns = self.deadline_ns();
+            self.change(|word| Some(Word { tokens: word.tokens.checked_sub(u64::from(cost))?, ..word }))
+                .ok()?;
+            Some((late.reserve(cost), deadline_ns))
+        })
+    }
+
+    /// Request: opens a late cost whose reservation was paid outside the lease.
+    pub fn open_prepaid(&self, cost: u32) -> OpenCostId {
+        self.with_late(|late| late.prepaid(cost))
+    }
+
+    /// Request: the counterpart of [`LeaseCell::commit`] for a late cost. Returns false if its tokens are void,
+    /// and the request is not admitted.
+    pub fn admit_late(&self, id: OpenCostId) -> bool {
+        self.with_late(|late| late.admit(id))
+    }
+
+    /// Request: spends `cost`, and refunds what is left of the reservation in this lease. Free tokens pay an
+    /// overrun at once, and the rest of it becomes debt.
+    pub fn settle(&self, id: OpenCostId, cost: u64) {
+        self.with_late(|late| {
+            let refund = late.settle(id, cost);
+            self.credit(late, refund);
+        });
+    }
+
+    /// Adds tokens, which pay the debt before any request can see them.
+    fn credit(&self, late: &mut OpenCosts, tokens: u64) {
+        let debt = late.debt();
+        let before = self
+            .change(|word| Some(Word { tokens: (word.tokens + tokens).saturating_sub(debt), ..word }))
+            .expect("this change never declines");
+        late.repay(before.tokens + tokens);
+    }
+
+    fn with_late<T>(&self, action: impl FnOnce(&mut OpenCosts) -> T) -> T {
+        let mut late = self.late.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = (late.held(), late.debt());
+        let result = action(&mut late);
+        if (late.held(), late.debt()) != before {
+            self.late_held.store(late.held(), Ordering::Relaxed);
+            self.debt.store(late.debt(), Ordering::Relaxed);
+        }
+        result
+    }
+
+    /// The tokens held, at one instant.
     pub fn held(&self) -> Held {
-        let word = Word::unpack(self.word.load(Ordering::Acquire));
-        Held { tokens: word.tokens, reserved: word.reserved }
+        self.with_late(|late| {
+            let word = Word::unpack(self.word.load(Ordering::Acquire));
+            Held { tokens: word.tokens, reserved: word.reserved, late: late.held() }
+        })
+    }
+
+    /// Tokens that are not reserved. Takes no lock.
+    pub fn free(&self) -> u64 {
+        Word::unpack(self.word.load(Ordering::Acquire)).tokens
+    }
+
+    /// Tokens reserved for late costs. Takes no lock.
+    pub fn late_held(&self) -> u64 {
+        self.late_held.load(Ordering::Relaxed)
+    }
+
+    /// Overruns that are not paid yet. Takes no lock.
+    pub fn debt(&self) -> u64 {
+        self.debt.load(Ordering::Relaxed)
+    }
+
+    /// Whether every late cost is settled and paid.
+    pub fn is_settled(&self) -> bool {
+        self.with_late(|late| late.is_settled())
     }
 
     /// Until when tokens may be spent (CLOCK_BOOTTIME, ns), or 0 without a lease.
@@ -151,19 +248,44 @@ impl LeaseCell {
     /// Manager, when it closes a batch: removes all free tokens but `keep`. Returns how many it removed and what is still
     /// held, both at one instant. `keep = u64::MAX` removes nothing.
     pub fn close(&self, keep: u64) -> (u64, Held) {
-        let before = self
-            .change(|word| Some(Word { tokens: word.tokens.min(keep), ..word }))
-            .expect("this change never declines");
-        let tokens = before.tokens.min(keep);
-        (before.tokens - tokens, Held { tokens, reserved: before.reserved })
+        self.with_late(|late| {
+            let before = self
+                .change(|word| Some(Word { tokens: word.tokens.min(keep), ..word }))
+                .expect("this change never declines");
+            let tokens = before.tokens.min(keep);
+            (before.tokens - tokens, Held { tokens, reserved: before.reserved, late: late.held() })
+        })
     }
 
-    /// Manager: makes all tokens void, also reserved ones, and returns them. None of them was spent or will be.
+    /// Manager: makes all tokens void, and returns them. Those of late costs count as spent. None of the others
+    /// was spent or will be.
     pub fn drop_all(&self) -> Held {
-        let before = self
-            .change(|word| Some(Word { generation: word.generation.wrapping_add(1), reserved: 0, tokens: 0 }))
-            .expect("this change never declines");
-        Held { tokens: before.tokens, reserved: before.reserved }
+        self.with_late(|late| {
+            let before = self
+                .change(|word| {
+                    Some(Word { generation: word.generation.wrapping_add(1), reserved: 0, tokens: 0 })
+                })
+                .expect("this change never declines");
+            let held = Held { tokens: before.tokens, reserved: before.reserved, late: late.held() };
+            late.void();
+            held
+        })
+    }
+
+    /// Manager: spends up to `tokens` of the late costs of admitted requests now, and returns how many. They
+    /// count towards those costs, but are never refunded.
+    pub fn spend_ahead(&self, tokens: u64) -> u64 {
+        self.with_late(|late| late.spend_ahead(tokens))
+    }
+
+    /// Manager: the tokens refunded since the last call.
+    pub fn take_refunded(&self) -> u64 {
+        self.with_late(OpenCosts::take_refunded)
+    }
+
+    /// Manager: cancels the debt, because the ledger has no bucket to pay it from.
+    pub fn cancel_debt(&self) {
+        self.with_late(|late| late.repay(u64::MAX));
     }
 
     /// Manager: starts another lease. First the old tokens become void, then the deadline is set, then the new tokens are
@@ -182,10 +304,9 @@ impl LeaseCell {
         self.deadline_ns.store(latest, Ordering::Release);
     }
 
-    /// Manager: adds tokens that were granted under this lease.
+    /// Manager: adds tokens that were granted under this lease, and pays the debt.
     pub fn add(&self, tokens: u64) {
-        self.change(|word| Some(Word { tokens: word.tokens + tokens, ..word }))
-            .expect("this change never declines");
+        self.with_late(|late| self.credit(late, tokens));
     }
 
     /// Changes the word atomically and returns the old one, or an error if `next` declined.
@@ -231,10 +352,10 @@ mod tests {
         // when the lease is replaced
         let voided = cell.new_lease(7, 200);
         // then the reserved tokens are void like the others, and can be neither spent nor returned
-        assert_eq!(voided, Held { tokens: 3, reserved: 2 });
+        assert_eq!(voided, Held { tokens: 3, reserved: 2, late: 0 });
         assert!(!cell.commit(reserved));
         assert!(!cell.give_back(reserved));
-        assert_eq!(cell.held(), Held { tokens: 7, reserved: 0 });
+        assert_eq!(cell.held(), Held { tokens: 7, reserved: 0, late: 0 });
     }
 
     #[test]
@@ -245,7 +366,7 @@ mod tests {
         // when everything is returned
         let (returned, held) = cell.close(0);
         // then the reserved ones stay, and can still be spent
-        assert_eq!((returned, held), (3, Held { tokens: 0, reserved: 2 }));
+        assert_eq!((returned, held), (3, Held { tokens: 0, reserved: 2, late: 0 }));
         assert!(cell.commit(reserved));
     }
 

@@ -35,7 +35,7 @@ pub use allowances::{Allowances, SharedAllowances};
 use key_state::{KeyState, ReplyEffect};
 use session::Session;
 use share::Share;
-pub use waiter::{Charges, Verdict, WaiterId};
+pub use waiter::{Charges, Payment, Verdict, WaiterId};
 use waiter::{Waiter, Waiters};
 
 use super::entry::{Counts, Entry};
@@ -155,7 +155,7 @@ impl LeaseClient {
     }
 
     /// Handles a request that found too few tokens. Its verdict comes as [`Output::Resolve`], perhaps at once.
-    pub fn admit(&mut self, now: BootNs, charges: Charges) -> WaiterId {
+    pub fn admit(&mut self, now: BootNs, charges: Charges, payment: Payment) -> WaiterId {
         let id = self.waiters.next_id();
         if self.draining || self.waiting() >= self.bounds.waiters_max || !self.track_keys(&charges, now) {
             self.outputs.push_back(Output::Resolve(id, Verdict::Overloaded));
@@ -171,7 +171,16 @@ impl LeaseClient {
             self.update_waiter_counts(&charges, |wanted_by| wanted_by + 1);
             self.waiters.insert(
                 id,
-                Waiter { charges, deadline, hold_until, held_on: 0, counted: false, refused: None, lacking },
+                Waiter {
+                    charges,
+                    payment,
+                    deadline,
+                    hold_until,
+                    held_on: 0,
+                    counted: false,
+                    refused: None,
+                    lacking,
+                },
             );
             if !self.serve(id, now) {
                 self.count_missed(id, now);
@@ -189,7 +198,7 @@ impl LeaseClient {
         self.pump(now);
     }
 
-    /// Handles a request's notice that a key is low on tokens.
+    /// Handles a request's notice that a key is low on tokens, or that a late cost was settled.
     pub fn on_low(&mut self, now: BootNs, key: Key) {
         self.dirty.insert(key);
         self.pump(now);
@@ -356,17 +365,15 @@ impl LeaseClient {
                 let share = state.share.get_or_insert_with(|| Share::new(empty_at));
                 let taken = share.take(charge.cost, now, limit, self.gateways);
                 if taken {
-                    hold.share(index);
+                    hold.share(index, &state.entry, charge);
                     shared.push((charge.key, charge.cost));
                 }
                 taken
-            } else if first
-                && state.is_alive(now)
-                && hold.reserve(index, Arc::clone(&state.entry), charge.cost)
-            {
+            } else if first && state.is_alive(now) && state.reserve(&mut hold, index, charge) {
                 true
             } else {
-                let taken = first && allowances.take(charge.key, charge.cost, now);
+                let may_take = waiter.payment == Payment::Any && state.entry.permits_allowance(charge);
+                let taken = first && may_take && allowances.take(charge.key, charge.cost, now);
                 if taken {
                     hold.allow(index, allowances.spend_until(now));
                     allowed.push((charge.key, charge.cost));
@@ -488,7 +495,7 @@ impl LeaseClient {
         let limit = state.entry.limit();
         let rejected = state.queue.iter().filter_map(|id| {
             let (index, cost) = self.waiters.charge(*id, key)?;
-            let retry = rejection.retry_after(state.entry.lacking(cost, now), limit, now)?;
+            let retry = state.entry.retry_after(rejection, cost, now)?;
             Some((*id, index, u64::from(cost), retry))
         });
         let rejected: Vec<_> = rejected.collect();
@@ -518,6 +525,7 @@ impl LeaseClient {
     fn release(&mut self, key: Key) {
         let Some(state) = self.keys.get_mut(&key) else { return };
         state.drop_tokens();
+        state.entry.cell.cancel_debt();
         let queue: Vec<WaiterId> = state.queue.iter().copied().collect();
         for id in queue {
             let places = self.waiters.by_id.get(&id).map(|w| w.lacking.to_vec()).unwrap_or_default();
@@ -527,8 +535,9 @@ impl LeaseClient {
 
     /// Rejects the requests for a key for which the ledger has no room.
     fn reject_keys_full(&mut self, key: Key) {
-        let queue: Vec<WaiterId> =
-            self.keys.get(&key).map(|state| state.queue.iter().copied().collect()).unwrap_or_default();
+        let Some(state) = self.keys.get(&key) else { return };
+        state.entry.cell.cancel_debt();
+        let queue: Vec<WaiterId> = state.queue.iter().copied().collect();
         for id in queue {
             let Some(waiter) = self.waiters.by_id.get(&id) else { continue };
             let index = waiter

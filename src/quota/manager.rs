@@ -4,8 +4,12 @@
 //! request that lacks tokens goes to the actor, which runs the lease client against the cluster's ledger.
 
 mod actor;
+mod fast_path;
+mod late_costs;
+mod shadow;
 #[cfg(test)]
 mod tests;
+mod wait;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,11 +18,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use cluster::HISTORY;
 use cluster::capacity;
-use cluster::leader::times::FAILOVER_MAX;
 use cluster::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
 use cluster::replica::Replica;
+use cluster::state::allowance::allowance;
 use cluster::state::ids::{Key, SessionId};
 use cluster::state::key::ClientOrigin;
 use cluster::state::limits::EffectiveLimits;
@@ -26,33 +29,21 @@ use cluster::view::View;
 use cluster::world::{BootNs, BoxFuture, World};
 use config::ids::{QuotaName, TenantId};
 use config::node::Limits;
-use config::quota::OnQuorumLoss;
 use ractor::{Actor, ActorCell, ActorRef, SpawnErr};
 use rustc_hash::FxBuildHasher;
-use smallvec::SmallVec;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 
 use self::actor::{Msg, QuotaManagerActor};
+pub use self::late_costs::LateCosts;
+pub use self::shadow::ShadowAdmission;
+pub use self::wait::PendingAdmission;
 use super::entry::{Counts, Entry, one_token};
-use super::lease_client::{Allowances, Bounds, Charges, SharedAllowances, Verdict};
-use super::reservation::Reservation;
-use super::rule::{
-    Admission, Charge, ChargeIndexes, QuotaError, QuotaRule, QuotaStatus, Stats, Usage, Violation,
-};
+use super::lease_client::{Allowances, Bounds, SharedAllowances};
+use super::rule::{Admission, Charge, QuotaError, QuotaRule, QuotaStatus, Stats, Usage, Violation};
 use super::shares::{KeyShares, WaiterShares};
 
-/// Attempts of a request whose lease keeps expiring between the verdict and the commit.
-const ATTEMPTS_MAX: usize = 3;
-/// Extra time that a request waits beyond what its quotas allow, in case the actor is busy.
-const ACTOR_LATE_MAX: Duration = Duration::from_millis(500);
-/// How long a request waits for the allowance lock before it falls back to the actor. Its thread is blocked
-/// meanwhile.
-const LOCK_TIMEOUT: Duration = Duration::from_micros(100);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// Bounds of `Retry-After` when there is no room for a key.
-const RETRY_AFTER_MIN: Duration = Duration::from_secs(1);
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
 /// The cluster's ledger, which the quota manager reaches through this node's replica.
 pub trait Ledger: Send + Sync + 'static {
@@ -92,7 +83,7 @@ struct Shared {
     bounds: Bounds,
     actor: ArcSwapOption<ActorRef<Msg>>,
     entries: papaya::HashMap<Key, Arc<Entry>, FxBuildHasher>,
-    counts: papaya::HashMap<QuotaName, Arc<Counts>>,
+    counts: papaya::HashMap<QuotaName, Arc<Counts>, FxBuildHasher>,
     allowances: SharedAllowances,
     /// See [`QuotaManager::keys_have_origin`].
     keys_have_origin: AtomicBool,
@@ -129,13 +120,6 @@ impl std::fmt::Debug for QuotaManager {
     }
 }
 
-/// The result of the hot path.
-enum FastPath {
-    Admitted(Admission),
-    Refused(QuotaError),
-    Missing,
-}
-
 impl QuotaManager {
     /// A quota manager without its actor: until [`QuotaManager::start`], every request is undecided.
     pub fn new(
@@ -165,7 +149,7 @@ impl QuotaManager {
             bounds,
             actor: ArcSwapOption::empty(),
             entries: papaya::HashMap::default(),
-            counts: papaya::HashMap::new(),
+            counts: papaya::HashMap::default(),
             allowances: Allowances::shared(bounds.keys_max),
             keys_have_origin: AtomicBool::new(false),
             silent_since_ns: AtomicU64::new(0),
@@ -210,12 +194,16 @@ impl QuotaManager {
         tenant: Option<&TenantId>,
         charges: &[Charge],
     ) -> Result<Admission, QuotaError> {
-        match self.try_fast_path(charges) {
-            FastPath::Admitted(admission) => Ok(admission),
-            FastPath::Refused(refused) => Err(refused),
+        match self.try_admit(charges) {
+            Some(decision) => decision,
             // Boxed because it is rare, and every request's future would contain it.
-            FastPath::Missing => Box::pin(self.wait(tenant, charges)).await,
+            None => Box::pin(self.wait(tenant, charges)).await.inspect_err(|error| self.count_error(error)),
         }
+    }
+
+    /// [`QuotaManager::admit_for`] without waiting. `None` if the request would have to wait; nothing was spent.
+    pub fn try_admit(&self, charges: &[Charge]) -> Option<Result<Admission, QuotaError>> {
+        self.try_fast_path(charges, Counts::rejected)
     }
 
     /// [`QuotaManager::admit_for`] for a request without a tenant.
@@ -226,171 +214,21 @@ impl QuotaManager {
         self.admit_for(None, charges).await
     }
 
-    /// The hot path: no mailbox, and if leases have all tokens, no lock and one clock read.
-    fn try_fast_path(&self, charges: &[Charge]) -> FastPath {
-        let entries = self.shared.entries.pin();
-        let mut found: SmallVec<[Option<&Entry>; 4]> = SmallVec::new();
-        let mut hold: Reservation<&Entry> = Reservation::default();
-        let mut lacking = ChargeIndexes::new();
-        let mut must_wait = false;
-        for (index, charge) in charges.iter().enumerate() {
-            let entry = entries.get(&charge.key).map(|entry| &**entry);
-            must_wait |= entry.is_some_and(Entry::has_waiters);
-            if must_wait || !entry.is_some_and(|entry| hold.reserve(index, entry, charge.cost)) {
-                lacking.push(index);
+    /// Counts a request that waited and was not admitted.
+    fn count_error(&self, error: &QuotaError) {
+        match error {
+            QuotaError::Exceeded { violated, .. } => {
+                self.count(violated.iter().map(|violation| &violation.status.quota), Counts::rejected);
             }
-            found.push(entry);
+            QuotaError::Undecided { quotas, .. } => self.count(quotas, Counts::undecided),
+            QuotaError::KeysFull { quota, .. } => self.count([quota], Counts::keys_full),
+            QuotaError::Overloaded => {}
         }
-        // After the last reservation: the instant of the admission.
-        let at = self.shared.world.clock.boot();
-        if lacking.is_empty() {
-            if !hold.commit(at, |index| self.wake(charges[index].key)) {
-                return FastPath::Missing;
-            }
-            let found = found.iter().flatten().zip(charges);
-            let standings = found.map(|(entry, charge)| {
-                entry.counts.admitted();
-                entry.status(charge)
-            });
-            let shared = ChargeIndexes::new();
-            let allowed = ChargeIndexes::new();
-            return FastPath::Admitted(Admission { at, statuses: standings.collect(), shared, allowed });
-        }
-        let violated: Vec<Violation> = lacking
-            .iter()
-            .filter_map(|index| {
-                let entry = found[*index]?;
-                let charge = &charges[*index];
-                let retry_after = entry.cached_retry_after(charge.cost, at)?;
-                entry.missed(charge.cost, at);
-                entry.counts.rejected();
-                Some(Violation { status: entry.status(charge), retry_after })
-            })
-            .collect();
-        if !violated.is_empty() {
-            return FastPath::Refused(over(violated));
-        }
-        let allowed = if must_wait { None } else { self.allow(charges, &found, lacking, hold) };
-        allowed.map_or(FastPath::Missing, FastPath::Admitted)
     }
 
-    /// Pays from this node's allowances what its leases lack, so that tenants with little traffic need
-    /// neither a lease nor the actor.
-    fn allow(
-        &self,
-        charges: &[Charge],
-        found: &[Option<&Entry>],
-        lacking: ChargeIndexes,
-        hold: Reservation<&Entry>,
-    ) -> Option<Admission> {
-        // Without a quorum, the local share replaces the allowances. Only the actor knows when that is.
-        let has_share = |index: &usize| charges[*index].quota.on_quorum_loss == OnQuorumLoss::LocalShare;
-        if lacking.iter().any(has_share) {
-            return None;
-        }
-        let costs = lacking.iter().map(|index| (charges[*index].key, charges[*index].cost));
-        let costs: SmallVec<[(Key, u32); 4]> = costs.collect();
-        // Read the view lease first: it must not belong to a later view than the limits do.
-        let view_until = self.shared.ledger.view_lease()?;
-        let amounts = Arc::clone(&self.shared.views.borrow().amounts);
-        let at = {
-            // The actor holds this lock for longer when many limits change.
-            let mut allowances = self.shared.allowances.try_lock_for(LOCK_TIMEOUT)?;
-            // The actor has to process new limits first.
-            if !Arc::ptr_eq(&amounts, allowances.amounts()) {
-                return None;
-            }
-            allowances.keep_view(view_until);
-            // Read after the last reservation. This is the instant of the admission, from which the allowance
-            // refills.
-            let now = self.shared.world.clock.boot();
-            if !hold.is_alive(now) || !allowances.take_each(&costs, now) {
-                return None;
-            }
-            now
-        };
-        if !hold.commit(at, |index| self.wake(charges[index].key)) {
-            return None;
-        }
-        for (entry, charge) in lacking.iter().map(|index| (found[*index], &charges[*index])) {
-            if entry.is_some_and(|entry| entry.was_allowed(charge.cost, at)) {
-                self.wake(charge.key);
-            }
-        }
-        self.count(charges, Counts::admitted);
-        let standings = found.iter().zip(charges).map(|(entry, charge)| match entry {
-            Some(entry) => entry.status(charge),
-            None => unused(charge, &amounts),
-        });
-        Some(Admission { at, statuses: standings.collect(), shared: ChargeIndexes::new(), allowed: lacking })
-    }
-
-    /// Waits for the actor's verdict. If a lease expires before the commit, the request queues again.
-    async fn wait(&self, tenant: Option<&TenantId>, charges: &[Charge]) -> Result<Admission, QuotaError> {
-        // The actor's own timeout starts when it reads the message, which may be late.
-        let configured = charges.iter().filter_map(|charge| charge.quota.wait).min();
-        let end = Instant::now() + configured.unwrap_or_default().max(FAILOVER_MAX) + ACTOR_LATE_MAX;
-        for _ in 0..ATTEMPTS_MAX {
-            // The permit travels with the message, because a cancelled request's message stays in the
-            // mailbox.
-            let permit = charges.first().and_then(|charge| self.shared.waiters.try_acquire(tenant, charge));
-            let Some(permit) = permit else { return Err(QuotaError::Overloaded) };
-            let Some(actor) = self.shared.actor.load_full() else { break };
-            let (reply, verdict) = oneshot::channel();
-            if actor
-                .cast(Msg::Admit(tenant.cloned(), charges.iter().cloned().collect(), reply.into(), permit))
-                .is_err()
-            {
-                break;
-            }
-            let Ok(Ok(verdict)) = timeout_at(end, verdict).await else { break };
-            match verdict {
-                Verdict::Ready(hold) => {
-                    let shared = hold.shared().clone();
-                    let allowed = hold.allowed().clone();
-                    let at = self.shared.world.clock.boot();
-                    // The actor has just polled these keys, so it need not be woken.
-                    if hold.commit(at, |_| {}) {
-                        self.count(charges, Counts::admitted);
-                        let standings = charges.iter().map(|charge| self.status(charge)).collect();
-                        return Ok(Admission { at, statuses: standings, shared, allowed });
-                    }
-                }
-                Verdict::Over(short) => {
-                    let violated = short.into_iter().map(|(index, retry_after)| {
-                        self.count(&charges[index..=index], Counts::rejected);
-                        Violation { status: self.status(&charges[index]), retry_after }
-                    });
-                    return Err(over(violated.collect()));
-                }
-                Verdict::Undecided { places, retry_after } if !places.is_empty() => {
-                    let undecided = places.into_iter().map(|index| charges[index].clone());
-                    return Err(self.undecided(&undecided.collect::<Charges>(), retry_after));
-                }
-                Verdict::Undecided { .. } => break,
-                Verdict::KeysFull(index) => {
-                    self.count(&charges[index..=index], Counts::keys_full);
-                    let quota = Arc::clone(&charges[index].quota);
-                    let retry_after =
-                        one_token(self.status(&charges[index]).limit).clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX);
-                    return Err(QuotaError::KeysFull { quota, retry_after });
-                }
-                Verdict::Overloaded => return Err(QuotaError::Overloaded),
-            }
-        }
-        Err(self.undecided(charges, None))
-    }
-
-    fn undecided(&self, charges: &[Charge], retry_after: Option<Duration>) -> QuotaError {
-        tracing::debug!(target: HISTORY, "requests undecided");
-        self.count(charges, Counts::undecided);
-        let quotas: Vec<Arc<QuotaRule>> = charges.iter().map(|c| Arc::clone(&c.quota)).collect();
-        QuotaError::Undecided { quotas, retry_after: retry_after.unwrap_or(QuotaError::RETRY_AFTER_DEFAULT) }
-    }
-
-    fn count(&self, charges: &[Charge], what: impl Fn(&Counts)) {
+    fn count<'a>(&self, quotas: impl IntoIterator<Item = &'a Arc<QuotaRule>>, what: impl Fn(&Counts)) {
         let counts = self.shared.counts.pin();
-        for Charge { quota, .. } in charges {
+        for quota in quotas {
             match counts.get(&quota.name) {
                 Some(counts) => what(counts),
                 None => what(counts.get_or_insert_with(quota.name.clone(), Arc::default)),
@@ -411,6 +249,13 @@ impl QuotaManager {
             return entry.status(charge);
         }
         unused(charge, &self.shared.views.borrow().amounts)
+    }
+
+    /// The largest cost that can ever be admitted on a charge's key: its burst without the nodes' allowances.
+    pub fn cost_max(&self, charge: &Charge) -> u64 {
+        let limit = self.status(charge).limit;
+        let nodes = self.shared.views.borrow().members.len().max(1) as u64;
+        limit.burst.saturating_sub(allowance(&limit).map_or(0, |part| part.burst * nodes))
     }
 
     /// Counters for status and metrics.

@@ -1,19 +1,22 @@
 //! Tokens reserved for one request on all its keys: committed together at one instant, or returned.
 
 use std::ops::Deref;
+use std::sync::Arc;
 
 use cluster::world::BootNs;
 use smallvec::SmallVec;
 
 use super::entry::Entry;
+use super::late_cost::LateCost;
 use super::lease_cell::Reserved;
-use super::rule::ChargeIndexes;
+use super::rule::{Charge, ChargeIndexes};
 
 /// Reserved tokens. Dropping it returns them, so a cancelled request leaks nothing.
 #[derive(Debug)]
 pub struct Reservation<E: Deref<Target = Entry>> {
     /// With the index of its charge.
     parts: SmallVec<[(usize, E, Reserved); 3]>,
+    late: Vec<LateCost>,
     /// Indexes of the charges that the node's local share has paid.
     shared: ChargeIndexes,
     /// Indexes of the charges that the node's allowances have paid.
@@ -26,6 +29,7 @@ impl<E: Deref<Target = Entry>> Default for Reservation<E> {
     fn default() -> Self {
         Self {
             parts: SmallVec::new(),
+            late: Vec::new(),
             shared: ChargeIndexes::new(),
             allowed: ChargeIndexes::new(),
             allowed_until: None,
@@ -41,9 +45,19 @@ impl<E: Deref<Target = Entry>> Reservation<E> {
         true
     }
 
+    /// The same for a charge with a late cost.
+    pub fn reserve_late(&mut self, index: usize, entry: &Arc<Entry>, charge: &Charge) -> bool {
+        let Some(late) = LateCost::reserve(index, entry, charge) else { return false };
+        self.late.push(late);
+        true
+    }
+
     /// Records that the local share has paid the charge at this index, which then needs no lease.
-    pub fn share(&mut self, index: usize) {
+    pub fn share(&mut self, index: usize, entry: &Arc<Entry>, charge: &Charge) {
         self.shared.push(index);
+        if charge.is_late {
+            self.late.push(LateCost::prepaid(index, entry, charge));
+        }
     }
 
     /// Indexes of the charges that the local share has paid.
@@ -65,46 +79,49 @@ impl<E: Deref<Target = Entry>> Reservation<E> {
     /// Whether every lease is valid at `now`, which must be read after the last reservation.
     pub fn is_alive(&self, now: BootNs) -> bool {
         self.allowed_until.is_none_or(|until| now < until)
+            && self.late.iter().all(|late| late.is_alive(now))
             && self.parts.iter().all(|(.., reserved)| now.0 < reserved.deadline_ns)
     }
 
-    /// Spends everything. `now`, read after the last reservation, is the instant of the admission. Calls `low` with the index
+    /// Spends the fixed costs, and returns the late ones. `now`, read after the last reservation, is the instant of the admission. Calls `low` with the index
     /// of each charge whose manager should be woken.
     ///
-    /// Returns false if a lease has expired, and the request is not admitted. If a lease is dropped between
+    /// Returns `None` if a lease has expired, and the request is not admitted. If a lease is dropped between
     /// the check and its commit, the tokens committed before it are lost. The ledger counts them as spent,
     /// which is safe.
-    pub fn commit(mut self, now: BootNs, mut low: impl FnMut(usize)) -> bool {
-        if !self.is_alive(now) {
-            return false;
+    #[inline]
+    pub fn commit(mut self, now: BootNs, mut low: impl FnMut(usize)) -> Option<Vec<LateCost>> {
+        if !self.is_alive(now) || !self.late.iter().all(LateCost::confirm) {
+            return None;
         }
-        let mut parts = std::mem::take(&mut self.parts).into_iter();
-        for (index, entry, reserved) in parts.by_ref() {
+        while let Some((index, entry, reserved)) = self.parts.pop() {
             if !entry.cell.commit(reserved) {
-                self.parts.extend(parts);
-                return false;
+                return None;
             }
             if entry.runs_low(reserved.left, now) {
                 low(index);
             }
         }
-        true
+        for late in &mut self.late {
+            if late.admitted(now) {
+                low(late.index);
+            }
+        }
+        Some(std::mem::take(&mut self.late))
     }
 }
 
 impl<E: Deref<Target = Entry>> Drop for Reservation<E> {
     fn drop(&mut self) {
-        for (_, entry, reserved) in self.parts.drain(..) {
+        for (_, entry, reserved) in &self.parts {
             // If the lease was dropped meanwhile, there is nothing to return.
-            let _ = entry.cell.give_back(reserved);
+            let _ = entry.cell.give_back(*reserved);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use config::quota::Limit;
 
     use super::*;
@@ -130,7 +147,7 @@ mod tests {
         // when both are reserved and the clock reads 10
         let admitted = hold(&[&long, &short]).commit(BootNs(10), |_| {});
         // then nothing is spent
-        assert!(!admitted);
+        assert!(admitted.is_none());
         assert_eq!((long.cell.held().tokens, short.cell.held().tokens), (3, 3));
     }
 
@@ -155,6 +172,6 @@ mod tests {
         b.cell.drop_all();
         // when it commits in time
         // then it is not admitted
-        assert!(!held.commit(BootNs(5), |_| {}));
+        assert!(held.commit(BootNs(5), |_| {}).is_none());
     }
 }

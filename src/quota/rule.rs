@@ -10,6 +10,8 @@ use config::ids::QuotaName;
 use config::quota::{Limit, OnQuorumLoss};
 use smallvec::SmallVec;
 
+use super::manager::LateCosts;
+
 /// A quota, compiled once for each revision of the gateway configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuotaRule {
@@ -29,15 +31,17 @@ pub struct Charge {
     pub quota: Arc<QuotaRule>,
     /// The bucket.
     pub key: Key,
-    /// Tokens, 1 to [`Limit::COST_MAX`].
+    /// Tokens, at least 1. A fixed cost is at most [`Limit::COST_MAX`].
     pub cost: u32,
+    /// `cost` is only a reservation, which is settled through [`Admission::late`].
+    pub is_late: bool,
 }
 
 /// The state of a request's keys.
 pub type QuotaStatuses = SmallVec<[QuotaStatus; 3]>;
 
-/// A request was admitted: the tokens are spent, on every key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A request was admitted: the tokens are spent or reserved, on every key.
+#[derive(Debug)]
 pub struct Admission {
     /// The instant of the admission, for all keys at once.
     pub at: BootNs,
@@ -47,6 +51,8 @@ pub struct Admission {
     pub shared: ChargeIndexes,
     /// Charges that were paid from this node's allowance and not from a lease.
     pub allowed: ChargeIndexes,
+    /// The reservations of the charges with a late cost, if there are any.
+    pub late: Option<Box<LateCosts>>,
 }
 
 /// Indexes of a request's charges.
@@ -150,4 +156,8 @@ pub struct QuotaStats {
     pub shared: u64,
     /// Requests for whose key the ledger had no room.
     pub keys_full: u64,
+    /// Requests that this quota would have rejected, had it not been in shadow mode.
+    pub shadow_rejected: u64,
+    /// Requests that this quota could not decide on in shadow mode.
+    pub shadow_undecided: u64,
 }

@@ -63,6 +63,10 @@ impl WaiterShares {
         Some(WaiterPermit { holdings: Arc::clone(&self.holdings), holder })
     }
 
+    pub fn is_half_full(&self) -> bool {
+        self.holdings.lock().total() * 2 >= self.limit
+    }
+
     pub fn usage(&self) -> Usage {
         let holdings = self.holdings.lock();
         Usage::new(holdings.total(), self.limit, holdings.largest())

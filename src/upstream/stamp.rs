@@ -119,8 +119,10 @@ mod tests {
             statuses: SmallVec::new(),
             shared: SmallVec::new(),
             allowed: SmallVec::new(),
+            late: None,
         };
-        let spent = PaidCharges { charges: vec![Charge { quota, key, cost: 3 }].into(), admission };
+        let spent =
+            PaidCharges { charges: vec![Charge { quota, key, cost: 3, is_late: false }].into(), admission };
         let mut headers = HeaderMap::new();
         stamp(&mut headers, BootNs(6), [None, Some(&spent)]);
         assert_eq!(headers["quorumgate-admitted-ns"], "5");

@@ -5,6 +5,8 @@
 
 #[path = "../../src/quota/lease_cell.rs"]
 pub mod lease_cell;
+#[path = "../../src/quota/open_costs.rs"]
+pub mod open_costs;
 #[path = "../../src/quota/sync.rs"]
 pub mod sync;
 

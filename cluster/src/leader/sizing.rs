@@ -86,7 +86,7 @@ impl Level {
 pub(crate) struct ItemRequest {
     /// Valid tokens that it holds.
     pub held: Tokens,
-    /// Cost of all its waiters.
+    /// Cost of all its waiters, plus the held tokens that are reserved for late costs.
     pub need: Tokens,
     /// Tokens that its first waiter lacks.
     pub min: Tokens,
@@ -136,7 +136,10 @@ pub(crate) fn grant(level: &Level, request: &ItemRequest) -> Tokens {
     let share = if cap.is_some() { avail } else { share };
     let base = request.need.saturating_sub(request.held).min(request.min.max(share)).min(avail);
     let holding = request.held.saturating_add(base);
-    let room = holdable(&level.limit, request).min(request.want).saturating_sub(holding);
+    // Tokens that are reserved for late costs serve no other request, so they come on top.
+    let reserved = request.need.min(request.held);
+    let room =
+        holdable(&level.limit, request).saturating_add(reserved).min(request.want).saturating_sub(holding);
     let rest = avail - base;
     let spare =
         if is_scarce(&level.limit) { rest.saturating_sub(level.limit.burst.div_ceil(2)) } else { rest };
@@ -309,6 +312,15 @@ mod tests {
     fn a_gateway_gets_no_more_than_it_wants_to_hold() {
         let request = ItemRequest { want: 7, ..waiting(2, 1_000) };
         assert_eq!(grant(&level(per_second(1_000, 1_000), 1_000), &request), 7);
+    }
+
+    #[test]
+    fn tokens_reserved_for_late_costs_do_not_prevent_a_prefetch() {
+        // given a gateway with 10 per second of demand, all of whose 500 tokens are reserved
+        let request = ItemRequest { held: 500, need: 500, min: 0, ..waiting(0, 10) };
+        // then it gets 3 s of its demand, and is not rejected
+        assert_eq!(grant(&Level { out: 500, ..level(per_second(100, 6_000), 5_000) }, &request), 30);
+        assert!(!request.is_short(0));
     }
 
     #[test]

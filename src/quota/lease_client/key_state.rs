@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::HISTORY;
+use cluster::leader::lease_cap;
 use cluster::lease::{Granted, LeaseRequestItem};
 use cluster::state::ids::{Key, LeaseId, Tokens};
 use cluster::world::BootNs;
@@ -15,8 +16,10 @@ use super::pace::{Cycle, Demand};
 use super::share::Share;
 use super::waiter::WaiterId;
 use crate::quota::entry::Entry;
+use crate::quota::lease_cell::Held;
 use crate::quota::rejection::Rejection;
-use crate::quota::rule::QuotaRule;
+use crate::quota::reservation::Reservation;
+use crate::quota::rule::{Charge, QuotaRule};
 
 /// How long a rejection is cached. It is short because the limit may be raised meanwhile.
 const REJECTION_TTL: Duration = Duration::from_secs(1);
@@ -26,6 +29,12 @@ const RECALL_EVERY: Duration = Duration::from_millis(20);
 const PLENTY_GAP: Duration = Duration::from_millis(100);
 /// A key that holds nothing is dropped after this time without a request.
 const LINGER: Duration = Duration::from_secs(5);
+/// Checks that are not urgent are rounded up to a multiple of this, so that many keys share one timer and one batch.
+const TICK: Duration = Duration::from_millis(25);
+/// In a bucket with plenty of tokens, spends below this fraction of the burst wait for the key's next item.
+const UNREPORTED_PARTS: u64 = 64;
+/// A debt is requested in parts of at most this fraction of the burst, so that other nodes cannot starve it.
+const DEBT_PARTS: u64 = 16;
 
 #[derive(Debug)]
 pub struct KeyState {
@@ -61,6 +70,12 @@ pub struct KeyState {
     renew_from: BootNs,
     tight: bool,
     plenty: bool,
+    /// The last item requested tokens for waiting requests or for a debt.
+    has_requested: bool,
+    /// Tokens were refunded since the last item.
+    has_refund: bool,
+    /// The last reply said that leased tokens block the refill, and this node has not reacted yet.
+    blocks_refill: bool,
 }
 
 /// What a reply means for waiting requests.
@@ -101,6 +116,9 @@ impl KeyState {
             renew_from: BootNs(0),
             tight: false,
             plenty: false,
+            has_requested: false,
+            has_refund: false,
+            blocks_refill: false,
         }
     }
 
@@ -119,6 +137,35 @@ impl KeyState {
         self.rule.on_quorum_loss == OnQuorumLoss::LocalShare
             && silent.is_some_and(|since| now >= since.plus(Cycle::FAILOVER_MAX))
             && !self.is_alive(now)
+    }
+
+    /// Reserves the tokens of `charge` in the lease. Returns false if it has too few.
+    pub(crate) fn reserve(&self, hold: &mut Reservation<Arc<Entry>>, index: usize, charge: &Charge) -> bool {
+        if charge.is_late {
+            hold.reserve_late(index, &self.entry, charge)
+        } else {
+            hold.reserve(index, Arc::clone(&self.entry), charge.cost)
+        }
+    }
+
+    fn is_slow(&self) -> bool {
+        lease_cap(&self.entry.limit()).is_some()
+    }
+
+    /// Whether the bucket and the lease are so large that a check can wait for the next [`TICK`].
+    fn is_relaxed(&self) -> bool {
+        self.plenty
+            && self.horizon() >= Duration::from_secs(1)
+            && self.report_interval() >= TICK * 2
+            && !self.is_slow()
+    }
+
+    /// The tokens that are refilled between two reports.
+    fn refill_per_report(&self) -> Tokens {
+        let limit = self.entry.limit();
+        let tokens =
+            self.report_interval().as_nanos() * u128::from(limit.tokens) / u128::from(limit.per_ns.max(1));
+        u64::try_from(tokens).unwrap_or(u64::MAX)
     }
 
     fn spent(&self) -> Tokens {
@@ -152,7 +199,9 @@ impl KeyState {
     /// Updates the demand from what requests took since the last check, and sets when they wake the manager.
     pub(crate) fn observe(&mut self, now: BootNs, cycle: Cycle) {
         let (missed, missed_at) = self.entry.poll_missed();
-        let taken = self.free_seen.saturating_sub(self.entry.cell.held().total());
+        let refunded = self.take_refunded();
+        let free = self.entry.cell.held().without_late();
+        let taken = self.free_seen.saturating_add(refunded).saturating_sub(free);
         // A key with tokens is checked often, so taken tokens are recent. Missed requests may be noticed much
         // later, so they keep the key alive only from their own time.
         if taken > 0 {
@@ -163,10 +212,25 @@ impl KeyState {
         self.demand.record(taken + missed, now.0);
         self.steady.record(taken + missed, now.0);
         self.entry.set_wanted(self.steady.per_ks());
-        self.free_seen = self.entry.cell.held().total();
+        self.free_seen = free;
         let from = if self.tight { BootNs(0) } else { self.prefetch_from };
-        let low = if self.tight { self.low(cycle).max(1) } else { self.low(cycle) };
+        let low = match self.low(cycle) {
+            low if self.tight => low.max(1),
+            // A check is scheduled for when the tokens run low, so only a surge has to wake the manager.
+            low if self.is_relaxed() => (low / 2).max(2),
+            low => low,
+        };
         self.entry.set_low(low, from);
+        self.entry.set_wakes_on_settle(self.tight || self.is_slow());
+    }
+
+    fn take_refunded(&mut self) -> Tokens {
+        let refunded = self.entry.cell.take_refunded();
+        if refunded > 0 {
+            self.has_refund = true;
+            self.steady.refund(refunded);
+        }
+        refunded
     }
 
     fn low(&self, cycle: Cycle) -> Tokens {
@@ -179,6 +243,47 @@ impl KeyState {
         }
     }
 
+    /// Voids an expired lease, pays the debt, and keeps reservations from blocking the refill.
+    fn update_cell(&mut self, now: BootNs, drain: bool) {
+        let held = self.entry.cell.held();
+        if !self.is_alive(now) && held.total() > 0 {
+            let voided = self.void_tokens();
+            tracing::debug!(target: HISTORY, count = voided, "tokens that died at their deadline");
+            self.must_report = true;
+        } else if drain && held.late > 0 {
+            self.drop_tokens();
+        }
+        if self.entry.cell.debt() > 0 {
+            // A request that was not admitted returns its tokens without paying the debt.
+            self.entry.cell.add(0);
+        }
+        if std::mem::take(&mut self.blocks_refill) && held.late > 0 {
+            // The bucket replaces these tokens with refill that it would otherwise discard.
+            self.must_report |= self.entry.cell.spend_ahead(self.refill_per_report()) > 0;
+        }
+    }
+
+    /// Whether spends must be reported.
+    fn is_report_due(&self, held: Held, now: BootNs) -> bool {
+        let unreported = self.spent().saturating_sub(self.spent_reported);
+        if u128::from(now.since(self.last_report)) < self.report_interval().as_nanos() {
+            return unreported > 0 && self.tight && held.without_late() == 0;
+        }
+        if self.plenty {
+            let can_wait = held.tokens > 0 && unreported < self.entry.limit().burst / UNREPORTED_PARTS;
+            return unreported > 0 && !can_wait;
+        }
+        // Only a reply shows whether reservations have begun to block the refill.
+        unreported > 0 || held.late > 0 && self.refill_per_report() > 0
+    }
+
+    fn is_renewal_due(&self, held: Held, idle: bool, now: BootNs) -> bool {
+        let left = Duration::from_nanos(self.entry.cell.deadline_ns().saturating_sub(now.0));
+        // An expired lease refunds nothing, so reservations get more margin for a failover.
+        let reserves = held.late > 0 && left < self.ttl_node / 3 * 2;
+        now >= self.renew_from && (reserves || held.tokens > 0 && !idle && left < self.ttl_node / 2)
+    }
+
     /// The key's item for the next batch, if there is anything to report.
     pub(crate) fn close(
         &mut self,
@@ -189,18 +294,15 @@ impl KeyState {
         drain: bool,
     ) -> Option<LeaseRequestItem> {
         self.observe(now, cycle);
-        let cell = &self.entry.cell;
-        if !self.is_alive(now) && cell.held().total() > 0 {
-            let voided = cell.drop_all().total();
-            tracing::debug!(target: HISTORY, count = voided, "tokens that died at their deadline");
-            self.issued -= voided;
-            self.must_report = true;
-        }
+        self.update_cell(now, drain);
         let held = self.entry.cell.held();
+        let burst = self.entry.limit().burst;
+        let debt = self.entry.cell.debt();
+        let first_cost = if debt > 0 { debt.min(burst.div_ceil(DEBT_PARTS)) } else { first_cost };
         let quiet = u128::from(now.since(self.last_wanted));
         let idle = held.tokens > 0 && quiet >= self.idle_return().as_nanos();
         let is_cheaper = first_cost.saturating_sub(held.tokens) < self.rejected;
-        let need = if (now >= self.ask_at || is_cheaper) && !drain { self.queued_cost } else { 0 };
+        let need = if (now >= self.ask_at || is_cheaper) && !drain { self.queued_cost + debt } else { 0 };
         if need > 0 {
             self.rejected = 0;
         }
@@ -209,22 +311,25 @@ impl KeyState {
             && held.tokens < self.low(cycle)
             && now >= self.prefetch_from
             && quiet < Duration::from_millis(500).as_nanos();
-        let fresh = self.spent() != self.spent_reported;
-        let aged = u128::from(now.since(self.last_report)) >= self.report_interval().as_nanos();
-        let report = fresh && (aged || self.tight && held.total() == 0);
-        let renew = held.tokens > 0
-            && !idle
-            && now >= self.renew_from
-            && u128::from(self.entry.cell.deadline_ns().saturating_sub(now.0)) < self.ttl_node.as_nanos() / 2;
+        // A refund may exceed what the lease of a slow or lowered bucket may hold.
+        let has_surplus = self.has_refund && held.tokens > 0 && (self.is_slow() || held.tokens > burst);
+        let is_due = self.is_report_due(held, now) || self.is_renewal_due(held, idle, now);
         let draining = drain && self.lid.is_some();
-        if !(need > 0 || prefetch || idle || report || renew || draining || self.recalled || self.must_report)
+        if !(need > 0
+            || prefetch
+            || idle
+            || is_due
+            || has_surplus
+            || draining
+            || self.recalled
+            || self.must_report)
         {
             return None;
         }
-        let burst = self.entry.limit().burst;
         let rest = self.demand.time_of(4, Duration::from_millis(1), Duration::from_millis(30));
         let keep = match () {
             () if drain || idle => 0,
+            () if has_surplus && need == 0 => 0,
             () if self.recalled && quiet > rest.as_nanos() => 0,
             () if self.recalled => {
                 let until_next = self.demand.within(RECALL_EVERY + cycle.get() * 2);
@@ -235,10 +340,10 @@ impl KeyState {
         let (returned, held) = self.entry.cell.close(keep);
         self.issued -= returned;
         let spent = self.issued.checked_sub(held.total()).expect("a cell holds only what it was given");
-        self.free_seen = held.total();
+        self.free_seen = held.without_late();
         let asks = need > 0 || prefetch;
-        let desired = self.demand.within(self.horizon()).max(held.total() + need);
-        let want = if asks { desired.min(burst.max(first_cost)) } else { held.total() };
+        let desired = self.demand.within(self.horizon()).max(held.without_late() + need);
+        let want = if asks { desired.min(burst.max(first_cost)) + held.late } else { held.total() };
         let min = if need > 0 { first_cost.saturating_sub(held.tokens) } else { 0 };
         if prefetch {
             self.prefetch_from = now.plus(if self.plenty { PLENTY_GAP } else { PREFETCH_GAP });
@@ -246,14 +351,15 @@ impl KeyState {
         self.ask_at = if need > 0 { now.plus(Duration::from_millis(1)) } else { self.ask_at };
         self.renew_from = now.plus(self.ttl_node / 8);
         (self.spent_reported, self.last_report) = (spent, now);
-        (self.recalled, self.must_report) = (false, false);
+        (self.recalled, self.must_report, self.has_refund) = (false, false, false);
+        self.has_requested = need > 0;
         let demand_per_ks = self.demand.per_ks();
         Some(LeaseRequestItem {
             key,
             lid: self.lid,
             held: held.total(),
             spent,
-            need,
+            need: need + held.late,
             min,
             want,
             demand_per_ks,
@@ -270,7 +376,7 @@ impl KeyState {
     ) -> ReplyEffect {
         if !reply.keep {
             tracing::debug!(target: HISTORY, "leases taken away");
-            self.issued -= self.entry.cell.drop_all().total();
+            self.void_tokens();
         }
         // Four fifths of the ledger's TTL, counted from the request, so that a slow reply cannot extend it.
         let ttl_node = Duration::from_nanos(reply.ttl_ns / 5 * 4);
@@ -290,16 +396,18 @@ impl KeyState {
         if reply.ttl_ns > 0 {
             self.ttl_node = ttl_node;
         }
-        self.free_seen = self.entry.cell.held().total();
+        self.take_refunded();
+        self.free_seen = self.entry.cell.held().without_late();
         self.entry.set_reported(reply.left, reply.limit);
         (self.tight, self.plenty) = (reply.tight, reply.plenty);
-        if self.entry.cell.held().tokens > reply.limit.burst {
+        self.blocks_refill = reply.tight;
+        if self.entry.cell.free() > reply.limit.burst {
             self.must_report = true;
         }
         if reply.retry_after_ns == 0 {
             // The reply to a report that requested nothing clears a rejection only if there are tokens again.
             // Otherwise requests would wait for a batch that is not sent until the rejection expires.
-            if item.need > 0 || reply.left > 0 {
+            if self.has_requested || reply.left > 0 {
                 self.entry.clear_rejection();
                 self.ask_at = self.ask_at.min(now.plus(Duration::from_millis(1)));
             }
@@ -311,7 +419,7 @@ impl KeyState {
         let took = Duration::from_nanos(now.since(sent));
         let early = if took >= Cycle::LONG { took / 2 } else { Duration::ZERO };
         self.prefetch_from = now.plus(capped.max(PREFETCH_GAP).saturating_sub(early));
-        if item.need == 0 {
+        if !self.has_requested {
             return ReplyEffect::NotRejected;
         }
         self.ask_at = now.plus(capped.saturating_sub(early).max(Duration::from_millis(1)));
@@ -343,12 +451,18 @@ impl KeyState {
         }
     }
 
-    /// Makes all tokens void. They are reported as unspent.
+    /// Makes all tokens void, and returns their number. Those of late costs are reported as spent, and the
+    /// others as unspent.
+    fn void_tokens(&mut self) -> Tokens {
+        let voided = self.entry.cell.drop_all();
+        self.issued -= voided.without_late();
+        voided.total()
+    }
+
+    /// Makes all tokens void, and schedules their report.
     pub(crate) fn drop_tokens(&mut self) {
-        let voided = self.entry.cell.drop_all().total();
-        self.issued -= voided;
+        self.must_report |= self.void_tokens() > 0;
         self.free_seen = 0;
-        self.must_report |= voided > 0;
     }
 
     /// Drops the lease and its tokens: its session or its quota is gone.
@@ -361,20 +475,33 @@ impl KeyState {
     pub(crate) fn is_forgettable(&self, now: BootNs) -> bool {
         self.queue.is_empty()
             && self.entry.cell.held().total() == 0
+            && self.entry.cell.is_settled()
             && self.spent() == self.spent_reported
             && !self.must_report
             && u128::from(now.since(self.last_wanted)) >= LINGER.as_nanos()
     }
 
     /// When to check again, after a check that found nothing to report.
-    pub(crate) fn next_check(&self, now: BootNs) -> BootNs {
-        let mut at = self.last_wanted.plus(LINGER).max(now.plus(Duration::from_millis(10)));
-        if self.entry.cell.held().total() > 0 || self.spent() != self.spent_reported {
-            at = at.min(now.plus(self.report_interval().min(self.idle_return())));
+    pub(crate) fn next_check(&self, now: BootNs, cycle: Cycle) -> BootNs {
+        let held = self.entry.cell.held();
+        let soonest = if self.entry.cell.is_settled() { Duration::from_millis(10) } else { LINGER };
+        let mut at = next_tick(self.last_wanted.plus(LINGER).max(now.plus(soonest)));
+        if held.total() > 0 || self.spent() != self.spent_reported {
+            let interval = self.report_interval().min(self.idle_return());
+            at = at.min(if self.is_relaxed() {
+                let above_low = held.tokens.saturating_sub(self.low(cycle));
+                next_tick(now.plus(self.demand.time_of(above_low + 1, TICK, interval)))
+            } else {
+                now.plus(interval)
+            });
         }
-        if !self.queue.is_empty() {
+        if !self.queue.is_empty() || self.entry.cell.debt() > 0 {
             at = at.min(self.ask_at.max(now.plus(Duration::from_millis(1))));
         }
         at
     }
+}
+
+fn next_tick(at: BootNs) -> BootNs {
+    BootNs(at.0.next_multiple_of(TICK.as_nanos() as u64))
 }

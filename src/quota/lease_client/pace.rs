@@ -35,6 +35,12 @@ impl Demand {
         self.at_ns = self.at_ns.max(now_ns);
     }
 
+    /// Removes tokens that were recorded as a reservation and then refunded.
+    pub fn refund(&mut self, tokens: u64) {
+        let per_ks = u128::from(tokens) * 1_000_000_000_000 / u128::from(self.over_ns);
+        self.per_ks = self.per_ks.saturating_sub(u64::try_from(per_ks).unwrap_or(u64::MAX));
+    }
+
     /// Tokens per 1000 s.
     pub fn per_ks(self) -> u64 {
         self.per_ks

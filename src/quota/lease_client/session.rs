@@ -341,7 +341,7 @@ impl LeaseClient {
 
     fn schedule_check(&mut self, key: Key, now: BootNs) {
         let Some(state) = self.keys.get_mut(&key) else { return };
-        let at = state.next_check(now);
+        let at = state.next_check(now, self.session.cycle);
         if let Some(old) = state.check_at.replace(at) {
             self.timers.remove(&(old, key));
         }

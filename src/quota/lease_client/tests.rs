@@ -25,7 +25,7 @@ const SECOND: u64 = 1_000_000_000;
 fn charge(value: u64, cost: u32, limit: Limit, loss: OnQuorumLoss) -> Charge {
     let name = QuotaName::parse("q").expect("a valid name");
     let rule = QuotaRule { name, limit_id: LimitId(1), wait: None, on_quorum_loss: loss, limit };
-    Charge { quota: Arc::new(rule), key: Key { limit: LimitId(1), tenant: 0, value }, cost }
+    Charge { quota: Arc::new(rule), key: Key { limit: LimitId(1), tenant: 0, value }, cost, is_late: false }
 }
 
 fn limit(tokens: u64, burst: u64) -> Limit {
@@ -80,7 +80,7 @@ impl Bench {
     }
 
     fn admit(&mut self, charges: &[Charge]) -> WaiterId {
-        let id = self.lease_client.admit(self.now, charges.iter().cloned().collect());
+        let id = self.lease_client.admit(self.now, charges.iter().cloned().collect(), Payment::Any);
         self.collect();
         id
     }
@@ -109,7 +109,7 @@ impl Bench {
     fn admitted(&mut self) -> Vec<WaiterId> {
         let now = self.now;
         let ready = self.verdicts.drain(..).filter_map(|(id, verdict)| match verdict {
-            Verdict::Ready(hold) => hold.commit(now, |_| {}).then_some(id),
+            Verdict::Ready(hold) => hold.commit(now, |_| {}).is_some().then_some(id),
             _ => None,
         });
         ready.collect()
@@ -393,7 +393,7 @@ proptest! {
             }
             // then all that was admitted fits one perfect bucket
             let spent: u64 = bench.verdicts.drain(..).map(|(id, verdict)| match verdict {
-                Verdict::Ready(hold) => u64::from(u32::from(hold.commit(bench.now, |_| {})) * costs[&id]),
+                Verdict::Ready(hold) => u64::from(u32::from(hold.commit(bench.now, |_| {}).is_some()) * costs[&id]),
                 _ => 0,
             }).sum();
             let left = perfect.spend(bench.now.0, spent);

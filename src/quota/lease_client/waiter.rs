@@ -21,6 +21,14 @@ pub struct WaiterId(pub u64);
 /// The charges of one request.
 pub type Charges = SmallVec<[Charge; 4]>;
 
+/// What may pay for a waiting request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Payment {
+    Any,
+    /// No allowance, because the request may still be abandoned, and an allowance takes no refund.
+    Refundable,
+}
+
 /// The result of a wait.
 #[derive(Debug)]
 pub enum Verdict {
@@ -44,6 +52,7 @@ pub enum Verdict {
 #[derive(Debug)]
 pub struct Waiter {
     pub(crate) charges: Charges,
+    pub(crate) payment: Payment,
     /// At this time it is undecided if no leader has responded, and over its quota if a leader has held it.
     pub(crate) deadline: BootNs,
     /// How long it may wait for tokens that a leader expects soon.

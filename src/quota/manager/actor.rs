@@ -19,7 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::Shared;
-use crate::quota::lease_client::{Charges, LeaseClient, Output, Verdict, WaiterId};
+use crate::quota::lease_client::{Charges, LeaseClient, Output, Payment, Verdict, WaiterId};
 use crate::quota::rule::Charge;
 use crate::quota::shares::{KeyShares, WaiterPermit};
 
@@ -29,8 +29,8 @@ const PUSHES_MAX: usize = 64;
 #[allow(clippy::large_enum_variant, reason = "a box would cost each waiting request an allocation")]
 pub(super) enum Msg {
     /// From a connection: the request found too few tokens.
-    Admit(Option<TenantId>, Charges, RpcReplyPort<Verdict>, WaiterPermit),
-    /// From a connection: the request took one of the last tokens.
+    Admit(Option<TenantId>, Charges, Payment, RpcReplyPort<Verdict>, WaiterPermit),
+    /// From a connection: the request took one of the last tokens, or settled a late cost.
     Low(Key),
     /// From a task of this actor: the ledger's reply to a registration.
     Registered(u128, Result<SessionId, LeaseError>),
@@ -117,17 +117,17 @@ impl Actor for QuotaManagerActor {
             state.lease_client.set_view_lease(until);
         }
         match msg {
-            Msg::Admit(_, _, reply, _) if reply.is_closed() => {}
-            Msg::Admit(tenant, charges, reply, _) if !state.has_room_for(tenant.as_ref(), &charges) => {
+            Msg::Admit(_, _, _, reply, _) if reply.is_closed() => {}
+            Msg::Admit(tenant, charges, _, reply, _) if !state.has_room_for(tenant.as_ref(), &charges) => {
                 drop(reply.send(Verdict::Overloaded));
             }
-            Msg::Admit(tenant, charges, reply, permit) => {
+            Msg::Admit(tenant, charges, payment, reply, permit) => {
                 for charge in &charges {
                     let counts = state.shared.counts.pin();
                     let counts = counts.get_or_insert_with(charge.quota.name.clone(), Arc::default);
                     state.lease_client.set_counters(&charge.quota.name, counts);
                 }
-                let id = state.lease_client.admit(now, charges.clone());
+                let id = state.lease_client.admit(now, charges.clone(), payment);
                 state.waiting.insert(id, (reply, permit));
                 state.process_outputs(&myself, Some((tenant.as_ref(), &charges)));
                 return Ok(());

@@ -5,9 +5,12 @@ use cluster::world::Clock;
 use config::quota::{Limit, OnQuorumLoss};
 use futures_util::FutureExt;
 use ractor::ActorProcessingErr;
+use tokio::time::Instant;
 
 use super::*;
+use crate::quota::lease_client::Verdict;
 use crate::quota::lease_client::fake::Leader;
+use crate::quota::reservation::Reservation;
 use crate::world::test_world::TestWorld;
 
 /// A ledger with a latency of 2 ms, which can stop responding.
@@ -109,7 +112,12 @@ fn charge() -> Charge {
     let name = QuotaName::parse("q").expect("a valid name");
     let on_quorum_loss = OnQuorumLoss::Deny;
     let rule = QuotaRule { name, limit_id: LimitId(1), wait: None, on_quorum_loss, limit: SMALL };
-    Charge { quota: Arc::new(rule), key: Key { limit: LimitId(1), tenant: 0, value: 1 }, cost: 1 }
+    Charge {
+        quota: Arc::new(rule),
+        key: Key { limit: LimitId(1), tenant: 0, value: 1 },
+        cost: 1,
+        is_late: false,
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -271,7 +279,7 @@ impl Actor for SlowActor {
     async fn handle(&self, _: ActorRef<Msg>, msg: Msg, (): &mut ()) -> Result<(), ActorProcessingErr> {
         let Some(late) = self.0 else { return std::future::pending().await };
         tokio::time::sleep(late).await;
-        if let Msg::Admit(_, _, reply, _) = msg {
+        if let Msg::Admit(_, _, _, reply, _) = msg {
             let mut hold = Reservation::default();
             hold.allow(0, BootNs(1));
             drop(reply.send(Verdict::Ready(hold)));
@@ -347,7 +355,7 @@ async fn one_tenant_cannot_take_all_waiter_permits() {
     );
     let other = async { fixture.quota_manager.admit_for(Some(&tenant("acme")), &charge_of_key(2)).await };
     let (flood, other) = futures_util::future::join(flood, other).await;
-    assert!(flood.contains(&Err(QuotaError::Overloaded)));
+    assert!(flood.iter().any(|result| matches!(result, Err(QuotaError::Overloaded))));
     assert!(other.is_ok(), "{other:?}");
     assert_eq!(fixture.quota_manager.waiter_usage().used, 0);
 }

@@ -13,7 +13,7 @@ use cluster::world::BootNs;
 use config::ids::QuotaName;
 use config::quota::{Limit, OnQuorumLoss, Quota};
 
-use super::super::{Allowances, Bounds, LeaseClient, Output, SharedAllowances, Verdict, WaiterId};
+use super::super::{Allowances, Bounds, LeaseClient, Output, Payment, SharedAllowances, Verdict, WaiterId};
 use super::voters::{Requester, Voter};
 use crate::quota::entry::Entry;
 use crate::quota::reservation::Reservation;
@@ -247,7 +247,7 @@ impl Rig {
             messages: 0,
             waits: 0,
             allowed: 0,
-            charge: Charge { quota: Arc::new(rule), key, cost: 1 },
+            charge: Charge { quota: Arc::new(rule), key, cost: 1, is_late: false },
             dice,
             conditions,
             events: BTreeMap::new(),
@@ -401,7 +401,7 @@ impl Rig {
             let mut hold: Reservation<&Entry> = Reservation::default();
             let mut low = false;
             let reserved = !entry.has_waiters() && hold.reserve(0, entry, 1);
-            if reserved && hold.commit(now, |_| low = true) {
+            if reserved && hold.commit(now, |_| low = true).is_some() {
                 self.end(number, End::Admitted);
                 if low {
                     let key = self.charge.key;
@@ -433,7 +433,7 @@ impl Rig {
         self.waits += 1;
         let charges = [self.charge.clone()].into_iter().collect();
         let now = self.local_time(at);
-        let id = self.nodes[at].lease_client.admit(now, charges);
+        let id = self.nodes[at].lease_client.admit(now, charges, Payment::Any);
         self.nodes[at].open.insert(id, number);
         self.process_outputs(at);
     }
@@ -474,7 +474,7 @@ impl Rig {
                     let number = self.nodes[at].open.remove(&id).expect("it waits");
                     match verdict {
                         Verdict::Ready(hold) => {
-                            if hold.commit(self.local_time(at), |_| {}) {
+                            if hold.commit(self.local_time(at), |_| {}).is_some() {
                                 self.end(number, End::Admitted);
                             } else {
                                 self.wait(at, number);

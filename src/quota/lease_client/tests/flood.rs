@@ -100,8 +100,8 @@ impl Harness {
 
     fn admit(&mut self, tenant: u64, value: u64) -> WaiterId {
         let key = Key { limit: self.quota.limit_id, tenant, value };
-        let charge = Charge { quota: Arc::clone(&self.quota), key, cost: 1 };
-        let id = self.lease_client.admit(self.now, [charge].into_iter().collect());
+        let charge = Charge { quota: Arc::clone(&self.quota), key, cost: 1, is_late: false };
+        let id = self.lease_client.admit(self.now, [charge].into_iter().collect(), Payment::Any);
         self.collect();
         id
     }
@@ -155,7 +155,7 @@ impl Harness {
                 Output::Resolve(id, verdict) => {
                     let label = match verdict {
                         Verdict::Ready(hold) => {
-                            if hold.commit(self.now, |_| {}) {
+                            if hold.commit(self.now, |_| {}).is_some() {
                                 "admitted"
                             } else {
                                 "late"

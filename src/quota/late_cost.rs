@@ -1,0 +1,79 @@
+//! One request's reservation on one key, which stays in the lease until the request's cost is known
+//! (docs/internals/quota-algorithm.md).
+
+use std::sync::Arc;
+
+use cluster::state::ids::Key;
+use cluster::world::BootNs;
+
+use super::entry::Entry;
+use super::open_costs::OpenCostId;
+use super::rule::Charge;
+
+/// Dropping it refunds everything before the admission, and spends the whole reservation after it.
+#[derive(Debug)]
+pub struct LateCost {
+    /// The index of its charge.
+    pub index: usize,
+    pub key: Key,
+    entry: Arc<Entry>,
+    id: OpenCostId,
+    reserved: u32,
+    /// The deadline of the lease when the tokens were reserved.
+    deadline: BootNs,
+    /// What a drop settles at. `None` once it is settled.
+    cost: Option<u64>,
+}
+
+impl LateCost {
+    /// Reserves the cost of `charge` in the lease, if it has that many tokens.
+    pub fn reserve(index: usize, entry: &Arc<Entry>, charge: &Charge) -> Option<Self> {
+        let (id, deadline_ns) = entry.cell.reserve_late(charge.cost)?;
+        Some(Self::new(index, entry, charge, id, BootNs(deadline_ns)))
+    }
+
+    /// A reservation that the local share has paid.
+    pub fn prepaid(index: usize, entry: &Arc<Entry>, charge: &Charge) -> Self {
+        Self::new(index, entry, charge, entry.cell.open_prepaid(charge.cost), BootNs(u64::MAX))
+    }
+
+    fn new(index: usize, entry: &Arc<Entry>, charge: &Charge, id: OpenCostId, deadline: BootNs) -> Self {
+        let entry = Arc::clone(entry);
+        Self { index, key: charge.key, entry, id, reserved: charge.cost, deadline, cost: Some(0) }
+    }
+
+    /// Whether the lease is valid at `now`, which must be read after the reservation.
+    pub fn is_alive(&self, now: BootNs) -> bool {
+        now < self.deadline
+    }
+
+    /// Whether the tokens are still in the lease. Call it after reading the clock.
+    pub fn confirm(&self) -> bool {
+        self.entry.cell.admit_late(self.id)
+    }
+
+    /// Records that the request is admitted at `now`. Returns whether the manager must be woken.
+    pub fn admitted(&mut self, now: BootNs) -> bool {
+        self.cost = Some(u64::from(self.reserved));
+        self.entry.runs_low(u32::try_from(self.entry.cell.free()).unwrap_or(u32::MAX), now)
+    }
+
+    /// Spends `cost`, or without one the whole reservation. Returns whether the manager must be woken.
+    ///
+    /// An overrun counts up to one burst, so that a wrong cost cannot block the key indefinitely.
+    pub fn settle(mut self, cost: Option<u64>) -> bool {
+        let reserved = u64::from(self.reserved);
+        let cost = cost.unwrap_or(reserved).min(reserved + self.entry.limit().burst);
+        self.cost = None;
+        self.entry.cell.settle(self.id, cost);
+        self.entry.was_settled()
+    }
+}
+
+impl Drop for LateCost {
+    fn drop(&mut self) {
+        if let Some(cost) = self.cost {
+            self.entry.cell.settle(self.id, cost);
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Requests that lack tokens: they wait for the actor's verdict, and then commit the tokens themselves.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::HISTORY;
+use cluster::leader::times::FAILOVER_MAX;
+use config::ids::TenantId;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+use super::actor::Msg;
+use super::{LateCosts, QuotaManager, over};
+use crate::quota::entry::{Counts, Entry, one_token};
+use crate::quota::lease_client::{Payment, Verdict};
+use crate::quota::reservation::Reservation;
+use crate::quota::rule::{Admission, Charge, QuotaError, Violation};
+
+/// Attempts of a request whose lease keeps expiring between the verdict and the commit.
+const ATTEMPTS_MAX: usize = 3;
+/// Extra time that a request waits beyond what its quotas allow, in case the actor is busy.
+const ACTOR_LATE_MAX: Duration = Duration::from_millis(500);
+/// Bounds of `Retry-After` when there is no room for a key.
+const RETRY_AFTER_MIN: Duration = Duration::from_secs(1);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
+
+/// Tokens that are reserved for a request on all its keys. Commit or drop it without waiting in between.
+///
+/// Dropping it returns the tokens, except those of a local share.
+#[derive(Debug)]
+#[must_use = "the request is not admitted until this is committed"]
+pub struct PendingAdmission<'a> {
+    manager: &'a QuotaManager,
+    charges: &'a [Charge],
+    hold: Reservation<Arc<Entry>>,
+}
+
+impl PendingAdmission<'_> {
+    /// Admits the request. `None` if a lease has expired since the reservation; the request can try again.
+    pub fn commit(self) -> Option<Admission> {
+        let Self { manager, charges, hold } = self;
+        let shared = hold.shared().clone();
+        let allowed = hold.allowed().clone();
+        let at = manager.shared.world.clock.boot();
+        // The actor has just polled these keys, so it need not be woken.
+        let late = LateCosts::of(manager, hold.commit(at, |_| {})?);
+        manager.count(charges.iter().map(|charge| &charge.quota), Counts::admitted);
+        let statuses = charges.iter().map(|charge| manager.status(charge)).collect();
+        Some(Admission { at, statuses, shared, allowed, late })
+    }
+}
+
+impl QuotaManager {
+    /// Waits for tokens like [`QuotaManager::admit_for`], but leaves the admission to the caller, which can
+    /// make it depend on other limits. It always sends a message, so call [`QuotaManager::try_admit`] first.
+    ///
+    /// # Errors
+    /// [`QuotaError`]; nothing was spent.
+    pub async fn reserve_for<'a>(
+        &'a self,
+        tenant: Option<&TenantId>,
+        charges: &'a [Charge],
+    ) -> Result<PendingAdmission<'a>, QuotaError> {
+        let reserved = self.reserve(tenant, charges, Payment::Refundable, deadline(charges)).await;
+        reserved.inspect_err(|error| self.count_error(error))
+    }
+
+    /// Waits for tokens and commits them. If a lease expires before the commit, the request queues again. The
+    /// caller counts an error.
+    pub(super) async fn wait(
+        &self,
+        tenant: Option<&TenantId>,
+        charges: &[Charge],
+    ) -> Result<Admission, QuotaError> {
+        let deadline = deadline(charges);
+        for _ in 0..ATTEMPTS_MAX {
+            if let Some(admission) = self.reserve(tenant, charges, Payment::Any, deadline).await?.commit() {
+                return Ok(admission);
+            }
+        }
+        Err(undecided(charges, None))
+    }
+
+    async fn reserve<'a>(
+        &'a self,
+        tenant: Option<&TenantId>,
+        charges: &'a [Charge],
+        payment: Payment,
+        deadline: Instant,
+    ) -> Result<PendingAdmission<'a>, QuotaError> {
+        let pending = |hold| PendingAdmission { manager: self, charges, hold };
+        let Some(first) = charges.first() else { return Ok(pending(Reservation::default())) };
+        // The permit travels with the message, because a cancelled request's message stays in the mailbox.
+        let permit = self.shared.waiters.try_acquire(tenant, first).ok_or(QuotaError::Overloaded)?;
+        let (reply, verdict) = oneshot::channel();
+        let message =
+            Msg::Admit(tenant.cloned(), charges.iter().cloned().collect(), payment, reply.into(), permit);
+        if self.shared.actor.load_full().is_none_or(|actor| actor.cast(message).is_err()) {
+            return Err(undecided(charges, None));
+        }
+        let Ok(Ok(verdict)) = timeout_at(deadline, verdict).await else {
+            return Err(undecided(charges, None));
+        };
+        match verdict {
+            Verdict::Ready(hold) => Ok(pending(hold)),
+            Verdict::Over(short) => {
+                let violation = |(index, retry_after): (usize, Duration)| Violation {
+                    status: self.status(&charges[index]),
+                    retry_after,
+                };
+                Err(over(short.into_iter().map(violation).collect()))
+            }
+            Verdict::Undecided { places, .. } if places.is_empty() => Err(undecided(charges, None)),
+            Verdict::Undecided { places, retry_after } => {
+                Err(undecided(places.into_iter().map(|index| &charges[index]), retry_after))
+            }
+            Verdict::KeysFull(index) => {
+                let status = self.status(&charges[index]);
+                let retry_after = one_token(status.limit).clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX);
+                Err(QuotaError::KeysFull { quota: status.quota, retry_after })
+            }
+            Verdict::Overloaded => Err(QuotaError::Overloaded),
+        }
+    }
+}
+
+/// When a request stops waiting for the actor. The actor's own timeout starts when it reads the message, which
+/// may be late.
+fn deadline(charges: &[Charge]) -> Instant {
+    let configured = charges.iter().filter_map(|charge| charge.quota.wait).min();
+    Instant::now() + configured.unwrap_or_default().max(FAILOVER_MAX) + ACTOR_LATE_MAX
+}
+
+fn undecided<'a>(charges: impl IntoIterator<Item = &'a Charge>, retry_after: Option<Duration>) -> QuotaError {
+    tracing::debug!(target: HISTORY, "requests undecided");
+    let quotas = charges.into_iter().map(|charge| Arc::clone(&charge.quota)).collect();
+    QuotaError::Undecided { quotas, retry_after: retry_after.unwrap_or(QuotaError::RETRY_AFTER_DEFAULT) }
+}
