@@ -3,7 +3,7 @@
 
 use config::gateway::GatewayConfiguration;
 use config::ids::{NodeName, QuotaName};
-use config::quota::{Limit, OnQuorumLoss, Quota};
+use config::quota::{Limit, Quota};
 use quorumgate_cluster::clock::ClusterClock;
 use quorumgate_cluster::leader::{ChangeError, Lender, LenderOutput, NextClose, Reply, Ticket, TicketReply};
 use quorumgate_cluster::lease::{LeaseError, LeaseRequest, LeaseRequestItem, LeaseResponse, Push};
@@ -137,7 +137,7 @@ fn key(value: u64) -> Key {
 
 fn quota(limit: Limit) -> Quota {
     let name = QuotaName::parse("only").expect("a valid name");
-    Quota { name, key: Vec::new(), limit, wait: None, on_quorum_loss: OnQuorumLoss::Deny }
+    Quota::new(name, Vec::new(), limit)
 }
 
 /// A gateway that holds nothing and has `need` waiters of cost 1.

@@ -1,4 +1,4 @@
-//! Route actions: forward, redirect, respond, split or partition. Also mirroring, rewrites and header edits.
+//! Route actions: forward, redirect, respond, split, partition or report usage. Also mirroring, rewrites and header edits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::declare::{choice, section};
+use crate::findings::{Findings, ValuePath};
 use crate::host::{parse_host_header, parse_one_host};
 use crate::http::{parse_cookie_name, parse_header_name, parse_header_value, parse_media_type};
 use crate::identity::parse_claim_name;
@@ -34,6 +35,8 @@ choice! {
         Split(Split) = "split": section::<Split>(),
         /// Selects the upstream by tenant, claim or header (sharding).
         Partition(Partition) = "partition": section::<Partition>(),
+        /// `true` responds with the caller's own usage of the calendar quotas, as JSON.
+        Usage(bool) = "usage": OnlyTrue,
     }
 }
 
@@ -49,10 +52,34 @@ impl Action {
             Self::Upstream(name) => (Some(name), [].as_slice(), None),
             Self::Split(split) => (None, split.branches.as_slice(), None),
             Self::Partition(partition) => (None, [].as_slice(), Some(partition)),
-            Self::Redirect(_) | Self::Respond(_) => (None, [].as_slice(), None),
+            Self::Redirect(_) | Self::Respond(_) | Self::Usage(_) => (None, [].as_slice(), None),
         };
         let parts = parts.into_iter().flat_map(|it| it.upstreams.values().chain(&it.otherwise));
         one.into_iter().chain(branches.iter().map(|branch| &branch.upstream)).chain(parts)
+    }
+}
+
+/// The value of `usage`.
+struct OnlyTrue;
+
+impl Kind for OnlyTrue {
+    type Value = bool;
+
+    fn read(&self, value: &ConfigValue<'_>, diagnostics: &mut Diagnostics) -> Option<bool> {
+        if value.boolean(diagnostics)? {
+            return Some(true);
+        }
+        value.report(diagnostics, "true").help =
+            Some("for a route that does something else, omit `usage`".to_owned());
+        None
+    }
+
+    fn shape(&self) -> Shape {
+        Shape::Boolean
+    }
+
+    fn check(&self, _: &bool, _: &ValuePath<'_>, findings: &mut Findings<'_>) {
+        findings.versioned_keys.insert(("usage", 4));
     }
 }
 

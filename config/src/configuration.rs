@@ -1,12 +1,18 @@
 //! The top-level sections of the gateway configuration, in complete and in partially parsed form.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
+use crate::amount::Unit;
 use crate::cors::Cors;
+use crate::cost::Cost;
 use crate::findings::{Findings, ValuePath};
 use crate::flag::Flag;
 use crate::identity::Issuer;
+use crate::ids::{PlanName, TenantId};
 use crate::ip_restriction::IpRestriction;
+use crate::meter::Model;
 use crate::quota::{Plan, Quota, Tenant};
 use crate::reader::{ConfigValue, Diagnostics, Fields};
 use crate::response::{Compression, ErrorResponse, RateLimitHeaders};
@@ -148,6 +154,9 @@ configuration! {
     plans: Plan by name = (Optional("none"), 1_000),
     /// Tenants that have a plan or their own limits.
     tenants: Tenant by id = (Optional("none"), GatewayConfiguration::TENANTS_MAX),
+    /// The language models that metered routes serve, with their limits and prices.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    models: Model by name = (Optional("none"), 1_000),
     /// Feature flags that are sent to upstreams.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     flags: Flag by name = (Optional("none"), 1_000),
@@ -176,6 +185,32 @@ impl GatewayConfiguration {
     pub const ROUTES_MAX: usize = 10_000;
     /// Maximum number of tenants.
     pub const TENANTS_MAX: usize = 100_000;
+
+    pub fn quota(&self, name: &str) -> Option<&Quota> {
+        self.quotas.iter().find(|quota| quota.name.as_str() == name)
+    }
+
+    pub fn plan(&self, name: &PlanName) -> Option<&Plan> {
+        self.plans.iter().find(|plan| plan.name == *name)
+    }
+
+    /// The tenant's entry. A tenant record in the cluster takes precedence over it.
+    pub fn tenant(&self, id: &TenantId) -> Option<&Tenant> {
+        self.tenants.binary_search_by(|tenant| tenant.id.cmp(id)).ok().map(|index| &self.tenants[index])
+    }
+}
+
+impl PartialConfiguration {
+    /// Sets the omitted costs in quotas of requests to 1. The others stay [`Cost::Metered`].
+    pub fn fill_in_costs(&mut self) {
+        let measured = self.quotas.iter().filter(|quota| quota.unit.unwrap_or_default() != Unit::Requests);
+        let measured: BTreeSet<_> = measured.filter_map(|quota| quota.name.as_ref()).collect();
+        for charge in self.routes.iter_mut().flat_map(|route| route.charges.iter_mut().flatten()) {
+            if charge.cost == Cost::Metered && !measured.contains(&charge.quota) {
+                charge.cost = Cost::ONE;
+            }
+        }
+    }
 }
 
 /// Reads a map of sections, sorted by name, or a list of them.

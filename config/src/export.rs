@@ -12,7 +12,7 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::configuration::{self, GatewayConfiguration};
 use crate::printable;
-use crate::quota::Limit;
+use crate::quota::LimitValue;
 use crate::shape::{Key, Presence, Shape};
 use crate::units::{parse_duration, show_duration};
 use crate::upstream::Endpoint;
@@ -127,7 +127,7 @@ fn endpoints(canonical: &Value, has_tls: bool) -> Value {
 fn flow(value: &Value, shape: &Shape) -> String {
     match (value, shape) {
         (_, Shape::Named("limit", _)) => {
-            Limit::deserialize(value).map(|it| it.to_string()).unwrap_or_default()
+            LimitValue::deserialize(value).map(|it| it.to_string()).unwrap_or_default()
         }
         (_, Shape::Named(_, shape)) => flow(value, shape),
         (_, Shape::Either(forms)) => {

@@ -26,7 +26,8 @@ pub fn parse(text: &str) -> Parsed<GatewayConfiguration> {
     let mut diagnostics = Diagnostics::default();
     alias::normalize(&mut tree, &configuration::keys(), &mut diagnostics);
     route_syntax::normalize(&mut tree, &mut diagnostics.list);
-    let partial = PartialConfiguration::read(&ConfigValue::root(&tree), &mut diagnostics);
+    let mut partial = PartialConfiguration::read(&ConfigValue::root(&tree), &mut diagnostics);
+    partial.fill_in_costs();
     let Diagnostics { list: mut diagnostics, left_out } = diagnostics;
     let mut findings = Findings::in_file(&tree, left_out);
     check(&partial, &mut findings);

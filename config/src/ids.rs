@@ -147,6 +147,49 @@ impl std::fmt::Display for TenantId {
     }
 }
 
+/// A model's name at its provider, such as `gpt-4.1` or `meta/llama:8b`: 1 to 128 letters, digits and `-_.:/@+`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct ModelName(std::sync::Arc<str>);
+
+impl ModelName {
+    /// # Errors
+    /// [`BadName`] if `text` breaks the rule above.
+    pub fn parse(text: &str) -> Result<Self, BadName> {
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:/@+".contains(&byte);
+        if (1..=128).contains(&text.len()) && text.bytes().all(is_plain) {
+            return Ok(Self(text.into()));
+        }
+        Err(BadName {
+            found: text.to_owned(),
+            expected: "1 to 128 letters, digits and characters of `-_.:/@+`",
+        })
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl std::fmt::Display for ModelName {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl TryFrom<String> for ModelName {
+    type Error = BadName;
+    fn try_from(text: String) -> Result<Self, BadName> {
+        Self::parse(&text)
+    }
+}
+
+impl From<ModelName> for String {
+    fn from(name: ModelName) -> String {
+        name.0.as_ref().to_owned()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -30,6 +30,10 @@ mod kind;
 mod section;
 mod shape;
 
+// Amounts and calendar periods.
+pub mod amount;
+pub mod period;
+
 // Parts of requests.
 pub mod host;
 mod http;
@@ -43,6 +47,7 @@ pub mod access;
 pub mod action;
 mod configuration;
 pub mod cors;
+pub mod cost;
 pub mod credentials;
 pub mod flag;
 pub mod identity;
@@ -50,6 +55,7 @@ pub mod ip_restriction;
 pub mod lifecycle;
 mod limit;
 mod matching;
+pub mod meter;
 pub mod quota;
 pub mod response;
 pub mod route;

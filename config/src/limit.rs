@@ -8,8 +8,7 @@ use serde_json::json;
 
 use crate::findings::{Findings, ValuePath};
 use crate::kind::{Kind, Number, text};
-use crate::reader::{ConfigValue, Diagnostics, Expected, Fields};
-use crate::section::Source;
+use crate::reader::{ConfigValue, Diagnostics, Expected};
 use crate::shape::{Key, Presence, Shape};
 use crate::units::{AtMost, PER_NS_MAX, Rate, TOKENS_MAX, show_duration};
 use crate::yaml::Value;
@@ -124,90 +123,48 @@ pub enum BadLimit {
 
 /// The forms in which a file writes a limit: `100/s`, `{rate: 100/s, burst: 50}`, `{at_most: 10 in any 1h}` or
 /// `{at_most: 10 in any 1h, burst: 4}`.
-pub(crate) struct Amount;
+pub(crate) fn shapes() -> Vec<Shape> {
+    let key = |name, about, presence, shape| Key { name, alias: None, about, presence, shape };
+    let keys = vec![
+        key("rate", "The refill rate, such as `100/s`.", Presence::OneOf, text(Rate::parse).shape()),
+        key(
+            "at_most",
+            "A strict bound on every interval of the given length, such as `10 in any 1h`.",
+            Presence::OneOf,
+            text(AtMost::parse).shape(),
+        ),
+        key(
+            "burst",
+            "The bucket size: tokens that may be spent at once.",
+            Presence::Optional(BURST_DEFAULT),
+            BURST.shape(),
+        ),
+    ];
+    vec![text(Rate::parse).shape(), Shape::Section(keys)]
+}
 
-/// Placeholder for an invalid limit. No cost exceeds its burst, so it causes no follow-up error.
-const PLACEHOLDER: Limit = Limit { tokens: 1, per_ns: 1_000_000_000, burst: Limit::BURST_MAX };
-
-impl Kind for Amount {
-    type Value = Limit;
-
-    fn read(&self, value: &ConfigValue<'_>, diagnostics: &mut Diagnostics) -> Option<Limit> {
-        Some(read(value, None, diagnostics))
-    }
-
-    fn shape(&self) -> Shape {
-        let key = |name, about, presence, shape| Key { name, alias: None, about, presence, shape };
-        let keys = vec![
-            key("rate", "The refill rate, such as `100/s`.", Presence::OneOf, text(Rate::parse).shape()),
-            key(
-                "at_most",
-                "A strict bound on every interval of the given length, such as `10 in any 1h`.",
-                Presence::OneOf,
-                text(AtMost::parse).shape(),
-            ),
-            key(
-                "burst",
-                "The bucket size: tokens that may be spent at once.",
-                Presence::Optional(BURST_DEFAULT),
-                BURST.shape(),
-            ),
-        ];
-        let forms = vec![text(Rate::parse).shape(), Shape::Section(keys)];
-        Shape::Named("limit", Box::new(Shape::Either(forms)))
-    }
-
-    fn check(&self, limit: &Limit, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
-        if !limit.is_valid() {
-            let found = format!("{} tokens in {} ns, burst {}", limit.tokens, limit.per_ns, limit.burst);
-            findings.error(path, found, "a limit within its bounds");
-        }
+/// Validates a limit that was received from another node.
+pub(crate) fn check(limit: &Limit, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
+    if !limit.is_valid() {
+        let found = format!("{} tokens in {} ns, burst {}", limit.tokens, limit.per_ns, limit.burst);
+        findings.error(path, found, "a limit within its bounds");
     }
 }
 
-const BURST: Number<u64> = Number(1..=Limit::BURST_MAX);
-const BURST_DEFAULT: &str = "the rate's count, or half of `at_most`";
-
-/// The key `limit`, with an optional sibling `burst`.
-pub(crate) struct LimitAndBurst;
-
-impl Source for LimitAndBurst {
-    type Value = Limit;
-
-    fn keys(&self, name: &'static str, about: &'static str) -> Vec<Key> {
-        let burst = "Shorthand for `burst` inside `limit`.";
-        vec![
-            Key { name, alias: None, about, presence: Presence::Required, shape: Amount.shape() },
-            Key {
-                name: "burst",
-                alias: None,
-                about: burst,
-                presence: Presence::Optional(BURST_DEFAULT),
-                shape: BURST.shape(),
-            },
-        ]
-    }
-
-    fn read(&self, name: &'static str, fields: &Fields<'_>, diagnostics: &mut Diagnostics) -> Option<Limit> {
-        let limit = fields.get_required(diagnostics, name)?;
-        Some(read(limit, fields.get("burst"), diagnostics))
-    }
-
-    fn check(&self, name: &'static str, limit: &Limit, section: &ValuePath<'_>, findings: &mut Findings<'_>) {
-        Amount.check(limit, &section.key(name), findings);
-    }
-}
+pub(crate) const BURST: Number<u64> = Number(1..=Limit::BURST_MAX);
+pub(crate) const BURST_DEFAULT: &str = "the rate's count, or half of `at_most`";
 
 /// `burst` is the sibling key of the limit, if any.
-fn read(value: &ConfigValue<'_>, burst: Option<&ConfigValue<'_>>, diagnostics: &mut Diagnostics) -> Limit {
-    let limit = match value.value() {
-        Value::Map(_) => read_map(value, burst, diagnostics),
-        _ => match value.parse(diagnostics, parse_rate) {
-            Some(rate) => build(value, burst, diagnostics, |burst| Limit::from_rate(rate, burst)),
-            None => None,
-        },
-    };
-    limit.unwrap_or(PLACEHOLDER)
+pub(crate) fn read(
+    value: &ConfigValue<'_>,
+    burst: Option<&ConfigValue<'_>>,
+    diagnostics: &mut Diagnostics,
+) -> Option<Limit> {
+    if let Value::Map(_) = value.value() {
+        return read_map(value, burst, diagnostics);
+    }
+    let rate = value.parse(diagnostics, parse_rate)?;
+    build(value, burst, diagnostics, |burst| Limit::from_rate(rate, burst))
 }
 
 fn read_map(

@@ -1,22 +1,29 @@
-//! Quotas (cluster-wide rate limits), and the plans and tenants that override their limits.
+//! Quotas (cluster-wide rate limits, calendar quotas and concurrency limits), and the plans and tenants that override
+//! their limits.
+
+mod limit_value;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use self::limit_value::{OwnLimit, RateOrAmount};
+use crate::amount::Unit;
 use crate::declare::{choice, section};
 use crate::diagnostic::Expected;
 use crate::http::parse_header_name;
 use crate::identity::parse_claim_name;
-use crate::ids::{PlanName, QuotaName, TenantId};
-use crate::kind::{DurationIn, Kind, Words, map, name, short_or, text};
-use crate::limit::{Amount, LimitAndBurst};
+use crate::ids::{ModelName, PlanName, QuotaName, TenantId};
+use crate::kind::{DurationIn, Kind, Number, Words, map, name, short_or, text, texts};
+use crate::period::{BillingAnchor, Period, PeriodKind, TimeZone};
 use crate::reader::{ConfigValue, Diagnostics, nearest};
-use crate::section::{OwnName, one_key};
+use crate::section::{OwnName, Partial, Section, one_key};
 use crate::shape::Shape;
+use crate::units::Percentage;
 use crate::yaml::Value;
 
+pub use self::limit_value::LimitValue;
 pub use crate::limit::{BadLimit, Limit};
 
 choice! {
@@ -79,16 +86,75 @@ pub enum OnQuorumLoss {
     LocalShare,
 }
 
+/// Whether a quota rejects requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Mode {
+    #[default]
+    Enforce,
+    /// A request over the limit is admitted, and counted as overage.
+    Shadow,
+}
+
+/// How a calendar quota treats the amount that a crashed node may have spent without reporting it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum OnCrash {
+    /// It counts against the limit, which is therefore never exceeded. It is not billed.
+    #[default]
+    Deduct,
+    /// It can be spent again.
+    Forgive,
+}
+
+/// The three kinds of quota.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QuotaKind {
+    /// A token bucket.
+    Rate,
+    /// An amount per period.
+    Calendar(PeriodKind),
+    /// A number of requests in progress.
+    Concurrency,
+}
+
+impl QuotaKind {
+    pub(crate) fn of(limit: LimitValue, period: Option<PeriodKind>) -> Self {
+        match (limit, period) {
+            (LimitValue::Rate(_), _) => Self::Rate,
+            (LimitValue::Amount(_), Some(period)) => Self::Calendar(period),
+            (LimitValue::Amount(_), None) => Self::Concurrency,
+        }
+    }
+}
+
 section! {
-    /// A rate limit or quota, enforced across the cluster.
+    /// A rate limit, calendar quota or concurrency limit, enforced across the cluster.
     stored pub struct Quota {
         /// The quota's name in error responses, headers and metrics.
         name: QuotaName = OwnName(QuotaName::parse),
         /// What to count by. Each tenant, client, route, address, claim or header value has its own bucket;
         /// with a list, each combination does. `all` uses a single bucket.
         key: Vec<KeyPart> = QuotaKey.required(),
-        /// The default limit, used unless the tenant or its plan overrides it.
-        limit: Limit = LimitAndBurst,
+        /// The default limit, used unless the tenant or its plan overrides it: a rate, or with `period` an
+        /// amount or `unlimited`.
+        limit: LimitValue = OwnLimit,
+        /// Makes it a calendar quota, whose usage starts at 0 in each period. Weeks start on Monday. `never` is for
+        /// prepaid credit.
+        period: Option<PeriodKind> = Words(&PeriodKind::WORDS).optional("a rate limit or a concurrency limit").since(4),
+        /// The time zone in which a `day`, `week` or `month` starts.
+        time_zone: TimeZone = text(TimeZone::parse).or_empty("`UTC`").since(4),
+        /// What the quota counts. Money requires a `period`.
+        unit: Unit = text(Unit::parse).or("requests").since(4),
+        /// `shadow` rejects nothing, and reports the requests that `enforce` would have rejected.
+        mode: Mode = Words(&[("enforce", Mode::Enforce), ("shadow", Mode::Shadow)]).or("enforce").since(4),
+        /// Whether the amount that a crashed node may have spent counts against the limit (`deduct`), or can be spent
+        /// again (`forgive`). It is never billed. Requires a `period`.
+        on_crash: OnCrash = Words(&[("deduct", OnCrash::Deduct), ("forgive", OnCrash::Forgive)]).or("deduct").since(4),
+        /// The number of past periods whose usage is kept. Requires a `period`.
+        keep_periods: u32 = Number(1..=400).or("1").since(4),
+        /// Percentages of the limit at which a webhook is sent, once per key and period. Requires a `period`.
+        notify_at: Vec<Percentage> = texts(text(Percentage::parse), 8).or_empty("none").since(4),
         /// How long a request may wait for tokens that another node holds.
         wait: Option<Duration> = DurationIn(Duration::ZERO..=Duration::from_secs(10))
             .optional("six times the leader's response time, 250ms to 2.5s")
@@ -103,6 +169,37 @@ section! {
 }
 
 impl Quota {
+    /// A quota with default settings. With an amount, it is a concurrency limit until `period` is set.
+    pub fn new(name: QuotaName, key: Vec<KeyPart>, limit: impl Into<LimitValue>) -> Self {
+        let partial = Partial::<Self> {
+            name: Some(name),
+            key: Some(key),
+            limit: Some(limit.into()),
+            ..Default::default()
+        };
+        Self::complete(partial).expect("all other keys have a default")
+    }
+
+    pub fn kind(&self) -> QuotaKind {
+        QuotaKind::of(self.limit, self.period)
+    }
+
+    /// The period that contains `minute` (since the Unix epoch). `None` unless it is a calendar quota.
+    pub fn period_at(&self, minute: u32, anchor: Option<BillingAnchor>) -> Option<Period> {
+        Some(self.period?.at(minute, &self.time_zone, anchor))
+    }
+
+    /// Whether `limit` can override the quota's own: it is of the same kind, and an amount is valid in the quota's unit.
+    pub fn accepts(&self, limit: LimitValue) -> bool {
+        match (self.limit, limit) {
+            (LimitValue::Rate(_), LimitValue::Rate(_)) => true,
+            (LimitValue::Amount(_), LimitValue::Amount(amount)) => {
+                amount.finite().is_none_or(|amount| self.unit.scale(amount).is_ok())
+            }
+            _ => false,
+        }
+    }
+
     /// Whether the quota is charged before authentication, because its key does not depend on the credential.
     pub fn is_pre_auth(&self) -> bool {
         !self.key.iter().any(|part| part.is_authenticated())
@@ -115,7 +212,9 @@ section! {
         /// The name that tenants refer to.
         name: PlanName = OwnName(PlanName::parse),
         /// Overrides of quota limits. Each quota's key must include `tenant`.
-        limits: BTreeMap<QuotaName, Limit> = map(QuotaName::parse, Amount, 1_000).or_empty("none").always_stored(),
+        limits: BTreeMap<QuotaName, LimitValue> = map(QuotaName::parse, RateOrAmount, 1_000).or_empty("none").always_stored(),
+        /// The models that its tenants may call on metered routes.
+        models: Option<Vec<ModelName>> = texts(name(ModelName::parse), 1_000).optional("all").since(4),
     }
 }
 
@@ -127,7 +226,10 @@ section! {
         /// The tenant's plan.
         plan: Option<PlanName> = name(|plan| PlanName::parse(&plan.to_ascii_lowercase())).optional("none").always_stored(),
         /// The tenant's own limits. They take precedence over its plan's.
-        limits: BTreeMap<QuotaName, Limit> = map(QuotaName::parse, Amount, 1_000).or_empty("none").always_stored(),
+        limits: BTreeMap<QuotaName, LimitValue> = map(QuotaName::parse, RateOrAmount, 1_000).or_empty("none").always_stored(),
+        /// A date on which one of the tenant's billing months starts. Its quotas with `period: month` start on that day
+        /// of each month, or on the last day of a shorter month.
+        billing_anchor: Option<BillingAnchor> = text(BillingAnchor::parse).optional("months start on the 1st").since(4),
     }
 }
 

@@ -98,6 +98,7 @@ fn describe(shape: &Shape) -> String {
     match shape {
         Shape::Boolean => "`true` or `false`".to_owned(),
         Shape::Number(low, high) => format!("integer, {low} to {high}"),
+        Shape::Decimal => "number".to_owned(),
         Shape::Numbers(numbers) => {
             numbers.iter().map(|number| format!("`{number}`")).collect::<Vec<_>>().join(", ")
         }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::access::{AccessKind, ForwardAuth};
 use crate::action::{Action, Headers, Mirror, Partition, PartitionBy, Respond, Rewrite};
 use crate::cors::Cors;
+use crate::cost::{Cost, CostKind, OnDisconnect, StatusOrClass, StatusPattern};
 use crate::declare::section;
 use crate::flag::FlagName;
 use crate::http::parse_protocol;
@@ -16,8 +17,8 @@ use crate::kind::{
     Boolean, DurationIn, Kind, Number, Size, Words, list, name, short_or, text, texts, timeout,
 };
 use crate::lifecycle::Lifecycle;
+use crate::meter::Meter;
 use crate::path::Path;
-use crate::quota::Limit;
 use crate::response::{Compression, ErrorResponse, RateLimitHeaders};
 use crate::section::{exactly_one, section};
 use crate::slo::Objectives;
@@ -53,6 +54,14 @@ section! {
         /// The quotas that each request is charged to. Charging has two phases, before and after
         /// authentication. Each phase charges all of its quotas, or none if one is exhausted.
         charges as "quotas": Vec<Charge> = list(charge(), 8).or_empty("none").always_stored(),
+        /// Measures the tokens or the money that each request costs, for the route's quotas with such a `unit`.
+        meter: Option<Meter> = section().optional("none").since(4),
+        /// Response statuses for which calendar quotas, late costs and metered costs are refunded.
+        refund_on: Option<Vec<StatusPattern>> = texts(StatusOrClass, 32).optional("`5xx`; with a `meter`, also `4xx`").since(4),
+        /// What happens if the client disconnects before a late or metered cost is known. `finish` reads on until it is.
+        /// `cancel` cancels the upstream request, and the unreported part of the reservation counts as lost.
+        on_disconnect: OnDisconnect =
+            Words(&[("finish", OnDisconnect::Finish), ("cancel", OnDisconnect::Cancel)]).or("finish").since(4),
         /// Timeout from the request headers to the response headers. Overrides the upstream's
         /// `response_timeout`.
         timeout: Option<Duration> = timeout().optional("`response_timeout` of the upstream").always_stored(),
@@ -136,6 +145,15 @@ impl Route {
         self.deciding_claims().chain(self.access.token().into_iter().flat_map(|access| access.claims()))
     }
 
+    /// The response statuses that are refunded: `refund_on` or its default.
+    pub fn refunded_statuses(&self) -> &[StatusPattern] {
+        match (&self.refund_on, &self.meter) {
+            (Some(statuses), _) => statuses,
+            (None, Some(_)) => &[StatusPattern::Class(4), StatusPattern::Class(5)],
+            (None, None) => &[StatusPattern::Class(5)],
+        }
+    }
+
     /// The prefix that is removed before forwarding.
     pub fn prefix_to_strip(&self) -> Option<&str> {
         match &self.matches.path {
@@ -196,12 +214,16 @@ section! {
     stored pub struct Charge {
         /// The quota's name.
         quota: QuotaName = name(QuotaName::parse).required(),
-        /// Tokens per request. At most the smallest burst configured for the quota.
-        cost: u64 = Number(1..=Limit::COST_MAX).or("1").always_stored(),
+        /// The cost of a request in the quota's unit: a number, or a reservation that the response settles. For a rate
+        /// limit, at most its smallest burst.
+        cost: Cost = CostKind.or_empty("`1`; for tokens and money, what the route's `meter` measures"),
     }
 }
 
 /// `per-tenant`, or `{quota: per-tenant, cost: 2}`.
 fn charge() -> impl Kind<Value = Charge> {
-    short_or(name(|name| QuotaName::parse(name).map(|quota| Charge { quota, cost: 1 })), section())
+    short_or(
+        name(|name| QuotaName::parse(name).map(|quota| Charge { quota, cost: Cost::default() })),
+        section(),
+    )
 }

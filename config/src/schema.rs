@@ -119,6 +119,10 @@ fn value(shape: &Shape) -> Value {
             let end = |end: &i128| i64::try_from(*end).unwrap_or(i64::MAX);
             json!({"type": "integer", "minimum": end(low), "maximum": end(high)})
         }
+        Shape::Decimal => {
+            let text = json!({"type": "string", "pattern": "^[0-9][0-9_]*(\\.[0-9]+)?$"});
+            json!({"anyOf": [{"type": "number", "minimum": 0}, text]})
+        }
         Shape::Numbers(numbers) => json!({"enum": numbers}),
         Shape::Duration(..) => json!({"type": "string", "pattern": "^([0-9]+(\\.[0-9]+)? ?[A-Za-z]+ ?)+$"}),
         Shape::Size(..) => {

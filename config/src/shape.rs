@@ -33,6 +33,8 @@ pub(crate) enum Presence {
 pub(crate) enum Shape {
     Boolean,
     Number(i128, i128),
+    /// A number of 0 or more that may have a fraction.
+    Decimal,
     /// One of these numbers.
     Numbers(&'static [u16]),
     Duration(Duration, Duration),

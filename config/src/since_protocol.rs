@@ -23,6 +23,7 @@ impl GatewayConfiguration {
         // The top-level sections have no `.since`.
         let sections = [
             ("teams", !self.teams.is_empty()),
+            ("models", !self.models.is_empty()),
             ("error_responses", !self.error_responses.is_empty()),
             ("compression", self.compression.is_some()),
             ("rate_limit_headers", self.rate_limit_headers.is_some()),

@@ -45,7 +45,7 @@ fn fits(node: &Node, shape: &Shape) -> bool {
             entries.iter().all(|(key, node)| fits_text(&key.text, name) && fits(node, value))
         }
         (Shape::Boolean, Value::Bool(_)) => true,
-        (Shape::Number(..) | Shape::Numbers(_) | Shape::Size(..), Value::Integer(_)) => true,
+        (Shape::Number(..) | Shape::Decimal | Shape::Numbers(_) | Shape::Size(..), Value::Integer(_)) => true,
         (_, Value::Text(text)) => fits_text(text, shape),
         _ => false,
     }

@@ -1,11 +1,13 @@
 //! Upstream settings: endpoints, load balancing, retries, outlier detection, health checks, timeouts and TLS.
 
+mod credential;
 mod endpoint_url;
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::credential::UpstreamCredential;
 pub(crate) use self::endpoint_url::ENDPOINT_RULE;
 use self::endpoint_url::parse_endpoint;
 use crate::access::parse_target;
@@ -92,6 +94,8 @@ section! {
         /// Maximum number of headers in an HTTP/1.1 response. With more, the client gets 502. A higher limit costs CPU
         /// time for every response.
         response_headers_max: u32 = Number(1..=1_000).or("160"),
+        /// An API key that the gateway sends with each request, in place of the client's credential.
+        credential: Option<UpstreamCredential> = section().optional("none").since(4),
         /// TLS settings for `https` endpoints.
         tls: Option<UpstreamTls> = section::<UpstreamTls>().optional("`https` endpoints are verified against the system CA bundle"),
     }

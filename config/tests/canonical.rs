@@ -60,7 +60,8 @@ fn replicated_values_are_bounds_checked() {
     // when a configuration arrives that the YAML reader would have rejected
     let mut diagnostics = found(|configuration| {
         configuration.quotas[0].wait = Some(Duration::from_secs(11));
-        configuration.quotas[0].limit.burst = 0;
+        configuration.quotas[0].limit =
+            quorumgate_config::quota::Limit { tokens: 9, per_ns: 1_000_000_000, burst: 0 }.into();
         let upstream = &mut configuration.upstreams[0];
         upstream.endpoints.clear();
         upstream.connect_timeout = Duration::ZERO;

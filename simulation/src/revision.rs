@@ -127,7 +127,7 @@ impl Revision {
     pub fn limit(&self, quota: &str, tenant: &str) -> Option<Limit> {
         let general = self.quota(quota)?;
         if !general.key.contains(&KeyPart::Tenant) {
-            return Some(general.limit);
+            return general.limit.rate();
         }
         let name: &QuotaName = &general.name;
         let own = TenantId::parse(tenant).ok().and_then(|id| {
@@ -139,7 +139,7 @@ impl Revision {
             };
             tenant.limits.get(name).or_else(plan).copied()
         });
-        Some(own.unwrap_or(general.limit))
+        own.unwrap_or(general.limit).rate()
     }
 
     /// The limits of every tenant that this revision or the previous one names, in the syntax of the

@@ -1,12 +1,10 @@
-//! `/v1/tenants`: tenant records, which assign a plan or per-tenant rate limits.
+//! `/v1/tenants`: tenant records, which assign a plan, per-tenant limits or a billing anchor.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
-use cluster::state::ids::Key;
-use cluster::state::key::{limit_id, tenant_hash};
 use cluster::state::tenants::{TenantRecord, TenantsChange};
 use cluster::view::View;
 use config::gateway::GatewayConfiguration;
@@ -129,11 +127,8 @@ pub async fn list(
 fn settings(record: &TenantRecord) -> TenantSettings {
     TenantSettings {
         plan: record.plan.as_ref().map(ToString::to_string),
-        limits: record
-            .limits
-            .iter()
-            .map(|(quota, limit)| (quota.to_string(), QuotaLimit::from(*limit)))
-            .collect(),
+        limits: record.all_limits().map(|(quota, limit)| (quota.to_string(), limit.into())).collect(),
+        billing_anchor: record.billing_anchor.map(|anchor| anchor.to_string()),
     }
 }
 
@@ -144,7 +139,7 @@ pub async fn get(
     let id = TenantId::parse(&tenant)?;
     let view = admin.replica.view();
     let document = view.configuration.clone().unwrap_or_default();
-    let configured = document.tenants.iter().find(|tenant| tenant.id == id).cloned();
+    let configured = document.tenant(&id).cloned();
     Ok(Json(TenantDetails {
         tenant,
         record: view.tenants.get(&id).map(|record| settings(record)),
@@ -156,14 +151,10 @@ pub async fn get(
 
 /// The tenant's limit for each quota that is keyed by tenant.
 fn effective_limits(view: &View, id: &TenantId) -> BTreeMap<String, QuotaLimit> {
-    let (Some(document), Some(secret)) = (&view.configuration, &view.secret) else { return BTreeMap::new() };
-    let tenant = tenant_hash(secret, id.as_str());
+    let Some(document) = &view.configuration else { return BTreeMap::new() };
+    let tenant = view.tenants.effective(document, id);
     let by_tenant = document.quotas.iter().filter(|quota| quota.key.contains(&KeyPart::Tenant));
-    let limits = by_tenant.filter_map(|quota| {
-        let limit = view.amounts.limit(Key { limit: limit_id(quota), tenant, value: 0 })?;
-        Some((quota.name.to_string(), QuotaLimit::from(*limit)))
-    });
-    limits.collect()
+    by_tenant.map(|quota| (quota.name.to_string(), tenant.limit(quota).into())).collect()
 }
 
 /// Tenants whose entry `document` changes without effect, because they have a record.

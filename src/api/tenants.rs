@@ -1,4 +1,4 @@
-//! `/v1/tenants`: tenant records, which assign a plan or per-tenant rate limits outside the gateway configuration.
+//! `/v1/tenants`: tenant records, which assign a plan, per-tenant limits or a billing anchor outside the gateway configuration.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +53,7 @@ pub struct TenantList {
     pub is_more: bool,
 }
 
-/// The plan and the limit overrides of a tenant.
+/// The plan, the limit overrides and the billing anchor of a tenant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct TenantSettings {
@@ -62,6 +62,9 @@ pub struct TenantSettings {
     pub limits: BTreeMap<String, QuotaLimit>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plan: Option<String>,
+    /// A date such as `2026-01-31`. The tenant's monthly quotas start on that day of each month.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub billing_anchor: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]

@@ -126,7 +126,7 @@ pub fn compile(
         }
     };
     let quotas: BTreeMap<LimitId, Arc<QuotaRule>> =
-        document.quotas.iter().map(|quota| rule_of(quota, last)).collect();
+        document.quotas.iter().filter_map(|quota| rule_of(quota, last)).collect();
     let known =
         |upstream: &Upstream| last?.upstreams.get(&upstream.name).filter(|it| ***it == *upstream).cloned();
     let shared = |upstream: &Upstream| known(upstream).unwrap_or_else(|| Arc::new(upstream.clone()));
@@ -222,18 +222,18 @@ pub fn prepare(
     problems
 }
 
-/// Compiles a quota, reusing the rule of the last revision if it is unchanged.
-fn rule_of(quota: &Quota, last: Option<&Published>) -> (LimitId, Arc<QuotaRule>) {
+/// Compiles a rate limit, reusing the rule of the last revision if it is unchanged.
+fn rule_of(quota: &Quota, last: Option<&Published>) -> Option<(LimitId, Arc<QuotaRule>)> {
     let limit_id = limit_id(quota);
     let rule = QuotaRule {
         name: quota.name.clone(),
         limit_id,
         wait: quota.wait,
         on_quorum_loss: quota.on_quorum_loss,
-        limit: quota.limit,
+        limit: quota.limit.rate()?,
     };
     let kept = last.and_then(|last| last.quotas.get(&limit_id)).filter(|kept| ***kept == rule);
-    (limit_id, kept.cloned().unwrap_or_else(|| Arc::new(rule)))
+    Some((limit_id, kept.cloned().unwrap_or_else(|| Arc::new(rule))))
 }
 
 struct Compiler<'a> {
@@ -272,6 +272,7 @@ impl Compiler<'_> {
             }
             Action::Redirect(redirect) => (None, Some(Direct::redirect(redirect)?)),
             Action::Respond(respond) => (None, Some(Direct::respond(respond)?)),
+            Action::Usage(_) => return Err(RouteError::invalid("action", "usage")),
         };
         let permission = match &route.forward_auth {
             Some(permission) => {
@@ -309,7 +310,7 @@ impl Compiler<'_> {
         for charge in &route.charges {
             let quota = self.quotas.get(&charge.quota);
             let quota = quota.ok_or_else(|| RouteError::undefined("quota", &charge.quota))?;
-            let rule = self.charge(route, quota, charge.cost, &decision_headers)?;
+            let rule = self.charge(route, quota, charge.cost.to_whole().unwrap_or(0), &decision_headers)?;
             if seen.contains(&rule.quota.limit_id) {
                 return Err(RouteError::DuplicateQuota { quota: charge.quota.clone() });
             }
@@ -392,7 +393,10 @@ impl Compiler<'_> {
         let fits = (1..=Limit::COST_MAX).contains(&cost);
         let cost = u32::try_from(cost).ok().filter(|_| fits);
         let cost = cost.ok_or_else(|| RouteError::Cost { quota: quota.name.clone() })?;
-        let rule = &self.rules[&limit_id(quota)];
+        let rule = self
+            .rules
+            .get(&limit_id(quota))
+            .ok_or_else(|| RouteError::undefined("rate limit", &quota.name))?;
         let key = QuotaKey::new(
             Arc::clone(quota),
             route.name.clone(),
@@ -486,7 +490,11 @@ fn split_part(action: &Action) -> Option<KeyPart> {
             SplitBy::Address | SplitBy::Request => None,
         },
         // A partition handles requests without a tenant itself.
-        Action::Upstream(_) | Action::Partition(_) | Action::Redirect(_) | Action::Respond(_) => None,
+        Action::Upstream(_)
+        | Action::Partition(_)
+        | Action::Redirect(_)
+        | Action::Respond(_)
+        | Action::Usage(_) => None,
     }
 }
 

@@ -31,7 +31,7 @@ use cluster::state::key::{KeyValues, key};
 use cluster::state::tenants::{TenantRecord, TenantsChange};
 use config::gateway::GatewayConfiguration;
 use config::ids::{NodeName, QuotaName, TenantId};
-use config::quota::{KeyPart, Limit, OnQuorumLoss, Quota, Tenant};
+use config::quota::{KeyPart, Limit, Quota, Tenant};
 use rustix::time::{ClockId, clock_gettime};
 
 const SECRET: [u8; 16] = [7; 16];
@@ -59,10 +59,10 @@ fn main() {
 fn document(n: usize, tenants: usize) -> GatewayConfiguration {
     let quotas: Vec<Quota> = (0..n).map(quota).collect();
     let own = |tenant: usize| {
-        let limit = |quota: &Quota| (quota.name.clone(), slow(20 + (tenant % 7) as u64));
+        let limit = |quota: &Quota| (quota.name.clone(), slow(20 + (tenant % 7) as u64).into());
         let limits = quotas.iter().map(limit).collect();
         TenantId::parse(&format!("tenant-{tenant:06}"))
-            .map(|id| Tenant { id, plan: None, limits })
+            .map(|id| Tenant { id, plan: None, limits, billing_anchor: None })
             .expect("a name")
     };
     GatewayConfiguration {
@@ -75,13 +75,11 @@ fn document(n: usize, tenants: usize) -> GatewayConfiguration {
 fn quota(n: usize) -> Quota {
     let keys: [&[KeyPart]; 3] =
         [&[KeyPart::Tenant], &[KeyPart::Tenant, KeyPart::Client], &[KeyPart::Address]];
-    Quota {
-        name: QuotaName::parse(&format!("quota-{n:02}")).expect("a valid name"),
-        key: keys[n % 3].to_vec(),
-        limit: slow(10),
-        wait: None,
-        on_quorum_loss: OnQuorumLoss::Deny,
-    }
+    Quota::new(
+        QuotaName::parse(&format!("quota-{n:02}")).expect("a valid name"),
+        keys[n % 3].to_vec(),
+        slow(10),
+    )
 }
 
 /// Slow enough that no bucket refills and is dropped during the run.
@@ -321,7 +319,7 @@ fn documents() {
         let mut most = Timing::default();
         for turn in 0..6 {
             let mut document = document(quotas, tenants);
-            document.quotas.iter_mut().for_each(|quota| quota.limit = slow(10 + turn));
+            document.quotas.iter_mut().for_each(|quota| quota.limit = slow(10 + turn).into());
             most = most.max(ledger.change(&document));
         }
         line(&format!("document, {quotas} quotas × {tenants} tenants"), format!("longest apply {most}"));
@@ -334,7 +332,7 @@ fn tenants() {
     let record = |number: usize| {
         let limits = vec![(quota(0).name, slow(20 + (number % 7) as u64))];
         TenantId::parse(&format!("tenant-{number:06}"))
-            .map(|id| TenantRecord { id, plan: None, limits })
+            .map(|id| TenantRecord::new(id, None, limits))
             .expect("a name")
     };
     let mut ledger = Ledger::bootstrapped(&document(3, 0));
@@ -364,7 +362,7 @@ fn tenants() {
     }
     line("  one more", format!("{bytes} bytes of log, longest apply {most}"));
     let mut other = document(3, 0);
-    other.quotas[0].limit = slow(11);
+    other.quotas[0].limit = slow(11).into();
     line("  another limit for all others", format!("apply {}", ledger.change(&other)));
 }
 

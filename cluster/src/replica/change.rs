@@ -111,6 +111,9 @@ pub(crate) async fn propose(context: &Context, change: Change) -> Result<Applied
     if protocol < TENANTS_SINCE && matches!(change, Change::Tenants(_)) {
         return Err(too_old("tenant records"));
     }
+    if protocol < TenantsChange::V2_SINCE && matches!(change, Change::Tenants(TenantsChange::SetV2(_))) {
+        return Err(too_old("tenant records with amounts or a billing anchor"));
+    }
     if protocol < TenantId::EXTENDED_SINCE && change.has_extended_tenant_id() {
         return Err(too_old(TenantId::EXTENDED));
     }

@@ -102,7 +102,7 @@ pub(crate) enum PartV1 {
     /// At most `PART_MAX` changed tenant limits. `None` resets a tenant to the default.
     Changes(Vec<(TenantLimitKey, Option<LimitV1>)>),
     /// The log index of the last tenant change, and at most `PART_MAX` tenant records.
-    TenantRecords(u64, Vec<TenantRecord>),
+    TenantRecords(u64, #[serde(with = "super::records::tenants::v1")] Vec<TenantRecord>),
     /// From protocol 4: the change rule or a removed quota, from the table of this number on.
     TablePart(Revision, TablePartV1),
     /// Routes and owners of at most `PART_MAX` preceding idempotency records.
@@ -111,6 +111,8 @@ pub(crate) enum PartV1 {
     CookieKey(SecretKey),
     /// From protocol 4: at most `PART_MAX` operators.
     Operators(Vec<Operator>),
+    /// From protocol 4: like `TenantRecords`, if one of them has amounts or a billing anchor.
+    TenantRecordsV2(u64, Vec<TenantRecord>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

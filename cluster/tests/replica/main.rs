@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use config::gateway::GatewayConfiguration;
 use config::ids::{NodeName, QuotaName};
 use config::node::{ClusterFile, HttpFile, Limits, LogFile, NodeFile, SNAPSHOT_AFTER_ENTRIES_DEFAULT};
-use config::quota::{KeyPart, Limit, OnQuorumLoss, Quota};
+use config::quota::{KeyPart, Limit, Quota};
 use quorumgate_cluster::lease::{LeaseRequest, LeaseRequestItem, LeaseResponse};
 use quorumgate_cluster::replica::{Replica, Started};
 use quorumgate_cluster::state::ids::{Key, Revision, SessionId};
@@ -136,13 +136,11 @@ async fn leader_of(replicas: &[Replica]) -> usize {
 }
 
 fn quota() -> Quota {
-    Quota {
-        name: QuotaName::parse("q").expect("a valid name"),
-        key: vec![KeyPart::Tenant],
-        limit: Limit { tokens: 1000, per_ns: 1_000_000_000, burst: 1000 },
-        wait: None,
-        on_quorum_loss: OnQuorumLoss::Deny,
-    }
+    Quota::new(
+        QuotaName::parse("q").expect("a valid name"),
+        vec![KeyPart::Tenant],
+        Limit { tokens: 1000, per_ns: 1_000_000_000, burst: 1000 },
+    )
 }
 
 fn document() -> Arc<GatewayConfiguration> {

@@ -11,7 +11,7 @@ use super::*;
 fn ten() -> Arc<GatewayConfiguration> {
     let limit = Limit { tokens: 1, per_ns: 3_600_000_000_000_000, burst: 10 };
     Arc::new(GatewayConfiguration {
-        quotas: vec![Quota { limit, ..quota() }],
+        quotas: vec![Quota { limit: limit.into(), ..quota() }],
         ..GatewayConfiguration::default()
     })
 }

@@ -34,7 +34,9 @@ fn large(turn: u64) -> Arc<GatewayConfiguration> {
     let own = |n: u64| Tenant {
         id: TenantId::parse(&format!("tenant-{n:06}")).expect("a valid name"),
         plan: None,
-        limits: [(quota().name, Limit { burst: 2 + turn, ..quota().limit })].into(),
+        limits: [(quota().name, Limit { tokens: 1000, per_ns: 1_000_000_000, burst: 2 + turn }.into())]
+            .into(),
+        billing_anchor: None,
     };
     let tenants = (0..2000).map(own).collect();
     Arc::new(GatewayConfiguration { tenants, quotas: vec![quota()], ..GatewayConfiguration::default() })

@@ -18,7 +18,7 @@ fn limited(name: &str) -> Arc<GatewayConfiguration> {
     let name = QuotaName::parse(name).expect("a valid name");
     let also = Quota { name, ..quota() };
     Arc::new(GatewayConfiguration {
-        quotas: vec![Quota { limit: LIMIT, ..quota() }, also],
+        quotas: vec![Quota { limit: LIMIT.into(), ..quota() }, also],
         ..GatewayConfiguration::default()
     })
 }

@@ -41,7 +41,7 @@ pub(super) fn check(
         Some(Action::Partition(partition)) => {
             check_partition(names, partition, is_public, &path.key("partition"), findings);
         }
-        Some(action @ (Action::Redirect(_) | Action::Respond(_))) => {
+        Some(action @ (Action::Redirect(_) | Action::Respond(_) | Action::Usage(_))) => {
             check_upstream_only_keys(route, action, path, findings);
             if let Action::Redirect(redirect) = action {
                 check_new_path(route, redirect.path.as_ref(), &path.key("redirect"), findings);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::configuration::PartialConfiguration;
 use crate::diagnostic::Severity;
 use crate::findings::{Findings, ValuePath};
-use crate::quota::Limit;
+use crate::quota::{Limit, LimitValue};
 
 /// Nodes receive tokens in cycles of about this length.
 const CYCLE_NS: u128 = 50_000_000;
@@ -35,7 +35,7 @@ impl LimitOf<'_> {
 fn limits(configuration: &PartialConfiguration) -> Vec<LimitOf<'_>> {
     let mut all = Vec::new();
     for quota in &configuration.quotas {
-        if let (Some(name), Some(limit)) = (&quota.name, quota.limit) {
+        if let (Some(name), Some(limit)) = (&quota.name, quota.limit.and_then(LimitValue::rate)) {
             let name = name.as_str();
             all.push(LimitOf { quota: name, limit, section: "quotas", name });
         }
@@ -47,11 +47,8 @@ fn limits(configuration: &PartialConfiguration) -> Vec<LimitOf<'_>> {
     for (section, name, limits) in plans.chain(tenants) {
         let Some(name) = name else { continue };
         let limits = limits.iter().flatten();
-        all.extend(limits.map(|(quota, limit)| LimitOf {
-            quota: quota.as_str(),
-            limit: *limit,
-            section,
-            name,
+        all.extend(limits.filter_map(|(quota, limit)| {
+            Some(LimitOf { quota: quota.as_str(), limit: limit.rate()?, section, name })
         }));
     }
     all
@@ -73,13 +70,14 @@ pub(super) fn check(configuration: &PartialConfiguration, findings: &mut Finding
         let charges_path = route_path.key("quotas");
         for (index, charge) in route.charges.iter().flatten().enumerate() {
             let quota = charge.quota.as_str();
-            let cost = highest_costs.entry(quota).or_insert(charge.cost);
-            *cost = charge.cost.max(*cost);
-            if let Some(smallest) = smallest.get(quota).filter(|it| charge.cost > it.limit.burst) {
+            let Some(cost) = charge.cost.reservation().and_then(|cost| cost.to_whole()) else { continue };
+            let highest = highest_costs.entry(quota).or_insert(cost);
+            *highest = cost.max(*highest);
+            if let Some(smallest) = smallest.get(quota).filter(|it| cost > it.limit.burst) {
                 let burst = smallest.limit.burst;
                 let expected = format!("at most the smallest burst of `{quota}`, which is {burst}");
                 let path = charges_path.index(index);
-                let found = format!("a cost of {}", charge.cost);
+                let found = format!("a cost of {cost}");
                 findings.error(&path.key("cost"), found, expected).help =
                     Some(format!("that burst is set by {}", smallest.with_path(|path| path.show())));
             }

@@ -105,7 +105,7 @@ fn charged(setup: &Setup, revision: &Revision, number: usize) -> Option<Vec<Char
     let own = all[number].as_ref()?.iter().map(|due| {
         let same = |other: usize| all[other].iter().flatten().any(|held| held.bucket == due.bucket);
         Charged {
-            limit: due.bucket.limit(revision).unwrap_or(due.quota.limit),
+            limit: due.bucket.limit(revision).expect("expected charges are rate limits of this revision"),
             cost: due.cost,
             wait: due.quota.wait,
             sharers: (0..all.len()).filter(|other| same(*other)).collect(),

@@ -39,7 +39,7 @@ pub fn draw(seed: u64, nodes: u8, revision: &Revision) -> Vec<ClientPlan> {
                 let limit = revision.limit(charge.quota.as_str(), &tenant)?;
                 Some((
                     u128::from(limit.tokens) * u128::from(SECOND_NS),
-                    u128::from(limit.per_ns) * u128::from(charge.cost),
+                    u128::from(limit.per_ns) * u128::from(charge.cost.to_whole()?),
                 ))
             });
             // Requests per 1000 s, because some limits are below one per second.

@@ -78,12 +78,12 @@ pub fn expected_charges<'e>(
         KeyPart::Claim(_) => String::new(),
     };
     let charge = |charge: &config::route::Charge| {
-        let quota = revision.quota(charge.quota.as_str())?;
+        let quota = revision.quota(charge.quota.as_str()).filter(|quota| quota.limit.rate().is_some())?;
         let key = quota.key.iter().map(|part| (part.clone(), value(part))).collect();
         Some(ExpectedCharge {
             bucket: Bucket { quota: quota.name.to_string(), key },
             quota,
-            cost: charge.cost,
+            cost: charge.cost.to_whole()?,
         })
     };
     route.charges.iter().filter_map(charge).collect()

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use config::ids::{QuotaName, TenantId};
-use config::quota::{KeyPart, Limit};
+use config::quota::{KeyPart, Limit, LimitValue};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
@@ -151,7 +151,7 @@ fn quota_key_schema(_: &mut SchemaGenerator) -> Schema {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 pub enum QuotaLimit {
-    /// A rate such as `100/s`, with the default burst.
+    /// A rate such as `100/s`, with the default burst; or an amount such as `10000`, `2.5` or `unlimited`.
     Rate(String),
     RateAndBurst {
         rate: String,
@@ -168,6 +168,12 @@ pub enum QuotaLimit {
 impl From<Limit> for QuotaLimit {
     fn from(limit: Limit) -> Self {
         Self::deserialize(limit.to_json()).unwrap_or_else(|_| Self::Rate(limit.to_string()))
+    }
+}
+
+impl From<LimitValue> for QuotaLimit {
+    fn from(limit: LimitValue) -> Self {
+        limit.rate().map_or_else(|| Self::Rate(limit.to_string()), Self::from)
     }
 }
 

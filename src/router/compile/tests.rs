@@ -3,10 +3,10 @@ use std::time::Duration;
 
 use config::access::TokenAccess;
 use config::action::{Branch, Partition, PartitionBy, Respond, Split};
+use config::cost::Cost;
 use config::identity::{Algorithm, Key, KeyMaterial};
 use config::ids::{IssuerName, RouteName};
 use config::path::Path;
-use config::quota::OnQuorumLoss;
 use config::route::{Charge, Match};
 use config::upstream::Endpoint;
 use http::HeaderMap;
@@ -20,17 +20,15 @@ pub(in super::super) fn secret() -> Secret {
 }
 
 fn quota(name: &str, key: &[KeyPart]) -> Quota {
-    Quota {
-        name: QuotaName::parse(name).expect("a name"),
-        key: key.to_vec(),
-        limit: Limit { tokens: 10, per_ns: 1_000_000_000, burst: 10 },
-        wait: None,
-        on_quorum_loss: OnQuorumLoss::Deny,
-    }
+    Quota::new(
+        QuotaName::parse(name).expect("a name"),
+        key.to_vec(),
+        Limit { tokens: 10, per_ns: 1_000_000_000, burst: 10 },
+    )
 }
 
 fn charge(name: &str) -> Charge {
-    Charge { quota: QuotaName::parse(name).expect("a name"), cost: 1 }
+    Charge { quota: QuotaName::parse(name).expect("a name"), cost: Cost::ONE }
 }
 
 /// One route `/api` with tokens of one issuer, counted by address and by tenant.
@@ -131,7 +129,7 @@ fn unchanged_parts_are_shared_with_the_previous_revision() {
     // given revision 1, and revision 2 that changes one quota
     let first = compiled(1, document(), None);
     let mut changed = document();
-    changed.quotas[0].limit.burst = 20;
+    changed.quotas[0].limit = Limit { tokens: 10, per_ns: 1_000_000_000, burst: 20 }.into();
     let second = compile(&source(2, changed), Some(&first), |_| panic!("no secret is read again"));
     // then keys and the other quota are the same, and the changed one keeps its number
     assert!(Arc::ptr_eq(&first.verifiers, &second.verifiers));
@@ -181,8 +179,10 @@ fn every_invalid_route_is_reported() {
     bad.routes.push(Route { access: Access::Public, ..bad.routes[0].clone() });
     bad.routes
         .push(Route { charges: vec![charge("by-tenant"), charge("by-tenant")], ..bad.routes[0].clone() });
-    bad.routes
-        .push(Route { charges: vec![Charge { cost: 0, ..charge("by-tenant") }], ..bad.routes[0].clone() });
+    bad.routes.push(Route {
+        charges: vec![Charge { cost: Cost::whole(0), ..charge("by-tenant") }],
+        ..bad.routes[0].clone()
+    });
     let why = problem_of(bad);
     for words in ["upstream gone is not defined", "public route", "twice", "cost"] {
         assert!(why.contains(words), "{words:?} is missing in {why:?}");

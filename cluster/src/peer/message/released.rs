@@ -161,7 +161,7 @@ fn tenants_messages_keep_their_bytes() {
     let mut released = Released::section("tenants");
     let id = || TenantId::parse("t").expect("a tenant");
     let limits = vec![(QuotaName::parse("q").expect("a quota"), Limit { tokens: 1, per_ns: 2, burst: 3 })];
-    let record = TenantRecord { id: id(), plan: PlanName::parse("p").ok(), limits };
+    let record = TenantRecord::new(id(), PlanName::parse("p").ok(), limits);
     released.check::<TenantsChange>(TenantsChange::Set(vec![record]));
     released.check::<TenantsChange>(TenantsChange::Remove(vec![id()]));
     let stamped = StampedV1 { term: 1, stamp: 2, document: None, registers: vec![], batches: vec![] };

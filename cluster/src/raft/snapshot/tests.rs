@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use config::gateway::GatewayConfiguration;
 use config::ids::{NodeName, QuotaName, TenantId};
-use config::quota::{KeyPart, Limit, OnQuorumLoss, Quota, Tenant};
+use config::quota::{KeyPart, Limit, Quota, Tenant};
 use config::units::Percentage;
 use openraft::errors::ReplicationClosed;
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
@@ -31,13 +31,11 @@ use crate::world::{BoxFuture, UnixMs};
 const SECOND: u64 = 1_000_000_000;
 
 fn quota() -> Quota {
-    Quota {
-        name: QuotaName::parse("q").expect("a valid name"),
-        key: vec![KeyPart::Tenant, KeyPart::Client],
-        limit: Limit { tokens: 1, per_ns: SECOND, burst: 10 },
-        wait: None,
-        on_quorum_loss: OnQuorumLoss::Deny,
-    }
+    Quota::new(
+        QuotaName::parse("q").expect("a valid name"),
+        vec![KeyPart::Tenant, KeyPart::Client],
+        Limit { tokens: 1, per_ns: SECOND, burst: 10 },
+    )
 }
 
 /// A state with two configurations, a session, and `keys` buckets, every second one with a lease.
@@ -67,7 +65,8 @@ fn content(keys: u64) -> Content {
     let own = Tenant {
         id: TenantId::parse("acme").expect("a valid name"),
         plan: None,
-        limits: [(quota().name, Limit { burst: 20, ..quota().limit })].into(),
+        limits: [(quota().name, Limit { tokens: 1, per_ns: SECOND, burst: 20 }.into())].into(),
+        billing_anchor: None,
     };
     for (n, tenants) in [(0, vec![]), (1, vec![own])] {
         let document =

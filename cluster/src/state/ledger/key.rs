@@ -5,7 +5,8 @@ use std::borrow::Cow;
 use std::hash::Hasher;
 use std::net::{IpAddr, Ipv4Addr};
 
-use config::quota::{KeyPart, Quota};
+use config::amount::Unit;
+use config::quota::{KeyPart, Quota, QuotaKind};
 use siphasher::sip::SipHasher24;
 
 use crate::state::ids::{Key, LimitId, Revision};
@@ -76,8 +77,8 @@ pub fn is_per_origin(part: &KeyPart) -> bool {
     }
 }
 
-/// The ID of a quota. It depends only on the name and the key expression, so changing the limit keeps the
-/// buckets.
+/// The ID of a quota. It depends only on the name, the key expression, the kind of quota and period, and the unit, so
+/// changing the limit keeps the buckets and accounts.
 pub fn limit_id(quota: &Quota) -> LimitId {
     let mut parts = PartHasher::with_key(LIMIT_ID_KEY);
     parts.text(Some(quota.name.as_str()));
@@ -86,6 +87,19 @@ pub fn limit_id(quota: &Quota) -> LimitId {
         if let KeyPart::Claim(name) | KeyPart::Header(name) = part {
             parts.text(Some(name));
         }
+    }
+    // A rate limit of requests adds nothing, so that it has the same ID in all protocols.
+    match quota.kind() {
+        QuotaKind::Rate => {}
+        QuotaKind::Calendar(period) => {
+            parts.0.write_u8(b'P');
+            parts.text(Some(period.as_str()));
+        }
+        QuotaKind::Concurrency => parts.0.write_u8(b'C'),
+    }
+    if quota.unit != Unit::Requests {
+        parts.0.write_u8(b'U');
+        parts.text(Some(quota.unit.as_str()));
     }
     LimitId(parts.0.finish())
 }
@@ -264,6 +278,25 @@ mod tests {
         assert_eq!(limit_id(&plain), limit_id(&quota("a", &[KeyPart::Tenant], 99, 1)));
         assert_ne!(limit_id(&plain), limit_id(&quota("a", &[KeyPart::Client], 10, 10)));
         assert_ne!(limit_id(&plain), limit_id(&quota("b", &[KeyPart::Tenant], 10, 10)));
+    }
+
+    #[test]
+    fn a_quota_id_depends_on_kind_period_and_unit() {
+        let id = |keys: &str| {
+            let text = format!("{{upstreams: {{}}, routes: [], quotas: {{q: {{key: tenant, {keys}}}}}}}");
+            limit_id(&config::gateway::parse(&text).expect("it is valid").value.quotas[0])
+        };
+        let ids = [
+            "limit: 5/s",
+            "limit: 5/s, unit: tokens",
+            "concurrent: 5",
+            "limit: 5, period: day",
+            "limit: 5, period: month",
+            "limit: 5, period: month, unit: USD",
+            "limit: 5, period: month, unit: EUR",
+        ];
+        assert_eq!(std::collections::BTreeSet::from(ids.map(id)).len(), ids.len());
+        assert_eq!(id("limit: unlimited, period: day, time_zone: Asia/Tokyo, mode: shadow"), id(ids[3]));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
 use config::ids::{QuotaName, TenantId};
-use config::quota::{KeyPart, Limit};
+use config::quota::{KeyPart, Limit, LimitValue, Quota};
 
 use super::allowance::rest;
 use super::bucket::{Bucket, Tally};
@@ -50,7 +50,7 @@ impl PageKey for TenantLimitKey {
     }
 }
 
-/// The effective limits of all quotas and tenants. Cheap to clone.
+/// The effective rate limits of all quotas and tenants. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EffectiveLimits {
     pub(in crate::state) defaults: Arc<BTreeMap<LimitId, Limit>>,
@@ -115,18 +115,12 @@ impl EffectiveLimits {
         id: &TenantId,
     ) {
         let hash = tenant_hash(secret, id.as_str());
-        let position = document.tenants.binary_search_by(|tenant| tenant.id.cmp(id)).ok();
-        let record = records.get(id);
-        let tenant = position.map(|position| &document.tenants[position]);
-        let plan = record.map_or_else(|| tenant?.plan.as_ref(), |record| record.plan.as_ref());
-        let plan = plan.and_then(|name| document.plans.iter().find(|plan| plan.name == *name));
-        let own = |quota: &QuotaName| match record {
-            Some(record) => record.limit(quota),
-            None => tenant?.limits.get(quota),
-        };
-        for quota in document.quotas.iter().filter(|quota| quota.key.contains(&KeyPart::Tenant)) {
-            let amount = own(&quota.name).or_else(|| plan?.limits.get(&quota.name));
-            self.set_tenant_limit((limit_id(quota), hash), amount.copied());
+        let tenant = records.effective(document, id);
+        let is_by_tenant =
+            |quota: &&Quota| quota.key.contains(&KeyPart::Tenant) && quota.limit.rate().is_some();
+        for quota in document.quotas.iter().filter(is_by_tenant) {
+            let limit = tenant.limit_override(quota).and_then(LimitValue::rate);
+            self.set_tenant_limit((limit_id(quota), hash), limit);
         }
     }
 
@@ -168,7 +162,8 @@ impl EffectiveLimits {
         for (quota, limit) in plans.chain(document.tenants.iter().map(|tenant| &tenant.limits)).flatten() {
             validate(quota, *limit)?;
         }
-        let defaults = document.quotas.iter().map(|quota| (limit_id(quota), quota.limit)).collect();
+        let defaults =
+            document.quotas.iter().filter_map(|quota| Some((limit_id(quota), quota.limit.rate()?))).collect();
         Ok(Self { defaults: Arc::new(defaults), tenants: self.tenants.clone() })
     }
 
@@ -208,7 +203,8 @@ pub struct InvalidLimit {
     pub limit: Limit,
 }
 
-fn validate(quota: &QuotaName, limit: Limit) -> Result<(), InvalidLimit> {
+fn validate(quota: &QuotaName, limit: LimitValue) -> Result<(), InvalidLimit> {
+    let LimitValue::Rate(limit) = limit else { return Ok(()) };
     let is_valid = limit.tokens > 0 && limit.per_ns > 0 && (1..=Limit::BURST_MAX).contains(&limit.burst);
     if is_valid { Ok(()) } else { Err(InvalidLimit { quota: quota.clone(), limit }) }
 }

@@ -1,14 +1,20 @@
-//! Tenant records: a tenant's plan and its own limits. They are not part of the gateway configuration, so
+//! Tenant records: a tenant's plan, its own limits and its billing anchor. They are not part of the gateway configuration, so
 //! adding one is a single small log entry, however many exist.
 //!
 //! A record overrides the configuration's entry for the same tenant.
 
+mod effective;
+pub(in crate::state) mod v1;
+
 use std::sync::Arc;
 
+use config::amount::Amount;
 use config::ids::{PlanName, QuotaName, TenantId};
-use config::quota::{Limit, Tenant};
+use config::period::BillingAnchor;
+use config::quota::{Limit, LimitValue, Tenant};
 use serde::{Deserialize, Serialize};
 
+pub use self::effective::EffectiveTenant;
 use super::{EntryContext, Parts, Record};
 use crate::state::digest::Digester;
 use crate::state::ledger::key::tenant_hash;
@@ -22,17 +28,39 @@ pub struct TenantRecord {
     /// The tenant, as its tokens name it.
     pub id: TenantId,
     pub plan: Option<PlanName>,
-    /// Sorted by quota. They override the plan's limits.
+    /// Its rate limits, sorted by quota. They override the plan's limits.
     pub limits: Vec<(QuotaName, Limit)>,
+    /// Likewise, its limits in calendar quotas and concurrency limits.
+    pub amounts: Vec<(QuotaName, Amount)>,
+    pub billing_anchor: Option<BillingAnchor>,
 }
 
 impl TenantRecord {
+    /// A record without amounts and without a billing anchor.
+    pub fn new(id: TenantId, plan: Option<PlanName>, limits: Vec<(QuotaName, Limit)>) -> Self {
+        Self { id, plan, limits, amounts: Vec::new(), billing_anchor: None }
+    }
+
     /// Its own limit for a quota.
-    pub fn limit(&self, quota: &QuotaName) -> Option<&Limit> {
-        self.limits
-            .binary_search_by(|(name, _)| name.cmp(quota))
-            .ok()
-            .map(|position| &self.limits[position].1)
+    pub fn limit(&self, quota: &QuotaName) -> Option<LimitValue> {
+        fn find<T: Copy + Into<LimitValue>>(
+            limits: &[(QuotaName, T)],
+            quota: &QuotaName,
+        ) -> Option<LimitValue> {
+            limits.binary_search_by(|(name, _)| name.cmp(quota)).ok().map(|index| limits[index].1.into())
+        }
+        find(&self.limits, quota).or_else(|| find(&self.amounts, quota))
+    }
+
+    /// Its own limits of both kinds.
+    pub fn all_limits(&self) -> impl Iterator<Item = (&QuotaName, LimitValue)> {
+        let rates = self.limits.iter().map(|(quota, limit)| (quota, LimitValue::Rate(*limit)));
+        rates.chain(self.amounts.iter().map(|(quota, amount)| (quota, LimitValue::Amount(*amount))))
+    }
+
+    /// Whether it has settings that only the encoding of protocol 4 can hold.
+    fn needs_v2(&self) -> bool {
+        !self.amounts.is_empty() || self.billing_anchor.is_some()
     }
 
     fn digest(&self) -> u64 {
@@ -43,13 +71,26 @@ impl TenantRecord {
             digester.bytes(quota.as_str().as_bytes());
             digester.number(limit.tokens).number(limit.per_ns).number(limit.burst);
         }
+        for (quota, amount) in &self.amounts {
+            digester.bytes(quota.as_str().as_bytes()).bytes(amount.to_string().as_bytes());
+        }
+        if let Some(anchor) = self.billing_anchor {
+            digester.bytes(anchor.to_string().as_bytes());
+        }
         digester.finish()
     }
 }
 
 impl From<Tenant> for TenantRecord {
-    fn from(Tenant { id, plan, limits }: Tenant) -> Self {
-        Self { id, plan, limits: limits.into_iter().collect() }
+    fn from(Tenant { id, plan, limits, billing_anchor }: Tenant) -> Self {
+        let mut record = Self { billing_anchor, ..Self::new(id, plan, Vec::new()) };
+        for (quota, limit) in limits {
+            match limit {
+                LimitValue::Rate(limit) => record.limits.push((quota, limit)),
+                LimitValue::Amount(amount) => record.amounts.push((quota, amount)),
+            }
+        }
+        record
     }
 }
 
@@ -62,26 +103,36 @@ impl PageKey for TenantId {
 /// A change to the records. Applying it twice has the same effect as applying it once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TenantsChange {
-    /// Adds or replaces records, atomically.
-    Set(Vec<TenantRecord>),
+    /// Adds or replaces records, atomically. They have no amounts and no billing anchors; see [`TenantsChange::set`].
+    Set(#[serde(with = "v1")] Vec<TenantRecord>),
     /// Removes records, if they exist.
     Remove(Vec<TenantId>),
+    /// From protocol 4: like `Set`, for any records.
+    SetV2(Vec<TenantRecord>),
 }
 
 impl TenantsChange {
     /// Maximum number of tenants per change, which is one log entry.
     pub const TENANTS_MAX: usize = 250;
 
+    /// The protocol that introduced [`TenantsChange::SetV2`].
+    pub const V2_SINCE: u16 = 4;
+
+    /// Adds or replaces records, in the oldest encoding that can hold them.
+    pub fn set(records: Vec<TenantRecord>) -> Self {
+        if records.iter().any(TenantRecord::needs_v2) { Self::SetV2(records) } else { Self::Set(records) }
+    }
+
     /// Splits records into changes of at most [`Self::TENANTS_MAX`]. They are sorted so that each change
     /// touches few pages of the limit table, because the old pages stay in memory until the sweep has passed.
     pub fn in_parts(mut records: Vec<TenantRecord>, secret: &[u8; 16]) -> Vec<Self> {
         records.sort_by_cached_key(|record| mixed(tenant_hash(secret, record.id.as_str())));
-        records.chunks(Self::TENANTS_MAX).map(|part| Self::Set(part.to_vec())).collect()
+        records.chunks(Self::TENANTS_MAX).map(|part| Self::set(part.to_vec())).collect()
     }
 
     pub(crate) fn ids(&self) -> Vec<&TenantId> {
         match self {
-            Self::Set(records) => records.iter().map(|record| &record.id).collect(),
+            Self::Set(records) | Self::SetV2(records) => records.iter().map(|record| &record.id).collect(),
             Self::Remove(ids) => ids.iter().collect(),
         }
     }
@@ -163,7 +214,7 @@ impl Record for Tenants {
 
     fn apply(&mut self, change: &TenantsChange, entry: EntryContext) -> Result<(), TenantsError> {
         match change {
-            TenantsChange::Set(records) => {
+            TenantsChange::Set(records) | TenantsChange::SetV2(records) => {
                 if records.len() > TenantsChange::TENANTS_MAX {
                     return Err(TenantsError::TooManyAtOnce { found: records.len() });
                 }
@@ -195,11 +246,19 @@ impl Record for Tenants {
         // Stores the index even if no record is left.
         let changed = (at > 0).then(Vec::new);
         let records = in_parts(self.all().map(|record| TenantRecord::clone(record)), PART_MAX);
-        Box::new(changed.into_iter().chain(records).map(move |records| PartV1::TenantRecords(at, records)))
+        Box::new(changed.into_iter().chain(records).map(move |records| {
+            if records.iter().any(TenantRecord::needs_v2) {
+                PartV1::TenantRecordsV2(at, records)
+            } else {
+                PartV1::TenantRecords(at, records)
+            }
+        }))
     }
 
     fn restore(&mut self, part: PartV1) -> Option<PartV1> {
-        let PartV1::TenantRecords(at, records) = part else { return Some(part) };
+        let (PartV1::TenantRecords(at, records) | PartV1::TenantRecordsV2(at, records)) = part else {
+            return Some(part);
+        };
         records.into_iter().for_each(|record| self.put(record));
         self.changed_at = at;
         None

@@ -263,12 +263,12 @@ fn a_tenant_has_the_limits_of_its_plan_as_they_change() {
         let mut document = document(limit(1, 10), &[]);
         let name = PlanName::parse("gold").expect("a plan");
         let quota = document.quotas[0].name.clone();
-        document.plans = vec![Plan { name, limits: [(quota, limit(1, burst))].into() }];
+        document.plans = vec![Plan { name, limits: [(quota, limit(1, burst).into())].into(), models: None }];
         document
     };
     cluster.document(0, &gold(50)).expect("a valid configuration");
     let id = TenantId::parse("a").expect("a tenant");
-    let record = TenantRecord { id, plan: PlanName::parse("gold").ok(), limits: Vec::new() };
+    let record = TenantRecord::new(id, PlanName::parse("gold").ok(), Vec::new());
     assert!(cluster.tenants(0, TenantsChange::Set(vec![record])).is_ok());
     assert_eq!(cluster.state.limit(key_of("a")), Some(limit(1, 50)));
     cluster.document(S, &gold(70)).expect("a valid configuration");
@@ -278,7 +278,7 @@ fn a_tenant_has_the_limits_of_its_plan_as_they_change() {
     other.tenants = document(limit(1, 10), &[("b", limit(1, 3))]).tenants;
     (other.tenants[0].plan, other.tenants[0].limits) = (PlanName::parse("gold").ok(), Default::default());
     cluster.document(S, &other).expect("a valid configuration");
-    other.plans[0].limits.values_mut().for_each(|held| *held = limit(2, 80));
+    other.plans[0].limits.values_mut().for_each(|held| *held = limit(2, 80).into());
     cluster.document(S, &other).expect("a valid configuration");
     assert_eq!(
         ["a", "b", "c"].map(|tenant| cluster.state.limit(key_of(tenant)).expect("a limit").burst),

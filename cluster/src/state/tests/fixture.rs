@@ -1,10 +1,8 @@
 //! Builders for configurations, log entries and batches, shared by all tests of the state.
 
-use std::time::Duration;
-
 use config::gateway::GatewayConfiguration;
 use config::ids::{NodeName, QuotaName, TenantId};
-use config::quota::{KeyPart, Limit, OnQuorumLoss, Quota, Tenant};
+use config::quota::{KeyPart, Limit, Quota, Tenant};
 
 use crate::peer::{PROTOCOL_MAX, codec};
 use crate::state::State;
@@ -26,23 +24,18 @@ pub(in crate::state) fn limit(per_s: u64, burst: u64) -> Limit {
 }
 
 pub(in crate::state) fn quota(name: &str, key: &[KeyPart], per_s: u64, burst: u64) -> Quota {
-    Quota {
-        name: QuotaName::parse(name).expect("a valid name"),
-        key: key.to_vec(),
-        limit: limit(per_s, burst),
-        wait: None::<Duration>,
-        on_quorum_loss: OnQuorumLoss::Deny,
-    }
+    Quota::new(QuotaName::parse(name).expect("a valid name"), key.to_vec(), limit(per_s, burst))
 }
 
 /// A configuration with one quota `q`, keyed by tenant, and limits for some tenants.
 pub(in crate::state) fn document(default: Limit, own: &[(&str, Limit)]) -> GatewayConfiguration {
     let mut quota = quota("q", &[KeyPart::Tenant], 1, 1);
-    quota.limit = default;
+    quota.limit = default.into();
     let tenant = |(id, limit): &(&str, Limit)| Tenant {
         id: TenantId::parse(id).expect("a valid name"),
         plan: None,
-        limits: [(quota.name.clone(), *limit)].into(),
+        limits: [(quota.name.clone(), (*limit).into())].into(),
+        billing_anchor: None,
     };
     GatewayConfiguration {
         tenants: own.iter().map(tenant).collect(),
@@ -55,7 +48,7 @@ pub(in crate::state) fn document(default: Limit, own: &[(&str, Limit)]) -> Gatew
 pub(in crate::state) fn set(tenant: &str, own: Limit) -> TenantsChange {
     let quota = quota("q", &[KeyPart::Tenant], 1, 1).name;
     let id = TenantId::parse(tenant).expect("a valid name");
-    TenantsChange::Set(vec![TenantRecord { id, plan: None, limits: vec![(quota, own)] }])
+    TenantsChange::Set(vec![TenantRecord::new(id, None, vec![(quota, own)])])
 }
 
 /// The bucket of a tenant.

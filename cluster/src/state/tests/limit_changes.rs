@@ -103,14 +103,14 @@ fn a_rollback_returns_what_the_lowering_took_and_repeating_it_adds_nothing() {
 fn a_new_customer_has_the_whole_plan_and_follows_its_changes() {
     let with_plan = |tokens| {
         let mut document = document(monthly(5), &[]);
-        let limits = [(document.quotas[0].name.clone(), monthly(tokens))].into();
-        document.plans = vec![Plan { name: PlanName::parse("paid").expect("a plan"), limits }];
+        let limits = [(document.quotas[0].name.clone(), monthly(tokens).into())].into();
+        document.plans = vec![Plan { name: PlanName::parse("paid").expect("a plan"), limits, models: None }];
         document
     };
     let mut rig = Rig::new(monthly(5));
     rig.apply(0, &with_plan(1_000));
     let id = TenantId::parse("a").expect("a tenant");
-    let record = TenantRecord { id: id.clone(), plan: PlanName::parse("paid").ok(), limits: Vec::new() };
+    let record = TenantRecord::new(id.clone(), PlanName::parse("paid").ok(), Vec::new());
     let subscribe = TenantsChange::Set(vec![record]);
     rig.cluster.tenants(S, subscribe.clone()).expect("a valid record");
     assert_eq!([rig.left(S, "a"), rig.left(S, "b")], [1_000, 5]);

@@ -230,7 +230,7 @@ impl Rig {
     pub fn new(seed: u64, conditions: Conditions, limit: Limit, nodes: u64) -> Self {
         let name = QuotaName::parse("only").expect("a valid name");
         let on_quorum_loss = OnQuorumLoss::Deny;
-        let quota = Quota { name: name.clone(), key: Vec::new(), limit, wait: None, on_quorum_loss };
+        let quota = Quota::new(name.clone(), Vec::new(), limit);
         let limit_id = limit_id(&quota);
         let rule = QuotaRule { name, limit_id, wait: None, on_quorum_loss, limit };
         let key = Key { limit: limit_id, tenant: 0, value: 7 };

@@ -37,19 +37,17 @@ struct Harness {
 
 impl Harness {
     fn new() -> Self {
-        let quota = Quota {
-            name: QuotaName::parse("q").expect("a valid name"),
-            key: vec![KeyPart::Tenant, KeyPart::Client],
-            limit: limit(100, 100),
-            wait: None,
-            on_quorum_loss: OnQuorumLoss::Deny,
-        };
+        let quota = Quota::new(
+            QuotaName::parse("q").expect("a valid name"),
+            vec![KeyPart::Tenant, KeyPart::Client],
+            limit(100, 100),
+        );
         let rule = QuotaRule {
             name: quota.name.clone(),
             limit_id: limit_id(&quota),
             wait: None,
             on_quorum_loss: OnQuorumLoss::Deny,
-            limit: quota.limit,
+            limit: limit(100, 100),
         };
         let document = GatewayConfiguration { quotas: vec![quota], ..GatewayConfiguration::default() };
         let json = document.to_canonical_json().into();

@@ -111,7 +111,7 @@ routes: [{name: a, match: {path: /}, upstream: a, access: public}]
     let secret = [7; 16];
     let amounts = EffectiveLimits::compile(&document, &Tenants::default(), &secret).expect("valid limits");
     let key = |tenant| key(&secret, quota, &KeyValues { tenant: Some(tenant), ..KeyValues::default() });
-    let general = quota.limit;
+    let general = quota.limit.rate().expect("a rate limit");
     let mut bench = Bench::of_five(general);
     bench.lease_client.set_limits(bench.now, Arc::new(amounts));
     bench.admit(&[charge(1, 1, general, SHARED)]);

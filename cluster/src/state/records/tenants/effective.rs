@@ -1,0 +1,62 @@
+//! A tenant's effective settings, resolved from its record, its entry in the configuration, and its plan.
+
+use config::gateway::GatewayConfiguration;
+use config::ids::{ModelName, TenantId};
+use config::period::BillingAnchor;
+use config::quota::{KeyPart, LimitValue, Plan, Quota, Tenant};
+
+use super::{TenantRecord, Tenants};
+
+/// The settings that apply to one tenant. The default is a tenant without a record or an entry.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct EffectiveTenant<'a> {
+    record: Option<&'a TenantRecord>,
+    /// `None` if there is a record, which replaces the whole entry.
+    entry: Option<&'a Tenant>,
+    plan: Option<&'a Plan>,
+}
+
+impl Tenants {
+    /// Resolves a tenant's settings under `document`.
+    pub fn effective<'a>(&'a self, document: &'a GatewayConfiguration, id: &TenantId) -> EffectiveTenant<'a> {
+        let record = self.get(id).map(AsRef::as_ref);
+        let entry = if record.is_some() { None } else { document.tenant(id) };
+        let plan = record.map_or_else(|| entry?.plan.as_ref(), |record: &TenantRecord| record.plan.as_ref());
+        EffectiveTenant { record, entry, plan: plan.and_then(|name| document.plan(name)) }
+    }
+}
+
+impl<'a> EffectiveTenant<'a> {
+    pub fn plan(&self) -> Option<&'a Plan> {
+        self.plan
+    }
+
+    /// The tenant's own limit, or else its plan's. `None` if the quota's default applies.
+    ///
+    /// A record can outlive a change of the quota's kind or unit. Its limit is then ignored.
+    pub fn limit_override(&self, quota: &Quota) -> Option<LimitValue> {
+        if !quota.key.contains(&KeyPart::Tenant) {
+            return None;
+        }
+        let own = match self.record {
+            Some(record) => record.limit(&quota.name),
+            None => self.entry.and_then(|entry| entry.limits.get(&quota.name).copied()),
+        };
+        let of_plan = self.plan.and_then(|plan| plan.limits.get(&quota.name).copied());
+        own.into_iter().chain(of_plan).find(|limit| quota.accepts(*limit))
+    }
+
+    /// The limit that applies. It is of the quota's kind, and an amount is valid in the quota's unit.
+    pub fn limit(&self, quota: &Quota) -> LimitValue {
+        self.limit_override(quota).unwrap_or(quota.limit)
+    }
+
+    /// It applies only to quotas whose key includes the tenant.
+    pub fn billing_anchor(&self) -> Option<BillingAnchor> {
+        self.record.map_or_else(|| self.entry?.billing_anchor, |record| record.billing_anchor)
+    }
+
+    pub fn allows_model(&self, model: &ModelName) -> bool {
+        self.plan.and_then(|plan| plan.models.as_ref()).is_none_or(|models| models.contains(model))
+    }
+}

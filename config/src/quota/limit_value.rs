@@ -1,0 +1,179 @@
+//! The value of a limit in a quota, a plan or a tenant: a rate or an amount.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::amount::{Amount, BadAmount};
+use crate::findings::{Findings, ValuePath};
+use crate::kind::Kind;
+use crate::limit::{self, BURST, BURST_DEFAULT, Limit};
+use crate::reader::{ConfigValue, Diagnostics, Expected, Fields, nearest};
+use crate::section::Source;
+use crate::shape::{Key, Presence, Shape};
+
+/// A limit of any kind of quota. Its serialized form is untagged, so it suits JSON but not binary formats.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum LimitValue {
+    /// The token bucket of a rate limit.
+    Rate(Limit),
+    /// The amount per period of a calendar quota, or the slots of a concurrency limit.
+    Amount(Amount),
+}
+
+impl LimitValue {
+    pub fn rate(self) -> Option<Limit> {
+        match self {
+            Self::Rate(limit) => Some(limit),
+            Self::Amount(_) => None,
+        }
+    }
+
+    pub fn amount(self) -> Option<Amount> {
+        match self {
+            Self::Rate(_) => None,
+            Self::Amount(amount) => Some(amount),
+        }
+    }
+
+    /// The shortest configuration syntax for this limit, as JSON. An amount is a string.
+    pub fn to_json(self) -> serde_json::Value {
+        match self {
+            Self::Rate(limit) => limit.to_json(),
+            Self::Amount(amount) => amount.to_string().into(),
+        }
+    }
+}
+
+impl From<Limit> for LimitValue {
+    fn from(limit: Limit) -> Self {
+        Self::Rate(limit)
+    }
+}
+
+impl From<Amount> for LimitValue {
+    fn from(amount: Amount) -> Self {
+        Self::Amount(amount)
+    }
+}
+
+/// The shortest configuration syntax.
+impl fmt::Display for LimitValue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Rate(limit) => limit.fmt(f),
+            Self::Amount(amount) => amount.fmt(f),
+        }
+    }
+}
+
+/// The value type of a limit.
+pub(super) struct RateOrAmount;
+
+impl Kind for RateOrAmount {
+    type Value = LimitValue;
+
+    fn read(&self, value: &ConfigValue<'_>, diagnostics: &mut Diagnostics) -> Option<LimitValue> {
+        read(value, None, diagnostics)
+    }
+
+    fn shape(&self) -> Shape {
+        let mut forms = limit::shapes();
+        forms.extend(amount_shapes());
+        Shape::Named("limit", Box::new(Shape::Either(forms)))
+    }
+
+    fn check(&self, value: &LimitValue, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
+        match value {
+            LimitValue::Rate(limit) => limit::check(limit, path, findings),
+            LimitValue::Amount(_) => drop(findings.versioned_keys.insert(("limits that are amounts", 4))),
+        }
+    }
+}
+
+fn amount_shapes() -> Vec<Shape> {
+    vec![Shape::Decimal, Shape::Words(vec!["unlimited"])]
+}
+
+/// `burst` is the sibling key of the limit, if any.
+fn read(
+    value: &ConfigValue<'_>,
+    burst: Option<&ConfigValue<'_>>,
+    diagnostics: &mut Diagnostics,
+) -> Option<LimitValue> {
+    let is_rate = |text: &str| text.contains(['/', ' ']) || text.to_ascii_lowercase().contains("rp");
+    match value.text() {
+        Some(text) if !is_rate(text.trim()) => {
+            let expected = "a rate such as 100/s, an amount such as 10000, or `unlimited`";
+            read_amount(value, expected, diagnostics)
+        }
+        _ => limit::read(value, burst, diagnostics).map(LimitValue::Rate),
+    }
+}
+
+/// `expected` is reported for a value that is not a number.
+fn read_amount(value: &ConfigValue<'_>, expected: &str, diagnostics: &mut Diagnostics) -> Option<LimitValue> {
+    let parse = |text: &str| {
+        Amount::parse(text).map_err(|bad| match bad {
+            BadAmount::NotANumber if text.contains(',') => {
+                Expected::from(expected).with_help("write it without commas, as in 1500 or 1.5")
+            }
+            BadAmount::NotANumber => {
+                Expected { expected: expected.to_owned(), help: nearest(text, ["unlimited"]) }
+            }
+            BadAmount::Negative => Expected::from(bad).with_help("for no limit, write `unlimited`"),
+            bad => bad.into(),
+        })
+    };
+    value.parse(diagnostics, parse).map(LimitValue::Amount)
+}
+
+/// A quota's own limit: the key `limit` with an optional sibling `burst`, or the key `concurrent`.
+pub(super) struct OwnLimit;
+
+impl Source for OwnLimit {
+    type Value = LimitValue;
+
+    fn keys(&self, name: &'static str, about: &'static str) -> Vec<Key> {
+        let key = |name, about, presence, shape| Key { name, alias: None, about, presence, shape };
+        let concurrent = "A concurrency limit: the most requests in progress at once, WebSockets included.";
+        vec![
+            key(name, about, Presence::OneOf, RateOrAmount.shape()),
+            key("concurrent", concurrent, Presence::OneOf, Shape::Either(amount_shapes())),
+            key(
+                "burst",
+                "Shorthand for `burst` inside `limit`.",
+                Presence::Optional(BURST_DEFAULT),
+                BURST.shape(),
+            ),
+        ]
+    }
+
+    fn read(
+        &self,
+        name: &'static str,
+        fields: &Fields<'_>,
+        diagnostics: &mut Diagnostics,
+    ) -> Option<LimitValue> {
+        let Some(concurrent) = fields.get("concurrent") else {
+            return read(fields.get_required(diagnostics, name)?, fields.get("burst"), diagnostics);
+        };
+        if let Some(limit) = fields.get(name) {
+            limit.report_key(diagnostics, "`limit` together with `concurrent`", "exactly one of them").help =
+                Some("declare two quotas; a route can charge both".to_owned());
+            return None;
+        }
+        read_amount(concurrent, "a number of requests such as 20, or `unlimited`", diagnostics)
+    }
+
+    fn check(
+        &self,
+        name: &'static str,
+        limit: &LimitValue,
+        section: &ValuePath<'_>,
+        findings: &mut Findings<'_>,
+    ) {
+        RateOrAmount.check(limit, &section.key(name), findings);
+    }
+}
