@@ -8,6 +8,7 @@ pub mod client;
 pub mod command;
 pub mod fair_semaphore;
 pub mod message;
+pub mod meter;
 pub mod metrics;
 pub mod monitor;
 pub mod node;

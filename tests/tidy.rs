@@ -17,6 +17,7 @@ const LAYERS: &[&str] = &[
     "auth",
     "provider",
     "quota",
+    "meter",
     "refusal",
     "message",
     "router",

@@ -1,0 +1,139 @@
+use super::*;
+use crate::meter::fuzz::request::model;
+
+const INPUT_MAX: u64 = 10_000;
+
+fn estimate(api: Api, body: &str) -> Result<Estimate, MeterError> {
+    let request = Request::parse(api, body.as_bytes())?;
+    request.estimate(&model(), 1)
+}
+
+/// The reserved output tokens, and the body that the upstream receives.
+fn forwarded(api: Api, body: &str) -> (u64, String) {
+    let estimate = estimate(api, body).unwrap_or_else(|error| panic!("{body}: {error}"));
+    let mut bytes = body.as_bytes().to_vec();
+    Edit::apply_all(estimate.edits, &mut bytes);
+    (estimate.tokens.output, String::from_utf8(bytes).expect("UTF-8"))
+}
+
+#[test]
+fn a_request_within_the_limits_is_forwarded_byte_for_byte() {
+    for (api, body, output) in [
+        (Api::OpenaiChat, r#" { "max_tokens" : 7, "n": 3, "seed": 1.50, "user": "\u00e9" } "#, 21),
+        (Api::OpenaiChat, r#"{"max_tokens":90,"max_completion_tokens":5}"#, 90),
+        (Api::OpenaiChat, r#"{"max_tokens":1,"stream":true,"stream_options":{"include_usage":true}}"#, 1),
+        (Api::OpenaiResponses, r#"{"max_output_tokens":100,"background":false,"stream":true}"#, 100),
+        (Api::OpenaiEmbeddings, r#"{"input":"a"}"#, 0),
+        (Api::Anthropic, r#"{"max_tokens":0}"#, 0),
+        (Api::Gemini, r#"{"generation_config":{"max_output_tokens":9,"candidateCount":2}}"#, 18),
+    ] {
+        assert_eq!(forwarded(api, body), (output, body.to_owned()));
+    }
+}
+
+#[test]
+fn the_maximum_output_is_lowered_or_added() {
+    for (api, body, expected) in [
+        (Api::OpenaiChat, r#"{"a":1 } "#, r#"{"a":1 ,"max_completion_tokens":100} "#),
+        (Api::OpenaiChat, r#"{"max_completion_tokens": null}"#, r#"{"max_completion_tokens": 100}"#),
+        (
+            Api::OpenaiChat,
+            r#"{"max\u005ftokens":5000,"max_completion_tokens":101}"#,
+            r#"{"max\u005ftokens":100,"max_completion_tokens":100}"#,
+        ),
+        (Api::OpenaiResponses, "{}", r#"{"max_output_tokens":100}"#),
+        (Api::Anthropic, r#"{"max_tokens": 64000 }"#, r#"{"max_tokens": 100 }"#),
+        (Api::Gemini, r#"{"contents":[]}"#, r#"{"contents":[],"generationConfig":{"maxOutputTokens":100}}"#),
+        (Api::Gemini, r#"{"generationConfig": {}}"#, r#"{"generationConfig": {"maxOutputTokens":100}}"#),
+    ] {
+        assert_eq!(forwarded(api, body), (100, expected.to_owned()));
+    }
+}
+
+#[test]
+fn a_chat_stream_requests_its_usage() {
+    for (options, expected) in [
+        ("", r#","max_completion_tokens":100,"stream_options":{"include_usage":true}"#),
+        (r#","n":1,"max_tokens":1,"stream_options":null"#, r#""stream_options":{"include_usage":true}"#),
+        (r#","max_tokens":1,"stream_options":{"include_usage":false}"#, r#"{"include_usage":true}"#),
+        (r#","max_tokens":1,"stream_options":{"a":1}"#, r#"{"a":1,"include_usage":true}"#),
+    ] {
+        let body = format!(r#"{{"stream":true{options}}}"#);
+        let (_, edited) = forwarded(Api::OpenaiChat, &body);
+        assert!(edited.ends_with(&format!("{expected}}}")), "{edited}");
+        assert!(estimate(Api::OpenaiChat, &body).expect("valid").adds_usage_event);
+    }
+}
+
+#[test]
+fn input_is_bounded_by_the_body_size_and_by_the_model() {
+    let input = |api, body: &str, bytes_per_token| {
+        let request = Request::parse(api, body.as_bytes()).expect("valid");
+        request.estimate(&model(), bytes_per_token).expect("valid").tokens.input
+    };
+    let body = |bytes: usize| format!(r#"{{"input":"{}"}}"#, "a".repeat(bytes - 12));
+    assert_eq!(input(Api::OpenaiResponses, &body(1_000), 1), 1_256);
+    assert_eq!(input(Api::OpenaiResponses, &body(1_000), 3), 334 + 256);
+    assert_eq!(input(Api::OpenaiResponses, &body(50_000), 1), INPUT_MAX);
+    let batch = format!(r#"{{"input":["{0}","{0}"]}}"#, "a".repeat(50_000));
+    assert_eq!(input(Api::OpenaiEmbeddings, &batch, 1), 2 * INPUT_MAX);
+}
+
+#[test]
+fn media_stored_content_and_hosted_tools_reserve_the_whole_context() {
+    let is_external = |api, body| estimate(api, body).expect("valid").tokens.input == INPUT_MAX;
+    for (api, body) in [
+        (Api::OpenaiChat, r#"{"messages":[{"content":[{"type":"image_url","image_url":{"url":"u"}}]}]}"#),
+        (Api::OpenaiChat, r#"{"messages":[{"role":"assistant","audio":{"id":"a"}}]}"#),
+        (Api::OpenaiResponses, r#"{"previous_response_id":"r"}"#),
+        (Api::OpenaiResponses, r#"{"input":[{"type":"item_reference","id":"m"}]}"#),
+        (Api::OpenaiResponses, r#"{"input":[{"content":[{"type":"input_file","file_id":"f"}]}]}"#),
+        (Api::OpenaiResponses, r#"{"tools":[{"type":"web_search"}]}"#),
+        (Api::Anthropic, r#"{"messages":[{"content":[{"type":"document","source":{"type":"url"}}]}]}"#),
+        (Api::Gemini, r#"{"cachedContent":"c"}"#),
+        (Api::Gemini, r#"{"contents":[{"parts":[{"file_data":{"file_uri":"u"}}]}]}"#),
+        (Api::Gemini, r#"{"tools":[{"googleSearch":{}}]}"#),
+    ] {
+        assert!(is_external(api, body), "{body}");
+    }
+    for (api, body) in [
+        (Api::OpenaiChat, r#"{"tools":[{"type":"function","function":{"parameters":{"image_url":{}}}}]}"#),
+        (
+            Api::OpenaiChat,
+            r#"{"messages":[{"content":"image_url","tool_calls":[{"id":"c","function":{}}]}]}"#,
+        ),
+        (Api::OpenaiResponses, r#"{"previous_response_id":null,"metadata":{"source":"app","id":"1"}}"#),
+        (Api::Anthropic, r#"{"messages":[{"content":[{"id":"t","name":"f","input":{"file":"a.rs"}}]}]}"#),
+        (Api::Gemini, r#"{"tools":[{"functionDeclarations":[{"name":"f"}]}]}"#),
+    ] {
+        assert!(!is_external(api, body), "{body}");
+    }
+}
+
+#[test]
+fn invalid_and_ambiguous_requests_are_rejected_with_the_reason() {
+    let deep = format!(r#"{{"a":{}{}}}"#, "[".repeat(200), "]".repeat(200));
+    let wide = format!("{{{}\"a\":0}}", (0..10_000).map(|key| format!("\"{key}\":0,")).collect::<String>());
+    for (api, body, expected) in [
+        (Api::OpenaiChat, "", "not valid JSON (line 1, column 0)"),
+        (Api::OpenaiChat, r#"{"a":1} {}"#, "not valid JSON (line 1, column 9)"),
+        (Api::OpenaiChat, "[]", "must be a JSON object"),
+        (Api::OpenaiChat, deep.as_str(), "more than 100 levels"),
+        (Api::OpenaiChat, wide.as_str(), "more than 10000 members"),
+        (Api::OpenaiChat, r#"{"n":1,"\u006e":9}"#, r#"the key "n" twice"#),
+        (Api::OpenaiChat, r#"{"messages":[{"role":"a","role":"b"}]}"#, r#"the key "role" twice"#),
+        (Api::OpenaiChat, r#"{"max_tokens":1,"MAX_TOKENſ":9999}"#, "must be spelled `max_tokens`"),
+        (Api::OpenaiChat, r#"{"max_tokens":-1}"#, "`max_tokens` must be a positive integer"),
+        (Api::OpenaiChat, r#"{"max_tokens":0}"#, "`max_tokens` must be a positive integer"),
+        (Api::OpenaiChat, r#"{"max_tokens":"9"}"#, "`max_tokens` must be a positive integer"),
+        (Api::OpenaiChat, r#"{"n":129}"#, "`n` must be an integer from 1 to 128"),
+        (Api::OpenaiChat, r#"{"stream":1}"#, "`stream` must be a boolean"),
+        (Api::OpenaiChat, r#"{"stream":true,"stream_options":[]}"#, "`stream_options` must be an object"),
+        (Api::OpenaiResponses, r#"{"background":true}"#, "`background` is not supported"),
+        (Api::Anthropic, r#"{"fallbacks":"default"}"#, "`fallbacks` is not supported"),
+        (Api::Gemini, r#"{"generationConfig":{},"generation_config":{}}"#, r#""generationConfig" twice"#),
+    ] {
+        let error = estimate(api, body).expect_err(body).to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}

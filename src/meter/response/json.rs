@@ -1,0 +1,335 @@
+//! An incremental JSON scanner that captures the values at a few paths, in constant memory.
+//!
+//! It does not validate: the response reaches the client whatever it contains. It tracks strings and nesting exactly,
+//! so text that a model generates can never be mistaken for a field.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+/// Longer keys and values match nothing.
+const TOKEN_BYTES_MAX: usize = 256;
+
+/// The paths to capture. A segment is an object key or, if it is a number, also an array index.
+#[derive(Debug)]
+pub struct Paths(Box<[Box<[Segment]>]>);
+
+#[derive(Debug)]
+struct Segment {
+    key: Box<[u8]>,
+    index: Option<u32>,
+}
+
+/// A set of paths, with one bit for each.
+type PathSet = u16;
+
+impl Paths {
+    /// Compiles JSON pointers (RFC 6901).
+    ///
+    /// # Panics
+    /// If there are more than 16.
+    pub fn new<'p>(pointers: impl IntoIterator<Item = &'p str>) -> Self {
+        let segment = |text: &str| Segment {
+            key: text.replace("~1", "/").replace("~0", "~").into_bytes().into(),
+            index: text.parse().ok(),
+        };
+        let paths: Box<[_]> =
+            pointers.into_iter().map(|it| it.split('/').skip(1).map(segment).collect()).collect();
+        assert!(paths.len() <= PathSet::BITS as usize, "a path set has one bit for each path");
+        Self(paths)
+    }
+
+    fn select(&self, among: PathSet, holds: impl Fn(&[Segment]) -> bool) -> PathSet {
+        members(among).filter(|&path| holds(&self.0[path])).fold(0, |set, path| set | 1 << path)
+    }
+
+    fn all(&self) -> PathSet {
+        ((1_u32 << self.0.len()) - 1) as PathSet
+    }
+}
+
+fn members(mut set: PathSet) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let lowest = (set != 0).then(|| set.trailing_zeros() as usize)?;
+        set &= set - 1;
+        Some(lowest)
+    })
+}
+
+/// What one document has at each path.
+#[derive(Debug)]
+pub struct Captures {
+    found: PathSet,
+    found_since_reset: PathSet,
+    values: Box<[Vec<u8>]>,
+}
+
+impl Captures {
+    /// The JSON text of the value at a path. It is empty for an object, an array or an overlong value. `None`: the
+    /// value is absent or `null`.
+    pub fn get(&self, path: usize) -> Option<&[u8]> {
+        (self.found & 1 << path != 0).then(|| self.values[path].as_slice()).filter(|text| *text != b"null")
+    }
+
+    /// Whether any document since the last reset had this path.
+    pub fn has_seen(&self, path: usize) -> bool {
+        self.found_since_reset & 1 << path != 0
+    }
+
+    fn set(&mut self, paths: PathSet, text: &[u8]) {
+        self.found |= paths;
+        self.found_since_reset |= paths;
+        for path in members(paths) {
+            self.values[path].clear();
+            self.values[path].extend_from_slice(text);
+        }
+    }
+}
+
+/// An open object or array that some path leads into.
+#[derive(Debug)]
+struct Container {
+    paths: PathSet,
+    /// The index of the current element. `None`: it is an object.
+    index: Option<u32>,
+}
+
+/// Scans a sequence of JSON documents.
+#[derive(Debug)]
+pub struct JsonScanner {
+    paths: Arc<Paths>,
+    /// Whether each element of a top-level array is a document.
+    splits_array: bool,
+    /// No deeper than the longest path.
+    open: Vec<Container>,
+    /// The nesting depth inside a container that no path leads into.
+    skipped_depth: u64,
+    /// The paths that match up to the current value.
+    current: PathSet,
+    is_in_key: bool,
+    is_in_string: bool,
+    is_escaped: bool,
+    /// The current key or scalar, if it may matter. One byte over the limit marks it as overlong.
+    token: Vec<u8>,
+    captures: Captures,
+}
+
+impl JsonScanner {
+    pub fn new(paths: Arc<Paths>, splits_array: bool) -> Self {
+        Self {
+            captures: Captures {
+                found: 0,
+                found_since_reset: 0,
+                values: paths.0.iter().map(|_| Vec::new()).collect(),
+            },
+            paths,
+            splits_array,
+            open: Vec::new(),
+            skipped_depth: 0,
+            current: 0,
+            is_in_key: false,
+            is_in_string: false,
+            is_escaped: false,
+            token: Vec::new(),
+        }
+    }
+
+    /// What the current document has so far, or else what the last one had.
+    pub fn captures(&self) -> &Captures {
+        &self.captures
+    }
+
+    /// Discards an incomplete document.
+    pub fn reset(&mut self) {
+        self.open.clear();
+        self.skipped_depth = 0;
+        self.current = 0;
+        self.is_in_key = false;
+        self.is_in_string = false;
+        self.is_escaped = false;
+        self.token.clear();
+        self.captures.found = 0;
+        self.captures.found_since_reset = 0;
+    }
+
+    /// Scans the next bytes, and calls `on_document` at the end of each document.
+    pub fn feed(&mut self, mut bytes: &[u8], mut on_document: impl FnMut(&Captures)) {
+        while let Some((&byte, rest)) = bytes.split_first() {
+            if self.is_in_string {
+                bytes = self.scan_string(bytes);
+                continue;
+            }
+            bytes = rest;
+            match byte {
+                b'"' => {
+                    self.is_in_string = true;
+                    self.record(b"\"");
+                }
+                b'{' | b'[' if self.skipped_depth > 0 => self.skipped_depth += 1,
+                b'}' | b']' if self.skipped_depth > 0 => self.skipped_depth -= 1,
+                _ if self.skipped_depth > 0 => {}
+                b'{' | b'[' => self.open_container(byte == b'['),
+                b'}' | b']' => {
+                    self.end_value();
+                    if self.open.pop().is_some() && self.open.is_empty() {
+                        on_document(&self.captures);
+                    }
+                }
+                b',' => {
+                    self.end_value();
+                    self.next_member();
+                }
+                b':' => self.end_key(),
+                _ if byte.is_ascii_whitespace() && self.token.last().is_none_or(u8::is_ascii_whitespace) => {}
+                _ => self.record(&[byte]),
+            }
+        }
+    }
+
+    /// Consumes part of a string, and returns the remaining bytes.
+    fn scan_string<'b>(&mut self, bytes: &'b [u8]) -> &'b [u8] {
+        let length = if std::mem::take(&mut self.is_escaped) {
+            1
+        } else if let Some(at) = memchr::memchr2(b'"', b'\\', bytes) {
+            self.is_escaped = bytes[at] == b'\\';
+            self.is_in_string = self.is_escaped;
+            at + 1
+        } else {
+            bytes.len()
+        };
+        let (consumed, rest) = bytes.split_at(length);
+        self.record(consumed);
+        rest
+    }
+
+    fn record(&mut self, bytes: &[u8]) {
+        if self.is_in_key || self.current != 0 {
+            let room = TOKEN_BYTES_MAX + 1 - self.token.len();
+            self.token.extend_from_slice(&bytes[..bytes.len().min(room)]);
+        }
+    }
+
+    fn open_container(&mut self, is_array: bool) {
+        let depth = self.open.len();
+        if depth == 0 {
+            if is_array && self.splits_array {
+                return;
+            }
+            self.captures.found = 0;
+            self.current = self.paths.all();
+        }
+        let ending = self.paths.select(self.current, |path| path.len() == depth);
+        self.captures.set(ending, b"");
+        let paths = std::mem::take(&mut self.current) & !ending;
+        self.token.clear();
+        self.is_in_key = false;
+        if paths == 0 {
+            self.skipped_depth = 1;
+            return;
+        }
+        self.open.push(Container { paths, index: is_array.then_some(0) });
+        self.begin_member();
+    }
+
+    fn next_member(&mut self) {
+        if let Some(Container { index: Some(index), .. }) = self.open.last_mut() {
+            *index = index.saturating_add(1);
+        }
+        self.begin_member();
+    }
+
+    fn begin_member(&mut self) {
+        let Some(&Container { paths, index }) = self.open.last() else { return };
+        let depth = self.open.len() - 1;
+        self.is_in_key = index.is_none();
+        if index.is_some() {
+            self.current = self.paths.select(paths, |path| path[depth].index == index);
+        }
+    }
+
+    fn end_key(&mut self) {
+        if std::mem::take(&mut self.is_in_key)
+            && let Some(container) = self.open.last()
+            && let Some(key) = decode_key(&self.token)
+        {
+            let depth = self.open.len() - 1;
+            self.current = self.paths.select(container.paths, |path| *path[depth].key == *key);
+        }
+        self.token.clear();
+    }
+
+    fn end_value(&mut self) {
+        if self.current != 0 && !self.token.is_empty() {
+            let depth = self.open.len();
+            let ending = self.paths.select(self.current, |path| path.len() == depth);
+            let is_overlong = self.token.len() > TOKEN_BYTES_MAX;
+            self.captures.set(ending, if is_overlong { &[] } else { self.token.trim_ascii_end() });
+        }
+        self.current = 0;
+        self.is_in_key = false;
+        self.token.clear();
+    }
+}
+
+fn decode_key(token: &[u8]) -> Option<Cow<'_, [u8]>> {
+    let token = token.trim_ascii_end();
+    if token.contains(&b'\\') {
+        return serde_json::from_slice::<String>(token).ok().map(|key| key.into_bytes().into());
+    }
+    token.strip_prefix(b"\"")?.strip_suffix(b"\"").map(Cow::Borrowed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The value at `pointer` in each document. It must be the same wherever the text is split.
+    fn captured(pointer: &str, text: &str) -> Vec<Option<String>> {
+        let scan = |at: usize| {
+            let mut scanner = JsonScanner::new(Arc::new(Paths::new([pointer])), false);
+            let mut found = Vec::new();
+            for part in [&text.as_bytes()[..at], &text.as_bytes()[at..]] {
+                scanner.feed(part, |it| {
+                    found.push(it.get(0).map(|it| String::from_utf8_lossy(it).into_owned()))
+                });
+            }
+            found
+        };
+        let whole = scan(0);
+        (1..text.len()).for_each(|at| assert_eq!(scan(at), whole, "split at {at}"));
+        whole
+    }
+
+    #[test]
+    fn only_the_value_at_the_path_is_captured() {
+        for (pointer, text, expected) in [
+            ("/a/b", r#"{"b":1,"x":{"a":{"b":2}},"a":{"x":[{"b":3}], "b" : 4 ,"c":5}}"#, Some("4")),
+            ("/a", r#"{"text":"\\\",\"a\":1}","b":"\\"}"#, None),
+            ("/a", r#"{"\u0061":"x y"}"#, Some("\"x y\"")),
+            ("/a/1/b", r#"{"a":[{"b":1},{"b":2},{"b":3}]}"#, Some("2")),
+            ("/a~1b/~0", r#"{"a\/b":{"~":1.5e3}}"#, Some("1.5e3")),
+            ("/a", r#"{"a":null}"#, None),
+            ("/a", r#"{"a":{"b":1}}"#, Some("")),
+            ("/a/0", r#"{"a":[ ]}"#, None),
+            ("/a/b", r#"{"a":7}"#, None),
+        ] {
+            assert_eq!(captured(pointer, text), [expected.map(str::to_owned)], "{text}");
+        }
+    }
+
+    #[test]
+    fn each_complete_document_is_reported_separately() {
+        assert_eq!(captured("/a", "{\"a\":1}\n{}\n{\"a\":3"), [Some("1".to_owned()), None]);
+    }
+
+    #[test]
+    fn long_tokens_and_deep_nesting_take_no_memory() {
+        let mut scanner = JsonScanner::new(Arc::new(Paths::new(["/a", "/b"])), false);
+        let long = "9".repeat(100_000);
+        let deep = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
+        let text = format!(r#"{{"{long}":{deep},"a":{long},"b":2}}"#);
+        scanner.feed(text.as_bytes(), |_| {});
+        assert_eq!(scanner.captures().get(0), Some(&b""[..]));
+        assert_eq!(scanner.captures().get(1), Some(&b"2"[..]));
+        assert!(scanner.token.capacity() <= 4 * TOKEN_BYTES_MAX && scanner.open.capacity() <= 4);
+    }
+}
