@@ -4,6 +4,9 @@ use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use config::meter::Api;
+use serde_json::json;
+
 use super::run::ConfigError;
 use super::{apply, cluster, print, probe, run};
 use crate::api::CommandError;
@@ -13,14 +16,37 @@ use crate::say;
 /// How long the node may take to open its admin API.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The first also serves the list of models, and rejects all other paths.
+const METERED_ROUTES: [(Api, &str); 4] = [
+    (Api::OpenaiChat, "/"),
+    (Api::OpenaiResponses, "/v1/responses"),
+    (Api::OpenaiEmbeddings, "/v1/embeddings"),
+    (Api::Anthropic, "/v1/messages"),
+];
+
 #[derive(Debug, clap::Args)]
 pub struct Dev {
     /// The URL of your service, such as `http://127.0.0.1:3000`.
     #[arg(long, value_name = "URL")]
     upstream: String,
     /// The rate limit per client address, such as `100/s` or `5/min`.
-    #[arg(long, value_name = "RATE")]
-    limit: String,
+    #[arg(long, value_name = "RATE", required_unless_present = "budget")]
+    limit: Option<String>,
+    /// A token budget for a model server with OpenAI's or Anthropic's API. All clients share it.
+    #[arg(long, value_name = "TOKENS", requires = "model")]
+    budget: Option<u64>,
+    /// The period of the budget: `minute`, `hour`, `day`, `week`, `month` or `never`.
+    #[arg(long, default_value = "day", requires = "budget")]
+    period: String,
+    /// A model that clients may request. Can be repeated.
+    #[arg(long, value_name = "NAME", requires = "budget")]
+    model: Vec<String>,
+    /// The context window of the models.
+    #[arg(long, default_value_t = 32_768, value_name = "TOKENS", requires = "budget")]
+    max_input_tokens: u64,
+    /// The most tokens that one request may generate.
+    #[arg(long, default_value_t = 1_024, value_name = "TOKENS", requires = "budget")]
+    max_output_tokens: u64,
     /// The listen address for client traffic.
     #[arg(long, default_value = "127.0.0.1:8080", value_name = "ADDRESS")]
     listen: SocketAddr,
@@ -53,15 +79,7 @@ impl Dev {
             wait_until_live(self.admin).await?;
             cluster::bootstrap(self.admin).await?;
             apply::apply(self.admin, &source, &apply::ChangeArgs::first()).await?;
-            say!(
-                "http://{0} -> {1}, {2} per client address\n\
-                 Try it:  curl -i http://{0}/\n\
-                 Status:  quorumgate cluster status --admin {3}",
-                self.listen,
-                self.upstream,
-                self.limit,
-                self.admin
-            );
+            say!("{}", self.summary());
             Ok::<(), CommandError>(())
         };
         // There are no certificates to reload, so SIGHUP terminates it like any other foreground command.
@@ -78,12 +96,65 @@ impl Dev {
         }
     }
 
+    fn summary(&self) -> String {
+        let Self { listen, upstream, admin, period, .. } = self;
+        let rate = self.limit.iter().map(|limit| format!("{limit} per client address"));
+        let budget = self.budget.map(|tokens| format!("a budget of {tokens} tokens (period: {period})"));
+        let limits = rate.chain(budget).collect::<Vec<_>>().join(", ");
+        let hints = match self.model.first() {
+            Some(model) => {
+                let body = json!({"model": model, "messages": [{"role": "user", "content": "Hello"}]});
+                format!(
+                    "Try it:  curl -i http://{listen}/v1/chat/completions --json '{body}'\n\
+                     Usage:   quorumgate usage --admin {admin}"
+                )
+            }
+            None => format!(
+                "Try it:  curl -i http://{listen}/\nStatus:  quorumgate cluster status --admin {admin}"
+            ),
+        };
+        format!("http://{listen} -> {upstream}, {limits}\n{hints}")
+    }
+
+    fn configuration_text(&self) -> String {
+        let mut text = format!("upstreams:\n  service: {{endpoints: [{:?}]}}\nquotas:\n", self.upstream);
+        let mut quotas = Vec::new();
+        if let Some(limit) = &self.limit {
+            text += &format!("  per-address: {{key: address, limit: {limit:?}}}\n");
+            quotas.push("per-address");
+        }
+        if let Some(tokens) = self.budget {
+            text += &format!(
+                "  budget: {{key: all, unit: tokens, limit: {tokens}, period: {:?}}}\n",
+                self.period
+            );
+            quotas.push("budget");
+        }
+        let route = |name: &str, path: &str, meter: &str| {
+            format!(
+                "  - {{name: {name}, match: {{path: {path}}}, upstream: service, access: public, quotas: [{}]{meter}}}\n",
+                quotas.join(", ")
+            )
+        };
+        text += "routes:\n";
+        if self.budget.is_none() {
+            return text + &route("everything", "/", "");
+        }
+        for (api, path) in METERED_ROUTES {
+            text += &route(api.as_str(), path, &format!(", meter: {{api: {}}}", api.as_str()));
+        }
+        text += "models:\n";
+        for model in &self.model {
+            text += &format!(
+                "  {model:?}: {{max_input_tokens: {}, max_output_tokens: {}}}\n",
+                self.max_input_tokens, self.max_output_tokens
+            );
+        }
+        text
+    }
+
     fn configuration(&self) -> Result<config::gateway::GatewayConfiguration, ConfigError> {
-        let text = format!(
-            "upstreams:\n  service: {{endpoints: [{:?}]}}\nquotas:\n  per-address: {{key: address, limit: {:?}}}\n\
-             routes:\n  - {{name: everything, match: {{path: /}}, upstream: service, access: public, quotas: [per-address]}}\n",
-            self.upstream, self.limit
-        );
+        let text = self.configuration_text();
         let checked = config::gateway::parse(&text)
             .map_err(|diagnostics| ConfigError::invalid("dev", &text, &diagnostics))?;
         print::notice(&config::diagnostic::render("dev", &text, &checked.warnings));
