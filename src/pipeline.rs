@@ -23,13 +23,14 @@ use bytes::Bytes;
 use config::node::Limits;
 use http::Response;
 
-use self::admission::{admit, authenticate, limit};
+use self::admission::{admit, authenticate, limit, meter};
 use self::dispatch::dispatch;
 pub use self::receive::{PendingRequest, begin};
 use self::respond::respond;
 use self::routing::route;
 use crate::message::interim::Interim;
 use crate::message::received::{Received, RequestIds};
+use crate::meter::buffer::BufferBudget;
 use crate::quota::QuotaStatuses;
 use crate::refusal::Refusal;
 use crate::response::{Compressors, ResponseBody};
@@ -51,6 +52,8 @@ pub struct Gateway {
     pub pool: Arc<Pool>,
     pub mirrors: Mirrors,
     pub compressors: Compressors,
+    /// The memory for the request bodies of metered routes, shared by all worker threads.
+    pub metered_bodies: BufferBudget,
     /// The `stale_if_error` cache, shared by all worker threads.
     pub stale_cache: StaleCache,
     pub recorder: Arc<Recorder>,
@@ -98,7 +101,10 @@ async fn pipeline(
         Break(response) => return Ok(Dispatched::Direct(response)),
     };
     let limited = limit(gateway, routed, exchange, quotas).await?;
-    let authenticated = authenticate(gateway, limited, exchange).await?;
+    let mut authenticated = authenticate(gateway, limited, exchange).await?;
+    if authenticated.has_meter() {
+        Box::pin(meter(gateway, &mut authenticated, exchange)).await?;
+    }
     let admitted = admit(gateway, authenticated, exchange, quotas).await?;
     dispatch(gateway, admitted, exchange, interim).await
 }

@@ -17,6 +17,8 @@ use http::{Method, Response, StatusCode};
 pub use self::problem_type::{GrpcCode, ProblemType};
 use crate::auth::AuthError;
 use crate::auth::login::LoginError;
+use crate::meter::MeterError;
+use crate::outbound::credentials::CredentialsError;
 use crate::quota::{QuotaError, QuotaRule, Violation};
 
 /// Whose fault a rejection is. Determines the log level.
@@ -109,6 +111,10 @@ pub enum Refusal {
     #[error(transparent)]
     LoginFailed(LoginError),
 
+    /// The route's meter cannot bound the cost of the request, or the caller may not use its model.
+    #[error(transparent)]
+    Meter(Box<MeterError>),
+
     /// The leader has confirmed that at least one quota is exhausted.
     #[error(
         "quota {} exhausted, retry in {retry_after:.1?}",
@@ -126,6 +132,9 @@ pub enum Refusal {
     #[error("overloaded: {what}")]
     Overloaded { what: &'static str },
 
+    /// The request was not sent, because this node cannot read the upstream's credential.
+    #[error("upstream {upstream}: no credential: {why}")]
+    UpstreamCredential { upstream: UpstreamName, why: Arc<CredentialsError> },
     #[error("upstream {upstream}: no connection: {why}")]
     UpstreamUnreachable { upstream: UpstreamName, why: String },
     /// The connection failed, or the response was not valid HTTP.
@@ -167,6 +176,12 @@ impl From<LoginError> for Refusal {
     }
 }
 
+impl From<MeterError> for Refusal {
+    fn from(error: MeterError) -> Self {
+        Self::Meter(Box::new(error))
+    }
+}
+
 impl From<QuotaError> for Refusal {
     fn from(refused: QuotaError) -> Self {
         match refused {
@@ -199,6 +214,7 @@ impl Refusal {
             | Self::ForwardAuthDenied { .. }
             | Self::LoginRequired { .. }
             | Self::Idempotency(_)
+            | Self::Meter(_)
             | Self::OverQuota { .. }
             | Self::TooManyKeys { .. } => Fault::Client,
             Self::UpstreamUnreachable { .. }
@@ -209,6 +225,7 @@ impl Refusal {
             | Self::Fallback { .. } => Fault::Upstream,
             Self::NoConfiguration
             | Self::IncompleteConfiguration { .. }
+            | Self::UpstreamCredential { .. }
             | Self::StaleView
             | Self::QuotaUndecided { .. }
             | Self::Overloaded { .. }
@@ -231,7 +248,9 @@ impl Refusal {
             Self::NotSupported { .. } => ProblemType::NotSupported,
             Self::ExpectationFailed => ProblemType::ExpectationFailed,
             Self::NoConfiguration => ProblemType::NoConfiguration,
-            Self::IncompleteConfiguration { .. } => ProblemType::IncompleteConfiguration,
+            Self::IncompleteConfiguration { .. } | Self::UpstreamCredential { .. } => {
+                ProblemType::IncompleteConfiguration
+            }
             Self::StaleView => ProblemType::StaleView,
             Self::NoRoute { .. } => ProblemType::NoRoute,
             Self::MethodNotAllowed { .. } => ProblemType::MethodNotAllowed,
@@ -247,6 +266,12 @@ impl Refusal {
             Self::LoginRequired { .. } => ProblemType::LogIn,
             Self::ProviderDown => ProblemType::ProviderDown,
             Self::LoginFailed(_) => ProblemType::LoginFailed,
+            Self::Meter(error) => match **error {
+                MeterError::UnmeteredEndpoint { .. } => ProblemType::UnmeteredEndpoint,
+                MeterError::UnknownModel { .. } => ProblemType::UnknownModel,
+                MeterError::ModelNotAllowed { .. } => ProblemType::ModelNotAllowed,
+                _ => ProblemType::InvalidLlmRequest,
+            },
             Self::OverQuota { .. } => ProblemType::OverQuota,
             Self::QuotaUndecided { .. } => ProblemType::QuotaUndecided,
             Self::TooManyKeys { .. } => ProblemType::TooManyKeys,
@@ -288,6 +313,7 @@ impl Refusal {
             Self::BodyTooLarge { bytes_max } => format!("the limit is {bytes_max} bytes").into(),
             Self::VersionGone { .. } | Self::Idempotency(_) | Self::LoginFailed(_) => self.to_string().into(),
             Self::Auth(refusal) => refusal.client_detail(),
+            Self::Meter(error) => error.to_string().into(),
             _ => return None,
         })
     }

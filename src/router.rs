@@ -61,6 +61,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use cluster::state::ids::Revision;
+use cluster::state::tenants::Tenants;
 use config::access::CredentialLocation;
 
 use cors::CorsRule;
@@ -144,6 +145,11 @@ pub trait FindRoute: Send + Sync {
     /// The route-independent settings for this cohort, or `None` before the first configuration.
     fn common(&self, _: Option<&Cohort>) -> Option<Arc<Common>> {
         None
+    }
+
+    /// The cluster's tenant records, whose plans can restrict the models of a metered route.
+    fn tenant_records(&self) -> Arc<Tenants> {
+        Arc::default()
     }
 }
 pub use match_input::MatchInput;

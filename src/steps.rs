@@ -4,6 +4,7 @@
 //! through every step in order, or not at all.
 
 mod authentication;
+mod meter;
 
 use std::borrow::Cow;
 use std::sync::Arc;

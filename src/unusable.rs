@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use config::ids::IssuerName;
+use config::ids::{IssuerName, UpstreamName};
 
 /// An unusable part. Requests that need it are rejected; all others are served.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +18,11 @@ impl Unusable {
     /// A problem with the key at `index` in an issuer's list.
     pub fn of_key(issuer: &IssuerName, index: usize, why: String) -> Self {
         Self { path: format!("issuers.{issuer}.keys[{index}]"), why }
+    }
+
+    /// A problem with an upstream's credential.
+    pub fn of_credential(upstream: &UpstreamName, why: String) -> Self {
+        Self { path: format!("upstreams.{upstream}.credential"), why }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Proxies an admitted request to its upstream. Bodies are streamed in both directions, and every wait has a timeout.
 
 pub mod capacity;
+mod credential;
 pub mod endpoints;
 pub mod forward_auth;
 mod health_check;
@@ -93,6 +94,10 @@ async fn send(pool: &Pool, outgoing: Outgoing, attempts: &mut Attempts) -> Resul
         ..
     } = outgoing;
     let upstream = &upstream;
+    if upstream.credential.is_some() {
+        let api = rule.route.meter.as_ref().and_then(|meter| meter.api).filter(|_| !is_question);
+        Box::pin(pool.authorize(upstream, traffic, api, request.headers_mut())).await?;
+    }
     let host = rule.host.as_ref().filter(|_| !is_question);
     let interim = interim.as_ref().filter(|_| upstream.protocol == Protocol::Http1);
     let may_repeat = !is_once

@@ -74,20 +74,30 @@ pub fn validate(
     });
     let mut missing = Vec::new();
     for (issuer, index, key) in keys.filter(|_| secrets == Secrets::Here) {
-        let message = match &key.material {
-            KeyMaterial::Secret { source, .. } if !absent.contains(source) => continue,
-            KeyMaterial::Secret { source: SecretSource::File(file), .. } => {
-                format!("secret file {file} does not exist on this machine; every node needs it")
-            }
-            KeyMaterial::Secret { source: SecretSource::Env(name), .. } => {
-                format!("secret variable {name} is not set in this environment; every node needs it")
-            }
-            KeyMaterial::PublicPem(_) | KeyMaterial::PublicFile(_) => continue,
-        };
-        missing.push(Unusable::of_key(issuer, index, message));
+        if let KeyMaterial::Secret { source, .. } = &key.material
+            && absent.contains(source)
+        {
+            missing.push(Unusable::of_key(issuer, index, describe_absent(source)));
+        }
+    }
+    for upstream in document.upstreams.iter().filter(|_| secrets == Secrets::Here) {
+        if let Some(credential) = upstream.credential.as_ref().filter(|it| absent.contains(&it.source)) {
+            missing.push(Unusable::of_credential(&upstream.name, describe_absent(&credential.source)));
+        }
     }
     warnings += &report(Severity::Warning, &missing);
     let unread = secrets::resolve_public_files(&mut document, read_file);
     debug_assert!(unread.is_empty(), "`prepare` has read these files");
     Ok((document, warnings))
+}
+
+fn describe_absent(source: &SecretSource) -> String {
+    match source {
+        SecretSource::File(file) => {
+            format!("secret file {file} does not exist on this machine; every node needs it")
+        }
+        SecretSource::Env(name) => {
+            format!("secret variable {name} is not set in this environment; every node needs it")
+        }
+    }
 }

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
 use cluster::world::World;
 use config::action::Scheme;
 use config::host::normalize;
@@ -167,6 +168,23 @@ impl Received {
     }
 
     /// The method as it was sent. For an extended CONNECT (RFC 8441): GET.
+    /// Takes the body, to read it before the request is forwarded.
+    pub(crate) fn take_body(&mut self) -> ClientBody {
+        std::mem::take(&mut self.0.body)
+    }
+
+    /// Sets the body that the upstream receives, with its length.
+    pub(crate) fn replace_body(&mut self, body: Bytes) {
+        self.0.declared_bytes = body.len() as u64;
+        self.0.parts.headers.remove(header::TRANSFER_ENCODING);
+        self.set_header(header::CONTENT_LENGTH, body.len().into());
+        self.0.body = ClientBody::from_bytes(body);
+    }
+
+    pub(crate) fn set_header(&mut self, name: HeaderName, value: HeaderValue) {
+        self.0.parts.headers.insert(name, value);
+    }
+
     pub fn method(&self) -> &Method {
         &self.0.parts.method
     }

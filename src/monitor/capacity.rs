@@ -107,6 +107,11 @@ const RESOURCES: &[Resource] = &[
         usage: |node, _| node.capacity.mirrored_requests(),
     },
     Resource {
+        name: "metered_body_bytes",
+        remedy: Some("Lower the meter's `body_bytes_max`, or add a concurrency limit or a quota by address"),
+        usage: |node, _| node.capacity.metered_bodies.usage(),
+    },
+    Resource {
         name: "idempotency_proposals",
         remedy: Some("Add a quota to the routes with `idempotency_keys`, or check the leader's disk latency"),
         usage: |node, _| node.capacity.idempotency_proposals(),

@@ -115,6 +115,7 @@ fn gateway(services: Services) -> Gateway {
         },
         mirrors,
         compressors: Default::default(),
+        metered_bodies: services.capacity.metered_bodies.clone(),
         pool,
         stale_cache: services.last_good,
         observers: around,

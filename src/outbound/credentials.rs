@@ -29,6 +29,8 @@ pub enum CredentialsError {
     HeaderName(String),
     #[error("reading the secrets was interrupted")]
     Interrupted,
+    #[error("reading the secret timed out; the disk may be unresponsive")]
+    TimedOut,
 }
 
 /// Reads the secrets. Blocks on the disk.
@@ -41,10 +43,7 @@ pub fn headers(
     disk: &dyn Disk,
 ) -> Result<HeaderMap, CredentialsError> {
     let value = |source: &SecretSource, encode: &dyn Fn(&[u8]) -> Vec<u8>| {
-        let secret = read(source, folder, disk)?;
-        let mut value = HeaderValue::from_bytes(&encode(&secret)).map_err(|_| invalid(source))?;
-        value.set_sensitive(true);
-        Ok::<_, CredentialsError>(value)
+        sensitive_value(&encode(&read(source, folder, disk)?), source)
     };
     let mut headers = HeaderMap::new();
     for (name, source) in &credentials.headers {
@@ -64,8 +63,21 @@ pub fn headers(
     Ok(headers)
 }
 
-/// The secret without the byte order mark and the line ending that editors add.
-fn read(source: &SecretSource, folder: &Path, disk: &dyn Disk) -> Result<Vec<u8>, CredentialsError> {
+/// A header value that contains the secret of `source`. `Debug` hides it, and HTTP/2 does not index it.
+///
+/// # Errors
+/// If `bytes` has control characters.
+pub fn sensitive_value(bytes: &[u8], source: &SecretSource) -> Result<HeaderValue, CredentialsError> {
+    let mut value = HeaderValue::from_bytes(bytes).map_err(|_| invalid(source))?;
+    value.set_sensitive(true);
+    Ok(value)
+}
+
+/// The secret without the byte order mark and the line ending that editors add. Blocks on the disk.
+///
+/// # Errors
+/// If it is missing, or not one line of a plausible length.
+pub fn read(source: &SecretSource, folder: &Path, disk: &dyn Disk) -> Result<Vec<u8>, CredentialsError> {
     let bytes = match source {
         SecretSource::Env(name) => {
             disk.variable(name).ok_or_else(|| CredentialsError::VariableMissing(name.clone()))?

@@ -59,6 +59,17 @@ fn for_monitoring(gateway: &Gateway, identity: Arc<Identity>) -> Arc<Identity> {
     identity
 }
 
+/// Computes the worst-case cost of a request to a metered route.
+pub(super) async fn meter(
+    gateway: &Gateway,
+    authenticated: &mut Authenticated,
+    exchange: &mut Exchange,
+) -> Result<(), Refusal> {
+    authenticated.meter(&gateway.services, &gateway.metered_bodies).await?;
+    exchange.step("meter");
+    Ok(())
+}
+
 /// Selects the upstream and charges the remaining quotas.
 pub(super) async fn admit(
     gateway: &Gateway,

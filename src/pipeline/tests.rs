@@ -277,6 +277,7 @@ fn gateway(net: Arc<dyn Net>, rule: Arc<RouteRule>, telemetry: &Telemetry) -> Ar
         mirrors: Mirrors::new(limits.mirrors_max, pool.clone(), recorder.clone()),
         pool,
         compressors: Default::default(),
+        metered_bodies: Default::default(),
         stale_cache: StaleCache::new(limits.last_good_bytes_max),
         observers: crate::telemetry::observers(&world, &recorder, None, &tokens, None),
         recorder,

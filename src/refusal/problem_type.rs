@@ -208,6 +208,28 @@ problem_types! {
             timed out.",
         remedy: "Retry after `Retry-After`. Check the service and its network path from the node.",
     }
+    InvalidLlmRequest("invalid-llm-request", BAD_REQUEST, Internal) {
+        title: "Invalid model request",
+        cause: "The route's meter cannot bound the cost of the request. Its body is not valid JSON, has a duplicate \
+            key or an invalid maximum, is compressed, or starts a background job. `detail` names the defect.",
+        remedy: "Correct the request. Nothing was reserved or sent to the provider.",
+    }
+    UnmeteredEndpoint("unmetered-endpoint", NOT_FOUND, Unimplemented) {
+        title: "Endpoint not available",
+        cause: "The route meters an LLM API, and the request is for an endpoint whose cost the meter cannot \
+            measure.",
+        remedy: "Check the SDK's base URL. The operator can add a route for the endpoint.",
+    }
+    UnknownModel("unknown-model", NOT_FOUND, Unimplemented) {
+        title: "Unknown model",
+        cause: "The request names a model that is not in `models`, or not among the `models` of the route's meter.",
+        remedy: "Use another model, or add this one to the configuration.",
+    }
+    ModelNotAllowed("model-not-allowed", FORBIDDEN, PermissionDenied) {
+        title: "Model not allowed",
+        cause: "The `models` of the tenant's plan do not include the requested model.",
+        remedy: "Use another model, or change the tenant's plan.",
+    }
     OverQuota("over-quota", TOO_MANY_REQUESTS, ResourceExhausted) {
         title: "Rate limit exceeded",
         cause: "A quota is exhausted. `violated-policies` names it.",
@@ -295,7 +317,8 @@ problem_types! {
         title: "This gateway node cannot serve the request",
         cause: "The request needs a part of the configuration that this node cannot use, such as a secret \
             file that is missing there.",
-        remedy: "Retry, ideally through another node. `quorumgate cluster status` shows the node's problem.",
+        remedy: "Retry, ideally through another node. `quorumgate cluster status` or `quorumgate explain` shows \
+            the node's problem.",
     }
     StaleView("stale-view", SERVICE_UNAVAILABLE, Unavailable) {
         title: "The gateway has lost contact with its cluster",

@@ -130,6 +130,7 @@ fn add_status_headers(headers: &mut HeaderMap, refusal: &Refusal) {
         }
         Refusal::NoConfiguration
         | Refusal::IncompleteConfiguration { .. }
+        | Refusal::UpstreamCredential { .. }
         | Refusal::StaleView
         | Refusal::ProviderDown
         | Refusal::Idempotency(IdempotencyConflict::InProgress | IdempotencyConflict::Undecided)

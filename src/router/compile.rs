@@ -52,6 +52,7 @@ use crate::auth::{AccessRule, LoginRule, TokenRule, Verifiers};
 use crate::message::edits::{HeaderEdits, RouteEdits};
 use crate::message::header_names::{Lookalikes, lookalike_of};
 use crate::message::identity_headers::IdentityHeaders;
+use crate::meter::{self, MeterRule};
 use crate::quota::QuotaRule;
 use crate::unusable::{self, Unusable};
 
@@ -150,7 +151,7 @@ pub fn compile(
     };
     let mut rules = Vec::with_capacity(document.routes.len());
     for (index, route) in document.routes.iter().enumerate() {
-        let rule = compiler.route(route).unwrap_or_else(|error| {
+        let rule = compiler.route(&meter::with_defaults(route)).unwrap_or_else(|error| {
             problems.push(Unusable { path: format!("routes[{index}]"), why: error.to_string() });
             RouteRule {
                 responses: responses.clone(),
@@ -209,6 +210,13 @@ pub fn prepare(
 ) -> Vec<Unusable> {
     let mut problems = secrets::resolve_public_files(document, read_file);
     problems.extend(secrets::fill_fingerprints(document, &mut read_secret));
+    for upstream in &document.upstreams {
+        if let Some(Err(error)) =
+            upstream.credential.as_ref().map(|credential| read_secret(&credential.source))
+        {
+            problems.push(Unusable::of_credential(&upstream.name, error.to_string()));
+        }
+    }
     // The cluster secret affects only hashes, so any value will do.
     let source = Source {
         revision: Revision(0),
@@ -281,7 +289,8 @@ impl Compiler<'_> {
             }
             None => None,
         };
-        let mirror = match &route.mirror {
+        // A copy would cost what no quota has reserved.
+        let mirror = match route.mirror.as_ref().filter(|_| route.meter.is_none()) {
             Some(mirror) => {
                 let mut rule =
                     MirrorRule::new(mirror.clone(), upstream(&mirror.upstream)?, self.source.secret);
@@ -336,6 +345,7 @@ impl Compiler<'_> {
             upstreams,
             choice,
             mirror,
+            meter: self.meter(route)?,
             flags: FlagsRule::new(flags, self.source.secret),
             forward_auth: permission,
             cors: self.cors(route)?,
@@ -363,6 +373,12 @@ impl Compiler<'_> {
             pre_auth_charges: screens.into(),
             charges: charges.into(),
         })
+    }
+
+    fn meter(&self, route: &Route) -> Result<Option<Box<MeterRule>>, RouteError> {
+        let Some(meter) = &route.meter else { return Ok(None) };
+        let rule = MeterRule::compile(meter, &self.source.document);
+        Ok(Some(Box::new(rule.ok_or_else(|| RouteError::undefined("the meter's", "`api`"))?)))
     }
 
     fn cors(&self, route: &Route) -> Result<Option<CorsRule>, RouteError> {

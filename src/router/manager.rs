@@ -24,6 +24,7 @@ use cluster::secret::SecretKey;
 use cluster::state::ids::Revision;
 use cluster::state::key::{ShareKey, ShareSalt, share};
 use cluster::state::revisions::Trial;
+use cluster::state::tenants::Tenants;
 use cluster::view::View;
 use cluster::world::World;
 use config::gateway::GatewayConfiguration;
@@ -199,6 +200,10 @@ impl Routes {
 }
 
 impl FindRoute for Routes {
+    fn tenant_records(&self) -> Arc<Tenants> {
+        Arc::clone(&self.shared.views.borrow().tenants)
+    }
+
     fn common(&self, tried: Option<&Cohort>) -> Option<Arc<Common>> {
         self.shared.active.load().as_ref().map(|active| Arc::clone(&active.of(tried).common))
     }

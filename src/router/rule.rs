@@ -26,6 +26,7 @@ use crate::message::header_names::Lookalikes;
 use crate::message::identity_headers::IdentityHeaders;
 use crate::message::named_values::without_parameter;
 use crate::message::received::Received;
+use crate::meter::MeterRule;
 use crate::quota::QuotaRule;
 use crate::refusal::Refusal;
 
@@ -38,6 +39,8 @@ pub struct RouteRule {
     pub choice: Option<Choice>,
     /// Copies requests to another upstream.
     pub mirror: Option<MirrorRule>,
+    /// Measures the cost of each request.
+    pub meter: Option<Box<MeterRule>>,
     /// The feature flags that are sent upstream.
     pub flags: Option<FlagsRule>,
     /// Forward auth.
@@ -80,6 +83,7 @@ impl RouteRule {
             upstreams: Box::default(),
             choice: None,
             mirror: None,
+            meter: None,
             flags: None,
             forward_auth: None,
             cors: None,

@@ -16,6 +16,7 @@ use super::forward_auth::{ApprovalCache, CachingForwardAuth};
 use super::mirror::Mirrors;
 use super::pool::Pool;
 use crate::fair_semaphore::{FairSemaphore, Permit};
+use crate::meter::buffer::BufferBudget;
 use crate::steps::{IdempotencyStore, ProposeIdempotency};
 
 /// Idempotency records that a node replicates at once. Quota requests use the same path to the leader, and must not
@@ -29,6 +30,8 @@ const PROPOSAL_WAIT: Duration = Duration::from_secs(2);
 pub struct SharedCapacity {
     proposals: FairSemaphore<Owner>,
     workers: Arc<Mutex<Vec<Worker>>>,
+    /// The memory for the request bodies of metered routes.
+    pub metered_bodies: BufferBudget,
 }
 
 struct Worker {
@@ -39,7 +42,11 @@ struct Worker {
 
 impl Default for SharedCapacity {
     fn default() -> Self {
-        Self { proposals: FairSemaphore::new(PROPOSALS_MAX, PROPOSALS_WAITING_MAX), workers: Arc::default() }
+        Self {
+            proposals: FairSemaphore::new(PROPOSALS_MAX, PROPOSALS_WAITING_MAX),
+            workers: Arc::default(),
+            metered_bodies: BufferBudget::default(),
+        }
     }
 }
 

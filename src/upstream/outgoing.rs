@@ -148,6 +148,8 @@ impl Outgoing {
         body.set_trailer_edits(&rule.edits);
         Ok(Self {
             upstream: Arc::clone(upstream),
+            // A second attempt would cost what no quota has reserved.
+            is_at_most_once: rule.meter.is_some(),
             rule,
             traffic: Traffic::Requests,
             owner,
@@ -160,7 +162,6 @@ impl Outgoing {
             interim,
             is_forward_auth: false,
             key,
-            is_at_most_once: false,
         })
     }
 

@@ -19,7 +19,9 @@ use arc_swap::ArcSwapOption;
 use cluster::capacity::{Owner, Usage};
 use cluster::world::{BootNs, World};
 use config::ids::UpstreamName;
+use config::meter::Api;
 use config::upstream::{Protocol, Upstream};
+use http::HeaderMap;
 use hyper::client::conn::http1::SendRequest;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
@@ -28,6 +30,7 @@ use tokio::time::{Instant, timeout};
 use self::http2::{Http2Connections, Http2Stream};
 use self::long_lived::{LongLivedLimit, WorkerLimit};
 pub(super) use self::pooled::{PooledConnection, ResponseWait, is_failure};
+use super::credential::CredentialCache;
 use super::endpoints::{Address, AllEndpoints, EndpointConstraints, Endpoints};
 use crate::fair_semaphore::{FairSemaphore, Permit, QueueFull};
 use crate::message::body::ClientBody;
@@ -68,6 +71,7 @@ struct Group {
     alias: ArcSwapOption<Upstream>,
     /// `None`: plaintext.
     tls_client: Option<TlsClient>,
+    credential: Option<Box<CredentialCache>>,
     endpoints: Arc<Endpoints>,
     /// HTTP/2 connections, by address id.
     shared: Mutex<BTreeMap<u64, Arc<Http2Connections>>>,
@@ -128,8 +132,12 @@ impl Group {
         let tls_client = upstream.tls.clone();
         let tls_client = tls_client
             .map(|tls| TlsClient::new(pool.world.clone(), pool.folder.clone(), tls, upstream.protocol));
+        let credential = upstream.credential.clone();
+        let credential =
+            credential.map(|it| CredentialCache::new(pool.world.clone(), pool.folder.clone(), it));
         Self {
             world: pool.world.clone(),
+            credential: credential.map(Box::new),
             long_lived: LongLivedLimit::new(upstream.long_lived_max, pool.long_lived.clone()),
             upstream,
             alias: ArcSwapOption::empty(),
@@ -141,6 +149,13 @@ impl Group {
             permits: FairSemaphore::new(in_flight_max, queue_max),
             idle: Mutex::default(),
         }
+    }
+
+    /// Adds the upstream's credential, if it has one.
+    async fn authorize(&self, api: Option<Api>, headers: &mut HeaderMap) -> Result<(), Refusal> {
+        let Some(credential) = &self.credential else { return Ok(()) };
+        let result = credential.authorize(api, headers).await;
+        result.map_err(|why| Refusal::UpstreamCredential { upstream: self.upstream.name.clone(), why })
     }
 
     /// The HTTP/2 connections to an address.
@@ -326,6 +341,20 @@ impl Pool {
             is_first = false;
         }
         Err(Refusal::UpstreamUnreachable { upstream: upstream.name.clone(), why })
+    }
+
+    /// Adds the upstream's credential to a request. `api` is that of the route's meter.
+    ///
+    /// # Errors
+    /// [`Refusal::UpstreamCredential`] if the secret cannot be read.
+    pub async fn authorize(
+        &self,
+        upstream: &Arc<Upstream>,
+        traffic: Traffic,
+        api: Option<Api>,
+        headers: &mut HeaderMap,
+    ) -> Result<(), Refusal> {
+        self.group(upstream, traffic).authorize(api, headers).await
     }
 
     pub fn now(&self) -> BootNs {

@@ -95,9 +95,16 @@ impl Pool {
     async fn check(self: Arc<Self>, group: Arc<Group>, address: Arc<Address>) {
         let Some(check) = &group.upstream.health_check else { return };
         let target = address.for_check(&group.upstream, check);
+        let mut request = health_check::request(check);
+        if let Some(request) = &mut request
+            && group.authorize(None, request.headers_mut()).await.is_err()
+        {
+            // A secret that this node lacks says nothing about the endpoint.
+            return group.endpoints.not_checked(&address);
+        }
         let checking = async {
             let (mut transport, _) = self.open(&group, &target, false).await?;
-            let Some(request) = health_check::request(check) else { return Ok(true) };
+            let Some(request) = request else { return Ok(true) };
             let Some(request) = health_check::addressed(request, check, &group.upstream, &target) else {
                 return Ok(false);
             };

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use config::access::IdentityPart;
+use config::identity::SecretSource;
 use config::ids::{RouteName, UpstreamName};
 use config::route::Route;
 use config::upstream::{Endpoint, Upstream};
@@ -51,7 +52,7 @@ fn destinations(route: &Route) -> impl Iterator<Item = &UpstreamName> {
     route.upstreams().chain(mirror).chain(forward_auth)
 }
 
-/// A team's upstream may not stand in for a foreign one, by its endpoints or by its client certificate.
+/// A team's upstream may not stand in for a foreign one, by its endpoints, its client certificate or its credential.
 pub fn check_upstreams(scope: &Scope, before: &Split, after: &Split) -> Result<(), Violation> {
     let own_addresses: BTreeSet<Address> = before.upstreams.iter().flat_map(addresses).collect();
     let foreign_addresses: BTreeMap<Address, &UpstreamName> = (before.foreign.upstreams.iter())
@@ -59,11 +60,12 @@ pub fn check_upstreams(scope: &Scope, before: &Split, after: &Split) -> Result<(
         .collect();
     let foreign_cas =
         before.foreign.upstreams.iter().filter_map(|upstream| upstream.tls.as_ref()?.ca.as_ref());
-    let allowed_files: BTreeSet<&String> =
-        before.upstreams.iter().flat_map(files).chain(foreign_cas).chain(&scope.grants.files).collect();
+    let granted_files = foreign_cas.chain(&scope.grants.files).cloned();
+    let allowed_files: BTreeSet<String> =
+        before.upstreams.iter().flat_map(files).chain(granted_files).collect();
     for upstream in &after.upstreams {
         if let Some(file) = files(upstream).find(|file| !allowed_files.contains(file)) {
-            return Err(not_granted(scope, upstream.name.as_str(), "files", file));
+            return Err(not_granted(scope, upstream.name.as_str(), "files", &file));
         }
         for endpoint in targets(upstream).filter(|endpoint| !own_addresses.contains(&address(endpoint))) {
             if let Some(other) = foreign_addresses.get(&address(&endpoint)) {
@@ -104,10 +106,16 @@ fn is_number(label: &str) -> bool {
     label.starts_with("0x") || label.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-fn files(upstream: &Upstream) -> impl Iterator<Item = &String> {
-    upstream.tls.iter().flat_map(|tls| {
+/// What the nodes read for an upstream. Without a grant, a team could have any secret sent to its own endpoint.
+fn files(upstream: &Upstream) -> impl Iterator<Item = String> {
+    let tls = upstream.tls.iter().flat_map(|tls| {
         tls.ca.iter().chain(tls.client.iter().flat_map(|client| [&client.certificate, &client.key]))
-    })
+    });
+    let credential = upstream.credential.iter().map(|credential| match &credential.source {
+        SecretSource::File(file) => file.clone(),
+        SecretSource::Env(name) => format!("env:{name}"),
+    });
+    tls.cloned().chain(credential)
 }
 
 /// Host and port, equal for the usual spellings of one endpoint.

@@ -118,6 +118,9 @@ fn an_upstream_cannot_stand_in_for_a_foreign_one() {
         (ACTIVE, r#""http://10.0.0.2:80", health_check: {port: 81}"#, ""),
         (ACTIVE, r#""http://10.1:80""#, "ambiguous"),
         (ACTIVE, r#""https://a", tls: {ca: ca.pem}"#, ""),
+        (ACTIVE, r#""https://a", credential: {file: jwt.secret}"#, "teams.pay.files"),
+        (ACTIVE, r#""https://a", credential: {env: PROVIDER_KEY}"#, "\"env:PROVIDER_KEY\""),
+        (&restricted, r#""https://a.pay.internal", credential: {file: pay.pem}"#, ""),
         (ACTIVE, r#""https://a", tls: {ca: /etc/shadow}"#, "teams.pay.files"),
         (
             ACTIVE,
