@@ -6,12 +6,14 @@
 //! | [`command`] | log entries and their outcomes |
 //! | [`revisions`] | configuration revisions, trials and rollback |
 //! | [`members`] | Raft IDs, and the membership change in progress |
-//! | `ledger` | token buckets and leases for rate limits and quotas |
+//! | `ledger` | token buckets and leases for rate limits |
+//! | [`accounts`] | usage of calendar quotas, and concurrency slots |
 //! | `records` | API keys, revocations, operators, tenants, idempotency keys, audit trail; how to add a record type |
 //! | [`snapshot`] | the whole state as plain data, in parts of bounded size |
 //! | `digest` | a fingerprint for detecting divergence between replicas |
 //! | `paged` | the copy-on-write map that makes cloning the state cheap |
 
+pub mod accounts;
 pub mod command;
 mod digest;
 pub mod ids;
@@ -32,7 +34,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
-use config::ids::PlanName;
+use config::ids::{PlanName, TenantId};
 use config::quota::{Limit, Plan, Tenant};
 
 use self::command::{Command, ConfigChange, ConfigChangeError, Member, Outcome, Stamped, StampedOutcome};
@@ -103,6 +105,8 @@ impl State {
             }
             Command::FinishMemberChange { operation, failed } => {
                 self.members.end(*operation, failed.as_deref());
+                let members = self.members.clone();
+                self.end_holders(|node| members.get(node).is_none());
                 Outcome::None
             }
             Command::Keyring(change) => {
@@ -181,6 +185,7 @@ impl State {
             amounts.set_tenant(document, &self.records.tenants, &founded.secret, id);
         }
         self.ledger.set_limits(amounts);
+        self.configure_tenant_accounts(change.ids());
         Ok(())
     }
 
@@ -208,11 +213,13 @@ impl State {
         let amounts =
             self.limits_under(&document, &founded.secret).map_err(ConfigChangeError::InvalidLimit)?;
         let protocol = self.protocol();
+        let previous = self.configuration().cloned();
         let revision = self.revisions.push(change, document, self.ledger.cluster_time(), protocol);
         self.derive_client_keys();
         if let Some(amounts) = amounts {
             self.ledger.set_limits(amounts);
         }
+        self.configure_accounts(previous.as_deref());
         Ok(revision)
     }
 
@@ -233,6 +240,21 @@ impl State {
             return Ok(None);
         }
         let mut amounts = self.ledger.effective_limits().with_limits_of(document)?;
+        for id in self.tenants_affected(active, document) {
+            amounts.set_tenant(document, &self.records.tenants, secret, &id);
+        }
+        Ok(Some(amounts))
+    }
+
+    /// The tenants whose entry or plan differs between two configurations.
+    fn tenants_affected(
+        &self,
+        active: &GatewayConfiguration,
+        document: &GatewayConfiguration,
+    ) -> Vec<TenantId> {
+        if (&active.plans, &active.tenants) == (&document.plans, &document.tenants) {
+            return Vec::new();
+        }
         let differs = |plan: &&Plan| !active.plans.contains(plan) || !document.plans.contains(plan);
         let plans = active.plans.iter().chain(&document.plans).filter(differs).map(|plan| &plan.name);
         let plans: BTreeSet<&PlanName> = plans.collect();
@@ -250,10 +272,7 @@ impl State {
         let changed = named(&active.tenants, &document.tenants)
             .into_iter()
             .chain(named(&document.tenants, &active.tenants));
-        for id in changed.chain(recorded) {
-            amounts.set_tenant(document, &self.records.tenants, secret, &id);
-        }
-        Ok(Some(amounts))
+        changed.chain(recorded).collect()
     }
 
     /// Turns this into the state of a new single-member cluster, for recovery. Only the cluster ID and the
@@ -264,6 +283,7 @@ impl State {
         }
         self.members = Members::default();
         self.members.insert(id, member);
+        self.end_holders(|_| true);
     }
 
     /// `None` until the cluster is bootstrapped.
@@ -361,14 +381,15 @@ impl State {
         digester.finish()
     }
 
-    /// Checks all invariants; the simulator calls it after every entry. With many buckets, it checks only
+    /// Checks all invariants; the simulator calls it after every entry. With many buckets or accounts, it checks only
     /// after every 16th.
     ///
     /// # Panics
     /// If an invariant is violated.
     pub(crate) fn check_after(&self, index: u64) {
         const FEW: u64 = 64;
-        if self.ledger.buckets() <= FEW || index.is_multiple_of(16) {
+        let size = self.ledger.buckets() + self.accounts().account_capacity().used;
+        if size <= FEW || index.is_multiple_of(16) {
             self.check_all();
         }
     }
@@ -379,6 +400,7 @@ impl State {
     /// If an invariant is violated.
     pub fn check_all(&self) {
         self.ledger.check_all();
+        self.accounts().check_all();
         if let Some((founded, document)) = self.identity.zip(self.configuration()) {
             let amounts = EffectiveLimits::compile(document, &self.records.tenants, &founded.secret);
             let amounts = amounts.expect("the active configuration has valid limits");

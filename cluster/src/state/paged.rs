@@ -94,7 +94,8 @@ impl<K: PageKey, V: Clone> Paged<K, V> {
         self.count
     }
 
-    fn page_of(&self, key: &K) -> usize {
+    /// The position of the page of `key`.
+    pub fn page_of(&self, key: &K) -> usize {
         usize::try_from((u128::from(mixed(key.number())) * self.count as u128) >> 64)
             .expect("less than the number of pages")
     }
@@ -188,6 +189,16 @@ impl<K: PageKey, V: Clone> Paged<K, V> {
         found
     }
 
+    /// The entries that follow `after` in iteration order, or all. `after` need not be in the map.
+    pub fn iter_after(&self, after: Option<K>) -> impl Iterator<Item = &(K, V)> {
+        let first = after.as_ref().map_or(0, |after| self.page_of(after));
+        let groups = self.used.iter().enumerate().skip(first / GROUP);
+        let pages =
+            groups.flat_map(|(group, used)| ones(*used).map(move |position| group * GROUP + position));
+        let later = pages.filter(move |page| *page > first).flat_map(|page| self.page(page));
+        self.chunk(first, after, usize::MAX).iter().chain(later)
+    }
+
     /// Up to `max_len` entries of one page that follow `after`.
     pub fn chunk(&self, page: usize, after: Option<K>, max_len: usize) -> &[(K, V)] {
         let page = self.page(page);
@@ -225,7 +236,11 @@ mod tests {
             }
             let mut expected = Vec::from_iter(keys);
             expected.sort_by_key(|key| paged.page_of(key));
-            prop_assert_eq!(paged.iter().map(|(key, ())| *key).collect::<Vec<_>>(), expected);
+            prop_assert_eq!(paged.iter().map(|(key, ())| *key).collect::<Vec<_>>(), expected.clone());
+            for (position, key) in expected.iter().enumerate() {
+                let rest: Vec<u8> = paged.iter_after(Some(*key)).map(|(key, ())| *key).collect();
+                prop_assert_eq!(&rest[..], &expected[position + 1..]);
+            }
         }
     }
 }

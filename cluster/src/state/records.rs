@@ -96,6 +96,7 @@ records! {
     idempotency: idempotency::IdempotencyRecords,
     audit: audit::AuditTrail,
     tenants: tenants::Tenants,
+    accounts: super::accounts::Accounts,
 }
 
 impl Records {

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 use self::table_parts::TablePartV1;
+use super::accounts::AccountsPartV1;
 use super::command::Member;
 use super::ids::{ClusterTime, Key, LeaseId, LimitId, RaftId, Revision, SessionId};
 use super::ledger::bucket::{Bucket, Lease, Tally};
@@ -113,6 +114,8 @@ pub(crate) enum PartV1 {
     Operators(Vec<Operator>),
     /// From protocol 4: like `TenantRecords`, if one of them has amounts or a billing anchor.
     TenantRecordsV2(u64, Vec<TenantRecord>),
+    /// From protocol 4, once a quota has accounts.
+    Accounts(AccountsPartV1),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,0 +1,260 @@
+//! Accounts: the replicated usage of calendar quotas, and the slots of concurrency limits (docs/internals/accounts.md).
+//!
+//! [`Accounts`] is self-contained and cheap to clone. Each node admits requests by a clone of it.
+//!
+//! | module | content |
+//! | --- | --- |
+//! | `change` | log commands |
+//! | `calendar`, `quotas`, `configuration` | the current minute; limits and periods; their source |
+//! | `account`, `label`, `models`, `store`, `shares` | what is stored, and its bounds |
+//! | `holders` | the gateway processes that hold leases |
+//! | `balance`, `slots` | what is free, and for which holder |
+//! | `reports` | booking and leasing |
+//! | `adjustments` | grants and resets |
+//! | `usage`, `notices` | queries for the admin API and for webhooks |
+//! | `sweep` | expiry |
+
+mod account;
+mod adjustments;
+mod balance;
+mod calendar;
+mod change;
+mod configuration;
+mod holders;
+mod ids;
+mod label;
+mod models;
+mod notices;
+mod quotas;
+mod reports;
+mod shares;
+mod slots;
+mod snapshot;
+mod store;
+mod sweep;
+mod usage;
+
+use std::sync::Arc;
+
+use self::account::{Account, Lease};
+use self::adjustments::Receipts;
+pub(crate) use self::balance::Position;
+use self::calendar::Calendar;
+pub use self::calendar::CalendarJump;
+pub use self::change::{
+    AccountCommand, AccountOutcome, AccountsChange, AdjustError, Adjusted, Adjustment, AdjustmentKind,
+    CalendarChange, Registration, Report, ReportItem,
+};
+pub(crate) use self::holders::HolderRecord;
+use self::holders::Holders;
+pub use self::ids::{AccountId, BadAccountId, HolderId, Minute, PeriodId};
+pub use self::label::{Label, LabelParts};
+pub use self::models::ModelUsage;
+pub use self::notices::Notice;
+use self::quotas::{AccountQuota, Quotas};
+pub(crate) use self::snapshot::AccountsPartV1;
+use self::store::Store;
+use self::sweep::{SWEEP_LARGE, SWEEP_MIN, Sweep};
+pub use self::usage::UsageRow;
+use super::State;
+use super::digest::Digester;
+use super::ids::{ClusterTime, RaftId};
+use super::records::{EntryContext, Parts, Record};
+use super::snapshot::PartV1;
+
+/// The limit of a key that is counted, but never rejected.
+pub(crate) const UNLIMITED: u64 = u64::MAX;
+
+/// All accounts, with everything that is needed to interpret them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Accounts {
+    version: u64,
+    /// The last version in which an account became constrained.
+    constrained_version: u64,
+    /// Cluster time at the last entry with account commands.
+    now: ClusterTime,
+    calendar: Calendar,
+    quotas: Quotas,
+    holders: Holders,
+    store: Store,
+    receipts: Receipts,
+    sweep: Sweep,
+}
+
+impl Accounts {
+    /// Increases with every change. 0 until a quota needs accounts.
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    pub(crate) fn constrained_version(&self) -> u64 {
+        self.constrained_version
+    }
+
+    /// The node's holder that has not crashed, if any.
+    pub(crate) fn holder_on(&self, node: RaftId) -> Option<&HolderRecord> {
+        self.holders.live_on(node)
+    }
+
+    /// A copy of an account, or a new one, with its current limit and without the leases of holders that are gone.
+    fn open(&self, quota: &AccountQuota, id: AccountId, label: Option<&Label>) -> Account {
+        let stored = self.store.get(id);
+        let limit = self.limit_of(quota, id, stored);
+        let new = || Account::new(label.cloned().unwrap_or_default(), limit);
+        let mut account = stored.cloned().unwrap_or_else(new);
+        account.limit = limit;
+        let is_gone = |lease: &Lease| match quota.is_concurrency() {
+            true => !self.holders.holds_slots_at(lease.holder, self.now),
+            false => !self.holders.is_live(lease.holder),
+        };
+        while let Some(position) = account.details().leases.iter().position(is_gone) {
+            let details = account.details_mut();
+            let lease = details.leases.remove(position);
+            if !quota.is_concurrency() {
+                details.lost = details.lost.saturating_add(lease.amount);
+            }
+        }
+        account
+    }
+
+    /// Stores an account that came from [`Accounts::open`].
+    fn save(&mut self, id: AccountId, mut account: Account) {
+        let Some(quota) = self.quotas.get(id.key.limit) else { return };
+        let details = account.details();
+        if quota.is_concurrency() && details.leases.is_empty() && details.overage == 0 {
+            return self.store.remove(id);
+        }
+        self.constrained_version =
+            self.constrained_version.max(details.constraint.map_or(0, |it| it.version));
+        let reached = self.reached_share(quota, id, &account);
+        if reached > details.reached {
+            account.details_mut().reached = reached;
+        }
+        self.store.set(id, account);
+    }
+
+    /// Brings an account up to date, if it exists.
+    fn refresh(&mut self, id: AccountId) {
+        if let Some(quota) = self.quotas.get(id.key.limit).filter(|_| self.store.get(id).is_some()) {
+            let account = self.open(quota, id, None);
+            self.save(id, account);
+        }
+    }
+
+    /// # Panics
+    /// If an invariant is violated.
+    pub(super) fn check_all(&self) {
+        self.store.check();
+        assert!(self.calendar.final_until <= self.calendar.minute, "only ended periods are final");
+        for holder in self.holders.live() {
+            assert_eq!(self.holder_on(holder.node), Some(holder), "a node has one live holder");
+            assert!(holder.settled_until >= self.calendar.final_until, "final periods are settled");
+        }
+        for (id, account) in self.store.after(None) {
+            assert!(self.quotas.get(id.key.limit).is_some(), "an account's quota is kept");
+            let details = account.details();
+            assert!(details.leases.is_sorted_by(|a, b| a.holder < b.holder), "a holder has one lease");
+            let by_model: u128 = details.models.iter().map(|(_, amount)| u128::from(amount)).sum();
+            let billed = u128::from(account.used) + u128::from(details.overage);
+            assert!(
+                by_model <= billed || billed >= u64::MAX.into(),
+                "models are part of the bill: {account:?}"
+            );
+        }
+    }
+}
+
+impl Record for Accounts {
+    type Change = AccountCommand;
+    type Outcome = AccountOutcome;
+
+    fn apply(&mut self, command: &AccountCommand, entry: EntryContext) -> AccountOutcome {
+        match command {
+            AccountCommand::Register(registration) => {
+                if let Some(minute) = self.calendar() {
+                    self.holders.register(registration, self.version, minute, entry.now);
+                }
+            }
+            AccountCommand::Report(report) => self.apply_report(report),
+            AccountCommand::Adjust(adjustment) => return AccountOutcome::Adjusted(self.adjust(adjustment)),
+            AccountCommand::MarkNotified(marks) => {
+                marks.iter().for_each(|(id, share)| self.mark_notified(*id, *share));
+            }
+        }
+        AccountOutcome::None
+    }
+
+    fn digest(&self, into: &mut Digester) {
+        if self.version == 0 {
+            return;
+        }
+        into.number(self.version).number(self.constrained_version).number(self.now.0);
+        into.number(self.calendar.minute.into()).number(self.calendar.final_until.into());
+        into.number(self.last_jump().map_or(0, |jump| jump.at.0)).number(self.sweep.final_until.into());
+        into.number(self.store.shares().total()).number(self.store.digest()).number(self.receipts.digest);
+        self.quotas.digest(into);
+        self.holders.digest(into);
+    }
+
+    fn parts(&self) -> Parts<'_> {
+        Box::new(self.snapshot_parts().map(PartV1::Accounts))
+    }
+
+    fn restore(&mut self, part: PartV1) -> Option<PartV1> {
+        let PartV1::Accounts(part) = part else { return Some(part) };
+        self.restore_part(part);
+        None
+    }
+}
+
+impl State {
+    pub fn accounts(&self) -> &Arc<Accounts> {
+        &self.records.accounts
+    }
+
+    /// Starts the next version of the accounts.
+    fn accounts_mut(&mut self) -> &mut Accounts {
+        let accounts = Arc::make_mut(&mut self.records.accounts);
+        accounts.version += 1;
+        accounts
+    }
+
+    /// Returns one outcome per command.
+    pub(super) fn change_accounts(&mut self, index: u64, change: &AccountsChange) -> Vec<AccountOutcome> {
+        if self.accounts().version == 0 {
+            let outcome = |command: &AccountCommand| match command {
+                AccountCommand::Adjust(_) => AccountOutcome::Adjusted(Err(AdjustError::UnknownQuota)),
+                _ => AccountOutcome::None,
+            };
+            return change.commands.iter().map(outcome).collect();
+        }
+        let entry = self.entry_context(index);
+        let is_from_member =
+            |command: &AccountCommand| command.node().is_none_or(|it| self.members.get(it).is_some());
+        let are_from_members: Vec<bool> = change.commands.iter().map(is_from_member).collect();
+        let accounts = self.accounts_mut();
+        accounts.now = entry.now;
+        let is_new_minute = change.calendar.is_some_and(|calendar| accounts.change_calendar(calendar));
+        let apply = |(command, is_from_member)| match is_from_member {
+            true => accounts.apply(command, entry),
+            false => AccountOutcome::None,
+        };
+        let outcomes = change.commands.iter().zip(are_from_members).map(apply).collect();
+        accounts.finalize_periods();
+        let items: usize = change.commands.iter().map(AccountCommand::items).sum();
+        accounts.sweep(2 * items + if is_new_minute { SWEEP_LARGE } else { SWEEP_MIN });
+        if is_new_minute && accounts.last_jump().is_none() {
+            accounts.receipts.sweep(accounts.calendar.minute, SWEEP_LARGE);
+        }
+        outcomes
+    }
+
+    /// Marks the holders of the nodes that `is_gone` selects as crashed.
+    pub(super) fn end_holders(&mut self, is_gone: impl Fn(RaftId) -> bool) {
+        if self.accounts().holders.live().any(|holder| is_gone(holder.node)) {
+            let accounts = self.accounts_mut();
+            accounts.holders.mark_crashed(is_gone);
+            accounts.finalize_periods();
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! The readable name of an account. Keys are hashes, so usage could not be attributed without it.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+/// ASCII's unit separator. Control characters in values are replaced, so it cannot occur in one.
+const SEPARATOR: char = '\u{1f}';
+/// Longer values are truncated.
+const VALUE_BYTES_MAX: usize = 256;
+/// The named parts, and the most claims, headers and addresses that a quota key can have.
+const VALUES_MAX: usize = NAMED_PARTS + 6;
+const NAMED_PARTS: usize = 4;
+
+/// The values of a quota key. Those that the quota is not keyed by are `None`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LabelParts<'a> {
+    pub tenant: Option<&'a str>,
+    pub client: Option<&'a str>,
+    /// Where the client's name is defined: `api-key`, `certificate`, or `issuer:NAME`.
+    pub origin: Option<&'a str>,
+    pub route: Option<&'a str>,
+    /// The address, claims and headers, in the order of the quota's key.
+    pub others: &'a [Option<&'a str>],
+}
+
+/// [`LabelParts`] in one allocation, because there is a label for each account.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Label(Arc<str>);
+
+impl Label {
+    pub fn new(parts: LabelParts<'_>) -> Self {
+        let named = [parts.tenant, parts.client, parts.origin, parts.route];
+        let mut joined = String::new();
+        for value in named.iter().chain(parts.others).take(VALUES_MAX) {
+            let end = joined.len() + VALUE_BYTES_MAX;
+            for character in value.unwrap_or_default().chars() {
+                let character = if character.is_control() { char::REPLACEMENT_CHARACTER } else { character };
+                if joined.len() + character.len_utf8() > end {
+                    break;
+                }
+                joined.push(character);
+            }
+            joined.push(SEPARATOR);
+        }
+        Self(joined.trim_end_matches(SEPARATOR).into())
+    }
+
+    /// The label of a quota that is keyed by tenant alone.
+    pub fn of_tenant(tenant: &str) -> Self {
+        Self::new(LabelParts { tenant: Some(tenant), ..LabelParts::default() })
+    }
+
+    pub fn tenant(&self) -> Option<&str> {
+        self.value(0)
+    }
+
+    pub fn client(&self) -> Option<&str> {
+        self.value(1)
+    }
+
+    /// See [`LabelParts::origin`].
+    pub fn origin(&self) -> Option<&str> {
+        self.value(2)
+    }
+
+    pub fn route(&self) -> Option<&str> {
+        self.value(3)
+    }
+
+    /// The value at this position of [`LabelParts::others`].
+    pub fn other(&self, position: usize) -> Option<&str> {
+        self.value(NAMED_PARTS + position)
+    }
+
+    fn value(&self, position: usize) -> Option<&str> {
+        self.0.split(SEPARATOR).nth(position).filter(|value| !value.is_empty())
+    }
+
+    pub(crate) fn as_bytes(&self) -> &[u8] {
+        self.0.as_bytes()
+    }
+
+    pub(super) fn is_within_limits(&self) -> bool {
+        self.0.len() <= VALUES_MAX * (VALUE_BYTES_MAX + 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_cannot_spill_into_the_next_one() {
+        let long = "ü".repeat(1000);
+        let label = Label::new(LabelParts {
+            tenant: Some("a\u{1f}b"),
+            route: Some(&long),
+            others: &[None, Some("x")],
+            ..LabelParts::default()
+        });
+        assert_eq!(label.tenant(), Some("a\u{fffd}b"));
+        assert_eq!([label.client(), label.origin(), label.other(0), label.other(2)], [None; 4]);
+        assert_eq!(label.route(), Some(&long[..VALUE_BYTES_MAX]));
+        assert_eq!(label.other(1), Some("x"));
+        assert!(label.is_within_limits());
+    }
+}
