@@ -1,7 +1,9 @@
-//! Hooks for tests and the simulator: panic injection (only with debug assertions), and invariant checks
-//! after each applied entry.
+//! Hooks for tests and the simulator: panic injection, and invariant checks after each applied entry.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
 
 static CHECKS_INVARIANTS: AtomicBool = AtomicBool::new(false);
 
@@ -15,40 +17,38 @@ pub(crate) fn are_invariants_checked() -> bool {
     CHECKS_INVARIANTS.load(Ordering::Relaxed)
 }
 
-/// Panics if a test has armed this point. A no-op without debug assertions.
+/// Whether any panic point was ever armed. Only tests and the simulator do that.
+static IS_ARMED: AtomicBool = AtomicBool::new(false);
+/// Remaining panics for each point.
+static ARMED: Mutex<BTreeMap<String, u32>> = Mutex::new(BTreeMap::new());
+
+/// Panics if a test has armed this point.
 #[inline(always)]
 pub fn panic_point(part: &'static str) {
-    #[cfg(debug_assertions)]
-    armed::pass(part);
-    #[cfg(not(debug_assertions))]
-    let _ = part;
+    if IS_ARMED.load(Ordering::Relaxed) {
+        pass(part);
+    }
 }
 
-#[cfg(debug_assertions)]
-pub use armed::arm;
+/// Makes the point `part` panic the next `times` times that it is reached.
+pub fn arm(part: String, times: u32) {
+    ARMED.lock().insert(part, times);
+    IS_ARMED.store(true, Ordering::Relaxed);
+}
 
-#[cfg(debug_assertions)]
-mod armed {
-    use std::collections::BTreeMap;
+/// Cancels the remaining panics of a point, and returns their number.
+pub fn disarm(part: &str) -> u32 {
+    ARMED.lock().remove(part).unwrap_or(0)
+}
 
-    use parking_lot::Mutex;
-
-    /// Remaining panics for each point.
-    static ARMED: Mutex<BTreeMap<String, u32>> = Mutex::new(BTreeMap::new());
-
-    /// Makes the point `part` panic the next `times` times that it is reached.
-    pub fn arm(part: String, times: u32) {
-        ARMED.lock().insert(part, times);
-    }
-
-    pub(super) fn pass(part: &'static str) {
-        let panics = {
-            let mut armed = ARMED.lock();
-            let left = armed.get_mut(part).filter(|left| **left > 0);
-            left.map(|left| *left -= 1).is_some()
-        };
-        if panics {
-            panic!("{part} was told to panic");
-        }
+#[cold]
+fn pass(part: &'static str) {
+    let panics = {
+        let mut armed = ARMED.lock();
+        let left = armed.get_mut(part).filter(|left| **left > 0);
+        left.map(|left| *left -= 1).is_some()
+    };
+    if panics {
+        panic!("{part} was told to panic");
     }
 }
