@@ -23,6 +23,7 @@ use crate::run::report::{Files, Report};
 use crate::run::shrink;
 use crate::run::sweep::seeds;
 use crate::run::sweep::{COVERAGE, Sweep};
+use crate::setup::Workload;
 use crate::simulation::Simulation;
 
 /// Deterministic simulation of quorumgate clusters, with fault injection.
@@ -145,6 +146,10 @@ struct PlanArgs {
     /// Duration of the traffic, in simulated time [default: from the plan, or 30s]
     #[arg(long = "for", value_name = "TIME", value_parser = duration::parse)]
     for_ms: Option<u64>,
+    /// The kind of configuration and clients to generate [default: from the plan; without any file, accounts
+    /// for a third of the seeds]
+    #[arg(long)]
+    workload: Option<Workload>,
     /// Inject only this kind of fault. May be repeated.
     #[arg(long, value_name = "KIND", value_parser = fault_kind())]
     only: Vec<String>,
@@ -198,6 +203,7 @@ impl PlanArgs {
             seed: None,
             nodes: self.nodes,
             for_ms: self.for_ms,
+            workload: self.workload,
             kinds: Some(faults::NAMES.into_iter().filter(allowed).collect()),
             report: None,
         }
@@ -211,13 +217,15 @@ impl PlanArgs {
         let one = |flag, file: &Option<PathBuf>| files(flag, file.as_slice());
         let nodes = self.nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
         let time = self.for_ms.map(|ms| format!(" --for {}", duration::show(ms))).unwrap_or_default();
+        let workload = Workload::WORDS.iter().find(|(_, workload)| Some(*workload) == self.workload);
+        let workload = workload.map(|(word, _)| format!(" --workload {word}")).unwrap_or_default();
         let only: String = self.only.iter().map(|kind| format!(" --only {kind}")).collect();
         let without: String = self.without.iter().map(|kind| format!(" --without {kind}")).collect();
         let calm = if self.calm { " --calm" } else { "" };
         let files = files("--gateway", &self.gateway)
             + &one("--faults", &self.faults)
             + &one("--expect", &self.expect);
-        format!("{files}{nodes}{time}{only}{without}{calm}")
+        format!("{files}{nodes}{time}{workload}{only}{without}{calm}")
     }
 }
 

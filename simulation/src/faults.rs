@@ -1,10 +1,12 @@
 //! Faults: what fails in a run, when, and for how long. They are generated from the seed or read from a plan.
 
+mod accounts;
 mod draw;
 mod isolations;
 mod kind;
 mod sentence;
 
+pub use accounts::with_accounts;
 pub use draw::draw;
 pub use isolations::alone;
 pub use kind::{

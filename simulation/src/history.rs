@@ -3,3 +3,4 @@
 pub mod event;
 pub mod recorder;
 pub mod request;
+pub mod script;

@@ -7,6 +7,7 @@
 //! Most invariants are checked every 10 ms, on the events since the last check. Those that need the whole run
 //! are checked at its end.
 
+pub mod accounts;
 mod active_revisions;
 pub mod at_most_once;
 pub mod authorization;
@@ -54,6 +55,12 @@ pub type Verdict = Result<(), String>;
 pub trait Invariant {
     /// The name in reports and in mutant headers. These names are released.
     fn name(&self) -> &'static str;
+
+    /// All names that it can report.
+    #[cfg(test)]
+    fn names(&self) -> Vec<&'static str> {
+        vec![self.name()]
+    }
 
     /// Checks an event.
     ///
@@ -112,8 +119,9 @@ pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
         },
         Box::new(false_rejection::FalseRejection::new(plan)),
         Box::new(local_share::LocalShare::new(plan)),
-        Box::new(token_conservation::TokenConservation::default()),
+        Box::new(token_conservation::TokenConservation::new(plan)),
         Box::new(resource_bounds::ResourceBounds::new(plan)),
+        Box::new(accounts::Accounts::new(plan)),
     ]
 }
 
@@ -125,7 +133,7 @@ mod tests {
     fn the_manual_lists_every_invariant() {
         let manual = include_str!("../../docs/simulator/invariants.md");
         let mut plan = Plan::draw(0, None, 9_000, &[]);
-        let mut names: Vec<&str> = all(&plan).iter().map(|invariant| invariant.name()).collect();
+        let mut names: Vec<&str> = all(&plan).iter().flat_map(|invariant| invariant.names()).collect();
         let node = crate::faults::WhichNode::Leader;
         let kind = crate::faults::FaultKind::ClockRunaway { node, ppm: 300_000 };
         plan.faults.push(crate::faults::Fault { at_ms: 0, for_ms: 0, kind });

@@ -6,7 +6,7 @@
 //! plan               the input of a run: setup, faults and expectations, from a file or a seed
 //! setup              nodes, network, disks, gateway configurations and clients of a plan
 //! faults             fault kinds, their syntax and their generation
-//! revision           a gateway configuration, and the access and charges that it implies
+//! revision           a gateway configuration, and the access, charges and costs that it implies
 //! machine            simulated processes, clocks, disks and network
 //! simulated_cluster  nodes, upstreams, clients and an operator, stepped by the millisecond
 //! history            the events of a run

@@ -20,8 +20,8 @@ use read::read;
 use crate::error::{FileError, PlanError};
 use crate::faults::{self, Fault, FaultKind};
 use crate::plan::expectation::Expectation;
-use crate::setup::Setup;
 use crate::setup::client::ClientPlan;
+use crate::setup::{DEFAULT_START, Setup};
 use yaml::{block, list, word};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,6 +97,9 @@ impl Plan {
             _ => true,
         };
         let kinds: Vec<&str> = kinds.iter().copied().filter(possible).collect();
+        if setup.has_accounts() {
+            return faults::with_accounts(seed, setup, until_ms, &kinds);
+        }
         let mut faults = faults::draw(seed, setup.nodes, until_ms, &kinds, &setup.upstreams());
         // A local share is only used by a node that is isolated for a long time, which rarely happens by
         // chance.
@@ -124,7 +127,6 @@ impl Plan {
     /// The complete plan as YAML.
     pub fn text(&self) -> String {
         let Self { seed, for_ms, calm_ms, setup, faults, expect } = self;
-        let range = |(low, high): (u64, u64)| format!("{} to {}", duration::show(low), duration::show(high));
         let mut text = format!(
             "seed: {seed}\nfor: {}\ncalm: {}\nnodes: {}\nnetwork: {{delay: {}}}\ndisk: {{sync: {}}}\n\
              snapshot_after_entries: {}\n",
@@ -135,6 +137,9 @@ impl Plan {
             range(setup.sync_ms),
             setup.snapshot_after,
         );
+        if setup.start != DEFAULT_START {
+            text += &format!("start: {}\n", word(&setup.start.to_string()));
+        }
         list(&mut text, "faults", faults.iter().map(ToString::to_string));
         list(&mut text, "traffic", setup.clients.iter().map(client));
         list(&mut text, "expect", expect.iter().map(Expectation::yaml));
@@ -143,12 +148,39 @@ impl Plan {
     }
 }
 
+fn range((low, high): (u64, u64)) -> String {
+    format!("{} to {}", duration::show(low), duration::show(high))
+}
+
 fn client(client: &ClientPlan) -> String {
-    let ClientPlan { route, tenant, client, rate, at_once, spread, method, token, protocol } = client;
+    let ClientPlan {
+        route,
+        tenant,
+        client,
+        rate,
+        at_once,
+        spread,
+        method,
+        token,
+        protocol,
+        tenants,
+        responses,
+    } = client;
+    let mut optional = String::new();
+    if *tenants > 1 {
+        optional += &format!(", tenants: {tenants}");
+    }
+    if responses.time_ms != (0, 0) {
+        optional += &format!(", response_time: {}", range(responses.time_ms));
+    }
+    if !responses.failures.is_empty() {
+        let words: Vec<&str> = responses.failures.iter().map(|failure| failure.word()).collect();
+        optional += &format!(", failures: [{}]", words.join(", "));
+    }
     let client = client.as_ref().map(|client| format!(", client: {}", word(client))).unwrap_or_default();
     format!(
         "{{route: {}, tenant: {}{client}, rate: {rate}, at_once: {at_once}, spread: {spread}, method: {}, token: {}, \
-         protocol: {}}}",
+         protocol: {}{optional}}}",
         word(route),
         word(tenant),
         word(method),
@@ -162,6 +194,7 @@ mod tests {
     use super::*;
     use crate::faults::NAMES;
     use crate::revision::Revision;
+    use crate::setup::Workload;
 
     #[test]
     fn plans_round_trip() {
@@ -170,6 +203,28 @@ mod tests {
             let text = plan.text();
             let read = Plan::parse(&text).unwrap_or_else(|error| panic!("{error}\n{text}"));
             assert_eq!(read, plan);
+        }
+    }
+
+    #[test]
+    fn plans_with_accounts_round_trip() {
+        for seed in 0..100 {
+            let flags = Flags { seed: Some(seed), workload: Some(Workload::Accounts), ..Flags::default() };
+            let plan = Plan::of(&flags).expect("a generated plan is valid");
+            assert!(plan.setup.has_accounts());
+            let text = plan.text();
+            assert_eq!(Plan::parse(&text).unwrap_or_else(|error| panic!("{error}\n{text}")), plan);
+        }
+    }
+
+    #[test]
+    fn a_plan_file_has_no_accounts_unless_it_selects_them() {
+        for seed in 0..20 {
+            let has_accounts = |rest: &str| {
+                let plan = Plan::parse(&format!("{{seed: {seed}{rest}}}")).expect("a valid plan");
+                plan.setup.has_accounts()
+            };
+            assert!(!has_accounts("") && has_accounts(", workload: accounts"));
         }
     }
 

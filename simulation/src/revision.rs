@@ -12,6 +12,7 @@
 
 pub mod access;
 pub mod bucket;
+pub mod costs;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -19,12 +20,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::action::{Action, Partition, Scheme};
+use config::cost::Cost;
 use config::diagnostic::{Checked, Diagnostic, Severity, render};
 use config::gateway::GatewayConfiguration;
 use config::identity::{Algorithm, Issuer, Key, KeyMaterial, SecretSource};
 use config::ids::{QuotaName, TenantId};
+use config::meter::Api;
 use config::path::{Path, Segment};
-use config::quota::{KeyPart, Limit, Quota};
+use config::quota::{KeyPart, Limit, LimitValue, Mode, Quota, QuotaKind, Tenant};
 use config::reader::{Expected, nearest};
 use config::route::{Condition, Route};
 use config::upstream::Endpoint;
@@ -44,6 +47,8 @@ pub struct Revision {
     pub document: GatewayConfiguration,
     /// Maps a request to the index of its route.
     table: Arc<Table<usize>>,
+    /// See [`Revision::is_plain`].
+    plain: Arc<BTreeSet<String>>,
 }
 
 /// A change on trial: the response of a route that is added to every configuration and that no client uses.
@@ -106,7 +111,8 @@ impl Revision {
                 }
                 let routes = value.routes.iter().enumerate();
                 let table = Arc::new(Table::new(routes.map(|(place, route)| (route, place))));
-                Ok(Self { text, document: value, table })
+                let plain = Arc::new(plain_quotas(&value));
+                Ok(Self { text, document: value, table, plain })
             }
             Err(diagnostics) => Err(InvalidFile::new(name, &text, diagnostics)),
         }
@@ -122,24 +128,53 @@ impl Revision {
         self.document.quotas.iter().find(|quota| quota.name.as_str() == name)
     }
 
+    /// Whether a quota is an enforced rate limit whose costs are all fixed and never refunded. Other quotas are
+    /// checked by [`crate::invariant::accounts`].
+    pub fn is_plain(&self, quota: &str) -> bool {
+        self.plain.contains(quota)
+    }
+
+    pub fn plain_quotas(&self) -> impl Iterator<Item = &Quota> {
+        self.document.quotas.iter().filter(|quota| self.is_plain(quota.name.as_str()))
+    }
+
+    /// Whether a route has only plain quotas, and no meter.
+    pub fn is_plain_route(&self, route: &Route) -> bool {
+        route.meter.is_none() && route.charges.iter().all(|charge| self.is_plain(charge.quota.as_str()))
+    }
+
+    /// Whether it has a calendar quota or a concurrency limit.
+    pub fn has_accounts(&self) -> bool {
+        self.document.quotas.iter().any(|quota| quota.kind() != QuotaKind::Rate)
+    }
+
+    pub fn tenant(&self, id: &str) -> Option<&Tenant> {
+        let id = TenantId::parse(id).ok()?;
+        let tenants = &self.document.tenants;
+        Some(&tenants[tenants.binary_search_by(|it| it.id.cmp(&id)).ok()?])
+    }
+
     /// A tenant's effective limit: its own, else its plan's, else the quota's. A quota that is not keyed by
     /// tenant always has its own limit. `None` if there is no such quota.
-    pub fn limit(&self, quota: &str, tenant: &str) -> Option<Limit> {
+    pub fn limit_value(&self, quota: &str, tenant: &str) -> Option<LimitValue> {
         let general = self.quota(quota)?;
         if !general.key.contains(&KeyPart::Tenant) {
-            return general.limit.rate();
+            return Some(general.limit);
         }
         let name: &QuotaName = &general.name;
-        let own = TenantId::parse(tenant).ok().and_then(|id| {
-            let tenants = &self.document.tenants;
-            let tenant = &tenants[tenants.binary_search_by(|it| it.id.cmp(&id)).ok()?];
+        let own = self.tenant(tenant).and_then(|tenant| {
             let plan = || {
                 let plans = &self.document.plans;
                 plans.iter().find(|plan| Some(&plan.name) == tenant.plan.as_ref())?.limits.get(name)
             };
             tenant.limits.get(name).or_else(plan).copied()
         });
-        own.unwrap_or(general.limit).rate()
+        Some(own.unwrap_or(general.limit))
+    }
+
+    /// [`Revision::limit_value`] of a rate limit.
+    pub fn limit(&self, quota: &str, tenant: &str) -> Option<Limit> {
+        self.limit_value(quota, tenant)?.rate()
     }
 
     /// The limits of every tenant that this revision or the previous one names, in the syntax of the
@@ -148,7 +183,9 @@ impl Revision {
     pub fn limits_by_tenant(&self, before: &Self) -> BTreeMap<String, Value> {
         let by_tenant = |revision: &Self| {
             let quotas = revision.document.quotas.iter().filter(|quota| quota.key.contains(&KeyPart::Tenant));
-            quotas.map(|quota| (quota.name.clone(), quota.key.clone())).collect::<Vec<_>>()
+            quotas
+                .map(|quota| (quota.name.clone(), (quota.key.clone(), quota.kind(), quota.unit)))
+                .collect::<Vec<_>>()
         };
         let quotas = by_tenant(self);
         if quotas.is_empty() || quotas != by_tenant(before) {
@@ -156,9 +193,14 @@ impl Revision {
         }
         let named = self.document.tenants.iter().chain(&before.document.tenants);
         let limits = |tenant: &str| {
-            let limit =
-                |quota: &QuotaName| Some((quota.to_string(), self.limit(quota.as_str(), tenant)?.to_json()));
-            json!({ "limits": quotas.iter().filter_map(|(quota, _)| limit(quota)).collect::<Map<_, _>>() })
+            let limit = |quota: &QuotaName| {
+                Some((quota.to_string(), self.limit_value(quota.as_str(), tenant)?.to_json()))
+            };
+            let limits: Map<_, _> = quotas.iter().filter_map(|(quota, _)| limit(quota)).collect();
+            match self.tenant(tenant).and_then(|tenant| tenant.billing_anchor) {
+                Some(anchor) => json!({ "limits": limits, "billing_anchor": anchor.to_string() }),
+                None => json!({ "limits": limits }),
+            }
         };
         named.map(|tenant| (tenant.id.to_string(), limits(tenant.id.as_str()))).collect()
     }
@@ -196,12 +238,14 @@ impl Revision {
             return Some(Err(Expected { expected: wanted, help: None }));
         }
         let hosts = strs(&it.hosts, &HOSTS);
-        let methods = strs(&it.methods, &METHODS);
+        let inference = self.inference_path(held);
+        let methods = strs(&it.methods, if inference.is_some() { &["POST"] } else { &METHODS });
+        let inference = inference.as_deref().unwrap_or_default();
         let methods = method.map_or(methods.clone(), |method| vec![method]);
         let all = methods.iter().flat_map(|method| {
             let below = hosts
                 .iter()
-                .flat_map(move |host| LAST_SEGMENTS.map(move |last| (host, path(&it.path, last))));
+                .flat_map(move |host| LAST_SEGMENTS.map(move |last| (host, path(&it.path, last, inference))));
             below.map(move |(host, path)| Target {
                 route: route.to_owned(),
                 method: (*method).to_owned(),
@@ -222,6 +266,17 @@ impl Revision {
         }))
     }
 
+    /// How the paths end that a route's meter accepts. `None` if it accepts any.
+    fn inference_path(&self, route: &Route) -> Option<String> {
+        Some(match route.meter.as_ref()?.api? {
+            Api::OpenaiChat => "/chat/completions".to_owned(),
+            Api::OpenaiResponses => "/responses".to_owned(),
+            Api::OpenaiEmbeddings => "/embeddings".to_owned(),
+            Api::Anthropic => "/messages".to_owned(),
+            Api::Gemini => format!("/models/{}:generateContent", self.first_model(route)?.name),
+        })
+    }
+
     /// The configuration that the operator applies.
     ///
     /// - `upstreams`: the upstream names of all revisions, in host order.
@@ -231,6 +286,8 @@ impl Revision {
         for upstream in &mut document.upstreams {
             // Simulated upstreams speak plaintext.
             upstream.tls = None;
+            // Simulated nodes have no provider's API key.
+            upstream.credential = None;
             let index = upstreams.iter().position(|name| name == upstream.name.as_str());
             let host = upstream_host(index.expect("every revision's upstreams are among them"));
             for (number, endpoint) in (0..).zip(&mut upstream.endpoints) {
@@ -278,11 +335,24 @@ pub fn kids(issuer: &Issuer) -> Vec<String> {
     own.chain(issuer.has_published_keys().then(|| issuer.name.to_string())).collect()
 }
 
-/// A path that matches, with `last` wherever any segment would do.
-fn path(path: &Path, last: u8) -> String {
+/// The names of the quotas for which [`Revision::is_plain`] holds.
+fn plain_quotas(document: &GatewayConfiguration) -> BTreeSet<String> {
+    let is_settled = |name: &QuotaName| {
+        document.routes.iter().any(|route| {
+            let mut charges = route.charges.iter().filter(|charge| charge.quota == *name);
+            charges.any(|charge| !matches!(charge.cost, Cost::Fixed(_)) || route.refund_on.is_some())
+        })
+    };
+    let rates =
+        document.quotas.iter().filter(|quota| quota.kind() == QuotaKind::Rate && quota.mode == Mode::Enforce);
+    rates.filter(|quota| !is_settled(&quota.name)).map(|quota| quota.name.to_string()).collect()
+}
+
+/// A path that matches, with `last` wherever any segment would do. A prefix is followed by `suffix`.
+fn path(path: &Path, last: u8, suffix: &str) -> String {
     match path {
         Path::Exact(text) => text.clone(),
-        Path::Prefix(_) | Path::Regex(_) => format!("{}/{last}", path.text().trim_end_matches('/')),
+        Path::Prefix(_) | Path::Regex(_) => format!("{}/{last}{suffix}", path.text().trim_end_matches('/')),
         Path::Template(template) => {
             let segment = |segment| match segment {
                 Segment::Literal(literal) => format!("/{literal}"),

@@ -1,16 +1,19 @@
 //! Everything about a run except its faults: nodes, network, disks, gateway configurations and clients.
 //! Generated from the seed, unless a plan overrides it.
 
+mod accounts;
 mod changing_access;
 mod changing_limits;
 pub mod client;
 mod mixed_costs;
 mod quotas;
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use config::identity::Issuer;
-use config::quota::OnQuorumLoss;
+use config::quota::{KeyPart, OnQuorumLoss};
+use jiff::Timestamp;
 
 use changing_access::ChangingAccess;
 use changing_limits::ChangingLimits;
@@ -18,12 +21,35 @@ use mixed_costs::MixedCosts;
 use quotas::Quotas;
 
 use crate::history::request::{Protocol, Token};
+use crate::machine::libc_overrides::EPOCH_UNIX_S;
 use crate::machine::random::Random;
 use crate::revision::{self, Revision};
-use crate::setup::client::{ClientPlan, Spread, every};
+use crate::setup::client::{ClientPlan, ResponsePlan, Spread, every};
 
 /// Leaves room for the clients that faults start.
 pub const CLIENTS_MAX: usize = 150;
+
+/// The wall clock at the start of a run, unless its plan sets another.
+pub const DEFAULT_START: Timestamp = Timestamp::constant(EPOCH_UNIX_S as i64, 0);
+
+/// The kind of gateway configuration and clients that a seed generates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Workload {
+    /// Token buckets, authentication and routing.
+    RateLimits,
+    /// Calendar quotas, budgets, concurrency limits and late costs.
+    Accounts,
+}
+
+impl Workload {
+    /// The names in plan files.
+    pub const WORDS: [(&str, Self); 2] = [("rate-limits", Self::RateLimits), ("accounts", Self::Accounts)];
+
+    /// The workload of a seed whose plan is generated entirely.
+    pub fn of_seed(seed: u64) -> Self {
+        if Random::new(seed, "workload").one_in(3) { Self::Accounts } else { Self::RateLimits }
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setup {
@@ -35,6 +61,8 @@ pub struct Setup {
     pub sync_ms: (u64, u64),
     /// A node makes a snapshot after this many log entries.
     pub snapshot_after: u64,
+    /// The wall clock of every machine when the nodes start.
+    pub start: Timestamp,
     /// The revisions of the gateway configuration, at least one. The first is active when the clients start.
     pub gateway: Vec<Revision>,
     pub clients: Vec<ClientPlan>,
@@ -48,11 +76,8 @@ impl Setup {
     /// Generates the setup of a seed, including the number of nodes if `nodes` is `None`.
     pub fn draw(seed: u64, nodes: Option<u8>) -> Self {
         let mut random = Random::new(seed, "scene");
-        let drawn = *random.pick(&[3, 3, 3, 3, 4, 5, 1, 2]);
-        let nodes = nodes.unwrap_or(drawn);
-        let delay_ms = *random.pick(&[(1, 1), (1, 2), (1, 4), (2, 12)]);
-        let sync_ms = *random.pick(&[(0, 1), (1, 4), (2, 9), (4, 40)]);
-        let snapshot_after = *random.pick(&[30, 100, 300, 20_000]);
+        let machines = Self::machines(nodes, &mut random);
+        let nodes = machines.nodes;
         let (mut limits, mut clients): (Vec<Vec<String>>, Vec<ClientPlan>) =
             (0..CLIENTS_DRAWN).map(|_| client(nodes, &mut random)).unzip();
         // The first client stays far below its limit, so it must never be rejected while there are no faults.
@@ -67,6 +92,8 @@ impl Setup {
             method: "GET".to_owned(),
             token: Token::Good,
             protocol: Protocol::Http1,
+            tenants: 1,
+            responses: ResponsePlan::default(),
         };
         let rate = *random.pick(&[5, 10]);
         let burst = *random.pick(&[10, 20]);
@@ -99,7 +126,49 @@ impl Setup {
             document(revision, &limits, &quotas, &changing, &mixed, &monthly[revision])
         });
         let gateway = gateway.collect();
-        Self { nodes, delay_ms, sync_ms, snapshot_after, gateway, clients }
+        Self { gateway, clients, ..machines }
+    }
+
+    /// Like [`Setup::draw`], for [`Workload::Accounts`].
+    pub fn draw_accounts(seed: u64, nodes: Option<u8>) -> Self {
+        accounts::draw(seed, Self::machines(nodes, &mut Random::new(seed, "scene")))
+    }
+
+    /// Nodes, network and disks, without a gateway configuration and clients.
+    fn machines(nodes: Option<u8>, random: &mut Random) -> Self {
+        let drawn = *random.pick(&[3, 3, 3, 3, 4, 5, 1, 2]);
+        Self {
+            nodes: nodes.unwrap_or(drawn),
+            delay_ms: *random.pick(&[(1, 1), (1, 2), (1, 4), (2, 12)]),
+            sync_ms: *random.pick(&[(0, 1), (1, 4), (2, 9), (4, 40)]),
+            snapshot_after: *random.pick(&[30, 100, 300, 20_000]),
+            start: DEFAULT_START,
+            gateway: Vec::new(),
+            clients: Vec::new(),
+        }
+    }
+
+    /// Whether any revision has a calendar quota or a concurrency limit.
+    pub fn has_accounts(&self) -> bool {
+        self.gateway.iter().any(Revision::has_accounts)
+    }
+
+    /// Whether [`Revision::is_plain`] holds for all quotas.
+    pub fn has_only_plain_quotas(&self) -> bool {
+        self.gateway.iter().all(|revision| revision.plain_quotas().count() == revision.document.quotas.len())
+    }
+
+    /// Without faults, a node's usage is in every replica this long after a request has ended. A node reports
+    /// within a second.
+    pub fn report_ms(&self) -> u64 {
+        2_000 + 8 * (self.delay_ms.1 + self.sync_ms.1)
+    }
+
+    /// The names of calendar quotas that are keyed by tenant alone.
+    pub fn tenant_budgets(&self) -> BTreeSet<String> {
+        let quotas = self.gateway.iter().flat_map(|revision| &revision.document.quotas);
+        let budgets = quotas.filter(|quota| quota.period.is_some() && quota.key == [KeyPart::Tenant]);
+        budgets.map(|quota| quota.name.to_string()).collect()
     }
 
     /// Whether any quota uses a local share during quorum loss.
@@ -188,6 +257,8 @@ fn client(nodes: u8, random: &mut Random) -> (Vec<String>, ClientPlan) {
             Token::Expired,
         ]),
         protocol: *random.pick(&[Protocol::Http1, Protocol::Http2]),
+        tenants: 1,
+        responses: ResponsePlan::default(),
     };
     (limits, client)
 }
@@ -227,6 +298,8 @@ fn steady_and_bursty(burst: u64) -> [ClientPlan; 2] {
         method: "GET".to_owned(),
         token: Token::None,
         protocol: Protocol::Http1,
+        tenants: 1,
+        responses: ResponsePlan::default(),
     };
     let at_once = 2 * burst;
     let bursty =

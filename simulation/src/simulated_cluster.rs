@@ -1,16 +1,19 @@
 //! The simulated cluster: steps nodes, upstreams, clients and an operator one millisecond at a time, and
 //! injects the faults of a plan.
 
+mod billing;
 mod bodies;
 mod clients;
 mod faults;
 mod http;
 mod majority;
 mod members;
+mod metered;
 mod non_member;
 mod operator;
 mod provider;
 mod reinit;
+mod scripts;
 mod trials;
 mod upstream;
 
@@ -21,6 +24,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster::fatal::Fatal;
+use cluster::hooks;
 use config::node::NodeFile;
 use tokio::sync::{mpsc, watch};
 
@@ -39,14 +43,17 @@ use crate::machine::network::Network;
 use crate::machine::random::Random;
 use crate::machine::world::world;
 use crate::plan::Plan;
+use crate::revision::costs::CostSources;
 use crate::revision::{self, access};
-use crate::setup::client::{ClientPlan, Spread, every};
+use crate::setup::DEFAULT_START;
+use crate::setup::client::{ClientPlan, ResponsePlan, Spread, every};
 use clients::{Behaviour, Kind, NewClient, REQUEST_TIMEOUT, Shared};
 use faults::ActiveFaults;
 use http::SECRET;
 use members::Members;
 use operator::Operator;
 use provider::{Provider, ProviderKeys};
+use scripts::Scripts;
 use upstream::{Upstream, UpstreamFaults};
 
 /// The deadline for bootstrapping the cluster.
@@ -61,6 +68,10 @@ const FOLDER: &str = "/etc";
 const MAJORITIES_EVERY_MS: u64 = 10;
 /// A node that has changed its version has restarted and contacted the leader by then.
 const UPGRADE_EVERY_MS: u64 = 4_000;
+/// Connections that a fault silenced have been replaced this long after the recovery.
+const SETTLE_MS: u64 = 5_000;
+/// The panic point in a node's account actor.
+const ACCOUNT_ACTOR: &str = "accounts";
 /// A process that exited by itself is restarted after this delay, as a service manager would do.
 const RESTART_MS: u64 = 500;
 
@@ -73,6 +84,8 @@ pub enum Aborted {
     NotFormed,
     #[error("not every node is ready {CONVERGE_MS_MAX} ms after the last fault")]
     NotConverged,
+    #[error("no node could list the usage {CONVERGE_MS_MAX} ms after the traffic ended")]
+    NotAudited,
     #[error("an invariant was violated")]
     Violation,
 }
@@ -100,6 +113,8 @@ pub struct SimulatedCluster {
     majority: usize,
     /// Nodes that cannot reach a majority.
     alone: BTreeSet<HostNumber>,
+    /// The last [`Event::WallClocks`], or `None` if the plan has no accounts.
+    wall_minutes: Option<Vec<i64>>,
     /// The faults of each upstream, in the order of the upstreams' hosts.
     upstream_faults: Vec<(String, Arc<Mutex<UpstreamFaults>>)>,
     provider_faults: Arc<Mutex<Vec<ProviderFault>>>,
@@ -122,7 +137,11 @@ impl SimulatedCluster {
         let nodes: Vec<HostNumber> = (1..=NODES_MAX).collect();
         let upstreams = setup.upstreams();
         let others = (0..upstreams.len()).map(upstream_host).chain([PROVIDER, OPERATOR, CLIENTS]);
-        let hosts = nodes.iter().copied().chain(others).map(|number| (number, Host::new(number, seed)));
+        let hosts = nodes.iter().copied().chain(others).map(|number| {
+            let host = Host::new(number, seed);
+            host.clock().jump_wall(setup.start.as_millisecond() - DEFAULT_START.as_millisecond());
+            (number, host)
+        });
         let disk = |number: &HostNumber| {
             let disk = SimDisk::new(Random::new(seed, &format!("disk {number}")), setup.sync_ms);
             disk.put(&secret_file(), SECRET);
@@ -134,6 +153,9 @@ impl SimulatedCluster {
             next_number: Arc::new(AtomicU64::new(0)),
             members: members.clone(),
             provider_keys: ProviderKeys::default(),
+            scripts: Scripts::default(),
+            seed,
+            start: setup.start,
             stop: Arc::new(AtomicBool::new(false)),
         };
         let operator = Operator {
@@ -143,11 +165,14 @@ impl SimulatedCluster {
             founders,
             members,
             orders: Arc::default(),
+            adjustments: Arc::default(),
             wiped: watch::Sender::default(),
             trials: Arc::default(),
             formed: Arc::default(),
             calm: Arc::default(),
             converged: Arc::default(),
+            audit_due: Arc::default(),
+            audited: Arc::default(),
         };
         Self {
             now: 0,
@@ -166,6 +191,7 @@ impl SimulatedCluster {
             // Of the fewest members that the plan leaves.
             majority: usize::try_from(plan.members_min() / 2 + 1).expect("a cluster is small"),
             alone: BTreeSet::new(),
+            wall_minutes: setup.has_accounts().then(Vec::new),
             upstream_faults: upstreams.into_iter().map(|name| (name, Arc::default())).collect(),
             provider_faults: Arc::default(),
             shared,
@@ -213,6 +239,7 @@ impl SimulatedCluster {
         self.start_clients();
         let calm_from = begun + (self.plan.for_ms - self.plan.calm_ms) * MS_NS;
         let ends = begun + self.plan.for_ms * MS_NS;
+        let settle_ms = if self.plan.faults.is_empty() { 0 } else { SETTLE_MS };
         let mut faults = std::mem::take(&mut self.plan.faults).into_iter().peekable();
         while self.now < calm_from {
             while let Some(fault) = faults.next_if(|next| begun + next.at_ms * MS_NS <= self.now) {
@@ -225,10 +252,14 @@ impl SimulatedCluster {
         self.operator.calm.store(true, Ordering::Relaxed);
         let converged = self.operator.converged.clone();
         let calm_since = self.now;
-        while self.now < ends || !converged.load(Ordering::Relaxed) {
-            if !converged.load(Ordering::Relaxed) && self.now > calm_since + CONVERGE_MS_MAX * MS_NS {
+        while !converged.load(Ordering::Relaxed) {
+            if self.now > calm_since + CONVERGE_MS_MAX * MS_NS {
                 return Err(Aborted::NotConverged);
             }
+            self.step(&mut each)?;
+        }
+        let settled = self.now + settle_ms * MS_NS;
+        while self.now < ends {
             self.step(&mut each)?;
         }
         self.shared.stop.store(true, Ordering::Relaxed);
@@ -237,6 +268,26 @@ impl SimulatedCluster {
         let last = self.now + (timeout_ms + 1_000) * MS_NS;
         while self.now < last && self.hosts[&CLIENTS].is_up() {
             self.step(&mut each)?;
+        }
+        if self.plan.setup.has_accounts() {
+            self.audit(settled, &mut each)?;
+        }
+        Ok(())
+    }
+
+    /// Waits until nodes have reported all usage, and until the operator has read it.
+    fn audit(
+        &mut self,
+        not_before: TrueNs,
+        each: &mut impl FnMut(&Recorder, TrueNs) -> Result<(), Aborted>,
+    ) -> Result<(), Aborted> {
+        let due = not_before.max(self.now + self.plan.setup.report_ms() * MS_NS);
+        while !self.operator.audited.load(Ordering::Relaxed) {
+            if self.now > due + CONVERGE_MS_MAX * MS_NS {
+                return Err(Aborted::NotAudited);
+            }
+            self.operator.audit_due.store(self.now > due, Ordering::Relaxed);
+            self.step(each)?;
         }
         Ok(())
     }
@@ -258,7 +309,16 @@ impl SimulatedCluster {
         for number in numbers {
             recorder::now_runs(number, self.now);
             let host = self.hosts.get_mut(&number).expect("a host that was listed");
+            // All simulated nodes share the panic points, so one is armed only while its node runs.
+            let is_armed = self.faults.panics.contains(&number);
+            if is_armed {
+                hooks::arm(ACCOUNT_ACTOR.to_owned(), 1);
+            }
             let ended = host.run_until(self.now)?;
+            if is_armed && hooks::disarm(ACCOUNT_ACTOR) == 0 {
+                self.faults.panics.remove(&number);
+                self.recorder.record(Event::AccountActorPanicked { host: number });
+            }
             if self.disks.get(&number).is_some_and(SimDisk::is_cut) {
                 // The machine lost power first, so the process's result does not count.
                 self.power_was_cut(number);
@@ -269,8 +329,20 @@ impl SimulatedCluster {
         recorder::now_runs(0, self.now);
         if (self.now / MS_NS).is_multiple_of(MAJORITIES_EVERY_MS) {
             self.record_majorities();
+            self.record_wall_clocks();
         }
         each(&self.recorder, self.now)
+    }
+
+    fn record_wall_clocks(&mut self) {
+        let Some(recorded) = &mut self.wall_minutes else { return };
+        let nodes = self.hosts.range(..=NODES_MAX).map(|(_, host)| host).filter(|host| host.processes() > 0);
+        let minutes: Vec<i64> =
+            nodes.map(|host| (host.clock().wall_ns() / (60_000 * MS_NS)).cast_signed()).collect();
+        if minutes != *recorded {
+            recorded.clone_from(&minutes);
+            self.recorder.record(Event::WallClocks { minutes });
+        }
     }
 
     fn process_ended(&mut self, number: HostNumber, ended: Result<(), Fatal>) {
@@ -279,7 +351,7 @@ impl SimulatedCluster {
         // A setup error, such as the data directory of a removed member, would recur after a restart.
         let is_permanent = matches!(ended, Err(Fatal::Setup(_)));
         let (why, bug) = match ended {
-            Ok(()) => ("told to stop".to_owned(), false),
+            Ok(()) => (Event::GRACEFUL_EXIT.to_owned(), false),
             // A member must be able to restart from whatever a power cut left on its disk.
             Err(why) => {
                 let is_unexpected = is_permanent && !self.faults.may_leave(number);
@@ -352,7 +424,7 @@ impl SimulatedCluster {
         let clocks: BTreeMap<_, _> =
             self.disks.keys().map(|number| (*number, self.hosts[number].clock().clone())).collect();
         let revisions = &self.plan.setup.gateway;
-        let quotas = revisions.iter().flat_map(|revision| &revision.document.quotas);
+        let quotas = revisions.iter().flat_map(|revision| revision.plain_quotas());
         let screens = quotas.filter(|quota| quota.is_pre_auth()).map(|quota| quota.name.to_string());
         let screens: Arc<BTreeSet<String>> = Arc::new(screens.collect());
         for (index, (name, faults)) in self.upstream_faults.iter().enumerate() {
@@ -367,6 +439,8 @@ impl SimulatedCluster {
                 screens: screens.clone(),
                 network: self.network.clone(),
                 recorder: self.recorder.clone(),
+                scripts: self.shared.scripts.clone(),
+                records_exchanges: !self.plan.setup.has_only_plain_quotas(),
                 turns: Arc::default(),
                 faults: faults.clone(),
                 clocks: clocks.clone(),
@@ -404,6 +478,9 @@ impl SimulatedCluster {
             protocol: client.protocol,
             is_idempotency_route: route.idempotency_keys.is_some(),
             kind: Kind::Normal,
+            tenants: client.tenants,
+            responses: client.responses.clone(),
+            costs: CostSources::of(&self.plan.setup.gateway, &client.route),
         }
     }
 
@@ -438,6 +515,8 @@ impl SimulatedCluster {
             method,
             token: Token::Good,
             protocol: if number.is_multiple_of(2) { Protocol::Http1 } else { Protocol::Http2 },
+            tenants: 1,
+            responses: ResponsePlan::default(),
         });
         let stop = Arc::new(AtomicBool::new(false));
         let clients: Vec<ClientPlan> = clients.collect();

@@ -12,6 +12,7 @@ use crate::plan::Plan;
 use crate::revision::Revision;
 use crate::run::process;
 use crate::run::report::{Files, Report};
+use crate::setup::Workload;
 
 /// Builds and runs a simulation from gateway configurations, faults, expectations, and a seed for everything
 /// else.
@@ -33,6 +34,7 @@ pub struct Simulation {
     pub(crate) seed: Option<u64>,
     pub(crate) nodes: Option<u8>,
     pub(crate) for_ms: Option<u64>,
+    pub(crate) workload: Option<Workload>,
     /// The enabled fault kinds. `None` enables all.
     pub(crate) kinds: Option<Vec<&'static str>>,
     pub(crate) report: Option<PathBuf>,
@@ -120,7 +122,15 @@ impl Simulation {
         }
         let kinds = self.kinds.clone().unwrap_or_else(|| faults::NAMES.to_vec());
         let expect = self.expect.as_ref().map(read).transpose()?;
-        let flags = Flags { seed: None, nodes: self.nodes, for_ms: self.for_ms, kinds, gateway, expect };
+        let flags = Flags {
+            seed: None,
+            nodes: self.nodes,
+            for_ms: self.for_ms,
+            workload: self.workload,
+            kinds,
+            gateway,
+            expect,
+        };
         Ok(PlanSource { flags, file: self.faults.clone() })
     }
 }
@@ -133,7 +143,10 @@ pub(crate) struct PlanSource {
 
 impl PlanSource {
     pub(crate) fn plan(&self, seed: Option<u64>) -> Result<Plan, PlanError> {
-        let flags = Flags { seed, ..self.flags.clone() };
+        let is_generated =
+            self.file.is_none() && self.flags.gateway.is_empty() && self.flags.expect.is_none();
+        let workload = self.flags.workload.or(is_generated.then(|| Workload::of_seed(seed.unwrap_or(0))));
+        let flags = Flags { seed, workload, ..self.flags.clone() };
         self.file.as_ref().map_or_else(|| Plan::of(&flags), |file| Plan::read_with(file, &flags))
     }
 }

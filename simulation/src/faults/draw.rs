@@ -1,6 +1,6 @@
 //! Generates the faults of a run from its seed: a few kinds, each several times.
 
-use crate::faults::kind::{Fault, FaultKind, ProviderFault, Unsynced, UpstreamFault, WhichNode};
+use crate::faults::kind::{Fault, FaultKind, OF_ACCOUNTS, ProviderFault, Unsynced, UpstreamFault, WhichNode};
 use crate::machine::random::Random;
 
 /// The largest rate error of a clock that quotas allow for: ε = 1/1000.
@@ -19,11 +19,11 @@ const KINDS_MAX: u64 = 7;
 ///
 /// - `upstreams`: the names of all upstreams, at least one.
 pub fn draw(seed: u64, nodes: u8, until_ms: u64, allowed: &[&str], upstreams: &[String]) -> Vec<Fault> {
-    if allowed.is_empty() || until_ms == 0 {
+    let mut kinds: Vec<&str> = allowed.iter().copied().filter(|kind| !OF_ACCOUNTS.contains(kind)).collect();
+    if kinds.is_empty() || until_ms == 0 {
         return Vec::new();
     }
     let mut random = Random::new(seed, "weather"); // Released seeds depend on this label.
-    let mut kinds = allowed.to_vec();
     random.shuffle(&mut kinds);
     kinds.truncate(usize::try_from(random.within(KINDS_MIN..=KINDS_MAX)).expect("a small number"));
     // Favour these: a paused node that holds tokens may spend them too late, and only a new revision revokes
@@ -190,7 +190,7 @@ fn one(name: &str, nodes: u8, upstreams: &[String], random: &mut Random) -> Faul
     }
 }
 
-fn which_node(nodes: u8, random: &mut Random) -> WhichNode {
+pub(super) fn which_node(nodes: u8, random: &mut Random) -> WhichNode {
     match random.within(0..=5) {
         0 => WhichNode::Leader,
         1 => WhichNode::Follower,
@@ -229,6 +229,7 @@ mod tests {
                 seen.insert(fault.kind.name());
             }
         }
+        assert!(OF_ACCOUNTS.iter().all(|kind| seen.insert(kind)), "they have their own generator");
         assert_eq!(seen, BTreeSet::from(NAMES));
     }
 

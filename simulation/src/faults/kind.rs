@@ -163,6 +163,12 @@ pub enum FaultKind {
     /// Cuts the power, and `times` more times while the node restarts: after a delay, or in the middle of a
     /// commit.
     CrashLoop { node: WhichNode, times: u64, within_ms: u64, unsynced: Unsynced },
+    /// The operator grants a tenant whole units of a calendar quota, and repeats the request with the same ID.
+    QuotaGrant { quota: String, tenant: String, amount: u64 },
+    /// The operator resets a tenant's calendar quota, and repeats the request with the same ID.
+    QuotaReset { quota: String, tenant: String },
+    /// The node's account actor panics.
+    AccountPanic { node: WhichNode },
 }
 
 /// One fault. It is written as a sentence, see [`sentence`](super::sentence).
@@ -204,6 +210,7 @@ impl FaultKind {
             | Self::Leave { node }
             | Self::Replace { node }
             | Self::Upgrade { node }
+            | Self::AccountPanic { node }
             | Self::Wipe { node } => match node {
                 WhichNode::Node(number) => vec![*number],
                 WhichNode::Leader | WhichNode::Holder | WhichNode::Follower => Vec::new(),
@@ -224,6 +231,8 @@ impl FaultKind {
             | Self::HangUps { .. }
             | Self::LongBodies { .. }
             | Self::Slowloris { .. }
+            | Self::QuotaGrant { .. }
+            | Self::QuotaReset { .. }
             | Self::NonMember { .. } => Vec::new(),
         }
     }
@@ -275,12 +284,15 @@ impl FaultKind {
             Self::NonMember { .. } => "non-member",
             Self::ClockRunaway { .. } => "clock-runaway",
             Self::CrashLoop { .. } => "crash-loop",
+            Self::QuotaGrant { .. } => "quota-grant",
+            Self::QuotaReset { .. } => "quota-reset",
+            Self::AccountPanic { .. } => "account-panic",
         }
     }
 }
 
 /// The names of all kinds.
-pub const NAMES: [&str; 44] = [
+pub const NAMES: [&str; 47] = [
     "kill",
     "power-cut",
     "cut-commit",
@@ -325,7 +337,13 @@ pub const NAMES: [&str; 44] = [
     "trial",
     "canary",
     "upgrade",
+    "quota-grant",
+    "quota-reset",
+    "account-panic",
 ];
+
+/// The kinds that are generated only for plans with accounts.
+pub const OF_ACCOUNTS: [&str; 3] = ["quota-grant", "quota-reset", "account-panic"];
 
 /// Released names of fault kinds, each with its current name.
 pub const ALIASES: [(&str, &str); 4] = [
@@ -341,7 +359,10 @@ pub fn current_name(name: &str) -> &str {
 }
 
 /// The names of kinds that have no duration.
-pub const MOMENTARY: [&str; 13] = [
+pub const MOMENTARY: [&str; 16] = [
+    "quota-grant",
+    "quota-reset",
+    "account-panic",
     "upgrade",
     "reset",
     "new-key",

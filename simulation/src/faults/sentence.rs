@@ -5,6 +5,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
+use config::ids::TenantId;
 use config::reader::{Expected, nearest};
 use config::units::{parse_size, show_size};
 
@@ -44,6 +45,9 @@ const PROVIDER_FAULTS: [(&str, ProviderFault); 5] = [
 /// A longer trial could outlast the run.
 const TRIAL_MS: RangeInclusive<u64> = 1_000..=10_000;
 
+/// In whole units. The largest still fits if the unit is a currency.
+const GRANT: RangeInclusive<u64> = 1..=1_000_000_000;
+
 /// A drift of 50% in either direction.
 const PPM_MAX: i64 = 500_000;
 
@@ -70,6 +74,8 @@ fn usage(name: &str) -> &'static str {
         }
         "crash-loop" => "NODE COUNT times within TIME, lost|kept|torn,",
         "trial" | "canary" => "of TIME (1s to 10s)",
+        "quota-grant" => "QUOTA TENANT COUNT",
+        "quota-reset" => "QUOTA TENANT",
         "provider" => "refuses|hangs|fails|garbage|forgets",
         "rolling-restart" | "new-key" | "revision" | "join" => "",
         _ => "NODE",
@@ -106,6 +112,8 @@ impl fmt::Display for Fault {
                 write!(f, " of {}", duration::show(*within_ms))?;
             }
             FaultKind::Provider { fault } => write!(f, " {}", word(&PROVIDER_FAULTS, *fault))?,
+            FaultKind::QuotaGrant { quota, tenant, amount } => write!(f, " {quota} {tenant} {amount}")?,
+            FaultKind::QuotaReset { quota, tenant } => write!(f, " {quota} {tenant}")?,
             FaultKind::Kill { node }
             | FaultKind::Stop { node }
             | FaultKind::Pause { node }
@@ -118,6 +126,7 @@ impl fmt::Display for Fault {
             | FaultKind::Leave { node }
             | FaultKind::Replace { node }
             | FaultKind::Upgrade { node }
+            | FaultKind::AccountPanic { node }
             | FaultKind::Wipe { node } => write!(f, " {node}")?,
             FaultKind::PowerCut { node, unsynced } => write!(f, " {node}, {},", word(&UNSYNCED, *unsynced))?,
             FaultKind::CutCommit { node, after_ops, unsynced } => {
@@ -254,6 +263,10 @@ impl<'a> Words<'a> {
         self.after("of", Self::time).filter(|ms| TRIAL_MS.contains(ms))
     }
 
+    fn tenant(&mut self) -> Option<String> {
+        TenantId::parse(self.next()?).ok().map(|id| id.to_string())
+    }
+
     fn one_of<T: Copy>(&mut self, all: &[(&str, T)]) -> Option<T> {
         let found = self.next()?;
         all.iter().find(|(word, _)| *word == found).map(|(_, value)| *value)
@@ -355,6 +368,13 @@ impl<'a> Words<'a> {
             "slowloris" => FaultKind::Slowloris { every_ms: self.after("every", Self::time)? },
             "revoke" => FaultKind::Revoke { every_ms: self.after("every", Self::time)? },
             "non-member" => FaultKind::NonMember { every_ms: self.after("every", Self::time)? },
+            "quota-grant" => FaultKind::QuotaGrant {
+                quota: self.next()?.to_owned(),
+                tenant: self.tenant()?,
+                amount: self.next()?.parse().ok().filter(|amount| GRANT.contains(amount))?,
+            },
+            "quota-reset" => FaultKind::QuotaReset { quota: self.next()?.to_owned(), tenant: self.tenant()? },
+            "account-panic" => FaultKind::AccountPanic { node: self.which_node()? },
             _ => return None,
         })
     }
@@ -386,6 +406,7 @@ mod tests {
                 kinds.insert(fault.kind.name());
             }
         }
+        kinds.extend(super::super::kind::OF_ACCOUNTS);
         assert_eq!(kinds, BTreeSet::from(NAMES));
     }
 
@@ -405,6 +426,9 @@ mod tests {
             "at 5s upstream orders-db hangs for 4s",
             "at 5s provider forgets for 4s",
             "at 5s new-key",
+            "at 5s quota-grant monthly acme 25",
+            "at 5s quota-reset monthly acme",
+            "at 5s account-panic holder",
             "at 5s rolling-restart for 9s",
             "at 5s upgrade follower",
             "at 5s revision",

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
+use quorumgate::api::usage::UsageRow;
+
 use crate::history::request::{RequestNumber, Target, Token};
+use crate::history::script::Script;
 use crate::machine::addresses::HostNumber;
 use crate::machine::clock::TrueNs;
 
@@ -38,6 +41,16 @@ pub struct Charge {
     pub shared: bool,
     /// Paid from the node's allowance, and not from a lease.
     pub allowed: bool,
+}
+
+/// A grant or a reset of a tenant's calendar quota.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Adjustment {
+    pub id: u64,
+    pub quota: String,
+    pub tenant: String,
+    /// In whole units. `None` is a reset.
+    pub grant: Option<u64>,
 }
 
 /// A node's resource usage, from its status.
@@ -167,6 +180,11 @@ pub enum Event {
     },
     /// A client sent a request.
     RequestSent(Request),
+    /// The script of the request that was just sent.
+    Scripted {
+        number: RequestNumber,
+        script: Arc<Script>,
+    },
     /// A client skipped a request, because it has too many in flight to this node.
     RequestNotSent {
         node: HostNumber,
@@ -201,6 +219,40 @@ pub enum Event {
         upstream: Arc<str>,
         charges: Vec<Charge>,
     },
+    /// An upstream has finished or abandoned a request. Recorded only in plans with accounts or late costs.
+    ExchangeEnded {
+        number: RequestNumber,
+        node: HostNumber,
+        /// `None` if it sent no response headers.
+        status: Option<u16>,
+        is_complete: bool,
+    },
+    /// The wall clocks of all nodes that were ever started, in minutes since the Unix epoch. Recorded when they
+    /// change, and only in plans with accounts.
+    WallClocks {
+        minutes: Vec<i64>,
+    },
+    /// A node's replica has a new calendar, in minutes since the Unix epoch.
+    CalendarApplied {
+        host: HostNumber,
+        minute: i64,
+    },
+    /// A node's account actor panicked, as a fault ordered.
+    AccountActorPanicked {
+        host: HostNumber,
+    },
+    /// The operator begins to grant or reset.
+    AdjustmentSent(Adjustment),
+    /// The cluster has accepted it for the first time.
+    AdjustmentAccepted {
+        id: u64,
+    },
+    /// The operator read a row of usage. Before the audit, only final rows are recorded.
+    UsageRead(Box<UsageRow>),
+    /// The operator begins to read all usage, after the traffic has ended.
+    AuditBegan,
+    /// All of its rows were recorded.
+    AuditEnded,
     /// A node fetched an issuer's JWKS.
     JwksFetched {
         node: HostNumber,
@@ -262,4 +314,9 @@ pub enum Event {
         revision: u64,
         applied: u64,
     },
+}
+
+impl Event {
+    /// The `why` of a process that has shut down on request.
+    pub const GRACEFUL_EXIT: &str = "told to stop";
 }

@@ -50,6 +50,8 @@ struct Inner {
     skipped: Vec<String>,
     /// Nodes whose current process has applied an entry or installed a snapshot.
     with_state: BTreeSet<HostNumber>,
+    /// The calendar that each node applied last.
+    calendars: BTreeMap<HostNumber, u64>,
     leader: Option<HostNumber>,
     holder: Option<HostNumber>,
 }
@@ -88,6 +90,14 @@ impl Recorder {
             _ => {}
         }
         inner.new_events.push((now, event));
+    }
+
+    /// Records the calendar of a node's replica, if it has changed. 0 means that there is none.
+    fn record_calendar(&self, host: HostNumber, minute: u64) {
+        let before = self.inner().calendars.insert(host, minute);
+        if minute != 0 && before != Some(minute) {
+            self.record(Event::CalendarApplied { host, minute: minute.cast_signed() });
+        }
     }
 
     /// The most recent leader, or the first node if there was none.
@@ -195,6 +205,7 @@ fn counted(event: &Event) -> Option<String> {
         Event::RequestEnded { end: RequestEnd::TimedOut, .. } => "requests timed out".to_owned(),
         Event::RevisionActivated { .. } => "revisions activated".to_owned(),
         Event::JwksFetched { .. } => "JWKS fetches".to_owned(),
+        Event::AccountActorPanicked { .. } => "account actors that panicked".to_owned(),
         Event::SlowHeadClosed { .. } => "slow heads closed".to_owned(),
         _ => return None,
     })
@@ -215,13 +226,16 @@ impl<S: tracing::Subscriber> Layer<S> for HistoryLayer {
         let host = HOST.get();
         let number = |name| fields.numbers.get(name).copied().unwrap_or(0);
         match fields.message.as_str() {
-            "applied" => self.recorder.record(Event::Applied {
-                host,
-                index: number("index"),
-                term: number("term"),
-                digest: number("digest"),
-                given: number("given"),
-            }),
+            "applied" => {
+                self.recorder.record(Event::Applied {
+                    host,
+                    index: number("index"),
+                    term: number("term"),
+                    digest: number("digest"),
+                    given: number("given"),
+                });
+                self.recorder.record_calendar(host, number("calendar"));
+            }
             "protocol switched" => {
                 self.recorder.record(Event::ProtocolSwitched { protocol: number("protocol") })
             }

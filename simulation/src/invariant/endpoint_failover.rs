@@ -64,6 +64,9 @@ impl Invariant for EndpointFailover {
             Event::RequestSent(request) if matches!(request.route.method.as_str(), "GET" | "HEAD") => {
                 self.safe.insert(request.number);
             }
+            Event::Scripted { number, script } if script.failure.is_some() => {
+                self.safe.remove(number);
+            }
             Event::RequestEnded { number, node, end } => {
                 let is_safe = self.safe.remove(number);
                 let RequestEnd::Responded { status, echo, .. } = end else { return Ok(()) };

@@ -94,7 +94,7 @@ impl FalseRejection {
     /// If all buckets of a request must have tokens under this revision: whether any of their limits has changed.
     fn must_admit(&self, number: usize, request: &Request) -> Option<bool> {
         let revision = &self.limits.gateway()[number];
-        let access = &revision.takes(&request.route)?.access;
+        let access = &revision.takes(&request.route).filter(|route| revision.is_plain_route(route))?.access;
         if *access == Access::Public || access.serve_stale_for() > Duration::ZERO {
             return None;
         }

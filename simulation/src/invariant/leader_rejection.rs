@@ -5,11 +5,14 @@
 //! at most 2.5 s for tokens. A node that has had no majority for longer than that must therefore not respond
 //! with 429. The simulated network determines whether it has a majority.
 //!
+//! A node rejects requests for accounts from its own replica, so those rejections are exempt.
+//!
 //! The converse is not guaranteed: a request that needs tokens of two contended quotas may stay undecided
 //! although there is a leader.
 
 use std::collections::BTreeMap;
 
+use super::accounts::ACCOUNT_REJECTIONS;
 use super::{Invariant, Verdict};
 use crate::history::event::{Event, RequestEnd};
 use crate::history::recorder::Counts;
@@ -45,11 +48,13 @@ impl Invariant for LeaderRejection {
             Event::RequestSent(request) => {
                 self.sent.insert(request.number, at);
             }
-            Event::RequestEnded { number, node, end: RequestEnd::Responded { status, .. } } => {
+            Event::RequestEnded { number, node, end: RequestEnd::Responded { status, why, .. } } => {
                 let Some(sent_at) = self.sent.remove(number) else { return Ok(()) };
                 let alone = self.alone.get(node).filter(|since| sent_at > **since + REJECTION_VALID_NS);
                 self.checked += u64::from(alone.is_some());
-                if let (Some(since), 429) = (alone, status) {
+                if let (Some(since), 429) = (alone, status)
+                    && !ACCOUNT_REJECTIONS.contains(&why.as_str())
+                {
                     return Err(format!(
                         "request {number} got 429 from node {node}, which has reached no majority since {:.3} s",
                         *since as f64 / 1e9

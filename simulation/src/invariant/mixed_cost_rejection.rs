@@ -61,14 +61,16 @@ impl MixedCostRejection {
     fn sent(&mut self, request: &Request) {
         let who = Requester::of(request, &self.gateway);
         let mut costs: BTreeMap<Bucket, u64> = BTreeMap::new();
+        let mut is_plain = true;
         for revision in &self.gateway {
             let Some(route) = revision.takes(&request.route) else { continue };
+            is_plain &= revision.is_plain_route(route);
             for charge in expected_charges(revision, route, &who) {
                 let cost = costs.entry(charge.bucket).or_default();
                 *cost = charge.cost.max(*cost);
             }
         }
-        let has_one_bucket = costs.len() == 1;
+        let has_one_bucket = is_plain && costs.len() == 1;
         costs.retain(|bucket, _| self.unleased_burst(bucket).is_some());
         if costs.is_empty() {
             return;

@@ -86,6 +86,10 @@ impl Payments {
             let revision = &self.gateway[revision];
             let Some(route) = revision.takes(&request.route) else { continue };
             let expected = expected_charges(revision, route, &who);
+            let is_other = |charge: &&Charge| {
+                revision.quota(&charge.quota).is_some() && !revision.is_plain(&charge.quota)
+            };
+            let plain_charges = charges.len() - charges.iter().filter(is_other).count();
             let payments: Option<Vec<Payment>> = expected
                 .iter()
                 .map(|expected| {
@@ -103,7 +107,7 @@ impl Payments {
                 })
                 .collect();
             match payments {
-                Some(payments) if payments.len() == charges.len() => return Ok(payments),
+                Some(payments) if payments.len() == plain_charges => return Ok(payments),
                 _ => candidates.push(
                     expected
                         .iter()

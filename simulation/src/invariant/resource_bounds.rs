@@ -25,12 +25,14 @@ use crate::machine::addresses::HostNumber;
 use crate::machine::clock::{MS_NS, TrueNs};
 use crate::plan::Plan;
 use crate::revision::Revision;
-use crate::revision::bucket::{Bucket, Requester, expected_charges};
+use crate::revision::bucket::{Bucket, Requester, charged_keys};
 
 /// The longest wait for tokens on the slowest clock of a plan, plus the delay to the operator.
 const WAITS_NS: TrueNs = 4_000 * MS_NS;
 /// The time that an unused cell lingers on the slowest clock, and its last report.
 const LINGERS_NS: TrueNs = 8_500 * MS_NS;
+/// The longest scripted response, during which a reservation keeps its cell.
+const RESPONSE_NS: TrueNs = 15_000 * MS_NS;
 /// The ledger forgets a session after this silence, and its gateway registers again.
 const SESSION_NS: TrueNs = 60_000 * MS_NS;
 /// Log entries that come while a slow disk writes a snapshot.
@@ -71,11 +73,10 @@ impl ResourceBounds {
         let of_revision = |revision| {
             let route = Revision::takes(revision, &request.route)?;
             let known = route.access != Access::Public && request.token.is_genuine();
-            let charges = expected_charges(revision, route, &who).into_iter();
+            let charges = charged_keys(revision, route, &who).into_iter();
+            let charges = charges.filter(|(_, quota, _)| quota.limit.rate().is_some());
             // Without a valid token, only quotas that are charged before authentication can pay.
-            Some(
-                charges.filter(move |charge| known || charge.quota.is_pre_auth()).map(|charge| charge.bucket),
-            )
+            Some(charges.filter(move |(_, quota, _)| known || quota.is_pre_auth()).map(|(bucket, ..)| bucket))
         };
         let mut all: Vec<Bucket> = self.gateway.iter().filter_map(of_revision).flatten().collect();
         all.sort_unstable();
@@ -94,7 +95,9 @@ impl ResourceBounds {
         let burst = limits.iter().map(|limit| limit.burst).max().unwrap_or(0);
         let token_ns =
             limits.iter().map(|limit| limit.per_ns.div_ceil(limit.tokens.max(1))).max().unwrap_or(0);
-        LINGERS_NS + burst.saturating_mul(token_ns)
+        let is_settled_later =
+            self.gateway.iter().any(|it| bucket.limit(it).is_some() && !it.is_plain(&bucket.quota));
+        LINGERS_NS + u64::from(is_settled_later) * RESPONSE_NS + burst.saturating_mul(token_ns)
     }
 
     fn check(&mut self, at: TrueNs, held: &Holdings) -> Verdict {

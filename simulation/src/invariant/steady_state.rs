@@ -24,7 +24,7 @@ use crate::revision::Revision;
 use crate::revision::access;
 use crate::revision::bucket::{self, expected_charges};
 use crate::setup::Setup;
-use crate::setup::client::{ClientPlan, Spread};
+use crate::setup::client::{ClientPlan, ResponsePlan, Spread};
 
 /// A node may report ready while it still has to replace silent connections: 2 s to detect them, 2 s to
 /// connect, and 1 s between attempts.
@@ -91,7 +91,8 @@ struct Charged {
     sharers: Vec<usize>,
 }
 
-/// The buckets that client `number` is charged to, or `None` if no route matches.
+/// The buckets that client `number` is charged to, or `None` if no route matches, or if more than plain
+/// quotas decide its responses.
 fn charged(setup: &Setup, revision: &Revision, number: usize) -> Option<Vec<Charged>> {
     let buckets = |number: usize| {
         let client = &setup.clients[number];
@@ -101,6 +102,11 @@ fn charged(setup: &Setup, revision: &Revision, number: usize) -> Option<Vec<Char
         let who = bucket::Requester { tenant: &client.tenant, client: client.name(), issuer, address };
         Some(expected_charges(revision, route, &who))
     };
+    let client = &setup.clients[number];
+    let route = revision.document.routes.iter().find(|route| route.name.as_str() == client.route)?;
+    if !revision.is_plain_route(route) || client.tenants > 1 || client.responses != ResponsePlan::default() {
+        return None;
+    }
     let all: Vec<_> = (0..setup.clients.len()).map(buckets).collect();
     let own = all[number].as_ref()?.iter().map(|due| {
         let same = |other: usize| all[other].iter().flatten().any(|held| held.bucket == due.bucket);

@@ -14,9 +14,12 @@ use crate::history::event::{Charge, Event};
 use crate::history::recorder::Counts;
 use crate::history::request::RequestNumber;
 use crate::machine::clock::{MS_NS, TrueNs};
+use crate::plan::Plan;
 
 #[derive(Default)]
 pub struct TokenConservation {
+    /// Quotas that may spend less than they charge at admission.
+    unchecked: BTreeSet<String>,
     /// By millisecond of true time: the most that may have been spent at some moment within it, and at its end.
     given: BTreeMap<u64, (u64, u64)>,
     newest: u64,
@@ -24,6 +27,17 @@ pub struct TokenConservation {
     reported: BTreeMap<u64, u64>,
     /// True time, request, quota and bucket, cost. A request that was sent to an upstream twice was admitted once.
     admissions: BTreeSet<(TrueNs, RequestNumber, String, String, u64)>,
+}
+
+impl TokenConservation {
+    pub fn new(plan: &Plan) -> Self {
+        let mut unchecked = BTreeSet::new();
+        for revision in &plan.setup.gateway {
+            let names = revision.document.quotas.iter().map(|quota| quota.name.to_string());
+            unchecked.extend(names.filter(|name| !revision.is_plain(name)));
+        }
+        Self { unchecked, ..Self::default() }
+    }
 }
 
 impl Invariant for TokenConservation {
@@ -48,9 +62,9 @@ impl Invariant for TokenConservation {
                 }
             }
             Event::Arrived { number, charges, .. } => {
-                for Charge { quota, key, cost, at, .. } in
-                    charges.iter().filter(|charge| !charge.shared && !charge.allowed)
-                {
+                for Charge { quota, key, cost, at, .. } in charges.iter().filter(|charge| {
+                    !charge.shared && !charge.allowed && !self.unchecked.contains(&charge.quota)
+                }) {
                     self.admissions.insert((*at, *number, quota.clone(), key.clone(), *cost));
                 }
             }

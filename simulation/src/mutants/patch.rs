@@ -160,7 +160,7 @@ mod tests {
         let mutants = all_mutants();
         let plan = Plan::draw(0, None, 30_000, &faults::NAMES);
         let mut invariants: Vec<&str> =
-            invariant::all(&plan).iter().map(|invariant| invariant.name()).collect();
+            invariant::all(&plan).iter().flat_map(|invariant| invariant.names()).collect();
         invariants.extend(["runs", "test"]);
         for mutant in &mutants {
             let Mutant { name, noticed_by, search, .. } = mutant;

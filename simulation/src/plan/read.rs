@@ -1,16 +1,19 @@
 //! Parses plan files. All errors are reported together, each with its position.
 
 use std::io;
+use std::ops::Range;
 
 use config::diagnostic::conclude;
 use config::ids::TenantId;
 use config::reader::{ConfigValue, Diagnostics, Expected, Fields};
 use config::units::Rate;
 use config::yaml::{self, Value};
+use jiff::Timestamp;
 
 use crate::error::{InvalidFile, PlanError};
 use crate::faults::{Fault, FaultKind, NAMES};
 use crate::history::request::{Protocol, Token};
+use crate::history::script::Failure;
 use crate::machine::addresses::{NODES_MAX, UPSTREAMS_MAX};
 use crate::plan::CALM_MS;
 use crate::plan::duration;
@@ -19,8 +22,8 @@ use crate::plan::traffic;
 use crate::plan::{FOR_MS, Plan};
 use crate::revision;
 use crate::revision::Revision;
-use crate::setup::client::{ClientPlan, Spread};
-use crate::setup::{CLIENTS_MAX, Setup};
+use crate::setup::client::{ClientPlan, ResponsePlan, Spread};
+use crate::setup::{CLIENTS_MAX, Setup, Workload};
 
 /// Options of the command line, which take precedence over the plan file.
 #[derive(Clone, Debug)]
@@ -28,6 +31,7 @@ pub struct Flags {
     pub seed: Option<u64>,
     pub nodes: Option<u8>,
     pub for_ms: Option<u64>,
+    pub workload: Option<Workload>,
     /// Only these fault kinds are generated, or taken from the file.
     pub kinds: Vec<&'static str>,
     /// Overrides the file's revisions, unless empty.
@@ -42,6 +46,7 @@ impl Default for Flags {
             seed: None,
             nodes: None,
             for_ms: None,
+            workload: None,
             kinds: NAMES.to_vec(),
             gateway: Vec::new(),
             expect: None,
@@ -50,8 +55,10 @@ impl Default for Flags {
 }
 
 const OLD_FAULTS: &str = "weather"; // The released alias of `faults`.
-const FIELDS: [&str; 12] = [
+const FIELDS: [&str; 14] = [
     "seed",
+    "workload",
+    "start",
     "for",
     "calm",
     "nodes",
@@ -64,8 +71,20 @@ const FIELDS: [&str; 12] = [
     OLD_FAULTS,
     "expect",
 ];
-const CLIENT_FIELDS: [&str; 9] =
-    ["route", "tenant", "client", "rate", "at_once", "spread", "method", "token", "protocol"];
+const CLIENT_FIELDS: [&str; 12] = [
+    "route",
+    "tenant",
+    "client",
+    "rate",
+    "at_once",
+    "spread",
+    "method",
+    "token",
+    "protocol",
+    "tenants",
+    "response_time",
+    "failures",
+];
 /// Longer runs would take hours.
 const FOR_MS_MAX: u64 = 86_400_000;
 const DELAY_MS_MAX: u64 = 10_000;
@@ -74,6 +93,9 @@ const REVISIONS_MAX: usize = 100;
 /// Clients send at whole milliseconds, several requests at once if necessary.
 const PER_S_MAX: u64 = 10_000;
 const AT_ONCE_MAX: u64 = 1_000;
+const TENANTS_MAX: u64 = 100_000;
+/// From 2020 until 2100, in seconds since the Unix epoch.
+const START_UNIX_S: Range<i64> = 1_577_836_800..4_102_444_800;
 
 /// Parses a plan, and generates what it omits from the seed.
 ///
@@ -124,7 +146,17 @@ impl Reader<'_> {
         let seed = flags.seed.or(seed).unwrap_or(0);
         let nodes = whole(self, &mut fields, "nodes", 1..=u64::from(NODES_MAX));
         let nodes = flags.nodes.or(nodes.and_then(|nodes| u8::try_from(nodes).ok()));
-        let mut setup = Setup::draw(seed, nodes);
+        let workload =
+            fields.optional("workload").and_then(|entry| entry.word(&mut self.diagnostics, &Workload::WORDS));
+        let mut setup = match flags.workload.or(workload) {
+            Some(Workload::Accounts) => Setup::draw_accounts(seed, nodes),
+            Some(Workload::RateLimits) | None => Setup::draw(seed, nodes),
+        };
+        if let Some(start) =
+            fields.optional("start").and_then(|entry| entry.parse(&mut self.diagnostics, start))
+        {
+            setup.start = start;
+        }
         // The bounds of the node file.
         if let Some(entries) = whole(self, &mut fields, "snapshot_after_entries", 8..=1_000_000) {
             setup.snapshot_after = entries;
@@ -237,12 +269,7 @@ impl Reader<'_> {
     /// `{delay: 1ms to 4ms}`.
     fn range(&mut self, fields: &mut Fields<'_>, section: &str, key: &'static str) -> Option<(u64, u64)> {
         let mut inner = fields.optional(section)?.fields(&mut self.diagnostics, &[key])?;
-        inner.optional(key)?.parse(&mut self.diagnostics, |text| {
-            let (low, high) = text.split_once(" to ").unwrap_or((text, text));
-            let both = duration::parse(low.trim()).ok().zip(duration::parse(high.trim()).ok());
-            both.filter(|(low, high)| low <= high && *high <= DELAY_MS_MAX)
-                .ok_or(Expected::from("the shortest and the longest time, up to 10s, such as `1ms to 4ms`"))
-        })
+        inner.optional(key)?.parse(&mut self.diagnostics, time_range)
     }
 
     fn gateway(&mut self, entry: &ConfigValue<'_>) -> Vec<Revision> {
@@ -321,6 +348,16 @@ impl Reader<'_> {
         let protocol = fields.or(diagnostics, "protocol", Protocol::Http1, |diagnostics, entry| {
             entry.word(diagnostics, &Protocol::WORDS)
         });
+        let tenants = fields
+            .or(diagnostics, "tenants", 1, |diagnostics, entry| entry.integer(diagnostics, 1..=TENANTS_MAX));
+        let time_ms = fields.or(diagnostics, "response_time", (0, 0), |diagnostics, entry| {
+            entry.parse(diagnostics, time_range)
+        });
+        let failures = fields.or(diagnostics, "failures", Vec::new(), |diagnostics, entry| {
+            let items = entry.items(diagnostics, Failure::WORDS.len());
+            Some(items.iter().filter_map(|item| item.word(diagnostics, &Failure::WORDS)).collect())
+        });
+        let responses = ResponsePlan { time_ms, failures };
         let method = fields.optional("method");
         let route = route?;
         let first = revision::first_with(&setup.gateway, &route).map(|(revision, _)| revision)?;
@@ -337,7 +374,19 @@ impl Reader<'_> {
         };
         let rate = rate?;
         let method = target.method;
-        Some(ClientPlan { route, tenant, client, rate, at_once, spread, method, token, protocol })
+        Some(ClientPlan {
+            route,
+            tenant,
+            client,
+            rate,
+            at_once,
+            spread,
+            method,
+            token,
+            protocol,
+            tenants,
+            responses,
+        })
     }
 
     /// The file's faults of the selected kinds, each with its position.
@@ -377,6 +426,13 @@ impl Reader<'_> {
                         "a second gateway configuration for this fault to apply",
                     );
                 }
+                FaultKind::QuotaGrant { quota, .. } | FaultKind::QuotaReset { quota, .. }
+                    if !setup.gateway.is_empty() && !setup.tenant_budgets().contains(quota) =>
+                {
+                    let known = setup.tenant_budgets();
+                    entry.report(&mut self.diagnostics, "a quota with a `period` and `key: tenant`").help =
+                        config::reader::nearest(quota, known.iter().map(String::as_str));
+                }
                 FaultKind::Provider { .. } | FaultKind::NewKey if !setup.has_published_keys() => {
                     let wanted = "an issuer without `keys`, which uses the identity provider's JWKS";
                     entry.report(&mut self.diagnostics, wanted);
@@ -391,6 +447,20 @@ impl Reader<'_> {
 fn time(text: &str) -> Result<u64, Expected> {
     let time = duration::parse(text).ok().filter(|ms| *ms <= FOR_MS_MAX);
     time.ok_or_else(|| format!("{}, at most a day", duration::RULE).as_str().into())
+}
+
+fn time_range(text: &str) -> Result<(u64, u64), Expected> {
+    let (low, high) = text.split_once(" to ").unwrap_or((text, text));
+    let both = duration::parse(low.trim()).ok().zip(duration::parse(high.trim()).ok());
+    both.filter(|(low, high)| low <= high && *high <= DELAY_MS_MAX)
+        .ok_or(Expected::from("the shortest and the longest time, up to 10s, such as `1ms to 4ms`"))
+}
+
+fn start(text: &str) -> Result<Timestamp, Expected> {
+    let is_valid =
+        |start: &Timestamp| START_UNIX_S.contains(&start.as_second()) && start.subsec_nanosecond() == 0;
+    let start = text.parse().ok().filter(is_valid);
+    start.ok_or_else(|| "a time from 2020 to 2099 in whole seconds, such as 2026-03-31T23:59:45+02:00".into())
 }
 
 fn client(text: &str) -> Result<String, Expected> {

@@ -10,9 +10,11 @@ use serde_json::{Value, json};
 
 use crate::faults::{ALIASES, NAMES};
 use crate::history::request::{Protocol, Token};
+use crate::history::script::Failure;
 use crate::machine::addresses::NODES_MAX;
 use crate::plan::Plan;
 use crate::plan::expectation::{EXPECTATIONS_MAX, Measure};
+use crate::setup::Workload;
 
 fn schema() -> Value {
     let time = || json!({"type": "string", "pattern": "^([0-9]+(ms|s|m|min|h|d)|[0-9]+\\.[0-9]{1,3}s)$"});
@@ -30,6 +32,21 @@ fn schema() -> Value {
         ("method", text(), "The method, in upper case; by default the first one that the route matches."),
         ("token", json!({"enum": tokens}), "The token that it sends; by default a valid one."),
         ("protocol", json!({"enum": protocols}), "The HTTP version; by default HTTP/1.1."),
+        (
+            "tenants",
+            integer(1, 100_000),
+            "Sends for this many tenants in turn, named `TENANT-1`, `TENANT-2` and so on.",
+        ),
+        (
+            "response_time",
+            range(),
+            "The shortest and longest time that a response takes, such as `200ms to 3s`.",
+        ),
+        (
+            "failures",
+            json!({"type": "array", "items": {"enum": Failure::WORDS.map(|(word, _)| word)}}),
+            "Failures that each affect a tenth of its requests.",
+        ),
     ];
     let traffic = json!({"type": "array", "items": object(&["route", "rate"], client), "maxItems": 150});
     let file =
@@ -49,6 +66,16 @@ fn schema() -> Value {
             "seed",
             json!({"type": "integer", "minimum": 0}),
             "Determines everything that the file omits, and the randomness within the run; by default 0.",
+        ),
+        (
+            "workload",
+            json!({"enum": Workload::WORDS.map(|(word, _)| word)}),
+            "The kind of gateway configuration and clients to generate; by default `rate-limits`.",
+        ),
+        (
+            "start",
+            text(),
+            "The wall clock when the nodes start, such as `2026-03-31T23:59:45+02:00`; by default the start of 2026.",
         ),
         (
             "for",

@@ -1,14 +1,17 @@
 //! Generates clients for a gateway configuration that has none: for each route, one that stays below its
-//! limits, and one that sends twice its limit.
+//! limits, and one that sends twice its limit. A calendar quota counts as no limit.
 
-use config::route::Access;
+use config::cost::Cost;
+use config::quota::QuotaKind;
+use config::route::{Access, Route};
 use config::units::Rate;
 
 use crate::history::request::{Protocol, Token};
+use crate::history::script::Failure;
 use crate::machine::clock::MS_NS;
 use crate::machine::random::Random;
 use crate::revision::Revision;
-use crate::setup::client::{ClientPlan, Spread};
+use crate::setup::client::{ClientPlan, ResponsePlan, Spread};
 
 /// More would make a run slow.
 const CLIENTS_MAX: usize = 12;
@@ -58,6 +61,8 @@ pub fn draw(seed: u64, nodes: u8, revision: &Revision) -> Vec<ClientPlan> {
                 method: target.method,
                 token: Token::Good,
                 protocol: *random.pick(&[Protocol::Http1, Protocol::Http2]),
+                tenants: 1,
+                responses: responses(revision, route),
             });
         }
     }
@@ -74,7 +79,21 @@ pub fn draw(seed: u64, nodes: u8, revision: &Revision) -> Vec<ClientPlan> {
             method: target.method,
             token: *random.pick(&[Token::Forged, Token::Expired, Token::None]),
             protocol: Protocol::Http1,
+            tenants: 1,
+            responses: ResponsePlan::default(),
         });
     }
     clients
+}
+
+/// Slow and failing responses for a route with a concurrency limit, or with costs that responses settle.
+fn responses(revision: &Revision, route: &Route) -> ResponsePlan {
+    let is_held = route.charges.iter().any(|charge| {
+        let kind = revision.quota(charge.quota.as_str()).map(|quota| quota.kind());
+        kind == Some(QuotaKind::Concurrency) || !matches!(charge.cost, Cost::Fixed(_))
+    });
+    if !is_held {
+        return ResponsePlan::default();
+    }
+    ResponsePlan { time_ms: (100, 1_000), failures: Failure::WORDS.map(|(_, failure)| failure).to_vec() }
 }

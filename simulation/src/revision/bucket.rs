@@ -6,6 +6,7 @@ use std::fmt;
 
 use cluster::state::key::is_per_origin;
 use config::access::IdentityPart;
+use config::cost::Cost;
 use config::quota::{KeyPart, Limit, Quota};
 use config::route::Route;
 
@@ -14,7 +15,7 @@ use crate::history::request::Token;
 use crate::machine::addresses::HostNumber;
 use crate::revision::{Revision, access};
 
-/// One bucket of a quota. A revision that changes the quota's key has different buckets.
+/// One key of a quota: a bucket, or the account of each period. A revision that changes the quota's key has different buckets.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Bucket {
     pub quota: String,
@@ -54,12 +55,26 @@ pub struct ExpectedCharge<'e> {
     pub cost: u64,
 }
 
-/// What a client's request costs on a route of this revision.
+/// What a client's request costs in the plain quotas of a route.
 pub fn expected_charges<'e>(
     revision: &'e Revision,
     route: &'e Route,
     requester: &Requester<'_>,
 ) -> Vec<ExpectedCharge<'e>> {
+    let plain = charged_keys(revision, route, requester)
+        .into_iter()
+        .filter(|(key, ..)| revision.is_plain(&key.quota));
+    plain
+        .filter_map(|(bucket, quota, cost)| Some(ExpectedCharge { bucket, quota, cost: cost.to_whole()? }))
+        .collect()
+}
+
+/// The keys that a client's request is charged to, in quotas of every kind.
+pub fn charged_keys<'e>(
+    revision: &'e Revision,
+    route: &'e Route,
+    requester: &Requester<'_>,
+) -> Vec<(Bucket, &'e Quota, &'e Cost)> {
     let issuer =
         revision.document.issuers.iter().find(|issuer| Some(&issuer.issuer) == requester.issuer.as_ref());
     let issuer = issuer.map_or("", |issuer| issuer.name.as_str());
@@ -77,14 +92,10 @@ pub fn expected_charges<'e>(
         KeyPart::Header(name) => identity_header(name).unwrap_or_default(),
         KeyPart::Claim(_) => String::new(),
     };
-    let charge = |charge: &config::route::Charge| {
-        let quota = revision.quota(charge.quota.as_str()).filter(|quota| quota.limit.rate().is_some())?;
+    let charge = |charge: &'e config::route::Charge| {
+        let quota = revision.quota(charge.quota.as_str())?;
         let key = quota.key.iter().map(|part| (part.clone(), value(part))).collect();
-        Some(ExpectedCharge {
-            bucket: Bucket { quota: quota.name.to_string(), key },
-            quota,
-            cost: charge.cost.to_whole()?,
-        })
+        Some((Bucket { quota: quota.name.to_string(), key }, quota, &charge.cost))
     };
     route.charges.iter().filter_map(charge).collect()
 }

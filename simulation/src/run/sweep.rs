@@ -157,9 +157,9 @@ impl Swept {
     }
 
     pub fn table(&self) -> String {
-        let mut text = format!("{:<44} {:>12} {:>8}\n", "event", "count", "seeds");
+        let mut text = format!("{:<52} {:>12} {:>8}\n", "event", "count", "seeds");
         for (what, count) in &self.counts {
-            text += &format!("{what:<44} {count:>12} {:>8}\n", self.seeds[what]);
+            text += &format!("{what:<52} {count:>12} {:>8}\n", self.seeds[what]);
         }
         text
     }
@@ -274,4 +274,31 @@ pub const COVERAGE: &[&str] = &[
     "entries cut off",
     "logs purged",
     "snapshots sent",
+    "fault: quota-grant",
+    "fault: quota-reset",
+    "account actors that panicked",
+    "grants and resets repeated",
+    "calendar advances",
+    "calendars checked with a wrong clock",
+    "minutes that began while all nodes were down",
+    "accounts spent to the last unit",
+    "accounts of a later period in a time zone",
+    "accounts whose limit changed",
+    "accounts with a grant or a reset",
+    "accounts with a loss after a crash",
+    "accounts with overage",
+    "overruns booked",
+    "bills checked to the unit",
+    "bills of money checked",
+    "bills with a request that outlasted its period",
+    "final rows checked",
+    "rejections checked: quota-exhausted",
+    "rejections checked: quota-reserved",
+    "rejections checked: concurrency-exceeded",
+    "requests that took the last slot",
+    "late costs checked in token buckets",
+    "metered responses: disconnect",
+    "metered responses: truncated",
+    "metered responses: overrun",
+    "metered responses: no-usage",
 ];

@@ -10,7 +10,7 @@
 
 use crate::history::request::{Protocol, Token};
 use crate::machine::random::Random;
-use crate::setup::client::{ClientPlan, Spread, every};
+use crate::setup::client::{ClientPlan, ResponsePlan, Spread, every};
 
 pub struct ChangingAccess {
     /// The issuers' section.
@@ -82,6 +82,8 @@ pub fn clients(random: &mut Random) -> [ClientPlan; 4] {
         method: "POST".to_owned(),
         token: Token::Good,
         protocol: *random.pick(&[Protocol::Http1, Protocol::Http2]),
+        tenants: 1,
+        responses: ResponsePlan::default(),
     };
     let mut client = |route: &str, tokens: &[Token]| ClientPlan {
         route: route.to_owned(),
@@ -93,6 +95,8 @@ pub fn clients(random: &mut Random) -> [ClientPlan; 4] {
         method: (*random.pick(&["GET", "POST"])).to_owned(),
         token: *random.pick(tokens),
         protocol: *random.pick(&[Protocol::Http1, Protocol::Http2]),
+        tenants: 1,
+        responses: ResponsePlan::default(),
     };
     [
         client("files", &[Token::Good, Token::Good, Token::None]),

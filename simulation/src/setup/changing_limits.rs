@@ -9,7 +9,7 @@
 
 use crate::history::request::{Protocol, Token};
 use crate::machine::random::Random;
-use crate::setup::client::{ClientPlan, Spread, every};
+use crate::setup::client::{ClientPlan, ResponsePlan, Spread, every};
 
 const DEFAULTS: [u64; 4] = [3, 20, 50, 90];
 /// The first one is a typo.
@@ -97,6 +97,8 @@ pub fn clients() -> [ClientPlan; 2] {
         method: "GET".to_owned(),
         token: Token::Good,
         protocol: Protocol::Http1,
+        tenants: 1,
+        responses: ResponsePlan::default(),
     })
 }
 

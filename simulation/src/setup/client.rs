@@ -6,6 +6,7 @@ use std::str::FromStr;
 use config::units::Rate;
 
 use crate::history::request::{Protocol, Token};
+use crate::history::script::Failure;
 use crate::machine::addresses::node;
 use crate::machine::clock::MS_NS;
 use crate::plan::duration;
@@ -27,6 +28,18 @@ pub struct ClientPlan {
     pub method: String,
     pub token: Token,
     pub protocol: Protocol,
+    /// If more than 1, requests come from the tenants `{tenant}-1`, `{tenant}-2` and so on, in turn.
+    pub tenants: u64,
+    pub responses: ResponsePlan,
+}
+
+/// How upstreams respond to a client's requests.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ResponsePlan {
+    /// The shortest and longest time that a response takes.
+    pub time_ms: (u64, u64),
+    /// Each affects a tenth of the requests.
+    pub failures: Vec<Failure>,
 }
 
 impl ClientPlan {

@@ -3,7 +3,7 @@
 
 use crate::history::request::{Protocol, Token};
 use crate::machine::random::Random;
-use crate::setup::client::{ClientPlan, Spread, every};
+use crate::setup::client::{ClientPlan, ResponsePlan, Spread, every};
 
 /// The same in all revisions.
 pub struct MixedCosts {
@@ -36,6 +36,8 @@ impl MixedCosts {
             method: "GET".to_owned(),
             token: Token::None,
             protocol: Protocol::Http1,
+            tenants: 1,
+            responses: ResponsePlan::default(),
         };
         Self {
             quota: format!("  credits: {{key: all, limit: {{rate: 1/h, burst: {burst}}}}}\n"),

@@ -8,7 +8,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
 use hyper::{Method, Request};
+use jiff::Timestamp;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -16,15 +18,20 @@ use tokio::task::JoinSet;
 use super::bodies::{self, Body, content, has_body};
 use super::http::{HttpConnection, connect, exchange, token};
 use super::members::Members;
+use super::metered;
 use super::provider::ProviderKeys;
+use super::scripts::Scripts;
 use crate::history::event::{self, Event, RequestEnd};
 use crate::history::recorder::Recorder;
 use crate::history::request::{Protocol, RequestNumber, Target, Token};
+use crate::history::script::{Script, Usage};
 use crate::machine::addresses::{HTTP_PORT, HostNumber, NUMBER};
 use crate::machine::host::Ended;
 use crate::machine::network::Network;
+use crate::machine::random::Random;
 use crate::revision::access::TokenClaims;
-use crate::setup::client::Spread;
+use crate::revision::costs::CostSources;
+use crate::setup::client::{ResponsePlan, Spread};
 
 /// Longer than any deadline of a node, so a request without a response by then will never get one.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -53,6 +60,10 @@ pub struct Behaviour {
     /// Whether the route supports `Idempotency-Key`.
     pub is_idempotency_route: bool,
     pub kind: Kind,
+    /// The number of tenants that it sends for.
+    pub tenants: u64,
+    pub responses: ResponsePlan,
+    pub costs: CostSources,
 }
 
 /// How a client behaves.
@@ -77,6 +88,10 @@ pub struct Shared {
     pub next_number: Arc<AtomicU64>,
     pub members: Members,
     pub provider_keys: ProviderKeys,
+    pub scripts: Scripts,
+    pub seed: u64,
+    /// The wall clock at the start of the run.
+    pub start: Timestamp,
     /// Set to stop sending requests.
     pub stop: Arc<AtomicBool>,
 }
@@ -178,7 +193,7 @@ impl Client {
     }
 
     fn make_token(&self, tenant: &str, client: &str, key: u64) -> Option<String> {
-        token(self.behaviour.claims.as_ref(), tenant, client, self.behaviour.token, key)
+        token(self.behaviour.claims.as_ref(), tenant, client, self.behaviour.token, key, self.shared.start)
     }
 
     /// The client's own token. It gets a new one as soon as its provider signs with another key.
@@ -202,14 +217,15 @@ impl Client {
     }
 
     async fn request(&self, node: HostNumber, sent: u64) {
-        let Behaviour { target, kind, .. } = &self.behaviour;
+        let Behaviour { target, kind, tenants, .. } = &self.behaviour;
         let mut number = self.shared.next_number.fetch_add(1, Ordering::Relaxed);
         if *kind == Kind::LongBodies || (*kind == Kind::HangsUp && sent.is_multiple_of(2)) {
             number = bodies::long(number);
         }
         let key = self.shared.provider_keys.signing(self.behaviour.claims.as_ref());
-        let (tenant, client, token) = if *kind == Kind::NewTenants {
-            let tenant = format!("{}-{sent}", self.behaviour.tenant);
+        let (tenant, client, token) = if *kind == Kind::NewTenants || *tenants > 1 {
+            let suffix = if *kind == Kind::NewTenants { sent } else { 1 + (sent - 1) % tenants };
+            let tenant = format!("{}-{suffix}", self.behaviour.tenant);
             let token = self.make_token(&tenant, &tenant, key);
             (tenant.clone(), tenant, token)
         } else {
@@ -227,9 +243,20 @@ impl Client {
             key,
         };
         self.shared.recorder.record(Event::RequestSent(sent));
+        let script = self.script(number);
+        let call = script.as_ref().and_then(|script| match &script.usage {
+            Some(Usage::Model(call)) => Some(call),
+            _ => None,
+        });
+        let path = match call {
+            Some(call) if call.is_streamed => {
+                target.path.replace(":generateContent", ":streamGenerateContent?alt=sse")
+            }
+            _ => target.path.clone(),
+        };
         let mut request = Request::builder()
             .method(target.method.as_str())
-            .uri(&target.path)
+            .uri(path)
             .header("host", &target.host)
             .header(NUMBER, number);
         if let Some(token) = token {
@@ -249,7 +276,11 @@ impl Client {
                 return Err(true);
             }
             let whole = || {
-                let body = if is_empty { bodies::empty() } else { bodies::body(number) };
+                let body = match call {
+                    Some(call) => Full::new(metered::request(call)).boxed(),
+                    None if is_empty => bodies::empty(),
+                    None => bodies::body(number),
+                };
                 request.clone().map(|()| body)
             };
             if self.behaviour.is_idempotency_route {
@@ -258,12 +289,37 @@ impl Client {
                 self.response(node, number, whole()).await
             }
         };
-        let end = match tokio::time::timeout(REQUEST_TIMEOUT, response).await {
+        let disconnect = script.as_ref().and_then(|script| script.disconnect_ms).map(Duration::from_millis);
+        let end = match tokio::time::timeout(disconnect.unwrap_or(REQUEST_TIMEOUT), response).await {
             Ok(Ok(responded)) => responded,
             Ok(Err(reused)) => RequestEnd::ConnectionFailed { reused },
+            Err(_) if disconnect.is_some() => RequestEnd::ConnectionFailed { reused: true },
             Err(_) => RequestEnd::TimedOut,
         };
         self.shared.recorder.record(Event::RequestEnded { number, node, end });
+    }
+
+    /// Draws and records the script of a request, unless it has a fixed cost and an immediate response.
+    fn script(&self, number: RequestNumber) -> Option<Arc<Script>> {
+        let Behaviour { kind, responses, costs, .. } = &self.behaviour;
+        let is_plain = *responses == ResponsePlan::default() && *costs == CostSources::default();
+        if is_plain || !matches!(kind, Kind::Normal | Kind::NewTenants) {
+            return None;
+        }
+        let mut random = Random::new(self.shared.seed, &format!("script {number}"));
+        let script = Arc::new(costs.script(responses, &mut random));
+        self.shared.scripts.insert(number, script.clone());
+        self.shared.recorder.record(Event::Scripted { number, script: script.clone() });
+        Some(script)
+    }
+
+    /// The body that the client must receive from the upstream. It has a usage event only if the client requested one.
+    fn expected_body(&self, number: RequestNumber) -> Bytes {
+        let metered = self.shared.scripts.get(number).and_then(|script| {
+            let includes_usage = matches!(&script.usage, Some(Usage::Model(call)) if call.requests_usage);
+            metered::response(&script, includes_usage)
+        });
+        metered.map_or_else(|| content(number), |body| body.bytes)
     }
 
     /// Sends the same request to two nodes at once, and retries until one returns a final result.
@@ -350,12 +406,13 @@ impl Client {
         if matches!(sender, HttpConnection::Http1(_)) {
             self.idle().entry(node).or_default().push(sender);
         }
-        if !is_head && echo == Some(number) && response.body() != &content(number) {
-            let found = format!(
-                "a response with {} bytes, expected {}",
-                response.body().len(),
-                content(number).len()
-            );
+        let expected = (!is_head && echo == Some(number)).then(|| self.expected_body(number));
+        // A meter does not edit error responses.
+        let is_error_of_model = status != 200 && self.behaviour.costs.has_meter();
+        if let Some(expected) = expected.filter(|expected| response.body() != expected && !is_error_of_model)
+        {
+            let found =
+                format!("a response with {} bytes, expected {}", response.body().len(), expected.len());
             self.shared.recorder.record(Event::WrongBody { number, found });
         }
         let why = problem(response.body()).to_owned();

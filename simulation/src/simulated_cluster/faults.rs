@@ -12,7 +12,7 @@ use super::operator::{Order, revoked_tenant};
 use super::upstream::UpstreamFaults;
 use super::{RESTART_MS, SimulatedCluster, UPGRADE_EVERY_MS, secret_file};
 use crate::faults::{Fault, FaultKind, ProviderFault, Unsynced, UpstreamFault, WhichNode};
-use crate::history::event::Event;
+use crate::history::event::{Adjustment, Event};
 use crate::machine::addresses::{CLIENTS, FIRST_CLIENT, FIRST_NON_MEMBER, HostNumber, NODES_MAX};
 use crate::machine::clock::{MS_NS, TrueNs};
 use crate::machine::disk::SimDisk;
@@ -34,6 +34,10 @@ pub struct ActiveFaults {
     leaving: BTreeSet<HostNumber>,
     /// Wiped nodes on which the operator runs `cluster init` when they start.
     init_at_start: BTreeSet<HostNumber>,
+    /// Nodes whose account actor panics at its next message.
+    pub(super) panics: BTreeSet<HostNumber>,
+    /// The number of grants and resets so far.
+    adjustments: u64,
 }
 
 /// A node that repeatedly loses power while it starts.
@@ -315,6 +319,14 @@ impl SimulatedCluster {
                 self.upgrade(number)?;
                 Undo::Nothing
             }
+            FaultKind::QuotaGrant { ref quota, ref tenant, amount } => {
+                self.adjust(quota, tenant, Some(amount))
+            }
+            FaultKind::QuotaReset { ref quota, ref tenant } => self.adjust(quota, tenant, None),
+            FaultKind::AccountPanic { node } => {
+                self.faults.panics.insert(self.running(node)?);
+                Undo::Nothing
+            }
             FaultKind::RollingRestart => unreachable!("a rolling restart is begun node by node"),
         })
     }
@@ -342,6 +354,7 @@ impl SimulatedCluster {
             self.undo(undo);
             self.recorder.record(Event::FaultEnded(name));
         }
+        self.faults.panics.clear();
         for disk in self.disks.values() {
             disk.clear_faults();
         }
@@ -488,6 +501,14 @@ impl SimulatedCluster {
 
     fn order(&self, order: Order) -> Undo {
         self.operator.orders.lock().expect("the lock is not poisoned").push_back(order);
+        Undo::Nothing
+    }
+
+    fn adjust(&mut self, quota: &str, tenant: &str, grant: Option<u64>) -> Undo {
+        self.faults.adjustments += 1;
+        let id = self.faults.adjustments;
+        let adjustment = Adjustment { id, quota: quota.to_owned(), tenant: tenant.to_owned(), grant };
+        self.operator.adjustments.lock().expect("the lock is not poisoned").push(adjustment);
         Undo::Nothing
     }
 

@@ -11,6 +11,7 @@ use hyper::client::conn::{http1, http2};
 use hyper::http::uri;
 use hyper::{Request, Response, header};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use jiff::Timestamp;
 use quorumgate::api::{ApiError, Call, Payload};
 use quorumgate::auth::jwt::mint::{Grant, mint};
 
@@ -18,7 +19,6 @@ use super::bodies::{self, Body};
 use super::provider;
 use crate::history::request::{Protocol, Token};
 use crate::machine::addresses::{ADMIN_PORT, HostNumber, NUMBER};
-use crate::machine::libc_overrides::EPOCH_UNIX_S;
 use crate::machine::network::Network;
 use crate::revision::access::TokenClaims;
 
@@ -60,12 +60,14 @@ impl AdminError {
 ///
 /// - `claims`: the claims of a valid token.
 /// - `key`: the number of the identity provider's signing key, or 0.
+/// - `start`: the wall clock at the start of the run.
 pub fn token(
     claims: Option<&TokenClaims>,
     tenant: &str,
     client: &str,
     token: Token,
     key: u64,
+    start: Timestamp,
 ) -> Option<String> {
     let (secret, since_s) = match token {
         Token::None => return None,
@@ -80,7 +82,7 @@ pub fn token(
     let lifetime = Duration::from_secs(2 * 86_400);
     let grant = Grant { kid, issuer, audience, tenant, client, scopes: &scopes, claims: &own, lifetime };
     // Issued a day ago, so that it is valid after a wall clock jumps back.
-    let minted = mint(secret, &grant, UnixMs((EPOCH_UNIX_S - 86_400 - since_s) * 1000));
+    let minted = mint(secret, &grant, UnixMs((start.as_second().unsigned_abs() - 86_400 - since_s) * 1000));
     let minted = minted.expect("the secrets are long enough");
     if !is_published {
         return Some(minted);

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 use super::http::{AdminError, call_admin_api};
 use super::members::Members;
-use crate::history::event::{Event, Holdings};
+use crate::history::event::{Adjustment, Event, Holdings};
 use crate::history::recorder::Recorder;
 use crate::machine::addresses::{self, HostNumber, NODES_MAX, OPERATOR, PROVIDER, SECRET_FILE};
 use crate::machine::host::Ended;
@@ -34,7 +34,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(32);
 /// A node that loses power never responds.
 pub(super) const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Rounds over all nodes before a membership change is abandoned. Another change may be in progress.
 const MEMBERSHIP_ROUNDS: usize = 4;
 /// Further members do not vote.
@@ -51,6 +51,8 @@ pub struct Operator {
     pub members: Members,
     /// Executed in order, one at a time.
     pub orders: Arc<Mutex<VecDeque<Order>>>,
+    /// Grants and resets that have not started. They run concurrently.
+    pub adjustments: Arc<Mutex<Vec<Adjustment>>>,
     /// The wiped node that started last.
     pub wiped: watch::Sender<Option<HostNumber>>,
     /// The number of trials started.
@@ -61,6 +63,10 @@ pub struct Operator {
     pub calm: Arc<AtomicBool>,
     /// Every node is ready, all serve the same revision, and nothing is on trial.
     pub converged: Arc<AtomicBool>,
+    /// The traffic has ended, and nodes have had time to report it.
+    pub audit_due: Arc<AtomicBool>,
+    /// All usage has been read since.
+    pub audited: Arc<AtomicBool>,
 }
 
 /// An operator action that a fault triggers.
@@ -92,6 +98,10 @@ pub async fn operate(operator: Operator) -> Ended {
     }
     tokio::spawn(operator.clone().watch_convergence());
     tokio::spawn(operator.clone().init_wiped_nodes());
+    if operator.setup.has_accounts() {
+        tokio::spawn(operator.clone().execute_adjustments());
+        tokio::spawn(operator.clone().watch_usage());
+    }
     // Orders that have not started by now are dropped. The cluster completes changes in progress by itself.
     tokio::select! {
         biased;
@@ -152,7 +162,7 @@ impl Operator {
     }
 
     /// The member for attempt number `turn`, round-robin.
-    fn member(&self, turn: usize) -> HostNumber {
+    pub(super) fn member(&self, turn: usize) -> HostNumber {
         let nodes = self.members.all();
         nodes[turn % nodes.len()]
     }

@@ -1,6 +1,9 @@
 //! A simulated upstream. It records each request with the gateway's admission headers, and responds according
 //! to its active fault.
 
+mod exchange;
+mod scripted;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
@@ -12,11 +15,13 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::header::HeaderName;
 use hyper::service::service_fn;
-use hyper::{HeaderMap, Request, Response};
+use hyper::{HeaderMap, Request, Response, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use self::exchange::{Exchange, ExchangeBody};
+use self::scripted::ScriptedResponse;
 use crate::faults::UpstreamFault;
 use crate::history::event::{Charge, Event};
 use crate::history::recorder::Recorder;
@@ -25,7 +30,8 @@ use crate::machine::addresses::{HostNumber, NUMBER, UPSTREAM_PORT};
 use crate::machine::clock::{MachineClock, TrueNs};
 use crate::machine::host::Ended;
 use crate::machine::network::{Network, SimListener, SimStream};
-use crate::simulated_cluster::bodies::{self, Body, content, has_body};
+use crate::simulated_cluster::bodies::{self, content, has_body};
+use crate::simulated_cluster::scripts::Scripts;
 
 /// An open connection notices within this time that its upstream refuses connections.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -48,6 +54,9 @@ pub struct Upstream {
     pub screens: Arc<BTreeSet<String>>,
     pub network: Network,
     pub recorder: Recorder,
+    pub scripts: Scripts,
+    /// Whether the end of each exchange is an event.
+    pub records_exchanges: bool,
     /// Counts requests during a `wavers` fault.
     pub turns: Arc<AtomicU64>,
     /// The faults of this upstream; the last one counts.
@@ -63,12 +72,12 @@ impl Upstream {
         own.next_back().map(|(_, fault)| *fault)
     }
 
-    /// Records a request, and returns its number.
-    fn reached(&self, node: HostNumber, headers: &HeaderMap) -> RequestNumber {
+    /// Records a request, and returns its number and its exchange.
+    fn reached(&self, node: HostNumber, headers: &HeaderMap) -> (RequestNumber, Exchange) {
         let number = text(headers, NUMBER).and_then(|number| number.parse().ok()).unwrap_or(u64::MAX);
         let charges = charges(headers, &self.screens, &self.clocks[&node]);
         self.recorder.record(Event::Arrived { number, node, upstream: self.name.clone(), charges });
-        number
+        (number, Exchange::new(self.records_exchanges.then(|| self.recorder.clone()), number, node))
     }
 }
 
@@ -134,26 +143,22 @@ async fn response(
     node: HostNumber,
     reset: Arc<tokio::sync::Notify>,
     request: Request<Incoming>,
-) -> Result<Response<Body>, Infallible> {
-    let number = upstream.reached(node, request.headers());
-    let (head, body) = request.into_parts();
-    let recorder = upstream.recorder.clone();
-    let taken = async move {
-        // A body that was cut off ends with an error.
-        if let Ok(body) = bodies::read(body, head.version, Some(number)).await
-            && has_body(&head.method)
-        {
-            verify_body(&recorder, number, &body);
+) -> Result<Response<ExchangeBody>, Infallible> {
+    let (number, exchange) = upstream.reached(node, request.headers());
+    let response = Response::builder().header(NUMBER, number);
+    let (mut response, all, whole, aborts) = match upstream.scripts.get(number) {
+        Some(script) => {
+            let received =
+                bodies::read(request.into_body(), Version::HTTP_11, None).await.unwrap_or_default();
+            let ScriptedResponse { head, content, body, aborts } =
+                scripted::respond(response, number, &script, &received).await;
+            (head, content, body, aborts)
+        }
+        None => {
+            receive(upstream.recorder.clone(), number, request).await;
+            (response, content(number), bodies::body(number), false)
         }
     };
-    // Every other response is sent before the request's body has been read.
-    if number.is_multiple_of(2) {
-        taken.await;
-    } else {
-        tokio::spawn(taken);
-    }
-    let whole = bodies::body(number);
-    let mut response = Response::builder().header(NUMBER, number);
     let body = match upstream.fault() {
         Some(UpstreamFault::Resets) => {
             reset.notify_one();
@@ -189,13 +194,13 @@ async fn response(
             });
             whole
         }
+        Some(UpstreamFault::Trickles) if aborts => whole,
         Some(UpstreamFault::Trickles) => {
-            let all = content(number);
             let piece = all.len().div_ceil(6);
             bodies::slowly(all, piece, Duration::from_millis(150))
         }
+        Some(UpstreamFault::Truncates) if aborts => whole,
         Some(UpstreamFault::Truncates) => {
-            let all = content(number);
             if number.is_multiple_of(2) {
                 response = response.header("content-length", all.len());
             }
@@ -220,7 +225,26 @@ async fn response(
             whole
         }
     };
-    Ok(response.body(body).expect("a well-formed response"))
+    Ok(exchange.respond(response.body(body).expect("a well-formed response"), aborts))
+}
+
+/// Verifies a request's body. Returns when the response may begin.
+async fn receive(recorder: Recorder, number: RequestNumber, request: Request<Incoming>) {
+    let (head, body) = request.into_parts();
+    let taken = async move {
+        // A body that was cut off ends with an error.
+        if let Ok(body) = bodies::read(body, head.version, Some(number)).await
+            && has_body(&head.method)
+        {
+            verify_body(&recorder, number, &body);
+        }
+    };
+    // Every other response is sent before the request's body has been read.
+    if number.is_multiple_of(2) {
+        taken.await;
+    } else {
+        tokio::spawn(taken);
+    }
 }
 
 /// Responds in ways that an HTTP library does not allow.
@@ -245,9 +269,9 @@ async fn serve_raw(
             return stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await;
         }
         let headers = fields(&received[..head_bytes]);
-        let number = upstream.reached(node, &headers);
-        if headers.contains_key("transfer-encoding") {
-            // This simple server does not read chunked bodies.
+        let (number, _) = upstream.reached(node, &headers);
+        if headers.contains_key("transfer-encoding") || upstream.scripts.get(number).is_some() {
+            // This simple server neither reads chunked bodies nor follows scripts.
             return Ok(());
         }
         let body_bytes = text(&headers, "content-length").and_then(|it| it.parse().ok()).unwrap_or(0);

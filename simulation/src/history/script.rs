@@ -1,0 +1,81 @@
+//! The script of a request: how its client and its upstream behave, and what the request really costs. The
+//! client draws it, the upstream follows it, and invariants compare the gateway's books with it.
+
+use config::amount::Decimal;
+use config::meter::Api;
+
+/// How a request goes wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Failure {
+    /// The client disconnects before the response is complete.
+    Disconnect,
+    /// The upstream responds with 500.
+    Error,
+    /// The upstream aborts the response before its final usage.
+    Truncated,
+    /// The request costs more than its reservation.
+    Overrun,
+    /// The response reports no cost.
+    NoUsage,
+}
+
+impl Failure {
+    /// The names in plan files.
+    pub const WORDS: [(&str, Self); 5] = [
+        ("disconnect", Self::Disconnect),
+        ("error", Self::Error),
+        ("truncated", Self::Truncated),
+        ("overrun", Self::Overrun),
+        ("no-usage", Self::NoUsage),
+    ];
+
+    pub fn word(self) -> &'static str {
+        Self::WORDS[self as usize].0
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Script {
+    /// How long the response takes. Its headers are sent after a quarter of that time.
+    pub time_ms: u64,
+    pub failure: Option<Failure>,
+    /// With [`Failure::Disconnect`], the time from the request until the client disconnects.
+    pub disconnect_ms: Option<u64>,
+    /// Late costs, by response header.
+    pub cost_headers: Vec<(String, Decimal)>,
+    /// The cost in the response body, on a route with a meter.
+    pub usage: Option<Usage>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Usage {
+    /// For a generic meter.
+    AtPointer {
+        pointer: String,
+        cost: Decimal,
+    },
+    Model(ModelCall),
+}
+
+/// A call of a language model.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ModelCall {
+    pub api: Api,
+    pub model: String,
+    pub is_streamed: bool,
+    /// Whether the client sets `stream_options.include_usage`.
+    pub requests_usage: bool,
+    /// The maximum in the request.
+    pub output_tokens_max: u64,
+    pub input_tokens: u64,
+    pub output_tokens: u64,
+}
+
+impl ModelCall {
+    /// The size of every request body, so that reservations are easy to predict.
+    pub const REQUEST_BYTES: usize = 400;
+    /// The input of a request that does not overrun. Every meter reserves at least as much.
+    pub const INPUT_TOKENS: u64 = 40;
+    /// The most input that a meter reserves: a token for each byte, and 256 more.
+    pub const INPUT_RESERVED_MAX: u64 = Self::REQUEST_BYTES as u64 + 256;
+}

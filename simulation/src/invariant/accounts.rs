@@ -1,0 +1,121 @@
+//! The invariants of calendar quotas, concurrency limits, late costs and shadow mode. Source:
+//! `docs/internals/accounts.md`.
+//!
+//! They are evaluated together at the end of the run, against books that the simulator keeps itself: from what
+//! its clients sent, what its upstreams served, and which processes it crashed. Where that leaves a request's
+//! period or cost open, the books have a lower and an upper bound, and each check uses the lenient one.
+//!
+//! A key is not checked if a revision changes its quota's kind, period, unit or mode, or its billing anchor.
+
+mod account;
+mod bill;
+mod booking;
+mod books;
+mod budget;
+mod calendar;
+mod concurrency;
+mod disruptions;
+mod history;
+mod late_costs;
+mod period;
+mod rejections;
+#[cfg(test)]
+mod tests;
+
+use self::books::Books;
+use self::history::History;
+use super::{Invariant, Verdict};
+use crate::history::event::Event;
+use crate::history::recorder::Counts;
+use crate::machine::clock::TrueNs;
+use crate::plan::Plan;
+
+const EXHAUSTED: &str = "quota-exhausted";
+const RESERVED: &str = "quota-reserved";
+const CONCURRENCY_EXCEEDED: &str = "concurrency-exceeded";
+/// The problem types with which accounts reject a request.
+pub const ACCOUNT_REJECTIONS: [&str; 3] = [EXHAUSTED, RESERVED, CONCURRENCY_EXCEEDED];
+
+/// The time and the description of a violation.
+type Finding = (TrueNs, String);
+type Check = fn(&Books<'_>, &mut Coverage) -> Result<(), Finding>;
+
+/// Causes come before their effects, because only the first violation is reported.
+const CHECKS: [(&str, Check); 12] = [
+    ("calendar", calendar::check),
+    ("shadow", rejections::check_shadow),
+    ("concurrency", concurrency::check_limit),
+    ("final", bill::check_final),
+    ("grants", bill::check_grants),
+    ("budget", budget::check_budget),
+    ("overruns", budget::check_overruns),
+    ("bill", bill::check_bill),
+    ("loss", bill::check_loss),
+    ("full-use", rejections::check_full_use),
+    ("slots", concurrency::check_slots_return),
+    ("late-costs", late_costs::check),
+];
+
+/// Counts the cases that the checks have covered.
+#[derive(Default)]
+struct Coverage(Counts);
+
+impl Coverage {
+    fn count(&mut self, what: &str, occurred: bool) {
+        if occurred {
+            *self.0.entry(what.to_owned()).or_default() += 1;
+        }
+    }
+}
+
+pub struct Accounts {
+    /// `None` if the plan has only plain rate limits.
+    history: Option<History>,
+    coverage: Coverage,
+    violated: Option<(&'static str, TrueNs)>,
+}
+
+impl Accounts {
+    pub fn new(plan: &Plan) -> Self {
+        let history = (!plan.setup.has_only_plain_quotas()).then(|| History::new(plan));
+        Self { history, coverage: Coverage::default(), violated: None }
+    }
+}
+
+impl Invariant for Accounts {
+    fn name(&self) -> &'static str {
+        self.violated.map_or("accounts", |(name, _)| name)
+    }
+
+    #[cfg(test)]
+    fn names(&self) -> Vec<&'static str> {
+        CHECKS.map(|(name, _)| name).to_vec()
+    }
+
+    fn observe(&mut self, at: TrueNs, event: &Event) -> Verdict {
+        if let Some(history) = &mut self.history {
+            history.observe(at, event);
+        }
+        Ok(())
+    }
+
+    fn end(&mut self) -> Verdict {
+        let Some(history) = &self.history else { return Ok(()) };
+        let books = Books::new(history);
+        for (name, check) in CHECKS {
+            if let Err((at, description)) = check(&books, &mut self.coverage) {
+                self.violated = Some((name, at));
+                return Err(description);
+            }
+        }
+        Ok(())
+    }
+
+    fn broken_at(&self) -> Option<TrueNs> {
+        self.violated.map(|(_, at)| at)
+    }
+
+    fn counts(&self) -> Counts {
+        self.coverage.0.clone()
+    }
+}

@@ -1,0 +1,178 @@
+//! Bounds on the amounts of one account, from the simulator's books.
+
+use std::fmt;
+use std::ops::RangeInclusive;
+
+use config::amount::Decimal;
+use config::quota::{KeyPart, OnCrash};
+
+use super::books::{Entry, Key};
+use super::calendar::VIEW_LAG_NS;
+use super::disruptions::{Crash, NEVER};
+use super::history::AdjustmentTrace;
+use super::period;
+use crate::machine::addresses::NODES_MAX;
+use crate::machine::clock::TrueNs;
+use crate::revision::bucket::Bucket;
+use crate::revision::costs::{Bounds, scaled};
+
+/// The requests of one key in one period, or in two consecutive ones. Requests around the start of a period may
+/// belong to either, so only the sum of both is exact.
+pub struct Account<'b> {
+    pub key: &'b Key<'b>,
+    /// Indexes in the key's periods.
+    pub periods: RangeInclusive<usize>,
+}
+
+impl<'b> Account<'b> {
+    /// The start of each of its periods.
+    pub fn starts(&self) -> impl Iterator<Item = i64> {
+        self.key.periods[self.periods.clone()].iter().map(|(start, _)| *start)
+    }
+
+    pub fn is_single(&self) -> bool {
+        self.periods.start() == self.periods.end()
+    }
+
+    pub fn steps(&self) -> RangeInclusive<usize> {
+        *self.key.periods[*self.periods.start()].1.start()..=*self.key.periods[*self.periods.end()].1.end()
+    }
+
+    pub fn may_contain(&self, steps: &RangeInclusive<usize>) -> bool {
+        let own = self.steps();
+        steps.start() <= own.end() && own.start() <= steps.end()
+    }
+
+    fn contains(&self, steps: &RangeInclusive<usize>) -> bool {
+        let own = self.steps();
+        own.contains(steps.start()) && own.contains(steps.end())
+    }
+
+    /// When the next period began, or [`NEVER`].
+    pub fn ended(&self) -> TrueNs {
+        self.key.history.calendar.steps.get(self.steps().end() + 1).map_or(NEVER, |(at, _)| *at)
+    }
+
+    /// Whether the cluster still has it at the end of the run.
+    pub fn is_kept(&self) -> bool {
+        let steps = self.key.history.calendar.steps.get(*self.steps().start()..).unwrap_or_default();
+        // A jump of most clocks may skip a period.
+        let has_jumped = steps.windows(2).any(|pair| pair[1].1 - pair[0].1 > 1);
+        let later_periods = self.key.periods.len() - 1 - self.periods.start();
+        later_periods <= usize::from(!has_jumped)
+    }
+
+    /// The requests that may belong to it.
+    pub fn possible(&self) -> impl Iterator<Item = &'b Entry<'b>> {
+        self.key.entries.iter().filter(|entry| self.may_contain(&entry.steps))
+    }
+
+    /// The requests that belong to it.
+    pub fn certain(&self) -> impl Iterator<Item = &'b Entry<'b>> {
+        self.key.entries.iter().filter(|entry| self.contains(&entry.steps))
+    }
+
+    /// The highest limit that was active, summed over its periods.
+    pub fn limit_max(&self) -> u128 {
+        let steps = &self.key.history.calendar.steps;
+        let limit = |index: usize| {
+            let single = Account { key: self.key, periods: index..=index };
+            let began = if index == 0 { 0 } else { steps[*single.steps().start()].0 };
+            self.key.limit(began.saturating_sub(VIEW_LAG_NS), single.ended() + VIEW_LAG_NS).max
+        };
+        self.periods.clone().map(limit).sum()
+    }
+
+    /// The most that was granted, and the highest limit.
+    pub fn capacity_max(&self) -> u128 {
+        self.limit_max() + self.granted(NEVER).max
+    }
+
+    /// The most that it has spent on the requests sent by then, and lost in crashes.
+    pub fn spent_max(&self, until: TrueNs) -> u128 {
+        let sent = self.possible().take_while(|entry| entry.trace.sent <= until);
+        sent.map(|entry| entry.booking.spent.max).sum::<u128>() + self.crash_loss_max(until)
+    }
+
+    /// The most that crashes until then have cost: for each an allowance, a spare lease, and the unreported
+    /// reservations.
+    pub fn crash_loss_max(&self, until: TrueNs) -> u128 {
+        let crashes =
+            self.key.history.disruptions.crashes.iter().filter(|crash| crash.unreported.from <= until);
+        let loss = |crash: &Crash| {
+            let limit = self.limit_max() + self.grants().filter_map(|it| self.grant_amount(it)).sum::<u128>();
+            let unreported = self.possible().filter(|entry| entry.is_exposed_to(crash));
+            let periods = self.periods.clone().count() as u128;
+            limit.div_ceil(4_096) + periods - 1
+                + limit / 256
+                + unreported.map(|entry| entry.booking.reserved).sum::<u128>()
+        };
+        crashes.map(loss).sum()
+    }
+
+    /// The most that live nodes hold in allowances and spare leases.
+    pub fn spare_max(&self) -> u128 {
+        let capacity = self.capacity_max();
+        u128::from(NODES_MAX) * (capacity / 256) + capacity / 100
+    }
+
+    /// The most that `on_crash: forgive` lets it spend again.
+    pub fn forgiven_max(&self) -> u128 {
+        match self.key.quota.on_crash {
+            OnCrash::Deduct => 0,
+            OnCrash::Forgive => {
+                self.possible().map(|it| it.booking.lost_max).sum::<u128>() + self.crash_loss_max(NEVER)
+            }
+        }
+    }
+
+    /// The grants and resets that may belong to it.
+    fn grants(&self) -> impl Iterator<Item = &'b AdjustmentTrace> {
+        let Bucket { quota, key } = &self.key.bucket;
+        self.key.history.adjustments.iter().filter(move |trace| {
+            let is_for_key =
+                matches!(&key[..], [(KeyPart::Tenant, tenant)] if *tenant == trace.adjustment.tenant);
+            is_for_key && trace.adjustment.quota == *quota && self.may_contain(&self.steps_of(trace))
+        })
+    }
+
+    fn steps_of(&self, trace: &AdjustmentTrace) -> RangeInclusive<usize> {
+        let calendar = &self.key.history.calendar;
+        calendar.step_at(trace.sent)..=calendar.step_at(trace.accepted)
+    }
+
+    /// `None` for a reset.
+    fn grant_amount(&self, trace: &AdjustmentTrace) -> Option<u128> {
+        Some(scaled(self.key.quota.unit, Decimal::whole(trace.adjustment.grant?)).max)
+    }
+
+    /// What was granted: at least by adjustments that were accepted before `accepted_by`, and at most by all.
+    /// A reset raises it to what was spent.
+    pub fn granted(&self, accepted_by: TrueNs) -> Bounds {
+        let mut grants = Bounds::default();
+        let mut resets = Bounds::default();
+        for trace in self.grants() {
+            let is_certain = trace.accepted < accepted_by && self.contains(&self.steps_of(trace));
+            if let Some(amount) = self.grant_amount(trace) {
+                grants.min += u128::from(is_certain) * amount;
+                grants.max += amount;
+                continue;
+            }
+            let most = self.spent_max(trace.accepted);
+            resets.max = if self.is_single() { resets.max.max(most) } else { resets.max + most };
+            if is_certain && self.is_single() && self.key.is_enforced() {
+                let until = self.key.history.disruptions.reported_until(trace.sent);
+                let reported = self.certain().filter(|entry| entry.is_reported && entry.finished < until);
+                resets.min = resets.min.max(reported.map(|entry| entry.booking.used.min).sum());
+            }
+        }
+        Bounds { min: grants.min.max(resets.min), max: grants.max + resets.max }
+    }
+}
+
+impl fmt::Display for Account<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let starts: Vec<String> = self.starts().map(|start| period::timestamp(start).to_string()).collect();
+        write!(f, "{} in the period from {}", self.key.bucket, starts.join(" and the one from "))
+    }
+}

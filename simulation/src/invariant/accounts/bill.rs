@@ -1,0 +1,182 @@
+//! The usage that the admin API reports agrees with the simulator's books.
+//!
+//! * `bill`: the billed amount is the sum of the settled costs, in the period that admitted each request. Only
+//!   what a crashed process had not reported may be missing.
+//! * `loss`: no more is lost than the reservations of failed requests, and for each crash ⌈L/4096⌉, L/256 and
+//!   the node's unreported reservations. No reservation without a cost is returned.
+//! * `grants`: each grant and each reset is applied once, although it is sent again.
+//! * `final`: a final row never changes, and a period becomes final once its requests have ended.
+
+use quorumgate::api::usage::UsageRow;
+
+use super::account::Account;
+use super::books::{Books, Entry};
+use super::disruptions::NEVER;
+use super::{Coverage, Finding, period};
+use crate::machine::clock::TrueNs;
+use crate::revision::costs::Bounds;
+
+/// What the operator has read of an account, summed over its periods.
+#[derive(Default)]
+struct Reading {
+    at: TrueNs,
+    billed: u128,
+    lost: u128,
+    granted: u128,
+    /// It includes the requests that finished before this time.
+    complete_until: TrueNs,
+}
+
+impl Reading {
+    /// `None` if a period was neither final nor in the audit.
+    fn of(books: &Books<'_>, account: &Account<'_>) -> Option<Self> {
+        let key = account.key;
+        let audited_until =
+            books.history.audited.map(|at| at.saturating_sub(books.history.disruptions.report_ns));
+        let mut reading = Self { complete_until: NEVER, ..Self::default() };
+        for start in account.starts() {
+            let Some((at, row)) = books.row(&key.bucket, start) else {
+                reading.at = books.history.now;
+                reading.complete_until = audited_until.filter(|_| account.is_kept())?;
+                continue;
+            };
+            reading.at = reading.at.max(*at);
+            reading.billed += key.parse(&row.used) + key.parse(&row.overage);
+            reading.lost += key.parse(&row.lost);
+            reading.granted += key.parse(&row.granted);
+            if !row.is_final {
+                reading.complete_until = audited_until?;
+            }
+        }
+        Some(reading)
+    }
+
+    fn includes(&self, entry: &Entry<'_>) -> bool {
+        entry.is_reported && entry.finished < self.complete_until
+    }
+
+    fn compare(
+        &self,
+        account: &Account<'_>,
+        what: &str,
+        found: u128,
+        expected: Bounds,
+    ) -> Result<(), Finding> {
+        if (expected.min..=expected.max).contains(&found) {
+            return Ok(());
+        }
+        let [found, min, max] = [found, expected.min, expected.max].map(|amount| account.key.show(amount));
+        Err((self.at, format!("{account} has {what} {found}, expected {min} to {max}")))
+    }
+}
+
+fn readings<'b>(books: &'b Books<'b>) -> impl Iterator<Item = (Account<'b>, Reading)> {
+    books.accounts().filter_map(|account| Reading::of(books, &account).map(|reading| (account, reading)))
+}
+
+pub(super) fn check_bill(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+    for ((bucket, start), rows) in &books.rows {
+        if !books.keys[bucket].has_period(*start) {
+            let start = period::timestamp(*start);
+            return Err((
+                rows[0].0,
+                format!("{bucket} has usage in a period from {start}, but no period starts then"),
+            ));
+        }
+    }
+    for (account, reading) in readings(books) {
+        let expected = Bounds {
+            min: account
+                .certain()
+                .filter(|entry| reading.includes(entry))
+                .map(|entry| entry.booking.used.min)
+                .sum(),
+            max: account.possible().map(|entry| entry.booking.used.max).sum(),
+        };
+        reading.compare(&account, "billed", reading.billed, expected)?;
+        if account.is_single() && reading.billed > 0 {
+            coverage.count("bills checked", true);
+            coverage.count("bills checked to the unit", expected.min == expected.max);
+            coverage.count("bills of money checked", account.key.quota.unit.is_money());
+            let spans = |entry: &Entry<'_>| entry.booking.used.min > 0 && entry.finished > account.ended();
+            coverage.count("bills with a request that outlasted its period", account.certain().any(spans));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn check_loss(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+    for (account, reading) in readings(books) {
+        let in_requests: u128 = account.possible().map(|entry| entry.booking.lost_max).sum();
+        let lost = Bounds::up_to(in_requests + account.crash_loss_max(NEVER));
+        reading.compare(&account, "lost", reading.lost, lost)?;
+        if account.key.is_enforced() {
+            let included = account.certain().filter(|entry| reading.includes(entry));
+            let spent =
+                Bounds { min: included.map(|it| it.booking.spent.min).sum(), max: account.spent_max(NEVER) };
+            reading.compare(&account, "used and lost", reading.billed + reading.lost, spent)?;
+        }
+        let has_crashes = !books.history.disruptions.crashes.is_empty();
+        coverage.count(
+            "accounts with a loss after a crash",
+            account.is_single() && reading.lost > 0 && has_crashes,
+        );
+        coverage.count(
+            "accounts with a loss without a crash",
+            account.is_single() && reading.lost > 0 && !has_crashes,
+        );
+    }
+    for trace in books.history.traces.iter().filter(|trace| !trace.exchanges.is_empty()) {
+        let Some(script) = &trace.script else { continue };
+        let kind = if script.usage.is_some() { "metered" } else { "scripted" };
+        coverage
+            .count(&format!("{kind} responses: {}", script.failure.map_or("complete", |it| it.word())), true);
+    }
+    Ok(())
+}
+
+pub(super) fn check_grants(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+    for (account, reading) in readings(books) {
+        reading.compare(
+            &account,
+            "been granted",
+            reading.granted,
+            account.granted(reading.complete_until),
+        )?;
+        coverage.count("accounts with a grant or a reset", account.is_single() && reading.granted > 0);
+    }
+    Ok(())
+}
+
+pub(super) fn check_final(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+    let amounts = |row: &UsageRow| [&row.used, &row.overage, &row.lost, &row.granted].map(String::clone);
+    for rows in books.rows.values() {
+        let mut from_final = rows.iter().skip_while(|(_, row)| !row.is_final);
+        let Some((_, first)) = from_final.next() else { continue };
+        coverage.count("final rows checked", true);
+        if let Some((at, later)) = from_final.find(|(_, row)| !row.is_final || amounts(row) != amounts(first))
+        {
+            return Err((*at, format!("a final row changed from {first:?} to {later:?}")));
+        }
+    }
+    let Some(audited) = books.history.audited else { return Ok(()) };
+    // A node reports the end of a period for all of its accounts at once.
+    let finished = |account: &Account<'_>| {
+        let earlier = books.keys.values().flat_map(|key| &key.entries);
+        let earlier = earlier.filter(|entry| entry.steps.start() <= account.steps().end());
+        earlier.map(|entry| entry.finished).fold(account.ended(), TrueNs::max)
+    };
+    for account in books.accounts().filter(Account::is_single) {
+        let open = account
+            .starts()
+            .find_map(|start| books.row(&account.key.bucket, start))
+            .filter(|it| !it.1.is_final);
+        if let Some((at, row)) = open
+            && account.ended() < audited
+            && finished(&account) + 2 * books.history.disruptions.report_ns < audited
+        {
+            return Err((*at, format!("{account} is not final, although its requests have ended: {row:?}")));
+        }
+    }
+    Ok(())
+}

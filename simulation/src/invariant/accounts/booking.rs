@@ -1,0 +1,102 @@
+//! What the gateway may book for one request in one quota, by the outcome that its client and its upstream saw.
+//!
+//! ```text
+//! outcome                                        used              lost
+//! rejected, or a status of `refund_on`           0                 0
+//! the cost was read                              the cost          0
+//! the client disconnects, `on_disconnect: finish`  the cost        0
+//! no cost, or the response broke off             up to the cost    the rest of the reservation
+//! ```
+
+use config::cost::{Cost, OnDisconnect};
+use config::quota::{Quota, QuotaKind};
+use config::route::Route;
+
+use super::history::{History, Trace};
+use crate::history::event::RequestEnd;
+use crate::history::script::Failure;
+use crate::revision::costs::{Bounds, Price};
+
+/// Amounts are in requests, tokens or billionths of a currency.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Booking {
+    /// The most that it reserves, even if it is then rejected.
+    pub reserved: u128,
+    pub used: Bounds,
+    pub lost_max: u128,
+    /// `used` and `lost` together.
+    pub spent: Bounds,
+    /// The smaller of its true cost and its reservation, if it certainly counts against the limit; else 0.
+    pub counted: u128,
+}
+
+impl Booking {
+    pub fn new(
+        history: &History,
+        trace: &Trace,
+        route: &Route,
+        quota: &Quota,
+        cost: &Cost,
+        price: Price,
+    ) -> Self {
+        let Price { reservation, cost: true_cost } = price;
+        let is_fixed = matches!(cost, Cost::Fixed(_));
+        let has_refunds = !is_fixed || quota.kind() != QuotaKind::Rate || route.refund_on.is_some();
+        let refunds = if has_refunds { route.refunded_statuses() } else { &[] };
+        let is_refunded = |status: u16| refunds.iter().any(|pattern| pattern.matches(status));
+        let nothing = Self { reserved: reservation.max, ..Self::default() };
+        let is_sent = !trace.exchanges.is_empty();
+        let used = Bounds::up_to(true_cost.filter(|_| is_sent || is_fixed).map_or(0, |cost| cost.max));
+        let spent = Bounds::up_to(used.max.max(reservation.max));
+        let unknown = Self { used, lost_max: reservation.max, spent, ..nothing };
+        let counted = true_cost.map_or(reservation.min, |cost| cost.min.min(reservation.min));
+        // The gateway has seen all that the upstream sent.
+        let delivered = match true_cost {
+            Some(cost) => Self { used: cost, spent: cost, counted, ..nothing },
+            None => Self { spent: reservation, counted, ..unknown },
+        };
+        match &trace.end {
+            RequestEnd::Responded { status: 400..=499, echo: None, .. } if !is_sent => nothing,
+            RequestEnd::Responded { status, echo, .. }
+                if is_refunded(*status) && (is_fixed || echo.is_some()) =>
+            {
+                nothing
+            }
+            RequestEnd::Responded { echo: Some(_), .. } => delivered,
+            RequestEnd::Responded { .. } => unknown,
+            RequestEnd::ConnectionFailed { .. } | RequestEnd::TimedOut => {
+                let [exchange] = &trace.exchanges[..] else { return unknown };
+                let finished = history.finished(trace);
+                let is_paused =
+                    history.disruptions.pauses(exchange.node).any(|it| it.overlaps(trace.sent, finished));
+                if is_paused || exchange.status.is_none_or(is_refunded) {
+                    return unknown;
+                }
+                let is_healthy = history.disruptions.is_healthy(trace.sent, finished);
+                let reads_on = !is_fixed && route.on_disconnect == OnDisconnect::Finish;
+                let is_truncated =
+                    trace.script.as_ref().is_some_and(|it| it.failure == Some(Failure::Truncated));
+                if is_healthy && reads_on && exchange.is_complete {
+                    delivered
+                } else if is_healthy && is_truncated && *cost == Cost::Metered {
+                    Self { spent: Bounds { min: reservation.min, ..spent }, counted, ..unknown }
+                } else {
+                    Self { counted, ..unknown }
+                }
+            }
+        }
+    }
+
+    /// Covers both bookings. The default stands for a revision that does not charge the quota.
+    pub fn or(self, other: Self) -> Self {
+        let either =
+            |one: Bounds, other: Bounds| Bounds { min: one.min.min(other.min), max: one.max.max(other.max) };
+        Self {
+            reserved: self.reserved.max(other.reserved),
+            used: either(self.used, other.used),
+            lost_max: self.lost_max.max(other.lost_max),
+            spent: either(self.spent, other.spent),
+            counted: self.counted.min(other.counted),
+        }
+    }
+}

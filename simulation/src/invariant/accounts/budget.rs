@@ -1,0 +1,79 @@
+//! No account spends more than L, the highest limit of its period plus its grants.
+//!
+//! * `budget`: the sum of min(cost, reservation) over all requests is at most L.
+//! * `overruns`: overruns count against L too, from when they are booked. Only what nodes hold by then can
+//!   still be spent.
+
+use super::account::Account;
+use super::books::{Books, Entry};
+use super::{Coverage, Finding};
+
+pub(super) fn check_budget(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+    for account in books.accounts().filter(|account| account.key.is_enforced()) {
+        let bound = account.capacity_max() + account.forgiven_max();
+        let mut total = 0;
+        for entry in account.certain() {
+            total += entry.booking.counted;
+            if total > bound {
+                let [total, bound] = [total, bound].map(|amount| account.key.show(amount));
+                let number = entry.trace.request.number;
+                return Err((
+                    entry.trace.sent,
+                    format!("{account} has spent {total} of {bound} with request {number}"),
+                ));
+            }
+        }
+        if account.is_single() && total > 0 {
+            coverage.count("accounts checked", true);
+            coverage.count("accounts spent to the last unit", total == bound);
+            coverage.count("accounts of a later period", *account.periods.start() > 0);
+            let is_local = !account.key.quota.time_zone.name().starts_with("UTC");
+            coverage
+                .count("accounts of a later period in a time zone", *account.periods.start() > 0 && is_local);
+            let limit = account.key.limit(0, account.ended());
+            coverage.count("accounts whose limit changed", limit.min != limit.max);
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn check_overruns(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+    let disruptions = &books.history.disruptions;
+    for account in books.accounts().filter(|account| account.is_single() && account.key.is_enforced()) {
+        let is_overrun =
+            |entry: &&Entry<'_>| entry.is_reported && entry.booking.used.min > entry.booking.reserved;
+        let mut overruns: Vec<&Entry<'_>> = account.certain().filter(is_overrun).collect();
+        overruns.sort_by_key(|entry| entry.finished);
+        let bound = account.capacity_max() + account.forgiven_max();
+        let mut total: u128 = account.certain().map(|entry| entry.booking.counted).sum();
+        for overrun in overruns {
+            coverage.count("overruns booked", true);
+            total += overrun.booking.used.min - overrun.booking.counted;
+            let booked = overrun.finished + disruptions.report_ns;
+            if total > bound
+                && disruptions.is_healthy(overrun.finished, booked)
+                && leases_after(&account, overrun)
+            {
+                let [total, bound] = [total, bound].map(|amount| account.key.show(amount));
+                let number = overrun.trace.request.number;
+                return Err((
+                    booked,
+                    format!(
+                        "{account} has spent {total} of {bound}, ignoring the overrun of request {number}"
+                    ),
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether more was spent after an overrun was booked than nodes can have held at that time.
+fn leases_after(account: &Account<'_>, overrun: &Entry<'_>) -> bool {
+    let booked = overrun.finished + account.key.history.disruptions.report_ns;
+    let in_progress =
+        account.possible().filter(|it| it.trace.sent <= booked && it.finished >= overrun.finished);
+    let held = account.spare_max() + in_progress.map(|entry| entry.booking.reserved).sum::<u128>();
+    let later = account.certain().filter(|entry| entry.trace.sent > booked);
+    later.map(|entry| entry.booking.counted).sum::<u128>() > held
+}

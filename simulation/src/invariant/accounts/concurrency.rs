@@ -1,0 +1,111 @@
+//! Concurrency limits.
+//!
+//! * `concurrency`: upstreams never serve more than C requests of a key at once for running nodes. Not checked
+//!   with excessive clock drift, nor with local shares once a fault has begun.
+//! * `slots`: in a healthy cluster, `concurrency-exceeded` only if all C slots are in use. The slots of a dead
+//!   node count for 7 s.
+
+use config::quota::{Mode, OnQuorumLoss, QuotaKind};
+
+use super::books::{Books, Entry, Key};
+use super::calendar::VIEW_LAG_NS;
+use super::disruptions::{Interval, NEVER};
+use super::history::{Exchange, History, Trace};
+use super::rejections::rejected;
+use super::{CONCURRENCY_EXCEEDED, Coverage, Finding};
+use crate::machine::clock::{MS_NS, TrueNs};
+
+/// A node that resumes ends the exchanges of its expired slots within this time.
+const RESUMED_WITHIN_NS: TrueNs = 100 * MS_NS;
+/// A free slot moves to another node in this many commits.
+const HANDOVER_COMMITS: u64 = 4;
+/// A node holds the slot of a cancelled request a little longer.
+const CANCELLED_NS: TrueNs = 150 * MS_NS;
+
+pub(super) fn check_limit(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+    let history = books.history;
+    for key in
+        books.keys.values().filter(|key| key.quota.kind() == QuotaKind::Concurrency && key.is_enforced())
+    {
+        let may_share =
+            key.quota.on_quorum_loss == OnQuorumLoss::LocalShare && !history.disruptions.is_healthy(0, NEVER);
+        if may_share || history.exceeds_drift_bound {
+            continue;
+        }
+        // Earlier exchanges of a request have failed.
+        let exchanges =
+            key.entries.iter().filter(|it| it.is_certain).filter_map(|it| it.trace.exchanges.last());
+        for (at, count) in counts(exchanges.map(|exchange| while_running(history, exchange))) {
+            let limit = key.limit(at.saturating_sub(VIEW_LAG_NS), at).max;
+            if count > limit {
+                return Err((
+                    at,
+                    format!("{} has {count} requests at upstreams, expected at most {limit}", key.bucket),
+                ));
+            }
+            coverage.count("requests that took the last slot", count == limit);
+        }
+    }
+    Ok(())
+}
+
+/// When an exchange certainly held a slot of a running node. The interval may be empty.
+fn while_running(history: &History, exchange: &Exchange) -> Interval {
+    let transit = history.transit_ns();
+    // The upstream learns late that the node has cancelled.
+    let until = if exchange.is_complete { exchange.ended } else { exchange.ended.saturating_sub(transit) };
+    let pauses = history
+        .disruptions
+        .pauses(exchange.node)
+        .map(|it| Interval { until: it.until + RESUMED_WITHIN_NS, ..it });
+    let exits = history.disruptions.downtimes(exchange.node).map(|it| Interval { until: it.from, ..it });
+    let stops = pauses.chain(exits).filter(|stop| stop.until + transit >= exchange.began);
+    Interval { from: exchange.began, until: stops.map(|stop| stop.from).fold(until, TrueNs::min) }
+}
+
+/// The start of each interval, with the number of intervals that are open then.
+fn counts(intervals: impl Iterator<Item = Interval>) -> Vec<(TrueNs, u128)> {
+    let (mut starts, mut ends): (Vec<TrueNs>, Vec<TrueNs>) =
+        intervals.filter(|it| it.from < it.until).map(|it| (it.from, it.until)).unzip();
+    starts.sort_unstable();
+    ends.sort_unstable();
+    let open =
+        |(index, at): (usize, TrueNs)| (at, (index + 1 - ends.partition_point(|end| *end <= at)) as u128);
+    starts.into_iter().enumerate().map(open).collect()
+}
+
+pub(super) fn check_slots_return(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+    let disruptions = &books.history.disruptions;
+    for (trace, charges) in books.history.traces.iter().zip(&books.charges) {
+        if trace.rejection() != Some((429, CONCURRENCY_EXCEEDED))
+            || !disruptions.is_healthy(trace.sent, trace.ended)
+        {
+            continue;
+        }
+        let mut limits =
+            charges.iter().filter(|(_, it)| it.kind() == QuotaKind::Concurrency && it.mode == Mode::Enforce);
+        if !limits.any(|(bucket, _)| books.keys.get(bucket).is_none_or(|key| may_be_full(key, trace))) {
+            return Err(rejected(trace, CONCURRENCY_EXCEEDED, "not all slots were in use"));
+        }
+        coverage.count("rejections checked: concurrency-exceeded", true);
+    }
+    Ok(())
+}
+
+fn may_be_full(key: &Key<'_>, trace: &Trace) -> bool {
+    let history = key.history;
+    let commit_ns = 4 * history.transit_ns() + 2 * history.setup.sync_ms.1 * MS_NS;
+    let handover_ns = HANDOVER_COMMITS * commit_ns + CANCELLED_NS;
+    // A slot may also be on its way to a request that is rejected in the end.
+    let held = |entry: &Entry<'_>| match entry.trace.rejection() {
+        Some(_) => {
+            Interval { from: entry.finished.saturating_sub(commit_ns), until: entry.finished + commit_ns }
+        }
+        None => Interval { from: entry.trace.sent, until: entry.finished + handover_ns },
+    };
+    let others = key.entries.iter().filter(|entry| entry.trace.request.number != trace.request.number);
+    let held = others.map(held).filter(|held| held.overlaps(trace.sent, trace.ended));
+    let most = counts(held).into_iter().map(|(_, count)| count).max().unwrap_or(0);
+    most >= key.limit(trace.sent.saturating_sub(VIEW_LAG_NS), trace.ended).min
+        || !history.is_responsive(key.quota.wait)
+}

@@ -1,0 +1,175 @@
+//! When nodes may have been unable to report, and which processes took unreported usage with them.
+
+use std::collections::BTreeMap;
+
+use crate::faults::Fault;
+use crate::history::event::Event;
+use crate::invariant::leader_failover::{BETWEEN_NODES, ELSEWHERE, SETTLE_NS};
+use crate::machine::addresses::{HostNumber, NODES_MAX};
+use crate::machine::clock::{MS_NS, TrueNs};
+use crate::plan::Plan;
+
+/// The slots of a dead node are back within this time.
+const SLOTS_RETURN_NS: TrueNs = 7_000 * MS_NS;
+/// A new account actor has replaced one that panicked within this time.
+const ACTOR_RESTART_NS: TrueNs = 1_000 * MS_NS;
+/// The end of an interval that is still open.
+pub const NEVER: TrueNs = TrueNs::MAX / 2;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Interval {
+    pub from: TrueNs,
+    pub until: TrueNs,
+}
+
+impl Interval {
+    pub fn overlaps(self, from: TrueNs, until: TrueNs) -> bool {
+        self.from <= until && from <= self.until
+    }
+}
+
+/// A process or an account actor that ended without a last report.
+#[derive(Clone, Copy, Debug)]
+pub struct Crash {
+    pub node: HostNumber,
+    /// Requests that were in progress during this interval may be unreported.
+    pub unreported: Interval,
+}
+
+#[derive(Default)]
+pub struct Disruptions {
+    /// See [`crate::setup::Setup::report_ms`].
+    pub report_ns: TrueNs,
+    pub crashes: Vec<Crash>,
+    is_formed: bool,
+    /// When the cluster may not have committed reports promptly.
+    disrupted: Vec<Interval>,
+    /// The indexes in `disrupted` that end when the cluster has recovered.
+    until_recovery: Vec<usize>,
+    /// The index in `disrupted` for each node that reaches no majority.
+    without_majority: BTreeMap<HostNumber, usize>,
+    paused: BTreeMap<HostNumber, Vec<Interval>>,
+    down: BTreeMap<HostNumber, Vec<Interval>>,
+}
+
+impl Disruptions {
+    pub fn new(plan: &Plan) -> Self {
+        Self { report_ns: plan.setup.report_ms() * MS_NS, ..Self::default() }
+    }
+
+    pub fn observe(&mut self, at: TrueNs, event: &Event) {
+        match *event {
+            Event::RevisionActivated { .. } => self.is_formed = true,
+            Event::FaultBegan(ref sentence) => {
+                let fault: Fault = sentence.parse().expect("faults round-trip");
+                self.fault_began(at, &fault);
+            }
+            Event::Converged { .. } => {
+                for index in std::mem::take(&mut self.until_recovery) {
+                    self.disrupted[index].until = at + SETTLE_NS;
+                }
+            }
+            Event::Majority { host, reached: false } => {
+                let index = self.disrupt(at, NEVER);
+                self.without_majority.insert(host, index);
+                self.until_recovery.push(index);
+            }
+            Event::Majority { host, reached: true } => {
+                if let Some(index) = self.without_majority.remove(&host) {
+                    self.disrupted[index].until = at + SETTLE_NS;
+                    self.until_recovery.retain(|other| *other != index);
+                }
+            }
+            Event::ProcessStarted { host, .. } if self.is_formed => {
+                close(self.down.entry(host).or_default(), at);
+                self.disrupt(at, at + SETTLE_NS);
+            }
+            Event::ProcessPaused { host, paused: true } => {
+                self.paused.entry(host).or_default().push(Interval { from: at, until: NEVER });
+            }
+            Event::ProcessPaused { host, paused: false } => close(self.paused.entry(host).or_default(), at),
+            Event::ProcessKilled { host } => self.process_ended(host, at, false),
+            Event::ProcessEnded { host, ref why, .. } if host <= NODES_MAX => {
+                self.process_ended(host, at, why == Event::GRACEFUL_EXIT);
+            }
+            Event::AccountActorPanicked { host } => self.crashed(host, at, at + ACTOR_RESTART_NS),
+            _ => {}
+        }
+    }
+
+    fn fault_began(&mut self, at: TrueNs, fault: &Fault) {
+        let name = fault.kind.name();
+        if BETWEEN_NODES.contains(&name) || ["pause", "reset", "clients-cut-off", "no-secret"].contains(&name)
+        {
+            self.disrupt(at, at + fault.for_ms * MS_NS + SETTLE_NS);
+        } else if name == "clock-runaway" {
+            self.disrupt(at, NEVER);
+        } else if !ELSEWHERE.contains(&name) && !["provider", "new-key"].contains(&name) {
+            // The membership changes.
+            let index = self.disrupt(at, NEVER);
+            self.until_recovery.push(index);
+        }
+    }
+
+    fn process_ended(&mut self, node: HostNumber, at: TrueNs, is_graceful: bool) {
+        close(self.paused.entry(node).or_default(), at);
+        self.down.entry(node).or_default().push(Interval { from: at, until: NEVER });
+        if is_graceful && self.is_healthy(at.saturating_sub(self.report_ns), at) {
+            self.disrupt(at, at + SETTLE_NS);
+        } else {
+            self.crashed(node, at, at);
+        }
+    }
+
+    fn crashed(&mut self, node: HostNumber, at: TrueNs, until: TrueNs) {
+        let unreported = Interval { from: self.reported_until(at), until };
+        self.crashes.push(Crash { node, unreported });
+        self.disrupt(at, at + SLOTS_RETURN_NS);
+    }
+
+    fn disrupt(&mut self, from: TrueNs, until: TrueNs) -> usize {
+        self.disrupted.push(Interval { from, until });
+        self.disrupted.len() - 1
+    }
+
+    /// Whether no fault could delay a commit between these instants.
+    pub fn is_healthy(&self, from: TrueNs, until: TrueNs) -> bool {
+        !self.disrupted.iter().any(|interval| interval.overlaps(from, until))
+    }
+
+    /// Requests that ended before the result are in every replica at `at`, unless their node crashed first.
+    pub fn reported_until(&self, at: TrueNs) -> TrueNs {
+        let mut until = at;
+        loop {
+            let from = until.saturating_sub(self.report_ns);
+            let overlapping = self.disrupted.iter().filter(|interval| interval.overlaps(from, until));
+            match overlapping.map(|interval| interval.from).min() {
+                Some(0) => return 0,
+                Some(began) => until = began - 1,
+                None => return from,
+            }
+        }
+    }
+
+    /// The first instant from `at` on at which the cluster is healthy.
+    pub fn healthy_from(&self, at: TrueNs) -> TrueNs {
+        let mut from = at;
+        while let Some(interval) = self.disrupted.iter().find(|interval| interval.overlaps(from, from)) {
+            from = interval.until + 1;
+        }
+        from
+    }
+
+    pub fn pauses(&self, node: HostNumber) -> impl Iterator<Item = Interval> {
+        self.paused.get(&node).into_iter().flatten().copied()
+    }
+
+    /// When a node had no process.
+    pub fn downtimes(&self, node: HostNumber) -> impl Iterator<Item = Interval> {
+        self.down.get(&node).into_iter().flatten().copied()
+    }
+}
+
+fn close(intervals: &mut [Interval], at: TrueNs) {
+    intervals.iter_mut().filter(|interval| interval.until == NEVER).for_each(|interval| interval.until = at);
+}

@@ -1,0 +1,218 @@
+//! The events of a run that the checks need, grouped by request.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorumgate::api::usage::UsageRow;
+
+use super::calendar::Calendar;
+use super::disruptions::{Disruptions, NEVER};
+use crate::history::event::{Adjustment, Charge, Event, Request, RequestEnd};
+use crate::history::request::RequestNumber;
+use crate::history::script::Script;
+use crate::invariant::active_revisions::ActiveRevisions;
+use crate::invariant::clock_drift::{Slack, exceeds_drift_bound};
+use crate::invariant::limit_changes::LimitChanges;
+use crate::machine::addresses::HostNumber;
+use crate::machine::clock::{MS_NS, TrueNs};
+use crate::plan::Plan;
+use crate::setup::Setup;
+
+/// A node has noticed within this time that a client has disconnected, and has cancelled its request.
+const CANCELLED_WITHIN_NS: TrueNs = 200 * MS_NS;
+
+/// One request, as its client and the upstreams saw it.
+pub struct Trace {
+    pub request: Request,
+    pub sent: TrueNs,
+    pub script: Option<Arc<Script>>,
+    pub exchanges: Vec<Exchange>,
+    /// When and how it ended for its client.
+    pub ended: TrueNs,
+    pub end: RequestEnd,
+}
+
+/// One arrival at an upstream.
+pub struct Exchange {
+    pub node: HostNumber,
+    pub began: TrueNs,
+    pub ended: TrueNs,
+    pub status: Option<u16>,
+    pub is_complete: bool,
+    /// What the node reported to have charged to token buckets.
+    pub charges: Vec<Charge>,
+}
+
+impl Trace {
+    /// The status and the problem type with which the gateway rejected it, without forwarding it.
+    pub fn rejection(&self) -> Option<(u16, &str)> {
+        match &self.end {
+            RequestEnd::Responded { status, echo: None, why } if self.exchanges.is_empty() => {
+                Some((*status, why))
+            }
+            _ => None,
+        }
+    }
+
+    /// The node that forwarded it, or else the one that it was sent to.
+    pub fn node(&self) -> HostNumber {
+        self.exchanges.first().map_or(self.request.node, |exchange| exchange.node)
+    }
+}
+
+/// A grant or a reset.
+pub struct AdjustmentTrace {
+    pub adjustment: Adjustment,
+    pub sent: TrueNs,
+    pub accepted: TrueNs,
+}
+
+pub struct History {
+    pub setup: Setup,
+    pub exceeds_drift_bound: bool,
+    /// The time of the last event.
+    pub now: TrueNs,
+    /// In the order in which they were sent.
+    pub traces: Vec<Trace>,
+    indexes: BTreeMap<RequestNumber, usize>,
+    pub adjustments: Vec<AdjustmentTrace>,
+    pub rows: Vec<(TrueNs, UsageRow)>,
+    audit_began: TrueNs,
+    /// When the audit began, if it has ended.
+    pub audited: Option<TrueNs>,
+    pub limits: LimitChanges,
+    pub calendar: Calendar,
+    pub disruptions: Disruptions,
+}
+
+impl History {
+    pub fn new(plan: &Plan) -> Self {
+        Self {
+            setup: plan.setup.clone(),
+            exceeds_drift_bound: exceeds_drift_bound(plan),
+            now: 0,
+            traces: Vec::new(),
+            indexes: BTreeMap::new(),
+            adjustments: Vec::new(),
+            rows: Vec::new(),
+            audit_began: 0,
+            audited: None,
+            limits: LimitChanges::new(plan, Slack::NONE),
+            calendar: Calendar::new(plan),
+            disruptions: Disruptions::new(plan),
+        }
+    }
+
+    pub fn observe(&mut self, at: TrueNs, event: &Event) {
+        self.now = at;
+        self.limits.observe(at, event);
+        self.calendar.observe(at, event);
+        self.disruptions.observe(at, event);
+        match event {
+            Event::RequestSent(request) => {
+                self.indexes.insert(request.number, self.traces.len());
+                self.traces.push(Trace {
+                    request: request.clone(),
+                    sent: at,
+                    script: None,
+                    exchanges: Vec::new(),
+                    ended: NEVER,
+                    end: RequestEnd::TimedOut,
+                });
+            }
+            Event::AdjustmentSent(adjustment) => {
+                self.adjustments.push(AdjustmentTrace {
+                    adjustment: adjustment.clone(),
+                    sent: at,
+                    accepted: NEVER,
+                });
+            }
+            Event::AdjustmentAccepted { id } => {
+                self.adjustments
+                    .iter_mut()
+                    .filter(|it| it.adjustment.id == *id)
+                    .for_each(|it| it.accepted = at);
+            }
+            Event::UsageRead(row) => self.rows.push((at, (**row).clone())),
+            Event::AuditBegan => self.audit_began = at,
+            Event::AuditEnded => self.audited = Some(self.audit_began),
+            _ => drop(self.observe_request(at, event)),
+        }
+    }
+
+    fn observe_request(&mut self, at: TrueNs, event: &Event) -> Option<()> {
+        match event {
+            Event::Scripted { number, script } => self.trace(*number)?.script = Some(script.clone()),
+            Event::Arrived { number, node, charges, .. } => self.trace(*number)?.exchanges.push(Exchange {
+                node: *node,
+                began: at,
+                ended: NEVER,
+                status: None,
+                is_complete: false,
+                charges: charges.clone(),
+            }),
+            Event::ExchangeEnded { number, node, status, is_complete } => {
+                let mut exchanges = self.trace(*number)?.exchanges.iter_mut();
+                let exchange =
+                    exchanges.find(|exchange| exchange.node == *node && exchange.ended == NEVER)?;
+                exchange.ended = at;
+                exchange.status = *status;
+                exchange.is_complete = *is_complete;
+            }
+            Event::RequestEnded { number, end, .. } => {
+                let trace = self.trace(*number)?;
+                trace.ended = at;
+                trace.end = end.clone();
+            }
+            _ => {}
+        }
+        Some(())
+    }
+
+    fn trace(&mut self, number: RequestNumber) -> Option<&mut Trace> {
+        self.traces.get_mut(*self.indexes.get(&number)?)
+    }
+
+    pub fn revisions(&self) -> &ActiveRevisions {
+        self.limits.revisions()
+    }
+
+    /// The longest delay between two hosts, and the millisecond in which the receiver acts.
+    pub fn transit_ns(&self) -> TrueNs {
+        (self.setup.delay_ms.1 + 2) * MS_NS
+    }
+
+    /// When a request has certainly been settled or rejected, or its process has ended.
+    pub fn finished(&self, trace: &Trace) -> TrueNs {
+        if matches!(trace.end, RequestEnd::Responded { .. }) {
+            return trace.ended;
+        }
+        let node = trace.node();
+        let (received, done) = match trace.exchanges.last() {
+            Some(exchange) => (exchange.began, exchange.ended),
+            None => (trace.ended, self.disruptions.healthy_from(trace.ended) + CANCELLED_WITHIN_NS),
+        };
+        let done = done + self.transit_ns();
+        let pauses = self.disruptions.pauses(node).filter(|pause| pause.overlaps(done, done));
+        let done = pauses.map(|pause| pause.until + self.transit_ns()).fold(done, TrueNs::max);
+        let exits = self.disruptions.downtimes(node).map(|down| down.from);
+        exits
+            .filter(|exit| exit + self.transit_ns() >= received && *exit >= trace.sent)
+            .fold(done, TrueNs::min)
+    }
+
+    /// Whether a request was sent to a node that had no process until the request failed.
+    pub fn was_never_received(&self, trace: &Trace) -> bool {
+        let mut downtimes = self.disruptions.downtimes(trace.request.node);
+        trace.exchanges.is_empty()
+            && downtimes.any(|down| down.from <= trace.sent && trace.ended <= down.until)
+    }
+
+    /// Whether a rejection at this time is certainly not caused by a slow network or a short `wait`.
+    pub fn is_responsive(&self, wait: Option<Duration>) -> bool {
+        self.setup.delay_ms.1 <= 15
+            && self.setup.sync_ms.1 <= 40
+            && wait.is_none_or(|wait| wait.as_millis() >= 1_000)
+    }
+}

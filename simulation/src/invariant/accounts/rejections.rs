@@ -1,0 +1,99 @@
+//! Calendar quotas reject a request only with a reason.
+//!
+//! * `full-use`: `quota-exhausted` only if what was used and lost leaves no room for the reservation, within
+//!   the current limit and grants. In a healthy cluster, `quota-reserved` only if requests in progress and spare
+//!   leases can hold the rest.
+//! * `shadow`: a quota in shadow mode rejects nothing, and books what exceeds its limit as overage.
+
+use config::quota::{Mode, Quota, QuotaKind};
+
+use super::account::Account;
+use super::books::{Books, Entry};
+use super::calendar::VIEW_LAG_NS;
+use super::disruptions::NEVER;
+use super::history::Trace;
+use super::{CONCURRENCY_EXCEEDED, Coverage, EXHAUSTED, Finding, RESERVED};
+
+pub(super) fn check_full_use(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+    for (trace, charges) in books.history.traces.iter().zip(&books.charges) {
+        let Some((_, why @ (EXHAUSTED | RESERVED))) = trace.rejection() else { continue };
+        let mut budgets =
+            charges.iter().filter(|(_, quota)| quota.period.is_some() && quota.mode == Mode::Enforce);
+        let has_reason = budgets.any(|(bucket, _)| {
+            let Some(key) = books.keys.get(bucket) else { return true };
+            let Some(entry) = key.entry(trace) else { return true };
+            key.accounts_of(entry).any(|account| may_reject(&account, entry, why))
+        });
+        if !has_reason {
+            let keys: Vec<String> = charges.iter().map(|(bucket, _)| bucket.to_string()).collect();
+            return Err(rejected(trace, why, &format!("there was room in {}", keys.join(", "))));
+        }
+        coverage.count(&format!("rejections checked: {why}"), true);
+    }
+    Ok(())
+}
+
+fn may_reject(account: &Account<'_>, entry: &Entry<'_>, why: &str) -> bool {
+    let history = account.key.history;
+    let Trace { sent, ended, .. } = *entry.trace;
+    let recently = sent.saturating_sub(history.disruptions.report_ns);
+    let is_healthy = history.disruptions.is_healthy(recently, ended);
+    // The node's replica has all that was committed before this time.
+    let known_until = if is_healthy { recently } else { sent.saturating_sub(VIEW_LAG_NS) };
+    let capacity = account.key.limit(known_until, ended).min + account.granted(known_until).min;
+    let mut needed = account.spent_max(ended) + entry.booking.reserved;
+    if why == RESERVED {
+        if !is_healthy || !history.is_responsive(account.key.quota.wait) {
+            return true;
+        }
+        let others =
+            account.possible().filter(|other| other.trace.request.number != entry.trace.request.number);
+        let in_progress = others.filter(|other| other.trace.sent <= ended && other.finished >= recently);
+        needed += account.spare_max() + in_progress.map(|other| other.booking.reserved).sum::<u128>();
+    }
+    needed > capacity
+}
+
+pub(super) fn check_shadow(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+    for (trace, charges) in books.history.traces.iter().zip(&books.charges) {
+        let Some((_, why)) = trace.rejection() else { continue };
+        let may_cause = |quota: &Quota| match why {
+            EXHAUSTED | RESERVED => quota.period.is_some(),
+            CONCURRENCY_EXCEEDED => quota.kind() == QuotaKind::Concurrency,
+            "over-quota" => quota.kind() == QuotaKind::Rate,
+            _ => why == "quota-undecided",
+        };
+        // A revision may have changed the mode.
+        let revisions = || books.history.setup.gateway.iter();
+        let is_shadow =
+            |name: &str| revisions().filter_map(|it| it.quota(name)).all(|it| it.mode == Mode::Shadow);
+        let causes: Vec<&str> =
+            charges.iter().filter(|(_, it)| may_cause(it)).map(|(key, _)| key.quota.as_str()).collect();
+        if !causes.is_empty() && causes.iter().all(|name| is_shadow(name)) {
+            return Err(rejected(trace, why, &format!("{} is in shadow mode", causes.join(" and "))));
+        }
+    }
+    for account in books.accounts().filter(Account::is_single) {
+        let key = account.key;
+        let Some((at, row)) = account.starts().find_map(|start| books.row(&key.bucket, start)) else {
+            continue;
+        };
+        let overruns = account.possible().map(|it| it.booking.used.max.saturating_sub(it.booking.counted));
+        let is_over_limit =
+            key.parse(&row.used) > account.capacity_max() + account.forgiven_max() + overruns.sum::<u128>();
+        let is_healthy = books.history.disruptions.is_healthy(0, NEVER);
+        let has_overage = key.parse(&row.overage) > 0;
+        let is_wrong = if key.is_enforced() { has_overage } else { is_over_limit && is_healthy };
+        if is_wrong {
+            return Err((*at, format!("{account} has used {} and an overage of {}", row.used, row.overage)));
+        }
+        coverage.count("accounts with overage", has_overage);
+    }
+    Ok(())
+}
+
+/// A rejection, and why it is wrong.
+pub fn rejected(trace: &Trace, why: &str, but: &str) -> Finding {
+    let request = &trace.request;
+    (trace.ended, format!("request {} got {why} from node {}, but {but}", request.number, request.node))
+}

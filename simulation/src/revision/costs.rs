@@ -1,0 +1,238 @@
+//! Late and metered costs: the scripts that a route's clients draw, and the amounts that follow from a script.
+
+use config::amount::{Decimal, Unit};
+use config::cost::{Cost, Settle};
+use config::meter::{Api, Meter, Model};
+use config::route::Route;
+
+use crate::history::script::{Failure, ModelCall, Script, Usage};
+use crate::machine::random::Random;
+use crate::revision::Revision;
+use crate::setup::client::ResponsePlan;
+
+/// The output that clients request, unless the model allows less.
+const OUTPUT_TOKENS_MAX: u64 = 1_000;
+/// Each failure of a client's plan affects one in this many requests.
+const FAILURE_ONE_IN: u64 = 10;
+
+/// An amount that is only known to be within bounds, in requests, tokens or billionths of a currency.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Bounds {
+    pub min: u128,
+    pub max: u128,
+}
+
+impl Bounds {
+    pub fn up_to(max: u128) -> Self {
+        Self { min: 0, max }
+    }
+}
+
+/// What one request reserves in one quota, and what it really costs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Price {
+    pub reservation: Bounds,
+    /// `None` if the response has no cost.
+    pub cost: Option<Bounds>,
+}
+
+/// An amount in the integer unit of [`Bounds`]. A fraction of a request or of a token is rounded either way.
+pub fn scaled(unit: Unit, amount: Decimal) -> Bounds {
+    let divisor = if unit.is_money() { 1 } else { 1_000_000_000 };
+    Bounds { min: amount.to_billionths() / divisor, max: amount.to_billionths().div_ceil(divisor) }
+}
+
+/// Where a route's responses report their costs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CostSources {
+    /// Each header, with the reservation that it settles.
+    headers: Vec<(String, Decimal)>,
+    meter: Option<Meter>,
+    model: Option<Model>,
+}
+
+impl CostSources {
+    /// Those of a route in any revision. Of several meters, the first counts.
+    pub fn of(revisions: &[Revision], route: &str) -> Self {
+        let mut sources = Self::default();
+        for revision in revisions {
+            let routes = &revision.document.routes;
+            let Some(route) = routes.iter().find(|held| held.name.as_str() == route) else { continue };
+            for charge in &route.charges {
+                let Cost::Late(late) = &charge.cost else { continue };
+                let Settle::Header(header) = &late.settle;
+                if sources.headers.iter().all(|(known, _)| known != header) {
+                    sources.headers.push((header.clone(), late.reserve));
+                }
+            }
+            if sources.meter.is_none() {
+                sources.meter = route.meter.clone();
+                sources.model = revision.first_model(route).cloned();
+            }
+        }
+        sources
+    }
+
+    pub fn has_meter(&self) -> bool {
+        self.meter.is_some()
+    }
+
+    /// Draws the script of one request.
+    pub fn script(&self, plan: &ResponsePlan, random: &mut Random) -> Script {
+        let time_ms = random.within(plan.time_ms.0..=plan.time_ms.1);
+        let index = usize::try_from(random.within(0..=FAILURE_ONE_IN - 1)).expect("a small number");
+        let failure = plan.failures.get(index).copied();
+        let percent =
+            if failure == Some(Failure::Overrun) { random.within(200..=400) } else { random.within(1..=100) };
+        let header = |(name, reserve): &(String, Decimal)| (name.clone(), share(*reserve, percent));
+        Script {
+            time_ms,
+            failure,
+            disconnect_ms: (failure == Some(Failure::Disconnect)).then(|| random.within(1..=time_ms.max(10))),
+            cost_headers: self.headers.iter().map(header).collect(),
+            usage: self.usage(percent, random),
+        }
+    }
+
+    /// Usage of this percentage of the reservation, roughly.
+    fn usage(&self, percent: u64, random: &mut Random) -> Option<Usage> {
+        let meter = self.meter.as_ref()?;
+        let Some(api) = meter.api else {
+            return Some(Usage::AtPointer {
+                pointer: meter.pointer.clone()?,
+                cost: share(meter.reserve?, percent),
+            });
+        };
+        let model = self.model.as_ref()?;
+        let has_output = api != Api::OpenaiEmbeddings;
+        let output_tokens_max = if has_output { model.max_output_tokens.min(OUTPUT_TOKENS_MAX) } else { 0 };
+        let input_tokens = match percent {
+            ..=100 => ModelCall::INPUT_TOKENS.min(model.max_input_tokens),
+            _ => ModelCall::INPUT_RESERVED_MAX * percent / 100,
+        };
+        Some(Usage::Model(ModelCall {
+            api,
+            model: model.name.to_string(),
+            is_streamed: has_output && !random.one_in(4),
+            requests_usage: random.one_in(2),
+            output_tokens_max,
+            input_tokens,
+            output_tokens: output_tokens_max * percent / 100,
+        }))
+    }
+}
+
+/// A percentage of an amount. It is a whole number if the amount is.
+fn share(amount: Decimal, percent: u64) -> Decimal {
+    let text = match amount.to_whole() {
+        Some(whole) => (u128::from(whole) * u128::from(percent)).div_ceil(100).to_string(),
+        None => format!("{}e-9", amount.to_billionths() * u128::from(percent) / 100),
+    };
+    Decimal::parse(&text).unwrap_or(amount)
+}
+
+impl Revision {
+    /// The model that the clients of a metered route call.
+    pub fn first_model(&self, route: &Route) -> Option<&Model> {
+        let meter = route.meter.as_ref()?;
+        let is_embedding = meter.api == Some(Api::OpenaiEmbeddings);
+        let mut served = self.document.models.iter().filter(|model| meter.serves(&model.name));
+        served.find(|model| is_embedding || model.max_output_tokens > 0)
+    }
+
+    /// The price of a request on a route, in a quota of this unit.
+    pub fn price(&self, route: &Route, cost: &Cost, unit: Unit, script: Option<&Script>) -> Price {
+        let reported = script.filter(|script| script.failure != Some(Failure::NoUsage));
+        match (cost, script.and_then(|script| script.usage.as_ref())) {
+            (Cost::Fixed(cost), _) => {
+                Price { reservation: scaled(unit, *cost), cost: Some(scaled(unit, *cost)) }
+            }
+            (Cost::Late(late), _) => {
+                let Settle::Header(header) = &late.settle;
+                let mut headers = reported.into_iter().flat_map(|script| &script.cost_headers);
+                let cost = headers.find(|(name, _)| name == header).map(|(_, cost)| *cost);
+                // A fraction is not a valid number of requests or tokens.
+                let cost = cost.filter(|cost| unit.is_money() || cost.to_whole().is_some());
+                Price { reservation: scaled(unit, late.reserve), cost: cost.map(|cost| scaled(unit, cost)) }
+            }
+            (Cost::Metered, Some(Usage::Model(call))) => {
+                let (reservation, cost) = self.price_of_call(call, unit).unwrap_or_default();
+                Price { reservation, cost: reported.map(|_| cost) }
+            }
+            (Cost::Metered, usage) => {
+                let reserve = route.meter.as_ref().and_then(|meter| meter.reserve).unwrap_or_default();
+                let cost = match usage {
+                    Some(Usage::AtPointer { cost, .. }) => reported.map(|_| scaled(unit, *cost)),
+                    _ => None,
+                };
+                Price { reservation: scaled(unit, reserve), cost }
+            }
+        }
+    }
+
+    /// The reservation and the cost of a call. `None` if the model or its prices are unknown.
+    fn price_of_call(&self, call: &ModelCall, unit: Unit) -> Option<(Bounds, Bounds)> {
+        let model = self.document.models.iter().find(|model| model.name.as_str() == call.model)?;
+        // In millionths of the integer unit, for each token.
+        let [input, input_max, output] = if unit.is_money() {
+            let prices = model.per_million.as_ref()?;
+            [prices.input, prices.input_max(), prices.output.unwrap_or_default()].map(Decimal::to_billionths)
+        } else {
+            [1_000_000; 3]
+        };
+        let amount = |input_tokens: u64, input_price: u128, output_tokens: u64| {
+            let millionths = u128::from(input_tokens) * input_price + u128::from(output_tokens) * output;
+            Bounds { min: millionths / 1_000_000, max: millionths.div_ceil(1_000_000) }
+        };
+        let reserved = |input_tokens: u64| {
+            let output_tokens = call.output_tokens_max.min(model.max_output_tokens);
+            amount(input_tokens.min(model.max_input_tokens), input_max, output_tokens)
+        };
+        let reservation = Bounds {
+            min: reserved(ModelCall::INPUT_TOKENS).min,
+            max: reserved(ModelCall::INPUT_RESERVED_MAX).max,
+        };
+        Some((reservation, amount(call.input_tokens, input, call.output_tokens)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TEXT: &str = "
+upstreams: {a: {endpoints: [\"http://a.example\"]}}
+quotas: {spend: {key: all, unit: USD, limit: 5, period: day}}
+models: {small: {max_input_tokens: 8000, max_output_tokens: 100, per_million: {input: 0.15, output: 0.60}}}
+routes:
+  - {name: chat, match: {path: /chat}, upstream: a, access: public, meter: {api: anthropic}, quotas: [spend]}
+  - name: export
+    match: {path: /export}
+    upstream: a
+    access: public
+    quotas: [{quota: spend, cost: {reserve: 0.05, settle: {header: x-cost}}}]
+";
+
+    #[test]
+    fn only_an_overrun_costs_more_than_its_reservation() {
+        let revisions = [Revision::parse("text", TEXT).unwrap_or_else(|why| panic!("{why}"))];
+        let document = &revisions[0].document;
+        let plan = ResponsePlan { time_ms: (0, 0), failures: vec![Failure::Overrun, Failure::NoUsage] };
+        // (400 + 256) tokens at 150 billionths and 100 at 600; and 0.05.
+        for (route, reserved) in document.routes.iter().zip([158_400, 50_000_000]) {
+            let sources = CostSources::of(&revisions, route.name.as_str());
+            let mut random = Random::new(1, "test");
+            for script in (0..100).map(|_| sources.script(&plan, &mut random)) {
+                let unit = document.quotas[0].unit;
+                let price = revisions[0].price(route, &route.charges[0].cost, unit, Some(&script));
+                assert_eq!(price.reservation.max, reserved);
+                let is_expected = match script.failure {
+                    Some(Failure::NoUsage) => price.cost.is_none(),
+                    Some(_) => price.cost.is_some_and(|cost| cost.min > reserved),
+                    None => price.cost.is_some_and(|cost| cost.max <= price.reservation.min),
+                };
+                assert!(is_expected, "{script:?}: {price:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! Responses that follow a script.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper::http::response::Builder;
+
+use crate::history::request::RequestNumber;
+use crate::history::script::{Failure, Script};
+use crate::simulated_cluster::bodies::{self, Body};
+use crate::simulated_cluster::metered;
+
+/// The pieces of a slow body. They do not align with its events.
+const PIECES: u32 = 5;
+
+pub struct ScriptedResponse {
+    pub head: Builder,
+    /// The complete body, even if `body` has only a part of it.
+    pub content: Bytes,
+    pub body: Body,
+    /// Whether the body must fail instead of ending.
+    pub aborts: bool,
+}
+
+/// Returns when the response headers are due.
+///
+/// - `request`: the request's body.
+pub async fn respond(
+    mut head: Builder,
+    number: RequestNumber,
+    script: &Script,
+    request: &[u8],
+) -> ScriptedResponse {
+    let time = Duration::from_millis(script.time_ms);
+    tokio::time::sleep(time / 4).await;
+    if script.failure == Some(Failure::Error) {
+        head = head.status(500);
+    }
+    if script.failure != Some(Failure::NoUsage) {
+        for (name, cost) in &script.cost_headers {
+            head = head.header(name, cost.to_string());
+        }
+    }
+    let (content, truncated_bytes) = match metered::response(script, metered::includes_usage(request)) {
+        Some(metered) => {
+            head = head.header("content-type", metered.content_type);
+            (metered.bytes, metered.truncated_bytes)
+        }
+        None => (bodies::content(number), 1),
+    };
+    let aborts = script.failure == Some(Failure::Truncated);
+    let sent = if aborts { content.slice(..truncated_bytes) } else { content.clone() };
+    let body = if time.is_zero() && !aborts {
+        Full::new(sent).boxed()
+    } else {
+        let piece = sent.len().div_ceil(PIECES as usize);
+        bodies::slowly(sent, piece, time * 3 / 4 / PIECES)
+    };
+    ScriptedResponse { head, content, body, aborts }
+}
