@@ -13,6 +13,7 @@
 //! membership      bootstrap, join, leave, replace
 //! replica         starts the tasks; the handle that a gateway uses
 //! recover         a new cluster from one surviving data directory
+//! backup          online backups, and a new cluster from one
 //! perfect_bucket  an exact reference token bucket, for checking what a cluster admitted
 //! ```
 
@@ -41,6 +42,7 @@ pub mod peer;
 pub mod raft;
 pub mod tls;
 
+pub mod backup;
 mod context;
 pub mod credentials;
 mod membership;

@@ -43,7 +43,7 @@ pub const LOG_TARGET: &str = "openraft";
 ///
 /// A snapshot is taken every `snapshot_after` entries, and a quarter as many are kept in the log before it. A
 /// follower that lags by more than twice as many receives the snapshot, even if the log still has its missing
-/// entries.
+/// entries. `replica::compaction` adds bounds in bytes.
 ///
 /// Failover takes at most `2 · election_max + 0.5 s`; lease times depend on it.
 pub(crate) fn config(snapshot_after: u64) -> Arc<Config> {

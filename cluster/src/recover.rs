@@ -9,6 +9,8 @@
 //! Leases of the old cluster stay booked until they expire in cluster time, which was paused in the meantime.
 //! So no token that this disk knows to be leased is leased twice. Entries that only the lost disks had are
 //! lost. Nodes of the old cluster are rejected because of their cluster ID.
+//!
+//! The account holders of the old cluster can no longer report, so they are treated as crashed: their leases count as lost.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -87,24 +89,35 @@ pub async fn recover(world: &World, fresh: &World, node: &NodeFile, into: &Path)
         )));
     }
     let _fresh_lock = lock(fresh, node, into)?;
+    write_cluster(fresh, node, into, held, identity.cluster_id).await
+}
+
+/// Writes a new cluster with the state of `held` and `node` as its only member. `into` is empty, and locked in `world`.
+pub(crate) async fn write_cluster(
+    world: &World,
+    node: &NodeFile,
+    into: &Path,
+    held: DiskContents,
+    old_cluster_id: u128,
+) -> Result<Recovered, Fatal> {
     let mut random = [0; 16];
     world.rng.fill(&mut random);
     let cluster_id = u128::from_le_bytes(random);
     let me = Member { name: node.name.clone(), address: node.cluster.advertise.clone() };
     let revision = held.state.revision();
     let signal = FatalSignal::new(into.to_owned()).0;
-    let raft_id = offline::write_recovered(fresh, held, cluster_id, me)
+    let raft_id = offline::write_recovered(world, held, cluster_id, me)
         .await
         .map_err(|error| signal.storage("writing the recovered state", &error))?;
     // Written last, because it makes the directory usable.
-    let anew = IdentityV1 { cluster_id, raft_id: raft_id.0, name: identity.name, removed: false };
-    identity::write(fresh, &anew)
+    let anew = IdentityV1 { cluster_id, raft_id: raft_id.0, name: node.name.to_string(), removed: false };
+    identity::write(world, &anew)
         .await
         .map_err(|error| signal.storage("writing the identity file", &error))?;
-    Ok(Recovered { old_cluster_id: identity.cluster_id, cluster_id, raft_id, revision })
+    Ok(Recovered { old_cluster_id, cluster_id, raft_id, revision })
 }
 
-fn lock(world: &World, node: &NodeFile, dir: &Path) -> Result<Box<dyn Send + Sync>, Fatal> {
+pub(crate) fn lock(world: &World, node: &NodeFile, dir: &Path) -> Result<Box<dyn Send + Sync>, Fatal> {
     world.disk.lock(dir).map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => {
             Fatal::Setup(format!("{} must be stopped, like all other nodes: {error}", node.name))

@@ -6,9 +6,11 @@
 //! change        proposes a change, awaits activation    view_lease  bounds the staleness of the view
 //! service       serves peer RPCs                        stopping    which voters keep running at shutdown
 //! leader_watch  fast leader failure detection           rpc_error   errors of peer RPCs
+//! compaction    bounds the log in bytes
 //! ```
 
 mod change;
+mod compaction;
 mod leader_watch;
 mod lease_rpc;
 mod rpc_error;
@@ -28,12 +30,13 @@ use bytes::Bytes;
 use config::gateway::GatewayConfiguration;
 use config::ids::{IssuerName, NodeName};
 use config::node::NodeFile;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 pub use self::change::{Applied, ProposeError};
 pub use self::run::PeerQueryError;
 use self::run::{Channels, DirectoryLock, Request};
+use crate::backup::{self, BackupError};
 pub use crate::context::PeerQuery;
 use crate::context::Published;
 pub use crate::context::foreign_nodes::ForeignNode;
@@ -51,6 +54,7 @@ pub use crate::membership::bootstrap::{BootstrapError, BootstrapOptions};
 pub use crate::membership::operations::OperationError;
 use crate::peer::message::members::MembersV1;
 pub use crate::peer::message::members::{EndedV1 as Ended, ProgressV1 as Progress, ReportV1 as Report};
+use crate::raft::snapshot::Content;
 use crate::refusals::Reason;
 use crate::state::audit::AuditEntry;
 use crate::state::idempotency::{IdempotencyChange, IdempotencyStatus};
@@ -85,6 +89,8 @@ pub struct Replica {
     serving: Arc<ServingState>,
     jwks_refresh: Arc<JwksRefreshState>,
     keyring_at: Arc<AtomicU64>,
+    /// One permit: a backup keeps an old version of the state in memory.
+    backups: Arc<Semaphore>,
     /// True once the thread has exited and no longer uses the disk.
     over: watch::Receiver<bool>,
 }
@@ -158,6 +164,7 @@ impl Replica {
             serving,
             jwks_refresh,
             keyring_at,
+            backups: Arc::new(Semaphore::new(1)),
             over,
         };
         Ok(Started { replica, pushes, peer_queries: looks, fatal })
@@ -470,6 +477,24 @@ impl Replica {
         let (reply, answer) = oneshot::channel();
         self.requests.try_send(Request::Digest(reply)).ok()?;
         timeout(DIGEST_TIMEOUT, answer).await.ok()?.ok()?
+    }
+
+    /// Starts a backup of this node, named `node`, and returns the chunks of the file. It includes every change that was
+    /// committed before this call.
+    ///
+    /// # Errors
+    /// See [`BackupError`].
+    pub async fn backup(&self, world: &World, node: &NodeName) -> Result<mpsc::Receiver<Bytes>, BackupError> {
+        let permit = self.backups.clone().try_acquire_owned().map_err(|_| BackupError::InProgress)?;
+        let content = self.read_current().await.ok_or(BackupError::NoQuorum)?;
+        Ok(backup::stream(world, node.to_string(), *content, permit))
+    }
+
+    /// A linearizable read of the whole state. `None` without a quorum.
+    async fn read_current(&self) -> Option<Box<Content>> {
+        let (reply, response) = oneshot::channel();
+        self.requests.try_send(Request::ReadCurrent(reply)).ok()?;
+        response.await.ok()
     }
 
     /// Transfers leadership if this node is the leader, then stops.

@@ -74,6 +74,10 @@ pub enum Kind {
     Identity = 5,
     /// A record after a snapshot's header.
     SnapshotPart = 6,
+    /// A backup's header.
+    Backup = 7,
+    /// A backup's trailer.
+    BackupEnd = 8,
 }
 
 /// Encodes a versioned struct.
@@ -151,6 +155,11 @@ fn check_header(magic: u8, format: u8) -> Result<(), CodecError> {
         return Err(CodecError::UnknownFormat(format));
     }
     Ok(())
+}
+
+/// Whether a record's header names `kind`. Verifies nothing.
+pub(crate) fn has_kind(record: &[u8], kind: Kind) -> bool {
+    record.get(2..4) == Some(&(kind as u16).to_le_bytes())
 }
 
 /// Verifies a record's frame and returns its payload.

@@ -66,8 +66,16 @@ pub(super) struct Image {
 pub(super) struct StoredEntry {
     pub(super) entry: Entry,
     bytes: usize,
+    /// The sum of `bytes` up to and including this entry, from an arbitrary origin.
+    end: u64,
     /// When this process received the entry. `None` if it was loaded from disk.
     received: Option<MonoNs>,
+}
+
+impl StoredEntry {
+    fn start(&self) -> u64 {
+        self.end - self.bytes as u64
+    }
 }
 
 struct Op {
@@ -129,6 +137,23 @@ impl Log {
         self.image.lock().entries.len() as u64
     }
 
+    /// The stored size of the entries after index `after`, up to and including `through`.
+    pub(crate) fn bytes_between(&self, after: u64, through: u64) -> u64 {
+        let image = self.image.lock();
+        let start = image.entries.range(after + 1..).next().map(|(_, first)| first.start());
+        let end = image.entries.range(..=through).next_back().map(|(_, last)| last.end);
+        start.zip(end).map_or(0, |(start, end)| end.saturating_sub(start))
+    }
+
+    /// The last entry to purge so that at most `bytes_max` bytes remain up to index `through`. `None` if no more remain now.
+    pub(crate) fn excess(&self, through: u64, bytes_max: u64) -> Option<u64> {
+        let image = self.image.lock();
+        let end = image.entries.get(&through)?.end;
+        let entries = image.entries.range(..=through);
+        let too_old = entries.take_while(|(_, held)| end - held.start() > bytes_max);
+        too_old.last().map(|(index, _)| *index)
+    }
+
     /// When this process received an entry. `None` if it was loaded from disk or has been overwritten.
     pub(super) fn received(&self, id: &LogId) -> Option<MonoNs> {
         let image = self.image.lock();
@@ -168,9 +193,15 @@ impl Image {
                 ));
             }
             expected = Some(index + 1);
-            image.entries.insert(index, StoredEntry { entry, bytes, received: None });
+            image.insert(entry, bytes, None);
         }
         Ok(image)
+    }
+
+    /// Appends an entry whose record has `bytes` bytes.
+    fn insert(&mut self, entry: Entry, bytes: usize, received: Option<MonoNs>) {
+        let end = self.entries.values().next_back().map_or(0, |last| last.end) + bytes as u64;
+        self.entries.insert(entry.log_id.index, StoredEntry { entry, bytes, end, received });
     }
 
     fn last(&self) -> Option<LogId> {
@@ -248,7 +279,7 @@ impl RaftLogStorage<TypeConfig> for Log {
             for entry in entries {
                 let index = entry.log_id.index;
                 let record = codec::seal(Kind::Entry, &codec::encode(&EntryV1::from(&entry)))?;
-                image.entries.insert(index, StoredEntry { entry, bytes: record.len(), received });
+                image.insert(entry, record.len(), received);
                 writes.push(Write::Put(index, record));
             }
         }

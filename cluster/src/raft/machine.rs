@@ -47,6 +47,12 @@ impl Replicated {
     pub fn applied_index(&self) -> u64 {
         self.applied.map_or(0, |id| id.index)
     }
+
+    /// A copy-on-write clone of the state, with its log position.
+    pub fn content(&self) -> Content {
+        let meta = SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() };
+        Content { meta, state: self.state.clone() }
+    }
 }
 
 /// The state machine that openraft drives.
@@ -67,6 +73,7 @@ pub struct Shared {
     pub(crate) replicated: Arc<Mutex<Replicated>>,
     /// The last applied index. Updated after each entry and snapshot installation.
     pub applied: watch::Receiver<u64>,
+    pub(crate) snapshots: SnapshotStore,
 }
 
 impl Machine {
@@ -95,7 +102,8 @@ impl Machine {
             clock,
         }));
         let (applied, watched) = watch::channel(index);
-        let shared = Shared { replicated: replicated.clone(), applied: watched };
+        let shared =
+            Shared { replicated: replicated.clone(), applied: watched, snapshots: snapshots.clone() };
         let world = world.clone();
         Ok((Self { shared: replicated, snapshots, applied, log, world, signal, protocol_max }, shared))
     }
@@ -227,10 +235,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        let replicated = self.shared.lock();
-        let meta =
-            SnapshotMeta { last_log_id: replicated.applied, last_membership: replicated.membership.clone() };
-        let content = Content { meta, state: replicated.state.clone() };
+        let content = self.shared.lock().content();
         Builder { content: Some(content), snapshots: self.snapshots.clone(), signal: self.signal.clone() }
     }
 

@@ -42,6 +42,20 @@ pub struct DiskContents {
     pub membership: Membership,
 }
 
+/// A snapshot without a log.
+impl From<Content> for DiskContents {
+    fn from(Content { meta, state }: Content) -> Self {
+        Self {
+            vote: None,
+            last: meta.last_log_id,
+            committed: meta.last_log_id,
+            revision_committed: state.revision(),
+            state,
+            membership: meta.last_membership.membership().clone(),
+        }
+    }
+}
+
 /// Creates an empty log store for a node without an identity, removing the remains of an interrupted attempt.
 /// Blocks.
 ///
@@ -119,7 +133,6 @@ pub(crate) async fn write_recovered(
     state.reset_membership(cluster_id, RaftId(id), me);
     let last_membership = StoredMembership::new(Some(place), alone);
     let meta = SnapshotMeta { last_log_id: Some(place), last_membership };
-    SnapshotStore::new(world.clone()).store(Content { meta, state }).await?;
     let vote = Vote { leader_id: LeaderId { term: term_last + 1, voted_for: id }, committed: false };
     let place = codec::seal(Kind::LogId, &codec::encode(&LogIdV1::from(place)))?;
     let facts = vec![
@@ -128,6 +141,8 @@ pub(crate) async fn write_recovered(
         Write::Set(MetaKey::Committed, place),
     ];
     let disk = world.clone();
+    // The log comes first: after an interruption, it keeps a node from joining another cluster on top of the snapshot.
     blocking(world, move || Redb::open(&disk, Path::new(STORE))?.write(&facts)).await?;
+    SnapshotStore::new(world.clone()).store(Content { meta, state }).await?;
     Ok(RaftId(id))
 }

@@ -22,6 +22,7 @@ mod file;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use file::records;
 pub use file::{Content, Decoder, encode};
 
 const FILE: &str = "raft.snapshot";
@@ -221,6 +222,14 @@ impl SnapshotStore {
             file.ok_or_else(|| io::Error::other("the snapshot file disappeared right after it was written"))?;
         *self.kept.lock() = Some((meta.clone(), file.clone()));
         Ok(Snapshot { meta, snapshot: SnapshotData::Stored(file) })
+    }
+
+    /// The last log index in the current snapshot, and its size in bytes. Both are 0 if there is none.
+    pub(crate) fn index_and_size(&self) -> (u64, u64) {
+        let current = self.kept.lock();
+        current
+            .as_ref()
+            .map_or((0, 0), |(meta, file)| (meta.last_log_id.map_or(0, |id| id.index), file.size()))
     }
 
     /// `None` if there is no snapshot.

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use super::change::{Applied, Change, ProposeError};
 use super::service::PeerService;
 use super::stopping::{majority_stops, others_staying};
-use super::{change, leader_watch, lease_rpc, slot, view_lease, views};
+use super::{change, compaction, leader_watch, lease_rpc, slot, view_lease, views};
 use crate::blocking::blocking;
 use crate::context::jwks_refresh;
 use crate::context::pushes::Pushes;
@@ -35,6 +35,7 @@ use crate::peer::handshake::{PROTOCOL_MAX, PROTOCOL_MIN};
 use crate::peer::message::kind;
 use crate::peer::message::members::{MembersV1, ReportV1};
 use crate::peer::{CallError, Identity, IdentitySource, Lane, PeerListener, Peers};
+use crate::raft::snapshot::Content;
 use crate::recover;
 use crate::state::audit::AuditEntry;
 use crate::state::command::ConfigChange;
@@ -86,6 +87,8 @@ pub(crate) enum Request {
     Operation(MembersV1, oneshot::Sender<Result<ReportV1, OperationError>>),
     Members(oneshot::Sender<Option<ReportV1>>),
     Digest(oneshot::Sender<Option<(u64, u64)>>),
+    /// Without a quorum, the sender is dropped.
+    ReadCurrent(oneshot::Sender<Box<Content>>),
     PeerQuery(Bytes, oneshot::Sender<Vec<(String, Result<Bytes, PeerQueryError>)>>),
     LeaderQuery(Bytes, oneshot::Sender<Option<Result<Bytes, PeerQueryError>>>),
     MajorityStops(oneshot::Sender<()>),
@@ -227,6 +230,7 @@ fn start_tasks(context: &Arc<Context>, raft_node: &Arc<RaftNode>, questions: mps
     spawn("split-brain detection", Box::pin(split_brain::run(context.clone(), raft_node.clone())));
     spawn("the view publisher", Box::pin(views::run(context.clone(), raft_node.clone())));
     spawn("leader failure detection", Box::pin(leader_watch::run(context.clone(), raft_node.clone())));
+    spawn("log compaction", Box::pin(compaction::run(raft_node.clone())));
     spawn("view lease renewal", Box::pin(view_lease::run(context.clone(), raft_node.clone())));
 }
 
@@ -310,6 +314,11 @@ async fn work(context: &Arc<Context>, request: Request) {
             });
             let _ = reply.send(digest);
         }
+        Request::ReadCurrent(reply) => {
+            if let Some(content) = view_lease::read_current(context).await {
+                drop(reply.send(Box::new(content)));
+            }
+        }
         Request::MajorityStops(mut reply) => {
             let Some(raft_node) = context.raft_node() else { return };
             tokio::select! {
@@ -360,6 +369,7 @@ fn refuse(request: Request) {
         Request::Operation(_, reply) => drop(reply.send(Err(OperationError::NoLeader))),
         Request::Members(reply) => drop(reply),
         Request::Digest(reply) => drop(reply),
+        Request::ReadCurrent(reply) => drop(reply),
         Request::PeerQuery(_, reply) => drop(reply),
         Request::LeaderQuery(_, reply) => drop(reply),
         Request::MajorityStops(reply) => drop(reply),

@@ -26,6 +26,7 @@ use crate::peer::handshake::PROTOCOL_MIN;
 use crate::peer::message::control::{ProbeResponseV1, ProbeV1};
 use crate::peer::message::kind;
 use crate::peer::{Lane, codec};
+use crate::raft::snapshot::Content;
 use crate::raft::types::ReadPolicy;
 use crate::state::command::Command;
 use crate::state::ids::Revision;
@@ -33,6 +34,9 @@ use crate::world::BootNs;
 
 /// A member's reported protocol version is trusted for this long after its last probe.
 const REPORT_VALID_FOR: Duration = Duration::from_secs(2);
+/// Timeout of a linearizable read. Longer than a failover.
+const READ_TIMEOUT: Duration = Duration::from_secs(4);
+const READ_RETRY: Duration = Duration::from_millis(100);
 
 /// Runs until the Raft core stops.
 pub(crate) async fn run(context: Arc<Context>, raft_node: Arc<RaftNode>) {
@@ -68,6 +72,21 @@ pub(crate) async fn run(context: Arc<Context>, raft_node: Arc<RaftNode>) {
             () = sleep(PROBE_INTERVAL) => {}
         }
     }
+}
+
+/// A clone of the state that includes every entry committed before this call. `None` if no leader confirms that in time.
+pub(crate) async fn read_current(context: &Context) -> Option<Content> {
+    let raft_node = context.raft_node()?;
+    let catch_up = async {
+        loop {
+            if let Some(index) = probe(context, &raft_node).await {
+                return raft_node.shared.applied.clone().wait_for(|applied| *applied >= index).await.is_ok();
+            }
+            sleep(READ_RETRY).await;
+        }
+    };
+    let is_current = timeout(READ_TIMEOUT, catch_up).await == Ok(true);
+    is_current.then(|| raft_node.shared.replicated.lock().content())
 }
 
 /// Logs the loss and recovery of the quorum. `age_ns` is the time since the first probe: a node that has just

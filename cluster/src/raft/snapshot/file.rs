@@ -25,17 +25,22 @@ pub struct Content {
 
 /// Encodes `content`, passing one record at a time to `write`.
 pub fn encode(content: &Content, mut write: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+    records(content).try_for_each(|record| write(&record?))
+}
+
+/// The records of `content`. They are encoded lazily.
+pub(crate) fn records(content: &Content) -> impl Iterator<Item = io::Result<Vec<u8>>> + Send {
     let head = SnapshotFileV1 {
         last: content.meta.last_log_id.map(Into::into),
         membership_at: content.meta.last_membership.log_id().map(Into::into),
         membership: content.meta.last_membership.membership().into(),
         state: HeadV1::from(&content.state),
     };
-    write(&codec::seal(Kind::Snapshot, &codec::encode(&head))?)?;
-    for (number, part) in (1..).zip(parts(&content.state)) {
-        write(&codec::seal(Kind::SnapshotPart, &codec::encode(&SnapshotPartV1 { number, part }))?)?;
-    }
-    Ok(())
+    let head = codec::seal(Kind::Snapshot, &codec::encode(&head));
+    let seal =
+        |(number, part)| codec::seal(Kind::SnapshotPart, &codec::encode(&SnapshotPartV1 { number, part }));
+    let parts = (1..).zip(parts(&content.state)).map(seal);
+    std::iter::once(head).chain(parts).map(|record| Ok(record?))
 }
 
 /// A streaming decoder for chunks of any size. Buffers at most one record.

@@ -1,0 +1,286 @@
+//! Online backups, and restoring one as a new cluster.
+//!
+//! A backup is the replicated state at one log index, encoded like a snapshot. The state is a copy-on-write clone that is encoded
+//! on a thread of its own, so a backup blocks neither the log nor requests, and needs no space on the node's disk.
+//!
+//! A restore is a [recovery](crate::recover) that starts from the file instead of a data directory.
+
+mod file;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+use config::node::NodeFile;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::time::timeout;
+
+pub use self::file::{BackupInfo, InvalidBackup, Verifier};
+use crate::blocking::blocking;
+use crate::fatal::Fatal;
+use crate::peer::PROTOCOL_MAX;
+use crate::raft::machine::check_protocol;
+use crate::raft::offline::DiskContents;
+use crate::raft::snapshot::{CHUNK_BYTES, Content, Decoder};
+use crate::recover::{self, Recovered};
+use crate::world::World;
+
+/// A download that takes longer is aborted, because it keeps an old state in memory and blocks other backups.
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Encoded records that wait for the client.
+const QUEUE_MAX: usize = 2;
+/// The only file that a locked, empty data directory contains.
+const LOCK_FILE: &str = "lock";
+
+/// Why a backup was not started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BackupError {
+    #[error("Another backup of this node is in progress. Try again when it has finished.")]
+    InProgress,
+    #[error(
+        "This node cannot confirm that its state is current, because it has no quorum. Start the missing nodes, or stop this \
+         one and copy its data directory."
+    )]
+    NoQuorum,
+}
+
+/// Why a backup was not restored. The data directory is unchanged, except after [`RestoreError::Write`].
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    #[error("Cannot read {}: {source}", .path.display())]
+    Read { path: PathBuf, source: io::Error },
+    #[error("Cannot use {}: {source}", .path.display())]
+    Invalid { path: PathBuf, source: InvalidBackup },
+    #[error(
+        "The data directory {} is not empty: it contains {}. Move the directory aside, and run this command again.",
+        .data.display(),
+        .found.display()
+    )]
+    NotEmpty { data: PathBuf, found: PathBuf },
+    /// The directory is locked or unusable, or the node is limited to an older protocol.
+    #[error(transparent)]
+    Node(Fatal),
+    #[error("The restore failed: {0}. Empty the data directory before you run this command again.")]
+    Write(Fatal),
+}
+
+/// Starts to encode a backup, and returns its chunks. `permit` is released when the last one is queued, or the receiver is
+/// dropped. If the channel closes early, the file lacks its trailer.
+pub(crate) fn stream(
+    world: &World,
+    node: String,
+    content: Content,
+    permit: OwnedSemaphorePermit,
+) -> mpsc::Receiver<Bytes> {
+    let info = BackupInfo::new(node, world.clock.wall(), &content);
+    let (sender, chunks) = mpsc::channel(QUEUE_MAX);
+    let encode = async move {
+        let send_all = async {
+            for chunk in file::chunks(&info, &content) {
+                sender.send(Bytes::from(chunk?)).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
+            }
+            io::Result::Ok(())
+        };
+        match timeout(DOWNLOAD_TIMEOUT, send_all).await {
+            Ok(Ok(())) => tracing::info!(index = info.index, "sent a backup"),
+            Ok(Err(error)) => tracing::warn!(%error, "a backup was aborted"),
+            Err(_) => tracing::warn!(within = ?DOWNLOAD_TIMEOUT, "a backup was not downloaded in time"),
+        }
+        // A client that has seen the end of this backup can start the next one.
+        drop(permit);
+        drop(sender);
+    };
+    let thread = world.domains.spawn("backup", Box::pin(encode));
+    tokio::spawn(async move {
+        if let Err(error) = thread.await {
+            tracing::error!(%error, "the backup thread failed");
+        }
+    });
+    chunks
+}
+
+/// Checks that this version can restore the backup at `path`, and describes it.
+///
+/// # Errors
+/// [`RestoreError::Read`] or [`RestoreError::Invalid`].
+pub async fn inspect(world: &World, path: &Path) -> Result<BackupInfo, RestoreError> {
+    Ok(read(world, path).await?.0)
+}
+
+/// Turns the empty data directory of the stopped `node` into a new single-node cluster with the state of the backup at `path`.
+/// The whole file is verified before the directory is touched.
+///
+/// # Errors
+/// See [`RestoreError`].
+pub async fn restore(
+    world: &World,
+    node: &NodeFile,
+    path: &Path,
+) -> Result<(BackupInfo, Recovered), RestoreError> {
+    let (info, content) = read(world, path).await?;
+    let protocol_max = node.cluster.protocol_max.unwrap_or(PROTOCOL_MAX);
+    check_protocol(info.protocol, protocol_max).map_err(RestoreError::Node)?;
+    let _lock = recover::lock(world, node, &node.data).map_err(RestoreError::Node)?;
+    check_empty(world, &node.data)?;
+    let held = DiskContents::from(content);
+    let recovered = recover::write_cluster(world, node, &node.data, held, info.cluster_id).await;
+    Ok((info, recovered.map_err(RestoreError::Write)?))
+}
+
+/// `data` must be locked. Subdirectories, such as `lost+found`, do not count unless they hold an interrupted recovery.
+fn check_empty(world: &World, data: &Path) -> Result<(), RestoreError> {
+    let list = |dir: &str| {
+        world.disk.list(Path::new(dir)).map_err(|source| RestoreError::Read { path: data.join(dir), source })
+    };
+    let file = list("")?.into_iter().find(|name| name != Path::new(LOCK_FILE));
+    let staged = (!list(recover::FOLDER)?.is_empty()).then(|| PathBuf::from(recover::FOLDER));
+    match file.or(staged) {
+        Some(found) => Err(RestoreError::NotEmpty { data: data.to_owned(), found }),
+        None => Ok(()),
+    }
+}
+
+async fn read(world: &World, path: &Path) -> Result<(BackupInfo, Content), RestoreError> {
+    let disk = world.disk.clone();
+    let source = path.to_owned();
+    let decoded = blocking(world, move || {
+        let file = disk.open(&source)?.ok_or(io::ErrorKind::NotFound)?;
+        let mut reader = Reader::default();
+        let mut buffer = vec![0; CHUNK_BYTES];
+        for offset in (0..file.size()).step_by(CHUNK_BYTES) {
+            let chunk = &mut buffer[..(file.size() - offset).min(CHUNK_BYTES as u64) as usize];
+            file.read_at(offset, chunk)?;
+            if let Err(invalid) = reader.push(chunk) {
+                return Ok(Err(invalid));
+            }
+        }
+        Ok(reader.finish())
+    });
+    let decoded = decoded.await.map_err(|source| RestoreError::Read { path: path.to_owned(), source })?;
+    decoded.map_err(|source| RestoreError::Invalid { path: path.to_owned(), source })
+}
+
+/// Verifies a backup and decodes its state.
+#[derive(Default)]
+struct Reader {
+    verifier: Verifier,
+    decoder: Decoder,
+}
+
+impl Reader {
+    fn push(&mut self, bytes: &[u8]) -> Result<(), InvalidBackup> {
+        self.verifier.push_with(bytes, |info, record| {
+            if info.protocol > PROTOCOL_MAX {
+                return Err(InvalidBackup::Newer { version: info.version.clone(), protocol: info.protocol });
+            }
+            self.decoder.push(record).map_err(InvalidBackup::State)
+        })
+    }
+
+    fn finish(self) -> Result<(BackupInfo, Content), InvalidBackup> {
+        let info = self.verifier.finish()?;
+        Ok((info, self.decoder.finish().map_err(InvalidBackup::State)?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer::codec;
+    use crate::world::UnixMs;
+
+    /// The state of the second release's data directory.
+    fn content() -> Content {
+        let mut decoder = Decoder::default();
+        let snapshot = include_bytes!("../../tests/data/kept/6884261/data/raft.snapshot");
+        decoder.push(snapshot).expect("a valid snapshot");
+        decoder.finish().expect("a complete snapshot")
+    }
+
+    fn info(content: &Content) -> BackupInfo {
+        BackupInfo::new("n1".to_owned(), UnixMs(1_000), content)
+    }
+
+    fn chunks(info: &BackupInfo, content: &Content) -> Vec<Vec<u8>> {
+        file::chunks(info, content).collect::<io::Result<_>>().expect("the state can be encoded")
+    }
+
+    fn decode(file: &[u8], read_bytes: usize) -> Result<(BackupInfo, Content), InvalidBackup> {
+        let mut reader = Reader::default();
+        file.chunks(read_bytes).try_for_each(|read| reader.push(read))?;
+        reader.finish()
+    }
+
+    fn verify(file: &[u8]) -> Result<BackupInfo, InvalidBackup> {
+        let mut verifier = Verifier::default();
+        verifier.push(file)?;
+        verifier.finish()
+    }
+
+    #[test]
+    fn a_backup_holds_the_whole_state_however_it_is_split() {
+        let content = content();
+        let info = info(&content);
+        let file = chunks(&info, &content).concat();
+        for read_bytes in [1, 7, usize::MAX] {
+            let (found, restored) = decode(&file, read_bytes).expect("a valid backup");
+            assert_eq!(found, info);
+            assert_eq!(restored.meta, content.meta);
+            assert_eq!(restored.state, content.state);
+        }
+    }
+
+    #[test]
+    fn every_truncation_and_every_changed_byte_is_detected() {
+        let content = Content::default();
+        let file = chunks(&info(&content), &content).concat();
+        assert!(matches!(verify(&[]), Err(InvalidBackup::NotBackup)));
+        for len in 1..file.len() {
+            assert!(matches!(verify(&file[..len]), Err(InvalidBackup::Truncated { .. })), "{len} bytes");
+        }
+        for at in 0..file.len() {
+            let mut damaged = file.clone();
+            damaged[at] ^= 0x10;
+            assert!(verify(&damaged).is_err(), "byte {at}");
+        }
+        assert!(matches!(verify(&[&file[..], b"\n"].concat()), Err(InvalidBackup::Damaged { .. })));
+        assert!(matches!(verify(b"routes: []\n"), Err(InvalidBackup::NotBackup)));
+    }
+
+    #[test]
+    fn a_missing_record_is_detected_without_decoding_the_state() {
+        let content = content();
+        let mut chunks = chunks(&info(&content), &content);
+        chunks.remove(2);
+        assert!(matches!(verify(&chunks.concat()), Err(InvalidBackup::Damaged { .. })));
+    }
+
+    #[test]
+    fn a_backup_of_a_newer_version_can_be_downloaded_but_not_restored() {
+        let content = content();
+        let newer = BackupInfo { version: "9.0.0".to_owned(), protocol: PROTOCOL_MAX + 1, ..info(&content) };
+        let file = chunks(&newer, &content).concat();
+        assert_eq!(verify(&file).expect("an intact file"), newer);
+        let error = decode(&file, usize::MAX).expect_err("a newer protocol");
+        assert!(
+            matches!(error, InvalidBackup::Newer { .. }) && error.to_string().contains("9.0.0"),
+            "{error}"
+        );
+    }
+
+    #[test]
+    fn the_header_keeps_its_bytes() {
+        let info = BackupInfo {
+            protocol: 4,
+            version: "1".to_owned(),
+            created: UnixMs(5),
+            node: "n".to_owned(),
+            cluster_id: 6,
+            index: 7,
+            revision: 8,
+        };
+        assert_eq!(codec::encode(&info), [4, 1, b'1', 5, 1, b'n', 6, 7, 8]);
+        assert!(chunks(&info, &Content::default())[0].starts_with(b"quorumgate backup\n\x51\x01\x07\x00"));
+    }
+}
