@@ -130,11 +130,11 @@ pub async fn restore(
 
 /// `data` must be locked. Subdirectories, such as `lost+found`, do not count unless they hold an interrupted recovery.
 fn check_empty(world: &World, data: &Path) -> Result<(), RestoreError> {
-    let list = |dir: &str| {
-        world.disk.list(Path::new(dir)).map_err(|source| RestoreError::Read { path: data.join(dir), source })
-    };
-    let file = list("")?.into_iter().find(|name| name != Path::new(LOCK_FILE));
-    let staged = (!list(recover::FOLDER)?.is_empty()).then(|| PathBuf::from(recover::FOLDER));
+    let unreadable = |source| RestoreError::Read { path: data.to_owned(), source };
+    let names = world.disk.list(Path::new("")).map_err(unreadable)?;
+    let file = names.into_iter().find(|name| name != Path::new(LOCK_FILE));
+    let staged = Path::new(recover::FOLDER).join(recover::IDENTITY);
+    let staged = world.disk.read(&staged).map_err(unreadable)?.map(|_| staged);
     match file.or(staged) {
         Some(found) => Err(RestoreError::NotEmpty { data: data.to_owned(), found }),
         None => Ok(()),

@@ -54,6 +54,7 @@ use crate::raft::network::{Addresses, LocalNode, Network, Transfers, target};
 use crate::raft::offline::STORE;
 use crate::raft::serve::Service;
 use crate::raft::types::{PeerNode, RaftFatal, TypeConfig, WatchReceiver};
+use crate::state::accounts::Accounts;
 use crate::state::ids::RaftId;
 use crate::view::View;
 use crate::world::World;
@@ -67,6 +68,7 @@ pub(crate) type StartTasks = fn(&Arc<Context>, &Arc<RaftNode>, mpsc::Receiver<Sl
 /// State that the tasks write and the replica's handle reads from other threads.
 pub(crate) struct Published {
     pub view: watch::Sender<Arc<View>>,
+    pub accounts: watch::Sender<Arc<Accounts>>,
     pub view_lease: Arc<ViewLease>,
     pub lifecycle: Arc<Lifecycle>,
     pub serving: Arc<ServingState>,
@@ -88,6 +90,7 @@ pub(crate) struct Context {
     pub file: Arc<NodeFile>,
     pub peers: Peers,
     pub view: watch::Sender<Arc<View>>,
+    pub accounts: watch::Sender<Arc<Accounts>>,
     /// Expiry of the replica's view. The gateway's own lease is in `serving`.
     pub view_lease: Arc<ViewLease>,
     pub lifecycle: Arc<Lifecycle>,
@@ -121,6 +124,7 @@ impl Context {
     ) -> Arc<Self> {
         let Published {
             view,
+            accounts,
             view_lease,
             lifecycle,
             serving,
@@ -134,6 +138,7 @@ impl Context {
             file,
             peers,
             view,
+            accounts,
             view_lease,
             lifecycle,
             serving,

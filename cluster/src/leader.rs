@@ -10,6 +10,7 @@
 //! A [`Lender`] serves one term. Its memory may be lost at any time without harm, because the ledger
 //! ([`crate::state`]) alone makes quotas exact. It performs no I/O and has no clock of its own.
 
+mod accounts;
 mod decide;
 mod demand;
 mod lease_cap;
@@ -19,6 +20,8 @@ pub mod times;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use self::accounts::AccountQueue;
+pub use self::accounts::AccountRequest;
 use self::decide::{Decided, Sizing};
 use self::demand::Demands;
 pub use self::lease_cap::lease_cap;
@@ -28,6 +31,7 @@ use self::times::{FAILOVER_MAX, ns};
 use crate::clock::ClusterClock;
 use crate::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
 use crate::state::State;
+use crate::state::accounts::{AccountOutcome, Minute};
 use crate::state::command::{Batch, ConfigChange, ConfigChangeError, Register, Stamped, StampedOutcome};
 use crate::state::ids::{RaftId, Revision, SessionId};
 use crate::state::tenants::{TenantsChange, TenantsError};
@@ -50,6 +54,8 @@ pub enum Reply {
     Document(Result<Revision, ChangeError>),
     /// To [`Lender::tenants`]: the log index of the change.
     Tenants(Result<u64, ChangeError>),
+    /// To [`Lender::accounts`].
+    Accounts(Result<AccountOutcome, LeaseError>),
 }
 
 /// Why a change did not succeed.
@@ -96,6 +102,7 @@ pub struct Lender {
     registers: VecDeque<(Ticket, Register)>,
     documents: VecDeque<(Ticket, ConfigChange)>,
     tenants: VecDeque<(Ticket, TenantsChange)>,
+    accounts: AccountQueue,
     /// The last entry changed the configuration or tenants, so queued batches go before the next tenant
     /// change.
     has_changed: bool,
@@ -139,6 +146,7 @@ impl Lender {
             registers: VecDeque::new(),
             documents: VecDeque::new(),
             tenants: VecDeque::new(),
+            accounts: AccountQueue::default(),
             has_changed: false,
             pending: None,
             demands: Demands::default(),
@@ -221,6 +229,18 @@ impl Lender {
         None
     }
 
+    /// Queues a change of the accounts, which gets its reply once it is applied here. Returns an immediate reply to this ticket if
+    /// it cannot be queued, or to an earlier attempt that it replaces.
+    #[must_use = "every ticket needs a reply"]
+    pub fn accounts(&mut self, ticket: Ticket, request: AccountRequest) -> Option<TicketReply> {
+        self.accounts.push(ticket, request)
+    }
+
+    /// Sets the minute that a majority of the voters has reached, if that is known. Call it before [`Lender::next_close`].
+    pub fn observe_clocks(&mut self, state: &State, reached: Option<Minute>) {
+        self.accounts.observe_clocks(state, reached);
+    }
+
     /// Whether an entry is in flight.
     pub fn in_flight(&self) -> bool {
         self.pending.is_some()
@@ -228,7 +248,7 @@ impl Lender {
 
     /// When to call [`Lender::close`].
     pub fn next_close(&self, now: MonoNs) -> NextClose {
-        let changes_nothing = self.documents.is_empty() && self.tenants.is_empty();
+        let changes_nothing = self.documents.is_empty() && self.tenants.is_empty() && !self.accounts.is_due();
         let idle = self.asks.is_empty() && self.registers.is_empty() && changes_nothing;
         if idle || self.pending.is_some() {
             return NextClose::Idle;
@@ -259,13 +279,15 @@ impl Lender {
             return LenderOutput::default();
         }
         // A bulk import of tenants must not delay batches.
-        let others_first = self.has_changed && !self.asks.is_empty();
+        let others_first = self.has_changed && (!self.asks.is_empty() || self.accounts.is_due());
         let document = self.documents.pop_front();
         let tenants = if document.is_some() || others_first { None } else { self.tenants.pop_front() };
         self.has_changed = document.is_some() || tenants.is_some();
-        // Batches wait for the next entry, so that they are sized by the new limits.
+        // Batches and reports wait for the next entry, so that they are sized by the new limits.
         let asks = if self.has_changed { Vec::new() } else { self.take_asks() };
         let registers: Vec<(Ticket, Register)> = self.registers.drain(..).collect();
+        let (accounts, account_tickets) =
+            if self.has_changed { Default::default() } else { self.accounts.take() };
 
         let now = mono();
         let Some(stamp) = clock.stamp(self.term, state.cluster_time(), now) else {
@@ -282,6 +304,7 @@ impl Lender {
             tenants: tenants_ticket,
             registers: register_tickets,
             batches: Vec::new(),
+            accounts: account_tickets,
         };
         let asks = self.filter_batches(state, asks, now, &mut closed.replies);
         let mut sizing = Sizing::new(state, &mut self.demands, stamp, now);
@@ -309,10 +332,13 @@ impl Lender {
         closed.pushes = sizing.recalls;
         self.demands.prune(now);
         // A rejected registration needs an entry too, because only entries expire idle sessions.
-        if self.has_changed || !registers.is_empty() || !batches.is_empty() || is_any_refused {
+        let has_content =
+            self.has_changed || accounts.is_some() || !registers.is_empty() || !batches.is_empty();
+        if has_content || is_any_refused {
             self.due = MonoNs(self.due.0.max(now.0) + Self::ENTRY_EVERY_NS);
             self.pending = Some(pending);
-            closed.entry = Some(Stamped { term: self.term, stamp, document, tenants, registers, batches });
+            closed.entry =
+                Some(Stamped { term: self.term, stamp, document, tenants, accounts, registers, batches });
         }
         closed
     }
@@ -343,6 +369,7 @@ impl Lender {
         answers.extend(self.documents.into_iter().map(not_proposed));
         let not_proposed = |(ticket, _)| (ticket, Reply::Tenants(Err(ChangeError::NotProposed)));
         answers.extend(self.tenants.into_iter().map(not_proposed));
+        answers.extend(self.accounts.end());
         answers
     }
 

@@ -6,6 +6,7 @@
 //! capacity        (pure) per-tenant shares of bounded resources
 //! state           (pure) the replicated state: configuration, ledger, sessions   apply(entry) -> outcome
 //! clock           (pure) the cluster clock                                       timestamps that never run fast
+//! calendar        (pure) the time by a majority of the wall clocks               the periods of quotas
 //! leader          (pure) how the leader divides tokens                           lease requests -> log items
 //! tls, peer       mTLS, frames, messages                                         node <-> node
 //! raft            the only module that imports openraft                          log, state machine, network
@@ -31,6 +32,7 @@ pub mod secret;
 pub mod warnings;
 pub mod world;
 
+pub mod calendar;
 pub mod capacity;
 pub mod clock;
 pub mod leader;

@@ -6,9 +6,13 @@
 //! change        proposes a change, awaits activation    view_lease  bounds the staleness of the view
 //! service       serves peer RPCs                        stopping    which voters keep running at shutdown
 //! leader_watch  fast leader failure detection           rpc_error   errors of peer RPCs
-//! compaction    bounds the log in bytes
+//! compaction    bounds the log in bytes                 calendar    the voters' wall clocks
+//! accounts      the handle's methods for accounts       account_rpc account commands to the leader
 //! ```
 
+mod account_rpc;
+mod accounts;
+mod calendar;
 mod change;
 mod compaction;
 mod leader_watch;
@@ -33,6 +37,7 @@ use config::node::NodeFile;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 
+pub use self::accounts::AdjustResponse;
 pub use self::change::{Applied, ProposeError};
 pub use self::run::PeerQueryError;
 use self::run::{Channels, DirectoryLock, Request};
@@ -56,6 +61,7 @@ use crate::peer::message::members::MembersV1;
 pub use crate::peer::message::members::{EndedV1 as Ended, ProgressV1 as Progress, ReportV1 as Report};
 use crate::raft::snapshot::Content;
 use crate::refusals::Reason;
+use crate::state::accounts::Accounts;
 use crate::state::audit::AuditEntry;
 use crate::state::idempotency::{IdempotencyChange, IdempotencyStatus};
 use crate::state::ids::{Revision, SessionId};
@@ -82,6 +88,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Clone, Debug)]
 pub struct Replica {
     view: watch::Receiver<Arc<View>>,
+    accounts: watch::Receiver<Arc<Accounts>>,
     view_lease: Arc<ViewLease>,
     certificate: watch::Receiver<CertificateStatus>,
     requests: mpsc::Sender<Request>,
@@ -112,6 +119,7 @@ impl Replica {
     /// node without a cluster keeps sending join requests to its configured peers. Never creates a cluster.
     pub async fn start(world: World, file: Arc<NodeFile>) -> Result<Started, Fatal> {
         let (view, views) = watch::channel(Arc::new(View::default()));
+        let (published_accounts, accounts) = watch::channel(Arc::default());
         let (certificate, certificates) = watch::channel(CertificateStatus::default());
         let (requests, asked) = mpsc::channel(REQUESTS_MAX);
         let (pushed, pushes) = mpsc::channel(PUSHES_MAX);
@@ -126,6 +134,7 @@ impl Replica {
         let keyring_at = Arc::<AtomicU64>::default();
         let published = Published {
             view,
+            accounts: published_accounts,
             view_lease: view_lease.clone(),
             lifecycle: lifecycle.clone(),
             serving: serving.clone(),
@@ -157,6 +166,7 @@ impl Replica {
         let certificate = certificates;
         let replica = Self {
             view: views,
+            accounts,
             view_lease,
             certificate,
             requests,

@@ -164,6 +164,8 @@ impl State {
         let document = stamped.document.as_ref().map(|change| self.change_configuration(change));
         let tenants =
             stamped.tenants.as_ref().map(|change| self.change_tenants(index, change).map(|()| index));
+        let accounts =
+            stamped.accounts.as_ref().map_or_else(Vec::new, |change| self.change_accounts(index, change));
         let sessions = stamped.registers.iter().map(|register| self.ledger.register(register)).collect();
         self.count_nodes();
         let batches = stamped.batches.iter().map(|batch| self.ledger.batch(batch)).collect();
@@ -171,7 +173,7 @@ impl State {
         let changed =
             stamped.tenants.as_ref().map_or(0, |change| TENANT_CHANGE_SWEEP_ITEMS + change.ids().len());
         self.ledger.sweep(changed + stamped.batches.iter().map(|batch| batch.items.len()).sum::<usize>());
-        StampedOutcome { document, tenants, sessions, batches }
+        StampedOutcome { document, tenants, accounts, sessions, batches }
     }
 
     fn change_tenants(&mut self, index: u64, change: &TenantsChange) -> Result<(), TenantsError> {

@@ -96,6 +96,7 @@ impl Ledger {
             stamp: ClusterTime(0),
             document: Some(change),
             tenants: None,
+            accounts: None,
             registers: vec![],
             batches: vec![],
         };

@@ -372,6 +372,7 @@ fn stamped(tau: u64) -> Stamped {
         stamp: ClusterTime(tau),
         document: None,
         tenants: None,
+        accounts: None,
         registers: Vec::new(),
         batches: Vec::new(),
     }

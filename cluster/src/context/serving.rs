@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::quorum::ViewLease;
 use crate::state::ids::Revision;
-use crate::world::BootNs;
+use crate::world::{BootNs, UnixMs};
 
 /// The configuration that a gateway serves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,6 +39,8 @@ pub(crate) struct MemberReport {
     pub applied: u64,
     /// The newest protocol version that the member supports.
     pub protocol: u16,
+    /// Its wall clock, from protocol 4.
+    pub wall: Option<UnixMs>,
     pub at: BootNs,
 }
 

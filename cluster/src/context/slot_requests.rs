@@ -2,8 +2,9 @@
 
 use tokio::sync::oneshot;
 
-use crate::leader::ChangeError;
+use crate::leader::{AccountRequest, ChangeError};
 use crate::lease::{LeaseError, LeaseRequest, LeaseResponse};
+use crate::state::accounts::AccountOutcome;
 use crate::state::command::{ConfigChange, Register};
 use crate::state::ids::{RaftId, Revision, SessionId};
 use crate::state::tenants::TenantsChange;
@@ -17,6 +18,7 @@ pub(crate) enum SlotRequest {
     Register(Register, oneshot::Sender<Result<SessionId, LeaseError>>),
     Document(ConfigChange, oneshot::Sender<Result<Revision, ChangeError>>),
     Tenants(TenantsChange, oneshot::Sender<Result<u64, ChangeError>>),
+    Accounts(AccountRequest, oneshot::Sender<Result<AccountOutcome, LeaseError>>),
 }
 
 impl SlotRequest {
@@ -25,6 +27,7 @@ impl SlotRequest {
         match self {
             Self::Ask(_, _, reply) => drop(reply.send(Err(LeaseError::NotLeader))),
             Self::Register(_, reply) => drop(reply.send(Err(LeaseError::NotLeader))),
+            Self::Accounts(_, reply) => drop(reply.send(Err(LeaseError::NotLeader))),
             Self::Document(_, reply) => drop(reply.send(Err(ChangeError::NotProposed))),
             Self::Tenants(_, reply) => drop(reply.send(Err(ChangeError::NotProposed))),
         }

@@ -9,12 +9,14 @@ use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::calendar::VoterClocks;
 use crate::peer::codec;
 use crate::peer::frame::{BODY_BYTES_MAX, Decoder, Frame, FrameError, HEAD_BYTES, MAGIC, VERSION};
 use crate::peer::handshake::HelloV1;
 use crate::peer::message::log::{CommandV1, EntryV1, LogIdV1, MemberV1, PayloadV1, VoteV1};
-use crate::peer::message::{control, members, quota, raft, relay};
+use crate::peer::message::{accounts, control, members, quota, raft, relay};
 use crate::raft::{check as validate, wire};
+use crate::state::accounts::AccountCommand;
 use crate::state::ids::RaftId;
 use crate::state::{audit, idempotency, keyring, revisions, tenants};
 
@@ -49,6 +51,10 @@ const MESSAGE_CHECKS: &[fn(&[u8]) -> bool] = &[
     decodes::<idempotency::IdempotencyStatus>,
     decodes::<audit::AuditEntry>,
     decodes::<tenants::TenantsChange>,
+    decodes::<AccountCommand>,
+    decodes::<accounts::AccountResponseV1>,
+    decodes::<accounts::ProbeV2>,
+    decodes::<Option<VoterClocks>>,
 ];
 
 /// Checks that the result does not depend on how the stream is split into reads, and that frames, hellos, messages and log

@@ -1,5 +1,6 @@
 //! The entry in flight, and the replies that are due when it is applied.
 
+use super::accounts::PendingAccounts;
 use super::decide::Decided;
 use super::sizing::OUTRUN;
 use super::{ChangeError, Reply, Ticket, TicketReply};
@@ -16,6 +17,7 @@ pub(crate) struct PendingEntry {
     pub registers: Vec<Ticket>,
     /// In the entry's order.
     pub batches: Vec<PendingBatch>,
+    pub accounts: PendingAccounts,
 }
 
 impl PendingEntry {
@@ -39,6 +41,7 @@ impl PendingEntry {
             )
             .chain(registers.map(|(ticket, session)| (ticket, Reply::Session(Ok(*session)))))
             .chain(batches.map(|(batch, outcome)| batch.applied(outcome)))
+            .chain(self.accounts.applied(&outcome.accounts))
             .collect()
     }
 
@@ -54,6 +57,7 @@ impl PendingEntry {
             .chain(tenants)
             .chain(registers)
             .chain(self.batches.into_iter().map(batch))
+            .chain(self.accounts.lost())
             .collect()
     }
 }

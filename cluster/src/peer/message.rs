@@ -4,6 +4,7 @@
 //! log      commands and entries        on disk, and inside Raft messages
 //! raft     append, vote, snapshot      between Raft cores (converted in `raft::wire`)
 //! quota    lease, register, push       between a gateway and the leader
+//! accounts reports, grants, clocks     between a node and the leader
 //! control  apply, join, probe          between replicas
 //! members  reports, leave, removal     between replicas
 //! relay    a connection                through a third node
@@ -12,6 +13,7 @@
 //! A struct here is never edited after a release; a change is a new struct with the next number, used from a new protocol on.
 //! `released.rs` checks that.
 
+pub mod accounts;
 pub(crate) mod bootstrap;
 pub mod control;
 pub mod log;
@@ -51,6 +53,10 @@ pub mod kind {
     pub const REGISTER: u16 = 17;
     /// [`super::quota::PushV1`] → nothing.
     pub const PUSH: u16 = 18;
+    /// [`crate::state::accounts::AccountCommand`] → `super::accounts::AccountResponseV1`.
+    pub const ACCOUNTS: u16 = 19;
+    /// Nothing → `super::accounts::AccountResponseV1`. Sets the calendar back to the voters' clocks.
+    pub const SET_BACK: u16 = 20;
     /// [`super::control::ApplyV1`] → `super::control::ApplyResponseV1`.
     pub const APPLY: u16 = 32;
     /// [`super::control::JoinV1`] → [`super::control::JoinResponseV1`].
@@ -77,6 +83,10 @@ pub mod kind {
     pub const TENANTS: u16 = 42;
     /// An admin API query → its response. Both are opaque to this crate.
     pub const PEER_QUERY: u16 = 43;
+    /// [`super::accounts::ProbeV2`] → `super::control::ProbeResponseV1`. Replaces [`PROBE`] from protocol 4.
+    pub const PROBE_V2: u16 = 44;
+    /// Nothing → [`crate::calendar::VoterClocks`], or `None` if the receiver is not the leader.
+    pub const CLOCKS: u16 = 45;
     /// Nothing → `super::control::StaysV1`.
     pub const STAYS: u16 = 48;
     // 49 is retired.

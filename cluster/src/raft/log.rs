@@ -19,20 +19,22 @@ use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::backend::{Backend, Loaded, MetaKey, Write};
-use super::types::{Entry, LogId, TypeConfig, Vote};
+use super::types::{Entry, Local, LogId, TypeConfig, Vote};
 use super::wire;
 use crate::HISTORY;
 use crate::blocking::{blocking, drop_in_background};
 use crate::fatal::FatalSignal;
 use crate::hooks::panic_point;
-use crate::peer::codec::{self, Kind};
+use crate::peer::codec::{self, CodecError, Kind};
 use crate::peer::message::log::{EntryV1, LogIdV1, VoteV1};
+use crate::state::command::Command;
 use crate::world::{MonoNs, World};
 
 /// Capacity of the writer's queue. openraft blocks when it is full.
@@ -64,7 +66,8 @@ pub(super) struct Image {
 
 #[derive(Clone, Debug)]
 pub(super) struct StoredEntry {
-    pub(super) entry: Entry,
+    id: LogId,
+    form: Form,
     bytes: usize,
     /// The sum of `bytes` up to and including this entry, from an arbitrary origin.
     end: u64,
@@ -72,7 +75,25 @@ pub(super) struct StoredEntry {
     received: Option<MonoNs>,
 }
 
+#[derive(Clone, Debug)]
+enum Form {
+    Decoded(Box<Entry>),
+    /// The record on disk. Reports make up most of a large log, and take several times as much memory when they are decoded.
+    Encoded(Box<[u8]>),
+}
+
+fn decode(record: &[u8]) -> Result<Entry, CodecError> {
+    wire::entry(codec::decode_stored(codec::open(Kind::Entry, record)?)?)
+}
+
 impl StoredEntry {
+    pub(super) fn entry(&self) -> io::Result<Entry> {
+        match &self.form {
+            Form::Decoded(entry) => Ok(Entry::clone(entry)),
+            Form::Encoded(record) => Ok(decode(record)?),
+        }
+    }
+
     fn start(&self) -> u64 {
         self.end - self.bytes as u64
     }
@@ -157,7 +178,7 @@ impl Log {
     /// When this process received an entry. `None` if it was loaded from disk or has been overwritten.
     pub(super) fn received(&self, id: &LogId) -> Option<MonoNs> {
         let image = self.image.lock();
-        image.entries.get(&id.index).filter(|held| held.entry.log_id == *id)?.received
+        image.entries.get(&id.index).filter(|held| held.id == *id)?.received
     }
 
     async fn enqueue(&self, writes: Vec<Write>, done: Done) -> io::Result<()> {
@@ -182,8 +203,7 @@ impl Image {
         }
         let mut expected = image.purged.map(|id| id.index + 1);
         for (index, record) in loaded.entries {
-            let bytes = record.len();
-            let entry = wire::entry(codec::decode_stored(codec::open(Kind::Entry, &record)?)?)?;
+            let entry = decode(&record)?;
             let wanted_here = expected.unwrap_or(index);
             if entry.log_id.index != index || wanted_here != index {
                 let found = format!("the log holds entry {} at index {index}", entry.log_id.index);
@@ -193,19 +213,27 @@ impl Image {
                 ));
             }
             expected = Some(index + 1);
-            image.insert(entry, bytes, None);
+            image.insert(entry, &record, None);
         }
         Ok(image)
     }
 
-    /// Appends an entry whose record has `bytes` bytes.
-    fn insert(&mut self, entry: Entry, bytes: usize, received: Option<MonoNs>) {
+    /// Appends an entry whose stored form is `record`.
+    fn insert(&mut self, entry: Entry, record: &[u8], received: Option<MonoNs>) {
+        let id = entry.log_id;
+        let form = match &entry.payload {
+            EntryPayload::Normal(Local(Command::Stamped(stamped))) if stamped.accounts.is_some() => {
+                Form::Encoded(record.into())
+            }
+            _ => Form::Decoded(Box::new(entry)),
+        };
+        let bytes = record.len();
         let end = self.entries.values().next_back().map_or(0, |last| last.end) + bytes as u64;
-        self.entries.insert(entry.log_id.index, StoredEntry { entry, bytes, end, received });
+        self.entries.insert(id.index, StoredEntry { id, form, bytes, end, received });
     }
 
     fn last(&self) -> Option<LogId> {
-        self.entries.values().next_back().map(|held| held.entry.log_id).or(self.purged)
+        self.entries.values().next_back().map(|held| held.id).or(self.purged)
     }
 }
 
@@ -215,7 +243,7 @@ impl RaftLogReader<TypeConfig> for Log {
         range: RB,
     ) -> io::Result<Vec<Entry>> {
         let image = self.image.lock();
-        Ok(image.entries.range(range).map(|(_, held)| held.entry.clone()).collect())
+        image.entries.range(range).map(|(_, held)| held.entry()).collect()
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
@@ -227,7 +255,7 @@ impl RaftLogReader<TypeConfig> for Log {
             if bytes > READ_BYTES_MAX && !entries.is_empty() {
                 break;
             }
-            entries.push(held.entry.clone());
+            entries.push(held.entry()?);
         }
         Ok(entries)
     }
@@ -279,7 +307,7 @@ impl RaftLogStorage<TypeConfig> for Log {
             for entry in entries {
                 let index = entry.log_id.index;
                 let record = codec::seal(Kind::Entry, &codec::encode(&EntryV1::from(&entry)))?;
-                image.insert(entry, record.len(), received);
+                image.insert(entry, &record, received);
                 writes.push(Write::Put(index, record));
             }
         }

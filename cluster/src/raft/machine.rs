@@ -24,7 +24,8 @@ use crate::fatal::{Fatal, FatalSignal};
 use crate::hooks::{self, panic_point};
 use crate::peer::PROTOCOL_MAX;
 use crate::state::State;
-use crate::state::command::{BatchOutcome, Command, Outcome};
+use crate::state::accounts::{AccountCommand, CalendarChange};
+use crate::state::command::{BatchOutcome, Command, Outcome, Stamped};
 use crate::world::World;
 
 /// The Raft core.
@@ -40,6 +41,8 @@ pub(crate) struct Replicated {
     pub membership: StoredMembership,
     /// This node's estimate of cluster time.
     pub clock: ClusterClock,
+    /// Index of the last grant, reset or correction of the calendar that this process has applied, or 0.
+    pub adjusted_at: u64,
 }
 
 impl Replicated {
@@ -100,6 +103,7 @@ impl Machine {
             applied: content.meta.last_log_id,
             membership: content.meta.last_membership,
             clock,
+            adjusted_at: 0,
         }));
         let (applied, watched) = watch::channel(index);
         let shared =
@@ -136,6 +140,9 @@ impl Machine {
                     tracing::debug!(target: HISTORY, protocol = u64::from(*protocol), "protocol switched");
                 }
                 log_outcome(&outcome, replicated.state.ledger().tally().deemed_spent - ended);
+                if is_adjustment(&command) {
+                    replicated.adjusted_at = id.index;
+                }
                 let stamped = matches!(outcome, Outcome::Stamped(_));
                 (outcome, stamped.then(|| replicated.state.cluster_time()))
             }
@@ -153,6 +160,7 @@ impl Machine {
             term = term(&id),
             digest = state.digest(),
             given = state.ledger().spent_or_leased(),
+            calendar = state.accounts().calendar().map_or(0, u64::from),
             "applied"
         );
         if hooks::are_invariants_checked() {
@@ -175,6 +183,12 @@ pub(crate) fn check_protocol(protocol: u16, protocol_max: u16) -> Result<(), Fat
     Err(Fatal::Setup(format!(
         "the cluster uses protocol {protocol}, but this node supports at most {protocol_max}: {what_to_do}"
     )))
+}
+
+fn is_adjustment(command: &Command) -> bool {
+    let Command::Stamped(Stamped { accounts: Some(change), .. }) = command else { return false };
+    matches!(change.calendar, Some(CalendarChange::SetBack(_)))
+        || change.commands.iter().any(|command| matches!(command, AccountCommand::Adjust(_)))
 }
 
 /// Emits history events for unusual outcomes. `ended` is the number of tokens booked as spent because their

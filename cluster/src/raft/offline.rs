@@ -88,7 +88,8 @@ pub async fn read(world: &World) -> io::Result<DiskContents> {
     let committed = image.committed.max(last);
     let mut revision_committed = state.revision();
     for held in image.entries.values() {
-        let id = held.entry.log_id;
+        let entry = held.entry()?;
+        let id = entry.log_id;
         if last.is_some_and(|last| id.index <= last.index) {
             continue;
         }
@@ -97,7 +98,7 @@ pub async fn read(world: &World) -> io::Result<DiskContents> {
             let text = format!("found entry {} after the snapshot, expected entry {expected}", id.index);
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
-        match &held.entry.payload {
+        match &entry.payload {
             EntryPayload::Blank => {}
             EntryPayload::Normal(Local(command)) => drop(state.apply(id.index, term(&id), command)),
             EntryPayload::Membership(next) => membership = next.clone(),

@@ -223,7 +223,7 @@ pub(crate) async fn attempt_on_leader(context: &Context, raft_node: &RaftNode, c
 }
 
 /// The error for a feature that the cluster's protocol does not support yet.
-fn too_old(what: &str) -> ProposeError {
+pub(super) fn too_old(what: &str) -> ProposeError {
     ProposeError::Refused(format!("nodes of an older version do not support {what}: {UPGRADE_ALL}"))
 }
 
@@ -320,7 +320,7 @@ async fn attempt_tenants(context: &Context, raft_node: &RaftNode, change: Tenant
 
 /// Waits until every member has activated a change, or its view lease has expired. Must be called after the
 /// change was applied locally. `has_it` tests a member's last probe.
-async fn await_activation(
+pub(super) async fn await_activation(
     context: &Context,
     raft_node: &RaftNode,
     has_it: impl Fn(&MemberReport) -> bool,

@@ -44,7 +44,8 @@ pub(crate) async fn register(context: &Context, nonce: u128) -> Result<SessionId
     }
 }
 
-async fn call<A: serde::de::DeserializeOwned>(
+/// Calls the leader on the quota lane.
+pub(super) async fn call<A: serde::de::DeserializeOwned>(
     context: &Context,
     raft_node: &RaftNode,
     kind: u16,

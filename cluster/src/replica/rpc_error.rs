@@ -46,6 +46,8 @@ pub(super) enum RpcError {
         GatewayConfiguration::JSON_BYTES_MAX
     )]
     ConfigurationTooLarge { len: usize },
+    #[error("the account command has too many items, or a name that is too long")]
+    AccountCommandTooLarge,
     #[error("the relay lane does not carry RPCs")]
     RelayLane,
     #[error("no other member has Raft ID {0}")]

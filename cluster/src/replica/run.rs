@@ -14,11 +14,13 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 
+use super::account_rpc::{self, Proposal};
 use super::change::{Applied, Change, ProposeError};
 use super::service::PeerService;
 use super::stopping::{majority_stops, others_staying};
-use super::{change, compaction, leader_watch, lease_rpc, slot, view_lease, views};
+use super::{calendar, change, compaction, leader_watch, lease_rpc, slot, view_lease, views};
 use crate::blocking::blocking;
+use crate::calendar::VoterClocks;
 use crate::context::jwks_refresh;
 use crate::context::pushes::Pushes;
 use crate::context::raft_node::RaftNode;
@@ -32,11 +34,13 @@ use crate::membership::bootstrap::{BootstrapError, BootstrapOptions};
 use crate::membership::operations::OperationError;
 use crate::membership::{create, drive, identity, join, operations, split_brain};
 use crate::peer::handshake::{PROTOCOL_MAX, PROTOCOL_MIN};
+use crate::peer::message::accounts::CommittedV1;
 use crate::peer::message::kind;
 use crate::peer::message::members::{MembersV1, ReportV1};
 use crate::peer::{CallError, Identity, IdentitySource, Lane, PeerListener, Peers};
 use crate::raft::snapshot::Content;
 use crate::recover;
+use crate::state::accounts::AccountCommand;
 use crate::state::audit::AuditEntry;
 use crate::state::command::ConfigChange;
 use crate::state::idempotency::{IdempotencyChange, IdempotencyStatus};
@@ -83,6 +87,9 @@ pub(crate) enum Request {
     Idempotency(IdempotencyChange, oneshot::Sender<Result<IdempotencyStatus, ProposeError>>),
     Register(u128, oneshot::Sender<Result<SessionId, LeaseError>>),
     Ask(LeaseRequest, oneshot::Sender<Result<LeaseResponse, LeaseError>>),
+    AccountCommand(AccountCommand, oneshot::Sender<Result<(), LeaseError>>),
+    ProposeAccounts(Proposal, oneshot::Sender<Result<CommittedV1, ProposeError>>),
+    VoterClocks(oneshot::Sender<Option<VoterClocks>>),
     /// A leave or replace operation.
     Operation(MembersV1, oneshot::Sender<Result<ReportV1, OperationError>>),
     Members(oneshot::Sender<Option<ReportV1>>),
@@ -303,6 +310,18 @@ async fn work(context: &Arc<Context>, request: Request) {
             };
             drop(reply.send(answer));
         }
+        Request::AccountCommand(command, mut reply) => {
+            let result = tokio::select! {
+                biased;
+                () = reply.closed() => return,
+                result = account_rpc::send(context, Proposal::Command(command)) => result,
+            };
+            drop(reply.send(result.map(drop)));
+        }
+        Request::ProposeAccounts(proposal, reply) => {
+            drop(reply.send(account_rpc::propose(context, proposal).await));
+        }
+        Request::VoterClocks(reply) => drop(reply.send(calendar::clocks(context).await)),
         Request::Operation(order, reply) => drop(reply.send(operations::start(context, order).await)),
         Request::Members(reply) => drop(reply.send(operations::report(context).await)),
         Request::PeerQuery(question, reply) => drop(reply.send(query_peers(context, question).await)),
@@ -366,6 +385,9 @@ fn refuse(request: Request) {
         Request::Idempotency(_, reply) => drop(reply.send(Err(ProposeError::NoLeader))),
         Request::Register(_, reply) => drop(reply.send(Err(LeaseError::Overloaded))),
         Request::Ask(_, reply) => drop(reply.send(Err(LeaseError::Overloaded))),
+        Request::AccountCommand(_, reply) => drop(reply.send(Err(LeaseError::Overloaded))),
+        Request::ProposeAccounts(_, reply) => drop(reply.send(Err(ProposeError::NoLeader))),
+        Request::VoterClocks(reply) => drop(reply),
         Request::Operation(_, reply) => drop(reply.send(Err(OperationError::NoLeader))),
         Request::Members(reply) => drop(reply),
         Request::Digest(reply) => drop(reply),

@@ -9,19 +9,22 @@ use config::ids::NodeName;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::account_rpc::{self, Proposal};
 use super::change::{self, Applied, Attempt, Change};
 use super::rpc_error::RpcError;
-use super::{leader_watch, view_lease};
+use super::{calendar, leader_watch, view_lease};
 use crate::context::raft_node::RaftNode;
 use crate::context::slot_requests::SlotRequest;
 use crate::context::{Context, PeerQuery};
 use crate::lease::{LeaseError, LeaseRequest};
 use crate::membership::{bootstrap, introduction, join, operations, split_brain};
 use crate::peer::codec;
+use crate::peer::message::accounts::ProbeV2;
 use crate::peer::message::control::{ApplyResponseV1, ApplyV1, JoinV1, ProbeResponseV1, ProbeV1, StaysV1};
 use crate::peer::message::kind;
 use crate::peer::message::quota::{LeaseRequestV1, LeaseResponseV1, PushV1, RegisterResponseV1, RegisterV1};
 use crate::peer::{Caller, Lane, Serve, ServeError};
+use crate::state::accounts::AccountCommand;
 use crate::state::command::{ConfigChange, Register};
 use crate::state::ids::{RaftId, Revision};
 use crate::state::revisions::RevisionNote;
@@ -142,6 +145,21 @@ async fn quota(context: &Context, from: Caller, kind: u16, payload: &[u8]) -> Re
                 Err(error) => RegisterResponseV1::Error((&error).into()),
             })
         }
+        kind::ACCOUNTS => {
+            let command: AccountCommand = read(payload)?;
+            if let Some(node) = command.node().filter(|node| *node != member) {
+                return Err(RpcError::ForeignRaftId { node: from.name, id: node.0 });
+            }
+            if !command.is_within_limits() {
+                return Err(RpcError::AccountCommandTooLarge);
+            }
+            let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
+            codec::encode(&account_rpc::serve(context, &raft_node, Proposal::Command(command)).await)
+        }
+        kind::SET_BACK => {
+            let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
+            codec::encode(&account_rpc::serve(context, &raft_node, Proposal::SetBack).await)
+        }
         kind::PUSH if context.raft_node().and_then(|it| it.role.borrow().leader) != Some(member.0) => {
             return Err(RpcError::NotLeader(from.name));
         }
@@ -253,19 +271,25 @@ async fn control(context: &Arc<Context>, from: Caller, kind: u16, payload: &[u8]
             }
             codec::encode(&join::serve_join(context, join).await)
         }
-        kind::PROBE => {
-            let probe: ProbeV1 = read(payload)?;
+        kind::PROBE | kind::PROBE_V2 => {
+            let (probe, wall): (ProbeV1, _) = match kind {
+                kind::PROBE => (read(payload)?, None),
+                _ => read(payload).map(|ProbeV2 { probe, wall }| (probe, Some(wall)))?,
+            };
             if from.raft_id != Some(RaftId(probe.node)) {
                 return Err(RpcError::ForeignRaftId { node: from.name, id: probe.node });
             }
             let answer = match context.raft_node() {
                 Some(raft_node) => {
-                    view_lease::serve_probe(&raft_node, &probe, from.protocol, context.world.clock.boot())
-                        .await
+                    view_lease::serve_probe(context, &raft_node, &probe, from.protocol, wall).await
                 }
                 None => ProbeResponseV1::NotLeader,
             };
             codec::encode(&answer)
+        }
+        kind::CLOCKS => {
+            let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
+            codec::encode(&calendar::serve_clocks(&raft_node, context.world.clock.boot()))
         }
         kind::MEMBERS => {
             let from = member(context, &from)?;

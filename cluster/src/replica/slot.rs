@@ -15,6 +15,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
+use super::calendar;
 use crate::HISTORY;
 use crate::context::Context;
 use crate::context::raft_node::RaftNode;
@@ -24,6 +25,7 @@ use crate::leader::{ChangeError, Lender, NextClose, Reply, Ticket, TicketReply};
 use crate::lease::{LeaseError, LeaseResponse, Push};
 use crate::raft::machine::Replicated;
 use crate::raft::types::{Local, ProgressResponder, ReadPolicy, WriteResult};
+use crate::state::accounts::AccountOutcome;
 use crate::state::command::{Command, Outcome, Stamped};
 use crate::state::ids::{RaftId, Revision, SessionId};
 
@@ -36,6 +38,7 @@ enum Responder {
     Register(oneshot::Sender<Result<SessionId, LeaseError>>),
     Document(oneshot::Sender<Result<Revision, ChangeError>>),
     Tenants(oneshot::Sender<Result<u64, ChangeError>>),
+    Accounts(oneshot::Sender<Result<AccountOutcome, LeaseError>>),
 }
 
 /// Runs until the Raft core stops.
@@ -110,8 +113,10 @@ impl<'a> Slot<'a> {
         let mut taken = Vec::with_capacity(RECV_BATCH_MAX);
         while self.leads() {
             let mut pause = None;
+            let clock_reported = self.raft_node.served_changed.notified();
             if in_flight.is_none() {
                 applied.borrow_and_update();
+                self.observe_clocks();
                 match self.lender.next_close(self.context.world.clock.mono()) {
                     NextClose::Now => {
                         if let Some(entry) = self.close() {
@@ -146,8 +151,15 @@ impl<'a> Slot<'a> {
                     }
                 }
                 () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+                () = clock_reported, if idle => {}
             }
         }
+    }
+
+    fn observe_clocks(&mut self) {
+        let time = calendar::majority_time(self.raft_node, self.context.world.clock.boot());
+        let replicated = self.raft_node.shared.replicated.lock();
+        self.lender.observe_clocks(&replicated.state, time.map(|time| time.reached));
     }
 
     fn take(&mut self, question: SlotRequest) {
@@ -170,6 +182,10 @@ impl<'a> Slot<'a> {
             SlotRequest::Tenants(change, reply) => {
                 self.askers.insert(ticket, Responder::Tenants(reply));
                 self.lender.tenants(ticket, change)
+            }
+            SlotRequest::Accounts(request, reply) => {
+                self.askers.insert(ticket, Responder::Accounts(reply));
+                self.lender.accounts(ticket, request)
             }
         };
         self.deliver(answer);
@@ -224,6 +240,7 @@ impl<'a> Slot<'a> {
                 (Some(Responder::Register(to)), Reply::Session(answer)) => drop(to.send(answer)),
                 (Some(Responder::Document(to)), Reply::Document(answer)) => drop(to.send(answer)),
                 (Some(Responder::Tenants(to)), Reply::Tenants(answer)) => drop(to.send(answer)),
+                (Some(Responder::Accounts(to)), Reply::Accounts(answer)) => drop(to.send(answer)),
                 _ => debug_assert!(false, "each ticket is answered once, with its own kind"),
             }
         }

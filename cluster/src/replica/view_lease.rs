@@ -8,6 +8,8 @@
 //! So a new configuration is active everywhere when every member has reported it, or 5 s after its commit: no
 //! earlier probe grants a longer lease, and no later probe grants one without it. A member that is being
 //! removed counts until the operation ends.
+//!
+//! From protocol 4, a probe also carries the node's wall clock, and the read index includes a current calendar.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
+use super::calendar;
 use super::views::publish;
 use crate::context::Context;
 use crate::context::quorum::{PROBE_INTERVAL, PROBE_TIMEOUT, Quorum, VIEW_LEASE};
@@ -23,14 +26,15 @@ use crate::context::serving::{MemberReport, Serving};
 use crate::hooks::panic_point;
 use crate::leader::times::FAILOVER_MAX;
 use crate::peer::handshake::PROTOCOL_MIN;
+use crate::peer::message::accounts::ProbeV2;
 use crate::peer::message::control::{ProbeResponseV1, ProbeV1};
 use crate::peer::message::kind;
 use crate::peer::{Lane, codec};
 use crate::raft::snapshot::Content;
 use crate::raft::types::ReadPolicy;
-use crate::state::command::Command;
+use crate::state::command::{ACCOUNTS_SINCE, Command};
 use crate::state::ids::Revision;
-use crate::world::BootNs;
+use crate::world::{BootNs, UnixMs};
 
 /// A member's reported protocol version is trusted for this long after its last probe.
 const REPORT_VALID_FOR: Duration = Duration::from_secs(2);
@@ -114,16 +118,20 @@ async fn probe(context: &Context, raft_node: &RaftNode) -> Option<u64> {
         problem: problem.as_deref().map(str::to_owned),
         applied: context.view.borrow().applied_index,
     };
+    let wall = context.world.clock.wall();
     let answer = if raft_node.is_leader() {
-        let protocol_max = context.protocol_max();
-        let now = context.world.clock.boot();
-        let answer = serve_probe(raft_node, &probe, protocol_max, now).await;
+        let answer = serve_probe(context, raft_node, &probe, context.protocol_max(), Some(wall)).await;
         upgrade_protocol(raft_node, context.protocol_target(), context.world.clock.boot()).await;
         answer
     } else {
         let leader = raft_node.leader()?;
-        let payload = Bytes::from(codec::encode(&probe));
-        let answer = context.peers.call(&leader, Lane::Control, kind::PROBE, payload, PROBE_TIMEOUT).await;
+        let (kind, payload) = if raft_node.shared.replicated.lock().state.protocol() >= ACCOUNTS_SINCE {
+            (kind::PROBE_V2, codec::encode(&ProbeV2 { probe, wall }))
+        } else {
+            (kind::PROBE, codec::encode(&probe))
+        };
+        let answer =
+            context.peers.call(&leader, Lane::Control, kind, Bytes::from(payload), PROBE_TIMEOUT).await;
         codec::decode(&answer.ok()?).ok()?
     };
     match answer {
@@ -135,23 +143,27 @@ async fn probe(context: &Context, raft_node: &RaftNode) -> Option<u64> {
 /// Serves a probe: records what the member serves, confirms leadership with a majority, and returns the read
 /// index. `protocol` is the newest version that the member supports.
 pub(crate) async fn serve_probe(
+    context: &Context,
     raft_node: &RaftNode,
     probe: &ProbeV1,
     protocol: u16,
-    now: BootNs,
+    wall: Option<UnixMs>,
 ) -> ProbeResponseV1 {
     if !raft_node.is_leader() {
         return ProbeResponseV1::NotLeader;
     }
     let serving = Serving::new(Revision(probe.revision), probe.problem.as_deref());
-    raft_node
-        .served
-        .lock()
-        .insert(probe.node, MemberReport { serving, applied: probe.applied, protocol, at: now });
+    let clock = &*context.world.clock;
+    let report = MemberReport { serving, applied: probe.applied, protocol, wall, at: clock.boot() };
+    raft_node.served.lock().insert(probe.node, report);
     raft_node.served_changed.notify_waiters();
-    match timeout(PROBE_TIMEOUT, raft_node.raft.get_read_log_id(ReadPolicy::ReadIndex)).await {
-        Ok(Ok((read, _))) => ProbeResponseV1::ReadIndex(read.index()),
-        Ok(Err(_)) | Err(_) => ProbeResponseV1::NotLeader,
+    let read_index = async {
+        let (read, _) = raft_node.raft.get_read_log_id(ReadPolicy::ReadIndex).await.ok()?;
+        calendar::wait_until_current(raft_node, clock, read.index()).await
+    };
+    match timeout(PROBE_TIMEOUT, read_index).await {
+        Ok(Some(index)) => ProbeResponseV1::ReadIndex(index),
+        Ok(None) | Err(_) => ProbeResponseV1::NotLeader,
     }
 }
 

@@ -1,4 +1,4 @@
-//! Publishes the [`View`] that the gateway reads.
+//! Publishes the [`View`] and the accounts that the gateway reads.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -36,6 +36,8 @@ pub(crate) async fn run(context: Arc<Context>, raft_node: Arc<RaftNode>) {
 
 /// Publishes the view if it has changed. A change of only the applied index counts if `index_too` is set.
 pub(crate) fn publish(context: &Context, raft_node: &RaftNode, index_too: bool) {
+    let is_adjusted = publish_accounts(context, raft_node);
+    let index_too = index_too || is_adjusted;
     let next = build(raft_node);
     let keyring_at = next.keyring.changed_at();
     let tenants_at = next.tenants.changed_at();
@@ -55,9 +57,24 @@ pub(crate) fn publish(context: &Context, raft_node: &RaftNode, index_too: bool) 
         differs
     });
     // Stored after the view, so that a reader of the index finds the new keyring.
-    if context.keyring_at.swap(keyring_at, Ordering::Release) != keyring_at || are_new {
+    if context.keyring_at.swap(keyring_at, Ordering::Release) != keyring_at || are_new || is_adjusted {
         context.serving.trigger_probe();
     }
+}
+
+/// Publishes the accounts if they have changed. They change with every report, so they are not part of the view, whose
+/// subscribers would otherwise wake as often. Returns whether an operator's change waits for this node's confirmation.
+fn publish_accounts(context: &Context, raft_node: &RaftNode) -> bool {
+    let (accounts, adjusted_at) = {
+        let replicated = raft_node.shared.replicated.lock();
+        let accounts = replicated.state.accounts();
+        let has_changed = accounts.version() != context.accounts.borrow().version();
+        (has_changed.then(|| accounts.clone()), replicated.adjusted_at)
+    };
+    if let Some(accounts) = accounts {
+        context.accounts.send_replace(accounts);
+    }
+    adjusted_at > context.view.borrow().applied_index
 }
 
 fn build(raft_node: &RaftNode) -> View {

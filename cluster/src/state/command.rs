@@ -3,6 +3,7 @@
 use crate::secret::SecretKey;
 use std::sync::Arc;
 
+use super::accounts::{AccountOutcome, AccountsChange};
 use super::ids::{ClusterTime, Key, LeaseId, RaftId, Revision, SessionId, Tokens};
 use super::limits::InvalidLimit;
 pub use super::members::Member;
@@ -13,11 +14,14 @@ use super::records::keyring::{KeyringChange, KeyringError};
 use super::records::tenants::{TenantsChange, TenantsError};
 use super::revisions::RevisionNote;
 
+/// The protocol that introduced accounts and the calendar.
+pub(crate) const ACCOUNTS_SINCE: u16 = 4;
+
 /// A command in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Formed by the leader. Its parts are applied in this order: stamp, configuration, tenants,
-    /// registrations, batches.
+    /// accounts, registrations, batches.
     Stamped(Stamped),
     /// Bootstraps the cluster. Always its first command.
     Bootstrap {
@@ -56,6 +60,7 @@ impl Command {
     pub fn protocol(&self) -> u16 {
         match self {
             Self::Keyring(change) => change.protocol(),
+            Self::Stamped(Stamped { accounts: Some(_), .. }) => ACCOUNTS_SINCE,
             Self::Stamped(Stamped { tenants: Some(_), .. }) => 3,
             Self::Stamped(Stamped { document: Some(document), .. }) if document.note.is_some() => 2,
             // Protocol 2 introduced this command itself.
@@ -80,6 +85,7 @@ pub struct Stamped {
     pub stamp: ClusterTime,
     pub document: Option<ConfigChange>,
     pub tenants: Option<TenantsChange>,
+    pub accounts: Option<AccountsChange>,
     /// New sessions.
     pub registers: Vec<Register>,
     /// Reports and grants.
@@ -167,6 +173,8 @@ pub struct StampedOutcome {
     pub document: Option<Result<Revision, ConfigChangeError>>,
     /// On success, the log index at which the records changed.
     pub tenants: Option<Result<u64, TenantsError>>,
+    /// One per account command.
+    pub accounts: Vec<AccountOutcome>,
     /// One per registration.
     pub sessions: Vec<SessionId>,
     /// One per batch.

@@ -1,5 +1,6 @@
 //! Replicas in one process, over real loopback sockets and real files.
 
+mod accounts;
 mod disk_hooks;
 mod faults;
 mod gate;

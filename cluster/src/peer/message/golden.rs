@@ -2,13 +2,25 @@
 //! file, after which they cannot change.
 
 use config::ids::{RouteName, TenantId};
+use config::period::{PeriodKind, TimeZone};
 
+use super::accounts::{AccountResponseV1, CommittedV1, ProbeV2};
+use super::control::ProbeV1;
+use super::log::{CommandV1, StampedV1};
+use super::quota::LeaseErrorV1;
+use crate::calendar::{MajorityTime, VoterClocks};
 use crate::capacity::Owner;
 use crate::peer::codec::{decode, encode};
 use crate::secret::SecretKey;
+use crate::state::accounts::{
+    AccountCommand, AccountId, AccountOutcome, AccountsChange, AdjustError, Adjusted, Adjustment,
+    AdjustmentKind, CalendarChange, HolderId, Label, Registration, Report, ReportItem,
+};
 use crate::state::idempotency::{IdempotencyChange, IdempotencyKey, IdempotencyStatus, Origin, Selection};
+use crate::state::ids::{Key, LimitId, RaftId};
 use crate::state::keyring::KeyringChange;
 use crate::state::snapshot::PartV1;
+use crate::world::UnixMs;
 
 pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -54,4 +66,69 @@ fn a_rotated_cookie_key_keeps_its_bytes() {
     let bytes = "07".repeat(16);
     assert_eq!(hex(&encode(&KeyringChange::RotateCookieKey(key))), format!("06{bytes}"));
     assert_eq!(hex(&encode(&PartV1::CookieKey(key))), format!("12{bytes}"));
+}
+
+#[test]
+fn account_commands_keep_their_bytes() {
+    let key = Key { limit: LimitId(1), tenant: 2, value: 3 };
+    let account = AccountId { key, period: PeriodKind::Hour.at(130, &TimeZone::default(), None).into() };
+    let registration = Registration { node: RaftId(1), nonce: 2, replaces: Some(HolderId(3)) };
+    frozen!(AccountCommand::Register(registration), AccountCommand, "00 01 02 0103");
+    let item = ReportItem {
+        label: Some(Label::of_tenant("t")),
+        used: 4,
+        overage: 5,
+        lost: 6,
+        retained: 7,
+        needed: 8,
+        needed_min: 9,
+        prefetch: 10,
+        ..ReportItem::empty(account)
+    };
+    let report = Report {
+        node: RaftId(1),
+        holder: HolderId(2),
+        seq: 3,
+        synced_version: 4,
+        settled_until: 5,
+        items: vec![item],
+        is_last: true,
+    };
+    frozen!(
+        AccountCommand::Report(report),
+        AccountCommand,
+        "01 0102030405 01 010203783c00 010174 040506 00 0708090a 01"
+    );
+    let adjust =
+        |kind| AccountCommand::Adjust(Adjustment { id: "i".into(), key, label: Label::of_tenant("t"), kind });
+    frozen!(adjust(AdjustmentKind::Grant(9)), AccountCommand, "02 0169 010203 0174 0009");
+    frozen!(adjust(AdjustmentKind::Reset), AccountCommand, "02 0169 010203 0174 01");
+    frozen!(AccountCommand::MarkNotified(vec![(account, 80)]), AccountCommand, "03 01 010203783c00 50");
+    let entry = |calendar| {
+        let stamped = StampedV1 { term: 1, stamp: 2, document: None, registers: vec![], batches: vec![] };
+        CommandV1::Accounts(stamped, AccountsChange { calendar: Some(calendar), commands: vec![] })
+    };
+    frozen!(entry(CalendarChange::Advance(7)), CommandV1, "0c 0102000000 010007 00");
+    frozen!(entry(CalendarChange::SetBack(7)), CommandV1, "0c 0102000000 010107 00");
+    let applied = |outcome| {
+        AccountResponseV1::Applied(CommittedV1 { index: 9, outcome, unconfirmed: vec!["n".into()] })
+    };
+    frozen!(applied(AccountOutcome::None), AccountResponseV1, "00 09 00 01016e");
+    let adjusted = AccountOutcome::Adjusted(Ok(Adjusted { account, amount: 4, is_repeat: true }));
+    frozen!(applied(adjusted), AccountResponseV1, "00 09 0100 010203783c00 0401 01016e");
+    frozen!(
+        applied(AccountOutcome::Adjusted(Err(AdjustError::Conflict))),
+        AccountResponseV1,
+        "00 09 010102 01016e"
+    );
+    frozen!(AccountResponseV1::Error(LeaseErrorV1::Overloaded), AccountResponseV1, "0103");
+}
+
+#[test]
+fn clock_reports_keep_their_bytes() {
+    let probe = ProbeV1 { node: 1, revision: 2, problem: None, applied: 3 };
+    frozen!(ProbeV2 { probe, wall: UnixMs(4) }, ProbeV2, "01020003 04");
+    let majority = Some(MajorityTime { reached: 1, not_passed: 2 });
+    let clocks = VoterClocks { majority, voters: vec![("n".into(), Some(UnixMs(3)))] };
+    frozen!(Some(clocks), Option<VoterClocks>, "01 010102 01 016e 0103");
 }

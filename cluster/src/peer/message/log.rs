@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::peer::codec::CodecError;
 use crate::secret::SecretKey;
+use crate::state::accounts::AccountsChange;
 use crate::state::audit::AuditEntry;
 use crate::state::command::{Batch, Command, ConfigChange, Item, Member, Register, Stamped};
 use crate::state::idempotency::IdempotencyChange;
@@ -104,6 +105,8 @@ pub enum CommandV1 {
     Record(AuditEntry),
     /// [`Command::Stamped`] with a change of tenant records.
     Tenants(StampedV1, TenantsChange),
+    /// [`Command::Stamped`] with a change of accounts.
+    Accounts(StampedV1, AccountsChange),
 }
 
 /// [`MemberChange`].
@@ -259,11 +262,12 @@ impl From<&Command> for CommandV1 {
         match command {
             Command::Stamped(stamped) => {
                 let note = stamped.document.as_ref().and_then(|document| document.note.as_deref());
-                match (&stamped.tenants, note) {
-                    // Never both: a configuration change has its own entry.
-                    (Some(change), _) => Self::Tenants(stamped.into(), change.clone()),
-                    (None, Some(note)) => Self::Noted(stamped.into(), note.clone()),
-                    (None, None) => Self::Stamped(stamped.into()),
+                match (&stamped.accounts, &stamped.tenants, note) {
+                    // At most one: a change of the configuration or of tenants has its own entry.
+                    (Some(change), _, _) => Self::Accounts(stamped.into(), change.clone()),
+                    (None, Some(change), _) => Self::Tenants(stamped.into(), change.clone()),
+                    (None, None, Some(note)) => Self::Noted(stamped.into(), note.clone()),
+                    (None, None, None) => Self::Stamped(stamped.into()),
                 }
             }
             Command::Bootstrap { cluster_id, secret, founder } => {
@@ -301,6 +305,9 @@ impl TryFrom<CommandV1> for Command {
             CommandV1::Record(act) => Self::Audit(act),
             CommandV1::Tenants(stamped, change) => {
                 Self::Stamped(Stamped { tenants: Some(change), ..stamped.into() })
+            }
+            CommandV1::Accounts(stamped, change) => {
+                Self::Stamped(Stamped { accounts: Some(change), ..stamped.into() })
             }
             CommandV1::Noted(stamped, note) => {
                 let mut stamped = Stamped::from(stamped);
@@ -341,6 +348,7 @@ impl From<StampedV1> for Stamped {
                 note: None,
             }),
             tenants: None,
+            accounts: None,
             registers: stamped
                 .registers
                 .into_iter()

@@ -59,6 +59,7 @@ fn content(keys: u64) -> Content {
         stamp: ClusterTime(s * SECOND),
         document: None,
         tenants: None,
+        accounts: None,
         registers: Vec::new(),
         batches: Vec::new(),
     };
@@ -249,6 +250,7 @@ fn parts_of_two_snapshots_cannot_be_mixed() {
             stamp: ClusterTime(3 * SECOND),
             document: None,
             tenants: None,
+            accounts: None,
             registers: Vec::new(),
             batches: vec![Batch {
                 session: crate::state::ids::SessionId(1),
@@ -297,6 +299,7 @@ fn notes_trials_and_the_protocol_round_trip() {
         stamp: ClusterTime(4 * SECOND),
         document: Some(change),
         tenants: None,
+        accounts: None,
         registers,
         batches,
     };
@@ -380,6 +383,7 @@ fn the_json_of_a_format_1_revision_is_a_new_revision_once_it_has_a_note() {
         stamp: state.cluster_time(),
         document,
         tenants: None,
+        accounts: None,
         registers: Vec::new(),
         batches: Vec::new(),
     };

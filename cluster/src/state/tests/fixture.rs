@@ -186,6 +186,7 @@ pub(in crate::state) fn stamped(at: u64) -> Stamped {
         stamp: ClusterTime(at),
         document: None,
         tenants: None,
+        accounts: None,
         registers: Vec::new(),
         batches: Vec::new(),
     }

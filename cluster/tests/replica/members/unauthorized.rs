@@ -16,6 +16,7 @@ use quorumgate_cluster::raft::backend::{Backend, MetaKey, Redb, Write};
 use quorumgate_cluster::raft::offline::STORE;
 use quorumgate_cluster::recover::recover;
 use quorumgate_cluster::replica::ProposeError;
+use quorumgate_cluster::state::accounts::{AccountCommand, AccountId, PeriodId, Registration};
 use quorumgate_cluster::world::BoxFuture;
 
 use super::*;
@@ -398,5 +399,26 @@ async fn an_isolated_node_ignores_a_removal_reported_by_a_non_member() {
         test_cluster.start(index).await;
     }
     test_cluster.settle(&FIVE[..4]).await;
+    test_cluster.end().await;
+}
+
+#[tokio::test]
+async fn a_member_reports_usage_only_for_itself_and_within_the_size_limit() {
+    // given a member under the test's control
+    let test_cluster = TestCluster::new(&FIVE[..3], 3).await;
+    let leader = test_cluster.leader().await;
+    let ghost = ghost(&test_cluster, (leader + 1) % 3);
+    let to = target(&test_cluster, leader);
+    // when it registers a holder for another node, or sends too many items, then it is rejected
+    let node = to.raft_id.expect("a member");
+    let foreign = AccountCommand::Register(Registration { node, nonce: 1, replaces: None });
+    let account =
+        AccountId { key: crate::bucket(&test_cluster.at(leader).view()), period: PeriodId::ENDLESS };
+    let large = AccountCommand::MarkNotified(vec![(account, 80); AccountCommand::ITEMS_MAX + 1]);
+    for (command, expected) in [(foreign, "which is not its own"), (large, "too many items")] {
+        let error = refusal(&ghost, &to, Lane::Quota, kind::ACCOUNTS, codec::encode(&command)).await;
+        assert!(error.contains(expected), "{error}");
+    }
+    goes_on(&test_cluster).await;
     test_cluster.end().await;
 }

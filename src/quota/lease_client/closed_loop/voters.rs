@@ -48,6 +48,7 @@ impl Voter {
             stamp: ClusterTime(0),
             document,
             tenants: None,
+            accounts: None,
             registers: vec![],
             batches: vec![],
         };

@@ -67,6 +67,7 @@ impl Harness {
             stamp: ClusterTime(0),
             document: Some(change),
             tenants: None,
+            accounts: None,
             registers,
             batches,
         };

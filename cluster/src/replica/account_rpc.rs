@@ -1,0 +1,125 @@
+//! Sends account commands to the leader, and serves them there.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+
+use super::change::{ProposeError, await_activation, too_old};
+use super::views::publish;
+use super::{calendar, lease_rpc};
+use crate::context::Context;
+use crate::context::raft_node::RaftNode;
+use crate::context::slot_requests::SlotRequest;
+use crate::leader::AccountRequest;
+use crate::lease::LeaseError;
+use crate::peer::codec;
+use crate::peer::message::accounts::{AccountResponseV1, CommittedV1};
+use crate::peer::message::kind;
+use crate::state::accounts::{AccountCommand, AccountOutcome};
+use crate::state::command::ACCOUNTS_SINCE;
+
+/// Timeout for the leader to commit a command.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(4);
+/// Timeout for all attempts together. Longer than a failover.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Timeout for this node to apply what the leader has committed.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A change of the accounts. Retries are safe, because each is idempotent.
+#[derive(Clone, Debug)]
+pub(crate) enum Proposal {
+    Command(AccountCommand),
+    /// Sets the calendar back to the voters' clocks.
+    SetBack,
+}
+
+fn is_supported(raft_node: &RaftNode) -> bool {
+    raft_node.shared.replicated.lock().state.protocol() >= ACCOUNTS_SINCE
+}
+
+/// One attempt.
+pub(super) async fn send(context: &Context, proposal: Proposal) -> Result<CommittedV1, LeaseError> {
+    let raft_node = context.raft_node().ok_or(LeaseError::Unreachable)?;
+    if raft_node.is_leader() {
+        return commit(context, &raft_node, proposal).await;
+    }
+    let (kind, payload) = match &proposal {
+        Proposal::Command(command) => (kind::ACCOUNTS, codec::encode(command)),
+        Proposal::SetBack => (kind::SET_BACK, Vec::new()),
+    };
+    match lease_rpc::call(context, &raft_node, kind, payload).await? {
+        AccountResponseV1::Applied(committed) => Ok(committed),
+        AccountResponseV1::Error(error) => Err(error.into()),
+    }
+}
+
+/// Retries until the proposal is committed, then waits for this node's view to show it.
+pub(super) async fn propose(context: &Context, proposal: Proposal) -> Result<CommittedV1, ProposeError> {
+    let raft_node = context.raft_node().ok_or(ProposeError::NoLeader)?;
+    if !is_supported(&raft_node) {
+        return Err(too_old("calendar quotas"));
+    }
+    if matches!(&proposal, Proposal::Command(command) if !command.is_within_limits()) {
+        return Err(ProposeError::Refused(
+            "the request has too many accounts, or a name that is too long".into(),
+        ));
+    }
+    let end = Instant::now() + PROPOSE_TIMEOUT;
+    let mut was_sent = false;
+    while Instant::now() < end && (was_sent || !context.quorum().is_lost()) {
+        // An entry that a leader accepts without a quorum may be committed long after the operator has given up.
+        if context.quorum().is_held() {
+            was_sent = true;
+            if let Ok(committed) = send(context, proposal.clone()).await {
+                let mut applied = raft_node.shared.applied.clone();
+                let is_applied = async { applied.wait_for(|index| *index >= committed.index).await.is_ok() };
+                if timeout(APPLY_TIMEOUT, is_applied).await == Ok(true) {
+                    publish(context, &raft_node, false);
+                }
+                return Ok(committed);
+            }
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+    Err(if was_sent { ProposeError::Unknown } else { ProposeError::NoLeader })
+}
+
+/// Serves another member's proposal, which the caller has authorized.
+pub(super) async fn serve(context: &Context, raft_node: &RaftNode, proposal: Proposal) -> AccountResponseV1 {
+    match commit(context, raft_node, proposal).await {
+        Ok(committed) => AccountResponseV1::Applied(committed),
+        Err(error) => AccountResponseV1::Error((&error).into()),
+    }
+}
+
+/// Commits a proposal on the leader. For an operator's change, also waits until it is active on all members, so that none
+/// rejects a request after the grant that allows it.
+async fn commit(
+    context: &Context,
+    raft_node: &RaftNode,
+    proposal: Proposal,
+) -> Result<CommittedV1, LeaseError> {
+    // Older nodes could not decode the entry.
+    if !is_supported(raft_node) {
+        return Err(LeaseError::NotLeader);
+    }
+    let request = match proposal {
+        Proposal::Command(command) => AccountRequest::Command(command),
+        Proposal::SetBack => {
+            let time = calendar::majority_time(raft_node, context.world.clock.boot());
+            AccountRequest::SetBack(time.ok_or(LeaseError::NotLeader)?.not_passed)
+        }
+    };
+    let is_set_back = matches!(request, AccountRequest::SetBack(_));
+    let outcome = timeout(COMMIT_TIMEOUT, raft_node.call_slot(|reply| SlotRequest::Accounts(request, reply)));
+    let outcome = outcome.await.unwrap_or(Err(LeaseError::Overloaded))?;
+    let index = raft_node.shared.replicated.lock().applied_index();
+    let mut unconfirmed = Vec::new();
+    if is_set_back || matches!(outcome, AccountOutcome::Adjusted(Ok(_))) {
+        let index = raft_node.shared.replicated.lock().adjusted_at;
+        unconfirmed =
+            await_activation(context, raft_node, |report| report.applied >= index).await.unconfirmed;
+    }
+    Ok(CommittedV1 { index, outcome, unconfirmed })
+}

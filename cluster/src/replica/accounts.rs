@@ -1,0 +1,92 @@
+//! The methods of [`Replica`] for accounts and the calendar.
+
+use std::future::Future;
+use std::sync::Arc;
+
+use tokio::sync::{oneshot, watch};
+
+use super::account_rpc::Proposal;
+use super::run::Request;
+use super::{ProposeError, Replica};
+use crate::calendar::VoterClocks;
+use crate::lease::LeaseError;
+use crate::peer::message::accounts::CommittedV1;
+use crate::state::accounts::{
+    AccountCommand, AccountId, AccountOutcome, Accounts, AdjustError, Adjusted, Adjustment,
+};
+
+/// The response of the cluster to a grant or reset.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AdjustResponse {
+    pub result: Result<Adjusted, AdjustError>,
+    /// Names of members that have not confirmed it. Their view leases have expired.
+    pub unconfirmed: Vec<String>,
+}
+
+impl Replica {
+    /// Subscribes to the accounts in this node's replica. Each value is an immutable, copy-on-write version.
+    ///
+    /// While [`Replica::view_lease`] is valid, the latest value has every change, including the calendar's, that was due when the
+    /// lease began.
+    pub fn accounts(&self) -> watch::Receiver<Arc<Accounts>> {
+        self.accounts.clone()
+    }
+
+    /// The accounts with every report and grant that was committed before this call. `None` without a quorum.
+    pub async fn accounts_confirmed(&self) -> Option<Arc<Accounts>> {
+        Some(self.read_current().await?.state.accounts().clone())
+    }
+
+    /// Sends a command of this node's holder to the leader, and returns after the commit. This node may not have applied it yet.
+    /// The caller may drop the future at any time.
+    ///
+    /// # Errors
+    /// [`LeaseError`]. The command may or may not be applied; send the same one again.
+    pub fn send_account_command(
+        &self,
+        command: AccountCommand,
+    ) -> impl Future<Output = Result<(), LeaseError>> + Send + 'static {
+        self.send(move |reply| Request::AccountCommand(command, reply))
+    }
+
+    /// Grants an amount, or resets an account. Returns when every member has applied it, or lists those that have not.
+    ///
+    /// # Errors
+    /// See [`ProposeError`]. It is safe to repeat the adjustment with the same ID.
+    pub async fn adjust_account(&self, adjustment: Adjustment) -> Result<AdjustResponse, ProposeError> {
+        let committed = self.propose_accounts(Proposal::Command(AccountCommand::Adjust(adjustment))).await?;
+        match committed.outcome {
+            AccountOutcome::Adjusted(result) => {
+                Ok(AdjustResponse { result, unconfirmed: committed.unconfirmed })
+            }
+            AccountOutcome::None => Err(ProposeError::Unknown),
+        }
+    }
+
+    /// Records that webhooks were sent for at most [`AccountCommand::ITEMS_MAX`] accounts, each up to a share of its limit in millionths.
+    ///
+    /// # Errors
+    /// See [`ProposeError`].
+    pub async fn mark_notified(&self, marks: Vec<(AccountId, u32)>) -> Result<(), ProposeError> {
+        self.propose_accounts(Proposal::Command(AccountCommand::MarkNotified(marks))).await.map(drop)
+    }
+
+    /// Sets a calendar that is ahead of the voters' clocks back to them. Returns the members that have not confirmed it.
+    ///
+    /// # Errors
+    /// See [`ProposeError`].
+    pub async fn set_calendar_back(&self) -> Result<Vec<String>, ProposeError> {
+        Ok(self.propose_accounts(Proposal::SetBack).await?.unconfirmed)
+    }
+
+    /// The voters' wall clocks, or `None` if the leader is unreachable.
+    pub async fn voter_clocks(&self) -> Option<VoterClocks> {
+        let (reply, response) = oneshot::channel();
+        self.requests.try_send(Request::VoterClocks(reply)).ok()?;
+        response.await.ok()?
+    }
+
+    async fn propose_accounts(&self, proposal: Proposal) -> Result<CommittedV1, ProposeError> {
+        self.propose(|reply| Request::ProposeAccounts(proposal, reply)).await
+    }
+}
