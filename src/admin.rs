@@ -4,7 +4,9 @@
 
 mod access;
 mod audit;
+mod backup;
 mod bootstrap;
+mod calendar;
 mod configuration;
 mod connection;
 mod console;

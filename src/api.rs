@@ -5,6 +5,8 @@
 //!
 //! A client may be newer than its node during a rolling upgrade, so a field that is added to a response needs a default.
 
+pub mod backup;
+pub mod calendar;
 mod call;
 pub mod cluster;
 mod command_error;

@@ -5,6 +5,7 @@
 //! notifications ([`Evaluator`]).
 
 mod alert_rules;
+pub mod calendar;
 mod capacity;
 mod certificates;
 mod evaluator;

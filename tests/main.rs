@@ -8,6 +8,7 @@ mod support;
 mod access_log;
 mod alert_delivery;
 mod alerts;
+mod backup;
 mod bootstrap;
 mod certificates;
 mod closed_pipe;

@@ -115,6 +115,7 @@ async fn serve_connection(
         has_request.store(true, Ordering::Relaxed);
         let mut request = request.map(|body| RequestBody::new(body, activity.clone()));
         request.extensions_mut().insert(ConnectInfo(Peer { address, certificate: certificate.clone() }));
+        request.extensions_mut().insert(activity.clone());
         let response = router.call(request);
         let activity = activity.clone();
         async move {

@@ -8,7 +8,8 @@ use axum::Json;
 use super::access::required_role;
 use super::route::{Route, route, unchecked_route};
 use super::{
-    audit, configuration, cookie_key, idempotency, keys, metrics, monitoring, operators, revocations, tenants,
+    audit, backup, calendar, configuration, cookie_key, idempotency, keys, metrics, monitoring, operators,
+    revocations, tenants,
 };
 use crate::api;
 use crate::api::openapi::OpenApi;
@@ -37,6 +38,9 @@ pub fn all() -> Vec<Route> {
         route(&api::operators::ADD_OPERATOR, operators::add),
         route(&api::operators::REMOVE_OPERATOR, operators::remove),
         route(&api::operators::LIST_AUDIT_ENTRIES, audit::list),
+        unchecked_route(&api::backup::CREATE_BACKUP, backup::create),
+        route(&api::calendar::GET_CALENDAR, calendar::show),
+        route(&api::calendar::SET_CALENDAR_BACK, calendar::set_back),
     ];
     routes.extend(monitoring::routes());
     routes.extend([

@@ -9,9 +9,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-pub use self::transport::AdminAddress;
+pub use self::transport::{AdminAddress, Download};
 use super::print::{self, Format};
-use crate::api::{Call, CommandError, CommandFailure, Payload, Reply, TransportError};
+use crate::api::{
+    ApiError, Call, CommandError, CommandFailure, Payload, ProblemDetails, Reply, TransportError,
+};
 use crate::note;
 
 /// The timeout of a request that changes nothing.
@@ -69,6 +71,20 @@ impl AdminArgs {
             CommandError::Transport(error) => ChangeError::NotSent(error).into(),
             error => error,
         })
+    }
+
+    /// Sends a call whose response may be too large to buffer, and returns its body.
+    ///
+    /// # Errors
+    /// See [`send`].
+    pub async fn download<R: Payload>(self, call: &Call<R>) -> Result<Download, CommandError> {
+        let request = call.request().map_err(CommandError::other)?;
+        let (head, body) = transport::start(self.address, request, CHANGE_TIMEOUT).await?.into_parts();
+        if head.status.is_success() {
+            return Ok(body);
+        }
+        let problem = ProblemDetails::from_response(head.status, &body.collect().await?);
+        Err(ApiError::Problem(problem).into())
     }
 }
 

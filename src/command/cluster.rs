@@ -1,5 +1,7 @@
-//! `quorumgate cluster`: bootstrap, membership changes, status and disaster recovery.
+//! `quorumgate cluster`: bootstrap, membership changes, status, backup and disaster recovery.
 
+mod backup;
+mod calendar;
 mod each_node;
 mod follow;
 mod init;
@@ -7,6 +9,7 @@ mod join;
 mod leave;
 mod recover;
 mod replace;
+mod restore;
 mod status;
 
 use std::process::ExitCode;
@@ -35,6 +38,14 @@ enum Action {
     Replace(replace::Replace),
     /// Show a node's view of the cluster. Exits with 1 if there is no quorum.
     Status(status::Status),
+    /// Show the time that determines the periods of quotas, and the voters' clocks.
+    Calendar(calendar::Calendar),
+    /// Write a consistent backup of the configuration, keys, tenants and usage while the cluster serves. Requires the owner role.
+    Backup(backup::Backup),
+    /// Create a new cluster from a backup, in the empty data directory of a stopped node.
+    ///
+    /// Stop all nodes of the old cluster first. Changes and usage after the backup are lost.
+    Restore(restore::Restore),
     /// Rebuild the cluster from one node's data directory, after a majority of the disks is permanently lost.
     ///
     /// All nodes must be stopped. Changes that were stored only on the lost disks are lost.
@@ -49,6 +60,9 @@ impl Cluster {
             Action::Leave(leave) => leave.run(format).await,
             Action::Replace(replace) => replace.run(format).await,
             Action::Status(status) => status.run(format).await,
+            Action::Calendar(calendar) => calendar.run(format).await,
+            Action::Backup(backup) => backup.run(format).await,
+            Action::Restore(restore) => restore.run(format).await,
             Action::Recover(recover) => recover.run(format).await,
         }
     }

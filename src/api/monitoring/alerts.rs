@@ -75,6 +75,7 @@ pub enum AlertRule {
     TenantQuota,
     #[serde(rename = "trial")]
     UnconfirmedRevision,
+    CalendarJump,
 }
 
 impl fmt::Display for AlertRule {

@@ -11,8 +11,10 @@ use cluster::world::Stream;
 use config::upstream::{ClientFiles, Protocol, UpstreamTls};
 use http::{HeaderValue, Request, Response, header};
 use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use crate::api::TransportError;
@@ -59,6 +61,16 @@ enum Failure {
     Exchange(BoxError),
     #[error("no response within {0:?}. Check that this is the `admin` address in the node's configuration.")]
     ResponseTimeout(Duration),
+    #[error("the download was interrupted: {0}")]
+    Interrupted(hyper::Error),
+    #[error("the download made no progress for {0:?}")]
+    Stalled(Duration),
+}
+
+impl Failure {
+    fn of(self, request: &str, may_have_arrived: bool) -> TransportError {
+        TransportError { request: request.to_owned(), may_have_arrived, source: self.into() }
+    }
 }
 
 impl From<SocketAddr> for AdminAddress {
@@ -137,28 +149,77 @@ pub async fn round_trip(
     request: Request<Bytes>,
     timeout: Duration,
 ) -> Result<Response<Bytes>, TransportError> {
+    let (head, body) = start(node, request, timeout).await?.into_parts();
+    Ok(Response::from_parts(head, body.collect().await?))
+}
+
+/// Sends `request` on a new connection, and reads the head of the response.
+///
+/// # Errors
+/// If it does not arrive within `timeout`.
+pub async fn start(
+    node: AdminAddress,
+    request: Request<Bytes>,
+    timeout: Duration,
+) -> Result<Response<Download>, TransportError> {
     let label = format!("{} {node}{}", request.method(), request.uri());
-    let failed = |failure: Failure, may_have_arrived| TransportError {
-        request: label.clone(),
-        may_have_arrived,
-        source: failure.into(),
-    };
     let deadline = Instant::now() + timeout;
     let stream = report_if_slow(&label, timeout_at(deadline, node.connect()))
         .await
         .unwrap_or(Err(Failure::ConnectTimeout(timeout)))
-        .map_err(|failure| failed(failure, false))?;
-    match report_if_slow(&label, timeout_at(deadline, exchange(node, stream, request))).await {
-        Ok(response) => response.map_err(|error| failed(Failure::Exchange(error), true)),
-        Err(_) => Err(failed(Failure::ResponseTimeout(timeout), true)),
+        .map_err(|failure| failure.of(&label, false))?;
+    let mut driver = JoinSet::new();
+    let response = report_if_slow(&label, timeout_at(deadline, exchange(node, stream, request, &mut driver)))
+        .await
+        .map_or(Err(Failure::ResponseTimeout(timeout)), |response| response.map_err(Failure::Exchange))
+        .map_err(|failure| failure.of(&label, true))?;
+    Ok(response.map(|body| Download { body, label, timeout, deadline, _driver: driver }))
+}
+
+/// The body of a response. Dropping it closes the connection.
+pub struct Download {
+    body: Incoming,
+    /// The method and URL.
+    label: String,
+    timeout: Duration,
+    deadline: Instant,
+    _driver: JoinSet<hyper::Result<()>>,
+}
+
+impl Download {
+    /// The next part of the body, or `None` at its end. The request's timeout applies to each part.
+    ///
+    /// # Errors
+    /// If the connection breaks or stalls.
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, TransportError> {
+        match tokio::time::timeout(self.timeout, self.body.frame()).await {
+            Ok(None) => Ok(None),
+            Ok(Some(Ok(frame))) => Ok(Some(frame.into_data().unwrap_or_default())),
+            Ok(Some(Err(error))) => Err(Failure::Interrupted(error).of(&self.label, true)),
+            Err(_) => Err(Failure::Stalled(self.timeout).of(&self.label, true)),
+        }
+    }
+
+    /// The whole body.
+    ///
+    /// # Errors
+    /// If it is too large, or not complete by the request's deadline.
+    pub async fn collect(self) -> Result<Bytes, TransportError> {
+        match timeout_at(self.deadline, Limited::new(self.body, BODY_BYTES_MAX).collect()).await {
+            Ok(Ok(body)) => Ok(body.to_bytes()),
+            Ok(Err(error)) => Err(Failure::Exchange(error).of(&self.label, true)),
+            Err(_) => Err(Failure::ResponseTimeout(self.timeout).of(&self.label, true)),
+        }
     }
 }
 
+/// Spawns the connection's task in `driver`.
 async fn exchange(
     node: AdminAddress,
     stream: Box<dyn Stream>,
     mut request: Request<Bytes>,
-) -> Result<Response<Bytes>, BoxError> {
+    driver: &mut JoinSet<hyper::Result<()>>,
+) -> Result<Response<Incoming>, BoxError> {
     let headers = request.headers_mut();
     headers.insert(header::HOST, HeaderValue::try_from(node.authority())?);
     headers.insert(CALLER_HEADER, HeaderValue::try_from(system_user())?);
@@ -166,11 +227,8 @@ async fn exchange(
         headers.insert(header::AUTHORIZATION, HeaderValue::try_from(format!("Bearer {}", token.trim()))?);
     }
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let driver = tokio::spawn(connection);
-    let (head, body) = sender.send_request(request.map(Full::new)).await?.into_parts();
-    let body = Limited::new(body, BODY_BYTES_MAX).collect().await?.to_bytes();
-    driver.abort();
-    Ok(Response::from_parts(head, body))
+    driver.spawn(connection);
+    Ok(sender.send_request(request.map(Full::new)).await?)
 }
 
 /// The name of the user who runs this command.

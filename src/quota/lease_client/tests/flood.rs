@@ -130,7 +130,9 @@ impl Harness {
                     let (session, seq) = self.asked.remove(&ticket).expect("it was asked");
                     self.lease_client.on_reply(self.now, session, seq, answer);
                 }
-                Reply::Document(_) | Reply::Tenants(_) => panic!("no document is changed here"),
+                Reply::Document(_) | Reply::Tenants(_) | Reply::Accounts(_) => {
+                    panic!("only leases are requested here")
+                }
             }
         }
         self.collect();

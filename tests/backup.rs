@@ -1,0 +1,88 @@
+//! Online backup and restore, with the commands of `docs/operate/backup.md`.
+
+use std::os::unix::fs::PermissionsExt;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::support::{self, Cluster, Defer, GATEWAY, assert_fails, ok, quorumgate};
+
+/// Prepaid credit has one period, so the test does not depend on the date.
+fn gateway() -> String {
+    let quotas = "quotas:\n  credit: {key: tenant, limit: 100000, period: never}\n";
+    let routes = "routes:\n  - {name: paid, match: {path: /paid}, upstream: echo, access: {issuers: [dev]}, quotas: [credit]}\n";
+    GATEWAY.replace("quotas:\n", quotas).replace("routes:\n", routes)
+}
+
+/// Waits until a node reports a billed amount of a tenant that `holds` accepts.
+fn wait_for_usage(cluster: &Cluster, index: usize, tenant: &str, holds: impl Fn(usize) -> bool) {
+    cluster.wait(index, &format!("/v1/usage?tenant={tenant}"), "the usage", |response| {
+        let list: serde_json::Value = serde_json::from_str(&response.body).unwrap_or_default();
+        list["usage"][0]["used"].as_str().and_then(|used| used.parse().ok()).is_some_and(&holds)
+    });
+}
+
+#[test]
+fn a_backup_under_load_restores_the_configuration_and_the_usage() {
+    support::retry_on_stall(|| {
+        // given a tenant that has used 7 requests, and another that keeps sending
+        let mut cluster = Cluster::start(3, &gateway());
+        let folder = cluster.folder.path().to_owned();
+        cluster.spend(7, "/paid", &cluster.token("acme", &[]));
+        wait_for_usage(&cluster, 0, "acme", |used| used == 7);
+        let busy = cluster.token("globex", &[]);
+        let stop = AtomicBool::new(false);
+        // when a follower is backed up
+        let follower = (cluster.leader() + 1) % 3;
+        let (sent, failed) = std::thread::scope(|scope| {
+            let load = scope.spawn(|| cluster.send_load("/paid", &busy, &stop));
+            let stop_load = Defer(|| stop.store(true, Ordering::SeqCst));
+            wait_for_usage(&cluster, 0, "globex", |used| used >= 10);
+            assert!(
+                ok(&cluster.cluster(follower, &["backup", "a.backup"])).contains("configuration revision 1")
+            );
+            drop(stop_load);
+            load.join().expect("no panic")
+        });
+        // then no request fails, the file is private, and the backup is audited
+        assert_eq!(failed, Vec::<String>::new());
+        let mode = std::fs::metadata(folder.join("a.backup")).expect("it was written").permissions().mode();
+        assert_eq!(mode & 0o777, 0o600);
+        assert!(cluster.admin(follower, "/v1/audit").body.contains("/v1/cluster/backup"));
+        // and it is replaced only on request
+        assert_fails(&cluster.cluster(follower, &["backup", "a.backup"]), "already exists");
+        ok(&cluster.cluster(follower, &["backup", "a.backup", "--force"]));
+        // and the calendar runs, and is not set back without a reason
+        assert!(ok(&cluster.cluster(follower, &["calendar"])).contains("clock      node-3"));
+        assert_fails(&cluster.cluster(follower, &["calendar", "--set-back"]), "not ahead");
+
+        // when the nodes are running or have data, then nothing is restored
+        let restore = |file| quorumgate(&folder, &["cluster", "restore", file, "--config", "node-1.yaml"]);
+        assert_fails(&restore("a.backup"), "must be stopped");
+        (0..3).for_each(|index| cluster.kill(index));
+        assert_fails(&restore("a.backup"), "is not empty");
+        // when all disks are lost, then a bad file is rejected and changes nothing
+        std::fs::remove_dir_all(folder.join("data")).expect("removed");
+        let good = std::fs::read(folder.join("a.backup")).expect("readable");
+        let mut damaged = good.clone();
+        damaged[good.len() - 30] ^= 1;
+        let bad = [
+            (&good[..good.len() / 2], "truncated"),
+            (&damaged[..], "damaged"),
+            (&b"{}"[..], "not a file that"),
+        ];
+        for (bytes, expected) in bad {
+            std::fs::write(folder.join("bad.backup"), bytes).expect("written");
+            assert_fails(&restore("bad.backup"), expected);
+            assert!(!folder.join("data").exists());
+        }
+        // and the good one becomes a cluster that the other nodes join, with the usage
+        assert!(
+            ok(&quorumgate(&folder, &["cluster", "restore", "a.backup", "--inspect"])).contains("intact")
+        );
+        assert!(ok(&restore("a.backup")).contains("Only member: node-1"));
+        (0..3).for_each(|index| cluster.start_node(index));
+        cluster.wait_until_ready();
+        wait_for_usage(&cluster, 2, "globex", |used| (10..=sent).contains(&used));
+        cluster.spend(3, "/paid", &cluster.token("acme", &[]));
+        wait_for_usage(&cluster, 2, "acme", |used| used == 10);
+    });
+}
