@@ -19,6 +19,9 @@ use config::ids::TeamName;
 
 use crate::api::operators::Role;
 
+/// The start of the paths of grants and resets.
+const QUOTAS_PREFIX: &str = "/v1/quotas/";
+
 /// The authenticated sender of a request.
 #[derive(Clone, Debug)]
 pub struct Principal {
@@ -45,6 +48,10 @@ pub fn required_role(method: &Method, path: &str) -> Role {
         Role::Viewer
     } else if ["/v1/cluster/", "/v1/operators", "/v1/test/"].iter().any(|prefix| path.starts_with(prefix)) {
         Role::Owner
+    } else if path == "/v1/tenants"
+        || ["/v1/tenants/", QUOTAS_PREFIX].iter().any(|prefix| path.starts_with(prefix))
+    {
+        Role::Billing
     } else {
         Role::Operator
     }
@@ -62,6 +69,9 @@ mod tests {
         for path in ["/v1/operators", "/v1/operators/anna", "/v1/cluster/leave"] {
             assert_eq!(required_role(&Method::POST, path), Role::Owner);
         }
-        assert!(Role::Viewer < Role::Operator && Role::Operator < Role::Owner);
+        for path in ["/v1/tenants", "/v1/tenants/acme", "/v1/quotas/monthly/grants"] {
+            assert_eq!(required_role(&Method::POST, path), Role::Billing);
+        }
+        assert!([Role::Viewer, Role::Billing, Role::Operator, Role::Owner].is_sorted_by(|a, b| a < b));
     }
 }

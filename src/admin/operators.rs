@@ -29,6 +29,8 @@ enum OperatorError {
     TrialInProgress,
     #[error("Nodes of an older version would accept the operator's token as an API key: {UPGRADE_ALL}")]
     OldProtocol,
+    #[error("Nodes of an older version do not know the role {0}: {UPGRADE_ALL}")]
+    UnknownRole(Role),
     #[error("Operator \"{0}\" already exists. To replace it, run `quorumgate operator remove {0}` first.")]
     NameTaken(String),
     #[error(
@@ -79,6 +81,9 @@ fn check_conflicts(view: &View, operator: &Operator) -> Result<(), OperatorError
     }
     if view.protocol < 2 {
         return Err(OperatorError::OldProtocol);
+    }
+    if !operator.role.exists_in(view.protocol) {
+        return Err(OperatorError::UnknownRole(operator.role));
     }
     if view.keyring.operator(&operator.name).is_some() {
         return Err(OperatorError::NameTaken(operator.name.as_str().to_owned()));

@@ -25,7 +25,7 @@ pub const LIST_AUDIT_ENTRIES: Operation<NoQuery, EmptyBody, AuditTrail> =
     Operation::get("listAuditEntries", "/v1/audit", "List recent change requests, including rejected ones.");
 
 fn role_schema(_: &mut SchemaGenerator) -> Schema {
-    json_schema!({"type": "string", "enum": ["viewer", "operator", "owner"]})
+    json_schema!({"type": "string", "enum": ["viewer", "billing", "operator", "owner"]})
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -33,7 +33,8 @@ fn role_schema(_: &mut SchemaGenerator) -> Schema {
 pub struct AddOperatorRequest {
     #[schemars(with = "schema::Name")]
     pub name: String,
-    /// A `viewer` reads, an `operator` also makes changes, and an `owner` also manages members and operators.
+    /// A `viewer` reads, `billing` also changes tenant records and grants quota, an `operator` also makes other changes, and an
+    /// `owner` also manages members and operators.
     #[schemars(schema_with = "role_schema")]
     pub role: Role,
     /// The time until access expires, such as `90d`. Default: it never expires.

@@ -18,7 +18,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::{Principal, authorization, required_role};
+use super::{Principal, QUOTAS_PREFIX, authorization, required_role};
 use crate::admin::offload::Lane;
 use crate::admin::rejection::Rejection;
 use crate::admin::{AdminState, configuration};
@@ -26,6 +26,7 @@ use crate::api::config::{APPLY_CONFIG, ROLL_BACK_CONFIG};
 use crate::api::operators::Role;
 use crate::api::revocations::REVOKE;
 use crate::api::tenants::SET_TENANTS;
+use crate::api::usage::UsageKey;
 
 /// The limit for every body except configurations and tenant imports.
 const JSON_BODY_BYTES_MAX: usize = 64 << 10;
@@ -57,6 +58,10 @@ enum Field {
     Client,
     Route,
     All,
+    Origin,
+    Claims,
+    Amount,
+    Id,
     #[serde(other)]
     Unrecorded,
 }
@@ -111,7 +116,7 @@ async fn try_handle(
         if body.trim_ascii_start().starts_with(b"[") {
             rejection.get_or_insert_with(|| Rejection::invalid("The body must be a JSON object."));
         }
-        fields = serde_json::from_slice(&body).unwrap_or_default();
+        fields = recorded_fields(path, &body);
     }
     let mut what = describe(&head.method, &head.uri, &fields);
     if has_yaml && SET_TENANTS.has_path(path) && rejection.is_none() {
@@ -138,6 +143,7 @@ async fn try_handle(
         entry.record_rejection(&rejection.detail).await;
         return Err(rejection);
     }
+    let is_adjustment = path.starts_with(QUOTAS_PREFIX);
     let is_recorded = !is_plan && !path.starts_with("/v1/test/");
     if is_recorded {
         entry.record(None).await.map_err(unavailable)?;
@@ -149,10 +155,28 @@ async fn try_handle(
     match rejection {
         Some(denied) if status == StatusCode::FORBIDDEN => entry.record_rejection(&denied.detail).await,
         // Other error messages may quote a secret from the body.
+        // Without this, a grant that conflicts or names an unknown quota would look like one that was made.
+        Some(failed) if can_amend && is_adjustment && status.is_client_error() => {
+            entry.record_rejection(&failed.detail).await;
+        }
         _ if can_amend && REJECTED.contains(&status) => entry.record_rejection(&status.to_string()).await,
         _ => {}
     }
     Ok(response)
+}
+
+/// The `key` of a grant or a reset is an object whose parts are recorded. Elsewhere, `key` is a secret.
+fn recorded_fields(path: &str, body: &[u8]) -> Fields {
+    let mut fields: Fields = serde_json::from_slice(body).unwrap_or_default();
+    if path.starts_with(QUOTAS_PREFIX) {
+        #[derive(Deserialize)]
+        struct Adjustment {
+            key: UsageKey,
+        }
+        let key = serde_json::from_slice(body).and_then(|Adjustment { key }| serde_json::to_value(key));
+        fields.extend(key.and_then(serde_json::from_value::<Fields>).unwrap_or_default());
+    }
+    fields
 }
 
 fn unavailable(error: ProposeError) -> Rejection {
@@ -297,6 +321,16 @@ mod tests {
             "POST /r token=(redacted) undo=true"
         );
         assert_eq!(describe_tenants(b"tenants: {a: {}, b: {}}"), " tenant=a tenant=b");
+    }
+
+    #[test]
+    fn a_grant_is_recorded_with_its_key_amount_and_id() {
+        let path = "/v1/quotas/spend/grants";
+        let body = br#"{"id": "order-81", "amount": "2.5", "key": {"tenant": "acme", "client": "ci"}}"#;
+        assert_eq!(
+            describe(&Method::POST, &Uri::from_static(path), &recorded_fields(path, body)),
+            "POST /v1/quotas/spend/grants tenant=acme client=ci amount=2.5 id=order-81"
+        );
     }
 
     #[test]

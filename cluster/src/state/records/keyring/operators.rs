@@ -7,6 +7,7 @@ mod legacy;
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
@@ -21,28 +22,53 @@ use crate::world::UnixMs;
 /// The protocol from which operators are stored as records.
 pub(in crate::state) const RECORDS_SINCE: u16 = 4;
 
-/// What an operator may do. Each role includes the ones before it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+/// What an operator may do. Each role includes the lower ones, in the order of [`Role::ALL`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     /// Read-only access.
     #[default]
     Viewer,
-    /// May also change the configuration, API keys and revocations.
+    /// May change tenants, quotas, the configuration, API keys and revocations.
     Operator,
     /// May also change cluster membership and operators.
     Owner,
+    /// May read, change tenant records, and grant and reset quota. Declared last, because positions are stored.
+    Billing,
 }
 
 impl Role {
-    pub const ALL: [Self; 3] = [Self::Viewer, Self::Operator, Self::Owner];
+    /// Lowest first.
+    pub const ALL: [Self; 4] = [Self::Viewer, Self::Billing, Self::Operator, Self::Owner];
+
+    /// Whether the nodes of a cluster with this protocol know the role.
+    pub fn exists_in(self, protocol: u16) -> bool {
+        self != Self::Billing || protocol >= RECORDS_SINCE
+    }
+
+    fn rank(self) -> Option<usize> {
+        Self::ALL.iter().position(|role| *role == self)
+    }
 
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Viewer => "viewer",
             Self::Operator => "operator",
             Self::Owner => "owner",
+            Self::Billing => "billing",
         }
+    }
+}
+
+impl Ord for Role {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.rank().cmp(&other.rank())
+    }
+}
+
+impl PartialOrd for Role {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
     }
 }
 

@@ -36,7 +36,7 @@ pub(super) fn decode(key: &ApiKey) -> Option<Operator> {
     };
     Some(Operator {
         name: OperatorName(key.name.clone()),
-        role: Role::ALL.into_iter().find(|known| known.as_str() == role)?,
+        role: [Role::Viewer, Role::Operator, Role::Owner].into_iter().find(|known| known.as_str() == role)?,
         team: scope(TEAM).map(TeamName::parse).transpose().ok()?,
         external,
         hash: key.hash,
