@@ -23,6 +23,7 @@ mod monitoring;
 mod offload;
 mod operators;
 mod overview;
+mod quotas;
 mod rejection;
 mod requests;
 mod revocations;
@@ -31,7 +32,9 @@ mod routes;
 mod server;
 mod status;
 mod tenants;
+mod traffic;
 mod upstreams;
+mod usage;
 mod versions;
 
 pub use offload::Offload;

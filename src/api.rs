@@ -23,6 +23,7 @@ mod problem;
 pub mod revocations;
 pub mod schema;
 pub mod tenants;
+mod timestamp;
 pub mod usage;
 
 pub use call::{ApiError, Call, Reply};
@@ -30,3 +31,4 @@ pub use command_error::{CommandError, CommandFailure, TransportError};
 pub use operation::{Description, EmptyBody, NoQuery, Operation, Payload, PlainText, Query};
 pub use page::PageSize;
 pub use problem::ProblemDetails;
+pub use timestamp::rfc3339;

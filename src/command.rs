@@ -19,6 +19,7 @@ mod operator;
 pub mod pki;
 pub mod print;
 mod probe;
+mod quota;
 #[cfg(test)]
 mod reference;
 mod revisions;
@@ -27,7 +28,9 @@ mod route;
 mod run;
 mod tenant;
 mod token;
+mod top;
 mod upstreams;
+mod usage;
 mod validation;
 mod versions;
 
@@ -39,7 +42,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use config::ids::NodeName;
+use config::ids::{NodeName, QuotaName, TenantId};
 
 use self::print::Format;
 use crate::api::{CommandError, CommandFailure};
@@ -87,12 +90,12 @@ enum Command {
     Rollback(revisions::Rollback),
     /// Show endpoint health, or drain an endpoint.
     Upstreams(upstreams::Upstreams),
-    /// Explain the outcome of a request, by its ID.
+    /// Explain the outcome of a request, by its ID or its tenant.
     Explain(explain::Explain),
     /// Show recent latency and SLO status per route.
-    Latency(explain::Latency),
+    Latency(top::Latency),
     /// Show the busiest and the most rate-limited tenants.
-    Top(explain::Top),
+    Top(top::Top),
     /// Show a timeline of elections, alerts and changes.
     Incident(incident::Incident),
     /// Show which tenants call each API version.
@@ -101,6 +104,10 @@ enum Command {
     Key(key::Key),
     /// Manage the plans and rate limits of tenants.
     Tenant(tenant::Tenant),
+    /// Show the usage of calendar quotas, as a table, JSON or CSV.
+    Usage(usage::Usage),
+    /// Grant credit to a customer, or reset its quota.
+    Quota(quota::Quota),
     /// Revoke tokens before they expire.
     Revoke(revoke::Revoke),
     /// Rotate the key that encrypts login cookies.
@@ -191,6 +198,8 @@ impl Cli {
             Command::Versions(command) => command.run(format).await?,
             Command::Key(command) => command.run(format).await?,
             Command::Tenant(command) => command.run(format).await?,
+            Command::Usage(command) => command.run(format).await?,
+            Command::Quota(command) => command.run(format).await?,
             Command::Revoke(command) => command.run(format).await?,
             Command::CookieKey(command) => command.run(format).await?,
             Command::Idempotency(command) => command.run(format).await?,
@@ -247,4 +256,12 @@ fn by_name(claims: Vec<(String, String)>) -> BTreeMap<String, Vec<String>> {
 
 fn node_name(text: &str) -> Result<NodeName, ArgumentError> {
     Ok(NodeName::parse(text)?)
+}
+
+fn quota_name(text: &str) -> Result<QuotaName, ArgumentError> {
+    Ok(QuotaName::parse(text)?)
+}
+
+fn tenant_id(text: &str) -> Result<TenantId, ArgumentError> {
+    Ok(TenantId::parse(text)?)
 }

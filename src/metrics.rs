@@ -18,6 +18,7 @@ mod registry;
 mod replication;
 mod tenants;
 mod traffic;
+mod usage;
 
 use cluster::replica::Replica;
 use cluster::world::World;
@@ -25,6 +26,7 @@ use config::ids::RouteName;
 
 pub use self::capacity::Capacity;
 use self::registry::Scrape;
+pub use self::usage::PeriodTotals;
 use crate::api::monitoring::ListenerCertificate;
 use crate::quota::QuotaManager;
 use crate::router::Routes;
@@ -45,6 +47,9 @@ pub struct Sources<'a> {
     /// Whether tenant IDs may appear in labels.
     pub names_tenants: bool,
     pub alerts_dropped: u64,
+    /// Attempts to deliver a usage webhook: accepted, rejected and failed ones.
+    pub usage_webhooks: [u64; 3],
+    pub period_totals: Vec<PeriodTotals>,
     pub listener_certificates: Vec<ListenerCertificate>,
     pub capacities: Vec<Capacity>,
     pub error_budgets: Vec<ErrorBudget>,
@@ -67,6 +72,7 @@ pub fn render(sources: &Sources<'_>) -> String {
     traffic::collect(&mut scrape, &sources.telemetry.tally());
     replication::collect(&mut scrape, sources);
     quotas::collect(&mut scrape, &sources.quota_manager.stats());
+    usage::collect(&mut scrape, &sources.period_totals);
     tenants::collect(&mut scrape, &sources.telemetry.recent_window(clock.wall()), sources.names_tenants);
     endpoints::collect(&mut scrape, sources.endpoints, clock.boot());
     capacity::collect(&mut scrape, &sources.capacities);
@@ -79,6 +85,10 @@ pub fn render(sources: &Sources<'_>) -> String {
         certificates.add(&[listener.as_str(), file.as_str()], *expires_in_s);
     }
     scrape.set(&catalog::ALERTS_DROPPED, sources.alerts_dropped);
+    let webhooks = scrape.family(&catalog::USAGE_WEBHOOKS);
+    for (outcome, count) in ["delivered", "dropped", "failed"].into_iter().zip(sources.usage_webhooks) {
+        webhooks.add(&[outcome], count);
+    }
     process::collect(&mut scrape, &crate::world::process::usage());
     scrape.encode()
 }

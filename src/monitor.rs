@@ -17,14 +17,19 @@ pub mod notify;
 mod overview;
 mod quota_usage;
 pub mod requests;
+mod routes;
 mod slo;
+mod tenant_search;
 mod timeline;
+mod usage_history;
 
 use std::sync::Arc;
 
 use cluster::replica::{Quorum, Replica};
+use cluster::state::accounts::Accounts;
 use cluster::world::World;
 use config::ids::NodeName;
+use parking_lot::Mutex;
 
 pub use self::certificates::TlsListener;
 pub use self::evaluator::Evaluator;
@@ -33,6 +38,7 @@ use self::health::Probe;
 pub use self::node_report::raft_role;
 use self::quota_usage::BucketUsageCache;
 use self::timeline::Timeline;
+use self::usage_history::UsageSamples;
 use crate::api::monitoring::EventKind;
 use crate::auth::{Authenticator, TokenEndpoint};
 use crate::metrics;
@@ -66,11 +72,20 @@ pub struct Sources {
     pub world: World,
 }
 
+impl Sources {
+    fn accounts(&self) -> Arc<Accounts> {
+        self.replica.accounts().borrow().clone()
+    }
+}
+
 /// Reports on this node and on the whole cluster.
 pub struct Monitor {
     node: Sources,
     timeline: Timeline,
     bucket_usage: BucketUsageCache,
+    usage_samples: UsageSamples,
+    /// Attempts to deliver a usage webhook: accepted, rejected and failed ones.
+    usage_webhooks: Mutex<[u64; 3]>,
 }
 
 impl Monitor {
@@ -78,7 +93,18 @@ impl Monitor {
     pub fn new(node: Sources) -> Self {
         let timeline = Timeline::default();
         timeline.record(EventKind::NodeStarted { node: node.name.to_string() }, node.world.clock.wall());
-        Self { node, timeline, bucket_usage: BucketUsageCache::default() }
+        Self {
+            node,
+            timeline,
+            bucket_usage: BucketUsageCache::default(),
+            usage_samples: UsageSamples::default(),
+            usage_webhooks: Mutex::default(),
+        }
+    }
+
+    /// This node's copy of the accounts.
+    pub fn accounts(&self) -> Arc<Accounts> {
+        self.node.accounts()
     }
 
     /// Whether, and how long ago, a majority confirmed this node's view.
@@ -111,6 +137,8 @@ impl Monitor {
             telemetry: &node.telemetry,
             names_tenants,
             alerts_dropped: notify::dropped_total(),
+            usage_webhooks: *self.usage_webhooks.lock(),
+            period_totals: self.usage_samples.totals(),
             listener_certificates: self.listener_certificates(),
             capacities: capacities.collect(),
             error_budgets: error_budgets.collect(),

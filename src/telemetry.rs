@@ -108,6 +108,7 @@ impl Telemetry {
         // Bound the size, since the result is sent to other nodes.
         sum.busiest.truncate();
         sum.refused.truncate();
+        sum.shadow.values_mut().for_each(TenantCounts::truncate);
         sum
     }
 

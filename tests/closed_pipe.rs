@@ -125,7 +125,7 @@ fn every_command(check: impl Fn(&Path, &[&str]) -> Option<String>) {
     let mut cluster = Cluster::start(1, GATEWAY);
     cluster.terminate(0);
     let stopped = cluster.folder.path().join("node-1.yaml").display().to_string();
-    let commands: [&[&str]; 46] = [
+    let commands: &[&[&str]] = &[
         &["check", "gateway.yaml"],
         &["check", "bad.yaml"],
         &["route", "explain", "--file", "gateway.yaml", "--host", "h", "--path", "/open"],
@@ -163,7 +163,11 @@ fn every_command(check: impl Fn(&Path, &[&str]) -> Option<String>) {
         &["tenant", "list", "--admin", &node],
         &["tenant", "show", "a", "--admin", &node],
         &["tenant", "remove", "a", "--admin", &node],
+        &["usage", "--admin", &node],
+        &["quota", "grant", "a", "1", "--id", "a", "--admin", &node],
+        &["quota", "reset", "a", "--admin", &node],
         &["explain", "0", "--admin", &node],
+        &["explain", "--tenant", "a", "--admin", &node],
         &["latency", "--admin", &node],
         &["top", "--admin", &node],
         &["incident", "--admin", &node],

@@ -74,6 +74,7 @@ pub struct NodeFile {
     pub traces: Option<TracesFile>,
     /// Alert receivers.
     pub alerts: Vec<AlertsFile>,
+    pub usage_webhook: Option<UsageWebhookFile>,
     /// Adds the admission time (CLOCK_BOOTTIME, ns) to upstream requests, as `quorumgate-admitted-ns`.
     pub stamp_admissions: bool,
     /// Log entries between snapshots. After a snapshot, the log is purged except for a quarter of this
@@ -111,6 +112,9 @@ section! {
         /// Alert receivers. The current leader sends the alerts, so configure the same receivers on every
         /// node.
         alerts: Vec<AlertsFile> = list(section(), 16).or_empty("none"),
+        /// The receiver of the events of `notify_at` in calendar quotas. The current leader sends them, so configure the
+        /// same receiver on every node.
+        usage_webhook: Option<UsageWebhookFile> = section().optional("none"),
         /// Settings for benchmarks and tests.
         debug: DebugFile = section().or_else("see below", || Some(defaults())),
     }
@@ -132,6 +136,7 @@ impl NodeSections {
             access_log,
             traces,
             alerts,
+            usage_webhook,
             debug,
         } = self;
         NodeFile {
@@ -150,6 +155,7 @@ impl NodeSections {
             access_log,
             traces,
             alerts,
+            usage_webhook,
             stamp_admissions: debug.stamp_admissions,
             snapshot_after_entries: debug.snapshot_after_entries,
         }
@@ -607,6 +613,20 @@ section! {
         credentials: Option<Credentials> = credentials().optional("none"),
         /// Labels to add to every alert. Use the same on every node.
         labels: BTreeMap<String, String> = map(parse_label_name, any_text(), 16).or_empty("only `cluster`, with the cluster ID"),
+    }
+}
+
+section! {
+    /// The receiver of usage webhooks.
+    pub struct UsageWebhookFile {
+        /// The URL that receives a POST when a key reaches a threshold of its quota.
+        url: WebUrl = text(WebUrl::parse).required(),
+        /// The secret that signs each payload (Standard Webhooks). At least 32 bytes.
+        secret: Option<SecretSource> = secret_source().optional("unsigned"),
+        /// PEM file of the CAs that verify the receiver's certificate.
+        ca: Option<String> = any_text().optional("the system's CAs"),
+        /// Credentials for the receiver.
+        credentials: Option<Credentials> = credentials().optional("none"),
     }
 }
 

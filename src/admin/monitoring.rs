@@ -7,8 +7,8 @@ use axum::routing::get;
 
 use super::route::{Route, route};
 use super::{
-    AdminState, bootstrap, console, drain, events, health, members, overview, requests, status, upstreams,
-    versions,
+    AdminState, bootstrap, console, drain, events, health, members, overview, requests, status, traffic,
+    upstreams, versions,
 };
 use crate::api::cluster::{self, Readiness};
 use crate::api::monitoring;
@@ -23,6 +23,8 @@ pub(super) fn routes() -> Vec<Route> {
         route(&monitoring::EVENTS, events::list),
         route(&monitoring::FAILED_REQUESTS, requests::list),
         route(&monitoring::EXPLAIN, requests::explain),
+        route(&monitoring::ROUTES, traffic::routes),
+        route(&monitoring::SEARCH_TENANTS, traffic::search_tenants),
         route(&monitoring::VERSIONS, versions::list),
         route(&monitoring::UPSTREAMS, upstreams::list),
         route(&monitoring::DRAIN, drain::drain),

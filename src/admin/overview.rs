@@ -22,7 +22,7 @@ pub async fn show(
     State(state): State<Arc<AdminState>>,
     Query(query): Query<OverviewQuery>,
 ) -> Json<Overview> {
-    Json(state.monitor.overview(query).await)
+    Json(state.monitor.overview(&query).await)
 }
 
 /// Sends the overview every two seconds, and immediately when the leader, the revision or the number of members changes.
@@ -32,24 +32,25 @@ pub async fn live(
 ) -> Sse<impl Stream<Item = Result<Event, axum::Error>>> {
     let views = state.replica.views();
     let deadline = state.world.clock.boot().plus(STREAM_LIFETIME);
-    let events = stream::unfold((state, views, None), move |(state, mut views, sent)| async move {
-        if state.world.clock.boot() >= deadline {
-            return None;
-        }
-        if sent.is_some() {
-            let mut tick = Box::pin(state.world.clock.sleep(STREAM_INTERVAL));
-            while sent == Some(urgent_state(&views.borrow_and_update())) {
-                // The sender lives as long as the replica.
-                tokio::select! {
-                    () = &mut tick => break,
-                    Ok(()) = views.changed() => {}
+    let events =
+        stream::unfold((state, views, None, query), move |(state, mut views, sent, query)| async move {
+            if state.world.clock.boot() >= deadline {
+                return None;
+            }
+            if sent.is_some() {
+                let mut tick = Box::pin(state.world.clock.sleep(STREAM_INTERVAL));
+                while sent == Some(urgent_state(&views.borrow_and_update())) {
+                    // The sender lives as long as the replica.
+                    tokio::select! {
+                        () = &mut tick => break,
+                        Ok(()) = views.changed() => {}
+                    }
                 }
             }
-        }
-        let sent = Some(urgent_state(&views.borrow_and_update()));
-        let event = Event::default().json_data(state.monitor.overview(query).await);
-        Some((event, (state, views, sent)))
-    });
+            let sent = Some(urgent_state(&views.borrow_and_update()));
+            let event = Event::default().json_data(state.monitor.overview(&query).await);
+            Some((event, (state, views, sent, query)))
+        });
     Sse::new(events)
 }
 

@@ -11,6 +11,7 @@ use super::{
     audit, backup, calendar, configuration, cookie_key, idempotency, keys, metrics, monitoring, operators,
     revocations, tenants,
 };
+use super::{quotas, usage};
 use crate::api;
 use crate::api::openapi::OpenApi;
 
@@ -26,6 +27,10 @@ pub fn all() -> Vec<Route> {
         route(&api::tenants::SET_TENANTS, tenants::set),
         route(&api::tenants::GET_TENANT, tenants::get),
         route(&api::tenants::DELETE_TENANT, tenants::delete),
+        route(&api::usage::LIST_USAGE, usage::list),
+        route(&api::usage::USAGE_HISTORY, usage::history),
+        route(&api::usage::GRANT, quotas::grant),
+        route(&api::usage::RESET, quotas::reset),
         route(&api::keys::LIST_KEYS, keys::list),
         route(&api::keys::CREATE_KEY, keys::create),
         route(&api::keys::DELETE_KEY, keys::delete),

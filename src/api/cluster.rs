@@ -304,6 +304,9 @@ pub struct QuotaDecisions {
     /// Requests rejected because the ledger had no room for their key.
     #[serde(rename = "turned_away", default)]
     pub ledger_full: u64,
+    /// Requests that the quota would have rejected, had it not been in shadow mode.
+    #[serde(default)]
+    pub shadow_rejected: u64,
 }
 
 /// `ready`: working. `degraded`: serving, with a failure. `unready`: cannot serve.
@@ -319,6 +322,9 @@ pub enum Health {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ComponentHealth {
     pub status: Health,
+    /// A stable name for the problem, such as `no-leader`. Absent if the component is ready.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kind: Option<String>,
     /// What is wrong and what to do. For `providers`, also the age of each key set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,

@@ -42,7 +42,7 @@ patterns! {
     /// A selector or the name of a quota period.
     Period = "^(current|previous|all|never|20[0-9]{2}-(0[1-9]|1[0-2])-(0[1-9]|1[0-9]|2[0-8]))$";
     /// A position in the list of usage.
-    Cursor = "^[0-9a-f]{64}$";
+    Cursor = "^[0-9a-f]{72}$";
     /// The idempotency key of a grant or a reset.
     GrantId = "^[!-~]{1,128}$";
     /// A positive amount of a quota.

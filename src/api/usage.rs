@@ -2,6 +2,8 @@
 //!
 //! Amounts are decimal strings, because neither money nor 64-bit counts survive a conversion to floating point.
 
+mod from_account;
+
 use std::collections::BTreeMap;
 
 use config::ids::{QuotaName, TenantId};
@@ -44,7 +46,7 @@ pub struct UsageQuery {
     /// Return only this quota.
     #[schemars(with = "Option<schema::Name>")]
     pub quota: Option<QuotaName>,
-    /// `current`, `previous`, `all`, or the name of a period such as `2026-01-01`. Default: `current`.
+    /// `current`, `previous`, `all`, the name of a period such as `2026-01-01`, or a month such as `2026-01`. Default: `current`.
     #[schemars(with = "Option<schema::Period>")]
     pub period: Option<String>,
     /// The `next` of the previous page.
@@ -76,7 +78,7 @@ pub struct UsageRow {
     pub key: UsageKey,
     /// `requests`, `tokens`, or a currency such as `USD`.
     pub unit: String,
-    /// Whether the quota is in shadow mode.
+    /// Whether the quota is in shadow mode. In a final row: whether there is `overage`.
     pub shadow: bool,
     /// The name of the period: its first local date, its start in UTC for hours and minutes, or `never`.
     pub period: String,
@@ -211,6 +213,8 @@ pub struct QuotaAdjusted {
     pub amount: String,
     /// The key's usage in the current period.
     pub usage: UsageRow,
+    /// Nodes that did not acknowledge the change.
+    pub unconfirmed: Vec<String>,
 }
 
 /// The body of a usage webhook, in the format that Standard Webhooks recommends.

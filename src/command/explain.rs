@@ -1,64 +1,79 @@
-//! `quorumgate explain`, `latency` and `top`: how one request was handled, and statistics of recent requests.
+//! `quorumgate explain`: how one request was handled, or a tenant's recent failed and rejected requests.
 
 use std::process::ExitCode;
 
+use config::ids::TenantId;
+
 use super::client::AdminArgs;
 use super::print::{self, Format};
+use super::tenant_id;
 use crate::api::CommandError;
-use crate::api::monitoring::{EXPLAIN, OVERVIEW, Overview, OverviewQuery, RequestRecord, percent};
+use crate::api::monitoring::{
+    EXPLAIN, FAILED_REQUESTS, FailedRequests, QuotaCharge, RequestRecord, RequestsQuery,
+};
 
 /// The status that is recorded when the client disconnects before the response.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
+/// The requests of a tenant that the text output explains.
+const EXPLAINED_MAX: usize = 10;
 
 #[derive(Debug, clap::Args)]
 pub struct Explain {
     /// The request ID, from the `x-request-id` response header.
-    request: String,
+    #[arg(required_unless_present = "tenant")]
+    request: Option<String>,
+    /// Explain this tenant's most recent failed and rejected requests instead.
+    #[arg(long, value_parser = tenant_id, conflicts_with = "request")]
+    tenant: Option<TenantId>,
     #[command(flatten)]
     admin: AdminArgs,
 }
 
 impl Explain {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
-        self.admin.show(format, &EXPLAIN.call().path(&self.request), explain).await
+        match self.request {
+            Some(request) => self.admin.show(format, &EXPLAIN.call().path(&request), explain).await,
+            None => {
+                let query = RequestsQuery { tenant: self.tenant, reason: None };
+                self.admin.show(format, &FAILED_REQUESTS.with_query(&query), explain_recent).await
+            }
+        }
     }
 }
 
-#[derive(Debug, clap::Args)]
-pub struct Latency {
-    #[command(flatten)]
-    admin: AdminArgs,
-}
-
-impl Latency {
-    pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
-        self.admin.show(format, &OVERVIEW.with_query(&OverviewQuery::default()), latency).await
-    }
-}
-
-#[derive(Debug, clap::Args)]
-pub struct Top {
-    #[command(flatten)]
-    admin: AdminArgs,
-}
-
-impl Top {
-    pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
-        self.admin.show(format, &OVERVIEW.with_query(&OverviewQuery::default()), top).await
-    }
-}
-
-fn millis(us: u64) -> String {
+pub(super) fn millis(us: u64) -> String {
     format!("{:.1} ms", us as f64 / 1_000.0)
 }
 
-/// `1.5 s`, `12 min 3 s`, `1 h 23 min`.
+/// `1.5 s`, `12 min 3 s`, `1 h 23 min`, `12 d 5 h`.
 fn retry_delay(ms: u64) -> String {
     match ms.div_ceil(1_000) {
         0..60 => format!("{:.1} s", ms as f64 / 1_000.0),
         s @ 60..3_600 => format!("{} min {} s", s / 60, s % 60),
-        s => format!("{} h {} min", s / 3_600, s % 3_600 / 60),
+        s @ 3_600..172_800 => format!("{} h {} min", s / 3_600, s % 3_600 / 60),
+        s => format!("{} d {} h", s / 86_400, s % 86_400 / 3_600),
     }
+}
+
+fn explain_recent(failed: &FailedRequests) -> String {
+    let newest = failed.requests.iter().take(EXPLAINED_MAX);
+    let mut parts: Vec<String> = newest.map(|record| format!("{}: {}", record.id, explain(record))).collect();
+    if parts.is_empty() {
+        parts
+            .push("No failed or rejected request of this tenant was recorded in the last hour.\n".to_owned());
+    }
+    if failed.requests.len() > EXPLAINED_MAX {
+        parts.push(format!("`--output json` lists {} more.\n", failed.requests.len() - EXPLAINED_MAX));
+    }
+    if !failed.unreachable.is_empty() {
+        parts.push(format!("Records of unreachable nodes are missing: {}\n", failed.unreachable.join(", ")));
+    }
+    parts.join("\n")
+}
+
+fn charge_line(QuotaCharge { quota, unit, reserved, used, lost }: &QuotaCharge) -> String {
+    let lost = if lost == "0" { String::new() } else { format!(", lost {lost} (not billed)") };
+    format!("quota {quota}: reserved {reserved} {unit}, charged {used}{lost}")
 }
 
 fn explain(record: &RequestRecord) -> String {
@@ -90,6 +105,9 @@ fn explain(record: &RequestRecord) -> String {
             retry_delay(it.retry_after_ms)
         ));
     }
+    let shadow = record.shadow_rejections.iter();
+    lines.extend(shadow.map(|quota| format!("quota {quota} would have rejected it, but is in shadow mode")));
+    lines.extend(record.charges.iter().map(charge_line));
     if let Some(upstream) = &record.upstream {
         let fallback = if *attempts == 0 { "no endpoint reached" } else { "endpoint unknown" };
         let endpoint = record.endpoint.as_deref().unwrap_or(fallback);
@@ -102,74 +120,11 @@ fn explain(record: &RequestRecord) -> String {
     lines.join("\n  ") + "\n"
 }
 
-/// The time window of the statistics, and the nodes that they omit.
-fn heading(overview: &Overview) -> String {
-    if overview.from_ms == 0 {
-        return "No recent requests".to_owned();
-    }
-    let minutes = overview.at_ms.saturating_sub(overview.from_ms).div_ceil(60_000).max(1);
-    let unreachable = overview.nodes.iter().filter(|node| node.is_unreachable());
-    match unreachable.map(|node| node.name.as_str()).collect::<Vec<_>>().as_slice() {
-        [] => format!("Last {minutes} min, all nodes"),
-        names => format!("Last {minutes} min, without {} (unreachable)", names.join(", ")),
-    }
-}
-
-fn latency(overview: &Overview) -> String {
-    let row = |route: &str, requests: &str, [p50, p90, p99, p999]: [String; 4]| {
-        format!("{route:<24} {requests:>10} {p50:>11} {p90:>11} {p99:>11} {p999:>11}\n")
-    };
-    let mut out = heading(overview) + "\n";
-    out += &row("route", "requests", ["p50", "p90", "p99", "p99.9"].map(str::to_owned));
-    for route in &overview.routes {
-        let percentiles = [route.p50_us, route.p90_us, route.p99_us, route.p999_us].map(millis);
-        out += &row(route.route.as_deref().unwrap_or("(none)"), &route.requests.to_string(), percentiles);
-    }
-    for slo in overview.slos.iter().flatten() {
-        let Some(longest) = slo.windows.last() else { continue };
-        out += &format!(
-            "{}: {} of requests missed the {} SLO in the last {} h (error budget {})\n",
-            slo.route,
-            percent(longest.missed_fraction()),
-            slo.objective,
-            longest.minutes / 60,
-            percent(slo.error_budget),
-        );
-    }
-    out
-}
-
-fn top(overview: &Overview) -> String {
-    let mut out = heading(overview) + "\n";
-    for (title, top) in [("Requests", &overview.busiest), ("Rate-limited requests", &overview.most_refused)] {
-        out += &format!("{title}: {} in total\n", top.total);
-        for count in &top.tenants {
-            let tenant = count.tenant.as_deref().unwrap_or("(no tenant)");
-            out += &format!("  {tenant:<40} {:>12}", count.requests);
-            if count.error_max > 0 {
-                out += &format!("  (overestimated by up to {})", count.error_max);
-            }
-            out.push('\n');
-        }
-    }
-    out
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::api::monitoring::{NodeOverview, NodeStatus};
-
-    #[test]
-    fn heading_names_unreachable_nodes() {
-        let mut nodes =
-            ["a", "b"].map(|name| NodeOverview { name: name.to_owned(), ..NodeOverview::default() });
-        nodes[1].state.status = NodeStatus::Unreachable;
-        let overview = Overview { from_ms: 1, at_ms: 120_000, nodes: nodes.into(), ..Overview::default() };
-        assert_eq!(heading(&overview), "Last 2 min, without b (unreachable)");
-    }
 
     #[test]
     fn rate_limited_request_is_explained_with_its_quota_and_advice() {

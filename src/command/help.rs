@@ -3,7 +3,7 @@
 use clap::builder::StyledStr;
 
 /// Every visible command, under its heading.
-pub(super) const GROUPS: [(&str, &[&str]); 8] = [
+pub(super) const GROUPS: [(&str, &[&str]); 9] = [
     ("Getting-started commands", &["dev", "demo", "echo", "token"]),
     ("Cluster commands", &["run", "cluster", "pki"]),
     (
@@ -11,6 +11,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 8] = [
         &["check", "route", "plan", "apply", "confirm", "rollback", "history", "show", "diff"],
     ),
     ("Traffic commands", &["upstreams", "tenant", "idempotency"]),
+    ("Billing commands", &["usage", "quota"]),
     ("Credential commands", &["key", "revoke", "cookie-key"]),
     ("Access control commands", &["operator", "audit"]),
     ("Monitoring commands", &["explain", "top", "latency", "versions", "incident"]),

@@ -120,6 +120,16 @@ catalog! {
             "Gateway sessions registered with the ledger.";
     }
 
+    "Calendar quotas and concurrency limits" {
+        QUOTA_PERIOD_AMOUNT: Gauge "quorumgate_quota_period_amount" ["quota", "unit", "part"]
+            "Sum over all keys of a calendar quota in their current periods, in the whole cluster."
+            "`part` is `used`, `overage`, `lost` or `granted`. Every node exports the same sums, and updates \
+            them at least once per minute. Bill from `quorumgate usage`, not from metrics.";
+        QUOTA_PERIOD_KEYS: Gauge "quorumgate_quota_period_keys" ["quota", "state"]
+            "Keys of a calendar quota with usage in their current periods, in the whole cluster."
+            "`state` is `available` or `exhausted`. Updated like `quorumgate_quota_period_amount`.";
+    }
+
     "Tenants" {
         TENANT_REQUESTS: Gauge "quorumgate_tenant_requests" ["tenant"]
             "Requests in the last 5 to 10 minutes, for the busiest tenants."
@@ -130,6 +140,9 @@ catalog! {
         TENANT_RATE_LIMITED: Gauge "quorumgate_tenant_refused" ["tenant"]
             "Responses with status 429 in the last 5 to 10 minutes, for the most rate-limited tenants."
             "Limited in the same way as `quorumgate_tenant_requests`.";
+        TENANT_SHADOW_REJECTIONS: Gauge "quorumgate_tenant_shadow_rejections" ["quota", "tenant"]
+            "Requests that a quota in shadow mode would have rejected in the last 5 to 10 minutes, by tenant."
+            "Limited in the same way as `quorumgate_tenant_requests`, for up to 16 quotas.";
     }
 
     "Upstream endpoints" {
@@ -207,6 +220,9 @@ catalog! {
         ALERTS_DROPPED: Counter "quorumgate_alerts_dropped_total" []
             "Alerts that a receiver rejected, that overflowed its queue, or that were not delivered \
             within a day.";
+        USAGE_WEBHOOKS: Counter "quorumgate_usage_webhooks_total" ["outcome"]
+            "Attempts by this node to deliver a usage webhook."
+            "`outcome` is `delivered`, `dropped` (the receiver rejected the content) or `failed` (it is retried).";
     }
 
     "Process" {

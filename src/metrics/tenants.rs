@@ -16,11 +16,16 @@ const TENANT_NAMED_OTHERS: &str = "tenant (others)";
 /// Without `names_tenants`, all tenants are summed as [`OTHERS`].
 pub(super) fn collect(scrape: &mut Scrape, window: &Window, names_tenants: bool) {
     let tenants_max = if names_tenants { TENANTS_MAX } else { 0 };
-    add_top(scrape.family(&catalog::TENANT_REQUESTS), &window.busiest, tenants_max);
-    add_top(scrape.family(&catalog::TENANT_RATE_LIMITED), &window.refused, tenants_max);
+    add_top(scrape.family(&catalog::TENANT_REQUESTS), &[], &window.busiest, tenants_max);
+    add_top(scrape.family(&catalog::TENANT_RATE_LIMITED), &[], &window.refused, tenants_max);
+    let shadow = scrape.family(&catalog::TENANT_SHADOW_REJECTIONS);
+    for (quota, callers) in &window.shadow {
+        add_top(shadow, &[quota.as_str()], callers, tenants_max);
+    }
 }
 
-fn add_top(family: &mut Family, callers: &TenantCounts, tenants_max: usize) {
+/// `labels` precede the label `tenant`.
+fn add_top(family: &mut Family, labels: &[&str], callers: &TenantCounts, tenants_max: usize) {
     let (mut top, _) = callers.top();
     top.truncate(tenants_max);
     for (tenant, calls) in &top {
@@ -28,9 +33,9 @@ fn add_top(family: &mut Family, callers: &TenantCounts, tenants_max: usize) {
             OTHERS => TENANT_NAMED_OTHERS,
             tenant => tenant,
         };
-        family.add(&[label], calls.count);
+        family.add(&[labels, &[label]].concat(), calls.count);
     }
     // Subtracting lower bounds makes this an upper bound, like the other counts.
     let named = top.iter().map(|(_, calls)| calls.count - calls.over).sum();
-    family.add(&[OTHERS], callers.total().saturating_sub(named));
+    family.add(&[labels, &[OTHERS]].concat(), callers.total().saturating_sub(named));
 }

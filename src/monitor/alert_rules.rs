@@ -9,8 +9,8 @@ use config::units::show_duration;
 
 use super::{capacity, certificates, quota_usage};
 use crate::api::monitoring::{
-    Alert, AlertRule, EndpointState, NodeOverview, NodeStatus, PendingRollback, SloStatus, TenantQuotaUsage,
-    TenantRequests, percent,
+    Alert, AlertRule, EndpointState, NodeOverview, NodeStatus, PendingRollback, Problem, SloStatus,
+    TenantQuotaUsage, TenantRequests, percent,
 };
 
 /// The error-rate alert fires above this percentage of 5xx responses.
@@ -79,6 +79,22 @@ pub fn evaluate(snapshot: &ClusterSnapshot) -> Vec<Alert> {
     alerts.extend(snapshot.pending_rollback.map(unconfirmed_revision));
     alerts.sort_by_key(|alert| Reverse(alert.severity));
     alerts
+}
+
+/// Groups alerts, which are sorted by severity, by their kind. A tenant at its limit is not a problem of the cluster.
+pub fn problems(alerts: &[Alert]) -> Vec<Problem> {
+    let mut problems: Vec<Problem> = Vec::new();
+    for alert in alerts.iter().filter(|alert| alert.rule() != Some(AlertRule::TenantQuota)) {
+        match problems.iter_mut().find(|problem| problem.kind == alert.kind) {
+            Some(problem) => problem.alerts.push(alert.clone()),
+            None => problems.push(Problem {
+                kind: alert.kind.clone(),
+                severity: alert.severity,
+                alerts: vec![alert.clone()],
+            }),
+        }
+    }
+    problems
 }
 
 fn plural(count: usize, noun: &str) -> String {
@@ -204,7 +220,9 @@ fn node_health(node: &NodeOverview) -> impl Iterator<Item = Alert> {
         let is_outage = node.state.status == NodeStatus::Unready && !component.planned;
         let severity = if is_outage { Severity::Critical } else { Severity::Info };
         let summary = format!("{}: {}: {}", node.name, component.name, component.detail);
-        Alert::new(AlertRule::NodeHealth, &format!("{}/{}", node.name, component.name), severity, &summary)
+        let kind = if component.kind.is_empty() { &component.name } else { &component.kind };
+        let subject = format!("{}/{}", node.name, component.name);
+        Alert { kind: kind.clone(), ..Alert::new(AlertRule::NodeHealth, &subject, severity, &summary) }
     })
 }
 
@@ -337,13 +355,40 @@ mod tests {
         {
             let mut node = healthy("node-1");
             node.state.status = NodeStatus::Unready;
-            node.state.failing_components =
-                vec![FailingComponent { name: "data-plane".into(), detail: "any text".into(), planned }];
+            node.state.failing_components = vec![FailingComponent {
+                name: "data-plane".into(),
+                kind: String::new(),
+                detail: "any text".into(),
+                planned,
+            }];
             assert_eq!(
                 keys(&ClusterSnapshot { nodes: vec![node], ..ClusterSnapshot::default() }),
                 [expected]
             );
         }
+    }
+
+    #[test]
+    fn problems_group_the_alerts_of_one_kind_and_omit_tenants() {
+        let degraded = |name| {
+            let mut node = healthy(name);
+            let kind = "no-leader".to_owned();
+            node.state.failing_components =
+                vec![FailingComponent { name: "cluster".into(), kind, ..Default::default() }];
+            node
+        };
+        let alerts = evaluate(&ClusterSnapshot {
+            nodes: vec![degraded("node-1"), degraded("node-2")],
+            rate_limited: vec![TenantRequests {
+                tenant: Some("free".to_owned()),
+                requests: 500,
+                error_max: 0,
+            }],
+            ..ClusterSnapshot::default()
+        });
+        let groups: Vec<_> = problems(&alerts).into_iter().map(|it| (it.kind, it.alerts.len())).collect();
+        assert_eq!(alerts.len(), 3);
+        assert_eq!(groups, [("no-leader".to_owned(), 2)]);
     }
 
     /// `counts` are the requests and the missed requests of the last 5 min, 30 min, 1 h and 6 h.

@@ -176,6 +176,7 @@ pub(super) mod testing {
         let summary = format!("{key} <fails>");
         Alert {
             key: key.to_owned(),
+            kind: key.to_owned(),
             severity: Severity::Warning,
             summary,
             details: Vec::new(),

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use cluster::replica::{PeerQuery, PeerQueryError};
+use cluster::state::accounts::AccountId;
 use config::ids::TenantId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,8 @@ pub enum MonitorQuery {
     Events { from_ms: u64, to_ms: u64 },
     /// For the leader. Returns a [`RenewalStatus`](crate::auth::login::RenewalStatus), or `null` for an unknown login.
     RenewSession(RenewalRequest),
+    /// Returns one curve for each account.
+    UsageCurves(Vec<AccountId>),
 }
 
 /// Why a peer's response is missing.
@@ -79,6 +82,7 @@ impl Monitor {
             MonitorQuery::Overview => encode(&self.overview_report()),
             MonitorQuery::AlertReport => encode(&self.alert_report()),
             MonitorQuery::Events { from_ms, to_ms } => encode(&self.timeline.read(from_ms, to_ms)),
+            MonitorQuery::UsageCurves(ids) => encode(&self.usage_samples.curves(&ids)),
             MonitorQuery::RenewSession(request) => {
                 let common = self.node.routes.common(None);
                 encode(&common.and_then(|common| self.node.logins.serve_renewal(&common.verifiers, request)))

@@ -125,27 +125,36 @@ impl Probe {
         let now = self.world.clock.boot();
         let leave_state = *self.replica.leave_states().borrow();
         if leave_state == LeaveState::Removed {
-            return unready("removed from the cluster; the node is exiting");
+            return unready("removed", "removed from the cluster; the node is exiting");
         }
         if leave_state == LeaveState::Draining {
-            return planned("leaving the cluster: finishing requests and returning leases");
+            return planned("leaving", "leaving the cluster: finishing requests and returning leases");
         }
         let foreign_nodes = self.replica.foreign_nodes(now);
         if !foreign_nodes.is_empty() {
             // Not unready: both clusters see each other, and a load balancer would remove both.
             let names: Vec<&str> = foreign_nodes.iter().map(|node| node.name.as_str()).collect();
-            return degraded(format!("split brain: another cluster runs on {}", names.join(", ")));
+            return degraded(
+                "split-brain",
+                format!("split brain: another cluster runs on {}", names.join(", ")),
+            );
         }
         let joining =
             self.replica.join_status().map(|state| format!(" (join request: {state})")).unwrap_or_default();
         if view.raft_id.is_none() {
-            unready(format!(
-                "not a member of a cluster; create one with `quorumgate cluster init`, or list its nodes as peers{joining}"
-            ))
+            unready(
+                "not-a-member",
+                format!(
+                    "not a member of a cluster; create one with `quorumgate cluster init`, or list its nodes as peers{joining}"
+                ),
+            )
         } else if view.leader.is_none() {
-            degraded(format!("no leader; check that a majority of the nodes is running{joining}"))
+            degraded(
+                "no-leader",
+                format!("no leader; check that a majority of the nodes is running{joining}"),
+            )
         } else if !self.replica.quorum(now).is_held() {
-            degraded("no quorum; check that the leader can reach a majority of the nodes")
+            degraded("no-quorum", "no quorum; check that the leader can reach a majority of the nodes")
         } else {
             ready()
         }
@@ -154,44 +163,57 @@ impl Probe {
     fn view_lease(&self, view: &View) -> ComponentHealth {
         match self.freshness.age() {
             Age::Fresh => ready(),
-            Age::Stale(ago) => degraded(format!(
-                "the view lease expired {} s ago; routes that require a token return 503 unless `serve_stale_for` covers them",
-                ago.as_secs()
-            )),
-            Age::Expected(left) => unready(format!(
-                "not confirmed by a leader since startup; client listeners open on confirmation, or in {} s",
-                left.as_secs()
-            )),
-            Age::Unconfirmed => degraded(format!(
-                "not confirmed by a leader since startup; serving revision {} from disk, and routes that require a token \
+            Age::Stale(ago) => degraded(
+                "view-lease-expired",
+                format!(
+                    "the view lease expired {} s ago; routes that require a token return 503 unless `serve_stale_for` covers them",
+                    ago.as_secs()
+                ),
+            ),
+            Age::Expected(left) => unready(
+                "view-unconfirmed",
+                format!(
+                    "not confirmed by a leader since startup; client listeners open on confirmation, or in {} s",
+                    left.as_secs()
+                ),
+            ),
+            Age::Unconfirmed => degraded(
+                "view-unconfirmed",
+                format!(
+                    "not confirmed by a leader since startup; serving revision {} from disk, and routes that require a token \
                  return 503",
-                view.revision.0
-            )),
+                    view.revision.0
+                ),
+            ),
         }
     }
 
     fn quotas(&self) -> ComponentHealth {
         match self.quota_manager.silent() {
             // From this point, requests without a lease are rejected, although the quorum may still count as held.
-            Some(silent) if silent >= ELECTED_WITHIN => degraded(format!(
-                "no leader has responded for {} s; when its leases run out, a quota rejects requests, or uses its local share \
+            Some(silent) if silent >= ELECTED_WITHIN => degraded(
+                "leader-unresponsive",
+                format!(
+                    "no leader has responded for {} s; when its leases run out, a quota rejects requests, or uses its local share \
                  if it has one",
-                silent.as_secs()
-            )),
+                    silent.as_secs()
+                ),
+            ),
             _ => ready(),
         }
     }
 
     fn configuration(&self, view: &View) -> ComponentHealth {
         if view.revision == Revision(0) {
-            return unready("no gateway configuration yet; run `quorumgate apply FILE`");
+            return unready("no-configuration", "no gateway configuration yet; run `quorumgate apply FILE`");
         }
         match (self.routes.problem(), self.routes.load().is_some()) {
-            (Some(problem), false) => unready(problem.to_string()),
-            (Some(problem), true) => degraded(format!(
-                "this node cannot use these parts, and requests that need them get 503:\n{problem}"
-            )),
-            (None, false) => unready("compiling the configuration"),
+            (Some(problem), false) => unready("configuration-unusable", problem.to_string()),
+            (Some(problem), true) => degraded(
+                "configuration-incomplete",
+                format!("this node cannot use these parts, and requests that need them get 503:\n{problem}"),
+            ),
+            (None, false) => unready("configuration-compiling", "compiling the configuration"),
             (None, true) => ready(),
         }
     }
@@ -214,40 +236,46 @@ impl Probe {
             }
             lines.push(line);
         }
-        Some(component(status, lines.join("\n")))
+        let kind = (status != Health::Ready).then(|| "jwks-refresh-failed".to_owned());
+        Some(ComponentHealth { status, kind, detail: Some(lines.join("\n")), planned: false })
     }
 
     fn certificate(&self) -> ComponentHealth {
-        self.replica.certificate().problem(self.world.clock.wall()).map_or_else(ready, degraded)
+        let problem = self.replica.certificate().problem(self.world.clock.wall());
+        problem.map_or_else(ready, |problem| degraded("certificate", problem))
     }
 
     fn listeners(&self) -> ComponentHealth {
         match *self.data_plane.lock() {
-            DataPlane::Closed => unready("client listeners open when no other component is unready"),
+            DataPlane::Closed => {
+                unready("listeners-closed", "client listeners open when no other component is unready")
+            }
             DataPlane::Open => ready(),
-            DataPlane::Draining => planned("draining"),
-            DataPlane::Broken => unready("a worker thread has exited; see the log"),
+            DataPlane::Draining => planned("draining", "draining"),
+            DataPlane::Broken => unready("worker-exited", "a worker thread has exited; see the log"),
         }
     }
 }
 
-fn component(status: Health, detail: impl Into<String>) -> ComponentHealth {
-    ComponentHealth { status, detail: Some(detail.into()), planned: false }
-}
-
 fn ready() -> ComponentHealth {
-    ComponentHealth { status: Health::Ready, detail: None, planned: false }
+    ComponentHealth::default()
 }
 
-fn degraded(detail: impl Into<String>) -> ComponentHealth {
-    component(Health::Degraded, detail)
+/// `kind` is released: dashboards group and route by it.
+fn degraded(kind: &str, detail: impl Into<String>) -> ComponentHealth {
+    ComponentHealth {
+        status: Health::Degraded,
+        kind: Some(kind.to_owned()),
+        detail: Some(detail.into()),
+        planned: false,
+    }
 }
 
-fn unready(detail: impl Into<String>) -> ComponentHealth {
-    component(Health::Unready, detail)
+fn unready(kind: &str, detail: impl Into<String>) -> ComponentHealth {
+    ComponentHealth { status: Health::Unready, ..degraded(kind, detail) }
 }
 
 /// Unready because an operator has stopped or removed the node.
-fn planned(detail: &str) -> ComponentHealth {
-    ComponentHealth { planned: true, ..unready(detail) }
+fn planned(kind: &str, detail: &str) -> ComponentHealth {
+    ComponentHealth { planned: true, ..unready(kind, detail) }
 }

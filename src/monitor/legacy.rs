@@ -25,7 +25,7 @@ pub fn upgrade(mut state: NodeState) -> NodeState {
 fn decode_problem(problem: &str) -> FailingComponent {
     let (name, detail) = problem.split_once(": ").unwrap_or((problem, ""));
     let planned = detail.ends_with(DRAINING) || detail.ends_with(LEAVING);
-    FailingComponent { name: name.to_owned(), detail: detail.to_owned(), planned }
+    FailingComponent { name: name.to_owned(), kind: String::new(), detail: detail.to_owned(), planned }
 }
 
 #[cfg(test)]
@@ -48,7 +48,12 @@ mod tests {
 
     #[test]
     fn older_node_recognizes_a_planned_shutdown_whatever_its_wording() {
-        let component = FailingComponent { name: "cluster".into(), detail: "any text".into(), planned: true };
+        let component = FailingComponent {
+            name: "cluster".into(),
+            kind: "leaving".into(),
+            detail: "any text".into(),
+            planned: true,
+        };
         assert_eq!(encode_problem(&component), "cluster: draining");
         assert_eq!(encode_problem(&FailingComponent { planned: false, ..component }), "cluster: any text");
     }

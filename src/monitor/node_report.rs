@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use cluster::replica::Quorum;
 use cluster::view::View;
+use config::ids::TenantId;
 use serde::{Deserialize, Serialize};
 
 use super::{Monitor, legacy};
@@ -99,7 +100,8 @@ impl Monitor {
             readiness.components.into_iter().filter(|(_, component)| component.status != Health::Ready);
         let failing_components: Vec<_> = failing
             .filter_map(|(name, component)| {
-                Some(FailingComponent { name, detail: component.detail?, planned: component.planned })
+                let kind = component.kind.unwrap_or_default();
+                Some(FailingComponent { name, kind, detail: component.detail?, planned: component.planned })
             })
             .collect();
         let capacity = self.capacities();
@@ -137,6 +139,7 @@ impl Monitor {
                 undecided: quota.undecided,
                 local_share: quota.shared,
                 ledger_full: quota.keys_full,
+                shadow_rejected: quota.shadow_rejected,
             })
             .collect()
     }
@@ -178,6 +181,18 @@ pub fn raft_role(view: &View, quorum: Quorum) -> RaftRole {
         Some(member) if member.voter => RaftRole::Follower,
         Some(_) => RaftRole::Learner,
         None => RaftRole::None,
+    }
+}
+
+/// The top tenants or, with `only`, that one. Its count is an upper bound if it is not among the top tenants.
+pub fn select_tenants(callers: &TenantCounts, only: Option<&TenantId>) -> TopTenants {
+    let Some(only) = only else { return top_tenants(callers) };
+    let (top, others) = callers.top();
+    let listed = top.into_iter().find(|(tenant, _)| *tenant == Some(only));
+    let (requests, error_max) = listed.map_or((others, others), |(_, calls)| (calls.count, calls.over));
+    TopTenants {
+        total: callers.total(),
+        tenants: vec![TenantRequests { tenant: Some(only.to_string()), requests, error_max }],
     }
 }
 

@@ -1,4 +1,4 @@
-//! Sends alerts to webhook receivers, when they fire and when they are resolved.
+//! Sends alerts to webhook receivers, when they fire and when they are resolved, and usage webhooks ([`ThresholdNotifier`]).
 //!
 //! Each receiver has its own queue and its own delivery loop, so a slow one delays neither the others nor the monitor that
 //! evaluates the rules. Messages are signed according to Standard Webhooks.
@@ -6,32 +6,22 @@
 mod outbox;
 mod payload;
 mod queue;
+mod thresholds;
+mod webhook;
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
-use aws_lc_rs::hmac;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use cluster::world::{UnixMs, World};
-use config::node::{AlertsFile, NodeFile};
-use http::StatusCode;
+use cluster::world::World;
+use config::node::{AlertsFile, NodeFile, UsageWebhookFile};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tracing::warn;
 
 use self::outbox::{Delivery, Message};
 pub(super) use self::queue::Evaluation;
 use self::queue::Queue;
-use crate::auth::secrets::{self, Secret, SecretError};
-use crate::outbound::credentials::{self, CredentialsError};
+pub use self::thresholds::ThresholdNotifier;
+pub use self::webhook::{ReceiverError, Webhook};
 use crate::outbound::{HttpClient, Service};
-
-/// Standard Webhooks recommends a timeout of 15 to 30 s.
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Statuses that reject the content of a message. Others, such as 401 or 404, are retried, because the receiver may be fixed.
-const REJECTIONS: [StatusCode; 3] =
-    [StatusCode::BAD_REQUEST, StatusCode::PAYLOAD_TOO_LARGE, StatusCode::UNPROCESSABLE_ENTITY];
 
 /// Alerts that this process has dropped, over all receivers.
 static DROPPED: AtomicU64 = AtomicU64::new(0);
@@ -41,55 +31,42 @@ pub(super) fn dropped_total() -> u64 {
     DROPPED.load(Ordering::Relaxed)
 }
 
-/// A receiver's secrets cannot be read.
-#[derive(Debug, thiserror::Error)]
-pub enum ReceiverError {
-    #[error("alerts[{index}].secret: {cause}")]
-    Secret { index: usize, cause: SecretError },
-    #[error("alerts[{index}].credentials: {cause}")]
-    Credentials { index: usize, cause: CredentialsError },
-}
-
 /// A webhook that receives alerts.
 pub struct Receiver {
     settings: AlertsFile,
-    /// Signs messages.
-    key: Option<hmac::Key>,
+    webhook: Webhook,
     queue: Mutex<Queue>,
     /// Starts a round of deliveries.
     evaluated: Notify,
+}
+
+/// The receivers of the node configuration.
+pub struct Receivers {
+    pub alerts: Vec<Receiver>,
+    pub usage: Option<Webhook>,
 }
 
 /// Creates the receivers of the node configuration. Does blocking file I/O.
 ///
 /// # Errors
 /// If a secret cannot be read.
-pub fn receivers(world: &World, file: &NodeFile) -> Result<Vec<Receiver>, ReceiverError> {
-    let read = |(index, settings): (usize, &AlertsFile)| {
-        let load =
-            |source| secrets::load(source, &file.folder, world.disk.as_ref())?.into_signing_key(source);
-        let secret = settings.secret.as_ref().map(load).transpose();
-        let secret = secret.map_err(|cause| ReceiverError::Secret { index, cause })?;
-        // They are read again for each message. A missing one must not go unnoticed until the first alert.
-        if let Some(credentials) = &settings.credentials {
-            credentials::headers(credentials, &file.folder, world.disk.as_ref())
-                .map_err(|cause| ReceiverError::Credentials { index, cause })?;
-        }
+pub fn receivers(world: &World, file: &NodeFile) -> Result<Receivers, ReceiverError> {
+    let alerts = file.alerts.iter().enumerate().map(|(index, settings)| {
+        let AlertsFile { url, ca, credentials, secret, .. } = settings;
+        let service = Service { url, ca: ca.as_deref(), credentials: credentials.as_ref() };
+        let webhook = Webhook::load(world, file, &format!("alerts[{index}]"), service, secret.as_ref())?;
         Ok(Receiver {
             settings: settings.clone(),
-            key: secret.as_ref().map(signing_key),
+            webhook,
             queue: Mutex::default(),
             evaluated: Notify::new(),
         })
-    };
-    file.alerts.iter().enumerate().map(read).collect()
-}
-
-/// Standard Webhooks writes secrets as `whsec_` and base64. Any other string is used as the key itself.
-fn signing_key(secret: &Secret) -> hmac::Key {
-    let bytes = secret.expose();
-    let decoded = bytes.strip_prefix(b"whsec_").and_then(|text| STANDARD.decode(text).ok());
-    hmac::Key::new(hmac::HMAC_SHA256, decoded.as_deref().unwrap_or(bytes))
+    });
+    let usage = file.usage_webhook.as_ref().map(|UsageWebhookFile { url, ca, credentials, secret }| {
+        let service = Service { url, ca: ca.as_deref(), credentials: credentials.as_ref() };
+        Webhook::load(world, file, "usage_webhook", service, secret.as_ref())
+    });
+    Ok(Receivers { alerts: alerts.collect::<Result<_, ReceiverError>>()?, usage: usage.transpose()? })
 }
 
 impl Receiver {
@@ -104,7 +81,8 @@ impl Receiver {
         loop {
             self.evaluated.notified().await;
             while let Some(message) = self.next_message(&caller.world) {
-                let delivery = self.attempt(caller, &message).await;
+                let body = payload::encode(&self.settings, &message.alerts, message.dropped);
+                let delivery = self.webhook.post(caller, message.id, body).await;
                 self.with_queue(|queue| queue.outbox.settle(message, delivery, caller.world.clock.wall()));
                 if delivery == Delivery::Failed {
                     break;
@@ -125,39 +103,6 @@ impl Receiver {
         let mut id = [0; 16];
         world.rng.fill(&mut id);
         self.queue.lock().outbox.take(u128::from_le_bytes(id), world.clock.wall())
-    }
-
-    async fn attempt(&self, caller: &HttpClient, message: &Message) -> Delivery {
-        let AlertsFile { url, ca, credentials, .. } = &self.settings;
-        let body = payload::encode(&self.settings, &message.alerts, message.dropped);
-        let headers = self.signature_headers(message.id, &body, caller.world.clock.wall());
-        let service = Service { url, ca: ca.as_deref(), credentials: credentials.as_ref() };
-        let response = caller.post(service, &headers, body, DELIVERY_TIMEOUT).await;
-        let (delivery, error) = match response.map(|response| response.status()) {
-            Ok(status) if status.is_success() => return Delivery::Accepted,
-            Ok(status) => {
-                let delivery =
-                    if REJECTIONS.contains(&status) { Delivery::Rejected } else { Delivery::Failed };
-                (delivery, format!("{url}: status {status}"))
-            }
-            Err(error) => (Delivery::Failed, error.to_string()),
-        };
-        let why = url.without_secrets(&error);
-        warn!(why, ?delivery, alerts = message.alerts.len(), "an alert receiver did not accept a message");
-        delivery
-    }
-
-    /// Empty if the receiver has no secret.
-    fn signature_headers(&self, id: u128, body: &str, now: UnixMs) -> Vec<(&'static str, String)> {
-        let Some(key) = &self.key else { return Vec::new() };
-        let id = format!("{id:032x}");
-        let timestamp = now.0 / 1000;
-        let signature = hmac::sign(key, format!("{id}.{timestamp}.{body}").as_bytes());
-        vec![
-            ("webhook-id", id),
-            ("webhook-timestamp", timestamp.to_string()),
-            ("webhook-signature", format!("v1,{}", STANDARD.encode(signature))),
-        ]
     }
 }
 

@@ -4,17 +4,18 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use cluster::view::View;
-use config::ids::RouteName;
+use config::ids::{RouteName, TenantId};
+use config::quota::{Mode, QuotaKind};
 
 use super::alert_rules::{self, ClusterSnapshot};
 use super::fan_out::{FanOutError, MonitorQuery};
-use super::node_report::{AlertReport, top_tenants};
+use super::node_report::{AlertReport, OverviewReport, select_tenants, top_tenants};
 use super::timeline::revision_summaries;
 use super::{Monitor, legacy, quota_usage, requests, slo};
 use crate::api::cluster::QuotaDecisions;
 use crate::api::monitoring::{
     NodeOverview, NodeState, NodeStatus, Overview, OverviewQuery, PendingRollback, QuotaOverview,
-    RouteLatency, TenantRequests,
+    RequestsQuery, RouteLatency, ShadowRejections, TenantRequests, TopTenants,
 };
 use crate::telemetry::histogram::LatencyHistogram;
 use crate::telemetry::slo::SloWindows;
@@ -25,7 +26,7 @@ const REVISIONS_MAX: usize = 8;
 
 impl Monitor {
     /// Queries all members, and aggregates their reports.
-    pub async fn overview(&self, query: OverviewQuery) -> Overview {
+    pub async fn overview(&self, query: &OverviewQuery) -> Overview {
         let view = self.node.replica.view();
         let mut nodes = Vec::new();
         let mut recent = Window::default();
@@ -51,16 +52,27 @@ impl Monitor {
             nodes.push(node);
         }
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
-        let most_refused = top_tenants(&recent.refused);
         let snapshot = ClusterSnapshot {
             nodes,
-            rate_limited: most_refused.tenants.clone(),
+            rate_limited: top_tenants(&recent.refused).tenants,
             quota_usage: quota_usage::merge(usage),
             slos: view.configuration.as_ref().map(|config| slo::statuses(config, &slo_counts)),
             pending_rollback: pending_rollback(&view),
         };
+        let alerts: Vec<_> =
+            alert_rules::evaluate(&snapshot).into_iter().filter(|alert| !alert.is_fading).collect();
+        let tenant = query.tenant.as_ref();
+        let mut near_limits = snapshot.quota_usage;
+        near_limits.retain(|usage| tenant.is_none_or(|tenant| *tenant == usage.tenant));
+        let requests = match tenant {
+            Some(_) => {
+                self.failed_requests(RequestsQuery { tenant: tenant.cloned(), reason: None }).await.requests
+            }
+            None => requests::newest(failed_requests),
+        };
         Overview {
-            alerts: alert_rules::evaluate(&snapshot).into_iter().filter(|alert| !alert.is_fading).collect(),
+            problems: alert_rules::problems(&alerts),
+            alerts,
             node: self.node.name.to_string(),
             at_ms: self.node.world.clock.wall().0,
             revision: view.revision.0,
@@ -68,15 +80,36 @@ impl Monitor {
             tenants: view.tenants.count() as u64,
             nodes: snapshot.nodes,
             from_ms: recent.from.0,
-            busiest: top_tenants(&recent.busiest),
-            most_refused,
-            near_limits: snapshot.quota_usage,
+            busiest: select_tenants(&recent.busiest, tenant),
+            most_refused: select_tenants(&recent.refused, tenant),
+            shadow: shadow_rejections(&recent, tenant),
+            near_limits,
             routes: route_latencies(&recent.routes),
             slos: snapshot.slos,
             quotas: quotas(&view, &decisions),
-            requests: requests::newest(failed_requests),
+            requests,
             revisions: revision_summaries(&view).rev().take(REVISIONS_MAX).collect(),
         }
+    }
+
+    /// The requests that quotas in shadow mode would have rejected recently, on all nodes.
+    pub async fn shadow_rejections(&self, tenant: Option<&TenantId>) -> Vec<ShadowRejections> {
+        shadow_rejections(&self.cluster_window().await.0, tenant)
+    }
+
+    /// The recent traffic of all members that respond, and the names of the others.
+    pub(super) async fn cluster_window(&self) -> (Window, Vec<String>) {
+        let recent = self.node.telemetry.recent_window(self.node.world.clock.wall());
+        let local = OverviewReport { recent, ..OverviewReport::default() };
+        let mut sum = Window::default();
+        let mut unreachable = Vec::new();
+        for (name, response) in self.fan_out(&MonitorQuery::Overview, local).await {
+            match response {
+                Ok(report) => sum.merge(&report.recent),
+                Err(_) => unreachable.push(name),
+            }
+        }
+        (sum, unreachable)
     }
 
     /// Queries all members for what the alert rules need.
@@ -114,6 +147,14 @@ impl Monitor {
     }
 }
 
+fn shadow_rejections(window: &Window, tenant: Option<&TenantId>) -> Vec<ShadowRejections> {
+    let quotas = window.shadow.iter().map(|(quota, counts)| {
+        let TopTenants { total, tenants } = select_tenants(counts, tenant);
+        ShadowRejections { quota: quota.to_string(), total, tenants }
+    });
+    quotas.collect()
+}
+
 fn member(view: &View, name: String) -> NodeOverview {
     let voter = view.members.iter().find(|member| member.name.as_str() == name).map(|member| member.voter);
     NodeOverview { name, voter, ..NodeOverview::default() }
@@ -149,15 +190,26 @@ fn quotas(view: &View, decisions: &[QuotaDecisions]) -> Vec<QuotaOverview> {
         sum.admitted += of_node.admitted;
         sum.refused += of_node.refused;
         sum.undecided += of_node.undecided;
+        sum.shadow_rejected += of_node.shadow_rejected;
     }
     let quotas = view.configuration.iter().flat_map(|config| &config.quotas);
     quotas
         .map(|quota| {
             let sum = by_name.remove(quota.name.as_str()).unwrap_or_default();
+            let kind = match quota.kind() {
+                QuotaKind::Rate => "rate",
+                QuotaKind::Calendar(_) => "calendar",
+                QuotaKind::Concurrency => "concurrency",
+            };
             QuotaOverview {
                 name: quota.name.to_string(),
                 key: quota.key.to_vec(),
                 limit: quota.limit.into(),
+                kind: kind.to_owned(),
+                period: quota.period.map(|period| period.to_string()),
+                unit: quota.unit.to_string(),
+                shadow: quota.mode == Mode::Shadow,
+                shadow_rejected: sum.shadow_rejected,
                 admitted: sum.admitted,
                 refused: sum.refused,
                 undecided: sum.undecided,

@@ -75,6 +75,7 @@ impl Monitor {
     /// The most recent failed and rejected requests of all nodes.
     pub async fn failed_requests(&self, RequestsQuery { tenant, reason }: RequestsQuery) -> FailedRequests {
         let local = self.local_failed_requests(tenant.as_ref(), reason.as_deref());
+        let has_advice = tenant.is_some();
         let mut by_node = Vec::new();
         let mut unreachable = Vec::new();
         for (node, response) in self.fan_out(&MonitorQuery::FailedRequests { tenant, reason }, local).await {
@@ -83,7 +84,12 @@ impl Monitor {
                 Err(_) => unreachable.push(node),
             }
         }
-        FailedRequests { requests: newest(by_node), unreachable }
+        let mut requests = newest(by_node);
+        if has_advice {
+            let configuration = self.node.replica.view().configuration.clone().unwrap_or_default();
+            requests.iter_mut().for_each(|record| record.advice = advice(record, &configuration));
+        }
+        FailedRequests { requests, unreachable }
     }
 
     pub(super) fn local_request(&self, id: u128) -> RecordLookup {
@@ -121,7 +127,12 @@ fn advice(record: &RequestRecord, config: &GatewayConfiguration) -> Option<Strin
         return (record.status >= 500).then(|| "The upstream returned this error. Check its log.".to_owned());
     };
     let advice = match reason {
-        "over-quota" => return Some(quota_advice(record, config)),
+        "over-quota" => return Some(quota_advice(record, config, "RATE")),
+        "concurrency-exceeded" => return Some(quota_advice(record, config, "NUMBER")),
+        "quota-exhausted" => return Some(credit_advice(record, config)),
+        "quota-reserved" => {
+            "Requests in progress had reserved what is left. The client can retry, or request fewer output tokens."
+        }
         "upstream-unreachable" | "upstream-broken" | "upstream-slow" | "upstream-cut" => {
             return Some(format!(
                 "Run `quorumgate upstreams` against {} to see each endpoint's health.",
@@ -161,14 +172,33 @@ fn advice(record: &RequestRecord, config: &GatewayConfiguration) -> Option<Strin
     Some(advice.to_owned())
 }
 
-fn quota_advice(record: &RequestRecord, config: &GatewayConfiguration) -> String {
-    let name = record.limits.first().map_or("", |exhausted| &exhausted.quota);
+/// The first quota that rejected the request, and the tenant if that quota counts by tenant.
+fn exceeded_quota<'a>(
+    record: &'a RequestRecord,
+    config: &GatewayConfiguration,
+) -> (&'a str, Option<&'a str>) {
+    let name = record.limits.first().map(|exhausted| &exhausted.quota).or(record.rejected_by.first());
+    let name = name.map_or("", String::as_str);
     let is_per_tenant =
         config.quotas.iter().any(|it| it.name.as_str() == name && it.key.contains(&KeyPart::Tenant));
-    match record.tenant.as_ref().filter(|_| is_per_tenant) {
-        Some(tenant) => {
-            format!("Raise this tenant's limit with `quorumgate tenant set '{tenant}' --limit {name}=RATE`.")
+    (name, record.tenant.as_deref().filter(|_| is_per_tenant))
+}
+
+/// `placeholder` stands for the new limit.
+fn quota_advice(record: &RequestRecord, config: &GatewayConfiguration, placeholder: &str) -> String {
+    match exceeded_quota(record, config) {
+        (name, Some(tenant)) => {
+            format!(
+                "Raise this tenant's limit with `quorumgate tenant set '{tenant}' --limit {name}={placeholder}`."
+            )
         }
-        None => format!("Raise the limit of quota \"{name}\" in the gateway configuration."),
+        (name, None) => format!("Raise the limit of quota \"{name}\" in the gateway configuration."),
     }
+}
+
+fn credit_advice(record: &RequestRecord, config: &GatewayConfiguration) -> String {
+    let (name, tenant) = exceeded_quota(record, config);
+    let tenant = tenant.map(|tenant| format!(" --tenant '{tenant}'")).unwrap_or_default();
+    let raise = quota_advice(record, config, "AMOUNT");
+    format!("{raise} Or add credit with `quorumgate quota grant {name}{tenant} AMOUNT --id ID`.")
 }

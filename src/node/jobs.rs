@@ -11,7 +11,7 @@ use super::sockets::{AdminSockets, Certificates};
 use super::supervisor::Child;
 use crate::message::caller::Proxies;
 use crate::monitor::Evaluator;
-use crate::monitor::notify::Receiver;
+use crate::monitor::notify::{Receivers, ThresholdNotifier};
 use crate::{admin, revisions};
 
 /// The actors that the request path consults.
@@ -87,14 +87,11 @@ pub fn certificate_reload(
     jobs
 }
 
-/// Alerts, traffic history, trace export, and the responses to other nodes' queries.
-pub fn monitoring(
-    services: &Services,
-    receivers: Vec<Receiver>,
-    looks: mpsc::Receiver<PeerQuery>,
-) -> Vec<Child> {
+/// Alerts, usage webhooks, traffic and usage history, trace export, and the responses to other nodes' queries.
+pub fn monitoring(services: &Services, receivers: Receivers, looks: mpsc::Receiver<PeerQuery>) -> Vec<Child> {
     let monitor = &services.admin.monitor;
-    let evaluator = Evaluator::new(monitor.clone(), receivers, services.file.folder.clone());
+    let evaluator = Evaluator::new(monitor.clone(), receivers.alerts, services.file.folder.clone());
+    let notifier = ThresholdNotifier::new(monitor.clone(), receivers.usage, services.file.folder.clone());
     let mut jobs = vec![
         job("traffic-history", services.clone(), |services| {
             Box::pin(services.telemetry.history().sample_periodically(&services.telemetry, &services.world))
@@ -106,6 +103,8 @@ pub fn monitoring(
             Box::pin(monitor.serve_peers(looks))
         }),
         job("alerts", evaluator, |evaluator| Box::pin(evaluator.run())),
+        job("usage-webhooks", notifier, |notifier| Box::pin(notifier.run())),
+        job("usage-history", monitor.clone(), |monitor| Box::pin(monitor.sample_usage_periodically())),
     ];
     if let Some(traces) = services.traces.clone() {
         jobs.push(job("trace-export", traces, |traces| Box::pin(traces.export_periodically())));

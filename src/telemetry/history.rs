@@ -82,11 +82,13 @@ fn difference(
         refused,
         rejected: (now.answered_4xx - before.answered_4xx).saturating_sub(refused),
         failed: now.answered_5xx - before.answered_5xx,
+        p50_us: latency.value_at_quantile(0.5),
+        p90_us: latency.value_at_quantile(0.9),
         p99_us: latency.value_at_quantile(0.99),
     }
 }
 
-/// Sums two consecutive points, keeping the higher 99th percentile.
+/// Sums two consecutive points, keeping the higher of each percentile.
 fn merge(earlier: TrafficPoint, later: TrafficPoint) -> TrafficPoint {
     TrafficPoint {
         at_ms: later.at_ms,
@@ -94,6 +96,8 @@ fn merge(earlier: TrafficPoint, later: TrafficPoint) -> TrafficPoint {
         refused: earlier.refused + later.refused,
         rejected: earlier.rejected + later.rejected,
         failed: earlier.failed + later.failed,
+        p50_us: earlier.p50_us.max(later.p50_us),
+        p90_us: earlier.p90_us.max(later.p90_us),
         p99_us: earlier.p99_us.max(later.p99_us),
     }
 }

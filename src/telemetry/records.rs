@@ -253,6 +253,7 @@ impl Record {
             reason: self.reason.map(str::to_owned),
             why: self.why.as_deref().map(str::to_owned),
             limits: self.violated.iter().map(exhausted).collect(),
+            rejected_by: Vec::new(),
             shadow_rejections: Vec::new(),
             charges: Vec::new(),
             admitted_us: self.admitted_after.map(us),

@@ -1,4 +1,4 @@
-//! Top tenants by requests and by rate-limited requests, and latency per route, over the last 5 to 10
+//! Top tenants by requests and by rate-limited requests, and latency and errors per route, over the last 5 to 10
 //! minutes. Pure; the time is an argument.
 
 use std::collections::BTreeMap;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::world::UnixMs;
-use config::ids::{RouteName, TenantId};
+use config::ids::{QuotaName, RouteName, TenantId};
 use serde::{Deserialize, Serialize};
 
 use super::histogram::LatencyHistogram;
@@ -17,6 +17,8 @@ use super::tenant_counts::TenantCounts;
 const WINDOW_MS: u64 = 300_000;
 /// The maximum number of routes with a histogram of their own.
 const ROUTES_MAX: usize = 500;
+/// The maximum number of quotas in shadow mode whose would-be rejections are counted by tenant.
+const SHADOW_QUOTAS_MAX: usize = 16;
 
 /// The current and the previous window.
 #[derive(Debug, Default)]
@@ -38,6 +40,25 @@ pub struct Window {
     /// the limit.
     #[serde(with = "pairs")]
     pub routes: BTreeMap<Option<RouteName>, LatencyHistogram>,
+    /// Keyed like `routes`. Only routes with an error have an entry.
+    #[serde(default, with = "pairs")]
+    pub errors: BTreeMap<Option<RouteName>, RouteErrors>,
+    /// Requests that a quota in shadow mode would have rejected, by tenant.
+    #[serde(default, with = "pairs")]
+    pub shadow: BTreeMap<QuotaName, TenantCounts>,
+}
+
+/// The responses of one route with a status of 400 or above.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct RouteErrors {
+    /// Status 429.
+    pub rate_limited: u64,
+    /// Other 4xx statuses.
+    pub rejected: u64,
+    /// 5xx statuses.
+    pub failed: u64,
+    /// The requests that the route's latency histogram omits.
+    untimed: u64,
 }
 
 impl RollingWindows {
@@ -54,14 +75,22 @@ impl RollingWindows {
         self.rotate(now);
         let window = &mut self.now;
         window.busiest.record(tenant, now);
-        if status == 429 {
-            window.refused.record(tenant, now);
+        if status >= 400 {
+            window.record_error(now, route, tenant, status, latency.is_some());
         }
         let Some(latency) = latency else { return };
         let key = route.filter(|route| {
             window.routes.len() < ROUTES_MAX || window.routes.contains_key(&Some((*route).clone()))
         });
         window.routes.entry(key.cloned()).or_default().record(latency);
+    }
+
+    /// Records that `quota` would have rejected a request. Call it after [`Self::record`].
+    pub fn record_shadow_rejection(&mut self, now: UnixMs, quota: &QuotaName, tenant: Option<&TenantId>) {
+        let shadow = &mut self.now.shadow;
+        if shadow.len() < SHADOW_QUOTAS_MAX || shadow.contains_key(quota) {
+            shadow.entry(quota.clone()).or_default().record(tenant, now);
+        }
     }
 
     fn rotate(&mut self, now: UnixMs) {
@@ -81,6 +110,34 @@ impl RollingWindows {
 }
 
 impl Window {
+    fn record_error(
+        &mut self,
+        now: UnixMs,
+        route: Option<&RouteName>,
+        tenant: Option<&TenantId>,
+        status: u16,
+        is_timed: bool,
+    ) {
+        let route = route.cloned();
+        let has_room = self.errors.len() < ROUTES_MAX || self.errors.contains_key(&route);
+        let errors = self.errors.entry(route.filter(|_| has_room)).or_default();
+        errors.untimed += u64::from(!is_timed);
+        match status {
+            429 => {
+                errors.rate_limited += 1;
+                self.refused.record(tenant, now);
+            }
+            500.. => errors.failed += 1,
+            _ => errors.rejected += 1,
+        }
+    }
+
+    /// All requests of a route, including rejected ones.
+    pub fn requests(&self, route: &Option<RouteName>) -> u64 {
+        let timed = self.routes.get(route).map_or(0, LatencyHistogram::count);
+        timed + self.errors.get(route).map_or(0, |errors| errors.untimed)
+    }
+
     /// Merges the statistics of another window, thread or node.
     pub fn merge(&mut self, other: &Self) {
         if other.from.0 > 0 {
@@ -90,6 +147,16 @@ impl Window {
         self.refused.merge(&other.refused);
         for (route, durations) in &other.routes {
             self.routes.entry(route.clone()).or_default().merge(durations);
+        }
+        for (route, errors) in &other.errors {
+            let sum = self.errors.entry(route.clone()).or_default();
+            sum.rate_limited += errors.rate_limited;
+            sum.rejected += errors.rejected;
+            sum.failed += errors.failed;
+            sum.untimed += errors.untimed;
+        }
+        for (quota, tenants) in &other.shadow {
+            self.shadow.entry(quota.clone()).or_default().merge(tenants);
         }
     }
 }

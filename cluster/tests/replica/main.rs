@@ -88,6 +88,7 @@ fn file(n: &str, port: u16, data: &Path, peers: BTreeMap<NodeName, String>) -> N
         access_log: None,
         traces: None,
         alerts: Vec::new(),
+        usage_webhook: None,
         log: LogFile { filter: "info".to_owned(), json: false },
         stamp_admissions: false,
         snapshot_after_entries: SNAPSHOT_AFTER_ENTRIES_DEFAULT,

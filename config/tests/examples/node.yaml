@@ -26,6 +26,7 @@ traces: {url: "https://collector.internal:4318/v1/traces", ca: internal-ca.pem, 
 alerts:
   - {url: "https://hooks.slack.com/services/T0/B0/secret", format: slack, min_severity: critical}
   - {url: "https://on-call.internal/quorumgate", secret: {file: alerts.secret}, ca: internal-ca.pem}
+usage_webhook: {url: "https://billing.internal/quorumgate", secret: {file: usage.secret}, ca: internal-ca.pem}
 limits:
   connections_max: 20000
   header_bytes_max: 32KiB

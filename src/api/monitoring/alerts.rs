@@ -13,6 +13,9 @@ use super::variant_named;
 pub struct Alert {
     /// The rule and its subject, such as `node-silent/node-3`. Stable for as long as the alert fires.
     pub key: String,
+    /// A stable name for the problem, which alerts about different subjects share: the rule, or the `kind` of a component.
+    #[serde(default)]
+    pub kind: String,
     #[schemars(schema_with = "severity_schema")]
     pub severity: Severity,
     /// One sentence.
@@ -33,7 +36,14 @@ impl Alert {
     /// `subject` is empty for an alert about the whole cluster.
     pub fn new(rule: AlertRule, subject: &str, severity: Severity, summary: &str) -> Self {
         let key = if subject.is_empty() { rule.to_string() } else { format!("{rule}/{subject}") };
-        Self { key, severity, summary: summary.replace('\n', " "), details: Vec::new(), is_fading: false }
+        Self {
+            key,
+            kind: rule.to_string(),
+            severity,
+            summary: summary.replace('\n', " "),
+            details: Vec::new(),
+            is_fading: false,
+        }
     }
 
     pub fn with_detail(mut self, detail: impl Into<String>) -> Self {
@@ -50,6 +60,17 @@ impl Alert {
     pub fn rule(&self) -> Option<AlertRule> {
         variant_named(self.split_key().0)
     }
+}
+
+/// The alerts of one kind.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Problem {
+    pub kind: String,
+    /// The highest severity of its alerts.
+    #[schemars(schema_with = "severity_schema")]
+    pub severity: Severity,
+    /// Most severe first; never empty.
+    pub alerts: Vec<Alert>,
 }
 
 /// The first part of an alert's key. Receivers route by these IDs, so they never change.

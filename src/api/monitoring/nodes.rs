@@ -97,6 +97,9 @@ impl From<Health> for NodeStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FailingComponent {
     pub name: String,
+    /// A stable name for the problem, such as `no-leader`. Empty if the node runs an older version.
+    #[serde(default)]
+    pub kind: String,
     pub detail: String,
     /// True if the cause is a shutdown or a removal from the cluster that an operator requested.
     pub planned: bool,
@@ -140,6 +143,10 @@ pub struct TrafficPoint {
     pub rejected: u64,
     /// 5xx responses.
     pub failed: u64,
-    /// 99th percentile of the time to the response head. A 2-minute point has the worst of its 10-second points.
+    /// Median of the time to the response head. For each percentile, a 2-minute point has the worst of its 10-second points.
+    #[serde(default)]
+    pub p50_us: u64,
+    #[serde(default)]
+    pub p90_us: u64,
     pub p99_us: u64,
 }

@@ -7,8 +7,8 @@ use config::quota::{KeyPart, Limit, LimitValue};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
-use super::{Alert, NodeOverview, RequestRecord, SloStatus};
-use crate::api::{EmptyBody, Operation};
+use super::{Alert, NodeOverview, Problem, RequestRecord, ShadowRejections, SloStatus};
+use crate::api::{EmptyBody, Operation, schema};
 
 pub const OVERVIEW: Operation<OverviewQuery, EmptyBody, Overview> = Operation::get(
     "getOverview",
@@ -16,11 +16,14 @@ pub const OVERVIEW: Operation<OverviewQuery, EmptyBody, Overview> = Operation::g
     "Get the nodes, traffic, top tenants, latency, SLOs, quotas and alerts of the whole cluster.",
 );
 
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct OverviewQuery {
     /// Return 12 hours of traffic in 2-minute points, instead of 30 minutes in 10-second points.
     pub long: bool,
+    /// List only this tenant in `busiest`, `most_refused`, `shadow`, `near_limits` and `requests`.
+    #[schemars(with = "Option<schema::Tenant>")]
+    pub tenant: Option<TenantId>,
 }
 
 /// The state of the whole cluster, aggregated over all nodes that responded.
@@ -41,6 +44,9 @@ pub struct Overview {
     pub busiest: TopTenants,
     /// The tenants with the most rate-limited requests.
     pub most_refused: TopTenants,
+    /// The requests that quotas in shadow mode would have rejected, in the same window.
+    #[serde(default)]
+    pub shadow: Vec<ShadowRejections>,
     /// Quotas that are at least 70% used, fullest first.
     pub near_limits: Vec<TenantQuotaUsage>,
     /// Busiest route first.
@@ -56,6 +62,9 @@ pub struct Overview {
     /// Current alerts, most severe first.
     #[serde(rename = "troubles")]
     pub alerts: Vec<Alert>,
+    /// The alerts by kind, most severe first. Tenants at their limits are left out, because the cluster works as configured.
+    #[serde(default)]
+    pub problems: Vec<Problem>,
 }
 
 /// A revision that is rolled back unless it is confirmed.
@@ -133,6 +142,21 @@ pub struct QuotaOverview {
     #[schemars(schema_with = "quota_key_schema")]
     pub key: Vec<KeyPart>,
     pub limit: QuotaLimit,
+    /// `rate`, `calendar` or `concurrency`.
+    #[serde(default)]
+    pub kind: String,
+    /// The period of a calendar quota, such as `month`.
+    #[serde(default)]
+    pub period: Option<String>,
+    /// `requests`, `tokens`, or a currency such as `USD`.
+    #[serde(default)]
+    pub unit: String,
+    /// Whether the quota is in shadow mode.
+    #[serde(default)]
+    pub shadow: bool,
+    /// Requests that it would have rejected, had it not been in shadow mode.
+    #[serde(default)]
+    pub shadow_rejected: u64,
     pub admitted: u64,
     /// Requests that were rate-limited.
     pub refused: u64,

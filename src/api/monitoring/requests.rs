@@ -73,7 +73,10 @@ pub struct RequestRecord {
     pub reason: Option<String>,
     /// A description of the reason.
     pub why: Option<String>,
-    /// The quotas that were exhausted.
+    /// The quotas of any kind that rejected the request.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rejected_by: Vec<String>,
+    /// The token buckets that were exhausted.
     pub limits: Vec<ExhaustedQuota>,
     /// The quotas in shadow mode that would have rejected the request.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -87,7 +90,7 @@ pub struct RequestRecord {
     pub upstream_us: Option<u64>,
     /// Time from arrival to the response head.
     pub head_us: u64,
-    /// A suggested remedy. Only set when a single record is requested.
+    /// A suggested remedy. Only set when a single record or a single tenant is requested.
     #[serde(default)]
     pub advice: Option<String>,
 }
@@ -96,7 +99,7 @@ pub struct RequestRecord {
 pub struct ExhaustedQuota {
     pub quota: String,
     pub limit: QuotaLimit,
-    /// Remaining tokens or slots, or the whole part of the remaining amount.
+    /// Remaining tokens.
     pub left: u64,
     pub retry_after_ms: u64,
 }

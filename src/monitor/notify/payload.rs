@@ -2,12 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use cluster::world::UnixMs;
 use config::node::{AlertFormat, AlertsFile, Severity};
 use serde::Serialize;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
+use crate::api::rfc3339;
 use crate::monitor::evaluator::AlertUpdate;
 
 /// Encodes one message. `dropped` counts earlier alerts that were never delivered.
@@ -135,13 +133,9 @@ fn alertmanager<'a>(settings: &AlertsFile, update: &'a AlertUpdate) -> Alertmana
     }
 }
 
-fn rfc3339(at: UnixMs) -> String {
-    let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at.0) * 1_000_000);
-    at.ok().and_then(|at| at.format(&Rfc3339).ok()).unwrap_or_default()
-}
-
 #[cfg(test)]
 mod tests {
+    use cluster::world::UnixMs;
     use serde_json::{Value, json};
 
     use super::*;

@@ -1,0 +1,107 @@
+//! `quorumgate quota`: grants credit to one key of a calendar quota, or resets it.
+
+use std::process::ExitCode;
+
+use config::ids::QuotaName;
+
+use super::client::{AdminArgs, print_reply, report_unconfirmed};
+use super::print::Format;
+use super::usage::remaining;
+use super::{claim, quota_name};
+use crate::api::CommandError;
+use crate::api::usage::{GRANT, GrantRequest, QuotaAdjusted, RESET, ResetRequest, UsageKey};
+
+#[derive(Debug, clap::Args)]
+pub struct Quota {
+    #[command(subcommand)]
+    command: QuotaCommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum QuotaCommand {
+    /// Add credit to one key of a calendar quota. It expires with the current period.
+    Grant {
+        /// The name of the quota.
+        #[arg(value_parser = quota_name)]
+        quota: QuotaName,
+        /// The amount in the quota's unit, such as 1000 or 2.50.
+        #[arg(allow_negative_numbers = true)]
+        amount: String,
+        /// The idempotency key, such as an order number. For 35 days, repeating the command grants nothing more.
+        #[arg(long)]
+        id: String,
+        #[command(flatten)]
+        key: KeyArgs,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
+    /// Make the whole limit available again to one key of a calendar quota. Its usage is still billed.
+    Reset {
+        /// The name of the quota.
+        #[arg(value_parser = quota_name)]
+        quota: QuotaName,
+        /// The idempotency key. For 35 days, repeating the command changes nothing.
+        #[arg(long)]
+        id: Option<String>,
+        #[command(flatten)]
+        key: KeyArgs,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
+}
+
+// One flag for each part of the quota's key, and none for `key: all`.
+#[derive(Debug, clap::Args)]
+struct KeyArgs {
+    /// The tenant, if the quota's key has one.
+    #[arg(long)]
+    tenant: Option<String>,
+    /// The client of a token, or the name of an API key or certificate, if the quota's key has one.
+    #[arg(long)]
+    client: Option<String>,
+    /// What authenticates the client: api-key, certificate or issuer:NAME. Required if the quota's routes accept several.
+    #[arg(long)]
+    origin: Option<String>,
+    /// The route, if the quota's key has one.
+    #[arg(long)]
+    route: Option<String>,
+    /// A claim in the quota's key. Can be repeated.
+    #[arg(long = "claim", value_name = "NAME=VALUE", value_parser = claim)]
+    claims: Vec<(String, String)>,
+}
+
+impl From<KeyArgs> for UsageKey {
+    fn from(KeyArgs { tenant, client, origin, route, claims }: KeyArgs) -> Self {
+        Self { tenant, client, origin, route, claims: claims.into_iter().collect() }
+    }
+}
+
+impl Quota {
+    pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
+        let reply = match self.command {
+            QuotaCommand::Grant { quota, amount, id, key, admin } => {
+                let request = GrantRequest { id, key: key.into(), amount };
+                admin.change(&GRANT.with_body(&request).path(quota.as_str())).await?
+            }
+            QuotaCommand::Reset { quota, id, key, admin } => {
+                let request = ResetRequest { id, key: key.into() };
+                admin.change(&RESET.with_body(&request).path(quota.as_str())).await?
+            }
+        };
+        print_reply(format, &reply, describe)?;
+        Ok(report_unconfirmed(
+            &reply.value.unconfirmed,
+            "It admits no request of this quota until it has caught up.",
+        ))
+    }
+}
+
+fn describe(QuotaAdjusted { id, repeated, amount, usage, .. }: &QuotaAdjusted) -> String {
+    let grant = format!("{amount} {} of quota {} to {}", usage.unit, usage.quota, usage.key);
+    let outcome = if *repeated {
+        format!("Nothing was changed: ID {id} has already granted {grant}.")
+    } else {
+        format!("Granted {grant}.")
+    };
+    format!("{outcome}\n{}\n", remaining(usage))
+}

@@ -1,0 +1,201 @@
+//! Usage as CSV that is safe to open in a spreadsheet.
+//!
+//! Customers choose their IDs and claims. A spreadsheet runs a cell such as `=1+1` as a formula (CSV injection), and turns
+//! `007` into 7 and `1-2` into a date, even in quotes. Only such cells get an apostrophe, so ordinary IDs stay as they are.
+
+use std::borrow::Cow;
+
+use csv::Writer;
+
+use crate::api::usage::UsageRow;
+
+const KEY_COLUMNS: [&str; 10] = [
+    "quota",
+    "tenant",
+    "client",
+    "origin",
+    "route",
+    "claims",
+    "period",
+    "period_start",
+    "period_end",
+    "unit",
+];
+const AMOUNT_COLUMNS: [&str; 6] = ["limit", "granted", "used", "overage", "lost", "remaining"];
+const MODEL_COLUMNS: [&str; 2] = ["model", "billed"];
+
+/// With their full-width forms.
+const FORMULA_STARTS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
+/// Excel writes longer integers in scientific notation.
+const INTEGER_DIGITS_MAX: usize = 11;
+const MONTHS: [&str; 12] = [
+    "january",
+    "february",
+    "march",
+    "april",
+    "may",
+    "june",
+    "july",
+    "august",
+    "september",
+    "october",
+    "november",
+    "december",
+];
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Layout {
+    /// One row per model, instead of one per key.
+    pub by_model: bool,
+    /// No apostrophes.
+    pub verbatim: bool,
+}
+
+pub fn render(rows: &[UsageRow], layout: Layout) -> Result<String, csv::Error> {
+    let text = |cell: &str| if layout.verbatim { cell.to_owned() } else { as_text(cell).into_owned() };
+    let mut bytes = Vec::new();
+    let mut writer = Writer::from_writer(&mut bytes);
+    let columns: &[&str] = if layout.by_model { &MODEL_COLUMNS } else { &AMOUNT_COLUMNS };
+    writer.write_record(KEY_COLUMNS.iter().chain(columns).chain(&["final"]))?;
+    for row in rows {
+        let key = key_cells(row, &text);
+        let is_final = row.is_final.to_string();
+        if layout.by_model {
+            for (model, billed) in &row.models {
+                writer.write_record(key.iter().chain([&text(model), billed, &is_final]))?;
+            }
+        } else {
+            let UsageRow { limit, granted, used, overage, lost, remaining, .. } = row;
+            writer.write_record(
+                key.iter().chain([limit, granted, used, overage, lost, remaining, &is_final]),
+            )?;
+        }
+    }
+    writer.flush()?;
+    drop(writer);
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+fn key_cells(row: &UsageRow, text: &impl Fn(&str) -> String) -> [String; KEY_COLUMNS.len()] {
+    let optional = |value: &Option<String>| text(value.as_deref().unwrap_or_default());
+    let claims = &row.key.claims;
+    let claims = if claims.is_empty() { String::new() } else { serde_json::json!(claims).to_string() };
+    [
+        text(&row.quota),
+        optional(&row.key.tenant),
+        optional(&row.key.client),
+        optional(&row.key.origin),
+        optional(&row.key.route),
+        text(&claims),
+        row.period.clone(),
+        row.period_start.clone().unwrap_or_default(),
+        row.period_end.clone().unwrap_or_default(),
+        row.unit.clone(),
+    ]
+}
+
+/// A cell that a spreadsheet neither evaluates nor converts.
+fn as_text(cell: &str) -> Cow<'_, str> {
+    // Many locales split at semicolons, so each part may become a cell.
+    let mut parts: Vec<Cow<'_, str>> = Vec::new();
+    for (index, part) in cell.split(';').enumerate() {
+        let is_escaped = is_formula(part) || (index == 0 && (part.starts_with('\'') || is_converted(cell)));
+        parts.push(if is_escaped { format!("'{part}").into() } else { part.into() });
+    }
+    if parts.len() == 1 { parts.remove(0) } else { parts.join(";").into() }
+}
+
+fn is_formula(cell: &str) -> bool {
+    cell.starts_with(['\t', '\r', '\n'])
+        || cell.trim_start_matches(|c: char| c.is_whitespace() || c == '"').starts_with(FORMULA_STARTS)
+}
+
+/// Whether a spreadsheet would read the cell as a number, date or boolean that it writes differently.
+fn is_converted(cell: &str) -> bool {
+    let cell = cell.trim().to_ascii_lowercase();
+    if !cell.contains(|c: char| c.is_ascii_digit()) {
+        return cell == "true" || cell == "false";
+    }
+    if cell.bytes().all(|byte| byte.is_ascii_digit()) {
+        return cell.len() > INTEGER_DIGITS_MAX || (cell.len() > 1 && cell.starts_with('0'));
+    }
+    let words: Vec<&str> = cell
+        .split(|c: char| c.is_ascii_digit() || " .,:/-+%$()".contains(c))
+        .filter(|word| !word.is_empty())
+        .collect();
+    match words[..] {
+        [] => true,
+        ["e" | "t" | "am" | "pm"] | ["t", "z"] => cell.starts_with(|c: char| c.is_ascii_digit() || c == '.'),
+        [word] => word.len() >= 3 && MONTHS.iter().any(|month| month.starts_with(word)),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::usage::example_row;
+
+    #[test]
+    fn formulas_numbers_and_dates_get_an_apostrophe() {
+        let formulas = ["=1+1", "+1", "-a", "@SUM(A1)", "\tx", "\rx", " =1", "\"=1", "＝1", "'quoted"];
+        let values = [
+            "007",
+            "123456789012",
+            "1e5",
+            "1.50",
+            "5%",
+            "1-2",
+            "2026-01-31T10:00Z",
+            "10:30",
+            "MAR1",
+            "1-Sept",
+            "TRUE",
+        ];
+        for cell in formulas.into_iter().chain(values) {
+            assert_eq!(as_text(cell), format!("'{cell}"));
+        }
+        assert_eq!(as_text("a;=1;b"), "a;'=1;b");
+    }
+
+    #[test]
+    fn ordinary_ids_are_unchanged() {
+        let uuid = "550e8400-e29b-41d4-a716-446655440000";
+        for cell in [
+            "",
+            "acme",
+            "0",
+            "12345",
+            "t1",
+            "e2",
+            "may",
+            "cus_9s6XKzkNRiz8i3",
+            "a=b",
+            "anna@example.com",
+            uuid,
+        ] {
+            assert_eq!(as_text(cell), cell);
+        }
+    }
+
+    #[test]
+    fn rows_are_written_by_key_or_by_model() {
+        let rows =
+            [UsageRow { models: [("small".to_owned(), "70".to_owned())].into(), ..example_row("=a,\"b") }];
+        let lines =
+            |layout| render(&rows, layout).expect("CSV").lines().map(str::to_owned).collect::<Vec<_>>();
+        let key = "quota,tenant,client,origin,route,claims,period,period_start,period_end,unit";
+        let period = "2026-01-01,2026-01-01T00:00:00Z,2026-02-01T00:00:00Z,requests";
+        assert_eq!(
+            lines(Layout::default()),
+            [
+                format!("{key},limit,granted,used,overage,lost,remaining,final"),
+                format!(r#"monthly,"'=a,""b",,,,,{period},100,5,70,0,3,32,false"#),
+            ]
+        );
+        assert_eq!(
+            lines(Layout { by_model: true, verbatim: true }),
+            [format!("{key},model,billed,final"), format!(r#"monthly,"=a,""b",,,,,{period},small,70,false"#)]
+        );
+    }
+}
