@@ -2,6 +2,7 @@
 //! the audit trail.
 
 mod audit;
+mod billing;
 mod stored_yaml;
 mod teams;
 
