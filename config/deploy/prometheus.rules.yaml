@@ -96,6 +96,21 @@ groups:
           summary: "{{ $labels.instance }} has dropped alerts that a receiver did not accept"
           description: The node's log has the receiver's response.
 
+      - alert: QuorumgateUsageWebhooksFailing
+        expr: sum by (cluster) (increase(quorumgate_usage_webhooks_total{outcome!="delivered"}[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The receiver of usage webhooks is not accepting them
+          description: Customers are not notified of their usage. The leader's log has the receiver's response.
+
+      - alert: QuorumgateCostUnknown
+        expr: sum by (cluster, quota, reason) (increase(quorumgate_quota_cost_errors_total[15m])) >= 10
+        labels: {severity: warning}
+        annotations:
+          summary: "The cost of requests in quota {{ $labels.quota }} is {{ $labels.reason }}"
+          description: Their reservations count against the limit, but are not billed. Check the cost header or the usage in the upstream's responses.
+
       - alert: QuorumgateEndpointSick
         expr: min by (cluster, upstream, endpoint) (quorumgate_endpoint_up) == 0
         for: 2m
