@@ -1,4 +1,5 @@
-//! Constraints on request strings, for `#[schemars(with = "…")]`. A node accepts every string that matches.
+//! Constraints on request strings, for `#[schemars(with = "…")]`. A node accepts every string that matches,
+//! except for dates that do not exist, and amounts that do not suit their quota.
 
 use std::borrow::Cow;
 
@@ -40,11 +41,11 @@ patterns! {
     /// A request ID.
     RequestId = "^[0-9a-f]{32}$";
     /// A selector or the name of a quota period.
-    Period = "^(current|previous|all|never|20[0-9]{2}-(0[1-9]|1[0-2])-(0[1-9]|1[0-9]|2[0-8]))$";
+    Period = "^(current|previous|all|never|[0-9]{4}-[01][0-9](-[0-3][0-9](T[0-2][0-9]:[0-5][0-9]Z)?)?)$";
     /// A position in the list of usage.
     Cursor = "^[0-9a-f]{72}$";
     /// The idempotency key of a grant or a reset.
     GrantId = "^[!-~]{1,128}$";
-    /// A positive amount of a quota.
-    Amount = "^[1-9][0-9]{0,8}$";
+    /// An amount of a quota.
+    Amount = "^(0|[1-9][0-9]{0,18})(\\.[0-9]{1,9})?$";
 }
