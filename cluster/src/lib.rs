@@ -8,6 +8,7 @@
 //! clock           (pure) the cluster clock                                       timestamps that never run fast
 //! calendar        (pure) the time by a majority of the wall clocks               the periods of quotas
 //! leader          (pure) how the leader divides tokens                           lease requests -> log items
+//! holder          (pure) how a gateway admits from accounts                      requests -> reports
 //! tls, peer       mTLS, frames, messages                                         node <-> node
 //! raft            the only module that imports openraft                          log, state machine, network
 //! context         state shared by the tasks of a replica
@@ -35,6 +36,7 @@ pub mod world;
 pub mod calendar;
 pub mod capacity;
 pub mod clock;
+pub mod holder;
 pub mod leader;
 pub mod lease;
 pub mod perfect_bucket;

@@ -1,6 +1,6 @@
 //! Accounts: the replicated usage of calendar quotas, and the slots of concurrency limits (docs/internals/accounts.md).
 //!
-//! [`Accounts`] is self-contained and cheap to clone. Each node admits requests by a clone of it.
+//! [`Accounts`] is self-contained and cheap to clone. Each node admits requests by a clone of it, in [`crate::holder`].
 //!
 //! | module | content |
 //! | --- | --- |
@@ -20,6 +20,8 @@ mod balance;
 mod calendar;
 mod change;
 mod configuration;
+#[cfg(test)]
+pub(crate) mod fixture;
 mod holders;
 mod ids;
 mod label;
@@ -32,6 +34,8 @@ mod slots;
 mod snapshot;
 mod store;
 mod sweep;
+#[cfg(test)]
+mod tests;
 mod usage;
 
 use std::sync::Arc;

@@ -6,7 +6,7 @@ use super::account::{Account, Details, details_of};
 use super::ids::{AccountId, HolderId, PeriodId};
 use super::quotas::AccountQuota;
 use super::{Accounts, UNLIMITED};
-use crate::state::ids::{ClusterTime, Key};
+use crate::state::ids::{ClusterTime, Key, LimitId};
 
 /// A holder's allowance is the limit divided by this, rounded up.
 const ALLOWANCE_DIVISOR: u64 = 4096;
@@ -18,6 +18,7 @@ const SET_ASIDE_DIVISOR: u64 = 100;
 pub(crate) struct Balance {
     /// [`UNLIMITED`], or the limit without grants.
     pub limit: u64,
+    pub granted: u64,
     /// What can be leased now. Negative after an overrun, or if the limit was lowered.
     pub free: i128,
     /// What would be free if every live holder returned its lease and its allowance.
@@ -41,6 +42,7 @@ pub(crate) struct Position<'a> {
     pub id: AccountId,
     pub quota: &'a Quota,
     pub balance: Balance,
+    pub is_slots: bool,
     pub exists: bool,
 }
 
@@ -52,7 +54,13 @@ impl Accounts {
         let id = AccountId { key, period: period? };
         let account = self.store.get(id);
         let balance = self.balance(quota, id.period, limit, account);
-        Some(Position { id, quota: &quota.definition, balance, exists: account.is_some() })
+        Some(Position {
+            id,
+            quota: &quota.definition,
+            balance,
+            is_slots: quota.is_concurrency(),
+            exists: account.is_some(),
+        })
     }
 
     /// The limit of an account: the effective one during its period, and the recorded one afterwards.
@@ -114,6 +122,7 @@ impl Accounts {
         let free = unspent - i128::from(leased) - set_aside(all);
         Balance {
             limit,
+            granted: details.granted,
             free,
             remaining: unspent - set_aside(counted_crashes),
             lost: lost.saturating_add(allowances(crashes).min(set_aside_max)),
@@ -143,6 +152,10 @@ impl Accounts {
 
     pub(crate) fn has_account(&self, id: AccountId) -> bool {
         self.store.get(id).is_some()
+    }
+
+    pub(crate) fn has_quota(&self, id: LimitId) -> bool {
+        self.quotas.get(id).is_some()
     }
 
     /// Whether `key` may open another account.

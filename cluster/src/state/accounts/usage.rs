@@ -97,6 +97,12 @@ impl Accounts {
         self.quotas.iter().map(|(id, quota)| (id, &quota.definition))
     }
 
+    /// [`Accounts::quotas`] without the removed ones.
+    pub fn active_quotas(&self) -> impl Iterator<Item = (LimitId, &Arc<Quota>)> {
+        let active = self.quotas.iter().filter(|(_, quota)| quota.schedule.removed_at.is_none());
+        active.map(|(id, quota)| (id, &quota.definition))
+    }
+
     pub fn is_final(&self, period: PeriodId) -> bool {
         period.has_ended_by(self.calendar.final_until)
     }

@@ -1,0 +1,5 @@
+//! Both halves of the account protocol in a closed loop.
+
+mod faults;
+mod rig;
+mod scenarios;

@@ -1,0 +1,168 @@
+//! What customers see, with at most one fault.
+
+use super::rig::{Call, Rig};
+use crate::holder::{Bounds, Denial};
+
+fn monthly(limit: &str) -> String {
+    format!("q: {{key: tenant, limit: {limit}, period: month}}")
+}
+
+/// Sends `calls` requests of one tenant to all nodes in turn, and waits until they are booked.
+fn send(rig: &mut Rig, calls: u64, pause_ms: u64) {
+    for call in 0..calls as usize {
+        rig.call(call % rig.nodes.len(), Call::new("acme", "q"));
+        rig.run(pause_ms);
+    }
+    rig.run(3_000);
+}
+
+fn slot_call(lasts_ms: u64) -> Call {
+    Call { lasts_ms, ..Call::new("acme", "q") }
+}
+
+#[test]
+fn a_customer_gets_exactly_its_limit_at_any_speed() {
+    for (limit, pause_ms) in
+        [(0, 1), (1, 0), (1, 1_500), (50, 0), (50, 3), (50, 1_500), (10_000, 0), (10_000, 2)]
+    {
+        let mut rig = Rig::new(limit, 3, &monthly(&limit.to_string()));
+        send(&mut rig, limit + 10, pause_ms);
+        let row = rig.ledger.row("q", "acme");
+        let found = (rig.admitted(), row.used, row.lost, rig.denied(Denial::Exhausted));
+        assert_eq!(found, (limit, limit, 0, 10), "every {pause_ms} ms");
+    }
+}
+
+#[test]
+fn rejections_cost_no_log_entry_and_plan_changes_apply_at_once() {
+    let mut rig = Rig::new(0, 3, &monthly("20"));
+    send(&mut rig, 20, 10);
+    let entries = rig.entries;
+    send(&mut rig, 100, 10);
+    assert_eq!((rig.entries, rig.admitted()), (entries, 20));
+
+    // A downgrade followed by an upgrade gives nothing extra.
+    for (limit, admitted) in [("5", 20), ("20", 20), ("25", 25), ("unlimited", 35), ("30", 35)] {
+        rig.ledger.configure(&monthly(limit), "");
+        rig.run(600);
+        send(&mut rig, 10, 10);
+        assert_eq!((rig.admitted(), rig.ledger.row("q", "acme").used), (admitted, admitted), "limit {limit}");
+    }
+}
+
+#[test]
+fn infrequent_tenants_and_hot_ones_rarely_wait() {
+    let mut rig = Rig::new(0, 3, &monthly("10000"));
+    let entries = rig.entries;
+    for tenant in 0..1_000 {
+        rig.call(tenant % 3, Call::new(&format!("t{tenant}"), "q"));
+        rig.run(5);
+    }
+    rig.run(5_000);
+    assert_eq!((rig.admitted(), rig.waited, rig.cells()), (1_000, 0, 0));
+    assert!(rig.entries - entries <= 25, "{} entries", rig.entries - entries);
+    assert_eq!(rig.ledger.accounts().usage(None).map(|row| row.used).sum::<u64>(), 1_000);
+
+    let mut rig = Rig::new(0, 3, &monthly("100000"));
+    send(&mut rig, 3_000, 2);
+    assert!(rig.waited <= 30 && rig.entries <= 100, "{} waited, {} entries", rig.waited, rig.entries);
+}
+
+#[test]
+fn a_crash_loses_at_most_an_allowance_and_a_lease_and_a_clean_restart_nothing() {
+    let mut rig = Rig::new(0, 3, &monthly("10000"));
+    send(&mut rig, 300, 2);
+    rig.restart(0);
+    rig.run(3_000);
+    assert_eq!(rig.ledger.row("q", "acme").remaining, Some(9_700));
+
+    for _ in 0..100 {
+        rig.call(1, Call::new("acme", "q"));
+        rig.run(5);
+    }
+    rig.crash(1, 500);
+    rig.run(3_000);
+    let row = rig.ledger.row("q", "acme");
+    assert!((4..=3 + 39 + 20).contains(&row.lost) && row.used + row.lost >= 400, "{row:?}");
+    assert_eq!(rig.ledger.row("q", "idle").lost, 3);
+}
+
+#[test]
+fn parallel_reservations_cannot_overspend() {
+    let mut rig = Rig::new(0, 3, &monthly("5000"));
+    let stream =
+        Call { charges: vec![("q", 1_000)], used_percent: 90, lasts_ms: 10_000, ..Call::new("acme", "q") };
+    (0..50).for_each(|call| rig.call(call % 3, stream.clone()));
+    rig.run(15_000);
+    assert_eq!(
+        (rig.admitted(), rig.denied(Denial::Reserved), rig.ledger.row("q", "acme").used),
+        (5, 45, 4_500)
+    );
+}
+
+#[test]
+fn a_shadow_quota_counts_the_excess_as_overage() {
+    let mut rig = Rig::new(0, 3, "q: {key: tenant, limit: 50, period: month, mode: shadow}");
+    send(&mut rig, 80, 1);
+    let row = rig.ledger.row("q", "acme");
+    assert_eq!((rig.admitted(), row.used, row.overage), (80, 50, 30));
+
+    // It does not delay requests while there is no quorum.
+    rig.nodes[0].cut_until = u64::MAX;
+    rig.run(6_000);
+    rig.call(0, Call::new("acme", "q"));
+    assert_eq!(rig.admitted(), 81);
+}
+
+#[test]
+fn a_stream_is_billed_to_the_period_that_admitted_it_and_delays_its_finality() {
+    let mut rig = Rig::new(0, 3, "q: {key: tenant, limit: 10, period: minute}");
+    let id = rig.ledger.row("q", "acme").id;
+    rig.call(1, slot_call(70_000));
+    rig.run(65_000);
+    assert_eq!(rig.ledger.accounts().awaited_nodes(id.period), [rig.ledger.nodes[1]]);
+    rig.run(8_000);
+    let row = rig.ledger.accounts().usage_of(id).expect("the quota exists");
+    assert_eq!((row.used, row.is_final, rig.ledger.row("q", "acme").used), (1, true, 0));
+}
+
+#[test]
+fn the_slots_of_a_killed_node_return_within_7_s() {
+    let mut rig = Rig::new(0, 5, "q: {key: tenant, concurrent: 20, wait: 0s}");
+    (0..20).for_each(|_| rig.call(0, slot_call(60_000)));
+    rig.run(1_000);
+    rig.call(1, slot_call(60_000));
+    rig.run(1_000);
+    assert_eq!((rig.admitted(), rig.denied(Denial::ConcurrencyExceeded)), (20, 1));
+
+    rig.crash(0, 60_000);
+    rig.run(6_500);
+    (0..21).for_each(|call| rig.call(1 + call % 4, slot_call(60_000)));
+    rig.run(400);
+    assert_eq!(rig.slots_in_use(rig.ledger.key("q", "acme")), 20);
+}
+
+#[test]
+fn a_busy_node_shares_the_slots() {
+    for slots in [1, 6] {
+        let mut rig = Rig::new(0, 3, &format!("q: {{key: tenant, concurrent: {slots}}}"));
+        // Node 0 takes all slots first, and always has a queue.
+        for step in 0..600 {
+            (0..if step < 100 { 1 } else { 3 }).for_each(|node| rig.call(node, slot_call(100)));
+            rig.run(10);
+        }
+        let admitted: Vec<u64> = rig.nodes.iter().map(|node| node.admitted).collect();
+        assert!(admitted.iter().all(|admitted| *admitted >= 10 * slots), "{admitted:?}");
+    }
+}
+
+#[test]
+fn waiting_requests_are_bounded_and_time_out_without_a_quorum() {
+    let mut rig = Rig::new(0, 1, &monthly("50"));
+    rig.bounds = Bounds { keys_max: 10, waiters_max: 10 };
+    rig.restart(0);
+    rig.run(3_000);
+    rig.nodes[0].cut_until = u64::MAX;
+    send(&mut rig, 8, 0);
+    assert_eq!((rig.denied(Denial::Overloaded), rig.denied(Denial::Undecided)), (3, 5));
+}
