@@ -4,6 +4,7 @@
 //! run ─┬─ replica                  Raft and peer connections, on threads of their own
 //!      ├─ supervisor               on the calling thread
 //!      │    ├─ quota manager
+//!      │    ├─ accounts           calendar quotas and concurrency limits
 //!      │    ├─ route manager
 //!      │    ├─ auth actor          token cache, introspection, JWKS refresh
 //!      │    └─ background jobs     admin API, certificate reload, alerts, ...

@@ -2,6 +2,7 @@
 //! they run low.
 //!
 //! ```text
+//! accounts      (actor)    calendar quotas and concurrency limits; the other modules are for token buckets
 //! cost                     what a meter reserves and measures
 //! lease_cell    (atomics)  one lease: its tokens and its deadline          reserve -> commit | return
 //! open_costs    (pure)     a lease's reservations for late costs          settle -> refund | debt
@@ -14,6 +15,7 @@
 //! manager       (actor)    runs the lease client; requests need it only if leases and allowances lack tokens
 //! ```
 
+pub mod accounts;
 pub mod cost;
 mod entry;
 mod late_cost;

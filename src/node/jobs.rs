@@ -24,6 +24,7 @@ pub fn actors(services: &Services) -> Vec<Child> {
             let quota_manager = quota_manager.clone();
             async move { quota_manager.start(supervisor).await }
         }),
+        job("accounts", services.accounts.clone(), |accounts| Box::pin(accounts.run())),
         Child::new("route-manager", move |supervisor| {
             let routes = routes.clone();
             async move { routes.start(supervisor).await }

@@ -16,6 +16,7 @@ use crate::monitor::health::Probe;
 use crate::monitor::{self, Monitor};
 use crate::provider::Providers;
 use crate::quota::QuotaManager;
+use crate::quota::accounts::AccountManager;
 use crate::router::Routes;
 use crate::router::freshness::Freshness;
 use crate::router::jwks_refresh::JwksRefresh;
@@ -40,6 +41,7 @@ pub struct Services {
     pub routes: Routes,
     pub freshness: Arc<Freshness>,
     pub quota_manager: QuotaManager,
+    pub accounts: AccountManager,
     pub tokens: Authenticator,
     pub logins: Arc<TokenEndpoint>,
     pub providers: Providers,
@@ -66,13 +68,8 @@ impl Services {
         let world = descriptors.for_services(&worker_world);
         let routes = routes(&world, &file, &replica);
         let providers = Providers::new(world.clone(), file.folder.clone(), replica.clone());
-        let quota_manager = QuotaManager::new(
-            world.clone(),
-            Arc::new(replica.clone()),
-            replica.views(),
-            pushes,
-            &file.limits,
-        );
+        let quota_manager = quota_manager(&world, &file, &replica, pushes);
+        let accounts = AccountManager::new(&world, Arc::new(replica.clone()), &file.limits);
         let freshness = freshness(&world, &replica);
         let probe = Probe::new(
             world.clone(),
@@ -122,6 +119,7 @@ impl Services {
             routes,
             freshness,
             quota_manager,
+            accounts,
             providers,
             probe,
             admin,
@@ -145,6 +143,15 @@ fn admin_state(file: &NodeFile, node: &monitor::Sources, providers: &Providers) 
         folder: file.folder.clone(),
         world: node.world.clone(),
     })
+}
+
+fn quota_manager(
+    world: &World,
+    file: &NodeFile,
+    replica: &Replica,
+    pushes: mpsc::Receiver<Push>,
+) -> QuotaManager {
+    QuotaManager::new(world.clone(), Arc::new(replica.clone()), replica.views(), pushes, &file.limits)
 }
 
 fn routes(world: &World, file: &NodeFile, replica: &Replica) -> Routes {

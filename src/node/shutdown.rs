@@ -86,9 +86,11 @@ impl Node {
     }
 
     async fn return_leases(&self) {
+        let returned =
+            async { tokio::join!(self.services.quota_manager.drain(), self.services.accounts.drain()) };
         tokio::select! {
             biased;
-            () = self.services.quota_manager.drain() => {}
+            ((), ()) = returned => {}
             () = self.services.replica.majority_stops() => {
                 info!("a majority of the nodes is stopping; leases cannot be returned and count as spent");
             }

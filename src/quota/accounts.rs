@@ -1,0 +1,370 @@
+//! Calendar quotas and concurrency limits on this node: the handle through which requests reserve from accounts.
+//!
+//! The logic is in [`cluster::holder`], behind one lock. A request that this node's leases or allowances cover takes that lock
+//! once to reserve, and once per charge to settle. It sends no message. The actor (`driver`) only runs timers and sends reports,
+//! and keeps no state of its own, so its restart loses nothing.
+
+mod driver;
+mod hold;
+mod rule;
+#[cfg(test)]
+pub(crate) mod testing;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::capacity::Usage;
+use cluster::holder::{Bounds, Charge, Holder, Request, Status, Verdict, WaiterId};
+pub use cluster::holder::{Denial, QuotaCounters};
+use cluster::lease::LeaseError;
+use cluster::replica::Replica;
+use cluster::state::accounts::{AccountCommand, Accounts, Label, UsageRow};
+use cluster::state::ids::{Key, RaftId};
+use cluster::world::{BootNs, BoxFuture, Clock, World};
+use config::ids::{QuotaName, TenantId};
+use config::node::Limits;
+use parking_lot::Mutex;
+use smallvec::SmallVec;
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::time::timeout;
+
+pub use self::hold::{AccountHold, AccountReservation};
+pub use self::rule::{AccountCharge, AccountError, AccountRule, AccountStatus};
+
+/// A request waits at most this long, even if the actor does not run its timers. It exceeds every configurable wait.
+const WAIT_MAX: Duration = Duration::from_secs(11);
+const NS_PER_MS: u64 = 1_000_000;
+
+/// The cluster's accounts, as this node reaches them through its replica.
+pub trait AccountLedger: Send + Sync + 'static {
+    fn accounts(&self) -> watch::Receiver<Arc<Accounts>>;
+    /// Resolves after the commit. Has no timeout of its own.
+    fn send(&self, command: AccountCommand) -> BoxFuture<'static, Result<(), LeaseError>>;
+    /// Until when the accounts are recent enough to admit by.
+    fn view_lease(&self) -> Option<BootNs>;
+    /// `None` until this node has joined.
+    fn node(&self) -> Option<RaftId>;
+}
+
+impl AccountLedger for Replica {
+    fn accounts(&self) -> watch::Receiver<Arc<Accounts>> {
+        Self::accounts(self)
+    }
+    fn send(&self, command: AccountCommand) -> BoxFuture<'static, Result<(), LeaseError>> {
+        Box::pin(self.send_account_command(command))
+    }
+    fn view_lease(&self) -> Option<BootNs> {
+        Self::view_lease(self)
+    }
+    fn node(&self) -> Option<RaftId> {
+        self.view().raft_id
+    }
+}
+
+/// Account statistics of this node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AccountStats {
+    /// Accounts that this node tracks now.
+    pub keys: u64,
+    /// Requests that wait for a lease now.
+    pub waiting: u64,
+    /// Commands sent to the leader, including repeated ones.
+    pub reports_sent: u64,
+    /// The quotas of the active configuration.
+    pub quotas: BTreeMap<QuotaName, QuotaCounters>,
+}
+
+/// Decides whether requests are within their calendar quotas and concurrency limits. Cheap to clone.
+#[derive(Clone)]
+pub struct AccountManager {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    clock: Arc<dyn Clock>,
+    ledger: Arc<dyn AccountLedger>,
+    state: Mutex<State>,
+    /// Wakes the actor.
+    wake: Notify,
+    /// [`Holder::slot_epoch`].
+    slot_epoch: watch::Sender<u64>,
+    is_drained: watch::Sender<bool>,
+}
+
+struct State {
+    holder: Holder,
+    accounts: watch::Receiver<Arc<Accounts>>,
+    /// A replaced version of the accounts, to be dropped outside the lock.
+    retired: Option<Arc<Accounts>>,
+    waiting: BTreeMap<WaiterId, oneshot::Sender<Verdict>>,
+    /// Set while the holder is being changed. If it is found set, a panic has interrupted a change.
+    is_changing: bool,
+    published_slot_epoch: u64,
+    /// The wall clock minus the boot clock, in ms. It saves each request a second clock read.
+    wall_offset_ms: u64,
+    reports_sent: u64,
+}
+
+impl State {
+    /// Passes the view lease and any new accounts to the holder.
+    fn follow_replica(&mut self, ledger: &dyn AccountLedger, now: BootNs) {
+        // Read first: the lease must not belong to later accounts than the holder's.
+        let view_lease = ledger.view_lease();
+        if self.accounts.has_changed().unwrap_or(false) {
+            let accounts = Arc::clone(&self.accounts.borrow_and_update());
+            self.retired = Some(self.holder.observe(now, ledger.node(), accounts));
+        }
+        if let Some(until) = view_lease {
+            self.holder.set_view_lease(until);
+        }
+    }
+
+    /// Seconds since the Unix epoch, kept within the calendar's minute in case this node's clock is wrong.
+    fn unix_s(&self, now: BootNs) -> u64 {
+        let start = u64::from(self.holder.accounts().calendar().unwrap_or(0)) * 60;
+        ((now.0 / NS_PER_MS).wrapping_add(self.wall_offset_ms) / 1000).clamp(start, start + 59)
+    }
+
+    fn deliver_verdicts(&mut self) {
+        for (id, verdict) in self.holder.take_verdicts() {
+            let undelivered = match self.waiting.remove(&id) {
+                Some(sender) => sender.send(verdict).err(),
+                None => Some(verdict),
+            };
+            undelivered.into_iter().for_each(|verdict| self.release(verdict));
+        }
+    }
+
+    /// Returns the tickets of a request that is no longer there.
+    fn release(&mut self, verdict: Verdict) {
+        verdict.into_iter().flatten().for_each(|ticket| self.holder.settle(ticket, None));
+    }
+}
+
+impl Shared {
+    /// Runs `change` under the lock, then serves the requests and wakes the tasks that it has affected.
+    fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = self.state.lock();
+        if std::mem::replace(&mut state.is_changing, true) {
+            state.holder.restart();
+        }
+        let result = change(&mut state);
+        state.deliver_verdicts();
+        while state.holder.has_waiters_to_serve() {
+            state.holder.serve(self.clock.boot());
+            state.deliver_verdicts();
+        }
+        if state.published_slot_epoch != state.holder.slot_epoch() {
+            state.published_slot_epoch = state.holder.slot_epoch();
+            self.slot_epoch.send_replace(state.published_slot_epoch);
+        }
+        state.is_changing = false;
+        let needs_poll = state.holder.needs_poll();
+        let retired = state.retired.take();
+        drop(state);
+        drop(retired);
+        if needs_poll {
+            self.wake.notify_one();
+        }
+        result
+    }
+}
+
+/// Withdraws a waiting request when its future is dropped.
+struct Waiting<'a> {
+    shared: &'a Shared,
+    id: WaiterId,
+    verdict: oneshot::Receiver<Verdict>,
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        if self.verdict.is_terminated() {
+            return;
+        }
+        self.shared.update(|state| {
+            state.waiting.remove(&self.id);
+            state.holder.cancel(self.id);
+            if let Ok(verdict) = self.verdict.try_recv() {
+                state.release(verdict);
+            }
+        });
+    }
+}
+
+impl std::fmt::Debug for AccountManager {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("AccountManager")
+    }
+}
+
+fn holder_charges(charges: &[AccountCharge]) -> SmallVec<[Charge; 4]> {
+    charges.iter().map(AccountCharge::for_holder).collect()
+}
+
+impl AccountManager {
+    /// Until [`AccountManager::run`] is running, every request is undecided.
+    pub fn new(world: &World, ledger: Arc<dyn AccountLedger>, limits: &Limits) -> Self {
+        Self::bounded(
+            world,
+            ledger,
+            Bounds { keys_max: limits.keys_max.into(), waiters_max: limits.waiters_max.into() },
+        )
+    }
+
+    fn bounded(world: &World, ledger: Arc<dyn AccountLedger>, bounds: Bounds) -> Self {
+        let mut nonce = [0; 16];
+        world.rng.fill(&mut nonce);
+        let mut accounts = ledger.accounts();
+        accounts.mark_changed();
+        let state = State {
+            holder: Holder::new(u128::from_le_bytes(nonce), bounds),
+            accounts,
+            retired: None,
+            waiting: BTreeMap::new(),
+            is_changing: false,
+            published_slot_epoch: 0,
+            wall_offset_ms: 0,
+            reports_sent: 0,
+        };
+        let shared = Shared {
+            clock: Arc::clone(&world.clock),
+            ledger,
+            state: Mutex::new(state),
+            wake: Notify::new(),
+            slot_epoch: watch::Sender::new(0),
+            is_drained: watch::Sender::new(false),
+        };
+        Self { shared: Arc::new(shared) }
+    }
+
+    /// Reserves all charges or none, if that needs no lease that this node lacks. `None` if the request must wait.
+    ///
+    /// - `tenant`: whose share of this node's keys and waiting requests it counts against.
+    /// - `charges`: their keys must be distinct.
+    /// - `label`: names the key of the charge at an index. It is called under the lock, and only for a new account.
+    pub fn try_reserve(
+        &self,
+        tenant: Option<&TenantId>,
+        charges: &[AccountCharge],
+        label: &dyn Fn(usize) -> Label,
+    ) -> Option<Result<AccountReservation, AccountError>> {
+        let request = Request { tenant, charges: &holder_charges(charges), label };
+        let now = self.shared.clock.boot();
+        let (verdict, unix_s) = self.shared.update(|state| {
+            state.follow_replica(&*self.shared.ledger, now);
+            (state.holder.try_reserve(now, &request), state.unix_s(now))
+        });
+        Some(self.conclude(charges, verdict?, unix_s))
+    }
+
+    /// As [`AccountManager::try_reserve`], but waits for a lease as long as the quotas allow. Cancel safe.
+    ///
+    /// # Errors
+    /// [`AccountError`]; nothing was reserved.
+    pub async fn reserve(
+        &self,
+        tenant: Option<&TenantId>,
+        charges: &[AccountCharge],
+        label: &(dyn Fn(usize) -> Label + Sync),
+    ) -> Result<AccountReservation, AccountError> {
+        if let Some(result) = self.try_reserve(tenant, charges, label) {
+            return result;
+        }
+        // Boxed because it is rare, and every request's future would contain it.
+        Box::pin(self.wait(tenant, charges, label)).await
+    }
+
+    async fn wait(
+        &self,
+        tenant: Option<&TenantId>,
+        charges: &[AccountCharge],
+        label: &(dyn Fn(usize) -> Label + Sync),
+    ) -> Result<AccountReservation, AccountError> {
+        let shared = &*self.shared;
+        let (sender, verdict) = oneshot::channel();
+        let id = shared.update(|state| {
+            let request = Request { tenant, charges: &holder_charges(charges), label };
+            let id = state.holder.enqueue(shared.clock.boot(), &request);
+            state.waiting.insert(id, sender);
+            id
+        });
+        let mut waiting = Waiting { shared, id, verdict };
+        let Ok(Ok(verdict)) = timeout(WAIT_MAX, &mut waiting.verdict).await else {
+            let unknown = charges
+                .iter()
+                .map(|charge| (Arc::clone(&charge.rule), AccountStatus::new(Status::UNKNOWN, 0)));
+            return Err(AccountError::new(Denial::Undecided, unknown.collect()));
+        };
+        let unix_s = shared.state.lock().unix_s(shared.clock.boot());
+        self.conclude(charges, verdict, unix_s)
+    }
+
+    fn conclude(
+        &self,
+        charges: &[AccountCharge],
+        verdict: Verdict,
+        unix_s: u64,
+    ) -> Result<AccountReservation, AccountError> {
+        match verdict {
+            Ok(tickets) => Ok(AccountReservation::new(&self.shared, charges, tickets, unix_s)),
+            Err(denied) => {
+                let violated = denied.charges.into_iter();
+                let violated = violated.map(|(index, status)| {
+                    (Arc::clone(&charges[index].rule), AccountStatus::new(status, unix_s))
+                });
+                Err(AccountError::new(denied.reason, violated.collect()))
+            }
+        }
+    }
+
+    /// The current usage of a key in this node's replica, with what this node has not reported yet. `None` if its quota or
+    /// the calendar is unknown.
+    pub fn usage(&self, key: Key) -> Option<UsageRow> {
+        self.shared.update(|state| {
+            state.follow_replica(&*self.shared.ledger, self.shared.clock.boot());
+            state.holder.usage(key)
+        })
+    }
+
+    /// Counters for status and metrics.
+    pub fn stats(&self) -> AccountStats {
+        let state = self.shared.state.lock();
+        let counters = state.holder.counters();
+        let quotas = state.holder.accounts().active_quotas();
+        let quotas =
+            quotas.map(|(id, quota)| (quota.name.clone(), counters.get(&id).copied().unwrap_or_default()));
+        AccountStats {
+            keys: state.holder.key_usage().used,
+            waiting: state.holder.waiter_usage().used,
+            reports_sent: state.reports_sent,
+            quotas: quotas.collect(),
+        }
+    }
+
+    /// How full `limits.quota_keys_max` is with accounts.
+    pub fn key_usage(&self) -> Usage {
+        self.shared.state.lock().holder.key_usage()
+    }
+
+    /// How full `limits.quota_waiters_max` is with requests that wait for accounts.
+    pub fn waiter_usage(&self) -> Usage {
+        self.shared.state.lock().holder.waiter_usage()
+    }
+
+    /// Reports all usage, returns all leases and deregisters, so that this process does not count as crashed. No request is
+    /// admitted from now on. It has no timeout.
+    pub async fn drain(&self) {
+        let is_drained = self.shared.update(|state| {
+            state.holder.drain();
+            state.holder.is_drained()
+        });
+        if !is_drained {
+            // `self` holds the sender.
+            let _ = self.shared.is_drained.subscribe().wait_for(|is_drained| *is_drained).await;
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Guards that settle a request's reservations exactly once.
+
+use std::sync::Arc;
+
+use cluster::holder::{Settlement, Ticket, Tickets};
+use cluster::world::BoxFuture;
+use smallvec::SmallVec;
+
+use super::Shared;
+use super::rule::{AccountCharge, AccountRule, AccountStatus};
+
+/// The reservations of a request that is not admitted yet. Dropping it returns them.
+#[derive(Debug)]
+#[must_use]
+pub struct AccountReservation {
+    holds: SmallVec<[AccountHold; 2]>,
+}
+
+impl AccountReservation {
+    pub(super) fn new(
+        shared: &Arc<Shared>,
+        charges: &[AccountCharge],
+        tickets: Tickets,
+        unix_s: u64,
+    ) -> Self {
+        let hold = |(charge, ticket): (&AccountCharge, Ticket)| AccountHold {
+            shared: Arc::clone(shared),
+            rule: Arc::clone(&charge.rule),
+            unix_s,
+            is_admitted: false,
+            ticket: Some(ticket),
+        };
+        Self { holds: charges.iter().zip(tickets).map(hold).collect() }
+    }
+
+    /// Admits the request. Returns one hold per charge, in their order.
+    pub fn admit(mut self) -> SmallVec<[AccountHold; 2]> {
+        self.holds.iter_mut().for_each(|hold| hold.is_admitted = true);
+        self.holds
+    }
+}
+
+/// An admitted request's reservation in one account. If it is dropped unsettled, its amount is lost and not billed, and a
+/// concurrency slot is freed.
+pub struct AccountHold {
+    shared: Arc<Shared>,
+    rule: Arc<AccountRule>,
+    /// When it was reserved.
+    unix_s: u64,
+    is_admitted: bool,
+    /// `None` only while the hold is being dropped.
+    ticket: Option<Ticket>,
+}
+
+impl AccountHold {
+    fn ticket(&self) -> &Ticket {
+        self.ticket.as_ref().expect("settling consumes the hold")
+    }
+
+    pub fn rule(&self) -> &Arc<AccountRule> {
+        &self.rule
+    }
+
+    /// The reserved amount.
+    pub fn amount(&self) -> u64 {
+        self.ticket().amount()
+    }
+
+    /// The account's state directly after the reservation.
+    pub fn status(&self) -> AccountStatus {
+        AccountStatus::new(self.ticket().status(), self.unix_s)
+    }
+
+    /// Whether a shadow quota would have rejected the request.
+    pub fn is_overage(&self) -> bool {
+        self.ticket().is_overage()
+    }
+
+    /// Books the cost to the period that admitted the request, and returns the rest of the reservation.
+    ///
+    /// - `used`: is billed, even if it exceeds the reservation.
+    /// - `lost`: counts against the limit, but is not billed.
+    pub fn settle(mut self, used: u64, lost: u64, model: Option<&str>) {
+        self.finish(Some(Settlement { used, lost, model }));
+    }
+
+    /// For a concurrency slot: completes when the slot has expired because this node cannot reach the ledger. The exchange must
+    /// then end at once. `None` if it never has to.
+    pub fn expired(&self) -> Option<BoxFuture<'static, ()>> {
+        let epoch = self.ticket().slot_epoch()?;
+        let mut epochs = self.shared.slot_epoch.subscribe();
+        Some(Box::pin(async move {
+            // If the sender is gone, so is the slot.
+            let _ = epochs.wait_for(|current| *current != epoch).await;
+        }))
+    }
+
+    fn finish(&mut self, settlement: Option<Settlement<'_>>) {
+        if let Some(ticket) = self.ticket.take() {
+            self.shared.update(|state| state.holder.settle(ticket, settlement));
+        }
+    }
+}
+
+impl Drop for AccountHold {
+    fn drop(&mut self) {
+        let lost = self.ticket.as_ref().map_or(0, Ticket::amount);
+        self.finish(self.is_admitted.then_some(Settlement { used: 0, lost, model: None }));
+    }
+}
+
+impl std::fmt::Debug for AccountHold {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("AccountHold").field("quota", &self.rule.name).field("ticket", &self.ticket).finish()
+    }
+}

@@ -1,0 +1,106 @@
+//! The handle and the actor, with paused time. The protocol itself is tested in `cluster::holder`.
+
+use cluster::state::key::{KeyValues, key};
+use futures_util::FutureExt;
+use tokio::time::sleep;
+
+use super::testing::TestLedger;
+use super::*;
+use crate::world::test_world::TestWorld;
+
+const SECRET: [u8; 16] = [7; 16];
+
+struct Fixture {
+    ledger: TestLedger,
+    manager: AccountManager,
+    charge: AccountCharge,
+}
+
+impl Fixture {
+    /// A quota keyed by tenant, with these further keys.
+    async fn new(keys: &str) -> Self {
+        let text = format!("{{upstreams: {{}}, routes: [], quotas: {{q: {{key: tenant, {keys}}}}}}}");
+        let configuration = config::gateway::parse(&text).expect("a valid configuration").value;
+        let quota = &configuration.quotas[0];
+        let key = key(&SECRET, quota, &KeyValues { tenant: Some("acme"), ..KeyValues::default() });
+        let charge = AccountCharge { rule: Arc::new(AccountRule::compile(quota)), key, amount: 1 };
+        let ledger = TestLedger::start(TestWorld::new().world(), &configuration, SECRET).await;
+        Self { manager: ledger.manager(), ledger, charge }
+    }
+
+    async fn reserve(&self) -> Result<AccountReservation, AccountError> {
+        self.manager.reserve(None, std::slice::from_ref(&self.charge), &|_| Label::of_tenant("acme")).await
+    }
+
+    async fn admit(&self) -> AccountHold {
+        self.reserve().await.expect("it fits").admit().remove(0)
+    }
+
+    fn booked(&self) -> UsageRow {
+        self.ledger.accounts().current_usage(self.charge.key).expect("the quota exists")
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_settled_hold_is_billed_and_exhaustion_lasts_until_the_period_ends() {
+    let fixture = Fixture::new("limit: 2, period: hour").await;
+    drop(fixture.reserve().await.expect("it fits"));
+    drop(fixture.admit().await);
+    let hold = fixture.admit().await;
+    assert_eq!((hold.status().limit, hold.status().remaining), (Some(2), 0));
+    hold.settle(1, 0, Some("small"));
+
+    sleep(Duration::from_secs(10)).await;
+    let error = fixture.reserve().await.expect_err("the limit is reached");
+    assert_eq!((error.reason, error.retry_after), (Denial::Exhausted, Some(Duration::from_secs(3590))));
+    let row = fixture.booked();
+    assert_eq!((row.used, row.lost, row.label.tenant()), (1, 1, Some("acme")));
+    assert_eq!(row.models.iter().collect::<Vec<_>>(), [("small", 1)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_stops_waiting_holds_no_slot() {
+    let fixture = Fixture::new("concurrent: 1").await;
+    let first = fixture.admit().await;
+    // One request is cancelled while it waits, and one after the slot was handed to it.
+    assert!(fixture.reserve().now_or_never().is_none());
+    let mut handed_over = Box::pin(fixture.reserve());
+    assert!(handed_over.as_mut().now_or_never().is_none());
+    drop(first);
+    drop(handed_over);
+
+    assert_eq!(fixture.manager.stats().waiting, 0);
+    let _second = fixture.admit().await;
+    assert_eq!(fixture.reserve().await.expect_err("the slot is in use").reason, Denial::ConcurrencyExceeded);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slot_lasts_while_the_ledger_is_reachable_and_expires_without_it() {
+    let fixture = Fixture::new("concurrent: 1").await;
+    let hold = fixture.admit().await;
+    let mut expired = hold.expired().expect("the quota denies without a quorum");
+    assert!(timeout(Duration::from_secs(30), &mut expired).await.is_err());
+
+    fixture.ledger.disconnect();
+    timeout(Duration::from_millis(5100), expired).await.expect("the slot expires before the ledger frees it");
+    drop(hold);
+    assert_eq!(fixture.reserve().await.expect_err("there is no quorum").reason, Denial::Undecided);
+}
+
+#[tokio::test(start_paused = true)]
+async fn neither_an_actor_restart_nor_a_drain_loses_anything() {
+    let mut fixture = Fixture::new("limit: 10000, period: month").await;
+    fixture.ledger.disconnect();
+    fixture.admit().await.settle(1, 0, None);
+    sleep(Duration::from_secs(2)).await;
+    fixture.ledger.restart_actor();
+    fixture.ledger.reconnect();
+    for _ in 0..99 {
+        fixture.admit().await.settle(1, 0, None);
+    }
+
+    fixture.manager.drain().await;
+    let row = fixture.booked();
+    assert_eq!((row.used, row.lost, row.reserved, row.remaining), (100, 0, 0, Some(9900)));
+    assert_eq!(fixture.reserve().await.expect_err("the node has drained").reason, Denial::Undecided);
+}
