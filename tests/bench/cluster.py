@@ -133,22 +133,23 @@ class Connection:
 
 @contextlib.contextmanager
 def cluster(binary, document, groups=NODES * (None,), last_node_settings=""):
-    """Three nodes that serve this gateway configuration, with the secret `dev.secret`. They end with the block."""
-    secret, numbers = secrets.token_hex(32).encode(), free_ports(3 * NODES)
+    """One node for each of `groups`, serving this gateway configuration with the secret `dev.secret`. They end with the block."""
+    count = len(groups)
+    secret, numbers = secrets.token_hex(32).encode(), free_ports(3 * count)
     ports = [numbers[first : first + 3] for first in range(0, len(numbers), 3)]
     with tempfile.TemporaryDirectory() as folder:
         folder, nodes = pathlib.Path(folder), []
         (folder / "dev.secret").write_bytes(secret)
         (folder / "gateway.yaml").write_text(document)
-        names = [f"node-{number}" for number in range(NODES)]
+        names = [f"node-{number}" for number in range(count)]
         run([binary, "pki", "--out", folder / "pki", *names])
         try:
-            settings = {NODES - 1: last_node_settings}
+            settings = {count - 1: last_node_settings}
             nodes.extend(Node(binary, folder, number, ports, group, settings.get(number, "")) for number, group in enumerate(groups))
             until("a node that listens", nodes[0].metrics)
             run([binary, "cluster", "init", "--apply", folder / "gateway.yaml", "--admin", f"127.0.0.1:{nodes[0].admin}"])
             for node in nodes:
-                until(f"{node.name} as a voter", lambda: node.is_ready() and sum(it["voter"] for it in node.status()["members"]) == NODES)
+                until(f"{node.name} as a voter", lambda: node.is_ready() and sum(it["voter"] for it in node.status()["members"]) == count)
             yield nodes, secret
         finally:
             for node in nodes:
