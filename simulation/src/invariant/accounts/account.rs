@@ -14,7 +14,7 @@ use super::period;
 use crate::machine::addresses::NODES_MAX;
 use crate::machine::clock::TrueNs;
 use crate::revision::bucket::Bucket;
-use crate::revision::costs::{Bounds, scaled};
+use crate::revision::costs::scaled;
 
 /// The requests of one key in one period, or in two consecutive ones. Requests around the start of a period may
 /// belong to either, so only the sum of both is exact.
@@ -85,7 +85,7 @@ impl<'b> Account<'b> {
 
     /// The most that was granted, and the highest limit.
     pub fn capacity_max(&self) -> u128 {
-        self.limit_max() + self.granted(NEVER).max
+        self.limit_max() + self.granted_max()
     }
 
     /// The most that it has spent on the requests sent by then, and lost in crashes.
@@ -146,27 +146,27 @@ impl<'b> Account<'b> {
         Some(scaled(self.key.quota.unit, Decimal::whole(trace.adjustment.grant?)).max)
     }
 
-    /// What was granted: at least by adjustments that were accepted before `accepted_by`, and at most by all.
-    /// A reset raises it to what was spent.
-    pub fn granted(&self, accepted_by: TrueNs) -> Bounds {
-        let mut grants = Bounds::default();
-        let mut resets = Bounds::default();
-        for trace in self.grants() {
-            let is_certain = trace.accepted < accepted_by && self.contains(&self.steps_of(trace));
-            if let Some(amount) = self.grant_amount(trace) {
-                grants.min += u128::from(is_certain) * amount;
-                grants.max += amount;
-                continue;
-            }
-            let most = self.spent_max(trace.accepted);
-            resets.max = if self.is_single() { resets.max.max(most) } else { resets.max + most };
-            if is_certain && self.is_single() && self.key.is_enforced() {
-                let until = self.key.history.disruptions.reported_until(trace.sent);
-                let reported = self.certain().filter(|entry| entry.is_reported && entry.finished < until);
-                resets.min = resets.min.max(reported.map(|entry| entry.booking.used.min).sum());
-            }
-        }
-        Bounds { min: grants.min.max(resets.min), max: grants.max + resets.max }
+    /// The most that was granted. A reset raises it to what was spent.
+    pub fn granted_max(&self) -> u128 {
+        let grants: u128 = self.grants().filter_map(|trace| self.grant_amount(trace)).sum();
+        let resets = self.grants().filter(|trace| trace.adjustment.grant.is_none());
+        let resets = resets.map(|trace| self.spent_max(trace.accepted));
+        grants + if self.is_single() { resets.max().unwrap_or(0) } else { resets.sum() }
+    }
+
+    /// The least that was granted by the adjustments that were accepted before this time.
+    pub fn granted_min(&self, accepted_by: TrueNs) -> u128 {
+        let certain = || {
+            self.grants().filter(|trace| trace.accepted < accepted_by && self.contains(&self.steps_of(trace)))
+        };
+        let grants = certain().filter_map(|trace| self.grant_amount(trace)).sum();
+        let used_before = |trace: &AdjustmentTrace| {
+            let until = self.key.history.disruptions.reported_until(trace.sent);
+            let reported = self.certain().filter(|entry| entry.is_reported && entry.finished < until);
+            reported.map(|entry| entry.booking.used.min).sum()
+        };
+        let resets = certain().filter(|trace| trace.adjustment.grant.is_none());
+        resets.filter(|_| self.is_single() && self.key.is_enforced()).map(used_before).fold(grants, u128::max)
     }
 }
 

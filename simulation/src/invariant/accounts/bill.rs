@@ -137,12 +137,8 @@ pub(super) fn check_loss(books: &Books<'_>, coverage: &mut Coverage) -> Result<(
 
 pub(super) fn check_grants(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
     for (account, reading) in readings(books) {
-        reading.compare(
-            &account,
-            "been granted",
-            reading.granted,
-            account.granted(reading.complete_until),
-        )?;
+        let granted = Bounds { min: account.granted_min(reading.complete_until), max: account.granted_max() };
+        reading.compare(&account, "been granted", reading.granted, granted)?;
         coverage.count("accounts with a grant or a reset", account.is_single() && reading.granted > 0);
     }
     Ok(())

@@ -5,6 +5,8 @@
 //!   leases can hold the rest.
 //! * `shadow`: a quota in shadow mode rejects nothing, and books what exceeds its limit as overage.
 
+use std::collections::BTreeMap;
+
 use config::quota::{Mode, Quota, QuotaKind};
 
 use super::account::Account;
@@ -13,8 +15,14 @@ use super::calendar::VIEW_LAG_NS;
 use super::disruptions::NEVER;
 use super::history::Trace;
 use super::{CONCURRENCY_EXCEEDED, Coverage, EXHAUSTED, Finding, RESERVED};
+use crate::machine::clock::TrueNs;
+use crate::revision::bucket::Bucket;
+
+/// For each key and period, a time and [`Account::spent_max`] at that time.
+type Spent = BTreeMap<(Bucket, usize), (TrueNs, u128)>;
 
 pub(super) fn check_full_use(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+    let mut spent = Spent::new();
     for (trace, charges) in books.history.traces.iter().zip(&books.charges) {
         let Some((_, why @ (EXHAUSTED | RESERVED))) = trace.rejection() else { continue };
         let mut budgets =
@@ -22,7 +30,7 @@ pub(super) fn check_full_use(books: &Books<'_>, coverage: &mut Coverage) -> Resu
         let has_reason = budgets.any(|(bucket, _)| {
             let Some(key) = books.keys.get(bucket) else { return true };
             let Some(entry) = key.entry(trace) else { return true };
-            key.accounts_of(entry).any(|account| may_reject(&account, entry, why))
+            key.accounts_of(entry).any(|account| may_reject(&account, entry, why, &mut spent))
         });
         if !has_reason {
             let keys: Vec<String> = charges.iter().map(|(bucket, _)| bucket.to_string()).collect();
@@ -33,15 +41,20 @@ pub(super) fn check_full_use(books: &Books<'_>, coverage: &mut Coverage) -> Resu
     Ok(())
 }
 
-fn may_reject(account: &Account<'_>, entry: &Entry<'_>, why: &str) -> bool {
+fn may_reject(account: &Account<'_>, entry: &Entry<'_>, why: &str, spent: &mut Spent) -> bool {
     let history = account.key.history;
     let Trace { sent, ended, .. } = *entry.trace;
     let recently = sent.saturating_sub(history.disruptions.report_ns);
     let is_healthy = history.disruptions.is_healthy(recently, ended);
     // The node's replica has all that was committed before this time.
     let known_until = if is_healthy { recently } else { sent.saturating_sub(VIEW_LAG_NS) };
-    let capacity = account.key.limit(known_until, ended).min + account.granted(known_until).min;
-    let mut needed = account.spent_max(ended) + entry.booking.reserved;
+    let capacity = account.key.limit(known_until, ended).min + account.granted_min(known_until);
+    // Most rejections follow another one, whose figure is enough to justify them.
+    let known = spent.entry((account.key.bucket.clone(), *account.periods.start())).or_default();
+    if known.0 > ended || known.1 + entry.booking.reserved <= capacity {
+        *known = (ended, account.spent_max(ended));
+    }
+    let mut needed = known.1 + entry.booking.reserved;
     if why == RESERVED {
         if !is_healthy || !history.is_responsive(account.key.quota.wait) {
             return true;
