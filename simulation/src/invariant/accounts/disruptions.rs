@@ -11,8 +11,6 @@ use crate::plan::Plan;
 
 /// The slots of a dead node are back within this time.
 const SLOTS_RETURN_NS: TrueNs = 7_000 * MS_NS;
-/// A new account actor has replaced one that panicked within this time.
-const ACTOR_RESTART_NS: TrueNs = 1_000 * MS_NS;
 /// The end of an interval that is still open.
 pub const NEVER: TrueNs = TrueNs::MAX / 2;
 
@@ -28,7 +26,7 @@ impl Interval {
     }
 }
 
-/// A process or an account actor that ended without a last report.
+/// A process that ended without a last report.
 #[derive(Clone, Copy, Debug)]
 pub struct Crash {
     pub node: HostNumber,
@@ -92,7 +90,10 @@ impl Disruptions {
             Event::ProcessEnded { host, ref why, .. } if host <= NODES_MAX => {
                 self.process_ended(host, at, why == Event::GRACEFUL_EXIT);
             }
-            Event::AccountActorPanicked { host } => self.crashed(host, at, at + ACTOR_RESTART_NS),
+            // The holder outlives its actor, so nothing may be lost.
+            Event::AccountActorPanicked { .. } => {
+                self.disrupt(at, at + SETTLE_NS);
+            }
             _ => {}
         }
     }
@@ -117,14 +118,10 @@ impl Disruptions {
         if is_graceful && self.is_healthy(at.saturating_sub(self.report_ns), at) {
             self.disrupt(at, at + SETTLE_NS);
         } else {
-            self.crashed(node, at, at);
+            let unreported = Interval { from: self.reported_until(at), until: at };
+            self.crashes.push(Crash { node, unreported });
+            self.disrupt(at, at + SLOTS_RETURN_NS);
         }
-    }
-
-    fn crashed(&mut self, node: HostNumber, at: TrueNs, until: TrueNs) {
-        let unreported = Interval { from: self.reported_until(at), until };
-        self.crashes.push(Crash { node, unreported });
-        self.disrupt(at, at + SLOTS_RETURN_NS);
     }
 
     fn disrupt(&mut self, from: TrueNs, until: TrueNs) -> usize {
