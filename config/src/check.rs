@@ -2,9 +2,13 @@
 //! configurations received from other nodes.
 
 mod actions;
+mod charges;
 mod costs;
 mod fall_through;
+mod meters;
 mod names;
+mod quotas;
+mod reservations;
 mod routes;
 
 use std::net::IpAddr;
@@ -13,20 +17,20 @@ use crate::configuration::PartialConfiguration;
 use crate::diagnostic::Severity;
 use crate::findings::{Findings, ValuePath};
 use crate::identity::{Algorithm, Issuer, KeyMaterial};
-use crate::ids::QuotaName;
-use crate::quota::KeyPart;
 use crate::section::Partial;
 use crate::web_url::WebUrl;
-use crate::yaml::quote;
 use names::{Names, texts};
 
 /// Validates a configuration as a whole. Values that failed to parse are skipped.
 pub(crate) fn check(configuration: &PartialConfiguration, findings: &mut Findings<'_>) {
     let names = Names::of(configuration);
     check_issuers(configuration, findings);
+    quotas::check(configuration, findings);
     check_plans_and_tenants(configuration, &names, findings);
     costs::check(configuration, findings);
     routes::check(configuration, &names, findings);
+    meters::check(configuration, &names, findings);
+    reservations::check(configuration, &names, findings);
     fall_through::check(configuration, findings);
 }
 
@@ -92,8 +96,12 @@ fn check_plans_and_tenants(
     for plan in &configuration.plans {
         let Some(name) = &plan.name else { continue };
         let plan_path = plans.key(name.as_str());
-        let limits = plan.limits.iter().flatten();
-        limits.for_each(|(quota, _)| check_tenant_quota(names, quota, &plan_path.key("limits"), findings));
+        for (quota, limit) in plan.limits.iter().flatten() {
+            quotas::check_override(names, quota, *limit, &plan_path.key("limits"), findings);
+        }
+        if let Some(Some(models)) = &plan.models {
+            meters::check_model_names(names, models, &plan_path.key("models"), findings);
+        }
     }
     let tenants = ValuePath::section("tenants");
     for tenant in &configuration.tenants {
@@ -104,26 +112,8 @@ fn check_plans_and_tenants(
         {
             findings.unknown(&path.key("plan"), plan.as_str(), "a plan", texts(&names.plans));
         }
-        let limits = tenant.limits.iter().flatten();
-        limits.for_each(|(quota, _)| check_tenant_quota(names, quota, &path.key("limits"), findings));
-    }
-}
-
-fn check_tenant_quota(
-    names: &Names<'_>,
-    name: &QuotaName,
-    limits: &ValuePath<'_>,
-    findings: &mut Findings<'_>,
-) {
-    let path = limits.key(name.as_str());
-    match names.quotas.get(name.as_str()) {
-        None => {
-            let known = names.quotas.keys().copied();
-            findings.unknown_key(&path, name.as_str(), "a quota", known);
+        for (quota, limit) in tenant.limits.iter().flatten() {
+            quotas::check_override(names, quota, *limit, &path.key("limits"), findings);
         }
-        Some(quota) if quota.key.as_ref().is_some_and(|key| !key.contains(&KeyPart::Tenant)) => {
-            findings.key_error(&path, quote(name.as_str()), "a quota whose key includes `tenant`");
-        }
-        Some(_) => {}
     }
 }

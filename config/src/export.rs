@@ -1,7 +1,7 @@
 //! Writes a gateway configuration as YAML that [`crate::gateway::parse`] reads back.
 //!
 //! The writer walks the canonical JSON along the declarations of the keys, so a new key of an existing kind needs no code here.
-//! Published keys and secret fingerprints are left out, because nodes fill them in.
+//! Published keys, secret fingerprints and the rules of time zones are left out, because nodes fill them in.
 
 use std::time::Duration;
 
@@ -10,7 +10,9 @@ use serde_json::{Map, Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+use crate::amount::Unit;
 use crate::configuration::{self, GatewayConfiguration};
+use crate::cost::Cost;
 use crate::printable;
 use crate::quota::LimitValue;
 use crate::shape::{Key, Presence, Shape};
@@ -19,7 +21,7 @@ use crate::upstream::Endpoint;
 
 /// The configuration as a YAML file, without the values that equal their defaults.
 pub fn to_yaml(configuration: &GatewayConfiguration) -> String {
-    let canonical = json!(configuration);
+    let canonical = json!(without_default_costs(configuration));
     let mut yaml = String::new();
     for key in configuration::keys() {
         let value = &canonical[key.name];
@@ -50,9 +52,22 @@ pub fn to_yaml(configuration: &GatewayConfiguration) -> String {
     yaml
 }
 
+/// Omits the costs that parsing fills in.
+fn without_default_costs(configuration: &GatewayConfiguration) -> GatewayConfiguration {
+    let mut copy = configuration.clone();
+    for charge in copy.routes.iter_mut().flat_map(|route| &mut route.charges) {
+        let unit = configuration.quota(charge.quota.as_str()).map(|quota| quota.unit);
+        if charge.cost == Cost::ONE && unit == Some(Unit::Requests) {
+            charge.cost = Cost::default();
+        }
+    }
+    copy
+}
+
 fn is_omitted(value: &Value, key: &Key) -> bool {
     let is_empty = match value {
-        Value::Array(items) => items.is_empty(),
+        // For these two, an empty list differs from the default.
+        Value::Array(items) => items.is_empty() && !matches!(key.name, "refund_on" | "models"),
         Value::Object(map) => map.is_empty() && matches!(key.shape, Shape::Map { .. }),
         _ => false,
     };
@@ -87,6 +102,10 @@ fn file_fields(canonical: &Map<String, Value>) -> Map<String, Value> {
             "charges" => ("quotas", value.clone()),
             "access" => ("access", value.get("Token").cloned().unwrap_or_else(|| json!("public"))),
             "key" if *value == json!([]) => ("key", json!("all")),
+            "limit" if value.is_string() && !canonical.contains_key("period") => {
+                ("concurrent", value.clone())
+            }
+            "time_zone" if has("rule") => ("time_zone", value["name"].clone()),
             "material" if has("Secret") => ("secret", value["Secret"]["source"].clone()),
             "material" if has("PublicPem") => ("public_key", json!({"pem": value["PublicPem"]})),
             "material" => ("public_key", json!({"file": value["PublicFile"]})),
@@ -135,6 +154,7 @@ fn flow(value: &Value, shape: &Shape) -> String {
             form.map_or_else(|| value.to_string(), |form| flow(value, form))
         }
         (_, Shape::Duration(..)) => show_duration(Duration::deserialize(value).unwrap_or_default()),
+        (Value::String(number), Shape::Decimal) => number.clone(),
         (Value::Object(_), Shape::Section(_)) => format!("{{{}}}", entries(value, shape).join(", ")),
         (Value::Object(map), Shape::Map { value: shape, .. }) => {
             let entry =

@@ -78,6 +78,17 @@ impl GatewayConfiguration {
         if patterns.is_empty() { Ok(()) } else { Err(InvalidPatterns { patterns }) }
     }
 
+    /// Replaces the rule of each time zone with the one that `other` has for the same quota and zone. The rules differ if programs
+    /// with different time zone databases parsed the same YAML.
+    pub fn copy_time_zone_rules(&mut self, other: &Self) {
+        for quota in &mut self.quotas {
+            let known = other.quota(quota.name.as_str()).map(|known| &known.time_zone);
+            if let Some(zone) = known.filter(|zone| zone.name() == quota.time_zone.name()) {
+                quota.time_zone = zone.clone();
+            }
+        }
+    }
+
     /// The configuration as one line of JSON. Equal configurations give equal bytes.
     pub fn to_canonical_json(&self) -> String {
         // Map keys are strings and numbers are integers, so serialization cannot fail.

@@ -10,7 +10,7 @@ use crate::findings::{Findings, ValuePath};
 use crate::kind::{Kind, Number, text};
 use crate::reader::{ConfigValue, Diagnostics, Expected};
 use crate::shape::{Key, Presence, Shape};
-use crate::units::{AtMost, PER_NS_MAX, Rate, TOKENS_MAX, show_duration};
+use crate::units::{AtMost, PER_NS_MAX, Rate, TOKENS_MAX, amount_per_month, show_duration};
 use crate::yaml::Value;
 
 /// A token bucket that refills `tokens` every `per_ns`, up to `burst`. Integer arithmetic gives every node
@@ -196,11 +196,15 @@ fn read_map(
     }
 }
 
-/// Parses a rate. Suggests `at_most` for input such as `10 in any 1h`.
+/// Parses a rate. Suggests `at_most` for input such as `10 in any 1h`, and a calendar quota for `1000/month`.
 fn parse_rate(text: &str) -> Result<Rate, Expected> {
-    Rate::parse(text).map_err(|bad| match AtMost::parse(text) {
-        Ok(bound) => Expected::from(bad).with_help(format!("write it as {{at_most: {bound}}}")),
-        Err(_) => bad.into(),
+    Rate::parse(text).map_err(|bad| match (AtMost::parse(text), amount_per_month(text)) {
+        (Ok(bound), _) => Expected::from(bad).with_help(format!("write it as {{at_most: {bound}}}")),
+        (_, Some(amount)) => Expected::from(bad).with_help(format!(
+            "declare a calendar quota, as in {{key: tenant, limit: {amount}, period: month}}; its plans and tenants \
+             then give only the amount"
+        )),
+        _ => bad.into(),
     })
 }
 

@@ -41,11 +41,20 @@ impl Meter {
 }
 
 fn check_meter(_: &mut Partial<Meter>, fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
-    let (keys, needed) = match fields.get("api") {
+    let api = fields.get("api");
+    if api.is_some() == fields.get("pointer").is_some() {
+        let found = if api.is_some() { "both `api` and `pointer`" } else { "neither `api` nor `pointer`" };
+        fields.of.report_key(diagnostics, found, "exactly one of them");
+        return;
+    }
+    if api.is_none() {
+        fields.get_required(diagnostics, "reserve");
+    }
+    let (keys, needed) = match api {
         Some(_) => (["reserve"].as_slice(), "pointer"),
         None => (["models", "input_bytes_per_token", "body_bytes_max"].as_slice(), "api"),
     };
-    for value in keys.iter().filter_map(|key| fields.get(key)).filter(|_| fields.get(needed).is_none()) {
+    for value in keys.iter().filter_map(|key| fields.get(key)) {
         value.report_key(
             diagnostics,
             format!("`{}` without `{needed}`", value.key()),
@@ -97,7 +106,7 @@ impl Api {
 
 section! {
     /// A language model that metered routes serve.
-    stored pub struct Model {
+    stored pub struct Model checked by check_model {
         /// The model's name, as requests spell it.
         name: ModelName = OwnName(ModelName::parse),
         /// The model's context window. No request reserves more input tokens.
@@ -106,6 +115,14 @@ section! {
         max_output_tokens: u64 = Number(0..=Self::TOKENS_MAX).or("0"),
         /// Prices per million tokens, in the currency of the route's quotas.
         per_million: Option<Prices> = section().optional("none; quotas of money cannot be charged"),
+    }
+}
+
+/// Drops a required value if another one is invalid, so that the checks across sections do not report that one as missing.
+fn check_model(model: &mut Partial<Model>, fields: &Fields<'_>, _: &mut Diagnostics) {
+    let lacks_prices = fields.get("per_million").is_some() && model.per_million.is_none();
+    if lacks_prices || (fields.get("max_output_tokens").is_some() && model.max_output_tokens.is_none()) {
+        model.max_input_tokens = None;
     }
 }
 
@@ -129,8 +146,8 @@ section! {
 }
 
 impl Prices {
-    /// The highest price. In billionths, it fits a `u64`.
-    pub const MAX: Decimal = Decimal::whole(1_000_000_000);
+    /// The highest price. At this price, [`Model::TOKENS_MAX`] tokens cost [`crate::amount::Unit::SCALED_MAX`].
+    pub const MAX: Decimal = Decimal::whole(10_000_000);
 
     /// The highest of the three input prices.
     pub fn input_max(&self) -> Decimal {

@@ -145,7 +145,15 @@ impl BillingAnchor {
     /// A description of the format, unless `text` is a date such as `2026-01-31`.
     pub fn parse(text: &str) -> Result<Self, Expected> {
         let date = text.parse::<Date>().ok().filter(|date| date.year() >= 1970 && date.to_string() == text);
-        date.map(Self).ok_or_else(|| "a date such as 2026-01-31, without a time".into())
+        date.map(Self).ok_or_else(|| {
+            let help = if text.contains(':') {
+                Some("omit the time; a period starts at midnight in the quota's time zone")
+            } else {
+                text.contains(['/', '.'])
+                    .then_some("write the year first, because the order of day and month is ambiguous")
+            };
+            Expected { expected: "a date such as 2026-01-31".to_owned(), help: help.map(str::to_owned) }
+        })
     }
 
     /// The day of the month, 1 to 31. In a shorter month, the period starts on the last day.

@@ -17,7 +17,7 @@ use crate::identity::parse_claim_name;
 use crate::ids::{ModelName, PlanName, QuotaName, TenantId};
 use crate::kind::{DurationIn, Kind, Number, Words, map, name, short_or, text, texts};
 use crate::period::{BillingAnchor, Period, PeriodKind, TimeZone};
-use crate::reader::{ConfigValue, Diagnostics, nearest};
+use crate::reader::{ConfigValue, Diagnostics, Fields, nearest};
 use crate::section::{OwnName, Partial, Section, one_key};
 use crate::shape::Shape;
 use crate::units::Percentage;
@@ -130,11 +130,12 @@ impl QuotaKind {
 
 section! {
     /// A rate limit, calendar quota or concurrency limit, enforced across the cluster.
-    stored pub struct Quota {
+    stored pub struct Quota checked by check_quota {
         /// The quota's name in error responses, headers and metrics.
         name: QuotaName = OwnName(QuotaName::parse),
-        /// What to count by. Each tenant, client, route, address, claim or header value has its own bucket;
-        /// with a list, each combination does. `all` uses a single bucket.
+        /// What to count by. Each tenant, client, route, address, claim or header value is counted separately;
+        /// with a list, each combination is. `all` counts everything together. With a `period`, addresses and headers
+        /// are not allowed.
         key: Vec<KeyPart> = QuotaKey.required(),
         /// The default limit, used unless the tenant or its plan overrides it: a rate, or with `period` an
         /// amount or `unlimited`.
@@ -155,16 +156,46 @@ section! {
         keep_periods: u32 = Number(1..=400).or("1").since(4),
         /// Percentages of the limit at which a webhook is sent, once per key and period. Requires a `period`.
         notify_at: Vec<Percentage> = texts(text(Percentage::parse), 8).or_empty("none").since(4),
-        /// How long a request may wait for tokens that another node holds.
+        /// How long a request may wait for tokens, amounts or slots that another node or request holds.
         wait: Option<Duration> = DurationIn(Duration::ZERO..=Duration::from_secs(10))
             .optional("six times the leader's response time, 250ms to 2.5s")
             .always_stored(),
         /// What a node does when it has no tokens left and cannot reach a leader. `deny` keeps the limit
-        /// exact; `local-share` admits a share of the limit on each node.
+        /// exact; `local-share` admits a share of the limit on each node, and is not allowed with a `period`.
         on_quorum_loss: OnQuorumLoss =
             Words(&[("deny", OnQuorumLoss::Deny), ("local-share", OnQuorumLoss::LocalShare)])
                 .or("deny")
                 .always_stored(),
+    }
+}
+
+/// Validates the keys that select the kind of quota. If the kind or the unit is unknown, it drops the limit, so that the checks
+/// across sections report no follow-up errors.
+fn check_quota(quota: &mut Partial<Quota>, fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
+    let is_amount = matches!(quota.limit, Some(LimitValue::Amount(_)));
+    if let Some(burst) = fields.get("burst").filter(|_| is_amount) {
+        burst.report_key(diagnostics, "`burst` without a rate", "a `limit` such as 100/s");
+    }
+    let period = fields.get("period");
+    let mut is_valid = (period.is_none() || quota.period.is_some())
+        && (fields.get("unit").is_none() || quota.unit.is_some());
+    match (fields.get("limit"), period) {
+        (Some(limit), None) if is_amount => {
+            limit.report(diagnostics, "a rate such as 100/s, or an amount together with a `period`").help =
+                Some(
+                    "add `period: month` for a calendar quota, or write `concurrent` for a concurrency limit"
+                        .into(),
+                );
+            is_valid = false;
+        }
+        (None, Some(period)) if is_amount => {
+            period.report_key(diagnostics, "`period` together with `concurrent`", "only one of them");
+            is_valid = false;
+        }
+        _ => {}
+    }
+    if !is_valid {
+        quota.limit = None;
     }
 }
 

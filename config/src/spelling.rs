@@ -12,6 +12,10 @@ use crate::units::{AT_MOST_RULE, PART_RULE, RATE_RULE};
 use crate::upstream::ENDPOINT_RULE;
 use crate::yaml::{self, Node, Value, overlay};
 
+/// Keys that leave no trace in the canonical JSON if they have their default, such as `mode: enforce`.
+const KEYS_OF_PROTOCOL_4: [&str; 8] =
+    ["keep_periods", "mode", "models", "notify_at", "on_crash", "on_disconnect", "time_zone", "unit"];
+
 /// Whether the gateway configuration `source` uses only spellings of protocol 3. Keys may have either of their names.
 pub(crate) fn is_of_protocol_3(source: &str) -> bool {
     let has_new_syntax = ["<<:", "<< :", overlay::MARKER].into_iter().any(|syntax| source.contains(syntax));
@@ -29,7 +33,7 @@ fn fits_section(node: &Node, keys: &[Key]) -> bool {
             ("plan", Value::Text(plan)) => plan.bytes().any(|b| b.is_ascii_uppercase()),
             _ => false,
         };
-        !is_new && key.is_some_and(|key| fits(value, &key.shape))
+        !is_new && key.is_some_and(|key| !KEYS_OF_PROTOCOL_4.contains(&key.name) && fits(value, &key.shape))
     })
 }
 

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+pub(crate) use self::quantity::amount_per_month;
 use self::quantity::{count, nanoseconds, number};
 
 /// A string that is not a valid quantity.
@@ -350,7 +351,7 @@ mod tests {
             (parse_duration("1,500s").unwrap_err(), "decimals or thousands"),
             (parse_duration("30").unwrap_err(), "add a unit"),
             (parse_size("10m").unwrap_err(), "1024"),
-            (Rate::parse("50/month").unwrap_err(), "write 30d"),
+            (Rate::parse("50/month").unwrap_err(), "period: month"),
             (Rate::parse("1.000/d").unwrap_err(), "without separators"),
             (AtMost::parse("50 in any 1 month").unwrap_err(), "write 30d"),
         ] {

@@ -168,7 +168,7 @@ const NODE_REST: [(&str, &str); 4] = [
 ];
 const ROUTE_REST: [(&str, &str); 4] =
     [("name", "rest"), ("match", "{path: /rest}"), ("access", "public"), ("upstream", "shop")];
-const ACTIONS: [&str; 5] = ["upstream", "redirect", "respond", "split", "partition"];
+const ACTIONS: [&str; 6] = ["upstream", "redirect", "respond", "split", "partition", "usage"];
 
 /// `text`, plus the entries of `rest` whose keys it lacks.
 fn completed(text: &str, has: impl Fn(&str) -> bool, rest: &[(&str, &str)]) -> String {

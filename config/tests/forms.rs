@@ -56,6 +56,10 @@ fn other_spellings_mean_the_same_and_are_not_stored_for_older_nodes() {
         ("priority: 5", "priority: \"5\""),
         ("strip_prefix: true", "strip_prefix: on"),
         ("[fair]", "fair"),
+        ("[fair]", "[{quota: fair, cost: 1.0}]"),
+        ("key: address", "key: address, mode: enforce"),
+        ("key: address", "key: address, unit: requests"),
+        ("upstreams:", "models: {}\nupstreams:"),
         ("upstreams:", "$schema: gateway.schema.json\nupstreams:"),
         ("priority: 5", "<<: {priority: 5}"),
     ] {

@@ -43,6 +43,11 @@ pub(super) fn check(
         }
         Some(action @ (Action::Redirect(_) | Action::Respond(_) | Action::Usage(_))) => {
             check_upstream_only_keys(route, action, path, findings);
+            if is_public && matches!(action, Action::Usage(_)) {
+                findings
+                    .key_error(&path.key("usage"), "`usage` on a public route", "an authenticated route")
+                    .help = Some("a public route has no tenant or client".into());
+            }
             if let Action::Redirect(redirect) = action {
                 check_new_path(route, redirect.path.as_ref(), &path.key("redirect"), findings);
             }
@@ -131,6 +136,7 @@ fn check_upstream_only_keys(
         (path.key("rewrite"), "rewrite", matches!(route.rewrite, Some(Some(_)))),
         (path.key("upgrades"), "upgrades", route.upgrades.iter().flatten().next().is_some()),
         (path.key("mirror"), "mirror", matches!(route.mirror, Some(Some(_)))),
+        (path.key("meter"), "meter", matches!(route.meter, Some(Some(_)))),
         (path.key("flags"), "flags", route.flags.iter().flatten().next().is_some()),
         (headers.key("request"), "request", route.headers.as_ref().is_some_and(|it| !it.request.is_empty())),
     ];

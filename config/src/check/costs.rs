@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::amount::Decimal;
 use crate::configuration::PartialConfiguration;
 use crate::diagnostic::Severity;
 use crate::findings::{Findings, ValuePath};
@@ -70,7 +71,11 @@ pub(super) fn check(configuration: &PartialConfiguration, findings: &mut Finding
         let charges_path = route_path.key("quotas");
         for (index, charge) in route.charges.iter().flatten().enumerate() {
             let quota = charge.quota.as_str();
-            let Some(cost) = charge.cost.reservation().and_then(|cost| cost.to_whole()) else { continue };
+            let reserved = charge.cost.reservation().or_else(|| route.meter.as_ref()?.as_ref()?.reserve);
+            let Some(cost) = reserved.and_then(Decimal::to_whole).filter(|cost| *cost <= Limit::COST_MAX)
+            else {
+                continue;
+            };
             let highest = highest_costs.entry(quota).or_insert(cost);
             *highest = cost.max(*highest);
             if let Some(smallest) = smallest.get(quota).filter(|it| cost > it.limit.burst) {

@@ -14,12 +14,13 @@ pub(super) struct Names<'a> {
     pub logins: BTreeMap<&'a str, &'a Login>,
     pub quotas: BTreeMap<&'a str, &'a Partial<Quota>>,
     pub plans: BTreeSet<&'a str>,
+    pub models: BTreeSet<&'a str>,
     pub flags: BTreeSet<&'a str>,
 }
 
 impl<'a> Names<'a> {
     pub fn of(configuration: &'a PartialConfiguration) -> Self {
-        let PartialConfiguration { upstreams, issuers, quotas, plans, flags, .. } = configuration;
+        let PartialConfiguration { upstreams, issuers, quotas, plans, models, flags, .. } = configuration;
         Self {
             upstreams: upstreams.iter().filter_map(|it| Some(it.name.as_ref()?.as_str())).collect(),
             issuers: issuers.iter().filter_map(|it| Some(it.name.as_ref()?.as_str())).collect(),
@@ -29,6 +30,7 @@ impl<'a> Names<'a> {
                 .collect(),
             quotas: quotas.iter().filter_map(|it| Some((it.name.as_ref()?.as_str(), it))).collect(),
             plans: plans.iter().filter_map(|it| Some(it.name.as_ref()?.as_str())).collect(),
+            models: models.iter().filter_map(|it| Some(it.name.as_ref()?.as_str())).collect(),
             flags: flags.iter().filter_map(|it| Some(it.name.as_ref()?.as_str())).collect(),
         }
     }

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::actions;
 use super::names::{Names, texts};
+use super::{actions, charges};
 use crate::access::TokenAccess;
 use crate::action::Action;
 use crate::configuration::PartialConfiguration;
@@ -37,6 +37,7 @@ pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, fin
         actions::check(names, route, &path, findings);
         check_access(names, route, &path, findings);
         check_charges(names, route, &path, findings);
+        charges::check(names, route, &path, findings);
         check_protocols(route, &path, findings);
         check_cors(route, &path, findings);
         check_matched_identity_headers(route, &path, findings);

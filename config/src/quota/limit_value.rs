@@ -102,9 +102,9 @@ fn read(
     burst: Option<&ConfigValue<'_>>,
     diagnostics: &mut Diagnostics,
 ) -> Option<LimitValue> {
-    let is_rate = |text: &str| text.contains(['/', ' ']) || text.to_ascii_lowercase().contains("rp");
+    let is_rate = |text: &str| ["/", " per ", " in ", "rp"].into_iter().any(|part| text.contains(part));
     match value.text() {
-        Some(text) if !is_rate(text.trim()) => {
+        Some(text) if !is_rate(&text.to_ascii_lowercase()) => {
             let expected = "a rate such as 100/s, an amount such as 10000, or `unlimited`";
             read_amount(value, expected, diagnostics)
         }
@@ -115,9 +115,13 @@ fn read(
 /// `expected` is reported for a value that is not a number.
 fn read_amount(value: &ConfigValue<'_>, expected: &str, diagnostics: &mut Diagnostics) -> Option<LimitValue> {
     let parse = |text: &str| {
+        if may_have_thousands_separator(text) {
+            return Err(Expected::from("an unambiguous number")
+                .with_help("the dot could separate decimals or thousands; write 1.5 or 1500"));
+        }
         Amount::parse(text).map_err(|bad| match bad {
-            BadAmount::NotANumber if text.contains(',') => {
-                Expected::from(expected).with_help("write it without commas, as in 1500 or 1.5")
+            BadAmount::NotANumber if text.contains([',', ' ', '\'', '$', '€', '\u{a0}', '\u{202f}']) => {
+                Expected::from(expected).with_help("write it without separators and units, as in 1500 or 1.5")
             }
             BadAmount::NotANumber => {
                 Expected { expected: expected.to_owned(), help: nearest(text, ["unlimited"]) }
@@ -127,6 +131,12 @@ fn read_amount(value: &ConfigValue<'_>, expected: &str, diagnostics: &mut Diagno
         })
     };
     value.parse(diagnostics, parse).map(LimitValue::Amount)
+}
+
+/// `10.000` or `1.500`, as spreadsheets write thousands in many locales.
+fn may_have_thousands_separator(text: &str) -> bool {
+    let Some((whole, places)) = text.trim().split_once('.') else { return false };
+    matches!(whole.parse(), Ok(1..=999_u16)) && matches!(places.as_bytes(), [b'0'..=b'9', b'0'..=b'9', b'0'])
 }
 
 /// A quota's own limit: the key `limit` with an optional sibling `burst`, or the key `concurrent`.

@@ -105,7 +105,7 @@ pub(super) fn duration_help(text: &str) -> Option<&'static str> {
     let (amount, unit, rest) = split(text.trim());
     match unit.to_ascii_lowercase().as_str() {
         _ if unit == "M" => Some("`M` could be minutes or months; write `min`, or days as in 30d"),
-        "mo" | "mon" | "month" | "months" => {
+        unit if MONTH.contains(&unit) => {
             Some("months are not supported, because their length varies; write 30d")
         }
         "y" | "yr" | "year" | "years" => {
@@ -139,12 +139,22 @@ pub(super) fn rate_help(text: &str) -> Option<&'static str> {
         return Some("write a whole number without separators, as in 1000/s; for 0.5/s, write 1/2s");
     }
     match split(period).1.to_ascii_lowercase().as_str() {
-        "mo" | "mon" | "month" | "months" => {
-            Some("months are not supported, because their length varies; write 30d, as in 1000/30d")
+        unit if MONTH.contains(&unit) => {
+            Some("months vary in length; use a quota with `period: month`, or write 30d")
         }
         "y" | "yr" | "year" | "years" => Some("the longest period is 31d"),
         _ => duration_help(period),
     }
 }
 
+/// The amount of `1000/month` or `9.50 per month`.
+pub(crate) fn amount_per_month(text: &str) -> Option<&str> {
+    let (count, period) = split_rate(text)?;
+    let (months, unit, _) = split(period);
+    let amount = split(count.trim()).0;
+    let is_month = matches!(months, "" | "1") && MONTH.contains(&unit.to_ascii_lowercase().as_str());
+    (is_month && !amount.is_empty() && !count.contains([',', '_'])).then_some(amount)
+}
+
+const MONTH: [&str; 4] = ["mo", "mon", "month", "months"];
 const COMMA: &str = "a comma could separate decimals or thousands; write 1.5 or 1500";

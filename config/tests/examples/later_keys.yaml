@@ -33,7 +33,7 @@ upstreams:
     deadline_header: grpc-timeout
     health_check: {grpc: shop.v1.Catalogue, host: catalogue.example, port: 8444}
     tls: {ca: internal-ca.pem, server_name: catalogue.example, certificate: gateway.pem, key: gateway.key}
-  chat: {endpoints: "http://10.0.0.5"}
+  chat: {endpoints: "http://10.0.0.5", credential: {env: KEY, header: x-key, scheme: Token}}
 issuers:
   main:
     issuer: https://id.example
@@ -66,6 +66,16 @@ issuers:
     keys:
       - {kid: a, algorithm: RS256, public_key: {file: partner.pem}}
       - {kid: b, algorithm: EdDSA, public_key: {pem: "-----BEGIN PUBLIC KEY-----\n...\n-----END PUBLIC KEY-----"}}
+quotas:
+  monthly: {key: tenant, limit: 10000, period: month, time_zone: Europe/Berlin, keep_periods: 3, notify_at: [80%]}
+  spend: {key: tenant, unit: USD, limit: 19.99, period: never, mode: shadow, on_crash: forgive}
+  parallel: {key: tenant, concurrent: 20}
+plans:
+  gold: {limits: {monthly: unlimited}, models: [small]}
+tenants:
+  acme: {plan: gold, billing_anchor: 2026-01-31}
+models:
+  small: {max_input_tokens: 128000, max_output_tokens: 4096, per_million: {input: 0.15, cache_read: 0.075, cache_write: 0.2, output: 0.6}}
 teams:
   pay:
     upstreams: [shop]
@@ -94,6 +104,16 @@ routes:
     cors: {origins: "https://*.shop.example", credentials: true, headers: [content-type], expose: [x-total-count], max_age: 1h}
   - {name: pay, match: {path: /pay}, upstream: shop, access: {issuers: main}, idempotency_keys: {keep_for: 48h}}
   - {name: chat, match: {path: /chat}, upstream: chat, access: public, upgrades: [websocket]}
+  - {name: usage, match: {path: /usage}, usage: true, access: {issuers: main}}
+  - {name: rank, match: {path: /rank}, upstream: chat, access: {issuers: main}, meter: {pointer: /cost, reserve: 0.5}, quotas: [spend]}
+  - name: llm
+    match: {path: /llm}
+    upstream: chat
+    access: {issuers: main}
+    meter: {api: openai-chat, models: [small], input_bytes_per_token: 2, body_bytes_max: 1MiB}
+    quotas: [spend, parallel, {quota: monthly, cost: {reserve: 5, settle: {header: x-cost}}}]
+    refund_on: [429, 5xx]
+    on_disconnect: cancel
   - name: guarded
     match: {path: /guarded}
     upstream: catalogue

@@ -110,6 +110,7 @@ pub fn verify(text: &str, document: &GatewayConfiguration) -> Option<KeyFiles> {
     let mut parsed = config::gateway::parse(text).ok()?.value;
     let files = key_files(&parsed);
     copy_resolved_keys(&mut parsed.issuers, &document.issuers, &files);
+    parsed.copy_time_zone_rules(document);
     (parsed == *document).then_some(files)
 }
 

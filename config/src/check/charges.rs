@@ -1,0 +1,96 @@
+//! Validates each cost of a route against the kind and the unit of its quota.
+
+use super::names::Names;
+use super::quotas::kind_of;
+use crate::amount::{Decimal, Unit};
+use crate::cost::Cost;
+use crate::diagnostic::Expected;
+use crate::findings::{Findings, ValuePath};
+use crate::quota::{Limit, QuotaKind};
+use crate::route::{Charge, Route};
+use crate::section::Partial;
+use crate::yaml::quote;
+
+pub(super) fn check(
+    names: &Names<'_>,
+    route: &Partial<Route>,
+    path: &ValuePath<'_>,
+    findings: &mut Findings<'_>,
+) {
+    let quotas = path.key("quotas");
+    let charges = route.charges.as_deref().unwrap_or_default();
+    let mut kinds = Vec::new();
+    for (index, charge) in charges.iter().enumerate() {
+        let Some(quota) = names.quotas.get(charge.quota.as_str()) else { continue };
+        let Some(kind) = kind_of(quota) else { continue };
+        check_cost(route, charge, kind, quota.unit.unwrap_or_default(), &quotas.index(index), findings);
+        kinds.push(kind);
+    }
+    let is_late = route.meter.is_some() || charges.iter().any(|charge| matches!(charge.cost, Cost::Late(_)));
+    let has_period = kinds.iter().any(|kind| matches!(kind, QuotaKind::Calendar(_)));
+    let mut warn = |key: &str, is_ignored: bool, reason: &str| {
+        if is_ignored {
+            findings.key_warning(&path.key(key), format!("`{key}` has no effect {reason}."));
+        }
+    };
+    let is_ignored = route.refund_on.is_some() && !is_late && !has_period;
+    warn("refund_on", is_ignored, "without a calendar quota, a late cost or a meter");
+    warn("on_disconnect", route.on_disconnect.is_some() && !is_late, "without a late cost or a meter");
+    // With a meter, hedging is an error.
+    let is_hedged = route.hedge_after.is_some() && route.meter.is_none();
+    let reason = "with an enforced concurrency limit or a late cost, which cover only one upstream request";
+    warn("hedge_after", is_hedged && (is_late || kinds.contains(&QuotaKind::Concurrency)), reason);
+}
+
+fn check_cost(
+    route: &Partial<Route>,
+    charge: &Charge,
+    kind: QuotaKind,
+    unit: Unit,
+    path: &ValuePath<'_>,
+    findings: &mut Findings<'_>,
+) {
+    let cost_path = path.key("cost");
+    let name = charge.quota.as_str();
+    match &charge.cost {
+        Cost::Metered if route.meter.is_some() && unit != Unit::Requests => {}
+        Cost::Metered => {
+            let found = format!("{}, which counts {unit}, without a cost", quote(name));
+            findings.error(path, found, "a `meter` on the route, or a `cost`").help =
+                Some(format!("add `meter: {{api: openai-chat}}`, or write {{quota: {name}, cost: 5}}"));
+        }
+        cost if kind == QuotaKind::Concurrency && *cost != Cost::ONE => {
+            findings.key_error(
+                &cost_path,
+                "a cost in a concurrency limit",
+                "none, because a request takes one slot",
+            );
+        }
+        Cost::Fixed(cost) => check_reservation(*cost, kind, unit, &cost_path, findings),
+        Cost::Late(late) => {
+            check_reservation(late.reserve, kind, unit, &cost_path.key("reserve"), findings);
+            if let Some(action) = route.action.as_ref().filter(|action| action.upstreams().next().is_none()) {
+                let found = format!("a late cost together with `{}`", action.key());
+                findings.key_error(&cost_path, found, "a route with `upstream`, `split` or `partition`");
+            }
+        }
+    }
+}
+
+pub(super) fn check_reservation(
+    amount: Decimal,
+    kind: QuotaKind,
+    unit: Unit,
+    path: &ValuePath<'_>,
+    findings: &mut Findings<'_>,
+) {
+    let expected = match unit.scale(amount) {
+        Err(bad) => Expected::from(bad).expected,
+        Ok(0) => "a cost above 0".to_owned(),
+        Ok(cost) if kind == QuotaKind::Rate && cost > Limit::COST_MAX => {
+            format!("at most {} in a rate limit", Limit::COST_MAX)
+        }
+        Ok(_) => return,
+    };
+    findings.error(path, format!("{amount} {unit}"), expected);
+}

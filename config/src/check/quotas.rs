@@ -1,0 +1,138 @@
+//! Validates each quota's settings against its kind, and the limits that plans and tenants set for it.
+
+use super::names::Names;
+use crate::amount::{Amount, Unit};
+use crate::configuration::PartialConfiguration;
+use crate::diagnostic::Expected;
+use crate::findings::{Findings, ValuePath};
+use crate::ids::QuotaName;
+use crate::period::PeriodKind;
+use crate::quota::{KeyPart, LimitValue, OnQuorumLoss, Quota, QuotaKind};
+use crate::section::Partial;
+use crate::yaml::quote;
+
+/// `None` if the quota's limit, period or unit is invalid.
+pub(super) fn kind_of(quota: &Partial<Quota>) -> Option<QuotaKind> {
+    Some(QuotaKind::of(quota.limit?, quota.period.flatten()))
+}
+
+pub(super) fn check(configuration: &PartialConfiguration, findings: &mut Findings<'_>) {
+    let quotas = ValuePath::section("quotas");
+    for quota in &configuration.quotas {
+        let (Some(name), Some(limit), Some(kind)) = (&quota.name, quota.limit, kind_of(quota)) else {
+            continue;
+        };
+        let path = quotas.key(name.as_str());
+        let unit = quota.unit.unwrap_or_default();
+        match kind {
+            QuotaKind::Calendar(period) => check_calendar(quota, period, &path, findings),
+            QuotaKind::Rate | QuotaKind::Concurrency => check_without_period(quota, kind, &path, findings),
+        }
+        if let LimitValue::Amount(amount) = limit {
+            let key = if kind == QuotaKind::Concurrency { "concurrent" } else { "limit" };
+            check_amount(amount, unit, &path.key(key), findings);
+        }
+    }
+}
+
+fn check_calendar(
+    quota: &Partial<Quota>,
+    period: PeriodKind,
+    path: &ValuePath<'_>,
+    findings: &mut Findings<'_>,
+) {
+    if quota.key.iter().flatten().any(KeyPart::is_client_controlled) {
+        let found = "an address or a header in the key of a quota with a `period`";
+        findings.error(&path.key("key"), found, "`tenant`, `client`, `route`, a claim or `all`").help = Some(
+            "a client could get a new quota by changing the value; use a rate such as 1000/d instead".into(),
+        );
+    }
+    if quota.on_quorum_loss == Some(OnQuorumLoss::LocalShare) {
+        let found = "`local-share` in a quota with a `period`";
+        findings.error(&path.key("on_quorum_loss"), found, "`deny`").help =
+            Some("a calendar quota does not refill, so it could not recover from overspending".into());
+    }
+    if quota.time_zone.is_some() && !period.uses_time_zone() {
+        findings.key_warning(
+            &path.key("time_zone"),
+            format!("`time_zone` has no effect with `period: {period}`."),
+        );
+    }
+    if quota.keep_periods.is_some() && period == PeriodKind::Never {
+        findings.key_warning(
+            &path.key("keep_periods"),
+            "`keep_periods` has no effect with `period: never`.".into(),
+        );
+    }
+}
+
+fn check_without_period(
+    quota: &Partial<Quota>,
+    kind: QuotaKind,
+    path: &ValuePath<'_>,
+    findings: &mut Findings<'_>,
+) {
+    let this = if kind == QuotaKind::Rate { "a rate limit" } else { "a concurrency limit" };
+    let calendar_keys = [
+        ("period", quota.period.flatten().is_some()),
+        ("time_zone", quota.time_zone.is_some()),
+        ("on_crash", quota.on_crash.is_some()),
+        ("keep_periods", quota.keep_periods.is_some()),
+        ("notify_at", quota.notify_at.is_some()),
+    ];
+    for (key, _) in calendar_keys.into_iter().filter(|(_, is_set)| *is_set) {
+        findings.key_error(&path.key(key), format!("`{key}` in {this}"), CALENDAR_QUOTA);
+    }
+    match quota.unit.unwrap_or_default() {
+        Unit::Requests => {}
+        Unit::Tokens if kind == QuotaKind::Rate => {}
+        unit if kind == QuotaKind::Rate => {
+            findings.error(&path.key("unit"), format!("{unit} in {this}"), "`requests` or `tokens`").help =
+                Some(format!("money needs a period, as in {{unit: {unit}, limit: 500, period: month}}"));
+        }
+        unit => drop(findings.error(&path.key("unit"), format!("{unit} in {this}"), "`requests`")),
+    }
+}
+
+const CALENDAR_QUOTA: &str = "a calendar quota, such as {limit: 10000, period: month}";
+
+fn check_amount(amount: Amount, unit: Unit, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
+    if let Some(Err(bad)) = amount.finite().map(|amount| unit.scale(amount)) {
+        findings.error(path, format!("{amount} {unit}"), Expected::from(bad).expected);
+    }
+}
+
+/// Validates one entry of the `limits` of a plan or a tenant.
+pub(super) fn check_override(
+    names: &Names<'_>,
+    name: &QuotaName,
+    limit: LimitValue,
+    limits: &ValuePath<'_>,
+    findings: &mut Findings<'_>,
+) {
+    let path = limits.key(name.as_str());
+    let Some(quota) = names.quotas.get(name.as_str()) else {
+        findings.unknown_key(&path, name.as_str(), "a quota", names.quotas.keys().copied());
+        return;
+    };
+    if quota.key.as_ref().is_some_and(|key| !key.contains(&KeyPart::Tenant)) {
+        findings.key_error(&path, quote(name.as_str()), "a quota whose key includes `tenant`");
+        return;
+    }
+    let expected = match (kind_of(quota), limit) {
+        (None, _) | (Some(QuotaKind::Rate), LimitValue::Rate(_)) => return,
+        (Some(QuotaKind::Rate), LimitValue::Amount(_)) => {
+            format!("a rate such as 100/s, because `{name}` is a rate limit")
+        }
+        (Some(_), LimitValue::Amount(amount)) => {
+            return check_amount(amount, quota.unit.unwrap_or_default(), &path, findings);
+        }
+        (Some(QuotaKind::Calendar(period)), LimitValue::Rate(_)) => {
+            format!("an amount such as 10000, or `unlimited`, because `{name}` has `period: {period}`")
+        }
+        (Some(QuotaKind::Concurrency), LimitValue::Rate(_)) => {
+            format!("a number such as 20, or `unlimited`, because `{name}` is a concurrency limit")
+        }
+    };
+    findings.error(&path, limit.to_string(), expected);
+}
