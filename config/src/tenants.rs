@@ -70,7 +70,8 @@ pub fn write<'a>(tenants: impl IntoIterator<Item = &'a Tenant>) -> String {
         let limits = tenant.limits.iter().map(|(quota, limit)| format!("{quota}: {limit}"));
         let limits = limits.collect::<Vec<_>>().join(", ");
         let limits = (!limits.is_empty()).then(|| format!("limits: {{{limits}}}"));
-        let keys = plan.chain(limits).collect::<Vec<_>>().join(", ");
+        let anchor = tenant.billing_anchor.map(|anchor| format!("billing_anchor: {anchor}"));
+        let keys = plan.chain(limits).chain(anchor).collect::<Vec<_>>().join(", ");
         // Writing to a string does not fail.
         let _ = writeln!(text, "  {}: {{{keys}}}", serde_json::json!(tenant.id.as_str()));
     }
@@ -83,7 +84,8 @@ mod tests {
     use crate::gateway;
 
     const GATEWAY: &str = "upstreams: {a: {endpoints: \"http://127.0.0.1:1\"}}
-quotas: {per-tenant: {key: tenant, limit: 10/s}, all: {key: all, limit: 10/s}}
+quotas: {per-tenant: {key: tenant, limit: 10/s}, all: {key: all, limit: 10/s},
+  monthly: {key: tenant, limit: 10, period: month}, spend: {key: tenant, unit: EUR, limit: 5, period: day}}
 plans: {gold: {limits: {per-tenant: 100/s}}}
 routes: [{name: a, match: {path: /}, upstream: a, access: public, quotas: [all]}]
 ";
@@ -97,10 +99,11 @@ routes: [{name: a, match: {path: /}, upstream: a, access: public, quotas: [all]}
         let text = "tenants:
   \"acme\": {plan: gold, limits: {per-tenant: {rate: 5/s, burst: 9}}}
   \"a:{b}\": {limits: {per-tenant: {at_most: 10 in any 1h}}}
+  \"b\": {limits: {monthly: unlimited, per-tenant: 1/s, spend: 0.25}, billing_anchor: 2026-01-31}
   \"null\": {}
 ";
         let read = parse(text).expect("good tenants").value;
-        assert_eq!(read.len(), 3);
+        assert_eq!(read.len(), 4);
         let written = write(&read);
         assert_eq!(parse(&written).expect("good tenants").value, read);
         assert!(text.lines().all(|line| written.contains(line)), "{written}");
@@ -131,6 +134,24 @@ routes: [{name: a, match: {path: /}, upstream: a, access: public, quotas: [all]}
     }
 
     #[test]
+    fn a_csv_file_may_have_amounts_and_billing_anchors() {
+        let (tenants, warnings) =
+            import("Tenant;Billing Anchor;monthly;spend\na;2026-01-31;Unlimited;9.50\nb;;0;\n");
+        let expected = "tenants:\n  \"a\": {limits: {monthly: unlimited, spend: 9.5}, billing_anchor: 2026-01-31}\n  \
+                        \"b\": {limits: {monthly: 0}}\n";
+        assert_eq!((tenants.as_str(), warnings.as_str()), (expected, ""));
+        for (text, expected) in [
+            ("tenant;monthly\na;10.000\n", "decimals or thousands"),
+            ("tenant;spend\na;9,50\n", "without separators"),
+            ("tenant,billing_anchor\na,01/02/2026\n", "year first"),
+            ("tenant,plan,biling_anchor\na,gold,2026-01-31\n", "did you mean `billing_anchor`?"),
+        ] {
+            let (errors, _) = import(text);
+            assert!(errors.contains(expected), "no {expected} in {errors}");
+        }
+    }
+
+    #[test]
     fn ignored_parts_of_a_csv_file_get_a_warning() {
         let (tenants, warnings) =
             import("Tenants,,\ntenant,plan,notes\na,gold,\"x,\ny\"\nb,,\n1.2E+11,gold,\n");
@@ -151,7 +172,7 @@ routes: [{name: a, match: {path: /}, upstream: a, access: public, quotas: [all]}
             ("tenant,plan\r\n\r\na,gold\r\nb,golf\r\n", "t.csv:4:3: error: tenants.b.plan: found \"golf\""),
             ("tenant,plan\na,gold\na,gold\n", "the first is on line 2"),
             ("tenant,pln\na,gold\n", "did you mean `plan`?"),
-            ("tenant,tier\na,gold\n", "no column with a plan or a limit"),
+            ("tenant,tier\na,gold\n", "no column with a plan, a limit or"),
             ("id,tenant,plan\n1,a,gold\n", "no second column"),
             ("tenant,plan\na;gold\n", "t.csv:2:1: error: found a row with one cell"),
             ("tenant,plan\n,gold\n", "a row without a tenant"),

@@ -1,10 +1,11 @@
-//! `quorumgate tenant`: assigns plans and per-tenant rate limits.
+//! `quorumgate tenant`: assigns plans, per-tenant limits and billing anchors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use config::amount::Amount;
 use config::ids::{PlanName, TenantId};
 use serde::{Deserialize, Serialize};
 
@@ -33,16 +34,12 @@ pub struct Tenant {
 
 #[derive(Debug, Subcommand)]
 enum TenantCommand {
-    /// Set a tenant's plan or limits. Settings that are not given stay unchanged.
+    /// Set a tenant's plan, limits or billing anchor. Settings that are not given stay unchanged.
     Set {
         /// The tenant ID, as it appears in tokens.
         tenant: String,
-        /// A plan from the gateway configuration.
-        #[arg(long)]
-        plan: Option<String>,
-        /// Override the limit of a quota, such as `per-tenant=500/s` or `per-tenant={rate: 500/s, burst: 1000}`. Can be repeated.
-        #[arg(long = "limit", value_name = "QUOTA=LIMIT")]
-        limits: Vec<String>,
+        #[command(flatten)]
+        settings: SettingArgs,
         #[command(flatten)]
         admin: AdminArgs,
     },
@@ -77,11 +74,28 @@ enum TenantCommand {
     },
 }
 
+#[derive(Clone, Debug, Default, PartialEq, clap::Args)]
+struct SettingArgs {
+    /// A plan from the gateway configuration.
+    #[arg(long)]
+    plan: Option<String>,
+    /// Override the limit of a quota, such as `monthly=50000`, `monthly=unlimited`, `per-tenant=500/s` or
+    /// `per-tenant={rate: 500/s, burst: 1000}`. Can be repeated.
+    #[arg(long = "limit", value_name = "QUOTA=LIMIT")]
+    limits: Vec<String>,
+    /// Start the tenant's monthly quotas on the day of this date, such as 2026-01-31. `none` starts them on the 1st. Another day
+    /// starts a new period at once.
+    #[arg(long, value_name = "DATE")]
+    billing_anchor: Option<String>,
+}
+
 #[derive(Debug, thiserror::Error)]
 enum TenantError {
     #[error("--limit {0} must have the form QUOTA=LIMIT, such as per-tenant=500/s.")]
     LimitSyntax(String),
-    #[error("Specify --plan or --limit. To reset a tenant, use `quorumgate tenant remove`.")]
+    #[error(
+        "Specify --plan, --limit or --billing-anchor. To reset a tenant, use `quorumgate tenant remove`."
+    )]
     NothingToSet,
     #[error("{name} has {len} bytes, which exceeds the limit of {FILE_BYTES_MAX}.")]
     FileTooLarge { name: String, len: usize },
@@ -106,9 +120,7 @@ struct AllTenants {
 impl Tenant {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
         match self.command {
-            TenantCommand::Set { tenant, plan, limits, admin } => {
-                set(admin, &tenant, plan, limits, format).await
-            }
+            TenantCommand::Set { tenant, settings, admin } => set(admin, &tenant, settings, format).await,
             TenantCommand::Import { file, admin } => import(admin, &Input::load(&file)?, format).await,
             TenantCommand::List { plan, admin } => list(admin, plan.as_deref(), format).await,
             TenantCommand::Show { tenant, admin } => {
@@ -130,16 +142,14 @@ impl Tenant {
 async fn set(
     admin: AdminArgs,
     tenant: &str,
-    plan: Option<String>,
-    limits: Vec<String>,
+    settings: SettingArgs,
     format: Format,
 ) -> Result<ExitCode, CommandError> {
     // Validates the flags before any request is sent.
-    record_yaml(tenant, plan.as_deref(), &limits)?;
+    record_yaml(tenant, &settings)?;
     let get = GET_TENANT.call().path(tenant);
     let before = client::send(admin.address, &get, CHANGE_TIMEOUT).await?.value;
-    let (plan, limits) = merge_current(&before, plan, limits);
-    let yaml = TenantsYaml(record_yaml(tenant, plan.as_deref(), &limits)?);
+    let yaml = TenantsYaml(record_yaml(tenant, &merge_current(&before, settings))?);
     let reply = admin.change(&SET_TENANTS.with_body(&yaml)).await?;
     let after = client::send(admin.address, &get, CHANGE_TIMEOUT).await?.value;
     print_reply(format, &reply, |_| limit_lines(tenant, &after))?;
@@ -149,37 +159,51 @@ async fn set(
 fn limit_lines(tenant: &str, details: &TenantDetails) -> String {
     let plan = details.record.as_ref().and_then(|record| record.plan.as_ref());
     let plan = plan.map(|plan| format!(", on the plan {plan}")).unwrap_or_default();
+    let anchor =
+        details.record.as_ref().or(details.configured.as_ref()).and_then(|it| it.billing_anchor.as_ref());
+    let anchor = anchor.map(|anchor| format!(", with the billing anchor {anchor}")).unwrap_or_default();
     let limits = details.effective.iter().map(|(quota, limit)| format!("  {quota}: {}\n", limit_yaml(limit)));
-    format!("{tenant}{plan}\n{}", limits.collect::<String>())
+    format!("{tenant}{plan}{anchor}\n{}", limits.collect::<String>())
 }
 
-/// Adds the tenant's current settings that the flags do not replace. Limits for quotas that no longer exist are dropped.
-fn merge_current(
-    details: &TenantDetails,
-    plan: Option<String>,
-    mut limits: Vec<String>,
-) -> (Option<String>, Vec<String>) {
+/// Adds the tenant's current settings that the flags do not replace. Limits for quotas that no longer exist, or that have changed
+/// between a rate and an amount, are dropped.
+fn merge_current(details: &TenantDetails, mut flags: SettingArgs) -> SettingArgs {
     let Some(current) = details.record.as_ref().or(details.configured.as_ref()) else {
-        return (plan, limits);
+        return flags;
     };
-    let is_replaced =
-        |quota: &str| limits.iter().any(|limit| limit.split_once('=').is_some_and(|(name, _)| name == quota));
+    let is_replaced = |quota: &str| {
+        flags.limits.iter().any(|limit| limit.split_once('=').is_some_and(|(name, _)| name == quota))
+    };
+    let is_amount = |limit: &QuotaLimit| Amount::parse(&limit_yaml(limit)).is_ok();
+    let applies = |quota: &str, limit: &QuotaLimit| {
+        details.effective.get(quota).is_some_and(|effective| is_amount(effective) == is_amount(limit))
+    };
     let kept: Vec<String> = current
         .limits
         .iter()
-        .filter(|(quota, _)| details.effective.contains_key(*quota) && !is_replaced(quota))
+        .filter(|(quota, limit)| applies(quota, limit) && !is_replaced(quota))
         .map(|(quota, limit)| format!("{quota}={}", limit_yaml(limit)))
         .collect();
-    limits.extend(kept);
-    (plan.or_else(|| current.plan.clone()), limits)
+    flags.limits.extend(kept);
+    flags.plan = flags.plan.or_else(|| current.plan.clone());
+    flags.billing_anchor = flags.billing_anchor.or_else(|| current.billing_anchor.clone());
+    flags
 }
 
 /// An import file with one tenant.
-fn record_yaml(tenant: &str, plan: Option<&str>, limits: &[String]) -> Result<String, TenantError> {
-    let mut keys = Vec::from_iter(plan.map(|plan| format!("plan: {}", quoted(plan))));
+fn record_yaml(tenant: &str, settings: &SettingArgs) -> Result<String, TenantError> {
+    let mut keys = Vec::from_iter(settings.plan.as_ref().map(|plan| format!("plan: {}", quoted(plan))));
+    if let Some(anchor) = &settings.billing_anchor {
+        let anchor = if anchor.eq_ignore_ascii_case("none") { "null".to_owned() } else { quoted(anchor) };
+        keys.push(format!("billing_anchor: {anchor}"));
+    }
     let mut overrides = Vec::new();
-    for flag in limits {
+    for flag in &settings.limits {
         let (quota, limit) = flag.split_once('=').ok_or_else(|| TenantError::LimitSyntax(flag.clone()))?;
+        // In a flow mapping, `10,000` would be two entries.
+        let is_split = limit.contains(',') && !limit.trim_start().starts_with('{');
+        let limit = if is_split { quoted(limit) } else { limit.to_owned() };
         overrides.push(format!("{}: {limit}", quoted(quota)));
     }
     if !overrides.is_empty() {
@@ -258,7 +282,8 @@ fn settings_yaml(settings: &TenantSettings) -> String {
         settings.limits.iter().map(|(quota, limit)| format!("{quota}: {}", limit_yaml(limit))).collect();
     let limits = (!limits.is_empty()).then(|| format!("limits: {{{}}}", limits.join(", ")));
     let plan = settings.plan.as_ref().map(|plan| format!("plan: {plan}"));
-    format!("{{{}}}", limits.into_iter().chain(plan).collect::<Vec<_>>().join(", "))
+    let anchor = settings.billing_anchor.as_ref().map(|anchor| format!("billing_anchor: {anchor}"));
+    format!("{{{}}}", limits.into_iter().chain(plan).chain(anchor).collect::<Vec<_>>().join(", "))
 }
 
 fn limit_yaml(limit: &QuotaLimit) -> String {
@@ -278,31 +303,41 @@ mod tests {
 
     use super::*;
 
+    fn flags(plan: Option<&str>, limits: &[&str], billing_anchor: Option<&str>) -> SettingArgs {
+        SettingArgs {
+            plan: plan.map(str::to_owned),
+            limits: limits.iter().map(|limit| (*limit).to_owned()).collect(),
+            billing_anchor: billing_anchor.map(str::to_owned),
+        }
+    }
+
     #[test]
     fn settings_without_a_flag_are_kept() {
-        let details = json!({"record": null, "configured": {"plan": "gold", "limits": {"all": "1/s", "gone": "3/s", "per-tenant": "2/s"}},
-                             "in_force": {"all": "1/s", "per-tenant": "2/s"}});
+        let limits =
+            json!({"all": "1/s", "gone": "3/s", "monthly": "5", "now-daily": "9/d", "per-tenant": "2/s"});
+        let details = json!({"record": null, "configured": {"plan": "gold", "limits": limits, "billing_anchor": "2026-01-31"},
+                             "in_force": {"all": "1/s", "monthly": "5", "now-daily": "100", "per-tenant": "2/s"}});
         let details: TenantDetails = serde_json::from_value(details).expect("tenant details");
-        let merged = merge_current(&details, None, vec!["all=9/s".to_owned()]);
         assert_eq!(
-            merged,
-            (Some("gold".to_owned()), vec!["all=9/s".to_owned(), "per-tenant=2/s".to_owned()])
+            merge_current(&details, flags(None, &["all=9/s"], None)),
+            flags(Some("gold"), &["all=9/s", "monthly=5", "per-tenant=2/s"], Some("2026-01-31"))
         );
         let details = TenantDetails { record: Some(TenantSettings::default()), ..details };
-        assert_eq!(
-            merge_current(&details, Some("free".to_owned()), vec![]),
-            (Some("free".to_owned()), vec![])
-        );
+        assert_eq!(merge_current(&details, flags(Some("free"), &[], None)), flags(Some("free"), &[], None));
     }
 
     #[test]
     fn flags_become_an_import_file() {
-        let limits = ["per-tenant={rate: 500/s, burst: 9}".to_owned(), "all=1/s".to_owned()];
+        let limits = ["per-tenant={rate: 500/s, burst: 9}", "all=1/s"];
         assert_eq!(
-            record_yaml("a:b", Some("gold"), &limits).expect("valid flags"),
+            record_yaml("a:b", &flags(Some("gold"), &limits, None)).expect("valid flags"),
             "tenants: {\"a:b\": {plan: \"gold\", limits: {\"per-tenant\": {rate: 500/s, burst: 9}, \"all\": 1/s}}}"
         );
-        assert!(record_yaml("a", None, &[]).is_err());
-        assert!(record_yaml("a", None, &["500/s".to_owned()]).is_err());
+        assert_eq!(
+            record_yaml("a", &flags(None, &["monthly=10,000"], Some("none"))).expect("valid flags"),
+            "tenants: {\"a\": {billing_anchor: null, limits: {\"monthly\": \"10,000\"}}}"
+        );
+        assert!(record_yaml("a", &SettingArgs::default()).is_err());
+        assert!(record_yaml("a", &flags(None, &["500/s"], None)).is_err());
     }
 }

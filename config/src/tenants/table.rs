@@ -28,6 +28,7 @@ pub(super) struct Table<'a> {
 enum Column {
     Tenant,
     Plan,
+    BillingAnchor,
     /// The tenant's limit for this quota.
     Limit(String),
     Ignored,
@@ -188,7 +189,7 @@ fn read_header(
         }
         if column == Column::Ignored && !text.is_empty() {
             // Ignoring a misspelled column would reset that setting for every tenant.
-            if let Some(help) = nearest(&lower, quotas().chain(["plan"])) {
+            if let Some(help) = nearest(&lower, quotas().chain(["plan", "billing_anchor"])) {
                 return Err(Diagnostic { help: Some(help), ..error("the unknown column", COLUMNS) });
             }
             let sentence = format!("The column {} is ignored.", quote(text));
@@ -196,13 +197,19 @@ fn read_header(
         }
         columns.push(column);
     }
-    if !columns.iter().any(|column| matches!(column, Column::Plan | Column::Limit(_))) {
-        return Err(Diagnostic::error(header[0].position, "", "no column with a plan or a limit", COLUMNS));
+    if !columns.iter().any(|column| matches!(column, Column::Plan | Column::BillingAnchor | Column::Limit(_)))
+    {
+        return Err(Diagnostic::error(
+            header[0].position,
+            "",
+            "no column with a plan, a limit or a billing anchor",
+            COLUMNS,
+        ));
     }
     Ok(columns)
 }
 
-const COLUMNS: &str = "`tenant`, `plan` and the names of quotas";
+const COLUMNS: &str = "`tenant`, `plan`, `billing_anchor` and the names of quotas";
 
 fn read_tenant(
     row: Vec<Cell>,
@@ -222,6 +229,9 @@ fn read_tenant(
         match columns.get(index) {
             Some(Column::Tenant) => id = Some(Key { position, text }),
             Some(Column::Plan) => settings.push(entry("plan", Node::new(position, Value::Text(text)))),
+            Some(Column::BillingAnchor) => {
+                settings.push(entry("billing_anchor", Node::new(position, Value::Text(text))))
+            }
             Some(Column::Limit(quota)) => limits.push(entry(quota, limit(position, text))),
             Some(Column::Ignored) => {}
             None => {
@@ -251,7 +261,7 @@ fn read_tenant(
     Ok((id, Node::new(start, Value::Map(settings))))
 }
 
-/// A rate, or the long form of a limit in YAML: `{rate: 100/s, burst: 50}`.
+/// A rate, an amount, or the long form of a limit in YAML: `{rate: 100/s, burst: 50}`.
 fn limit(position: Position, text: String) -> Node {
     let long = text.starts_with('{').then(|| yaml::read(&text).ok()).flatten();
     let value = match long.map(|node| node.value) {
@@ -268,6 +278,7 @@ fn standard_column(name: &str) -> Option<Column> {
     match simplified(name).as_str() {
         "tenant" | "tenants" | "tenantid" | "id" => Some(Column::Tenant),
         "plan" | "plans" | "planname" => Some(Column::Plan),
+        "billinganchor" | "billingcycleanchor" | "anchor" => Some(Column::BillingAnchor),
         _ => None,
     }
 }

@@ -264,3 +264,85 @@ impl Record for Tenants {
         None
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use config::gateway::GatewayConfiguration;
+    use config::ids::ModelName;
+
+    use super::*;
+    use crate::peer::codec::{decode, encode};
+
+    fn document() -> GatewayConfiguration {
+        let text = "
+upstreams: {}
+routes: []
+models: {small: {max_input_tokens: 9}, large: {max_input_tokens: 9}}
+quotas: {monthly: {key: tenant, limit: 10, period: month}}
+plans: {gold: {limits: {monthly: 20}, models: small}}
+tenants: {acme: {plan: gold, limits: {monthly: 30}, billing_anchor: 2026-01-31}}";
+        config::gateway::parse(text).expect("it is valid").value
+    }
+
+    /// The record that equals the entry of `acme`.
+    fn extended() -> TenantRecord {
+        document().tenants.remove(0).into()
+    }
+
+    fn plain() -> TenantRecord {
+        TenantRecord::new(extended().id, extended().plan, Vec::new())
+    }
+
+    fn with_record(record: TenantRecord) -> Tenants {
+        let mut tenants = Tenants { changed_at: 1, ..Tenants::default() };
+        tenants.put(record);
+        tenants
+    }
+
+    #[test]
+    fn only_records_with_amounts_or_an_anchor_use_the_new_encodings() {
+        for (record, is_new) in [(plain(), false), (extended(), true)] {
+            let change = TenantsChange::set(vec![record.clone()]);
+            assert_eq!(matches!(change, TenantsChange::SetV2(_)), is_new);
+            let bytes = encode(&change);
+            assert_eq!(decode(&bytes).ok(), Some(change));
+            let tenants = with_record(record);
+            assert_eq!(tenants.parts().any(|part| matches!(part, PartV1::TenantRecordsV2(..))), is_new);
+            let mut restored = Tenants::default();
+            for part in tenants.parts() {
+                let bytes = encode(&part);
+                assert_eq!(restored.restore(decode(&bytes).expect("it is decodable")), None);
+            }
+            assert_eq!(restored, tenants);
+        }
+        assert!(serde_json::to_vec(&TenantsChange::Set(vec![extended()])).is_err(), "it would lose settings");
+    }
+
+    #[test]
+    fn the_digest_covers_amounts_and_the_anchor() {
+        let records = [
+            plain(),
+            extended(),
+            TenantRecord { billing_anchor: None, ..extended() },
+            TenantRecord { amounts: Vec::new(), ..extended() },
+        ];
+        assert_eq!(std::collections::BTreeSet::from(records.map(|record| record.digest())).len(), 4);
+    }
+
+    #[test]
+    fn a_record_replaces_the_entry_but_a_limit_of_another_kind_is_ignored() {
+        let document = document();
+        let quota = &document.quotas[0];
+        let resolve = |tenants: Tenants| {
+            let tenant = tenants.effective(&document, &plain().id);
+            let allows = |model| tenant.allows_model(&ModelName::parse(model).expect("a valid name"));
+            assert!(allows("small") && !allows("large"));
+            (tenant.limit(quota).to_string(), tenant.billing_anchor().map(BillingAnchor::day))
+        };
+        assert_eq!(resolve(Tenants::default()), ("30".to_owned(), Some(31)));
+        assert_eq!(resolve(with_record(extended())), ("30".to_owned(), Some(31)));
+        assert_eq!(resolve(with_record(plain())), ("20".to_owned(), None));
+        let limits = vec![(quota.name.clone(), Limit { tokens: 1, per_ns: 1, burst: 1 })];
+        assert_eq!(resolve(with_record(TenantRecord { limits, ..plain() })), ("20".to_owned(), None));
+    }
+}
