@@ -7,8 +7,12 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use config::action::Scheme;
+use config::amount::Unit;
+use config::cost::{Cost, LateCost, Settle};
 use config::gateway::GatewayConfiguration;
+use config::period::PeriodKind;
 use config::printable;
+use config::quota::{Mode, Quota, QuotaKind};
 use config::route::Accept;
 use http::Uri;
 use serde::Serialize;
@@ -105,6 +109,9 @@ struct Explanation {
     route: Option<String>,
     #[serde(rename = "answer")]
     summary: String,
+    /// What the matching route charges, one description per quota.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    charges: Vec<String>,
     others: Vec<OtherRoute>,
 }
 
@@ -176,7 +183,7 @@ fn explain(
                 format!("Rejected with 400: {} does not set `accept: [{word}]`", entry.name())
             }
         };
-        return Explanation { route: None, summary, others: Vec::new() };
+        return Explanation { route: None, summary, charges: Vec::new(), others: Vec::new() };
     }
     let explained = table.explain(&input, claims);
     let (winner, summary) = match &explained.winner {
@@ -207,7 +214,39 @@ fn explain(
         };
         OtherRoute { route: entry.name().to_string(), reason }
     });
-    Explanation { route: winner.map(str::to_owned), summary, others: others.collect() }
+    let charges = explained.winner.iter().flat_map(|entry| &entry.value().charges);
+    let charges = charges
+        .filter_map(|charge| Some(describe_charge(&charge.cost, document.quota(charge.quota.as_str())?)));
+    Explanation {
+        route: winner.map(str::to_owned),
+        summary,
+        charges: charges.collect(),
+        others: others.collect(),
+    }
+}
+
+/// Such as `monthly: cost 1, default limit 10000 requests per month (Europe/Berlin)`.
+fn describe_charge(cost: &Cost, quota: &Quota) -> String {
+    let Quota { name, limit, unit, time_zone, .. } = quota;
+    let cost = match cost {
+        Cost::Fixed(cost) => format!("cost {cost}"),
+        Cost::Late(LateCost { reserve, settle: Settle::Header(header) }) => {
+            format!("cost from {header} ({reserve} reserved)")
+        }
+        Cost::Metered => "metered cost".to_owned(),
+    };
+    let limit = match quota.kind() {
+        QuotaKind::Rate if *unit == Unit::Requests => limit.to_string(),
+        QuotaKind::Rate => format!("{limit} ({unit})"),
+        QuotaKind::Concurrency => format!("{limit} concurrent requests"),
+        QuotaKind::Calendar(PeriodKind::Never) => format!("{limit} {unit} in total"),
+        QuotaKind::Calendar(period) if period.uses_time_zone() => {
+            format!("{limit} {unit} per {period} ({time_zone})")
+        }
+        QuotaKind::Calendar(period) => format!("{limit} {unit} per {period}"),
+    };
+    let mode = if quota.mode == Mode::Shadow { ", in shadow mode" } else { "" };
+    format!("{name}: {cost}, default limit {limit}{mode}")
 }
 
 /// Applies the IP lists and the route's body limit.
@@ -226,6 +265,9 @@ fn check_limits(
 
 fn render(explanation: &Explanation) -> String {
     let mut text = format!("{}\n", printable::line(&explanation.summary));
+    for charge in &explanation.charges {
+        text += &format!("  charges {charge}\n");
+    }
     for other in &explanation.others {
         text += &format!("  not {}: {}\n", other.route, printable::line(&other.reason));
     }
@@ -272,6 +314,23 @@ mod tests {
   not beta-by-cookie: path: found /users/7/orders/1, expected regex /v[0-9]+/.*
 "#;
         assert_eq!(explained(&get), (true, expected.to_owned()));
+    }
+
+    #[test]
+    fn the_charges_of_the_matching_route_are_listed() {
+        let text = "
+upstreams: {}
+quotas:
+  monthly: {key: all, limit: 10000, period: month, time_zone: Europe/Berlin, mode: shadow}
+  parallel: {key: all, concurrent: 20}
+routes: [{name: r, match: {path: /}, respond: {status: 200}, access: public, quotas: [{quota: monthly, cost: 5}, parallel]}]";
+        let document = config::gateway::parse(text).expect("it is valid").value;
+        let received = request("GET", "a.example", "/").received().expect("a valid request");
+        let expected = "r matches, by prefix /
+  charges monthly: cost 5, default limit 10000 requests per month (Europe/Berlin), in shadow mode
+  charges parallel: cost 1, default limit 20 concurrent requests
+";
+        assert_eq!(render(&explain(&document, &received, &BTreeMap::new())), expected);
     }
 
     #[test]

@@ -59,7 +59,7 @@ fn a_late_anchor_means_the_last_day_of_shorter_months() {
 }
 
 #[test]
-fn the_day_never_goes_back_when_a_transition_spans_midnight() {
+fn days_stay_in_order_when_a_transition_spans_midnight() {
     // Clocks go from 23:30 to 00:30 in March, and from 00:30 to 23:30 in October.
     let zone = TimeZone::with_rule("Test", "AAA0BBB,M3.5.6/23:30,M10.5.0/0:30").unwrap();
     for start in ["2026-03-28T20:00", "2026-10-24T20:00"].map(minute) {

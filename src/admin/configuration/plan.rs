@@ -2,11 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use cluster::state::key::limit_id;
 use cluster::view::View;
 use config::diff::{Difference, differences};
 use config::export::to_yaml;
 use config::gateway::GatewayConfiguration;
 use config::identity::Issuer;
+use config::period::TimeZone;
+use config::quota::Quota;
 use config::route::Route;
 
 use super::source::VerifiedSource;
@@ -24,7 +27,22 @@ pub fn changes(view: &View, document: &GatewayConfiguration, text: Option<&str>)
     };
     let mut changes = found.unwrap_or_default();
     changes.extend(key_changes(active.document(), document));
+    changes.extend(time_zone_changes(active.document(), document));
     changes
+}
+
+/// A zone's rule comes from the program's time zone database, so it can change while the YAML does not.
+fn time_zone_changes(before: &GatewayConfiguration, after: &GatewayConfiguration) -> Vec<Difference> {
+    let show = |zone: &TimeZone| Some(format!("{zone} with the rule {}", zone.rule()));
+    let change = |quota: &Quota| {
+        let old = &before.quota(quota.name.as_str())?.time_zone;
+        (old.name() == quota.time_zone.name() && *old != quota.time_zone).then(|| Difference {
+            path: format!("quotas.{}.time_zone", quota.name),
+            before: show(old),
+            after: show(&quota.time_zone),
+        })
+    };
+    after.quotas.iter().filter_map(change).collect()
 }
 
 /// Keys come from files and identity providers, so they can change while the YAML does not.
@@ -47,8 +65,31 @@ fn fingerprint(issuer: &Issuer) -> String {
     format!("key material {hex}")
 }
 
-/// Warns about routes whose upstream would stop receiving the client's credential.
+/// Warns about effects that the differences do not reveal.
 pub fn warnings(before: &GatewayConfiguration, after: &GatewayConfiguration) -> Vec<String> {
+    let mut warnings = credential_warnings(before, after);
+    warnings.extend(
+        after.quotas.iter().filter_map(|quota| quota_warning(before.quota(quota.name.as_str())?, quota)),
+    );
+    warnings
+}
+
+/// Warns if a quota keeps its name, but not its usage.
+fn quota_warning(before: &Quota, after: &Quota) -> Option<String> {
+    let name = &after.name;
+    if std::mem::discriminant(&before.limit) != std::mem::discriminant(&after.limit) {
+        return Some(format!(
+            "Quota \"{name}\" changes between a rate and an amount. Its usage starts at 0, and the limits that tenant records set \
+             for it are ignored until they are set again."
+        ));
+    }
+    (before.period.is_some() && limit_id(before) != limit_id(after)).then(|| {
+        format!("Quota \"{name}\" changes its key, period or unit. Its usage starts at 0, and its grants do not carry over.")
+    })
+}
+
+/// Warns about routes whose upstream would stop receiving the client's credential.
+fn credential_warnings(before: &GatewayConfiguration, after: &GatewayConfiguration) -> Vec<String> {
     let forwards = |route: &Route| route.access.token().map(|access| access.forward_credential);
     let forwarding: BTreeSet<_> =
         before.routes.iter().filter(|route| forwards(route) == Some(true)).map(|route| &route.name).collect();
@@ -68,4 +109,32 @@ pub fn warnings(before: &GatewayConfiguration, after: &GatewayConfiguration) -> 
         more => warnings.push(format!("{more} more routes stop forwarding the Authorization header.")),
     }
     warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with_quota(keys: &str) -> GatewayConfiguration {
+        let text = format!("{{upstreams: {{}}, routes: [], quotas: {{q: {{key: tenant, {keys}}}}}}}");
+        config::gateway::parse(&text).expect("it is valid").value
+    }
+
+    #[test]
+    fn a_change_that_restarts_usage_gets_a_warning() {
+        let warned = |after| warnings(&with_quota("limit: 5, period: month"), &with_quota(after)).concat();
+        assert_eq!(warned("limit: 9, period: month, mode: shadow"), "");
+        assert!(warned("limit: 5, period: day").contains("Its usage starts at 0"));
+        assert!(warned("limit: 5/d").contains("tenant records"));
+    }
+
+    #[test]
+    fn a_new_rule_of_the_same_time_zone_is_a_difference() {
+        let after = with_quota("limit: 5, period: day, time_zone: Asia/Tokyo");
+        let mut before = after.clone();
+        assert_eq!(time_zone_changes(&before, &after), []);
+        before.quotas[0].time_zone = TimeZone::with_rule("Asia/Tokyo", "JST-8").expect("a valid rule");
+        let changes = time_zone_changes(&before, &after);
+        assert_eq!(changes[0].after.as_deref(), Some("Asia/Tokyo with the rule JST-9"));
+    }
 }
