@@ -5,6 +5,7 @@ mod error;
 mod load;
 mod load_test;
 mod local_cluster;
+mod monthly;
 mod oracle;
 mod overload;
 mod table;
@@ -28,7 +29,7 @@ pub struct Demo {
     #[arg(long, alias = "drive", value_name = "DURATION", value_parser = crate::command::duration)]
     duration: Option<Duration>,
     /// The load to send.
-    #[arg(long, value_name = "SCENARIO", default_value = "mixed", requires = "duration")]
+    #[arg(long, value_name = "SCENARIO", default_value = "mixed")]
     scenario: Scenario,
     /// The percentage of an ideal token bucket's admissions that each tenant must reach. Lower it on a busy machine.
     #[arg(long, alias = "floor", value_name = "PERCENT", requires = "duration", value_parser = clap::value_parser!(u8).range(1..=99))]
@@ -58,6 +59,8 @@ enum Scenario {
     Skew,
     /// One tenant at 1,000 times its limit. Measures the effect on the Raft log and on other tenants.
     Overload,
+    /// A monthly quota is exhausted, the leader is killed and the plan is upgraded. Checks the bill. Takes no --duration.
+    Monthly,
 }
 
 /// The shortest load test with a meaningful result.
@@ -67,6 +70,16 @@ impl Demo {
     fn validate(&self) -> Result<(), DemoError> {
         if self.duration.is_some_and(|duration| duration < DURATION_MIN) {
             return Err(DemoError::DurationTooShort { min: DURATION_MIN });
+        }
+        match (self.scenario, self.duration) {
+            (Scenario::Monthly, Some(_)) => return Err(DemoError::UnexpectedDuration),
+            (Scenario::Monthly, None) if self.nodes < 3 => {
+                return Err(DemoError::TooFewNodes { flag: "--scenario monthly" });
+            }
+            (Scenario::Tiny | Scenario::Skew | Scenario::Overload, None) => {
+                return Err(DemoError::NeedsDuration);
+            }
+            _ => {}
         }
         match self.kill.map(|_| "--kill").or(self.upgrade_from.as_ref().map(|_| "--upgrade-from")) {
             Some(flag) if self.nodes < 3 => Err(DemoError::TooFewNodes { flag }),
@@ -86,13 +99,17 @@ impl Demo {
         let old = old.transpose()?;
         let mut workload = match self.scenario {
             Scenario::Mixed if old.is_some() => workloads::UPGRADE,
-            Scenario::Mixed | Scenario::Overload => workloads::MIXED,
+            Scenario::Mixed | Scenario::Overload | Scenario::Monthly => workloads::MIXED,
             Scenario::Tiny => workloads::TINY,
             Scenario::Skew => workloads::SKEW,
         };
         workload.floor_per_mille =
             self.min_utilization.map_or(workload.floor_per_mille, |percent| u64::from(percent) * 10);
-        let document = if self.scenario == Scenario::Overload {
+        let now = crate::api::rfc3339(crate::world::real().clock.wall());
+        let today = now.split('T').next().unwrap_or_default();
+        let document = if self.scenario == Scenario::Monthly {
+            monthly::gateway_configuration(today)
+        } else if self.scenario == Scenario::Overload {
             let tenants = [&workloads::CALM[..], &[workloads::GREEDY, workloads::UNAUTHORIZED]].concat();
             workloads::gateway_configuration(&tenants, "")
         } else {
@@ -118,8 +135,12 @@ impl Demo {
                 node.pid().unwrap_or(0)
             );
         }
-        if let Some(duration) = self.duration {
+        if self.duration.is_some() || self.scenario == Scenario::Monthly {
             let observed = async {
+                let Some(duration) = self.duration else {
+                    let verdict = monthly::run(&mut cluster, &this, today).await?;
+                    return Ok((verdict.render(), verdict.passed()));
+                };
                 if self.scenario == Scenario::Overload {
                     let overload = overload::run(&cluster, duration).await?;
                     return Ok::<_, CommandError>((overload.render(), overload.passed()));

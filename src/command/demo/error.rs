@@ -1,6 +1,9 @@
 use std::process::ExitStatus;
 use std::time::Duration;
 
+use http::StatusCode;
+
+use super::load::ExchangeError;
 use crate::api::CommandFailure;
 
 /// Why the demo could not run. A failed check is part of the verdict instead.
@@ -22,6 +25,16 @@ pub enum DemoError {
     NoLeader { timeout: Duration },
     #[error("Only {done} of {count} restarts finished in time. Use a longer --duration.")]
     UpgradeIncomplete { done: usize, count: usize },
+    #[error("This scenario needs --duration.")]
+    NeedsDuration,
+    #[error("--scenario monthly runs until its quota is exhausted, so it takes no --duration.")]
+    UnexpectedDuration,
+    #[error("The quota was not exhausted within {timeout:?}.")]
+    NotExhausted { timeout: Duration },
+    #[error("A request got {status}: {detail}")]
+    UnexpectedResponse { status: StatusCode, detail: String },
+    #[error("A request failed: {0}")]
+    Request(#[from] ExchangeError),
     #[error("Interrupted.")]
     Interrupted,
 }

@@ -219,7 +219,7 @@ impl Sender {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum ExchangeError {
+pub enum ExchangeError {
     #[error("cannot connect: {0}")]
     Connect(#[from] std::io::Error),
     #[error(transparent)]
@@ -228,7 +228,12 @@ enum ExchangeError {
     Http(#[from] hyper::Error),
 }
 
-async fn exchange(target: &Target, path: &str, authorization: &str) -> Result<Outcome, ExchangeError> {
+/// Sends one request, on an idle connection if there is one.
+pub async fn get(
+    target: &Target,
+    path: &str,
+    authorization: &str,
+) -> Result<(StatusCode, Bytes), ExchangeError> {
     // The lock is released at the end of this statement, before the next await.
     let idle = target.idle.lock().pop();
     let mut sender = match idle.filter(|sender| !sender.is_closed()) {
@@ -244,7 +249,12 @@ async fn exchange(target: &Target, path: &str, authorization: &str) -> Result<Ou
     let (head, body) = sender.send_request(request).await?.into_parts();
     let body = body.collect().await?.to_bytes();
     target.idle.lock().push(sender);
-    Ok(match head.status {
+    Ok((head.status, body))
+}
+
+async fn exchange(target: &Target, path: &str, authorization: &str) -> Result<Outcome, ExchangeError> {
+    let (status, body) = get(target, path, authorization).await?;
+    Ok(match status {
         StatusCode::OK => Outcome::Served,
         StatusCode::TOO_MANY_REQUESTS => Outcome::OverQuota,
         StatusCode::FORBIDDEN => Outcome::Forbidden,
@@ -253,7 +263,7 @@ async fn exchange(target: &Target, path: &str, authorization: &str) -> Result<Ou
     })
 }
 
-fn contains(text: &[u8], needle: &[u8]) -> bool {
+pub fn contains(text: &[u8], needle: &[u8]) -> bool {
     text.windows(needle.len()).any(|window| window == needle)
 }
 

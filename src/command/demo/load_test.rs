@@ -122,7 +122,7 @@ async fn kill_and_restart(
     Ok(failover)
 }
 
-async fn wait_for_leader(cluster: &LocalCluster) -> Result<usize, DemoError> {
+pub async fn wait_for_leader(cluster: &LocalCluster) -> Result<usize, DemoError> {
     let until = Instant::now() + FAILOVER_TIMEOUT;
     while Instant::now() < until {
         for (index, node) in cluster.nodes.iter().enumerate().filter(|(_, node)| node.is_up()) {
