@@ -5,10 +5,17 @@ use axum::http::{HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
-const FILES: [(&str, &str, &str); 3] = [
+const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
+const FILES: [(&str, &str, &str); 9] = [
     ("/", "text/html; charset=utf-8", include_str!("console/index.html")),
     ("/console.css", "text/css; charset=utf-8", include_str!("console/console.css")),
-    ("/console.js", "text/javascript; charset=utf-8", include_str!("console/console.js")),
+    ("/api.js", JAVASCRIPT, include_str!("console/api.js")),
+    ("/chart.js", JAVASCRIPT, include_str!("console/chart.js")),
+    ("/console.js", JAVASCRIPT, include_str!("console/console.js")),
+    ("/dom.js", JAVASCRIPT, include_str!("console/dom.js")),
+    ("/format.js", JAVASCRIPT, include_str!("console/format.js")),
+    ("/pages.js", JAVASCRIPT, include_str!("console/pages.js")),
+    ("/tenant.js", JAVASCRIPT, include_str!("console/tenant.js")),
 ];
 
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; base-uri 'none'; \

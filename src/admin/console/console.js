@@ -1,83 +1,15 @@
-// The console: shows /v1/overview as the node sends it. Nothing is loaded from elsewhere, and all texts are set as texts.
-"use strict";
+// The overview page and the health banner, from the events of /v1/overview/live.
+
+import { call, send } from "./api.js";
+import { legend, lineChart } from "./chart.js";
+import { at, draw, make, mark, show, table, tenantLink } from "./dom.js";
+import { amount, clock, count, limit, plural, quotaLimit, rate, time, took, whole } from "./format.js";
 
 const AGAIN_MS = 1000;
 const SILENT_MS = 15000;
 const KINDS = [["served", "served"], ["refused", "rate-limited", "over"], ["rejected", "other 4xx"], ["failed", "failed"]];
-const SVG = "http://www.w3.org/2000/svg";
-const at = (id) => document.getElementById(id);
+const PERCENTILES = [["p50", "served"], ["p90", "primary"], ["p99", "over"]];
 let seen = null;
-
-// Elements
-
-function make(tag, attributes = {}, ...children) {
-  const element = document.createElement(tag);
-  for (const [name, value] of Object.entries(attributes)) {
-    if (name === "click") element.addEventListener("click", value);
-    else element.setAttribute(name, value);
-  }
-  element.append(...children.filter((child) => child !== null));
-  return element;
-}
-
-function draw(tag, attributes, ...children) {
-  const element = document.createElementNS(SVG, tag);
-  for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
-  element.append(...children);
-  return element;
-}
-
-// Replaces what an element shows, unless somebody is using a button in it.
-function show(id, ...children) {
-  const place = at(id);
-  if (!place.contains(document.activeElement) || document.activeElement === place) place.replaceChildren(...children);
-}
-
-// A column is [title, cell of a row, class].
-function table(caption, columns, rows, without) {
-  if (rows.length === 0) return make("p", { class: "soft" }, without);
-  const head = columns.map(([title, , kind]) => make("th", { scope: "col", class: kind ?? "" }, title));
-  const body = rows.map((row) => make("tr", {}, ...columns.map(([, cell, kind]) => make("td", { class: kind ?? "" }, cell(row) ?? ""))));
-  return make("table", { "aria-label": caption }, make("thead", {}, make("tr", {}, ...head)), make("tbody", {}, ...body));
-}
-
-const mark = (text, kind) => make("span", { class: `mark ${kind}` }, text);
-
-// Texts
-
-const whole = new Intl.NumberFormat("en");
-const count = (number) => (number >= 1e6 ? `${(number / 1e6).toFixed(1)} M` : whole.format(Math.round(number)));
-const rate = (number) => (number > 0 && number < 10 ? number.toFixed(1) : count(number));
-const time = (ms) => (ms ? new Date(ms).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" }) : "");
-const clock = (ms) => new Date(ms).toLocaleTimeString("en-GB", { hour: "2-digit", minute: "2-digit" });
-const plural = (number, word) => `${whole.format(number)} ${word}${number === 1 ? "" : "s"}`;
-
-function took(us) {
-  if (us < 1000) return `${us} µs`;
-  return us < 1e6 ? `${(us / 1000).toFixed(us < 1e4 ? 1 : 0)} ms` : `${(us / 1e6).toFixed(1)} s`;
-}
-
-function limit(value) {
-  if (typeof value === "string") return value;
-  return [value.rate ?? value.at_most, value.burst ? `burst ${whole.format(value.burst)}` : null].filter(Boolean).join(", ");
-}
-
-// The admin API
-
-async function ask(path, method = "GET", signal = null) {
-  const token = sessionStorage.getItem("token");
-  const answer = await fetch(path, { method, signal, headers: token ? { authorization: `Bearer ${token}` } : {} });
-  if (answer.status === 401) {
-    sessionStorage.removeItem("token");
-    at("login").hidden = false;
-    at("board").hidden = true;
-    throw new Error("login required");
-  }
-  if (!answer.ok) throw new Error((await answer.json().catch(() => ({}))).detail ?? `${answer.status}`);
-  return answer;
-}
-
-const call = async (path, method) => (await ask(path, method)).json();
 
 // The nodes' points, added up where their times are the same.
 function points(all, stepMs) {
@@ -85,9 +17,9 @@ function points(all, stepMs) {
   const speaking = all.nodes.filter((node) => node.points?.length);
   for (const point of speaking.flatMap((node) => node.points)) {
     const from = Math.floor(point.at_ms / stepMs);
-    const sum = sums.get(from) ?? { at_ms: from * stepMs, nodes: 0, served: 0, refused: 0, rejected: 0, failed: 0, p99_us: 0 };
+    const sum = sums.get(from) ?? { at_ms: from * stepMs, nodes: 0, served: 0, refused: 0, rejected: 0, failed: 0 };
     for (const [kind] of KINDS) sum[kind] += (point[kind] * 1000) / stepMs;
-    sum.p99_us = Math.max(sum.p99_us, point.p99_us);
+    for (const [name] of PERCENTILES) sum[`${name}_us`] = Math.max(sum[`${name}_us`] ?? 0, point[`${name}_us`]);
     sum.nodes += 1;
     sums.set(from, sum);
   }
@@ -140,11 +72,26 @@ function chart(shown) {
   });
   const last = shown.at(-1);
   const told = KINDS.map(([kind, name]) => `${rate(last[kind])} ${name}`).join(", ");
-  const legend = KINDS.map(([kind, name, color]) =>
-    make("span", {}, draw("svg", { viewBox: "0 0 10 10", "aria-hidden": "true" }, draw("rect", { width: 10, height: 10, rx: 2, class: color ?? kind })), name));
   return make("div", {},
     draw("svg", { viewBox: `0 0 ${width} ${height}`, role: "img", "aria-label": `Requests per second, currently ${told}` }, ...lines, ...areas, ...values, ...times),
-    make("div", { class: "legend" }, ...legend));
+    legend(KINDS.map(([kind, name, color]) => ({ name, className: color ?? kind }))));
+}
+
+function latencyChart(shown) {
+  const busy = shown.filter((point) => point.p99_us > 0);
+  if (shown.length < 2 || !busy.length) return make("p", { class: "soft" }, "No recent requests.");
+  const lines = PERCENTILES.map(([name, className]) => ({ name, className, points: busy.map((point) => [point.at_ms, point[`${name}_us`]]) }));
+  const label = `Latency, currently ${lines.map((line) => `${line.name} ${took(line.points.at(-1)[1])}`).join(", ")}`;
+  return lineChart(lines, { label, width: at("latency").clientWidth || 1100, from: shown[0].at_ms, until: shown.at(-1).at_ms, value: took, time: clock });
+}
+
+// One entry per kind of problem, however many nodes or upstreams have it.
+function problem({ severity, alerts }) {
+  const [first, ...others] = alerts;
+  const lines = [...first.details, ...others.slice(0, 20).map((it) => it.what)].map((line) => make("li", {}, line.replaceAll("`", "")));
+  const title = make("span", {}, mark(severity, severity === "critical" ? "bad-text" : "care-text"), ` ${first.what}`,
+    others.length ? make("span", { class: "soft" }, ` (${others.length} more like this)`) : null);
+  return lines.length ? make("details", {}, make("summary", {}, title), make("ul", {}, ...lines)) : make("p", {}, title);
 }
 
 function tenants(caption, top, kind, without) {
@@ -152,7 +99,7 @@ function tenants(caption, top, kind, without) {
   const bar = (it) => draw("svg", { viewBox: "0 0 100 8", preserveAspectRatio: "none", height: 8, "aria-hidden": "true" },
     draw("rect", { width: Math.max(1, (100 * it.requests) / most), height: 8, rx: 1, class: kind }));
   return table(caption, [
-    ["Tenant", (it) => it.tenant ?? "(none)", "name"],
+    ["Tenant", (it) => (it.tenant ? tenantLink(it.tenant) : "(none)"), "name"],
     ["Share", bar],
     ["Requests", (it) => count(it.requests), "number"],
   ], top.tenants.slice(0, 10), without);
@@ -163,6 +110,8 @@ function explained(record) {
     [`${record.method} request answered with ${record.status} by ${record.node}`, record.route && `; route ${record.route}, revision ${record.revision}`].filter(Boolean).join(""),
     record.why,
     ...record.limits.map((it) => `${it.quota}: ${limit(it.limit)}; ${plural(it.left, "token")} left, retry in ${took(it.retry_after_ms * 1000)}`),
+    record.shadow_rejections && `In shadow mode, would have been rejected by ${record.shadow_rejections.join(", ")}`,
+    ...(record.charges ?? []).map((it) => `${it.quota}: reserved ${amount(it.reserved)}, used ${amount(it.used)} ${it.unit}`),
     record.upstream && `Sent to ${record.upstream} ${record.endpoint ?? ""}, ${plural(record.attempts, "attempt")}, waited ${took(record.upstream_us ?? 0)}`,
     [`${time(record.ended_ms)}, from ${record.address}`, record.tenant && `tenant ${record.tenant}`, record.client && `client ${record.client}`].filter(Boolean).join(", "),
     record.advice && `What to do: ${record.advice.replaceAll("`", "")}`,
@@ -202,18 +151,21 @@ async function difference(revision) {
 function render(all) {
   const shown = points(all, at("long").checked ? 120000 : 10000);
   const now = shown.at(-1);
-  const wrong = all.troubles;
+  const wrong = all.problems;
   const verdict = at("verdict");
-  const kind = !wrong.length ? "" : wrong[0].severity === "info" ? "care" : "bad";
-  const headline = wrong.length ? wrong[0].what : "No active alerts";
-  // Screen readers hear it when it changes, not every two seconds.
-  if (verdict.dataset.said !== JSON.stringify(wrong)) {
-    verdict.dataset.said = JSON.stringify(wrong);
-    verdict.className = kind;
-    const lines = wrong.flatMap((it) => [it.what, ...it.details]);
-    const rest = lines.slice(1, 9).map((line) => make("li", {}, line));
-    const about = `${plural(all.nodes.length, "node")}, revision ${all.revision}`;
-    verdict.replaceChildren(make("strong", {}, headline), wrong.length ? make("ul", {}, ...rest) : make("p", { class: "soft" }, about));
+  const about = `${plural(all.nodes.length, "node")}, revision ${all.revision}`;
+  // Replaced only when it changes, so that screen readers do not repeat it.
+  if (verdict.dataset.said !== JSON.stringify([wrong, about])) {
+    verdict.dataset.said = JSON.stringify([wrong, about]);
+    verdict.className = !wrong.length ? "" : wrong[0].severity === "critical" ? "bad" : "care";
+    const expanded = [...verdict.querySelectorAll("[open]")].map((it) => it.dataset.kind);
+    const entries = wrong.map((it) => {
+      const entry = problem(it);
+      entry.dataset.kind = it.kind;
+      entry.toggleAttribute("open", expanded.includes(it.kind));
+      return entry;
+    });
+    verdict.replaceChildren(make("strong", {}, wrong.length ? plural(wrong.length, "problem") : "No active alerts"), make("p", { class: "soft" }, about), ...entries);
   }
   document.title = wrong.length ? `(${wrong.length}) quorumgate` : "quorumgate";
 
@@ -229,6 +181,7 @@ function render(all) {
   ];
   show("tiles", ...tiles.map(([value, name]) => make("div", { class: "tile" }, make("b", {}, value), make("span", {}, name))));
   show("traffic", chart(shown));
+  show("latency", latencyChart(shown));
 
   const health = { ready: "good", degraded: "care-text", unready: "bad-text", silent: "bad-text" };
   show("nodes", table("Nodes", [
@@ -250,7 +203,7 @@ function render(all) {
     ["Status", (it) => mark(`${it.status}`, it.status >= 500 ? "bad-text" : "care-text")],
     ["Reason", (it) => it.reason ?? "upstream response"],
     ["Route", (it) => it.route ?? "(none)", "name"],
-    ["Tenant", (it) => it.tenant ?? "", "name"],
+    ["Tenant", (it) => it.tenant && tenantLink(it.tenant), "name"],
     ["Request", (it) => make("button", { class: "id", click: () => explain(it.id), "aria-label": `Explain request ${it.id}` }, "…" + it.id.slice(-12))],
   ], all.requests.slice(0, 12), `No failed or rejected requests ${all.from_ms ? "recently" : "yet"}.`));
 
@@ -271,15 +224,20 @@ function render(all) {
     ["Failed", (it) => count(it.failures), "number"],
     ["Latency", (it) => (it.latency_us ? took(it.latency_us) : ""), "number"],
   ], endpoints(all).sort((one, other) => other.failures - one.failures).slice(0, 60), "No upstreams are configured."));
-  show("routes", table("Latency by route", [
-    ["Route", (it) => it.route ?? "(none)", "name"],
-    ["p50", (it) => took(it.p50_us), "number"],
-    ["p99", (it) => took(it.p99_us), "number"],
-    ["Max", (it) => took(it.max_us), "number"],
-  ], all.routes.slice(0, 12), "No recent requests."));
+  at("shadow-section").hidden = !all.quotas.some((it) => it.shadow);
+  show("shadow", table("Shadow mode", [
+    ["Quota", (it) => it.quota, "name"],
+    ["Tenant", (it) => (it.tenant ? tenantLink(it.tenant) : "(none)"), "name"],
+    ["Requests", (it) => count(it.requests), "number"],
+  ], all.shadow.flatMap(({ quota, tenants }) => tenants.slice(0, 5).map((it) => ({ quota, ...it }))), `No request would have been rejected ${ago}.`));
+  show("near", table("Tenants near their limits", [
+    ["Tenant", (it) => tenantLink(it.tenant), "name"],
+    ["Quota", (it) => it.quota, "name"],
+    ["Used", (it) => `${it.percent} %`, "number"],
+  ], all.near_limits.slice(0, 10), "No tenant is near a limit."));
   show("quotas", table("Quotas", [
     ["Quota", (it) => it.name, "name"],
-    ["Limit", (it) => limit(it.limit)],
+    ["Limit", (it) => `${quotaLimit(it.limit, it)}${it.shadow ? " (shadow)" : ""}`, "name"],
     ["Admitted", (it) => count(it.admitted), "number"],
     ["Rate-limited", (it) => count(it.refused), "number"],
   ], all.quotas.slice(0, 30), "No quotas are configured."));
@@ -294,7 +252,7 @@ function render(all) {
 
 // Server-sent events. An EventSource could not carry the token.
 async function follow(signal) {
-  const answer = await ask(`v1/overview/live?long=${at("long").checked}`, "GET", signal);
+  const answer = await send(`v1/overview/live?long=${at("long").checked}`, { signal });
   const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
   const silent = () => new Promise((_, fail) => setTimeout(() => fail(new Error("the node stopped responding")), SILENT_MS));
   for (let held = ""; ; ) {
@@ -307,8 +265,10 @@ async function follow(signal) {
     held = events.pop();
     if (events.length === 0) continue;
     const all = JSON.parse(events.pop().replace(/^data: ?/, ""));
+    const wasHidden = at("board").hidden;
     at("login").hidden = true;
     at("board").hidden = false;
+    if (wasHidden) document.dispatchEvent(new Event("changed"));
     render(all);
     seen = Date.now();
     at("age").textContent = `Cluster as seen from ${all.node}`;
