@@ -17,9 +17,9 @@ import statistics
 import subprocess
 import tempfile
 
-from cluster import cluster, run
-from gateway import free_ports
 from workloads import WORKLOADS, configuration, has_calendar_quotas, nginx
+
+from cluster import cluster, free_ports, run
 
 CONNECTIONS = 64
 ROTATE = """

@@ -14,9 +14,9 @@ import subprocess
 import sys
 import tempfile
 
-from cluster import run
-from gateway import PATIENCE_S, free_ports, until
 from workloads import WORKLOADS, configuration, has_calendar_quotas, nginx
+
+from cluster import PATIENCE_S, free_ports, run, until
 
 REGRESSION = 1.03
 DEFAULT_WORKLOADS = ["plain", "new-connection", "jwt", "jwt-3-quotas", "jwt-3-quotas-monthly", "1000-tenants"]
