@@ -7,7 +7,8 @@ use std::time::Duration;
 use config::node::Severity;
 use config::units::show_duration;
 
-use super::{capacity, certificates, quota_usage};
+use super::{calendar, capacity, certificates, quota_usage};
+use crate::api::calendar::CalendarJump;
 use crate::api::monitoring::{
     Alert, AlertRule, EndpointState, NodeOverview, NodeStatus, PendingRollback, Problem, SloStatus,
     TenantQuotaUsage, TenantRequests, percent,
@@ -61,6 +62,7 @@ pub struct ClusterSnapshot {
     /// `None` before the first configuration.
     pub slos: Option<Vec<SloStatus>>,
     pub pending_rollback: Option<PendingRollback>,
+    pub calendar_jump: Option<CalendarJump>,
 }
 
 /// Evaluates all rules. Returns the most severe alert first.
@@ -77,6 +79,7 @@ pub fn evaluate(snapshot: &ClusterSnapshot) -> Vec<Alert> {
     alerts.extend(tenants_near_limit(&snapshot.quota_usage, &snapshot.rate_limited));
     alerts.extend(tenants_over_limit(&snapshot.rate_limited));
     alerts.extend(snapshot.pending_rollback.map(unconfirmed_revision));
+    alerts.extend(snapshot.calendar_jump.map(calendar::alert));
     alerts.sort_by_key(|alert| Reverse(alert.severity));
     alerts
 }
@@ -330,6 +333,7 @@ mod tests {
             quota_usage: vec![usage("acme", 130), usage("busy", 80)],
             slos: None,
             pending_rollback: Some(PendingRollback { since: 4, back_to: 3 }),
+            calendar_jump: None,
         };
         let expected = [
             "Warning node-silent/node-2",

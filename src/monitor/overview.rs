@@ -11,7 +11,7 @@ use super::alert_rules::{self, ClusterSnapshot};
 use super::fan_out::{FanOutError, MonitorQuery};
 use super::node_report::{AlertReport, OverviewReport, select_tenants, top_tenants};
 use super::timeline::revision_summaries;
-use super::{Monitor, legacy, quota_usage, requests, slo};
+use super::{Monitor, calendar, legacy, quota_usage, requests, slo};
 use crate::api::cluster::QuotaDecisions;
 use crate::api::monitoring::{
     NodeOverview, NodeState, NodeStatus, Overview, OverviewQuery, PendingRollback, QuotaOverview,
@@ -58,6 +58,7 @@ impl Monitor {
             quota_usage: quota_usage::merge(usage),
             slos: view.configuration.as_ref().map(|config| slo::statuses(config, &slo_counts)),
             pending_rollback: pending_rollback(&view),
+            calendar_jump: calendar::recent_jump(&self.node.replica.accounts().borrow()),
         };
         let alerts: Vec<_> =
             alert_rules::evaluate(&snapshot).into_iter().filter(|alert| !alert.is_fading).collect();
@@ -143,6 +144,7 @@ impl Monitor {
             quota_usage: quota_usage::merge(usage),
             slos: view.configuration.as_ref().map(|config| slo::statuses(config, &slo_counts)),
             pending_rollback: pending_rollback(&view),
+            calendar_jump: calendar::recent_jump(&self.node.replica.accounts().borrow()),
         }
     }
 }
