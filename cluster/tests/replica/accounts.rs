@@ -73,7 +73,9 @@ async fn form(replicas: &[Replica]) {
 
 /// Its limit is too low for allowances, so a crash loses only leases.
 fn monthly() -> Arc<GatewayConfiguration> {
-    let parsed = config::gateway::parse("quotas: {q: {key: tenant, limit: 50, period: month}}");
+    let parsed = config::gateway::parse(
+        "{upstreams: {}, routes: [], quotas: {q: {key: tenant, limit: 50, period: month}}}",
+    );
     Arc::new(parsed.expect("a valid configuration").value)
 }
 

@@ -42,12 +42,12 @@ fn name(text: &str) -> NodeName {
     NodeName::parse(text).expect("a valid name")
 }
 
-/// Ports are below the ephemeral range, and never reused in this process.
+/// Ports are below the ephemeral range, and never reused in this process. Processes with adjacent IDs start far apart.
 fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     loop {
         let offset = NEXT.fetch_add(1, Ordering::SeqCst);
-        let port = 10_000 + (u16::try_from(std::process::id() % 15_000).unwrap_or(0) + offset) % 20_000;
+        let port = 10_000 + (u16::try_from(std::process::id() % 500 * 37).unwrap_or(0) + offset) % 20_000;
         if std::net::TcpListener::bind(("127.0.0.1", port)).is_ok() {
             return port;
         }
