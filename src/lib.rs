@@ -21,6 +21,7 @@ pub mod response;
 pub mod restart_budget;
 pub mod revisions;
 pub mod router;
+pub mod settlement;
 pub mod steps;
 pub mod stream;
 pub mod telemetry;

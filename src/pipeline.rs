@@ -15,8 +15,11 @@ mod login;
 mod receive;
 mod respond;
 mod routing;
+mod settle;
+mod supervision;
+mod usage;
 
-use std::ops::ControlFlow::{Break, Continue};
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -26,15 +29,16 @@ use http::Response;
 use self::admission::{admit, authenticate, limit, meter};
 use self::dispatch::dispatch;
 pub use self::receive::{PendingRequest, begin};
-use self::respond::respond;
+use self::respond::{ResponseContext, respond};
 use self::routing::route;
+use self::supervision::Supervision;
 use crate::message::interim::Interim;
 use crate::message::received::{Received, RequestIds};
 use crate::meter::buffer::BufferBudget;
 use crate::quota::QuotaStatuses;
 use crate::refusal::Refusal;
-use crate::response::{Compressors, ResponseBody};
-use crate::steps::StepServices;
+use crate::response::{Compressors, DetachedRequests, ResponseBody};
+use crate::steps::{Admitted, StepServices};
 use crate::telemetry::Recorder;
 use crate::telemetry::exchange::{Exchange, Observers};
 use crate::upstream::Reply;
@@ -54,6 +58,7 @@ pub struct Gateway {
     pub compressors: Compressors,
     /// The memory for the request bodies of metered routes, shared by all worker threads.
     pub metered_bodies: BufferBudget,
+    pub detached: Arc<DetachedRequests>,
     /// The `stale_if_error` cache, shared by all worker threads.
     pub stale_cache: StaleCache,
     pub recorder: Arc<Recorder>,
@@ -82,10 +87,10 @@ pub enum Dispatched {
     Direct(Response<Bytes>),
 }
 
-/// Runs a request through the pipeline.
+/// Runs a request through the steps up to its admission, or breaks with the gateway's own response.
 ///
 /// The steps record what happens in `exchange`, and the state of the charged quotas in `quotas`, which becomes the
-/// `RateLimit` headers. `interim` receives the upstream's 1xx responses.
+/// `RateLimit` headers.
 ///
 /// # Errors
 /// The rejection of the first step that fails.
@@ -94,11 +99,10 @@ async fn pipeline(
     received: Received,
     exchange: &mut Exchange,
     quotas: &mut QuotaStatuses,
-    interim: Option<Arc<Interim>>,
-) -> Result<Dispatched, Refusal> {
+) -> Result<ControlFlow<Box<Response<Bytes>>, Admitted>, Refusal> {
     let routed = match route(gateway, received, exchange).await? {
         Continue(routed) => routed,
-        Break(response) => return Ok(Dispatched::Direct(response)),
+        Break(response) => return Ok(Break(response)),
     };
     let limited = limit(gateway, routed, exchange, quotas).await?;
     let mut authenticated = authenticate(gateway, limited, exchange).await?;
@@ -106,24 +110,34 @@ async fn pipeline(
         Box::pin(meter(gateway, &mut authenticated, exchange)).await?;
     }
     let admitted = admit(gateway, authenticated, exchange, quotas).await?;
-    dispatch(gateway, admitted, exchange, interim).await
+    Ok(Continue(admitted))
 }
 
 /// Produces the response to a request. Never fails: an error becomes a response too.
 ///
-/// `interim` is `None` if the client cannot receive 1xx responses.
+/// `interim` receives the upstream's 1xx responses, and is `None` if the client cannot.
 pub async fn handle(
-    gateway: &Gateway,
+    gateway: &Arc<Gateway>,
     begun: PendingRequest,
     interim: Option<Arc<Interim>>,
 ) -> Response<ResponseBody> {
     let PendingRequest { received, mut exchange, grpc } = begun;
-    let mut quotas = QuotaStatuses::new();
-    let outcome = match received {
-        Ok(received) => pipeline(gateway, received, &mut exchange, &mut quotas, interim).await,
+    let mut context = ResponseContext { quotas: QuotaStatuses::new(), grpc };
+    let admission = match received {
+        Ok(received) => pipeline(gateway, received, &mut exchange, &mut context.quotas).await,
         Err(refusal) => Err(refusal),
     };
-    respond(gateway, exchange, quotas, grpc, outcome)
+    let outcome = match admission {
+        Ok(Continue(admitted)) => {
+            if let Some(supervision) = Supervision::of(&admitted, &exchange) {
+                return supervision.run(gateway, admitted, exchange, context, interim).await;
+            }
+            dispatch(gateway, admitted, &mut exchange, interim).await
+        }
+        Ok(Break(response)) => Ok(Dispatched::Direct(*response)),
+        Err(refusal) => Err(refusal),
+    };
+    respond(gateway, exchange, &mut context, outcome)
 }
 
 #[cfg(test)]

@@ -29,6 +29,8 @@ pub mod rule;
 mod shares;
 mod sync;
 
+#[cfg(test)]
+pub(crate) use lease_client::fake;
 pub use manager::{LateCosts, Ledger, PendingAdmission, QuotaManager, ShadowAdmission};
 pub use rule::{
     Admission, Charge, ChargeIndexes, QuotaError, QuotaRule, QuotaStats, QuotaStatus, QuotaStatuses, Stats,

@@ -2,6 +2,7 @@
 //!
 //! The `Display` text is for logs. Clients see the [`ProblemType`] and [`Refusal::detail`].
 
+mod account;
 mod problem_type;
 #[cfg(test)]
 mod reference;
@@ -11,9 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::ids::{UpstreamName, VersionName};
+use config::ids::{QuotaName, UpstreamName, VersionName};
 use http::{Method, Response, StatusCode};
 
+pub use self::account::{AccountRefusal, AccountViolation};
 pub use self::problem_type::{GrpcCode, ProblemType};
 use crate::auth::AuthError;
 use crate::auth::login::LoginError;
@@ -128,6 +130,15 @@ pub enum Refusal {
     /// balancers eject a healthy node.
     #[error("quota {} has reached its maximum number of keys", quota.name)]
     TooManyKeys { quota: Arc<QuotaRule>, retry_after: Duration },
+    /// A calendar quota or a concurrency limit did not admit the request.
+    #[error("{0}")]
+    Account(Box<AccountRefusal>),
+    /// The worst-case cost of the request is more than a token bucket can ever admit.
+    #[error("The request may cost {reservation}, but quota \"{}\" admits at most {reservation_max} at once.", quota.name)]
+    ReservationTooLarge { quota: Arc<QuotaRule>, reservation: u64, reservation_max: u64 },
+    /// The node lost contact with the leader while the request held a concurrency slot.
+    #[error("the request's concurrency slot expired")]
+    SlotExpired,
     /// A capacity limit is reached. Only the log shows `what`.
     #[error("overloaded: {what}")]
     Overloaded { what: &'static str },
@@ -216,7 +227,9 @@ impl Refusal {
             | Self::Idempotency(_)
             | Self::Meter(_)
             | Self::OverQuota { .. }
+            | Self::ReservationTooLarge { .. }
             | Self::TooManyKeys { .. } => Fault::Client,
+            Self::Account(refusal) => refusal.fault(),
             Self::UpstreamUnreachable { .. }
             | Self::UpstreamBroken { .. }
             | Self::UpstreamSlow { .. }
@@ -228,6 +241,7 @@ impl Refusal {
             | Self::UpstreamCredential { .. }
             | Self::StaleView
             | Self::QuotaUndecided { .. }
+            | Self::SlotExpired
             | Self::Overloaded { .. }
             | Self::Internal { .. } => Fault::Gateway,
         }
@@ -275,6 +289,9 @@ impl Refusal {
             Self::OverQuota { .. } => ProblemType::OverQuota,
             Self::QuotaUndecided { .. } => ProblemType::QuotaUndecided,
             Self::TooManyKeys { .. } => ProblemType::TooManyKeys,
+            Self::Account(refusal) => refusal.problem_type(),
+            Self::ReservationTooLarge { .. } => ProblemType::ReservationTooLarge,
+            Self::SlotExpired => ProblemType::SlotExpired,
             Self::Overloaded { .. } => ProblemType::Overloaded,
             Self::UpstreamUnreachable { .. } => ProblemType::UpstreamUnreachable,
             Self::UpstreamBroken { .. } => ProblemType::UpstreamBroken,
@@ -287,6 +304,29 @@ impl Refusal {
             Self::Idempotency(IdempotencyConflict::TooManyKeys) => ProblemType::TooManyIdempotencyKeys,
             Self::Fallback { why, .. } => why.problem_type(),
             Self::Internal { .. } => ProblemType::Internal,
+        }
+    }
+
+    /// The quotas that have rejected the request, or that could not be checked. Empty for other errors.
+    pub fn quotas(&self) -> Vec<&QuotaName> {
+        match self {
+            Self::OverQuota { violated, .. } => {
+                violated.iter().map(|violation| &violation.status.quota.name).collect()
+            }
+            Self::QuotaUndecided { quotas, .. } => quotas.iter().map(|quota| &quota.name).collect(),
+            Self::TooManyKeys { quota, .. } | Self::ReservationTooLarge { quota, .. } => vec![&quota.name],
+            Self::Account(refusal) => {
+                refusal.violations.iter().map(|violation| &violation.rule.name).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// Whether the client has reached the limit of a quota of any kind.
+    pub fn is_over_limit(&self) -> bool {
+        match self {
+            Self::Account(refusal) => refusal.is_over_limit(),
+            refusal => matches!(refusal, Self::OverQuota { .. }),
         }
     }
 
@@ -311,7 +351,11 @@ impl Refusal {
             Self::NotSupported { what } => (*what).into(),
             Self::TooManyHeaders { fields_max } => format!("the limit is {fields_max} headers").into(),
             Self::BodyTooLarge { bytes_max } => format!("the limit is {bytes_max} bytes").into(),
-            Self::VersionGone { .. } | Self::Idempotency(_) | Self::LoginFailed(_) => self.to_string().into(),
+            Self::VersionGone { .. }
+            | Self::Idempotency(_)
+            | Self::LoginFailed(_)
+            | Self::Account(_)
+            | Self::ReservationTooLarge { .. } => self.to_string().into(),
             Self::Auth(refusal) => refusal.client_detail(),
             Self::Meter(error) => error.to_string().into(),
             _ => return None,

@@ -2,10 +2,14 @@
 
 mod body;
 mod compression;
+mod cost_reader;
+mod detached;
 mod error_body;
+mod error_object;
 mod gzip;
 pub mod problem;
 pub mod rate_limit;
+mod slot_bound;
 
 use bytes::Bytes;
 use config::action::Respond;
@@ -15,6 +19,7 @@ use http::{Method, Response};
 use self::body::BodySource;
 pub use self::body::ResponseBody;
 pub use self::compression::Compressors;
+pub use self::detached::DetachedRequests;
 use crate::message::received::{RequestId, X_REQUEST_ID};
 use crate::upstream::idempotency::RecordedBody;
 use crate::upstream::{Content, Reply};

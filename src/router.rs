@@ -18,7 +18,9 @@
 //! flags             feature flags
 //! trusted_headers   identity headers that an upstream must never get from a client
 //! decision_headers  headers that routing decisions read, with the gateway's own values
-//! quota_key         the quota bucket that a request is charged to
+//! charges           the quotas of a route, and their costs
+//! quota_key         the bucket or account that a request is charged to
+//! usage             the accounts that a `usage: true` route shows
 //! freshness         whether the cluster view is recent enough to serve from
 //! rule              a compiled route
 //! compile           compiles a revision
@@ -26,6 +28,7 @@
 //! ```
 
 pub mod ambiguous_paths;
+pub mod charges;
 pub mod compile;
 pub mod cors;
 pub mod decision_headers;
@@ -51,6 +54,7 @@ pub mod table;
 #[cfg(test)]
 pub(crate) mod testing;
 mod trusted_headers;
+pub mod usage;
 
 pub use compile::Published;
 pub use manager::Routes;

@@ -4,6 +4,7 @@
 //! through every step in order, or not at all.
 
 mod authentication;
+mod charging;
 mod meter;
 
 use std::borrow::Cow;
@@ -16,9 +17,10 @@ use cluster::state::idempotency::{IdempotencyChange, IdempotencyStatus};
 use cluster::world::{BoxFuture, World};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response};
-use smallvec::SmallVec;
 
 pub use self::authentication::RouteLogin;
+use self::charging::Charging;
+pub use self::charging::{Charges, PaidCharges, Receipt};
 use crate::auth::{
     AccessRule, AuthError, Authenticator, CallerId, Identity, TokenEndpoint, Verification, login,
 };
@@ -26,15 +28,14 @@ use crate::message::body::ClientBody;
 use crate::message::credential;
 use crate::message::received::{Arrival, Received};
 use crate::message::upgrade;
+use crate::quota::QuotaManager;
+use crate::quota::accounts::AccountManager;
 use crate::quota::cost::Metered;
-use crate::quota::{Admission, Charge, QuotaManager};
 use crate::refusal::Refusal;
 use crate::router::decision_headers::AuthResult;
 use crate::router::forward_auth::ForwardAuthClient;
 use crate::router::freshness::Freshness;
 use crate::router::jwks_refresh::JwksRefresh;
-use crate::router::quota_key::KeySource;
-use crate::router::rule::ChargeRule;
 use crate::router::{FindRoute, Found, MatchInput, PreRoutingAuth, RouteRule};
 
 /// The services that the steps consult.
@@ -51,7 +52,10 @@ pub struct StepServices {
     pub new_keys: Arc<JwksRefresh>,
     /// The forward-auth client.
     pub forward_auth: Arc<dyn ForwardAuthClient>,
+    /// Token buckets.
     pub quotas: QuotaManager,
+    /// Calendar quotas and concurrency limits.
+    pub accounts: AccountManager,
     pub idempotency: IdempotencyStore,
 }
 
@@ -70,60 +74,6 @@ pub type IdempotencyStore = Arc<dyn ProposeIdempotency>;
 /// The rejection of an opaque token on a route without token introspection.
 const UNACCEPTED_CREDENTIAL: AuthError =
     AuthError::Invalid { reason: "not a token or an API key that the route accepts" };
-
-/// The charges of one request.
-pub type Charges = SmallVec<[Charge; 3]>;
-
-/// One or more charges that were paid atomically.
-#[derive(Debug)]
-pub struct PaidCharges {
-    /// In configuration order.
-    pub charges: Charges,
-    pub admission: Admission,
-}
-
-impl PaidCharges {
-    /// Charges the request for all of `rules` or for none. Returns `None` if there are no rules.
-    async fn charge(
-        checks: &StepServices,
-        rules: &[ChargeRule],
-        rule: &RouteRule,
-        received: &Received,
-        auth: AuthResult<'_>,
-    ) -> Result<Option<Box<Self>>, Refusal> {
-        if rules.is_empty() {
-            return Ok(None);
-        }
-        let charges = Self::charges(checks, rules, rule, received, auth);
-        let tenant = auth.identity.and_then(|identity| identity.tenant.as_ref());
-        let admission = checks.quotas.admit_for(tenant, &charges).await?;
-        Ok(Some(Box::new(Self { charges, admission })))
-    }
-
-    fn charges(
-        checks: &StepServices,
-        rules: &[ChargeRule],
-        rule: &RouteRule,
-        received: &Received,
-        auth: AuthResult<'_>,
-    ) -> Charges {
-        let headers = rule.headers_for_decisions(received, auth);
-        let with_origin = auth.identity.is_some() && checks.quotas.keys_have_origin();
-        let request = KeySource {
-            headers: &headers,
-            address: received.address(),
-            identity: auth.identity,
-            with_origin,
-        };
-        let charge = |charge: &ChargeRule| Charge {
-            quota: charge.quota.clone(),
-            key: charge.key.of(&request),
-            cost: charge.cost,
-            is_late: false,
-        };
-        rules.iter().map(charge).collect()
-    }
-}
 
 /// A request with its route.
 #[derive(Debug)]
@@ -245,6 +195,7 @@ impl PreAuthLimited {
         checks: &StepServices,
         mut routed: Routed,
         body_bytes_max: u64,
+        receipt: &mut Receipt<'_>,
     ) -> Result<Self, Refusal> {
         for lists in &routed.rule.ip_restrictions {
             lists.check(routed.received.address())?;
@@ -257,19 +208,15 @@ impl PreAuthLimited {
         {
             return Err(Refusal::VersionGone { version: lifecycle.version.clone() });
         }
-        let spent =
-            PaidCharges::charge(checks, &rule.pre_auth_charges, rule, received, AuthResult::default())
-                .await?;
-        Ok(Self { routed, charged: spent })
+        let phase = &rule.pre_auth_charges;
+        let charging =
+            Charging { services: checks, rule, phase, received, auth: AuthResult::default(), metered: None };
+        let charged = charging.charge(receipt).await?;
+        Ok(Self { routed, charged })
     }
 
     pub fn routed(&self) -> &Routed {
         &self.routed
-    }
-
-    /// What was charged before authentication.
-    pub fn charged(&self) -> Option<&PaidCharges> {
-        self.charged.as_deref()
     }
 }
 
@@ -311,7 +258,8 @@ fn owner_of(identity: Option<&Identity>, rule: &RouteRule) -> Owner {
     let client = identity.and_then(|identity| identity.client.as_ref());
     Owner::of(tenant, client, &rule.route.name)
 }
-/// A request that has paid all its charges. They are not refunded, whatever happens next.
+
+/// A request that has paid or reserved all its charges. Its [`Settlement`](crate::settlement::Settlement) holds the reservations.
 #[derive(Debug)]
 pub struct Admitted {
     authenticated: Authenticated,
@@ -326,21 +274,27 @@ impl Admitted {
     /// # Errors
     /// No upstream serves the request's partition, a quota is exhausted or undecided, or the node is
     /// overloaded.
-    pub async fn admit(checks: &StepServices, authenticated: Authenticated) -> Result<Self, Refusal> {
+    pub async fn admit(
+        checks: &StepServices,
+        mut authenticated: Authenticated,
+        receipt: &mut Receipt<'_>,
+    ) -> Result<Self, Refusal> {
+        let metered = authenticated.metered.take();
         let Routed { received, rule, .. } = &authenticated.limited.routed;
-        let place = rule.upstream_index(received, authenticated.result())?;
-        let spent =
-            PaidCharges::charge(checks, &rule.charges, rule, received, authenticated.result()).await?;
-        Ok(Self { authenticated, charged: spent, place })
+        let auth = authenticated.result();
+        let place = rule.upstream_index(received, auth)?;
+        let worst_case = metered.as_ref().map(|metered| &metered.reservation);
+        let charging =
+            Charging { services: checks, rule, phase: &rule.charges, received, auth, metered: worst_case };
+        let charged = charging.charge(receipt).await?;
+        if let Some(metered) = metered {
+            receipt.settlement_of(received).set_meter(*metered);
+        }
+        Ok(Self { authenticated, charged, place })
     }
 
     pub fn rule(&self) -> &Arc<RouteRule> {
         &self.authenticated.limited.routed.rule
-    }
-
-    /// What was charged after authentication.
-    pub fn charged(&self) -> Option<&PaidCharges> {
-        self.charged.as_deref()
     }
 
     /// The enabled feature flags, as a header value. `None`: none is enabled.
@@ -399,7 +353,7 @@ impl Admitted {
         }
     }
 
-    /// The request, and its charges before and after authentication.
+    /// The request, and for the admission stamp its charges before and after authentication.
     pub(crate) fn into_parts(self) -> (Parts, ClientBody, Arrival, [Option<Box<PaidCharges>>; 2]) {
         let PreAuthLimited { routed, charged: spent } = self.authenticated.limited;
         let (parts, body, arrival) = routed.received.into_parts();

@@ -10,6 +10,7 @@ mod alert_delivery;
 mod alerts;
 mod backup;
 mod bootstrap;
+mod calendar_quotas;
 mod certificates;
 mod closed_pipe;
 mod cluster_port;

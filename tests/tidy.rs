@@ -21,6 +21,7 @@ const LAYERS: &[&str] = &[
     "refusal",
     "message",
     "router",
+    "settlement",
     "telemetry",
     "steps",
     "revisions",

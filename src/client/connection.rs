@@ -238,7 +238,7 @@ pub(super) const PARK_AFTER: Duration = Duration::from_secs(2);
 async fn http1(
     idle: Idle,
     begun: Instant,
-    gateway: &Gateway,
+    gateway: &Arc<Gateway>,
     drain: &Drain,
 ) -> ControlFlow<CloseReason, Idle> {
     let Idle { stream, caller } = idle;

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use http::StatusCode;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
@@ -49,6 +50,26 @@ pub fn timeout(headers: &HeaderMap) -> Option<Duration> {
 /// Encodes a value for `grpc-message`.
 pub fn message(message: &str) -> Option<HeaderValue> {
     header_values::display(utf8_percent_encode(message, MESSAGE_ESCAPES))
+}
+
+/// The HTTP status that corresponds to the error of a Trailers-Only response, as in `google.rpc.Code`. `None`: the headers
+/// have no gRPC error.
+pub fn equivalent_status(headers: &HeaderMap) -> Option<StatusCode> {
+    let status = match headers.get(GRPC_STATUS)?.to_str().ok()?.parse::<u8>().ok()? {
+        0 => return None,
+        1 => 499,
+        3 | 9 | 11 => 400,
+        4 => 504,
+        5 => 404,
+        6 | 10 => 409,
+        7 => 403,
+        8 => 429,
+        12 => 501,
+        14 => 503,
+        16 => 401,
+        _ => 500,
+    };
+    StatusCode::from_u16(status).ok()
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ fn cost(tokens: Tokens, prices: Option<&Prices>, input_per_million: impl Fn(&Pri
         let output = u128::from(tokens.output) * prices.output.map_or(0, |price| price.to_billionths());
         u64::try_from((input_per_million(prices) + output).div_ceil(1_000_000)).unwrap_or(u64::MAX)
     });
-    Cost { requests: None, tokens: Some(tokens.input + tokens.output), money }
+    Cost { tokens: Some(tokens.input + tokens.output), money }
 }
 
 #[cfg(test)]

@@ -58,11 +58,7 @@ impl Report {
 /// The cost of an amount in whichever unit a quota has.
 pub fn cost_of_amount(billionths: u128) -> Cost {
     let saturate = |amount: u128| Some(u64::try_from(amount).unwrap_or(u64::MAX));
-    Cost {
-        requests: None,
-        tokens: saturate(billionths.div_ceil(decimal::BILLION)),
-        money: saturate(billionths),
-    }
+    Cost { tokens: saturate(billionths.div_ceil(decimal::BILLION)), money: saturate(billionths) }
 }
 
 #[derive(Debug)]

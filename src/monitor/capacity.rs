@@ -107,6 +107,11 @@ const RESOURCES: &[Resource] = &[
         usage: |node, _| node.capacity.mirrored_requests(),
     },
     Resource {
+        name: "detached_requests",
+        remedy: Some("Add a concurrency limit to the routes with late costs, or set `on_disconnect: cancel`"),
+        usage: |node, _| node.capacity.detached_requests(),
+    },
+    Resource {
         name: "metered_body_bytes",
         remedy: Some("Lower the meter's `body_bytes_max`, or add a concurrency limit or a quota by address"),
         usage: |node, _| node.capacity.metered_bodies.usage(),

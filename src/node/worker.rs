@@ -6,6 +6,7 @@ use std::time::Duration;
 use cluster::world::{BoxFuture, ThreadError};
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
 use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, timeout_at};
 use tracing::{error, warn};
 
 use super::services::Services;
@@ -13,6 +14,7 @@ use super::worker_count;
 use crate::client::listener::{ListenSocket, Listener, TooManyPanics};
 use crate::message::received::RequestIds;
 use crate::pipeline::Gateway;
+use crate::response::DetachedRequests;
 use crate::restart_budget::{RestartBudget, RestartDecision};
 use crate::steps::StepServices;
 use crate::stream::connection_limit::ConnectionLimit;
@@ -98,7 +100,8 @@ fn gateway(services: Services) -> Gateway {
         telemetry::observers(world, &recorder, Some(recent), &services.tokens, services.traces.clone());
     let mirrors = Mirrors::new(file.limits.mirrors_max, pool.clone(), recorder.clone());
     let forward_auth = CachingForwardAuth::new(pool.clone());
-    services.capacity.register(&pool, &mirrors, &forward_auth);
+    let detached = Arc::<DetachedRequests>::default();
+    services.capacity.register(&pool, &mirrors, &forward_auth, detached.permits());
     Gateway {
         limits: file.limits.clone(),
         stamp_admissions: file.stamp_admissions,
@@ -111,11 +114,13 @@ fn gateway(services: Services) -> Gateway {
             new_keys: services.new_keys,
             forward_auth: Arc::new(forward_auth),
             quotas: services.quota_manager,
+            accounts: services.accounts,
             idempotency: services.capacity.idempotency_store(services.replica),
         },
         mirrors,
         compressors: Default::default(),
         metered_bodies: services.capacity.metered_bodies.clone(),
+        detached,
         pool,
         stale_cache: services.last_good,
         observers: around,
@@ -190,11 +195,17 @@ impl Actor for WorkerActor {
         Msg::Drain(timeout): Msg,
         worker: &mut Worker,
     ) -> Result<(), ActorProcessingErr> {
+        let deadline = Instant::now() + timeout;
         if let Some(listener) = &worker.listener {
             let connections = listener.drain(timeout).await;
             if connections > 0 {
                 warn!(connections, "closed connections that did not finish within the drain timeout");
             }
+        }
+        if timeout_at(deadline, worker.gateway.detached.finished()).await.is_err() {
+            warn!(
+                "cancelled upstream requests whose clients had disconnected; their reservations count as lost"
+            );
         }
         me.stop(None);
         Ok(())

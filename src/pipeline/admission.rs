@@ -9,7 +9,7 @@ use super::{Gateway, login};
 use crate::auth::Identity;
 use crate::quota::QuotaStatuses;
 use crate::refusal::Refusal;
-use crate::steps::{Admitted, Authenticated, PaidCharges, PreAuthLimited, Routed};
+use crate::steps::{Admitted, Authenticated, PreAuthLimited, Receipt, Routed};
 use crate::telemetry::exchange::Exchange;
 
 /// Applies the IP lists and the body limit, and charges the quotas that need no identity.
@@ -19,9 +19,10 @@ pub(super) async fn limit(
     exchange: &mut Exchange,
     quotas: &mut QuotaStatuses,
 ) -> Result<PreAuthLimited, Refusal> {
-    let limited = PreAuthLimited::check(&gateway.services, routed, gateway.limits.body_bytes_max).await?;
+    let mut receipt = receipt(gateway, exchange, quotas);
+    let limited =
+        PreAuthLimited::check(&gateway.services, routed, gateway.limits.body_bytes_max, &mut receipt).await?;
     exchange.step("limit");
-    record_quotas(quotas, limited.charged());
     Ok(limited)
 }
 
@@ -77,11 +78,13 @@ pub(super) async fn admit(
     exchange: &mut Exchange,
     quotas: &mut QuotaStatuses,
 ) -> Result<Admitted, Refusal> {
-    let admitted = Admitted::admit(&gateway.services, authenticated).await?;
+    let mut receipt = receipt(gateway, exchange, quotas);
+    let admitted = Admitted::admit(&gateway.services, authenticated, &mut receipt).await?;
     exchange.step("quotas");
     // A request that waited for a JWKS refresh may have been routed again, by a newer revision.
-    exchange.rule = Some(admitted.rule().clone());
-    record_quotas(quotas, admitted.charged());
+    if !exchange.rule.as_ref().is_some_and(|rule| Arc::ptr_eq(rule, admitted.rule())) {
+        exchange.rule = Some(admitted.rule().clone());
+    }
     exchange.admitted_after = Some(exchange.arrival.at.elapsed());
     // Counted now, not when the response ends, so that a long response does not hide its admission.
     gateway.recorder.admitted();
@@ -93,6 +96,10 @@ pub(super) async fn admit(
     Ok(admitted)
 }
 
-fn record_quotas(quotas: &mut QuotaStatuses, spent: Option<&PaidCharges>) {
-    quotas.extend(spent.into_iter().flat_map(|spent| spent.admission.statuses.iter().cloned()));
+fn receipt<'r>(
+    gateway: &Gateway,
+    exchange: &'r mut Exchange,
+    statuses: &'r mut QuotaStatuses,
+) -> Receipt<'r> {
+    Receipt { statuses, settlement: &mut exchange.settlement, is_stamped: gateway.stamp_admissions }
 }

@@ -31,8 +31,11 @@ pub(super) async fn dispatch(
             max_forwards::is_exhausted(admitted.received()).then(|| direct::options(admitted.rule()));
         let bound = match (admitted.destination(), options) {
             (Destination::Direct(admitted), _) => {
-                return direct::respond_directly(admitted.rule(), admitted.received())
-                    .map(Dispatched::Direct);
+                let response = match &admitted.rule().usage {
+                    Some(usage) => super::usage::respond(&gateway.services, usage, &admitted),
+                    None => direct::respond_directly(admitted.rule(), admitted.received()),
+                };
+                return response.map(Dispatched::Direct);
             }
             (Destination::Upstream(_), Some(options)) => return Ok(Dispatched::Direct(options)),
             (Destination::Upstream(bound), None) => bound,

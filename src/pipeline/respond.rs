@@ -4,18 +4,27 @@
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, header};
 
+use super::settle::settle;
 use super::{Dispatched, Gateway};
 use crate::quota::QuotaStatuses;
 use crate::refusal::Refusal;
+use crate::response::problem::ErrorFormat;
 use crate::response::{self, ResponseBody, problem, rate_limit};
 use crate::telemetry::exchange::Exchange;
 
-/// Builds the response, whose body owns the exchange until it ends. `grpc` is the content type of a gRPC call.
+/// What the response needs to know about its request, besides the exchange.
+pub(super) struct ResponseContext {
+    /// The state of the charged token buckets.
+    pub(super) quotas: QuotaStatuses,
+    /// The content type, if the request is a gRPC call.
+    pub(super) grpc: Option<HeaderValue>,
+}
+
+/// Builds the response, whose body owns the exchange until it ends.
 pub(super) fn respond(
     gateway: &Gateway,
     mut exchange: Box<Exchange>,
-    mut quotas: QuotaStatuses,
-    grpc: Option<HeaderValue>,
+    context: &mut ResponseContext,
     outcome: Result<Dispatched, Refusal>,
 ) -> Response<ResponseBody> {
     let id = exchange.arrival.id;
@@ -24,19 +33,21 @@ pub(super) fn respond(
         Ok(Dispatched::Recorded(recorded)) => (response::recorded(id, recorded), None),
         Ok(Dispatched::Direct(direct)) => (response::direct(id, &exchange.method, direct), None),
         Err(refusal) => {
-            if let Refusal::OverQuota { violated, .. } = &refusal {
-                quotas.extend(violated.iter().map(|violation| violation.status.clone()));
-            }
-            let response = match grpc {
+            let response = match context.grpc.take() {
                 Some(content_type) => problem::grpc_response(id, content_type, &refusal),
                 None => response::direct(id, &exchange.method, rejection(gateway, &exchange, &refusal)),
             };
             (response, Some(refusal))
         }
     };
+    if exchange.settlement.is_some() {
+        settle(gateway, &mut exchange, &mut response, refusal.as_ref());
+    }
     if let Some(rule) = &exchange.rule {
         let now = || gateway.services.world.clock.wall();
-        rate_limit::add_headers(response.headers_mut(), &quotas, rule.responses.rate_limit_headers, now);
+        let mut limits = rate_limit::Limits::default();
+        limits.add_all(rule, &context.quotas, exchange.settlement.as_deref(), refusal.as_ref());
+        limits.write(response.headers_mut(), rule.responses.rate_limit_headers, now);
         if refusal.is_none() {
             rule.edits.response.apply(response.headers_mut());
         }
@@ -66,7 +77,9 @@ fn rejection(gateway: &Gateway, exchange: &Exchange, refusal: &Refusal) -> Respo
     let rules = exchange.rule.as_ref().map(|rule| &rule.responses);
     let rules = rules.or(common.as_ref().map(|common| &common.responses));
     let custom = rules.and_then(|rules| rules.error_body(refusal.problem_type()));
-    problem::http_response(exchange.arrival.id, refusal, custom)
+    let is_metered = exchange.rule.as_ref().is_some_and(|rule| rule.route.meter.is_some());
+    let standard = if is_metered { ErrorFormat::ProblemWithErrorObject } else { ErrorFormat::Problem };
+    problem::http_response(exchange.arrival.id, refusal, custom.map_or(standard, ErrorFormat::Custom))
 }
 
 fn set_cookies(headers: &mut HeaderMap, cookies: &mut Vec<HeaderValue>) {

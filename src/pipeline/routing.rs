@@ -18,7 +18,7 @@ pub(super) async fn route(
     gateway: &Gateway,
     received: Received,
     exchange: &mut Exchange,
-) -> Result<ControlFlow<Response<Bytes>, Routed>, Refusal> {
+) -> Result<ControlFlow<Box<Response<Bytes>>, Routed>, Refusal> {
     exchange.cohort = gateway.services.routes.cohort(&received);
     let address = received.address();
     if let Some(target) = &mut exchange.target {
@@ -29,16 +29,16 @@ pub(super) async fn route(
         let page =
             Box::pin(login::handle_endpoint(&gateway.services, &received, exchange.cohort.as_ref())).await;
         if let Some(page) = page {
-            return page.map(Break);
+            return page.map(|page| Break(Box::new(page)));
         }
     }
     let declared_bytes = received.declared_bytes();
-    let preflight = received.preflight().is_some().then(|| received.headers().clone());
+    let preflight = received.preflight().is_some().then(|| Box::new(received.headers().clone()));
     let routed = match Routed::find(&gateway.services, received).await {
         Err(refusal @ (Refusal::NoRoute { .. } | Refusal::MethodNotAllowed { .. })) => {
             let response = preflight.and_then(|headers| unrouted_preflight(gateway, exchange, &headers));
             if let Some(response) = response {
-                return Ok(Break(response));
+                return Ok(Break(Box::new(response)));
             }
             check_address(gateway, exchange, address)?;
             let bytes_max = gateway.limits.body_bytes_max;
@@ -52,7 +52,7 @@ pub(super) async fn route(
     };
     exchange.rule = Some(routed.rule().clone());
     Ok(match routed.preflight() {
-        Some(response) => Break(response),
+        Some(response) => Break(Box::new(response)),
         None => Continue(routed),
     })
 }

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use cluster::lease::{LeaseError, LeaseRequest, LeaseResponse};
-use cluster::state::ids::{Revision, SessionId};
+use cluster::state::accounts::{AccountCommand, Accounts};
+use cluster::state::ids::{RaftId, Revision, SessionId};
 use cluster::view::View;
 use cluster::world::{BootNs, BoxFuture, Listener, Net, Share, Stream, World};
 use config::identity::KeyMaterial;
@@ -28,6 +29,7 @@ use crate::client::connection::{Accepted, PortSettings};
 use crate::client::handler::Handlers;
 use crate::message::caller::Proxies;
 use crate::message::received::{Received, RequestIds};
+use crate::quota::accounts::{AccountLedger, AccountManager};
 use crate::quota::{Ledger, QuotaManager};
 use crate::refusal::Refusal;
 use crate::router::compile::{Source, compile};
@@ -56,6 +58,7 @@ mod interim;
 mod messages;
 mod methods;
 mod mirror;
+mod quotas;
 mod responses;
 mod restrictions;
 mod retries;
@@ -172,6 +175,21 @@ impl Ledger for NoLedger {
     }
 }
 
+impl AccountLedger for NoLedger {
+    fn accounts(&self) -> watch::Receiver<Arc<Accounts>> {
+        watch::Sender::default().subscribe()
+    }
+    fn send(&self, _: AccountCommand) -> BoxFuture<'static, Result<(), LeaseError>> {
+        Box::pin(std::future::ready(Err(LeaseError::Unreachable)))
+    }
+    fn view_lease(&self) -> Option<BootNs> {
+        None
+    }
+    fn node(&self) -> Option<RaftId> {
+        None
+    }
+}
+
 /// One route at `/v1`.
 struct OneRoute(Arc<RouteRule>);
 
@@ -271,12 +289,14 @@ fn gateway(net: Arc<dyn Net>, rule: Arc<RouteRule>, telemetry: &Telemetry) -> Ar
             )),
             forward_auth: Arc::new(CachingForwardAuth::new(pool.clone())),
             quotas: QuotaManager::new(world.clone(), Arc::new(NoLedger), views, pushes, &limits),
+            accounts: AccountManager::new(&world, Arc::new(NoLedger), &limits),
             idempotency: Arc::new(callers::Store::at_protocol(4)),
             world: world.clone(),
         },
         mirrors: Mirrors::new(limits.mirrors_max, pool.clone(), recorder.clone()),
         pool,
         compressors: Default::default(),
+        detached: Arc::default(),
         metered_bodies: Default::default(),
         stale_cache: StaleCache::new(limits.last_good_bytes_max),
         observers: crate::telemetry::observers(&world, &recorder, None, &tokens, None),

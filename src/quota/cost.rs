@@ -7,15 +7,26 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use config::amount::Unit;
 use http::{HeaderMap, StatusCode};
 
-/// The cost of one request in each unit. `None`: the meter does not measure that unit, so the route's own cost applies.
+/// The cost of one request in each unit. `None`: the meter does not measure that unit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cost {
-    pub requests: Option<u64>,
     pub tokens: Option<u64>,
     /// In billionths of the currency.
     pub money: Option<u64>,
+}
+
+impl Cost {
+    /// Scaled as by [`Unit::scale`].
+    pub fn in_unit(&self, unit: Unit) -> Option<u64> {
+        match unit {
+            Unit::Requests => None,
+            Unit::Tokens => self.tokens,
+            Unit::Money(_) => self.money,
+        }
+    }
 }
 
 /// The usage that a response has reported so far.

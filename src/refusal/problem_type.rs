@@ -8,6 +8,7 @@ use http::StatusCode;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GrpcCode {
     Cancelled = 1,
+    InvalidArgument = 3,
     DeadlineExceeded = 4,
     PermissionDenied = 7,
     ResourceExhausted = 8,
@@ -16,6 +17,20 @@ pub enum GrpcCode {
     Internal = 13,
     Unavailable = 14,
     Unauthenticated = 16,
+}
+
+impl GrpcCode {
+    /// The name in gRPC's documentation, such as `RESOURCE_EXHAUSTED`.
+    pub fn name(self) -> String {
+        let mut name = String::new();
+        for letter in format!("{self:?}").chars() {
+            if letter.is_ascii_uppercase() && !name.is_empty() {
+                name.push('_');
+            }
+            name.push(letter.to_ascii_uppercase());
+        }
+        name
+    }
 }
 
 struct Definition {
@@ -232,19 +247,51 @@ problem_types! {
     }
     OverQuota("over-quota", TOO_MANY_REQUESTS, ResourceExhausted) {
         title: "Rate limit exceeded",
-        cause: "A quota is exhausted. `violated-policies` names it.",
+        cause: "A token bucket is empty. `violated-policies` names it.",
         remedy: "Retry after `Retry-After`. Use the `RateLimit` header to pace requests.",
+    }
+    QuotaExhausted("quota-exhausted", TOO_MANY_REQUESTS, ResourceExhausted) {
+        title: "Quota exhausted",
+        cause: "What is left of a calendar quota or of prepaid credit does not cover the request. \
+            `violated-policies` names the quota. The response has `x-should-retry: false`.",
+        remedy: "Wait until the period ends, which `Retry-After` gives, or raise the limit with a plan change or \
+            `quorumgate quota grant`. Prepaid credit has no `Retry-After`.",
+    }
+    QuotaReserved("quota-reserved", TOO_MANY_REQUESTS, ResourceExhausted) {
+        title: "Quota reserved by other requests",
+        cause: "What is left of a calendar quota is reserved by requests in progress, or held by a node that has \
+            not returned it yet. `violated-policies` names the quota.",
+        remedy: "Retry after `Retry-After`. A smaller worst-case cost, such as a lower `max_tokens`, fits sooner.",
+    }
+    ConcurrencyExceeded("concurrency-exceeded", TOO_MANY_REQUESTS, ResourceExhausted) {
+        title: "Too many concurrent requests",
+        cause: "All slots of a concurrency limit were taken for as long as the request could wait. \
+            `violated-policies` names the quota.",
+        remedy: "Retry when another request has completed, or after `Retry-After`.",
+    }
+    ReservationTooLarge("reservation-too-large", BAD_REQUEST, InvalidArgument) {
+        title: "Request too large for the rate limit",
+        cause: "The worst-case cost of the request is more than a token bucket can admit at once. \
+            `violated-policies` names the quota, and `detail` gives both amounts.",
+        remedy: "Send a shorter prompt or a lower `max_tokens`, or raise the quota's `burst`.",
+    }
+    SlotExpired("slot-expired", SERVICE_UNAVAILABLE, Unavailable) {
+        title: "The concurrency slot expired",
+        cause: "The node lost contact with the leader while the request held a concurrency slot, and cancelled \
+            it. The upstream may have executed the request.",
+        remedy: "Retry if the request is idempotent, ideally through another node; see [concurrency \
+            limits](../guides/concurrency-limits.md).",
     }
     TooManyKeys("too-many-keys", TOO_MANY_REQUESTS, ResourceExhausted) {
         title: "Too many rate limit keys",
-        cause: "The request needs a new bucket, and the ledger has no room for one. `violated-policies` \
+        cause: "The request needs a new bucket or account, and the ledger has no room for one. `violated-policies` \
             names the quota. Existing buckets keep working.",
         remedy: "Retry after `Retry-After`. A bucket is dropped once it has refilled; see \
             [capacity](../operate/capacity.md).",
     }
     QuotaUndecided("quota-undecided", SERVICE_UNAVAILABLE, Unavailable) {
         title: "The rate limit could not be checked in time",
-        cause: "The node had no tokens for a quota and got no decision from the leader in time. \
+        cause: "The node had no tokens, budget or slot for a quota and got no decision from the leader in time. \
             `undecided-policies` names the quota.",
         remedy: "Retry after `Retry-After`. If it persists, run `quorumgate cluster status`; see [quorum \
             loss](../operate/quorum-loss.md).",

@@ -30,7 +30,10 @@ Match on `type`, which is stable. The wording of `title` and of the optional `de
   gRPC client then gets `UNAVAILABLE`. Metrics and logs keep the original type.
 - An HTTP/1.1 request whose head is unparsable, too large or too slow is rejected before it has a request id, without a
   problem document.
-- A response that fails after its head was sent is aborted. Metrics and logs show the reason `upstream-cut`, `client-left` or `revoked`.
+- A response that fails after its head was sent is aborted. Metrics and logs show the reason `upstream-cut`, `client-left`, `revoked` or
+  `slot-expired`.
+- On a route with a `meter`, the document also has an `error` object with `message`, `type`, `code` and `status`, which the
+  SDKs of OpenAI, Anthropic and Google read.
 
 | type | status | gRPC status | title |
 |---|---|---|---|
@@ -38,14 +41,7 @@ Match on `type`, which is stable. The wording of `title` and of the optional `de
 
 /// The code as gRPC's documentation writes it, such as `8 RESOURCE_EXHAUSTED`.
 fn grpc_status(code: GrpcCode) -> String {
-    let mut name = String::new();
-    for letter in format!("{code:?}").chars() {
-        if letter.is_ascii_uppercase() && !name.is_empty() {
-            name.push('_');
-        }
-        name.push(letter.to_ascii_uppercase());
-    }
-    format!("{} `{name}`", code as u16)
+    format!("{} `{}`", code as u16, code.name())
 }
 
 fn page() -> String {

@@ -52,6 +52,10 @@ impl<B> GzipBody<B> {
     pub(super) fn source(&self) -> &B {
         &self.source
     }
+
+    pub(super) fn into_source(self) -> B {
+        self.source
+    }
 }
 
 impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Body for GzipBody<B> {

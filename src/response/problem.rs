@@ -4,7 +4,6 @@
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,38 +12,57 @@ use http::{Response, StatusCode};
 use serde_json::json;
 
 use super::body::BodySource;
-use super::{ResponseBody, error_body};
+use super::{ResponseBody, error_body, error_object};
 use crate::auth::AuthError;
 use crate::message::grpc;
 use crate::message::received::{RequestId, X_REQUEST_ID};
-use crate::quota::QuotaRule;
-use crate::refusal::{GrpcCode, IdempotencyConflict, Refusal};
+use crate::refusal::{GrpcCode, IdempotencyConflict, ProblemType, Refusal};
 use crate::router::responses::ErrorBody;
 
 const PROXY_STATUS: HeaderName = HeaderName::from_static("proxy-status");
+/// The SDKs of OpenAI and Anthropic obey it. Without it, they may sleep for the whole `Retry-After`.
+const X_SHOULD_RETRY: HeaderName = HeaderName::from_static("x-should-retry");
 const PROBLEM_JSON: HeaderValue = HeaderValue::from_static("application/problem+json");
 /// The realm in `WWW-Authenticate`.
 const REALM: &str = "quorumgate";
 
-/// The response to a rejected HTTP request. `custom` replaces the problem document.
-pub fn http_response(id: RequestId, refusal: &Refusal, custom: Option<&ErrorBody>) -> Response<Bytes> {
+/// The body of an error response.
+#[derive(Clone, Copy, Debug)]
+pub enum ErrorFormat<'e> {
+    Problem,
+    /// Also has the `error` member that the SDKs of LLM providers read.
+    ProblemWithErrorObject,
+    Custom(&'e ErrorBody),
+}
+
+/// The response to a rejected HTTP request.
+pub fn http_response(id: RequestId, refusal: &Refusal, format: ErrorFormat<'_>) -> Response<Bytes> {
     if let Some(prepared) = refusal.prepared_response() {
         return prepared.clone();
     }
     let mut response = Response::new(());
     *response.status_mut() = refusal.problem_type().status();
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, custom.map_or(PROBLEM_JSON, |custom| custom.content_type.clone()));
+    let content_type = match format {
+        ErrorFormat::Custom(custom) => custom.content_type.clone(),
+        ErrorFormat::Problem | ErrorFormat::ProblemWithErrorObject => PROBLEM_JSON,
+    };
+    headers.insert(header::CONTENT_TYPE, content_type);
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     add_status_headers(headers, refusal);
-    let body = match custom {
-        Some(custom) => error_body::render(custom, id, refusal, headers),
-        None => problem_document(id, refusal),
+    let body = match format {
+        ErrorFormat::Custom(custom) => error_body::render(custom, id, refusal, headers),
+        ErrorFormat::Problem => problem_document(id, refusal).to_string(),
+        ErrorFormat::ProblemWithErrorObject => {
+            let mut problem = problem_document(id, refusal);
+            problem["error"] = error_object::of(refusal);
+            problem.to_string()
+        }
     };
     response.map(|()| body.into())
 }
 
-fn problem_document(id: RequestId, refusal: &Refusal) -> String {
+fn problem_document(id: RequestId, refusal: &Refusal) -> serde_json::Value {
     let problem_type = refusal.problem_type();
     let mut problem = json!({
         "type": format!("urn:quorumgate:problem:{}", problem_type.slug()),
@@ -55,16 +73,12 @@ fn problem_document(id: RequestId, refusal: &Refusal) -> String {
     if let Some(detail) = refusal.detail() {
         problem["detail"] = detail.into();
     }
-    if let Refusal::OverQuota { violated, .. } = refusal {
-        problem["violated-policies"] = names(violated.iter().map(|violation| &violation.status.quota));
+    let quotas: Vec<&str> = refusal.quotas().into_iter().map(|quota| quota.as_str()).collect();
+    if !quotas.is_empty() {
+        let is_undecided = problem_type.status().is_server_error();
+        problem[if is_undecided { "undecided-policies" } else { "violated-policies" }] = quotas.into();
     }
-    if let Refusal::TooManyKeys { quota, .. } = refusal {
-        problem["violated-policies"] = names([quota]);
-    }
-    if let Refusal::QuotaUndecided { quotas, .. } = refusal {
-        problem["undecided-policies"] = names(quotas);
-    }
-    problem.to_string()
+    problem
 }
 
 /// The response to a rejected gRPC call: Trailers-Only, which HTTP/2 sends as a single HEADERS frame.
@@ -103,7 +117,7 @@ fn grpc_code(refusal: &Refusal) -> GrpcCode {
     }
 }
 
-/// Adds the headers that go with the status: `WWW-Authenticate`, `Allow`, `Retry-After` and `Proxy-Status`.
+/// Adds the headers that go with the status: `WWW-Authenticate`, `Allow`, `Retry-After`, `x-should-retry` and `Proxy-Status`.
 fn add_status_headers(headers: &mut HeaderMap, refusal: &Refusal) {
     let mut put = |name: HeaderName, value: String| {
         if let Ok(value) = HeaderValue::try_from(value) {
@@ -128,7 +142,16 @@ fn add_status_headers(headers: &mut HeaderMap, refusal: &Refusal) {
         | Refusal::TooManyKeys { retry_after, .. } => {
             put(header::RETRY_AFTER, whole_seconds(*retry_after).to_string())
         }
+        Refusal::Account(account) => {
+            if let Some(retry_after) = account.retry_after {
+                put(header::RETRY_AFTER, whole_seconds(retry_after).to_string());
+            }
+            if refusal.problem_type() == ProblemType::QuotaExhausted {
+                put(X_SHOULD_RETRY, "false".to_owned());
+            }
+        }
         Refusal::NoConfiguration
+        | Refusal::SlotExpired
         | Refusal::IncompleteConfiguration { .. }
         | Refusal::UpstreamCredential { .. }
         | Refusal::StaleView
@@ -162,12 +185,10 @@ fn whole_seconds(wait: Duration) -> u64 {
     wait.as_secs().saturating_add(u64::from(wait.subsec_nanos() > 0)).max(1)
 }
 
-fn names<'a>(quotas: impl IntoIterator<Item = &'a Arc<QuotaRule>>) -> serde_json::Value {
-    quotas.into_iter().map(|quota| quota.name.as_str()).collect::<Vec<_>>().into()
-}
-
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use config::quota::Limit;
     use futures_util::FutureExt;
     use http::Method;
@@ -179,7 +200,7 @@ mod tests {
     use crate::response::rate_limit::tests::standing;
 
     fn rejected(method: &Method, refusal: &Refusal) -> (Response<()>, String) {
-        let response = http_response(RequestId(7), refusal, None);
+        let response = http_response(RequestId(7), refusal, ErrorFormat::Problem);
         let (parts, body) = crate::response::direct(RequestId(7), method, response).into_parts();
         let body = body.collect().now_or_never().expect("the body is in memory").expect("a complete body");
         (Response::from_parts(parts, ()), String::from_utf8(body.to_bytes().to_vec()).expect("UTF-8"))

@@ -2,49 +2,151 @@
 //! `X-RateLimit-*` headers.
 //!
 //! Their figures are estimates; only the admission decision is exact. An upstream's own limit binds the client as well, so
-//! it is listed with ours. Where a header has room for one limit, the one with fewer tokens left is reported.
+//! it is listed with ours. Where a header has room for one limit, the most restrictive one is reported.
+
+mod policy;
 
 use std::cmp::Reverse;
 
 use bytes::BytesMut;
 use cluster::world::UnixMs;
-use config::quota::Limit;
+use config::amount::Unit;
+use config::ids::QuotaName;
+use config::quota::{Limit, Mode};
 use config::response::{RateLimitHeaders, ResetFormat};
-use http::header::{HeaderMap, HeaderName, HeaderValue};
+use http::header::{Entry, HeaderMap, HeaderName, HeaderValue};
+use smallvec::SmallVec;
 
+use self::policy::{AnnouncedRate, Policy};
 use crate::message::header_values;
 use crate::quota::QuotaStatus;
+use crate::quota::accounts::{AccountRule, AccountStatus};
+use crate::refusal::Refusal;
+use crate::router::RouteRule;
+use crate::settlement::Settlement;
 
 const RATE_LIMIT: HeaderName = HeaderName::from_static("ratelimit");
 const RATE_LIMIT_POLICY: HeaderName = HeaderName::from_static("ratelimit-policy");
 const X_LIMIT: HeaderName = HeaderName::from_static("x-ratelimit-limit");
 const X_REMAINING: HeaderName = HeaderName::from_static("x-ratelimit-remaining");
 const X_RESET: HeaderName = HeaderName::from_static("x-ratelimit-reset");
+const X_UNIT: HeaderName = HeaderName::from_static("x-ratelimit-unit");
 const SECOND_NS: u64 = 1_000_000_000;
+/// The largest integer of a structured field (RFC 9651).
+const INTEGER_MAX: u64 = 999_999_999_999_999;
 
-/// Reports the state of the charged `quotas` in a response's headers.
-pub fn add_headers(
-    headers: &mut HeaderMap,
-    quotas: &[QuotaStatus],
-    settings: RateLimitHeaders,
-    now: impl FnOnce() -> UnixMs,
-) {
-    let Some(tightest) = quotas.iter().min_by_key(|status| (status.left, Reverse(status.reset_s))) else {
-        return;
-    };
-    if settings.ratelimit {
-        add_lists(headers, quotas, tightest);
+/// The limits that a response advertises. Shadow and unlimited quotas are not among them.
+#[derive(Debug, Default)]
+pub struct Limits<'q>(SmallVec<[Advertised<'q>; 3]>);
+
+/// Amounts of money are in millionths: the headers have only integers, and billionths would not fit them.
+#[derive(Clone, Copy, Debug)]
+struct Advertised<'q> {
+    name: &'q QuotaName,
+    policy: Policy,
+    left: u64,
+    /// Seconds until the period ends, or until an empty bucket has a token again.
+    reset_s: Option<u64>,
+    /// Whether it has rejected the request.
+    is_violated: bool,
+}
+
+impl<'q> Limits<'q> {
+    /// Adds the quotas that have admitted the request, and those that have rejected it.
+    pub fn add_all(
+        &mut self,
+        rule: &RouteRule,
+        buckets: &'q [QuotaStatus],
+        settlement: Option<&'q Settlement>,
+        refusal: Option<&'q Refusal>,
+    ) {
+        for status in buckets {
+            self.add_bucket(status, rule.unit_of(&status.quota), false);
+        }
+        if let Some(settlement) = settlement {
+            settlement
+                .account_statuses()
+                .for_each(|(account, status)| self.add_account(account, status, false));
+        }
+        match refusal {
+            Some(Refusal::OverQuota { violated, .. }) => {
+                for violation in violated {
+                    self.add_bucket(&violation.status, rule.unit_of(&violation.status.quota), true);
+                }
+            }
+            Some(Refusal::Account(refusal)) if refusal.is_over_limit() => {
+                for violation in &refusal.violations {
+                    self.add_account(&violation.rule, violation.status, true);
+                }
+            }
+            _ => {}
+        }
     }
-    if settings.x_ratelimit {
-        let origin_s = match settings.reset {
-            ResetFormat::Seconds => 0,
-            ResetFormat::Timestamp => now().0.div_ceil(1_000),
+
+    fn add_bucket(&mut self, status: &'q QuotaStatus, unit: Unit, is_violated: bool) {
+        self.0.push(Advertised {
+            name: &status.quota.name,
+            policy: Policy::Rate { limit: status.limit, unit },
+            left: status.left,
+            reset_s: (status.left == 0).then(|| status.reset_s.max(1)),
+            is_violated,
+        });
+    }
+
+    fn add_account(&mut self, rule: &'q AccountRule, status: AccountStatus, is_violated: bool) {
+        let Some(limit) = status.limit.filter(|_| rule.mode == Mode::Enforce) else { return };
+        let scale = |amount: u64| if rule.unit.is_money() { amount / 1_000 } else { amount };
+        let policy = if rule.is_concurrency {
+            Policy::Concurrency { limit }
+        } else {
+            Policy::Calendar { limit: scale(limit), period_s: status.period_s, unit: rule.unit }
         };
-        add_x_headers(headers, tightest, origin_s);
+        let reset_s = status.reset_s.map(|seconds| seconds.max(1));
+        self.0.push(Advertised {
+            name: &rule.name,
+            policy,
+            left: scale(status.remaining),
+            reset_s,
+            is_violated,
+        });
+    }
+
+    /// Writes the headers that `settings` enables.
+    pub fn write(&self, headers: &mut HeaderMap, settings: RateLimitHeaders, now: impl FnOnce() -> UnixMs) {
+        let Some(tightest) = self.0.iter().min_by_key(|limit| limit.slack()) else { return };
+        if settings.ratelimit {
+            add_lists(headers, &self.0, tightest);
+        }
+        // A client would take free slots for the requests that it has left.
+        if settings.x_ratelimit
+            && (tightest.is_violated || !matches!(tightest.policy, Policy::Concurrency { .. }))
+        {
+            let origin_s = match settings.reset {
+                ResetFormat::Seconds => 0,
+                ResetFormat::Timestamp => now().0.div_ceil(1_000),
+            };
+            add_x_headers(headers, tightest, origin_s);
+        }
     }
 }
 
-fn add_lists(headers: &mut HeaderMap, quotas: &[QuotaStatus], tightest: &QuotaStatus) {
+impl Advertised<'_> {
+    /// Orders limits from the most to the least restrictive. Amounts of different units cannot be compared, so requests come
+    /// first unless another limit is used up.
+    fn slack(&self) -> impl Ord + use<> {
+        let is_concurrency = matches!(self.policy, Policy::Concurrency { .. });
+        (
+            !self.is_violated,
+            is_concurrency,
+            self.left > 0,
+            self.policy.unit(),
+            self.left,
+            Reverse(self.reset_s),
+        )
+    }
+}
+
+fn add_lists(headers: &mut HeaderMap, limits: &[Advertised<'_>], tightest: &Advertised<'_>) {
     if let Some(left) = headers.get(RATE_LIMIT).and_then(remaining_of_dictionary) {
         if left <= tightest.left {
             return;
@@ -52,20 +154,17 @@ fn add_lists(headers: &mut HeaderMap, quotas: &[QuotaStatus], tightest: &QuotaSt
         headers.remove(RATE_LIMIT);
         headers.remove(RATE_LIMIT_POLICY);
     }
-    append(headers, RATE_LIMIT, quotas, |text, status| {
-        parameter(text, ";r=", status.left);
-        if status.left == 0 {
-            parameter(text, ";t=", status.reset_s.max(1));
-        }
+    let states = header_values::value(|text| {
+        write_list(text, limits, |text, limit| {
+            parameter(text, ";r=", limit.left);
+            if let Some(reset_s) = limit.reset_s {
+                parameter(text, ";t=", reset_s);
+            }
+        });
+        Ok(())
     });
-    append(headers, RATE_LIMIT_POLICY, quotas, |text, status| {
-        let rate = AnnouncedRate::of(status.limit);
-        parameter(text, ";q=", rate.tokens);
-        parameter(text, ";w=", rate.window_s);
-        if status.limit.burst != rate.tokens {
-            parameter(text, ";quorumgate-burst=", status.limit.burst);
-        }
-    });
+    append(headers, RATE_LIMIT, states);
+    append(headers, RATE_LIMIT_POLICY, policy::header_value(limits));
 }
 
 /// The remaining count of draft 7's `limit=10, remaining=0, reset=30`, which cannot be merged with a list.
@@ -73,86 +172,74 @@ fn remaining_of_dictionary(value: &HeaderValue) -> Option<u64> {
     value.to_str().ok()?.split(',').find_map(|member| member.trim().strip_prefix("remaining=")?.parse().ok())
 }
 
-/// Appends the quoted name of each quota, with its parameters, to the upstream's items. The result is one line, because many
-/// clients read only one.
-fn append(
-    headers: &mut HeaderMap,
-    name: HeaderName,
-    quotas: &[QuotaStatus],
-    parameters: impl Fn(&mut BytesMut, &QuotaStatus),
+/// Appends our list to the upstream's. The result is one line, because many clients read only one.
+fn append(headers: &mut HeaderMap, name: HeaderName, ours: Option<HeaderValue>) {
+    let Some(ours) = ours else { return };
+    match headers.entry(name) {
+        Entry::Vacant(entry) => drop(entry.insert(ours)),
+        Entry::Occupied(mut entry) => {
+            let lists = entry.iter().chain([&ours]).filter(|items| !items.is_empty());
+            let joined = lists.map(HeaderValue::as_bytes).collect::<Vec<_>>().join(b", ".as_slice());
+            entry.insert(HeaderValue::from_bytes(&joined).unwrap_or(ours));
+        }
+    }
+}
+
+/// Writes the quoted name of each limit, with its parameters.
+fn write_list(
+    text: &mut BytesMut,
+    limits: &[Advertised<'_>],
+    parameters: impl Fn(&mut BytesMut, &Advertised<'_>),
 ) {
-    let list = header_values::value(|text| {
-        for items in headers.get_all(&name).iter().filter(|items| !items.is_empty()) {
-            text.extend_from_slice(items.as_bytes());
+    for (index, limit) in limits.iter().enumerate() {
+        if index > 0 {
             text.extend_from_slice(b", ");
         }
-        for (index, status) in quotas.iter().enumerate() {
-            if index > 0 {
-                text.extend_from_slice(b", ");
-            }
-            // A quota's name is plain ASCII without quotes.
-            text.extend_from_slice(b"\"");
-            text.extend_from_slice(status.quota.name.as_str().as_bytes());
-            text.extend_from_slice(b"\"");
-            parameters(text, status);
-        }
-        Ok(())
-    });
-    if let Some(list) = list {
-        headers.insert(name, list);
+        // A quota's name is plain ASCII without quotes.
+        text.extend_from_slice(b"\"");
+        text.extend_from_slice(limit.name.as_str().as_bytes());
+        text.extend_from_slice(b"\"");
+        parameters(text, limit);
     }
 }
 
 /// - `prefix`: `;name=`.
 fn parameter(text: &mut BytesMut, prefix: &str, value: u64) {
     text.extend_from_slice(prefix.as_bytes());
-    text.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
+    text.extend_from_slice(itoa::Buffer::new().format(value.min(INTEGER_MAX)).as_bytes());
 }
 
 /// `origin_s` is added to the seconds until the reset.
-fn add_x_headers(headers: &mut HeaderMap, status: &QuotaStatus, origin_s: u64) {
-    let limit = AnnouncedRate::of(status.limit).tokens;
-    let remaining = status.left.min(limit);
+fn add_x_headers(headers: &mut HeaderMap, advertised: &Advertised<'_>, origin_s: u64) {
+    let Advertised { policy, left, reset_s, .. } = *advertised;
+    let (limit, remaining, reset_s) = match policy {
+        Policy::Rate { limit, .. } => {
+            let tokens = AnnouncedRate::of(limit).tokens;
+            (tokens, left.min(tokens), reset_s.or_else(|| Some(refill_s(limit, left))))
+        }
+        Policy::Calendar { limit, .. } | Policy::Concurrency { limit } => (limit, left, reset_s),
+    };
     let upstream = headers.get(X_REMAINING).and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
-    if upstream.is_some_and(|upstream| upstream < remaining || (upstream == 0 && status.left == 0)) {
+    if upstream.is_some_and(|upstream| upstream < remaining || (upstream == 0 && left == 0)) {
         return;
     }
-    let reset_s = if status.left == 0 { status.reset_s.max(1) } else { refill_s(status) };
     headers.insert(X_LIMIT, limit.into());
     headers.insert(X_REMAINING, remaining.into());
-    headers.insert(X_RESET, origin_s.saturating_add(reset_s).into());
+    match reset_s {
+        Some(reset_s) => headers.insert(X_RESET, origin_s.saturating_add(reset_s).into()),
+        None => headers.remove(X_RESET),
+    };
+    if let Some(unit) = policy.unit_name().and_then(header_values::display) {
+        headers.insert(X_UNIT, unit);
+    }
 }
 
-/// Seconds until the bucket is full, rounded up.
-fn refill_s(status: &QuotaStatus) -> u64 {
-    let limit = status.limit;
-    let missing = u128::from(limit.burst.saturating_sub(status.left));
+/// Seconds until a bucket is full, rounded up.
+fn refill_s(limit: Limit, left: u64) -> u64 {
+    let missing = u128::from(limit.burst.saturating_sub(left));
     let seconds = (missing * u128::from(limit.per_ns))
         .div_ceil(u128::from(limit.tokens.max(1)) * u128::from(SECOND_NS));
     u64::try_from(seconds).unwrap_or(u64::MAX)
-}
-
-/// The sustained rate of a limit, over a window of whole seconds.
-#[derive(Debug, PartialEq, Eq)]
-struct AnnouncedRate {
-    tokens: u64,
-    window_s: u64,
-}
-
-impl AnnouncedRate {
-    fn of(limit: Limit) -> Self {
-        let (tokens, per_ns) = match limit.at_most() {
-            // Without the margin for clock drift, which would make the window a thousand times as long.
-            Some(bound) => (bound.tokens - limit.burst, bound.width_ns),
-            None => (limit.tokens, limit.per_ns),
-        };
-        let common_ns = gcd(per_ns, SECOND_NS);
-        Self { tokens: tokens.saturating_mul(SECOND_NS / common_ns), window_s: (per_ns / common_ns).max(1) }
-    }
-}
-
-fn gcd(a: u64, b: u64) -> u64 {
-    if b == 0 { a } else { gcd(b, a % b) }
 }
 
 #[cfg(test)]
@@ -196,7 +283,9 @@ pub(super) mod tests {
         for (name, value) in upstream {
             headers.append(*name, value.parse().expect("a header value"));
         }
-        add_headers(&mut headers, quotas, settings, || UnixMs(1_700_000_000_000));
+        let mut limits = Limits::default();
+        quotas.iter().for_each(|status| limits.add_bucket(status, Unit::Requests, false));
+        limits.write(&mut headers, settings, || UnixMs(1_700_000_000_000));
         headers
     }
 

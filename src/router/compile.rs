@@ -24,11 +24,12 @@ use config::flag::{Flag, FlagName};
 use config::gateway::GatewayConfiguration;
 use config::identity::{Issuer, SecretSource};
 use config::ids::{IssuerName, QuotaName, UpstreamName};
-use config::quota::{KeyPart, Limit, Quota};
+use config::quota::{KeyPart, Quota};
 use config::route::{Accept, Access, Route};
 use config::upstream::Upstream;
 use http::HeaderValue;
 
+use super::charges::{ChargePhase, ChargeRule, CostRule};
 use super::cors::CorsRule;
 use super::decision_headers::{DecisionHeaders, headers_read};
 use super::direct::{Direct, Fallback};
@@ -41,10 +42,11 @@ use super::mirror::MirrorRule;
 use super::partition::PartitionRule;
 use super::quota_key::QuotaKey;
 use super::responses::ResponseRules;
-use super::rule::{ChargeRule, Choice, RouteRule};
+use super::rule::{Choice, RouteRule};
 use super::split::SplitRule;
 use super::table::Table;
 use super::trusted_headers::{TrustedHeaders, identity_headers};
+use super::usage::UsageRule;
 use super::{Common, PreRoutingAuth};
 use crate::auth::login::CookieCipher;
 use crate::auth::secrets::{self, Secret, SecretError};
@@ -54,6 +56,7 @@ use crate::message::header_names::{Lookalikes, lookalike_of};
 use crate::message::identity_headers::IdentityHeaders;
 use crate::meter::{self, MeterRule};
 use crate::quota::QuotaRule;
+use crate::quota::accounts::AccountRule;
 use crate::unusable::{self, Unusable};
 
 /// A compiled revision: everything that requests read. Immutable.
@@ -271,7 +274,7 @@ impl Compiler<'_> {
         };
         let upstreams = route.upstreams().map(upstream).collect::<Result<_, _>>()?;
         let (choice, direct) = match &route.action {
-            Action::Upstream(_) => (None, None),
+            Action::Upstream(_) | Action::Usage(_) => (None, None),
             Action::Split(split) => {
                 (Some(Choice::Split(SplitRule::compile(split, self.source.secret)?)), None)
             }
@@ -280,7 +283,6 @@ impl Compiler<'_> {
             }
             Action::Redirect(redirect) => (None, Some(Direct::redirect(redirect)?)),
             Action::Respond(respond) => (None, Some(Direct::respond(respond)?)),
-            Action::Usage(_) => return Err(RouteError::invalid("action", "usage")),
         };
         let permission = match &route.forward_auth {
             Some(permission) => {
@@ -312,20 +314,12 @@ impl Compiler<'_> {
         let request_edits = HeaderEdits::of_request(&route.headers.request)?
             .removing(route.upstreams().flat_map(|name| self.trusted.by(name)))?;
         let decision_headers = self.decision_headers(route, &request_edits);
-        let mut screens = Vec::new();
-        let mut charges = Vec::new();
-        let mut parts = Vec::new();
-        let mut seen = Vec::new();
-        for charge in &route.charges {
-            let quota = self.quotas.get(&charge.quota);
-            let quota = quota.ok_or_else(|| RouteError::undefined("quota", &charge.quota))?;
-            let rule = self.charge(route, quota, charge.cost.to_whole().unwrap_or(0), &decision_headers)?;
-            if seen.contains(&rule.quota.limit_id) {
-                return Err(RouteError::DuplicateQuota { quota: charge.quota.clone() });
-            }
-            seen.push(rule.quota.limit_id);
-            parts.extend_from_slice(&quota.key);
-            if rule.key.is_pre_auth() { screens.push(rule) } else { charges.push(rule) }
+        let (pre_auth_charges, charges) = self.charges(route, &decision_headers)?;
+        let quotas = route.charges.iter().filter_map(|charge| self.quotas.get(&charge.quota));
+        let mut parts: Vec<KeyPart> = quotas.flat_map(|quota| quota.key.iter().cloned()).collect();
+        let is_usage = matches!(route.action, Action::Usage(_));
+        if route.access == Access::Public && is_usage {
+            return Err(RouteError::NeedsAuthentication { feature: "`usage`" });
         }
         if route.access == Access::Public && route.deciding_claims().next().is_some() {
             return Err(RouteError::NeedsAuthentication { feature: "claims" });
@@ -341,7 +335,10 @@ impl Compiler<'_> {
             });
         }
         Ok(RouteRule {
-            route: route.clone(),
+            route: Route {
+                hedge_after: route.hedge_after.filter(|_| !charges.forbids_hedging()),
+                ..route.clone()
+            },
             upstreams,
             choice,
             mirror,
@@ -354,6 +351,7 @@ impl Compiler<'_> {
             lifecycle: route.lifecycle.as_ref().map(LifecycleRule::compile).transpose()?,
             fallback: route.fallback.as_ref().map(Fallback::compile).transpose()?,
             direct,
+            usage: is_usage.then(|| UsageRule::compile(&self.source.document, self.source.secret)),
             host: host_of(route)?,
             lookalikes: Lookalikes {
                 keeps_underscores: route.accept.contains(&Accept::Underscores),
@@ -370,8 +368,8 @@ impl Compiler<'_> {
             decision_headers,
             revision: self.source.revision,
             access: self.access(&route.access, &parts),
-            pre_auth_charges: screens.into(),
-            charges: charges.into(),
+            pre_auth_charges,
+            charges,
         })
     }
 
@@ -399,27 +397,41 @@ impl Compiler<'_> {
         DecisionHeaders::compile(route, read, |name| edits.removes(name))
     }
 
-    fn charge(
+    /// The route's quotas before and after authentication.
+    fn charges(
         &self,
         route: &Route,
-        quota: &Arc<Quota>,
-        cost: u64,
         headers: &DecisionHeaders,
-    ) -> Result<ChargeRule, RouteError> {
-        let fits = (1..=Limit::COST_MAX).contains(&cost);
-        let cost = u32::try_from(cost).ok().filter(|_| fits);
-        let cost = cost.ok_or_else(|| RouteError::Cost { quota: quota.name.clone() })?;
-        let rule = self
-            .rules
-            .get(&limit_id(quota))
-            .ok_or_else(|| RouteError::undefined("rate limit", &quota.name))?;
-        let key = QuotaKey::new(
-            Arc::clone(quota),
-            route.name.clone(),
-            self.source.secret,
-            headers.needs_authentication(quota),
-        );
-        Ok(ChargeRule { quota: Arc::clone(rule), cost, key })
+    ) -> Result<(ChargePhase, ChargePhase), RouteError> {
+        let mut pre_auth = ChargePhase::default();
+        let mut post_auth = ChargePhase::default();
+        for (index, charge) in route.charges.iter().enumerate() {
+            let quota = self.quotas.get(&charge.quota);
+            let quota = quota.ok_or_else(|| RouteError::undefined("quota", &charge.quota))?;
+            if route.charges[..index].iter().any(|earlier| earlier.quota == charge.quota) {
+                return Err(RouteError::DuplicateQuota { quota: charge.quota.clone() });
+            }
+            let cost = Arc::new(CostRule::compile(quota, &charge.cost)?);
+            let key = QuotaKey::new(
+                Arc::clone(quota),
+                route.name.clone(),
+                self.source.secret,
+                headers.needs_authentication(quota),
+            );
+            match self.rules.get(&limit_id(quota)) {
+                Some(bucket) => {
+                    let phase =
+                        if key.is_pre_auth() && !cost.is_late() { &mut pre_auth } else { &mut post_auth };
+                    phase.add_bucket(quota.mode, ChargeRule { quota: Arc::clone(bucket), cost, key });
+                }
+                None => post_auth.accounts.push(ChargeRule {
+                    quota: Arc::new(AccountRule::compile(quota)),
+                    cost,
+                    key,
+                }),
+            }
+        }
+        Ok((pre_auth, post_auth))
     }
 
     fn access(&self, access: &Access, parts: &[KeyPart]) -> AccessRule {

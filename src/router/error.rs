@@ -20,7 +20,10 @@ pub enum RouteError {
     Undefined { kind: &'static str, name: String },
     #[error("quota {quota} is charged twice")]
     DuplicateQuota { quota: QuotaName },
-    #[error("the cost for quota {quota} must be 1 to {}", Limit::COST_MAX)]
+    #[error(
+        "the cost for quota {quota} must be valid in its unit, and for a rate limit 1 to {}",
+        Limit::COST_MAX
+    )]
     Cost { quota: QuotaName },
     #[error("a public route cannot use {feature}")]
     NeedsAuthentication { feature: &'static str },

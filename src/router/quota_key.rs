@@ -5,8 +5,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use cluster::secret::SecretKey;
+use cluster::state::accounts::{Label, LabelParts};
 use cluster::state::ids::{Key, LimitId};
-use cluster::state::key::{ClientOrigin, KeyValues, key_in, limit_id, unshared_key_in};
+use cluster::state::key::{ClientOrigin, KeyValues, is_per_origin, key_in, limit_id, unshared_key_in};
 use config::ids::{RouteName, TenantId};
 use config::quota::{KeyPart, Quota};
 use http::HeaderMap;
@@ -75,15 +76,48 @@ impl QuotaKey {
         }
     }
 
-    fn compute(&self, request: &KeySource<'_>) -> Key {
-        let hash = if self.has_authenticated_header { unshared_key_in } else { key_in };
-        let key = self.with_values(request, |values| hash(self.limit, &self.secret, &self.quota, values));
-        let identity = request.identity.filter(|_| request.with_origin);
-        identity.map_or(key, |identity| origin(identity).qualify(key, &self.quota))
+    /// Whether the credential has every value that the quota counts by.
+    pub fn is_complete(&self, request: &KeySource<'_>) -> bool {
+        let identity = request.identity;
+        self.quota.key.iter().all(|part| match part {
+            KeyPart::Tenant => identity.is_some_and(|identity| identity.tenant.is_some()),
+            KeyPart::Client => identity.is_some_and(|identity| identity.client.is_some()),
+            KeyPart::Claim(name) => identity.is_some_and(|identity| identity.only(name).is_some()),
+            KeyPart::Route | KeyPart::Address | KeyPart::Header(_) => true,
+        })
+    }
+
+    /// The readable name of a request's account. Header values are left out, because they may be secrets.
+    pub fn label(&self, request: &KeySource<'_>) -> Label {
+        let identity = request.identity;
+        let key = &self.quota.key;
+        let address = request.address.to_string();
+        let others = key.iter().filter_map(|part| match part {
+            KeyPart::Address => Some(Some(address.as_str())),
+            KeyPart::Claim(name) => Some(identity.and_then(|identity| identity.only(name))),
+            KeyPart::Header(_) => Some(None),
+            KeyPart::Tenant | KeyPart::Client | KeyPart::Route => None,
+        });
+        let others: Vec<Option<&str>> = others.collect();
+        let origin =
+            identity.filter(|_| key.iter().any(is_per_origin)).map(|identity| match origin(identity) {
+                ClientOrigin::Issuer(name) => format!("issuer:{name}"),
+                ClientOrigin::ApiKey => "api-key".to_owned(),
+                ClientOrigin::Certificate => "certificate".to_owned(),
+            });
+        let tenant = identity.and_then(|identity| identity.tenant.as_ref()).map(TenantId::as_str);
+        let client = identity.and_then(|identity| identity.client.as_deref());
+        Label::new(LabelParts {
+            tenant: tenant.filter(|_| key.contains(&KeyPart::Tenant)),
+            client: client.filter(|_| key.contains(&KeyPart::Client)),
+            origin: origin.as_deref(),
+            route: key.contains(&KeyPart::Route).then(|| self.route.as_str()),
+            others: &others,
+        })
     }
 
     /// Allocates only for headers that are not UTF-8.
-    fn with_values<T>(&self, request: &KeySource<'_>, read: impl FnOnce(&KeyValues<'_>) -> T) -> T {
+    fn compute(&self, request: &KeySource<'_>) -> Key {
         let identity = request.identity;
         let others = self.quota.key.iter().filter_map(|part| match part {
             KeyPart::Claim(name) => {
@@ -97,13 +131,18 @@ impl QuotaKey {
             _ => None,
         });
         let others: SmallVec<[Option<Cow<'_, str>>; 2]> = others.collect();
-        read(&KeyValues {
+        let values = KeyValues {
             tenant: identity.and_then(|identity| identity.tenant.as_ref()).map(TenantId::as_str),
             client: identity.and_then(|identity| identity.client.as_deref()),
             route: Some(self.route.as_str()),
             address: Some(request.address),
             others: &others,
-        })
+        };
+        let hash = if self.has_authenticated_header { unshared_key_in } else { key_in };
+        let key = hash(self.limit, &self.secret, &self.quota, &values);
+        identity
+            .filter(|_| request.with_origin)
+            .map_or(key, |identity| origin(identity).qualify(key, &self.quota))
     }
 }
 

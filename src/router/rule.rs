@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use cluster::state::ids::Revision;
 use config::access::CredentialLocation;
+use config::amount::Unit;
 use http::{HeaderMap, HeaderValue};
 
+use super::charges::ChargePhase;
 use super::cors::CorsRule;
 use super::decision_headers::{AuthResult, DecisionHeaders};
 use super::direct::{Direct, Fallback};
@@ -17,9 +19,9 @@ use super::lifecycle::LifecycleRule;
 use super::match_input::MatchInput;
 use super::mirror::MirrorRule;
 use super::partition::PartitionRule;
-use super::quota_key::QuotaKey;
 use super::responses::ResponseRules;
 use super::split::SplitRule;
+use super::usage::UsageRule;
 use crate::auth::AccessRule;
 use crate::message::edits::RouteEdits;
 use crate::message::header_names::Lookalikes;
@@ -55,6 +57,8 @@ pub struct RouteRule {
     pub fallback: Option<Fallback>,
     /// The gateway's own response, if there is no upstream.
     pub direct: Option<Direct>,
+    /// Set instead of `direct` if the route shows callers their usage.
+    pub usage: Option<UsageRule>,
     /// The `Host` for the upstream, instead of its endpoint's.
     pub host: Option<HeaderValue>,
     /// The policy for header names with underscores, which an upstream may confuse with other headers.
@@ -69,10 +73,10 @@ pub struct RouteRule {
     pub revision: Revision,
     /// Authentication and authorization.
     pub access: AccessRule,
-    /// Quotas whose key does not depend on authentication, in the configuration's order. Charged before authentication.
-    pub pre_auth_charges: Box<[ChargeRule]>,
-    /// The quotas charged after authentication, in the configuration's order.
-    pub charges: Box<[ChargeRule]>,
+    /// The token buckets that are charged before authentication.
+    pub pre_auth_charges: ChargePhase,
+    /// The quotas that are charged after authentication.
+    pub charges: ChargePhase,
 }
 
 impl RouteRule {
@@ -92,6 +96,7 @@ impl RouteRule {
             lifecycle: None,
             fallback: None,
             direct: None,
+            usage: None,
             host: None,
             lookalikes: Default::default(),
             edits: Default::default(),
@@ -99,9 +104,17 @@ impl RouteRule {
             decision_headers: Default::default(),
             revision,
             access: AccessRule::Closed,
-            pre_auth_charges: Box::default(),
-            charges: Box::default(),
+            pre_auth_charges: ChargePhase::default(),
+            charges: ChargePhase::default(),
         }
+    }
+
+    /// The unit of one of the route's enforced token buckets.
+    pub fn unit_of(&self, quota: &QuotaRule) -> Unit {
+        let mut buckets = self.charges.buckets.iter().chain(&self.pre_auth_charges.buckets);
+        buckets
+            .find(|rule| rule.quota.limit_id == quota.limit_id)
+            .map_or(Unit::Requests, |rule| rule.cost.unit)
     }
 
     /// A request's query without the credentials that the route reads there.
@@ -162,13 +175,4 @@ pub enum Choice {
     Split(SplitRule),
     /// By the partition that it holds.
     Partition(PartitionRule),
-}
-
-/// A quota that counts a route's requests, compiled.
-pub struct ChargeRule {
-    pub quota: Arc<QuotaRule>,
-    /// Tokens per request.
-    pub cost: u32,
-    /// Computes a request's bucket.
-    pub key: QuotaKey,
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cluster::capacity::Owner;
-use config::ids::{RouteName, TenantId, UpstreamName};
+use config::ids::{QuotaName, RouteName, TenantId, UpstreamName};
 use http::{HeaderMap, HeaderValue, Method, Uri, Version};
 
 use super::traces::{Trace, Tracer};
@@ -18,8 +18,10 @@ use crate::message::body::{BodyError, RequestEnd};
 use crate::message::content_coding::AcceptsGzip;
 use crate::message::received::{Arrival, RequestId};
 use crate::message::trace_context;
+use crate::quota::cost::Measurement;
 use crate::refusal::{Fault, Refusal};
 use crate::router::{Cohort, RouteRule};
+use crate::settlement::{Delivery, Settled, Settlement};
 
 /// The status that nginx logs when the client disconnects before the response.
 const CLIENT_LEFT: u16 = 499;
@@ -79,6 +81,8 @@ pub struct Exchange {
     pub cookies: Vec<HeaderValue>,
     /// Time from arrival until the quotas were charged. `None`: rejected before that.
     pub admitted_after: Option<Duration>,
+    /// `None`: the request has no reservation, shadow quota or meter.
+    pub settlement: Option<Box<Settlement>>,
     /// The index of the selected upstream in the route.
     pub upstream_index: Option<usize>,
     pub attempts: Attempts,
@@ -152,6 +156,8 @@ pub enum ResponseEnd {
     ClientLeft,
     /// The client's credential was revoked.
     Revoked,
+    /// The node lost the request's concurrency slot.
+    SlotExpired,
     /// A tunnel reached its idle timeout.
     TunnelIdle,
     /// One of a tunnel's two connections failed.
@@ -166,6 +172,7 @@ impl ResponseEnd {
             Self::UpstreamCut => Some("upstream-cut"),
             Self::ClientLeft => Some("client-left"),
             Self::Revoked => Some("revoked"),
+            Self::SlotExpired => Some("slot-expired"),
             Self::TunnelIdle => Some("tunnel-idle"),
             Self::TunnelBroken => Some("tunnel-broken"),
         }
@@ -201,6 +208,7 @@ impl Exchange {
             is_identity_rejected: false,
             cookies: Vec::new(),
             admitted_after: None,
+            settlement: None,
             upstream_index: None,
             attempts: Attempts { trace, ..Attempts::default() },
             refusal: None,
@@ -247,7 +255,41 @@ impl Exchange {
 
     fn notify_listeners(&mut self) {
         if !std::mem::replace(&mut self.are_listeners_notified, true) {
+            if let Some(settlement) = &mut self.settlement {
+                settlement.finish();
+            }
             self.observers.listeners.iter().for_each(|listener| listener.ended(self));
+        }
+    }
+
+    /// The costs in calendar quotas, and the late costs in token buckets. Final when the listeners run.
+    pub fn settled(&self) -> impl Iterator<Item = Settled<'_>> {
+        self.settlement.iter().flat_map(|settlement| settlement.settled())
+    }
+
+    /// The model, and the usage that the response has reported. `None`: no meter has admitted the request.
+    pub fn metered(&self) -> Option<(Option<&Arc<str>>, &Measurement)> {
+        self.settlement.as_ref()?.metered()
+    }
+
+    /// The shadow quotas that would have rejected the request.
+    pub fn shadow_rejections(&self) -> &[QuotaName] {
+        self.settlement.as_ref().map_or(&[], |settlement| settlement.shadow_rejections())
+    }
+
+    /// Tells the settlement about a request that has ended early.
+    fn settle_interruption(&mut self) {
+        let Some(settlement) = &mut self.settlement else { return };
+        let was_sent = self.attempts.count > 0;
+        if self.status == 0 {
+            let delivery = match self.request_end.result() {
+                _ if !was_sent => Delivery::NotSent,
+                Some(Ok(())) => Delivery::Abandoned,
+                _ => Delivery::Incomplete,
+            };
+            settlement.on_head(delivery, &[]);
+        } else if was_sent && self.end != ResponseEnd::Complete {
+            settlement.set_cancelled();
         }
     }
 
@@ -322,6 +364,7 @@ impl Drop for Exchange {
         if std::thread::panicking() {
             return;
         }
+        self.settle_interruption();
         if self.status == 0 {
             self.status = CLIENT_LEFT;
             self.head_after = self.arrival.at.elapsed();

@@ -37,6 +37,7 @@ pub struct SharedCapacity {
 struct Worker {
     pool: Weak<Pool>,
     mirrors: FairSemaphore<Owner>,
+    detached: FairSemaphore<Owner>,
     approvals: Weak<Mutex<ApprovalCache>>,
 }
 
@@ -52,12 +53,19 @@ impl Default for SharedCapacity {
 
 impl SharedCapacity {
     /// Includes a worker thread in the usage figures.
-    pub fn register(&self, pool: &Arc<Pool>, mirrors: &Mirrors, forward_auth: &CachingForwardAuth) {
+    pub fn register(
+        &self,
+        pool: &Arc<Pool>,
+        mirrors: &Mirrors,
+        forward_auth: &CachingForwardAuth,
+        detached: &FairSemaphore<Owner>,
+    ) {
         let mut workers = self.workers.lock();
         workers.retain(|worker| worker.pool.strong_count() > 0);
         workers.push(Worker {
             pool: Arc::downgrade(pool),
             mirrors: mirrors.permits.clone(),
+            detached: detached.clone(),
             approvals: Arc::downgrade(&forward_auth.cache),
         });
     }
@@ -87,6 +95,11 @@ impl SharedCapacity {
     /// Mirrored requests in flight.
     pub fn mirrored_requests(&self) -> Usage {
         fullest(self.workers.lock().iter().map(|worker| worker.mirrors.usage()))
+    }
+
+    /// Upstream requests that continue after their client has disconnected.
+    pub fn detached_requests(&self) -> Usage {
+        fullest(self.workers.lock().iter().map(|worker| worker.detached.usage()))
     }
 
     /// Cached forward-auth approvals.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::ids::{RouteName, UpstreamName};
+use futures_util::future::OptionFuture;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -59,7 +60,7 @@ impl Tunnel {
         Self { upstream, exchange }
     }
 
-    /// Copies bytes until both sides have closed, a connection fails, the idle timeout expires or the client's
+    /// Copies bytes until both sides have closed, a connection fails, the idle timeout or a concurrency slot expires, or the client's
     /// credential is revoked. A half-close is passed on, and the other direction stays open.
     ///
     /// `early` is what the client sent right after its handshake.
@@ -70,6 +71,7 @@ impl Tunnel {
         recorder.tunnel_opened();
         let recorder = Arc::clone(recorder);
         exchange.on_end(move |exchange| record_close(&recorder, exchange, opened));
+        let slot_expiry = exchange.settlement.as_ref().and_then(|settlement| settlement.slot_expiry());
         let mut open = Open { exchange, meter: Meter::new(opened) };
         let (from_client, to_client) = tokio::io::split(client);
         let (from_upstream, to_upstream) = tokio::io::split(TokioIo::new(stream));
@@ -83,6 +85,7 @@ impl Tunnel {
         };
         let end = tokio::select! {
             biased;
+            Some(()) = OptionFuture::from(slot_expiry) => ResponseEnd::SlotExpired,
             ended = both => match ended {
                 Ok(_) => ResponseEnd::Complete,
                 Err(_) if is_revoked() => ResponseEnd::Revoked,
@@ -192,6 +195,7 @@ fn record_close(recorder: &Recorder, exchange: &Exchange, opened: Instant) {
     let end = match exchange.end {
         ResponseEnd::Complete => "closed",
         ResponseEnd::Revoked => "revoked",
+        ResponseEnd::SlotExpired => "slot-expired",
         ResponseEnd::TunnelIdle => "idle",
         ResponseEnd::TunnelBroken | ResponseEnd::UpstreamCut => "broken",
         ResponseEnd::ClientLeft => "cut",

@@ -39,7 +39,7 @@ pub(super) fn route_of(routes: &[&str]) -> Arc<RouteRule> {
     published.table.find(&request, |_| false).expect("a route takes /v1").clone()
 }
 
-fn secret() -> Secret {
+pub(super) fn secret() -> Secret {
     Secret::from_bytes(vec![b's'; 32]).expect("long enough")
 }
 

@@ -170,7 +170,12 @@ async fn one_client_cannot_take_every_mirror_slot() {
     let mut gateway = Arc::into_inner(gateway(net.clone(), rule, &telemetry)).expect("the only reference");
     gateway.mirrors = Mirrors::new(4, gateway.pool.clone(), gateway.recorder.clone());
     let capacity = crate::upstream::capacity::SharedCapacity::default();
-    capacity.register(&gateway.pool, &gateway.mirrors, &CachingForwardAuth::new(gateway.pool.clone()));
+    capacity.register(
+        &gateway.pool,
+        &gateway.mirrors,
+        &CachingForwardAuth::new(gateway.pool.clone()),
+        gateway.detached.permits(),
+    );
     let mut client = Client::of(Arc::new(gateway), net, telemetry, PortSettings::default()).await;
     let request_of = |name: &str| callers::get(&callers::bearer(&format!(r#""sub":"{name}""#)));
     // when one client sends six requests, then it gets half of the slots

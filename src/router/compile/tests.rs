@@ -7,6 +7,7 @@ use config::cost::Cost;
 use config::identity::{Algorithm, Key, KeyMaterial};
 use config::ids::{IssuerName, RouteName};
 use config::path::Path;
+use config::quota::Limit;
 use config::route::{Charge, Match};
 use config::upstream::Endpoint;
 use http::HeaderMap;
@@ -92,8 +93,9 @@ fn problem_of(document: GatewayConfiguration) -> String {
 fn address_quotas_are_charged_before_authentication_and_tenant_quotas_after() {
     let published = compiled(1, document(), None);
     let rule = find(&published);
-    let names =
-        |rules: &[ChargeRule]| rules.iter().map(|rule| rule.quota.name.to_string()).collect::<Vec<_>>();
+    let names = |phase: &ChargePhase| {
+        phase.buckets.iter().map(|rule| rule.quota.name.to_string()).collect::<Vec<_>>()
+    };
     assert_eq!(names(&rule.pre_auth_charges), ["by-address"]);
     assert_eq!(names(&rule.charges), ["by-tenant"]);
     let AccessRule::Token(access) = &rule.access else { panic!("the route wants a token") };
@@ -117,7 +119,7 @@ fn every_quota_that_needs_no_identity_is_charged_before_authentication() {
         let rule = find(&published);
         // then it is charged before authentication if it does not need an identity
         assert_eq!(
-            (rule.pre_auth_charges.len(), rule.charges.len()),
+            (rule.pre_auth_charges.buckets.len(), rule.charges.buckets.len()),
             if free { (1, 0) } else { (0, 1) },
             "{key:?}"
         );

@@ -206,7 +206,7 @@ async fn unauthenticated_requests_to_a_claims_route_are_charged_and_rejected() {
             panic!("the route")
         };
         // then the route's own quota is charged, and the first verification's result rejects them
-        assert_eq!(rule.pre_auth_charges.len(), 1);
+        assert_eq!(rule.pre_auth_charges.buckets.len(), 1);
         let known = tokens.authenticate(&rule.access, credential, Some(looked), None, UnixMs(0));
         assert!(known.is_err(), "{method} {token:?}: {known:?}");
     }

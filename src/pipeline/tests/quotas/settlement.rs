@@ -1,0 +1,144 @@
+//! What is billed, lost and refunded, however an exchange ends.
+
+use super::*;
+use crate::pipeline::tests::callers::payment;
+
+const MONTHLY: &str = "q: {key: all, limit: 1000, period: month}";
+const FIXED: &str = "quotas: [{quota: q, cost: 5}]";
+const LATE: &str = "quotas: [{quota: q, cost: {reserve: 8, settle: {header: x-cost}}}]";
+
+const COSTS_3: &str = "HTTP/1.1 200 OK\r\nx-cost: 3\r\ncontent-length: 2\r\n\r\nhi";
+const STREAM_COSTS_3: &[&str] = &[
+    "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nhi\r\n",
+    "2\r\nho\r\n",
+    "0\r\nx-cost: 3\r\n\r\n",
+];
+const LATE_STREAM_COSTS_3: &[&str] = &["", STREAM_COSTS_3[0], STREAM_COSTS_3[2]];
+const SECOND: Duration = Duration::from_secs(1);
+
+#[tokio::test(start_paused = true)]
+async fn the_response_decides_what_is_used_and_lost() {
+    let cases: [(Script, [u64; 2], [u64; 2]); 9] = [
+        (|_, _| UpstreamAction::Respond(COSTS_3), [5, 0], [3, 0]),
+        (|_, _| UpstreamAction::Pieces(STREAM_COSTS_3), [5, 0], [3, 0]),
+        (
+            |_, _| UpstreamAction::Respond("HTTP/1.1 204 No Content\r\nx-cost: 2000\r\n\r\n"),
+            [5, 0],
+            [2000, 0],
+        ),
+        (|_, _| UpstreamAction::Respond(OK), [5, 0], [0, 8]),
+        (|_, _| UpstreamAction::Respond("HTTP/1.1 204 No Content\r\nx-cost: -1\r\n\r\n"), [5, 0], [0, 8]),
+        (
+            |_, _| UpstreamAction::Respond("HTTP/1.1 500 Oops\r\nx-cost: 3\r\ncontent-length: 0\r\n\r\n"),
+            [0, 0],
+            [0, 0],
+        ),
+        (|_, _| UpstreamAction::RespondAndClose(STREAM_COSTS_3[0]), [5, 0], [0, 8]),
+        (|_, _| UpstreamAction::HangUp, [0, 0], [0, 8]),
+        (|_, _| UpstreamAction::RespondAfter(WEEK, COSTS_3), [0, 0], [0, 8]),
+    ];
+    for (number, (script, fixed, late)) in cases.into_iter().enumerate() {
+        for (cost, [used, lost]) in [(FIXED, fixed), (LATE, late)] {
+            let fixture = Fixture::public(MONTHLY, &format!("upstream: blue, {cost}"), script).await;
+            let _client = fixture.begin(POST).await;
+            assert_eq!(fixture.booked().await, [used, lost, 0], "case {number}, {cost}");
+            let log = fixture.log();
+            assert!(matches!(&log[..], [line] if line.ends_with(&format!("q={used}+{lost}"))), "{log:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_reaches_no_upstream_is_not_billed() {
+    let script: Script = |_, _| UpstreamAction::Respond(OK);
+    let unreachable =
+        Fixture::public(MONTHLY, &format!("upstream: dead, refund_on: [], {LATE}"), script).await;
+    assert_eq!(unreachable.outcome(GET).await, "502 upstream-unreachable");
+    assert_eq!(unreachable.booked().await, [0, 0, 0]);
+
+    let replayed =
+        Fixture::public(MONTHLY, &format!("upstream: blue, idempotency_keys: {{}}, {FIXED}"), script).await;
+    for _ in 0..3 {
+        assert_eq!(replayed.outcome(&payment("api.test", "")).await, "200");
+    }
+    assert_eq!(replayed.booked().await, [5, 0, 0]);
+
+    let route =
+        format!("{{name: v1, match: {{path: /v1}}, upstream: blue, access: {{issuers: [dev]}}, {FIXED}}}");
+    let protected = Fixture::start(&format!("quotas: {{{MONTHLY}}}\nroutes: [{route}]"), script).await;
+    assert_eq!(protected.outcome(GET).await, "401 no-token");
+    assert_eq!(protected.booked().await, [0, 0, 0]);
+
+    let direct =
+        Fixture::public(MONTHLY, &format!("respond: {{status: 200, body: hi}}, {FIXED}"), script).await;
+    assert_eq!(direct.outcome(GET).await, "200");
+    assert_eq!(direct.booked().await, [5, 0, 0], "the route's own response is a service");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disconnect_does_not_avoid_a_late_cost() {
+    let before_head: Script = |_, _| UpstreamAction::RespondAfter(SECOND, COSTS_3);
+    let during_body: Script = |_, _| UpstreamAction::Pieces(STREAM_COSTS_3);
+    let before_both: Script = |_, _| UpstreamAction::Pieces(LATE_STREAM_COSTS_3);
+    for script in [before_head, during_body, before_both] {
+        for (route, expected) in [
+            (LATE.to_owned(), [3, 0, 0]),
+            (format!("{LATE}, on_disconnect: cancel"), [0, 8, 0]),
+            (FIXED.to_owned(), [5, 0, 0]),
+        ] {
+            let fixture = Fixture::public(MONTHLY, &format!("upstream: blue, {route}"), script).await;
+            drop(fixture.begin(GET).await);
+            assert_eq!(fixture.booked().await, expected, "{route}");
+            let log = fixture.log();
+            assert!(matches!(&log[..], [line] if line.contains("client-left")), "{log:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_beyond_the_share_of_detached_ones_are_cancelled() {
+    let script: Script = |_, _| UpstreamAction::RespondAfter(SECOND, COSTS_3);
+    let fixture = Fixture::public(MONTHLY, &format!("upstream: blue, {LATE}"), script).await;
+    for _ in 0..3 {
+        drop(fixture.begin(GET).await);
+    }
+    sleep(Duration::from_millis(1)).await;
+    assert_eq!(fixture.log(), ["499 client-left q=0+8"]);
+    // A graceful shutdown waits for the other two.
+    fixture.client.gateway.detached.finished().await;
+    assert_eq!(fixture.log().len(), 3);
+    assert_eq!(fixture.booked().await, [6, 8, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_token_bucket_gets_back_what_a_request_did_not_use() {
+    let quotas = format!("q: {{key: all, limit: {BUCKET}}}");
+    let fixture = Fixture::public(&quotas, &format!("upstream: blue, {LATE}"), |_, _| {
+        UpstreamAction::Respond("HTTP/1.1 200 OK\r\nx-cost: 1\r\ncontent-length: 0\r\n\r\n")
+    })
+    .await;
+    // Of 10 tokens, each request needs 8 and uses 1.
+    for expected in ["200", "200", "200", "429 over-quota"] {
+        assert_eq!(fixture.outcome(GET).await, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn buckets_and_accounts_are_charged_together_or_not_at_all() {
+    let configuration = format!(
+        "quotas: {{monthly: {{key: all, limit: 20, period: month}}, small: {{key: route, limit: 2, period: month}}, \
+                   rate: {{key: tenant, limit: {BUCKET}}}}}\n\
+         routes:\n\
+         - {{name: v1, match: {{path: /v1}}, upstream: blue, access: {{issuers: [dev]}}, quotas: [monthly, rate]}}\n\
+         - {{name: v2, match: {{path: /v2}}, upstream: blue, access: {{issuers: [dev]}}, quotas: [monthly, rate, small]}}"
+    );
+    let fixture = Fixture::start(&configuration, |_, _| UpstreamAction::Respond(OK)).await;
+    // Requests that an account rejects spend no tokens, and those that the bucket rejects are not billed.
+    for (path, admitted, rejection) in [("/v2", 2, "429 quota-exhausted"), ("/v1", 8, "429 over-quota")] {
+        for number in 0..admitted + 3 {
+            let expected = if number < admitted { "200" } else { rejection };
+            assert_eq!(fixture.outcome(&get_as("acme", path)).await, expected, "{path}, request {number}");
+        }
+    }
+    assert_eq!(fixture.booked().await, [10, 0, 0]);
+}

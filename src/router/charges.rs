@@ -1,0 +1,118 @@
+//! The quotas of a route, compiled: which are charged in which phase, and what a request costs in each.
+//!
+//! Only token buckets with a fixed cost can be charged before authentication. Accounts and late costs always come after
+//! it, so a request with an invalid credential is never billed and holds no reservation.
+
+use std::sync::Arc;
+
+use config::amount::Unit;
+use config::cost::{Cost, Settle};
+use config::ids::QuotaName;
+use config::quota::{Limit, Mode, Quota, QuotaKind};
+use http::HeaderName;
+
+use super::error::RouteError;
+use super::quota_key::QuotaKey;
+use crate::quota::accounts::AccountRule;
+use crate::quota::{QuotaRule, cost};
+
+/// The quotas that are charged together or not at all. Each list is in the configuration's order.
+#[derive(Default)]
+pub struct ChargePhase {
+    /// Enforced token buckets.
+    pub buckets: Vec<ChargeRule<QuotaRule>>,
+    pub shadow_buckets: Vec<ChargeRule<QuotaRule>>,
+    /// Calendar quotas and concurrency limits.
+    pub accounts: Vec<ChargeRule<AccountRule>>,
+}
+
+/// One quota of a route.
+pub struct ChargeRule<Q> {
+    pub quota: Arc<Q>,
+    pub cost: Arc<CostRule>,
+    pub key: QuotaKey,
+}
+
+impl ChargePhase {
+    pub fn is_empty(&self) -> bool {
+        self.buckets.is_empty() && self.shadow_buckets.is_empty() && self.accounts.is_empty()
+    }
+
+    pub(super) fn add_bucket(&mut self, mode: Mode, bucket: ChargeRule<QuotaRule>) {
+        match mode {
+            Mode::Enforce => self.buckets.push(bucket),
+            Mode::Shadow => self.shadow_buckets.push(bucket),
+        }
+    }
+
+    /// Whether a hedged request would escape a limit: it would share one concurrency slot, or have a cost that no response
+    /// reports.
+    pub(super) fn forbids_hedging(&self) -> bool {
+        let accounts = self.accounts.iter().filter(|rule| rule.quota.mode == Mode::Enforce);
+        let mut costs = accounts.map(|rule| &rule.cost).chain(self.buckets.iter().map(|rule| &rule.cost));
+        costs.any(|cost| !matches!(cost.source, CostSource::Fixed(_)))
+    }
+}
+
+/// What a request costs in one quota.
+#[derive(Debug)]
+pub struct CostRule {
+    pub quota: QuotaName,
+    pub unit: Unit,
+    pub source: CostSource,
+}
+
+/// Amounts are scaled as by [`Unit::scale`].
+#[derive(Debug)]
+pub enum CostSource {
+    Fixed(u64),
+    /// A response header or trailer has the cost.
+    Header {
+        reservation: u64,
+        name: HeaderName,
+    },
+    /// The route's meter measures it.
+    Meter,
+    /// A concurrency slot, which is returned when the exchange ends.
+    Slot,
+}
+
+impl CostRule {
+    /// # Errors
+    /// The cost is not valid in the quota's unit, or is out of a token bucket's range.
+    pub(super) fn compile(quota: &Quota, cost: &Cost) -> Result<Self, RouteError> {
+        let invalid = || RouteError::Cost { quota: quota.name.clone() };
+        let scale = |amount| quota.unit.scale(amount).map_err(|_| invalid());
+        let source = match cost {
+            _ if quota.kind() == QuotaKind::Concurrency => CostSource::Slot,
+            Cost::Fixed(cost) => CostSource::Fixed(scale(*cost)?),
+            Cost::Late(late) => {
+                let Settle::Header(name) = &late.settle;
+                let name = name.parse().map_err(|_| RouteError::invalid("header name", name))?;
+                CostSource::Header { reservation: scale(late.reserve)?, name }
+            }
+            Cost::Metered => CostSource::Meter,
+        };
+        if let CostSource::Fixed(cost) = source
+            && quota.kind() == QuotaKind::Rate
+            && !(1..=Limit::COST_MAX).contains(&cost)
+        {
+            return Err(invalid());
+        }
+        Ok(Self { quota: quota.name.clone(), unit: quota.unit, source })
+    }
+
+    /// Whether only the response reveals the cost.
+    pub fn is_late(&self) -> bool {
+        matches!(self.source, CostSource::Header { .. } | CostSource::Meter)
+    }
+
+    /// What a request reserves. `metered` is the worst case according to the route's meter.
+    pub fn reservation(&self, metered: Option<&cost::Cost>) -> u64 {
+        match self.source {
+            CostSource::Fixed(reservation) | CostSource::Header { reservation, .. } => reservation,
+            CostSource::Meter => metered.and_then(|cost| cost.in_unit(self.unit)).unwrap_or(0),
+            CostSource::Slot => 1,
+        }
+    }
+}
