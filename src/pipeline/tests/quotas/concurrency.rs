@@ -3,7 +3,7 @@
 use super::*;
 use crate::pipeline::tests::callers::payment;
 
-const ONE_SLOT: &str = "q: {key: all, concurrent: 1, wait: 10ms}";
+const ONE_SLOT: &str = "q: {key: all, concurrent: 1, wait: 1s}";
 const ROUTE: &str =
     "upstream: blue, quotas: [q], upgrades: [websocket], timeout: 1m, stream_idle_timeout: 1m";
 const REJECTED: &str = "429 concurrency-exceeded";
@@ -37,10 +37,10 @@ async fn a_slot_is_held_until_the_client_leaves_and_is_reused_after_a_complete_r
         sleep(A_WHILE).await;
         assert_eq!(fixture.outcome(GET).await, REJECTED);
         drop(holder);
-        if request == GET {
-            assert_eq!(fixture.outcome(GET).await, REJECTED, "the upstream gets time to notice the close");
-        }
-        sleep(Duration::from_secs(2)).await;
+        let left_at = Instant::now();
+        assert_eq!(fixture.outcome(GET).await, "200");
+        // The upstream of a cancelled request gets time to notice the close. A tunnel is closed by both sides.
+        assert!(request == UPGRADE || left_at.elapsed() >= Duration::from_millis(100));
         for _ in 0..3 {
             assert_eq!(fixture.outcome(GET).await, "200");
         }
