@@ -44,7 +44,7 @@ use crate::machine::random::Random;
 use crate::machine::world::world;
 use crate::plan::Plan;
 use crate::revision::costs::CostSources;
-use crate::revision::{self, access};
+use crate::revision::{self, Revision, access};
 use crate::setup::DEFAULT_START;
 use crate::setup::client::{ClientPlan, ResponsePlan, Spread, every};
 use clients::{Behaviour, Kind, NewClient, REQUEST_TIMEOUT, Shared};
@@ -465,7 +465,13 @@ impl SimulatedCluster {
     fn behaviour(&self, client: &ClientPlan) -> Behaviour {
         let found = revision::first_with(&self.plan.setup.gateway, &client.route);
         let (revision, route) = found.expect("a plan's clients ask for routes of its revisions");
-        let target = revision.target(&client.route, Some(&client.method)).and_then(Result::ok);
+        // A meter that a later revision adds accepts only some paths.
+        let has_meter = |revision: &&Revision| {
+            revision.document.routes.iter().any(|held| held.name == route.name && held.meter.is_some())
+        };
+        let metered = self.plan.setup.gateway.iter().find(has_meter);
+        let target_in = |revision: &Revision| revision.target(&client.route, Some(&client.method))?.ok();
+        let target = metered.and_then(target_in).or_else(|| target_in(revision));
         Behaviour {
             tenant: client.tenant.clone(),
             client: client.name().to_owned(),
