@@ -1,5 +1,7 @@
 //! TCP sockets of the operating system.
 
+mod coalescing;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -15,6 +17,7 @@ use parking_lot::Mutex;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpStream};
 
+use self::coalescing::Coalescing;
 use super::dns;
 
 /// Connections that the kernel queues until they are accepted.
@@ -144,7 +147,7 @@ impl Sockets {
         let stream = stream.await?;
         stream.set_nodelay(true)?;
         SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
-        Ok(Box::new(stream) as Box<dyn Stream>)
+        Ok(Box::new(Coalescing(stream)) as Box<dyn Stream>)
     }
 
     fn bind_shared(&self, address: SocketAddr) -> io::Result<ListeningSocket> {
@@ -220,7 +223,7 @@ impl Listener for ListeningSocket {
             let listener = listener
                 .ok_or_else(|| io::Error::other("the listener could not be registered with the runtime"))?;
             let (stream, peer) = listener.accept().await?;
-            Ok((Box::new(stream) as Box<dyn Stream>, peer))
+            Ok((Box::new(Coalescing(stream)) as Box<dyn Stream>, peer))
         })
     }
 
