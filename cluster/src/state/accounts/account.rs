@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::ids::{AccountId, HolderId};
+use super::ids::{AccountId, HolderId, Minute};
 use super::label::Label;
 use super::models::ModelUsage;
 use crate::state::digest::Digester;
@@ -26,6 +26,8 @@ pub(crate) struct Account {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Details {
     pub overage: u64,
+    /// The calendar when overage was last booked.
+    pub overage_at: Minute,
     pub lost: u64,
     pub granted: u64,
     /// Sorted by holder.
@@ -40,6 +42,7 @@ pub(super) struct Details {
 
 static NO_DETAILS: Details = Details {
     overage: 0,
+    overage_at: 0,
     lost: 0,
     granted: 0,
     leases: Vec::new(),
@@ -126,7 +129,10 @@ impl Account {
             .number(self.crashes.into());
         if let Some(details) = &self.details {
             digester.number(details.overage).number(details.lost).number(details.granted);
-            digester.number(details.reached.into()).number(details.notified.into());
+            digester
+                .number(details.reached.into())
+                .number(details.notified.into())
+                .number(details.overage_at.into());
             if let Some(constraint) = details.constraint {
                 digester.number(constraint.version).number(constraint.since.0);
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Accounts;
 use super::account::{Account, Constraint, Lease};
 use super::change::{Report, ReportItem};
-use super::ids::{AccountId, HolderId};
+use super::ids::{AccountId, HolderId, Minute};
 use super::quotas::AccountQuota;
 use crate::leader::times::ns;
 
@@ -46,7 +46,7 @@ impl Accounts {
         let id = item.account;
         let quota = self.quotas.get(id.key.limit).filter(|_| !self.is_final(id.period))?;
         let mut account = self.open(quota, id, item.label.as_ref());
-        book(&mut account, holder, item);
+        book(&mut account, holder, item, self.calendar.minute);
         // Usage is never refused, so nodes can exceed the bound by the keys that they have already admitted.
         if account.is_blank() && self.store.get(id).is_none() && !self.store.has_room(id.key) {
             return None;
@@ -123,11 +123,14 @@ impl Accounts {
 }
 
 /// Adds the item's amounts, and reduces the lease to what the holder retains.
-fn book(account: &mut Account, holder: HolderId, item: &ReportItem) {
+fn book(account: &mut Account, holder: HolderId, item: &ReportItem, minute: Minute) {
     account.used = account.used.saturating_add(item.used);
     if item.overage > 0 || item.lost > 0 || !item.models.is_empty() {
         let details = account.details_mut();
         details.overage = details.overage.saturating_add(item.overage);
+        if item.overage > 0 {
+            details.overage_at = minute;
+        }
         details.lost = details.lost.saturating_add(item.lost);
         details.models.add_all(&item.models);
     }

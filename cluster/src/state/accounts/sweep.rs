@@ -16,6 +16,8 @@ pub(super) const SWEEP_MIN: usize = 4;
 pub(super) const SWEEP_LARGE: usize = 2048;
 /// How long the prepaid credit of a removed quota is kept.
 const REMOVED_CREDIT_RETENTION: Minute = 35 * DAY;
+/// How long an idle account of a concurrency limit is kept after its last overage. It has no period that would end.
+const SLOT_OVERAGE_RETENTION: Minute = 7 * DAY;
 /// Nodes stop using a removed quota within seconds.
 const REMOVAL_GRACE: Minute = 2;
 /// Beyond this number of removed quotas, those without accounts are dropped without waiting for late reports.
@@ -34,7 +36,7 @@ impl Accounts {
         let visited: Vec<_> = self.store.after(self.sweep.after).take(budget).cloned().collect();
         self.sweep.after = visited.last().filter(|_| visited.len() == budget).map(|(id, _)| *id);
         for (id, account) in visited {
-            if self.has_expired(id) {
+            if self.has_expired(id, &account) {
                 self.store.remove(id);
             } else if self.is_final(id.period) {
                 self.record_crashes(id, account);
@@ -47,10 +49,16 @@ impl Accounts {
         }
     }
 
-    fn has_expired(&self, id: AccountId) -> bool {
+    fn has_expired(&self, id: AccountId, account: &Account) -> bool {
         let Some(quota) = self.quotas.get(id.key.limit) else { return true };
         let is_old = match id.period.end() {
             Some(end) => end <= quota.schedule.kept_after && self.is_final(id.period),
+            None if quota.is_concurrency() => {
+                let details = account.details();
+                let is_stale =
+                    self.calendar.minute.saturating_sub(details.overage_at) > SLOT_OVERAGE_RETENTION;
+                details.leases.is_empty() && (is_stale || self.is_retired(quota))
+            }
             None => self.is_retired(quota),
         };
         is_old && self.last_jump().is_none()

@@ -1,4 +1,4 @@
-//! The replicated half alone, with hand-written reports.
+//! The replicated half alone, with reports that the tests build.
 
 use config::ids::TenantId;
 use config::period::BillingAnchor;
@@ -156,6 +156,16 @@ fn accounts_expire_after_keep_periods_even_if_their_quota_was_removed() {
     ledger.through_snapshot();
     ledger.skip_to(FEBRUARY + 28 * DAY);
     assert_eq!((ledger.stored(january), ledger.accounts().quotas().count()), (None, 0));
+}
+
+#[test]
+fn the_overage_of_a_concurrency_limit_is_kept_for_a_week() {
+    let mut ledger = started(1, "q: {key: tenant, concurrent: 1, mode: shadow}");
+    ledger.report(0, vec![ReportItem { overage: 2, ..ledger.item("acme", 0) }]);
+    ledger.skip_to(START + 7 * DAY);
+    assert_eq!(ledger.row("q", "acme").overage, 2);
+    ledger.advance(START + 7 * DAY + 1);
+    assert_eq!(ledger.accounts().account_capacity().used, 0);
 }
 
 #[test]
