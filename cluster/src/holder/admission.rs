@@ -129,7 +129,12 @@ impl<'a> Context<'a> {
         since: Option<BootNs>,
     ) -> Check {
         let Some(since) = since else { return Check::Denied(Denial::Overloaded) };
-        let wait = charge.wait.unwrap_or(if position.is_slots { SLOT_WAIT } else { BUDGET_WAIT });
+        let wait = charge.wait.unwrap_or(match (charge.is_shadow, position.is_slots) {
+            // A limit that is only being tried must not queue requests behind each other.
+            (true, _) => Duration::ZERO,
+            (false, true) => SLOT_WAIT,
+            (false, false) => BUDGET_WAIT,
+        });
         if self.now < since.plus(wait) {
             return Check::Blocked(since.plus(wait));
         }

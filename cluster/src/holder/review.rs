@@ -94,8 +94,7 @@ impl<'a> Context<'a> {
         if !cell.has_changes() && cell.available <= self.target(position, cell) {
             return Urgency::None;
         }
-        // Other nodes wait for the lease of a constrained account, and an ended period waits to become final. Overage alone
-        // concerns no other node.
+        // Other nodes wait for the lease of a constrained account, and an ended period waits to become final.
         let is_lease_changed = cell.available > 0 || cell.leased != cell.reserved;
         match position {
             Some(position) if !(position.balance.is_constrained && is_lease_changed) => Urgency::Routine,

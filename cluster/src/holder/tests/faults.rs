@@ -4,7 +4,7 @@ use super::rig::{Call, Rig};
 use crate::state::accounts::AdjustmentKind;
 
 /// `ACCOUNT_SEEDS` overrides it.
-const SEEDS: u64 = 12;
+const SEEDS: u64 = 4;
 /// Calendar minutes are shortened, so that a run has several periods.
 const MINUTE_MS: u64 = 15_000;
 

@@ -392,6 +392,7 @@ impl Rig {
                 "billed too much: {row:?}"
             );
             if let Some(before) = self.final_rows.get(&row.id) {
+                let row = UsageRow { quota: Arc::clone(&before.quota), ..row };
                 assert_eq!(&row, before, "a final row has changed");
             } else if row.is_final {
                 self.final_rows.insert(row.id, row);

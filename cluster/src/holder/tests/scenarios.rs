@@ -23,7 +23,7 @@ fn slot_call(lasts_ms: u64) -> Call {
 #[test]
 fn a_customer_gets_exactly_its_limit_at_any_speed() {
     for (limit, pause_ms) in
-        [(0, 1), (1, 0), (1, 1_500), (50, 0), (50, 3), (50, 1_500), (10_000, 0), (10_000, 2)]
+        [(0, 1), (1, 0), (1, 1_500), (50, 0), (50, 3), (50, 1_500), (1_000, 0), (10_000, 1)]
     {
         let mut rig = Rig::new(limit, 3, &monthly(&limit.to_string()));
         send(&mut rig, limit + 10, pause_ms);
@@ -112,6 +112,17 @@ fn a_shadow_quota_counts_the_excess_as_overage() {
     rig.run(6_000);
     rig.call(0, Call::new("acme", "q"));
     assert_eq!(rig.admitted(), 81);
+}
+
+#[test]
+fn a_shadow_concurrency_limit_does_not_queue_requests() {
+    let mut rig = Rig::new(0, 3, "q: {key: tenant, concurrent: 2, mode: shadow}");
+    (0..3).for_each(|_| rig.call(0, slot_call(5_000)));
+    rig.run(500);
+    rig.call(0, slot_call(5_000));
+    assert_eq!(rig.admitted(), 4);
+    rig.run(7_000);
+    assert_eq!(rig.ledger.row("q", "acme").overage, 2);
 }
 
 #[test]
