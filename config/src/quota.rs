@@ -158,7 +158,7 @@ section! {
         notify_at: Vec<Percentage> = texts(text(Percentage::parse), 8).or_empty("none").since(4),
         /// How long a request may wait for tokens, amounts or slots that another node or request holds.
         wait: Option<Duration> = DurationIn(Duration::ZERO..=Duration::from_secs(10))
-            .optional("six times the leader's response time, 250ms to 2.5s")
+            .optional("six times the leader's response time, 250ms to 2.5s; 2.5s with `period`; 1s with `concurrent`")
             .always_stored(),
         /// What a node does when it has no tokens left and cannot reach a leader. `deny` keeps the limit
         /// exact; `local-share` admits a share of the limit on each node, and is not allowed with a `period`.
