@@ -26,6 +26,8 @@ const KNOWN: [&str; 8] = [
 ];
 /// Few, so that there is a snapshot, and entries after it.
 const SETTINGS: &str = "debug: {snapshot_after_entries: 8}\n";
+/// From protocol 4, a backup is kept beside each data directory.
+const BACKUP: &str = "cluster.backup";
 
 fn kept() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/kept")
@@ -34,6 +36,33 @@ fn kept() -> PathBuf {
 fn gateway() -> String {
     let keyed = "  - {name: keyed, match: {path: /keyed}, upstream: echo, access: {api_keys: true}}\n";
     format!("{}{keyed}", GATEWAY.trim_start_matches('\n'))
+}
+
+/// [`gateway`] with prepaid credit, a monthly quota and a concurrency limit on `/paid`.
+fn gateway_with_accounts() -> String {
+    let quotas = "quotas:\n  credit: {key: tenant, limit: 50, period: never}\n  \
+                  monthly: {key: tenant, limit: 10000, period: month, time_zone: Europe/Berlin, keep_periods: 400}\n  \
+                  parallel: {key: tenant, concurrent: 20}\n";
+    let route = "  - {name: paid, match: {path: /paid}, upstream: echo, access: {issuers: [dev]}, \
+                 quotas: [credit, monthly, parallel]}\n";
+    gateway().replace("quotas:\n", quotas) + route
+}
+
+/// The fields of the usage that neither a crash nor the passing of time changes, once `used` adds up to `total`.
+fn usage(cluster: &Cluster, total: u64) -> Vec<Value> {
+    const PATH: &str = "/v1/usage?period=all";
+    let rows = |list: &Value| {
+        let billed = list["usage"].as_array().into_iter().flatten().filter(|row| row["used"] != "0");
+        let fields = |row: &Value| {
+            ["quota", "key", "period", "limit", "granted", "used"].map(|name| (name, row[name].clone()))
+        };
+        billed.map(|row| Value::from_iter(fields(row))).collect::<Vec<_>>()
+    };
+    cluster.wait(0, PATH, "the usage", |response| {
+        let rows = rows(&serde_json::from_str(&response.body).unwrap_or_default());
+        rows.iter().filter_map(|row| row["used"].as_str()?.parse::<u64>().ok()).sum::<u64>() == total
+    });
+    rows(&told(cluster, PATH))
 }
 
 /// The node's response at `path`.
@@ -76,7 +105,11 @@ fn has_all(before: &Value, now: &Value) -> bool {
 
 /// Records a data directory of the current version.
 fn keep(name: &str) {
-    let mut cluster = Cluster::start_with(1, &gateway(), SETTINGS);
+    let mut cluster = Cluster::start_with(1, &gateway_with_accounts(), SETTINGS);
+    // The snapshot gets this usage, and the log gets more.
+    cluster.spend(3, "/paid", &cluster.token("acme", &[]));
+    ok(&cluster.run(&["quota", "grant", "credit", "--tenant", "acme", "10", "--id", "order-1"]));
+    usage(&cluster, 2 * 3);
     let mut done = vec![ok(&cluster.run(&["key", "create", "ci", "--tenant", "globex"]))];
     for args in [
         &["operator", "add", "anna", "--role", "owner"][..],
@@ -85,7 +118,7 @@ fn keep(name: &str) {
         &["rollback", "1", "--message", "as it was"],
     ] {
         if args[0] == "rollback" {
-            ok(&cluster.apply(&gateway().replace("limit: 5/min", "limit: 50/min")));
+            ok(&cluster.apply(&gateway_with_accounts().replace("limit: 5/min", "limit: 50/min")));
         }
         done.push(ok(&cluster.run(args)));
     }
@@ -101,14 +134,18 @@ fn keep(name: &str) {
         ok(&cluster.run(&["key", "create", "passing"]));
         ok(&cluster.run(&["key", "delete", "passing"]));
     }
+    ok(&cluster.run(&["cluster", "backup", BACKUP]));
     cluster.spend(4, "/hourly", &cluster.token("acme", &[]));
+    cluster.spend(2, "/paid", &cluster.token("acme", &[]));
+    let usage = usage(&cluster, 2 * 5);
     let known: BTreeMap<&str, Value> = KNOWN.iter().map(|path| (*path, told(&cluster, path))).collect();
     cluster.kill(0);
     let into = kept().join(name);
     assert!(!into.exists(), "{} is there already", into.display());
     copy(&data, &into.join("data"));
     std::fs::remove_file(into.join("data/lock")).expect("it was there");
-    let output = json!({ "key": done[0], "known": known });
+    std::fs::copy(cluster.folder.path().join(BACKUP), into.join(BACKUP)).expect("copied");
+    let output = json!({ "key": done[0], "known": known, "usage": usage });
     std::fs::write(into.join("said.json"), format!("{output:#}\n")).expect("written");
 }
 
@@ -153,6 +190,39 @@ fn a_node_opens_the_data_of_every_older_version() {
             let admitted = (0..5).filter(|_| cluster.decided(0, "/hourly", &token).status == 200).count();
             support::assert_invariant(admitted <= 1, || format!("{admitted} were admitted of one"));
         }
+    });
+}
+
+#[test]
+fn the_data_and_the_backup_of_protocol_4_keep_their_usage() {
+    support::retry_on_stall(|| {
+        // given a node on the disk of a node that was killed after 5 requests, each charged to two calendar quotas
+        let version = kept().join("protocol-4");
+        let mut cluster = on_disk(&version);
+        cluster.start_node(0);
+        cluster.wait_until_ready();
+        // then it has that usage, and continues from it
+        let output = std::fs::read_to_string(version.join("said.json")).expect("it was kept");
+        let output: Value = serde_json::from_str(&output).expect("JSON");
+        assert_eq!(Value::from(usage(&cluster, 2 * 5)), output["usage"]);
+        ok(&cluster.apply(&gateway_with_accounts()));
+        cluster.spend(1, "/paid", &cluster.token("acme", &[]));
+        let credit = |rows: Vec<Value>| {
+            let row = rows.into_iter().find(|row| row["quota"] == "credit").expect("it has usage");
+            [row["used"].clone(), row["granted"].clone()]
+        };
+        assert_eq!(credit(usage(&cluster, 2 * 6)), ["6", "10"]);
+        // and the backup from before the last 2 requests can be restored
+        cluster.kill(0);
+        std::fs::remove_dir_all(cluster.folder.path().join("data")).expect("removed");
+        let backup = version.join(BACKUP).display().to_string();
+        ok(&support::quorumgate(
+            cluster.folder.path(),
+            &["cluster", "restore", &backup, "--config", "node-1.yaml"],
+        ));
+        cluster.start_node(0);
+        cluster.wait_until_ready();
+        assert_eq!(credit(usage(&cluster, 2 * 3)), ["3", "10"]);
     });
 }
 
