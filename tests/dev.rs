@@ -1,34 +1,72 @@
 //! `quorumgate dev`: one node in front of a service, without a configuration file.
 
-use std::process::{Command, Stdio};
+use std::net::SocketAddr;
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::support::{self, TIMEOUT, Upstream, port, request};
+use crate::support::service::{Behavior, Service};
+use crate::support::{self, TIMEOUT, Upstream, loopback, port, request};
+
+/// Stops the process when it is dropped.
+struct Dev {
+    process: Child,
+    listen: SocketAddr,
+}
+
+impl Dev {
+    fn start(upstream: SocketAddr, args: &[&str]) -> Self {
+        let listen = loopback(port());
+        let admin = loopback(port());
+        let process = Command::new(env!("CARGO_BIN_EXE_quorumgate"))
+            .args(["dev", "--upstream", &format!("http://{upstream}")])
+            .args(["--listen", &listen.to_string(), "--admin", &admin.to_string()])
+            .args(args)
+            .stdout(Stdio::null())
+            .spawn()
+            .expect("the binary was built");
+        let dev = Self { process, listen };
+        let until = Instant::now() + TIMEOUT;
+        while request(admin, "GET", "/readyz", &[], "").map_or(true, |answer| answer.status != 200) {
+            assert!(Instant::now() < until, "dev was not ready in time");
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        dev
+    }
+
+    fn status(&self, method: &str, path: &str, body: &str) -> u16 {
+        request(self.listen, method, path, &[], body).expect("it listens").status
+    }
+}
+
+impl Drop for Dev {
+    fn drop(&mut self) {
+        // These fail only if it has already exited.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
 
 #[test]
 fn dev_limits_a_service_from_its_first_minute() {
     support::retry_on_stall(|| {
         // given a service, and one command
         let upstream = Upstream::start();
-        let listen = std::net::SocketAddr::from(([127, 0, 0, 1], port()));
-        let admin = std::net::SocketAddr::from(([127, 0, 0, 1], port()));
-        let mut dev = Command::new(env!("CARGO_BIN_EXE_quorumgate"))
-            .args(["dev", "--limit", "5/min", "--upstream", &format!("http://{}", upstream.address)])
-            .args(["--listen", &listen.to_string(), "--admin", &admin.to_string()])
-            .stdout(Stdio::null())
-            .spawn()
-            .expect("the binary was built");
-        let until = Instant::now() + TIMEOUT;
-        while request(admin, "GET", "/readyz", &[], "").map_or(true, |answer| answer.status != 200) {
-            assert!(Instant::now() < until, "dev was not ready in time");
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        let dev = Dev::start(upstream.address, &["--limit", "5/min"]);
         // when six requests arrive, then five are served and the sixth gets Retry-After
-        let statuses: Vec<u16> =
-            (0..6).map(|_| request(listen, "GET", "/", &[], "").expect("it listens").status).collect();
-        // Stop the process before asserting.
-        dev.kill().expect("it was running");
-        dev.wait().expect("it can be waited for");
-        assert_eq!(statuses, [200, 200, 200, 200, 200, 429]);
+        assert_eq!([(); 6].map(|()| dev.status("GET", "/", "")), [200, 200, 200, 200, 200, 429]);
+    });
+}
+
+#[test]
+fn dev_puts_a_budget_in_front_of_a_model_server() {
+    support::retry_on_stall(|| {
+        // given a server that reports 300 tokens per request, and a budget of 700
+        let usage = r#"{"usage":{"prompt_tokens":290,"completion_tokens":10}}"#;
+        let server = Service::start(move |_, _| Behavior::Respond("200 OK", usage.to_owned()));
+        let dev = Dev::start(server.address, &["--budget", "700", "--period", "never", "--model", "org/smol:1b"]);
+        // when three requests arrive, then the third does not fit
+        let body = r#"{"model":"org/smol:1b","max_tokens":10}"#;
+        assert_eq!([(); 3].map(|()| dev.status("POST", "/v1/chat/completions", body)), [200, 200, 429]);
+        assert_eq!(server.requests(), 2);
     });
 }
