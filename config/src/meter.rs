@@ -22,7 +22,7 @@ section! {
         /// typical cost, but the input can cost up to this many times its reservation. Requires `api`.
         input_bytes_per_token: u32 = Number(1..=8).or("1"),
         /// The largest request body, which the meter buffers. Requires `api`.
-        body_bytes_max: u64 = Size(1 << 10..=256 << 20).or("8MiB"),
+        body_bytes_max: u64 = Size(1 << 10..=128 << 20).or("8MiB"),
         /// A JSON pointer (RFC 6901) to the cost in the response body, such as `/usage/credits`.
         pointer: Option<String> = text(parse_pointer).like("^/").optional("none"),
         /// The highest expected cost, which is reserved before the request. Required with `pointer`.
