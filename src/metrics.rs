@@ -10,6 +10,7 @@
 mod capacity;
 mod catalog;
 mod endpoints;
+mod models;
 mod process;
 mod quotas;
 #[cfg(test)]
@@ -69,7 +70,9 @@ pub struct ErrorBudget {
 pub fn render(sources: &Sources<'_>) -> String {
     let clock = &sources.world.clock;
     let mut scrape = Scrape::default();
-    traffic::collect(&mut scrape, &sources.telemetry.tally());
+    let tally = sources.telemetry.tally();
+    traffic::collect(&mut scrape, &tally);
+    models::collect(&mut scrape, &tally.model_calls);
     replication::collect(&mut scrape, sources);
     quotas::collect(&mut scrape, &sources.quota_manager.stats());
     usage::collect(&mut scrape, &sources.period_totals);

@@ -9,6 +9,7 @@ pub mod debug_log;
 pub mod exchange;
 pub mod histogram;
 pub mod history;
+pub(crate) mod model_calls;
 mod pairs;
 mod recent;
 pub(crate) mod recorder;

@@ -98,6 +98,10 @@ impl Decimal {
         (self.billionths == 0).then_some(self.whole)
     }
 
+    pub fn from_billionths(billionths: u64) -> Self {
+        Self { whole: billionths / BILLION as u64, billionths: (billionths % BILLION as u64) as u32 }
+    }
+
     pub fn to_billionths(self) -> u128 {
         u128::from(self.whole) * BILLION + u128::from(self.billionths)
     }
@@ -229,9 +233,7 @@ impl Unit {
     /// The inverse of [`Unit::scale`].
     pub fn unscale(self, scaled: u64) -> Decimal {
         match self {
-            Self::Money(_) => {
-                Decimal { whole: scaled / BILLION as u64, billionths: (scaled % BILLION as u64) as u32 }
-            }
+            Self::Money(_) => Decimal::from_billionths(scaled),
             Self::Requests | Self::Tokens => Decimal::whole(scaled),
         }
     }

@@ -9,7 +9,7 @@ use super::print::{self, Format};
 use super::tenant_id;
 use crate::api::CommandError;
 use crate::api::monitoring::{
-    EXPLAIN, FAILED_REQUESTS, FailedRequests, QuotaCharge, RequestRecord, RequestsQuery,
+    EXPLAIN, FAILED_REQUESTS, FailedRequests, MeteredUsage, QuotaCharge, RequestRecord, RequestsQuery,
 };
 
 /// The status that is recorded when the client disconnects before the response.
@@ -76,6 +76,16 @@ fn charge_line(QuotaCharge { quota, unit, reserved, used, lost }: &QuotaCharge) 
     format!("quota {quota}: reserved {reserved} {unit}, charged {used}{lost}")
 }
 
+fn usage_line(usage: &MeteredUsage) -> String {
+    let MeteredUsage { input_tokens, cached_tokens, output_tokens, .. } = usage;
+    let tokens = usage.model.as_ref().map(|model| {
+        format!("model {model}, {input_tokens} input tokens ({cached_tokens} cached), {output_tokens} output tokens")
+    });
+    let cost = usage.cost.as_ref().map(|cost| format!("cost {cost}"));
+    let incomplete = (!usage.is_complete).then(|| "no final usage was reported".to_owned());
+    [tokens, cost, incomplete].into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
+
 fn explain(record: &RequestRecord) -> String {
     let RequestRecord { method, status, node, address, attempts, .. } = record;
     let optional = |prefix: &str, value: &Option<String>| {
@@ -107,6 +117,7 @@ fn explain(record: &RequestRecord) -> String {
     }
     let shadow = record.shadow_rejections.iter();
     lines.extend(shadow.map(|quota| format!("quota {quota} would have rejected it, but is in shadow mode")));
+    lines.extend(record.usage.as_ref().map(usage_line));
     lines.extend(record.charges.iter().map(charge_line));
     if let Some(upstream) = &record.upstream {
         let fallback = if *attempts == 0 { "no endpoint reached" } else { "endpoint unknown" };

@@ -130,6 +130,23 @@ catalog! {
             "`state` is `available` or `exhausted`. Updated like `quorumgate_quota_period_amount`.";
     }
 
+    "Language models" {
+        MODEL_TOKENS: Histogram "gen_ai_client_token_usage" ["route", "gen_ai_operation_name", "gen_ai_provider_name", "gen_ai_request_model", "gen_ai_token_type"]
+            "Tokens per metered request, as the provider reported them."
+            "Named after the OpenTelemetry convention. `gen_ai_token_type` is `input`, which includes cached \
+            tokens, or `output`. Each worker thread tracks 200 pairs of route and model. Further ones are \
+            counted with both labels empty.";
+        MODEL_DURATION: Histogram "gen_ai_client_operation_duration_seconds" ["route", "gen_ai_operation_name", "gen_ai_provider_name", "gen_ai_request_model", "error_type"]
+            "Time from the admission of a metered request to the end of its response."
+            "Named after the OpenTelemetry convention. `error_type` is the problem type, the reason why \
+            the response was cut short, `4xx`, `5xx` or `usage-missing`. Buckets: 10 ms to 82 s.";
+        MODEL_CACHED_TOKENS: Counter "quorumgate_model_cached_tokens_total" ["route", "gen_ai_operation_name", "gen_ai_provider_name", "gen_ai_request_model"]
+            "Input tokens that the provider read from its prompt cache.";
+        MODEL_COST: Counter "quorumgate_model_cost_total" ["route", "gen_ai_operation_name", "gen_ai_provider_name", "gen_ai_request_model"]
+            "Cost of the reported tokens, in the currency of the model's prices."
+            "For billing, use `quorumgate usage`, which is exact.";
+    }
+
     "Tenants" {
         TENANT_REQUESTS: Gauge "quorumgate_tenant_requests" ["tenant"]
             "Requests in the last 5 to 10 minutes, for the busiest tenants."

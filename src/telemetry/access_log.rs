@@ -24,6 +24,7 @@ use serde::Serialize;
 use time::OffsetDateTime;
 
 use super::exchange::{Exchange, ExchangeObserver, Target};
+use super::model_calls;
 use crate::message::redaction::redact_url;
 
 /// The maximum size of the queue.
@@ -268,6 +269,9 @@ impl Line {
                 json.field("upstream_us", exchange.attempts.waited.map(us));
                 json.field("head_us", us(exchange.head_after));
                 json.field("total_us", us(exchange.arrival.at.elapsed()));
+                if let Some(usage) = model_calls::usage(exchange) {
+                    json.field("usage", usage);
+                }
                 line.push(b'}');
             }
             AccessLogFormat::Combined => {

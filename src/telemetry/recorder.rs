@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 
 use super::canary::{CanaryCounts, CohortCounts};
 use super::exchange::{Exchange, ExchangeObserver};
+use super::model_calls::{ModelCall, ModelCalls};
 use super::slo::SloCounters;
 use super::tenant_counts::TenantCounts;
 use crate::api::cluster::RequestTotals;
@@ -40,6 +41,9 @@ pub struct ResponseSample<'a> {
 
 impl ExchangeObserver for Recorder {
     fn ended(&self, exchange: &Exchange) {
+        if let Some(call) = ModelCall::of(exchange) {
+            self.tally.lock().model_calls.record(exchange, &call);
+        }
         if let Some(tried) = &exchange.cohort {
             self.trial.lock().count(tried, exchange.status);
         }
@@ -171,6 +175,7 @@ pub(crate) struct Tally {
     pub(crate) objectives: SloCounters,
     /// Mirrored requests by outcome.
     pub(crate) mirrors: BTreeMap<RouteName, BTreeMap<&'static str, u64>>,
+    pub(crate) model_calls: ModelCalls,
     /// The top callers of each API version.
     pub(crate) callers: BTreeMap<(RouteName, VersionName), TenantCounts>,
     pub(crate) upstream: Latency,
@@ -360,6 +365,7 @@ impl Recorder {
             outcomes.iter().for_each(|(outcome, count)| *sums.entry(outcome).or_default() += count);
         }
         sum.objectives.add(&tally.objectives);
+        sum.model_calls.add(&tally.model_calls);
         sum.upstream.add(&tally.upstream);
         sum.added.add(&tally.added);
         sum.total.add(&tally.total);

@@ -16,7 +16,8 @@ use cluster::world::UnixMs;
 use config::ids::{RouteName, TenantId, UpstreamName};
 
 use super::exchange::Exchange;
-use crate::api::monitoring::{ExhaustedQuota, RequestRecord};
+use super::model_calls;
+use crate::api::monitoring::{ExhaustedQuota, MeteredUsage, RequestRecord};
 use crate::message::received::RequestId;
 use crate::quota::Violation;
 use crate::refusal::Refusal;
@@ -46,6 +47,7 @@ struct Record {
     /// The human-readable rejection reason.
     why: Option<Box<str>>,
     violated: Box<[Violation]>,
+    usage: Option<Box<MeteredUsage>>,
     admitted_after: Option<Duration>,
     upstream_waited: Option<Duration>,
     head_after: Duration,
@@ -221,6 +223,7 @@ impl Record {
             reason: exchange.reason(),
             why: exchange.refusal.as_ref().map(|refusal| truncate(&refusal.to_string())),
             violated,
+            usage: model_calls::usage(exchange).map(Box::new),
             admitted_after: exchange.admitted_after,
             upstream_waited: exchange.attempts.waited,
             head_after: exchange.head_after,
@@ -256,6 +259,7 @@ impl Record {
             rejected_by: Vec::new(),
             shadow_rejections: Vec::new(),
             charges: Vec::new(),
+            usage: self.usage.as_deref().cloned(),
             admitted_us: self.admitted_after.map(us),
             upstream_us: self.upstream_waited.map(us),
             head_us: us(self.head_after),

@@ -4,6 +4,7 @@
 //! GET /orders       the request, from its head to the end of the response; a child of the client's span
 //!   limit           quotas that need no token
 //!   authenticate    token, session and forward auth
+//!   meter           on a metered route: reading and pricing the request
 //!   quotas          all other quotas, including the wait for a lease
 //!   GET             one per attempt; the parent of the upstream's spans
 //! ```

@@ -84,6 +84,9 @@ pub struct RequestRecord {
     /// The costs that were settled after the response.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub charges: Vec<QuotaCharge>,
+    /// What the response reported, on a route with a meter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usage: Option<MeteredUsage>,
     /// Time from arrival to admission.
     pub admitted_us: Option<u64>,
     /// Time spent waiting for the upstream.
@@ -102,6 +105,23 @@ pub struct ExhaustedQuota {
     /// Remaining tokens.
     pub left: u64,
     pub retry_after_ms: u64,
+}
+
+/// The usage that the response to a metered request has reported.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MeteredUsage {
+    /// Null for a generic meter, and for endpoints that run no model. The token counts are then 0.
+    pub model: Option<String>,
+    /// Includes `cached_tokens`.
+    pub input_tokens: u64,
+    pub cached_tokens: u64,
+    /// Includes reasoning tokens.
+    pub output_tokens: u64,
+    /// A decimal string: the price of the tokens, or the value at a generic meter's pointer. Null if the model has no prices.
+    pub cost: Option<String>,
+    /// False if the final usage was missing or malformed.
+    #[serde(rename = "complete")]
+    pub is_complete: bool,
 }
 
 /// What one request was charged in one quota. Amounts are decimal strings, in `unit`.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use config::amount::Decimal;
 use config::ids::{RouteName, TenantId, UpstreamName};
 use http::uri::Authority;
 use http::{Method, Version};
@@ -9,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::trace::{Attempt, StepKind, Trace, truncate};
 use crate::telemetry::exchange::{Exchange, ResponseEnd};
+use crate::telemetry::model_calls::{self, ModelCall};
 
 /// Span kinds and the error status code, from OTLP's `trace.proto`.
 const INTERNAL: u8 = 1;
@@ -61,16 +63,24 @@ pub fn encode(trace: &Trace, exchange: &Exchange, ended_ns: u128) -> Vec<Value> 
     let mut spans = vec![encode(server_span(trace, exchange), server, trace.parent, Duration::ZERO, elapsed)];
     let mut attempts = 0;
     for step in &trace.steps {
+        let mut ended = step.ended;
         let span = match &step.kind {
             StepKind::Internal(name) => {
                 Span { name: (*name).to_owned(), kind: INTERNAL, attributes: Vec::new(), error: None }
             }
             StepKind::Attempt(attempt) => {
                 attempts += 1;
-                client_span(attempt, exchange.upstream(), attempts - 1)
+                let mut span = client_span(attempt, exchange.upstream(), attempts - 1);
+                // Earlier attempts of a metered request were never sent.
+                if let Some(call) = ModelCall::of(exchange).filter(|_| attempts == exchange.attempts.count) {
+                    describe_model_call(&mut span, &call);
+                    // The model generates until the response body ends.
+                    ended = None;
+                }
+                span
             }
         };
-        spans.push(encode(span, step.span, Some(server), step.started, step.ended.unwrap_or(elapsed)));
+        spans.push(encode(span, step.span, Some(server), step.started, ended.unwrap_or(elapsed)));
     }
     spans
 }
@@ -134,6 +144,27 @@ fn client_span(attempt: &Attempt, upstream: Option<&UpstreamName>, resends: u32)
         None => None,
     };
     Span { name, kind: CLIENT, attributes, error }
+}
+
+/// Makes a client span an inference span of the conventions for generative AI.
+fn describe_model_call(span: &mut Span, call: &ModelCall<'_>) {
+    let operation = model_calls::operation(call.api);
+    span.name = format!("{operation} {}", call.model);
+    span.attributes.extend([
+        ("gen_ai.operation.name", Some(operation.into())),
+        ("gen_ai.provider.name", Some(model_calls::provider(call.api).into())),
+        ("gen_ai.request.model", Some(call.model.to_string().into())),
+    ]);
+    if call.has_usage() {
+        let measurement = call.measurement;
+        let cost = measurement.cost.money.map(Decimal::from_billionths);
+        span.attributes.extend([
+            ("gen_ai.usage.input_tokens", Some(measurement.input_tokens.into())),
+            ("gen_ai.usage.cache_read.input_tokens", Some(measurement.cached_tokens.into())),
+            ("gen_ai.usage.output_tokens", Some(measurement.output_tokens.into())),
+            ("quorumgate.cost", cost.map(|cost| cost.to_string().into())),
+        ]);
+    }
 }
 
 /// The start of the span's name, and the attributes for the method.

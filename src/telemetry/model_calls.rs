@@ -1,0 +1,155 @@
+//! The usage of metered requests, in the terms of OpenTelemetry's conventions for generative AI (version 1.41).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use config::amount::Decimal;
+use config::ids::RouteName;
+use config::meter::Api;
+
+use super::exchange::Exchange;
+use crate::api::monitoring::MeteredUsage;
+use crate::quota::cost::Measurement;
+
+/// The bucket bounds that the conventions recommend.
+pub const TOKEN_BOUNDS: [u64; BOUNDS] =
+    [1, 4, 16, 64, 256, 1 << 10, 1 << 12, 1 << 14, 1 << 16, 1 << 18, 1 << 20, 1 << 22, 1 << 24, 1 << 26];
+pub const DURATION_BOUNDS_MS: [u64; BOUNDS] =
+    [10, 20, 40, 80, 160, 320, 640, 1_280, 2_560, 5_120, 10_240, 20_480, 40_960, 81_920];
+const BOUNDS: usize = 14;
+
+/// The maximum number of label sets per thread. Further ones lose their route and model.
+const SERIES_MAX: usize = 200;
+
+/// The usage that the response to a metered request has reported. `None`: it was not admitted, or its route has no meter.
+pub fn usage(exchange: &Exchange) -> Option<MeteredUsage> {
+    let (model, measurement) = exchange.metered()?;
+    Some(MeteredUsage {
+        model: model.map(ToString::to_string),
+        input_tokens: measurement.input_tokens,
+        cached_tokens: measurement.cached_tokens,
+        output_tokens: measurement.output_tokens,
+        cost: measurement.cost.money.map(|billionths| Decimal::from_billionths(billionths).to_string()),
+        is_complete: measurement.is_complete,
+    })
+}
+
+/// An admitted request that runs a model.
+pub struct ModelCall<'e> {
+    pub api: Api,
+    pub model: &'e Arc<str>,
+    pub measurement: &'e Measurement,
+}
+
+impl<'e> ModelCall<'e> {
+    pub fn of(exchange: &'e Exchange) -> Option<Self> {
+        let (model, measurement) = exchange.metered()?;
+        let api = exchange.rule.as_ref()?.route.meter.as_ref()?.api?;
+        Some(Self { api, model: model?, measurement })
+    }
+
+    /// Whether the response has reported any usage. The conventions omit unknown counts.
+    pub fn has_usage(&self) -> bool {
+        self.measurement.is_complete || self.measurement.input_tokens > 0
+    }
+}
+
+/// `gen_ai.operation.name`.
+pub fn operation(api: Api) -> &'static str {
+    match api {
+        Api::OpenaiChat | Api::OpenaiResponses | Api::Anthropic => "chat",
+        Api::OpenaiEmbeddings => "embeddings",
+        Api::Gemini => "generate_content",
+    }
+}
+
+/// `gen_ai.provider.name`. It names the API's vendor, also if a compatible server responds.
+pub fn provider(api: Api) -> &'static str {
+    match api {
+        Api::OpenaiChat | Api::OpenaiResponses | Api::OpenaiEmbeddings => "openai",
+        Api::Anthropic => "anthropic",
+        Api::Gemini => "gcp.gemini",
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CallLabels {
+    /// The route and the model. `None`: the series limit was reached.
+    pub target: Option<(RouteName, Arc<str>)>,
+    pub operation: &'static str,
+    pub provider: &'static str,
+}
+
+/// A histogram with fixed bounds.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Buckets {
+    /// One count for each bound, then the overflow bucket.
+    pub counts: [u64; BOUNDS + 1],
+    pub sum: u64,
+}
+
+impl Buckets {
+    fn record(&mut self, bounds: &[u64; BOUNDS], value: u64) {
+        self.counts[bounds.partition_point(|bound| *bound < value)] += 1;
+        self.sum = self.sum.saturating_add(value);
+    }
+
+    fn add(&mut self, other: &Self) {
+        self.counts.iter_mut().zip(other.counts).for_each(|(sum, count)| *sum += count);
+        self.sum = self.sum.saturating_add(other.sum);
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct CallStats {
+    pub input_tokens: Buckets,
+    pub output_tokens: Buckets,
+    pub cached_tokens: u64,
+    pub cost_billionths: u128,
+    /// By `error.type`, which is empty for a success. There are a few dozen at most.
+    pub durations_ms: BTreeMap<&'static str, Buckets>,
+}
+
+/// The model calls of one thread, or the sum of several.
+#[derive(Debug, Default)]
+pub struct ModelCalls(pub BTreeMap<CallLabels, CallStats>);
+
+impl ModelCalls {
+    pub(super) fn record(&mut self, exchange: &Exchange, call: &ModelCall<'_>) {
+        let target = exchange.route().map(|route| (route.clone(), Arc::clone(call.model)));
+        let mut labels = CallLabels { target, operation: operation(call.api), provider: provider(call.api) };
+        if self.0.len() >= SERIES_MAX && !self.0.contains_key(&labels) {
+            labels.target = None;
+        }
+        let stats = self.0.entry(labels).or_default();
+        let measurement = call.measurement;
+        if call.has_usage() {
+            stats.input_tokens.record(&TOKEN_BOUNDS, measurement.input_tokens);
+            stats.output_tokens.record(&TOKEN_BOUNDS, measurement.output_tokens);
+            stats.cached_tokens += measurement.cached_tokens;
+            stats.cost_billionths += u128::from(measurement.cost.money.unwrap_or(0));
+        }
+        let error = exchange.reason().unwrap_or(match exchange.status {
+            500.. => "5xx",
+            400.. => "4xx",
+            _ if !measurement.is_complete => "usage-missing",
+            _ => "",
+        });
+        let elapsed =
+            exchange.arrival.at.elapsed().saturating_sub(exchange.admitted_after.unwrap_or_default());
+        stats.durations_ms.entry(error).or_default().record(&DURATION_BOUNDS_MS, elapsed.as_millis() as u64);
+    }
+
+    pub(super) fn add(&mut self, other: &Self) {
+        for (labels, stats) in &other.0 {
+            let sum = self.0.entry(labels.clone()).or_default();
+            sum.input_tokens.add(&stats.input_tokens);
+            sum.output_tokens.add(&stats.output_tokens);
+            sum.cached_tokens += stats.cached_tokens;
+            sum.cost_billionths += stats.cost_billionths;
+            for (error, durations) in &stats.durations_ms {
+                sum.durations_ms.entry(error).or_default().add(durations);
+            }
+        }
+    }
+}
