@@ -34,6 +34,7 @@ mod https;
 mod idempotency;
 mod jwks;
 mod key_flood;
+mod llm_meter;
 mod login;
 mod members;
 mod metrics;
