@@ -63,7 +63,8 @@ fn dev_puts_a_budget_in_front_of_a_model_server() {
         // given a server that reports 300 tokens per request, and a budget of 700
         let usage = r#"{"usage":{"prompt_tokens":290,"completion_tokens":10}}"#;
         let server = Service::start(move |_, _| Behavior::Respond("200 OK", usage.to_owned()));
-        let dev = Dev::start(server.address, &["--budget", "700", "--period", "never", "--model", "org/smol:1b"]);
+        let dev =
+            Dev::start(server.address, &["--budget", "700", "--period", "never", "--model", "org/smol:1b"]);
         // when three requests arrive, then the third does not fit
         let body = r#"{"model":"org/smol:1b","max_tokens":10}"#;
         assert_eq!([(); 3].map(|()| dev.status("POST", "/v1/chat/completions", body)), [200, 200, 429]);
