@@ -397,6 +397,7 @@ impl LeaseClient {
                     state.entry.missed(charge.cost, now);
                 }
                 // A busy key gets a lease, which requests spend without the actor.
+                state.served_from_allowance(now);
                 self.dirty.insert(charge.key);
             }
             for (key, _) in shared {

@@ -35,6 +35,10 @@ const TICK: Duration = Duration::from_millis(25);
 const UNREPORTED_PARTS: u64 = 64;
 /// A debt is requested in parts of at most this fraction of the burst, so that other nodes cannot starve it.
 const DEBT_PARTS: u64 = 16;
+/// A key gets a lease once this many of its requests within [`BUSY_WINDOW`] needed the lease client to spend an
+/// allowance.
+const BUSY_REQUESTS: u8 = 8;
+const BUSY_WINDOW: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub struct KeyState {
@@ -76,6 +80,9 @@ pub struct KeyState {
     has_refund: bool,
     /// The last reply said that leased tokens block the refill, and this node has not reacted yet.
     blocks_refill: bool,
+    /// Requests that the lease client has paid from the allowance since `allowed_since`.
+    allowed: u8,
+    allowed_since: BootNs,
 }
 
 /// What a reply means for waiting requests.
@@ -119,6 +126,8 @@ impl KeyState {
             has_requested: false,
             has_refund: false,
             blocks_refill: false,
+            allowed: 0,
+            allowed_since: now,
         }
     }
 
@@ -308,7 +317,8 @@ impl KeyState {
         }
         let prefetch = !drain
             && !idle
-            && held.tokens < self.low(cycle)
+            && debt == 0
+            && held.tokens < self.low(cycle).max(u64::from(self.allowed >= BUSY_REQUESTS))
             && now >= self.prefetch_from
             && quiet < Duration::from_millis(500).as_nanos();
         // A refund may exceed what the lease of a slow or lowered bucket may hold.
@@ -346,6 +356,7 @@ impl KeyState {
         let want = if asks { desired.min(burst.max(first_cost)) + held.late } else { held.total() };
         let min = if need > 0 { first_cost.saturating_sub(held.tokens) } else { 0 };
         if prefetch {
+            self.allowed = 0;
             self.prefetch_from = now.plus(if self.plenty { PLENTY_GAP } else { PREFETCH_GAP });
         }
         self.ask_at = if need > 0 { now.plus(Duration::from_millis(1)) } else { self.ask_at };
@@ -449,6 +460,15 @@ impl KeyState {
         if counted {
             self.free_seen = self.free_seen.saturating_sub(u64::from(cost));
         }
+    }
+
+    /// A request needed the lease client, which paid it from the allowance.
+    pub(crate) fn served_from_allowance(&mut self, now: BootNs) {
+        if now >= self.allowed_since.plus(BUSY_WINDOW) {
+            self.allowed = 0;
+            self.allowed_since = now;
+        }
+        self.allowed = self.allowed.saturating_add(1);
     }
 
     /// Makes all tokens void, and returns their number. Those of late costs are reported as spent, and the
