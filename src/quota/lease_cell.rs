@@ -382,6 +382,72 @@ mod tests {
         assert_eq!((after_earlier, cell.deadline_ns()), (100, 150));
     }
 
+    fn admitted_late(cell: &LeaseCell, cost: u32) -> OpenCostId {
+        let (id, _) = cell.reserve_late(cost).expect("the tokens are there");
+        assert!(cell.admit_late(id));
+        id
+    }
+
+    #[test]
+    fn a_late_cost_of_the_largest_burst_is_held_until_it_is_settled() {
+        let cell = cell(TOKENS_MAX);
+        let id = admitted_late(&cell, u32::MAX);
+        assert_eq!(cell.close(0), (0, Held { tokens: 0, reserved: 0, late: TOKENS_MAX }));
+        cell.settle(id, 5);
+        assert_eq!(cell.held(), Held { tokens: TOKENS_MAX - 5, reserved: 0, late: 0 });
+    }
+
+    #[test]
+    fn a_later_lease_gets_no_refund_even_if_its_generation_is_the_same() {
+        let cell = cell(10);
+        let id = admitted_late(&cell, 10);
+        (0..256).for_each(|_| _ = cell.new_lease(3, 200));
+        cell.settle(id, 0);
+        assert_eq!(cell.held().total(), 3);
+    }
+
+    #[test]
+    fn a_late_cost_whose_lease_was_dropped_is_not_admitted() {
+        let cell = cell(10);
+        let (id, _) = cell.reserve_late(4).expect("the tokens are there");
+        cell.new_lease(10, 200);
+        assert!(!cell.admit_late(id));
+    }
+
+    #[test]
+    fn free_tokens_refunds_and_grants_pay_an_overrun_first() {
+        // given two reservations of 4, and 2 free tokens
+        let cell = cell(10);
+        let [first, second] = [4, 4].map(|cost| admitted_late(&cell, cost));
+        // when the first overruns by 9, then the free tokens pay
+        cell.settle(first, 13);
+        assert_eq!((cell.free(), cell.debt()), (0, 7));
+        // and so does the refund of the second
+        cell.settle(second, 1);
+        assert_eq!((cell.free(), cell.debt()), (0, 4));
+        // and the next grant
+        cell.add(6);
+        assert_eq!((cell.free(), cell.debt(), cell.is_settled()), (2, 0, true));
+    }
+
+    #[test]
+    fn tokens_that_are_spent_ahead_count_towards_the_cost_but_are_not_refunded() {
+        for (cost, refund) in [(0, 4), (6, 4), (9, 1)] {
+            let cell = cell(10);
+            let id = admitted_late(&cell, 10);
+            assert_eq!((cell.spend_ahead(6), cell.held().total()), (6, 4));
+            cell.settle(id, cost);
+            assert_eq!((cell.held().total(), cell.debt()), (refund, 0), "cost {cost}");
+        }
+    }
+
+    #[test]
+    fn nothing_is_spent_ahead_of_the_admission() {
+        let cell = cell(10);
+        cell.reserve_late(10).expect("the tokens are there");
+        assert_eq!(cell.spend_ahead(6), 0);
+    }
+
     proptest! {
         #[test]
         fn a_word_survives_packing(generation: u8, reserved in 0..=RESERVED_MAX, tokens in 0..=TOKENS_MAX) {

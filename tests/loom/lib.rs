@@ -102,4 +102,76 @@ mod tests {
             assert_eq!(cell.held().total(), 0);
         });
     }
+
+    #[test]
+    fn a_batch_never_reports_a_late_reservation_or_its_refund_as_spent() {
+        loom::model(|| {
+            // given five tokens
+            let cell = Arc::new(LeaseCell::new());
+            cell.new_lease(5, 10);
+            // when a request reserves four and settles at one, while a batch closes
+            let other = Arc::clone(&cell);
+            let request = thread::spawn(move || {
+                let (id, _) = other.reserve_late(4).unwrap();
+                other.settle(id, 1);
+            });
+            let (_, held) = cell.close(u64::MAX);
+            request.join().unwrap();
+            // then the batch sees the cost or nothing as spent
+            assert!(held.total() == 5 || held.total() == 4, "{held:?}");
+            assert_eq!(cell.held().total(), 4);
+        });
+    }
+
+    #[test]
+    fn a_refund_never_reaches_a_later_lease() {
+        loom::model(|| {
+            // given an admitted reservation of four tokens
+            let cell = Arc::new(LeaseCell::new());
+            cell.new_lease(4, 10);
+            let (id, _) = cell.reserve_late(4).unwrap();
+            assert!(cell.admit_late(id));
+            // when it is refunded while a lease of one token replaces its own
+            let other = Arc::clone(&cell);
+            let request = thread::spawn(move || other.settle(id, 0));
+            let voided = cell.new_lease(1, 20);
+            request.join().unwrap();
+            // then the four are void with the old lease
+            assert_eq!((voided.total(), cell.held().total()), (4, 1));
+        });
+    }
+
+    #[test]
+    fn an_old_token_is_never_reserved_late_with_a_new_deadline() {
+        loom::model(|| {
+            // given an old lease of one token that expires at 10, and a clock that reads 15
+            let cell = Arc::new(LeaseCell::new());
+            cell.new_lease(1, 10);
+            // when a request races with the switch to an empty lease that expires at 20
+            let other = Arc::clone(&cell);
+            let request = thread::spawn(move || {
+                other.reserve_late(1).is_some_and(|(id, deadline_ns)| 15 < deadline_ns && other.admit_late(id))
+            });
+            cell.new_lease(0, 20);
+            // then it is not admitted
+            assert!(!request.join().unwrap());
+        });
+    }
+
+    #[test]
+    fn an_overrun_and_a_request_never_spend_one_token_twice() {
+        loom::model(|| {
+            // given a reservation of one token, and one free token
+            let cell = Arc::new(LeaseCell::new());
+            cell.new_lease(2, 10);
+            let (id, _) = cell.reserve_late(1).unwrap();
+            // when it overruns by one while another request takes a token
+            let other = Arc::clone(&cell);
+            let taker = thread::spawn(move || other.reserve(1).is_some_and(|r| other.commit(r)));
+            cell.settle(id, 2);
+            let taken = u64::from(taker.join().unwrap());
+            // then the overrun is debt exactly if the request has the token
+            assert_eq!((cell.held().total(), cell.debt()), (0, taken));
+        });
+    }
 }

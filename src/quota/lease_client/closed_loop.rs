@@ -2,6 +2,8 @@
 //! simulated time. These tests measure utilization, and check that the cluster never admits more than one
 //! perfect bucket.
 
+mod busy_tenants;
+mod late_costs;
 mod rig;
 mod voters;
 

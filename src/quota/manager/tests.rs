@@ -13,6 +13,9 @@ use crate::quota::lease_client::fake::Leader;
 use crate::quota::reservation::Reservation;
 use crate::world::test_world::TestWorld;
 
+mod late_costs;
+mod shadow;
+
 /// A ledger with a latency of 2 ms, which can stop responding.
 struct FakeLedger {
     clock: Arc<TestWorld>,

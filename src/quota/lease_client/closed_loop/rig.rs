@@ -16,6 +16,7 @@ use config::quota::{Limit, OnQuorumLoss, Quota};
 use super::super::{Allowances, Bounds, LeaseClient, Output, Payment, SharedAllowances, Verdict, WaiterId};
 use super::voters::{Requester, Voter};
 use crate::quota::entry::Entry;
+use crate::quota::late_cost::LateCost;
 use crate::quota::reservation::Reservation;
 use crate::quota::rule::{Charge, QuotaRule};
 
@@ -141,9 +142,20 @@ pub enum End {
     Overloaded,
 }
 
-/// One request of cost 1.
+/// A response whose cost is known only when it ends.
+#[derive(Clone, Copy, Debug)]
+pub struct Stream {
+    pub reserved: u32,
+    pub cost: u64,
+    pub duration_ns: u64,
+}
+
+/// One request: a stream, or one of cost 1.
 #[derive(Clone, Copy, Debug)]
 pub struct Request {
+    /// The value of its key.
+    pub key: u64,
+    pub stream: Option<Stream>,
     pub at: u64,
     pub node: usize,
     pub end: Option<End>,
@@ -152,7 +164,8 @@ pub struct Request {
 
 #[derive(Clone)]
 pub enum Event {
-    Request { node: usize },
+    Request { node: usize, key: u64, stream: Option<Stream> },
+    Settle { node: usize, number: usize },
     Wake { node: usize },
     Registers { voter: usize, node: usize, nonce: u128 },
     Registered { node: usize, nonce: u128, answer: Result<SessionId, LeaseError> },
@@ -171,7 +184,9 @@ struct Node {
     clock: OwnClock,
     lease_client: LeaseClient,
     allowances: SharedAllowances,
-    entry: Option<Arc<Entry>>,
+    entries: BTreeMap<Key, Arc<Entry>>,
+    /// The reservations of open streams, by request number.
+    streams: BTreeMap<usize, LateCost>,
     open: BTreeMap<WaiterId, usize>,
     wake: Option<u64>,
     /// The voter that it considers the leader.
@@ -182,7 +197,7 @@ struct Node {
 
 impl Node {
     fn new(clock: OwnClock, now: u64, nonce: u128, rule: &QuotaRule) -> Self {
-        let bounds = Bounds { waiters_max: 10_000, keys_max: 100 };
+        let bounds = Bounds { waiters_max: 10_000, keys_max: 10_000 };
         let now = BootNs(clock.read(now));
         let allowances = Allowances::shared(bounds.keys_max);
         let mut lease_client = LeaseClient::new(now, nonce, bounds, Arc::clone(&allowances));
@@ -192,7 +207,8 @@ impl Node {
             clock,
             lease_client,
             allowances,
-            entry: None,
+            entries: BTreeMap::new(),
+            streams: BTreeMap::new(),
             open: BTreeMap::new(),
             wake: None,
             voter: 0,
@@ -212,6 +228,8 @@ pub struct Rig {
     pub waits: u64,
     /// Requests that took from an allowance directly. The others spent a lease.
     pub allowed: u64,
+    /// Messages that the quota actors would have handled.
+    pub actor_messages: u64,
     charge: Charge,
     pub(super) dice: Dice,
     conditions: Conditions,
@@ -247,6 +265,7 @@ impl Rig {
             messages: 0,
             waits: 0,
             allowed: 0,
+            actor_messages: 0,
             charge: Charge { quota: Arc::new(rule), key, cost: 1, is_late: false },
             dice,
             conditions,
@@ -273,12 +292,27 @@ impl Rig {
 
     /// Sends a request to a node at this time.
     pub fn request(&mut self, at: u64, node: usize) {
-        self.at(at, Event::Request { node });
+        self.request_for(at, node, self.charge.key.value);
+    }
+
+    /// The same for the key with this value.
+    pub fn request_for(&mut self, at: u64, node: usize, key: u64) {
+        self.at(at, Event::Request { node, key, stream: None });
+    }
+
+    /// Sends a request with a late cost to a node at this time.
+    pub fn stream(&mut self, at: u64, node: usize, stream: Stream) {
+        self.at(at, Event::Request { node, key: self.charge.key.value, stream: Some(stream) });
+    }
+
+    /// The keys that the nodes hold.
+    pub fn keys(&self) -> usize {
+        self.nodes.iter().map(|node| node.entries.len()).sum()
     }
 
     /// Sends a request to a node now, and waits for the result.
     pub fn get(&mut self, node: usize) -> End {
-        let number = self.arrive(node);
+        let number = self.arrive(node, self.charge.key.value, None);
         loop {
             if let Some(end) = self.requests[number].end {
                 return end;
@@ -339,7 +373,8 @@ impl Rig {
 
     fn dispatch(&mut self, event: Event) {
         match event {
-            Event::Request { node } => drop(self.arrive(node)),
+            Event::Request { node, key, stream } => drop(self.arrive(node, key, stream)),
+            Event::Settle { node, number } => self.settle(node, number),
             Event::Wake { node } => {
                 if self.nodes[node].wake.take_if(|at| *at == self.now).is_some() {
                     self.at_node(node, |lease_client, now| lease_client.on_timer(now));
@@ -368,6 +403,7 @@ impl Rig {
 
     fn at_node(&mut self, node: usize, action: impl FnOnce(&mut LeaseClient, BootNs)) {
         let now = self.local_time(node);
+        self.actor_messages += 1;
         action(&mut self.nodes[node].lease_client, now);
         self.process_outputs(node);
     }
@@ -392,31 +428,36 @@ impl Rig {
     }
 
     /// Handles a request as the quota manager's handle does. Returns the request's number.
-    fn arrive(&mut self, at: usize) -> usize {
+    fn arrive(&mut self, at: usize, key: u64, stream: Option<Stream>) -> usize {
         let number = self.requests.len();
-        self.requests.push(Request { at: self.now, node: at, end: None, ended_at: 0 });
+        self.requests.push(Request { key, stream, at: self.now, node: at, end: None, ended_at: 0 });
+        let charge = self.charge_of(number);
+        let key = charge.key;
         let now = self.local_time(at);
-        let entry = self.nodes[at].entry.clone();
+        let entry = self.nodes[at].entries.get(&key).cloned();
         if let Some(entry) = &entry {
             let mut hold: Reservation<&Entry> = Reservation::default();
             let mut low = false;
-            let reserved = !entry.has_waiters() && hold.reserve(0, entry, 1);
-            if reserved && hold.commit(now, |_| low = true).is_some() {
-                self.end(number, End::Admitted);
+            let reserved = !entry.has_waiters()
+                && if charge.is_late {
+                    hold.reserve_late(0, entry, &charge)
+                } else {
+                    hold.reserve(0, entry, 1)
+                };
+            if reserved && let Some(late) = hold.commit(now, |_| low = true) {
+                self.admitted(number, late);
                 if low {
-                    let key = self.charge.key;
                     self.at_node(at, |lease_client, now| lease_client.on_low(now, key));
                 }
                 return number;
             }
-            if entry.cached_retry_after(1, now).is_some() {
-                entry.missed(1, now);
+            if entry.cached_retry_after(charge.cost, now).is_some() {
+                entry.missed(charge.cost, now);
                 self.end(number, End::Over);
                 return number;
             }
         }
-        let key = self.charge.key;
-        let must_wait = entry.as_ref().is_some_and(|entry| entry.has_waiters());
+        let must_wait = charge.is_late || entry.as_ref().is_some_and(|entry| entry.has_waiters());
         if must_wait || !self.nodes[at].allowances.lock().take_each(&[(key, 1)], now) {
             self.wait(at, number);
             return number;
@@ -429,9 +470,38 @@ impl Rig {
         number
     }
 
+    fn charge_of(&self, number: usize) -> Charge {
+        let Request { key, stream, .. } = self.requests[number];
+        Charge {
+            quota: Arc::clone(&self.charge.quota),
+            key: Key { value: key, ..self.charge.key },
+            cost: stream.map_or(1, |stream| stream.reserved),
+            is_late: stream.is_some(),
+        }
+    }
+
+    fn admitted(&mut self, number: usize, mut late: Vec<LateCost>) {
+        self.end(number, End::Admitted);
+        let Request { node, stream, .. } = self.requests[number];
+        if let Some((stream, late)) = stream.zip(late.pop()) {
+            self.nodes[node].streams.insert(number, late);
+            self.at(self.now + stream.duration_ns, Event::Settle { node, number });
+        }
+    }
+
+    /// Ends a stream, unless its node has crashed.
+    fn settle(&mut self, node: usize, number: usize) {
+        let Some(late) = self.nodes[node].streams.remove(&number) else { return };
+        let key = late.key;
+        if late.settle(self.requests[number].stream.map(|stream| stream.cost)) {
+            self.at_node(node, |lease_client, now| lease_client.on_low(now, key));
+        }
+    }
+
     fn wait(&mut self, at: usize, number: usize) {
         self.waits += 1;
-        let charges = [self.charge.clone()].into_iter().collect();
+        self.actor_messages += 1;
+        let charges = [self.charge_of(number)].into_iter().collect();
         let now = self.local_time(at);
         let id = self.nodes[at].lease_client.admit(now, charges, Payment::Any);
         self.nodes[at].open.insert(id, number);
@@ -474,8 +544,8 @@ impl Rig {
                     let number = self.nodes[at].open.remove(&id).expect("it waits");
                     match verdict {
                         Verdict::Ready(hold) => {
-                            if hold.commit(self.local_time(at), |_| {}).is_some() {
-                                self.end(number, End::Admitted);
+                            if let Some(late) = hold.commit(self.local_time(at), |_| {}) {
+                                self.admitted(number, late);
                             } else {
                                 self.wait(at, number);
                             }
@@ -485,8 +555,8 @@ impl Rig {
                         Verdict::Overloaded | Verdict::KeysFull(_) => self.end(number, End::Overloaded),
                     }
                 }
-                Output::Publish(_, entry) => self.nodes[at].entry = Some(entry),
-                Output::Withdraw(_) => self.nodes[at].entry = None,
+                Output::Publish(key, entry) => drop(self.nodes[at].entries.insert(key, entry)),
+                Output::Withdraw(key) => drop(self.nodes[at].entries.remove(&key)),
                 Output::Drained => {}
             }
         }

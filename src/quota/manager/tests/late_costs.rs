@@ -1,0 +1,117 @@
+//! Late costs and pending admissions, through the handle.
+
+use super::*;
+
+const HOURLY: Limit = Limit { tokens: 1, per_ns: 3_600_000_000_000, burst: 100 };
+
+fn late(cost: u32) -> [Charge; 1] {
+    [Charge { cost, is_late: true, ..charge() }]
+}
+
+impl Fixture {
+    async fn reserve(&self, cost: u32) -> Box<LateCosts> {
+        let admission = self.quota_manager.admit(&late(cost)).await.expect("the tokens are there");
+        admission.late.expect("a late cost has a guard")
+    }
+
+    /// Spends the bucket, and returns how many tokens it had.
+    pub(super) async fn spend_all(&self) -> u64 {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        let mut tokens = 0;
+        while self.quota_manager.admit(&[charge()]).await.is_ok() {
+            tokens += 1;
+        }
+        tokens
+    }
+
+    async fn retry_after(&self, cost: u32) -> Duration {
+        match self.quota_manager.admit(&late(cost)).await {
+            Err(QuotaError::Exceeded { retry_after, .. }) => retry_after,
+            other => panic!("expected a rejection, found {other:?}"),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_settlement_charges_the_cost_or_else_the_reservation() {
+    for (cost, left) in [(Some(0), 100), (Some(15), 85), (Some(90), 10), (None, 60)] {
+        let fixture = fixture(HOURLY).await;
+        fixture.reserve(40).await.settle(|_| cost);
+        assert_eq!(fixture.spend_all().await, left, "{cost:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dropped_guard_spends_the_reservation() {
+    let fixture = fixture(HOURLY).await;
+    drop(fixture.reserve(40).await);
+    assert_eq!(fixture.spend_all().await, 60);
+}
+
+#[tokio::test(start_paused = true)]
+async fn retry_after_is_short_only_while_a_refund_could_pay() {
+    let fixture = fixture(HOURLY).await;
+    let open = fixture.reserve(80).await;
+    // The first is rejected by the leader, and the second from the cache.
+    for _ in 0..2 {
+        assert_eq!(fixture.retry_after(50).await, Duration::from_secs(1));
+    }
+    assert!(fixture.quota_manager.cached_rejection(&late(50)).is_some());
+    open.settle(|_| Some(80));
+    assert!(fixture.retry_after(50).await > Duration::from_secs(29 * 3_600));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_overrun_blocks_the_key_for_at_most_one_burst() {
+    // given a bucket that fills in 3 s, and an absurd cost
+    let fixture = fixture(SMALL).await;
+    fixture.reserve(3).await.settle(|_| Some(u64::MAX));
+    // then the next 3 tokens pay the overrun
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert!(fixture.retry_after(1).await >= Duration::from_secs(1));
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    fixture.reserve(3).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn allowances_pay_neither_late_costs_nor_pending_admissions() {
+    let fixture = fixture(LARGE).await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let manager = &fixture.quota_manager;
+    assert!(manager.admit(&late(1)).await.expect("there are tokens").allowed.is_empty());
+    let charges = charge_of_key(2);
+    let pending = manager.reserve_for(None, &charges).await.expect("there are tokens");
+    assert!(pending.commit().expect("the lease is valid").allowed.is_empty());
+    assert_eq!(manager.cost_max(&charge()), 62);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dropped_pending_admission_spends_nothing() {
+    let fixture = fixture(HOURLY).await;
+    for is_late in [false, true] {
+        let charges = [Charge { cost: 70, is_late, ..charge() }];
+        drop(fixture.quota_manager.reserve_for(None, &charges).await.expect("the tokens are there"));
+    }
+    assert_eq!(fixture.quota_manager.stats().quotas[&charge().quota.name].admitted, 0);
+    assert_eq!(fixture.spend_all().await, 100);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reservation_is_refunded_if_another_quota_rejects_the_request() {
+    let fixture = fixture(HOURLY).await;
+    let [reserved] = late(70);
+    let [other] = charge_of_key(2);
+    let charges = [reserved, Charge { cost: 101, ..other }];
+    assert!(fixture.quota_manager.admit(&charges).await.is_err());
+    assert_eq!(fixture.spend_all().await, 100);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_open_reservation_does_not_delay_the_drain() {
+    let fixture = fixture(HOURLY).await;
+    let _open = fixture.reserve(40).await;
+    let asked = fixture.ledger.asked.load(SeqCst);
+    fixture.quota_manager.drain().await;
+    assert_eq!(fixture.quota_manager.stats().tokens_held, 0);
+    assert!(fixture.ledger.asked.load(SeqCst) <= asked + 2);
+}
