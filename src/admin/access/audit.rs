@@ -154,11 +154,11 @@ async fn try_handle(
     let rejection = response.extensions().get::<Rejection>().cloned();
     match rejection {
         Some(denied) if status == StatusCode::FORBIDDEN => entry.record_rejection(&denied.detail).await,
-        // Other error messages may quote a secret from the body.
         // Without this, a grant that conflicts or names an unknown quota would look like one that was made.
         Some(failed) if can_amend && is_adjustment && status.is_client_error() => {
             entry.record_rejection(&failed.detail).await;
         }
+        // Other error messages may quote a secret from the body.
         _ if can_amend && REJECTED.contains(&status) => entry.record_rejection(&status.to_string()).await,
         _ => {}
     }
