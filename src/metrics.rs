@@ -26,10 +26,12 @@ use cluster::world::World;
 use config::ids::RouteName;
 
 pub use self::capacity::Capacity;
+pub use self::quotas::decisions;
 use self::registry::Scrape;
 pub use self::usage::PeriodTotals;
 use crate::api::monitoring::ListenerCertificate;
 use crate::quota::QuotaManager;
+use crate::quota::accounts::AccountManager;
 use crate::router::Routes;
 use crate::telemetry::Telemetry;
 use crate::upstream::endpoints::AllEndpoints;
@@ -42,6 +44,7 @@ pub struct Sources<'a> {
     pub world: &'a World,
     pub replica: &'a Replica,
     pub quota_manager: &'a QuotaManager,
+    pub account_manager: &'a AccountManager,
     pub routes: &'a Routes,
     pub endpoints: &'a AllEndpoints,
     pub telemetry: &'a Telemetry,
@@ -74,7 +77,13 @@ pub fn render(sources: &Sources<'_>) -> String {
     traffic::collect(&mut scrape, &tally);
     models::collect(&mut scrape, &tally.model_calls);
     replication::collect(&mut scrape, sources);
-    quotas::collect(&mut scrape, &sources.quota_manager.stats());
+    let configuration = sources.replica.view().configuration.clone().unwrap_or_default();
+    quotas::collect(
+        &mut scrape,
+        &sources.quota_manager.stats(),
+        &sources.account_manager.stats(),
+        &configuration.quotas,
+    );
     usage::collect(&mut scrape, &sources.period_totals);
     tenants::collect(&mut scrape, &sources.telemetry.recent_window(clock.wall()), sources.names_tenants);
     endpoints::collect(&mut scrape, sources.endpoints, clock.boot());

@@ -43,6 +43,7 @@ use crate::api::monitoring::EventKind;
 use crate::auth::{Authenticator, TokenEndpoint};
 use crate::metrics;
 use crate::quota::QuotaManager;
+use crate::quota::accounts::AccountManager;
 use crate::router::Routes;
 use crate::router::jwks_refresh::JwksRefresh;
 use crate::stream::connection_limit::ConnectionLimit;
@@ -58,6 +59,7 @@ pub struct Sources {
     pub name: NodeName,
     pub replica: Replica,
     pub quota_manager: QuotaManager,
+    pub account_manager: AccountManager,
     pub routes: Routes,
     pub telemetry: Telemetry,
     pub endpoints: AllEndpoints,
@@ -132,6 +134,7 @@ impl Monitor {
             world: &node.world,
             replica: &node.replica,
             quota_manager: &node.quota_manager,
+            account_manager: &node.account_manager,
             routes: &node.routes,
             endpoints: &node.endpoints,
             telemetry: &node.telemetry,

@@ -97,9 +97,15 @@ catalog! {
 
     "Rate limits" {
         QUOTA_DECISIONS: Counter "quorumgate_quota_decisions_total" ["quota", "decision"]
-            "Rate-limit decisions made by this node."
+            "Decisions made by this node, for quotas of all kinds."
             "`decision` is `admitted`, `refused` (limit exceeded), `undecided` (no leader responded in \
             time) or `turned-away` (the ledger has no room for another key).";
+        QUOTA_REJECTIONS: Counter "quorumgate_quota_rejections_total" ["quota", "reason"]
+            "Requests that this node rejected because a limit was reached."
+            "`reason` is the problem type: `over-quota`, `quota-exhausted`, `quota-reserved` or \
+            `concurrency-exceeded`.";
+        QUOTA_SHADOW_REJECTIONS: Counter "quorumgate_quota_shadow_rejections_total" ["quota"]
+            "Requests that a quota would have rejected, had it not been in shadow mode.";
         QUOTA_LOCAL_SHARE: Counter "quorumgate_quota_local_share_total" ["quota"]
             "Requests admitted from this node's local share while no leader was reachable.";
         LEASE_CELLS: Gauge "quorumgate_lease_cells" []
@@ -121,6 +127,14 @@ catalog! {
     }
 
     "Calendar quotas and concurrency limits" {
+        QUOTA_SETTLED: Counter "quorumgate_quota_settled_total" ["quota", "unit", "part"]
+            "Amounts that this node has settled in a calendar quota."
+            "`part` is `billed` or `lost`. What a crash loses appears only in `quorumgate_quota_period_amount`.";
+        QUOTA_SLOTS: Gauge "quorumgate_quota_slots_in_use" ["quota"]
+            "Requests in progress on this node that hold a slot of a concurrency limit.";
+        ACCOUNT_REPORTS: Counter "quorumgate_account_reports_total" []
+            "Usage reports sent to the leader."
+            "The number of accounts is `quorumgate_capacity_used` with the resource `accounts`.";
         QUOTA_PERIOD_AMOUNT: Gauge "quorumgate_quota_period_amount" ["quota", "unit", "part"]
             "Sum over all keys of a calendar quota in their current periods, in the whole cluster."
             "`part` is `used`, `overage`, `lost` or `granted`. Every node exports the same sums, and updates \

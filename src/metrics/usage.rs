@@ -41,12 +41,16 @@ impl PeriodTotals {
     }
 }
 
+/// An amount in its unit. Sums can exceed the range of [`Unit::unscale`].
+pub(super) fn unscaled(unit: Unit, scaled: u128) -> f64 {
+    scaled as f64 / if unit.is_money() { 1e9 } else { 1.0 }
+}
+
 pub(super) fn collect(scrape: &mut Scrape, totals: &[PeriodTotals]) {
     let amounts = scrape.family(&catalog::QUOTA_PERIOD_AMOUNT);
     for PeriodTotals { quota, unit, amounts: scaled, .. } in totals {
-        let scale = if unit.is_money() { 1e9 } else { 1.0 };
         for (part, scaled) in PARTS.into_iter().zip(scaled) {
-            amounts.add(&[quota.as_str(), unit.as_str(), part], *scaled as f64 / scale);
+            amounts.add(&[quota.as_str(), unit.as_str(), part], unscaled(*unit, *scaled));
         }
     }
     let keys = scrape.family(&catalog::QUOTA_PERIOD_KEYS);

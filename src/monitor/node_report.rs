@@ -13,6 +13,7 @@ use crate::api::monitoring::{
     EndpointState, EndpointStatus, FailingComponent, NodeState, RequestRecord, TenantQuotaUsage,
     TenantRequests, TopTenants, TrafficPoint, UpstreamStatus,
 };
+use crate::metrics;
 use crate::telemetry::slo::SloWindows;
 use crate::telemetry::tenant_counts::TenantCounts;
 use crate::telemetry::top_tenants::Window;
@@ -130,18 +131,7 @@ impl Monitor {
 
     /// This node's decisions on each quota.
     pub fn quota_decisions(&self) -> Vec<QuotaDecisions> {
-        let quotas = self.node.quota_manager.stats().quotas.into_iter();
-        quotas
-            .map(|(name, quota)| QuotaDecisions {
-                name: name.to_string(),
-                admitted: quota.admitted,
-                refused: quota.rejected,
-                undecided: quota.undecided,
-                local_share: quota.shared,
-                ledger_full: quota.keys_full,
-                shadow_rejected: quota.shadow_rejected,
-            })
-            .collect()
+        metrics::decisions(&self.node.quota_manager.stats(), &self.node.account_manager.stats())
     }
 
     /// This node's view of every upstream in the active configuration, including those without traffic.

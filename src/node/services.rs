@@ -83,6 +83,7 @@ impl Services {
             name: file.name.clone(),
             replica: replica.clone(),
             quota_manager: quota_manager.clone(),
+            account_manager: accounts.clone(),
             routes: routes.clone(),
             telemetry: Telemetry::new(),
             endpoints: AllEndpoints::in_zone(file.zone.as_deref()).following(Arc::new(routes.clone())),
