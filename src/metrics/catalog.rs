@@ -43,7 +43,7 @@ catalog! {
         REQUEST_DURATION: Histogram "http_server_request_duration_seconds" ["http_request_method", "http_response_status_code", "http_route", "error_type"]
             "Time from the request headers to the response headers."
             "Named after the OpenTelemetry convention. `error_type` is the problem type, the reason why \
-            the response was cut short (`upstream-cut`, `client-left`, `revoked`), or a 5xx status. Each \
+            the response was cut short (`upstream-cut`, `client-left`, `revoked`, `slot-expired`), or a 5xx status. Each \
             worker thread tracks 1,000 label sets. Further ones are counted with an empty route, the \
             method `_OTHER` and the status rounded down to a multiple of 100. Buckets: 1 ms to 10 s.";
         UPSTREAM_DURATION: Histogram "quorumgate_upstream_duration_seconds" []
@@ -130,6 +130,9 @@ catalog! {
         QUOTA_SETTLED: Counter "quorumgate_quota_settled_total" ["quota", "unit", "part"]
             "Amounts that this node has settled in a calendar quota."
             "`part` is `billed` or `lost`. What a crash loses appears only in `quorumgate_quota_period_amount`.";
+        QUOTA_COST_ERRORS: Counter "quorumgate_quota_cost_errors_total" ["quota", "reason"]
+            "Requests whose cost the upstream did not report. Their reservations are lost."
+            "`reason` is `missing` or `invalid`.";
         QUOTA_SLOTS: Gauge "quorumgate_quota_slots_in_use" ["quota"]
             "Requests in progress on this node that hold a slot of a concurrency limit.";
         ACCOUNT_REPORTS: Counter "quorumgate_account_reports_total" []

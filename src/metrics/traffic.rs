@@ -28,6 +28,10 @@ fn requests(scrape: &mut Scrape, tally: &Tally) {
         let route = route.as_ref().map_or("", |route| route.as_str());
         responses.add(&[route, &format!("{class}xx"), refusal.unwrap_or("")], *count);
     }
+    let cost_errors = scrape.family(&catalog::QUOTA_COST_ERRORS);
+    for ((quota, reason), count) in &tally.cost_errors {
+        cost_errors.add(&[quota.as_str(), reason], *count);
+    }
     let split = scrape.family(&catalog::SPLIT_RESPONSES);
     for (route, branches) in &tally.branches {
         for (upstream, counts) in branches {

@@ -75,6 +75,26 @@ const RESOURCES: &[Resource] = &[
         usage: |_, view| view.bucket_usage.clone(),
     },
     Resource {
+        name: "accounts",
+        remedy: Some("Lower `keep_periods` of the calendar quotas, or count by fewer key parts"),
+        usage: |node, _| node.accounts().account_capacity(),
+    },
+    Resource {
+        name: "grant_ids",
+        remedy: Some("Make fewer and larger grants; an ID is remembered for 35 days"),
+        usage: |node, _| node.accounts().adjustment_capacity(),
+    },
+    Resource {
+        name: "account_keys",
+        remedy: Some("Raise `limits.quota_keys_max`, or revoke the tenant"),
+        usage: |node, _| node.account_manager.key_usage(),
+    },
+    Resource {
+        name: "account_waiters",
+        remedy: Some("Raise `limits.quota_waiters_max`, or shorten the quota's `wait`"),
+        usage: |node, _| node.account_manager.waiter_usage(),
+    },
+    Resource {
         name: "quota_keys",
         remedy: Some("Raise `limits.quota_keys_max`, or revoke the tenant"),
         usage: |node, _| node.quota_manager.key_usage(),

@@ -32,6 +32,9 @@ impl ExchangeObserver for RecentActivity {
         let (windows, records) = &mut *self.held.lock();
         let latency = (!exchange.is_rejected()).then_some(exchange.head_after);
         windows.record(now, exchange.route(), exchange.tenant(), exchange.status, latency);
+        for quota in exchange.shadow_rejections() {
+            windows.record_shadow_rejection(now, quota, exchange.tenant());
+        }
         records.insert(exchange, now);
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cluster::state::ids::Revision;
 use cluster::world::UnixMs;
-use config::ids::{RouteName, TenantId, UpstreamName, VersionName};
+use config::ids::{QuotaName, RouteName, TenantId, UpstreamName, VersionName};
 use config::slo::Objectives;
 use hdrhistogram::Histogram;
 use http::Method;
@@ -19,6 +19,7 @@ use super::slo::SloCounters;
 use super::tenant_counts::TenantCounts;
 use crate::api::cluster::RequestTotals;
 use crate::refusal::Refusal;
+use crate::settlement::SettlementOutcome;
 
 /// The properties of a response that metrics record.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +47,14 @@ impl ExchangeObserver for Recorder {
         }
         if let Some(tried) = &exchange.cohort {
             self.trial.lock().count(tried, exchange.status);
+        }
+        for settled in exchange.settled() {
+            let reason = match settled.outcome {
+                SettlementOutcome::CostMissing => "missing",
+                SettlementOutcome::CostInvalid => "invalid",
+                _ => continue,
+            };
+            *self.tally.lock().cost_errors.entry((settled.quota.clone(), reason)).or_default() += 1;
         }
         if exchange.has_response() {
             let refusal = exchange.refusal.as_ref().map(Refusal::slug);
@@ -169,6 +178,8 @@ pub(crate) struct Tally {
     /// Responses by route, status class and `Refusal::slug`. This map and the following ones keep the routes
     /// of old revisions, so they are bounded by the routes of all revisions.
     pub(crate) classes: BTreeMap<(Option<RouteName>, u16, Option<&'static str>), u64>,
+    /// Late costs that were missing or invalid.
+    pub(crate) cost_errors: BTreeMap<(QuotaName, &'static str), u64>,
     /// For routes with several upstreams.
     pub(crate) branches: BTreeMap<RouteName, Branches>,
     /// For routes with SLOs.
@@ -351,6 +362,9 @@ impl Recorder {
         for (class, count) in &tally.classes {
             *sum.classes.entry(class.clone()).or_default() += count;
         }
+        for (error, count) in &tally.cost_errors {
+            *sum.cost_errors.entry(error.clone()).or_default() += count;
+        }
         for (route, branches) in &tally.branches {
             for (branch, counts) in branches {
                 let sums = sum.branch(route, branch);
@@ -413,7 +427,10 @@ impl Tally {
             answered_4xx: class(4),
             answered_5xx: class(5),
             admitted: self.admitted,
-            refused_over_quota: refusal("over-quota"),
+            refused_over_quota: ["over-quota", "quota-exhausted", "quota-reserved", "concurrency-exceeded"]
+                .into_iter()
+                .map(refusal)
+                .sum(),
             undecided: refusal("quota-undecided"),
             upstream_failed: count(&|outcome| {
                 outcome.refusal.is_some_and(|slug| slug.starts_with("upstream-"))

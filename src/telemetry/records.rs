@@ -13,14 +13,16 @@ use std::time::Duration;
 use cluster::capacity::{Holdings, Owner, Usage};
 use cluster::state::ids::Revision;
 use cluster::world::UnixMs;
-use config::ids::{RouteName, TenantId, UpstreamName};
+use config::amount::Unit;
+use config::ids::{QuotaName, RouteName, TenantId, UpstreamName};
 
 use super::exchange::Exchange;
 use super::model_calls;
-use crate::api::monitoring::{ExhaustedQuota, MeteredUsage, RequestRecord};
+use crate::api::monitoring::{ExhaustedQuota, MeteredUsage, QuotaCharge, RequestRecord};
 use crate::message::received::RequestId;
 use crate::quota::Violation;
 use crate::refusal::Refusal;
+use crate::settlement::Settled;
 
 /// Retention time, capacity permitting.
 const RETENTION_MS: u64 = 3_600_000;
@@ -47,10 +49,23 @@ struct Record {
     /// The human-readable rejection reason.
     why: Option<Box<str>>,
     violated: Box<[Violation]>,
+    rejected_by: Box<[QuotaName]>,
+    shadow_rejections: Box<[QuotaName]>,
+    charges: Box<[Charge]>,
     usage: Option<Box<MeteredUsage>>,
     admitted_after: Option<Duration>,
     upstream_waited: Option<Duration>,
     head_after: Duration,
+}
+
+/// The stored form of a [`QuotaCharge`]. Amounts are scaled.
+#[derive(Debug)]
+struct Charge {
+    quota: QuotaName,
+    unit: Unit,
+    reserved: u64,
+    used: u64,
+    lost: u64,
 }
 
 /// The records of one data-plane thread: failed, rejected and successful requests, in that order.
@@ -207,6 +222,13 @@ impl Record {
             Some(Refusal::OverQuota { violated, .. }) => violated.clone().into(),
             _ => Box::default(),
         };
+        let charge = |Settled { quota, unit, reserved, used, lost, .. }: Settled<'_>| Charge {
+            quota: quota.clone(),
+            unit,
+            reserved,
+            used,
+            lost,
+        };
         Self {
             id: exchange.arrival.id,
             trace: exchange.trace,
@@ -223,6 +245,9 @@ impl Record {
             reason: exchange.reason(),
             why: exchange.refusal.as_ref().map(|refusal| truncate(&refusal.to_string())),
             violated,
+            rejected_by: exchange.refusal.iter().flat_map(Refusal::quotas).cloned().collect(),
+            shadow_rejections: exchange.shadow_rejections().into(),
+            charges: exchange.settled().map(charge).collect(),
             usage: model_calls::usage(exchange).map(Box::new),
             admitted_after: exchange.admitted_after,
             upstream_waited: exchange.attempts.waited,
@@ -237,6 +262,11 @@ impl Record {
             limit: violation.status.limit.into(),
             left: violation.status.left,
             retry_after_ms: violation.retry_after.as_millis() as u64,
+        };
+        let charge = |Charge { quota, unit, reserved, used, lost }: &Charge| {
+            let [reserved, used, lost] =
+                [reserved, used, lost].map(|scaled| unit.unscale(*scaled).to_string());
+            QuotaCharge { quota: quota.to_string(), unit: unit.to_string(), reserved, used, lost }
         };
         RequestRecord {
             id: self.id.to_string(),
@@ -256,9 +286,9 @@ impl Record {
             reason: self.reason.map(str::to_owned),
             why: self.why.as_deref().map(str::to_owned),
             limits: self.violated.iter().map(exhausted).collect(),
-            rejected_by: Vec::new(),
-            shadow_rejections: Vec::new(),
-            charges: Vec::new(),
+            rejected_by: self.rejected_by.iter().map(ToString::to_string).collect(),
+            shadow_rejections: self.shadow_rejections.iter().map(ToString::to_string).collect(),
+            charges: self.charges.iter().map(charge).collect(),
             usage: self.usage.as_deref().cloned(),
             admitted_us: self.admitted_after.map(us),
             upstream_us: self.upstream_waited.map(us),

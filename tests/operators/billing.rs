@@ -147,6 +147,11 @@ fn a_billing_system_reads_usage_grants_credit_and_gets_webhooks() {
         assert!(tenants.contains("acme"), "{output}");
     }
 
+    // and metrics count the rejections by reason
+    let metrics = cluster.admin(0, "/metrics").body;
+    let rejected = r#"quorumgate_quota_rejections_total{quota="credit",reason="quota-exhausted"} 2"#;
+    assert!(metrics.lines().any(|line| line == rejected), "{metrics}");
+
     // and the next leader goes on with the webhooks, without a new ID for an earlier threshold
     let leader = cluster.leader();
     cluster.terminate(leader);
