@@ -11,6 +11,7 @@
 //! that are now locked out. That part fails closed: tokens for an unusable key, and requests for a route that
 //! does not compile, get 503.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
@@ -150,6 +151,7 @@ pub fn compile(
         flags: document.flags.iter().map(|flag| (flag.name.clone(), Arc::new(flag.clone()))).collect(),
         header_names: Arc::new(header_names(document)),
         trusted: TrustedHeaders::of(document),
+        usage: OnceCell::new(),
         ip_restriction: document.ip_restriction.as_ref().map(IpRule::top_level).map(Arc::new),
     };
     let mut rules = Vec::with_capacity(document.routes.len());
@@ -258,6 +260,8 @@ struct Compiler<'a> {
     flags: BTreeMap<FlagName, Arc<Flag>>,
     header_names: Arc<BTreeSet<String>>,
     trusted: TrustedHeaders<'a>,
+    /// Shared by all routes with `usage: true`, because it can have a key for each route.
+    usage: OnceCell<Arc<UsageRule>>,
     ip_restriction: Option<Arc<IpRule>>,
 }
 
@@ -351,7 +355,7 @@ impl Compiler<'_> {
             lifecycle: route.lifecycle.as_ref().map(LifecycleRule::compile).transpose()?,
             fallback: route.fallback.as_ref().map(Fallback::compile).transpose()?,
             direct,
-            usage: is_usage.then(|| UsageRule::compile(&self.source.document, self.source.secret)),
+            usage: is_usage.then(|| self.usage()),
             host: host_of(route)?,
             lookalikes: Lookalikes {
                 keeps_underscores: route.accept.contains(&Accept::Underscores),
@@ -377,6 +381,11 @@ impl Compiler<'_> {
         let Some(meter) = &route.meter else { return Ok(None) };
         let rule = MeterRule::compile(meter, &self.source.document);
         Ok(Some(Box::new(rule.ok_or_else(|| RouteError::undefined("the meter's", "`api`"))?)))
+    }
+
+    fn usage(&self) -> Arc<UsageRule> {
+        let compile = || Arc::new(UsageRule::compile(&self.source.document, self.source.secret));
+        Arc::clone(self.usage.get_or_init(compile))
     }
 
     fn cors(&self, route: &Route) -> Result<Option<CorsRule>, RouteError> {

@@ -58,7 +58,7 @@ pub struct RouteRule {
     /// The gateway's own response, if there is no upstream.
     pub direct: Option<Direct>,
     /// Set instead of `direct` if the route shows callers their usage.
-    pub usage: Option<UsageRule>,
+    pub usage: Option<Arc<UsageRule>>,
     /// The `Host` for the upstream, instead of its endpoint's.
     pub host: Option<HeaderValue>,
     /// The policy for header names with underscores, which an upstream may confuse with other headers.
