@@ -6,7 +6,7 @@ use crate::amount::{Decimal, Unit};
 use crate::cost::Cost;
 use crate::diagnostic::Expected;
 use crate::findings::{Findings, ValuePath};
-use crate::quota::{Limit, QuotaKind};
+use crate::quota::{Limit, Mode, QuotaKind};
 use crate::route::{Charge, Route};
 use crate::section::Partial;
 use crate::yaml::quote;
@@ -20,11 +20,14 @@ pub(super) fn check(
     let quotas = path.key("quotas");
     let charges = route.charges.as_deref().unwrap_or_default();
     let mut kinds = Vec::new();
+    let mut forbids_hedging = false;
     for (index, charge) in charges.iter().enumerate() {
         let Some(quota) = names.quotas.get(charge.quota.as_str()) else { continue };
         let Some(kind) = kind_of(quota) else { continue };
         check_cost(route, charge, kind, quota.unit.unwrap_or_default(), &quotas.index(index), findings);
         kinds.push(kind);
+        let covers_one_attempt = kind == QuotaKind::Concurrency || matches!(charge.cost, Cost::Late(_));
+        forbids_hedging |= covers_one_attempt && quota.mode != Some(Mode::Shadow);
     }
     let is_late = route.meter.is_some() || charges.iter().any(|charge| matches!(charge.cost, Cost::Late(_)));
     let has_period = kinds.iter().any(|kind| matches!(kind, QuotaKind::Calendar(_)));
@@ -39,7 +42,7 @@ pub(super) fn check(
     // With a meter, hedging is an error.
     let is_hedged = route.hedge_after.is_some() && route.meter.is_none();
     let reason = "with an enforced concurrency limit or a late cost, which cover only one upstream request";
-    warn("hedge_after", is_hedged && (is_late || kinds.contains(&QuotaKind::Concurrency)), reason);
+    warn("hedge_after", is_hedged && forbids_hedging, reason);
 }
 
 fn check_cost(
