@@ -105,6 +105,16 @@ const RESOURCES: &[Resource] = &[
         usage: |node, _| node.quota_manager.waiter_usage(),
     },
     Resource {
+        name: "account_keys",
+        remedy: Some("Raise `limits.quota_keys_max`, or revoke the tenant"),
+        usage: |node, _| node.account_manager.key_usage(),
+    },
+    Resource {
+        name: "account_waiters",
+        remedy: Some("Raise `limits.quota_waiters_max`, or shorten the quota's `wait`"),
+        usage: |node, _| node.account_manager.waiter_usage(),
+    },
+    Resource {
         name: "client_connections",
         remedy: Some("Raise `limits.connections_max`, or shorten `limits.idle_timeout`"),
         usage: |node, _| node.connections.usage(),
