@@ -213,7 +213,8 @@ impl Charging<'_> {
         let charge = |rule: &ChargeRule<QuotaRule>| Charge {
             quota: rule.quota.clone(),
             key: rule.key.of(source),
-            cost: u32::try_from(rule.cost.reservation(self.metered)).unwrap_or(u32::MAX),
+            // Even a free request reserves a token, because no lease is granted for none.
+            cost: u32::try_from(rule.cost.reservation(self.metered).max(1)).unwrap_or(u32::MAX),
             is_late: rule.cost.is_late(),
         };
         rules.iter().map(charge).collect()
