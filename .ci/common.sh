@@ -26,10 +26,11 @@ virtualenv() {
     "$folder/bin/pip" install --quiet --disable-pip-version-check "$@"
 }
 
-# conda_forge PACKAGE: installs a program from conda-forge into target/conda/PACKAGE.
+# conda_forge PACKAGE [PROGRAM]: installs a program from conda-forge into target/conda/PROGRAM. By default it has the package's name.
 conda_forge() {
-    [ -x "target/conda/$1/bin/$1" ] && return
-    micromamba create --yes --quiet --prefix "$PWD/target/conda/$1" --override-channels --channel conda-forge "$1"
+    local program=${2:-$1}
+    [ -x "target/conda/$program/bin/$program" ] && return
+    micromamba create --yes --quiet --prefix "$PWD/target/conda/$program" --override-channels --channel conda-forge "$1"
 }
 
 # Builds all packages at once. Each alone would select other features and rebuild its dependencies.
