@@ -5,6 +5,7 @@
 
 use std::borrow::Cow;
 
+use config::amount::Decimal;
 use csv::Writer;
 
 use crate::api::usage::UsageRow;
@@ -64,6 +65,9 @@ pub fn render(rows: &[UsageRow], layout: Layout) -> Result<String, csv::Error> {
             for (model, billed) in &row.models {
                 writer.write_record(key.iter().chain([&text(model), billed, &is_final]))?;
             }
+            if let Some(rest) = billed_without_model(row) {
+                writer.write_record(key.iter().chain([&String::new(), &rest, &is_final]))?;
+            }
         } else {
             let UsageRow { limit, granted, used, overage, lost, remaining, .. } = row;
             writer.write_record(
@@ -74,6 +78,16 @@ pub fn render(rows: &[UsageRow], layout: Layout) -> Result<String, csv::Error> {
     writer.flush()?;
     drop(writer);
     Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// The part of the bill that no listed model accounts for, if any.
+fn billed_without_model(row: &UsageRow) -> Option<String> {
+    const BILLION: u128 = 1_000_000_000;
+    let billionths = |amount: &String| Decimal::parse(amount).map_or(0, Decimal::to_billionths);
+    let by_model: u128 = row.models.values().map(billionths).sum();
+    let rest = (billionths(&row.used) + billionths(&row.overage)).saturating_sub(by_model);
+    let padded = format!("{}.{:09}", rest / BILLION, rest % BILLION);
+    (rest > 0).then(|| padded.trim_end_matches('0').trim_end_matches('.').to_owned())
 }
 
 fn key_cells(row: &UsageRow, text: &impl Fn(&str) -> String) -> [String; KEY_COLUMNS.len()] {
@@ -181,7 +195,7 @@ mod tests {
     #[test]
     fn rows_are_written_by_key_or_by_model() {
         let rows =
-            [UsageRow { models: [("small".to_owned(), "70".to_owned())].into(), ..example_row("=a,\"b") }];
+            [UsageRow { models: [("small".to_owned(), "59.5".to_owned())].into(), ..example_row("=a,\"b") }];
         let lines =
             |layout| render(&rows, layout).expect("CSV").lines().map(str::to_owned).collect::<Vec<_>>();
         let key = "quota,tenant,client,origin,route,claims,period,period_start,period_end,unit";
@@ -195,7 +209,11 @@ mod tests {
         );
         assert_eq!(
             lines(Layout { by_model: true, verbatim: true }),
-            [format!("{key},model,billed,final"), format!(r#"monthly,"=a,""b",,,,,{period},small,70,false"#)]
+            [
+                format!("{key},model,billed,final"),
+                format!(r#"monthly,"=a,""b",,,,,{period},small,59.5,false"#),
+                format!(r#"monthly,"=a,""b",,,,,{period},,10.5,false"#)
+            ]
         );
     }
 }
