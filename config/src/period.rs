@@ -144,7 +144,10 @@ impl BillingAnchor {
     /// # Errors
     /// A description of the format, unless `text` is a date such as `2026-01-31`.
     pub fn parse(text: &str) -> Result<Self, Expected> {
-        let date = text.parse::<Date>().ok().filter(|date| date.year() >= 1970 && date.to_string() == text);
+        // With the year first, other separators are unambiguous.
+        let dashed = text.replace(['/', '.'], "-");
+        let date =
+            dashed.parse::<Date>().ok().filter(|date| date.year() >= 1970 && date.to_string() == dashed);
         date.map(Self).ok_or_else(|| {
             let help = if text.contains(':') {
                 Some("omit the time; a period starts at midnight in the quota's time zone")

@@ -154,13 +154,14 @@ routes: [{name: a, match: {path: /}, upstream: a, access: public, quotas: [all]}
     #[test]
     fn ignored_parts_of_a_csv_file_get_a_warning() {
         let (tenants, warnings) =
-            import("Tenants,,\ntenant,plan,notes\na,gold,\"x,\ny\"\nb,,\n1.2E+11,gold,\n");
+            import("Tenants,,\ntenant,plan,notes\na,gold,\"x,\ny\"\nb,,\n1.2E+11,gold,\nTotal,gold,\n");
         assert!(tenants.contains("\"a\": {plan: gold}"), "{tenants}");
         for part in [
             "1:1: warning: This line is above",
             "2:13: warning: The column",
             "5:1: warning: Tenant \"b\"",
             "rounded",
+            "looks like a total",
         ] {
             assert!(warnings.contains(part), "no {part} in {warnings}");
         }

@@ -88,7 +88,8 @@ fn extreme_instants_have_a_period() {
 
 #[test]
 fn an_anchor_is_a_plain_date() {
-    for text in ["2026-02-30", "20260131", "2026-01-31T10:00:00", "31", "1969-12-31", ""] {
+    assert_eq!(BillingAnchor::parse("2026/01/31").ok(), anchor(31));
+    for text in ["2026-02-30", "20260131", "2026-01-31T10:00:00", "31", "01/02/2026", "1969-12-31", ""] {
         assert!(BillingAnchor::parse(text).is_err(), "{text}");
     }
 }

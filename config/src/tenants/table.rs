@@ -250,6 +250,11 @@ fn read_tenant(
             format!("The tenant ID {} looks like a number that a spreadsheet rounded.", quote(&id.text));
         warn(diagnostics, id.position, sentence, "format the column as text, and export it again");
     }
+    if ["total", "totals", "grandtotal", "sum"].contains(&simplified(&id.text).as_str()) {
+        let sentence =
+            format!("The row {} looks like a total, but is imported as a tenant.", quote(&id.text));
+        warn(diagnostics, id.position, sentence, "if it is a total, remove the row and that tenant's record");
+    }
     if !limits.is_empty() {
         settings.push(entry("limits", Node::new(start, Value::Map(limits))));
     }
