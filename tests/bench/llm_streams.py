@@ -19,13 +19,15 @@ import pathlib
 import re
 import statistics
 import subprocess
+import sys
 import tempfile
 import time
 
-from gateway import read
-from llm_mock import Mock, Stream, prompt, raise_open_files_limit
+from cluster import cluster, token
 
-from cluster import PATIENCE_S, cluster, free_ports, token, until
+sys.path.insert(0, str(pathlib.Path(__file__).parent.parent / "third_party"))
+from gateway import PATIENCE_S, free_ports, read, until
+from llm_mock import Mock, Stream, prompt, raise_open_files_limit
 
 KEY = "sk-provider-0123456789"
 GATEWAY = """
