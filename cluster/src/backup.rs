@@ -145,7 +145,8 @@ async fn read(world: &World, path: &Path) -> Result<(BackupInfo, Content), Resto
     let disk = world.disk.clone();
     let source = path.to_owned();
     let decoded = blocking(world, move || {
-        let file = disk.open(&source)?.ok_or(io::ErrorKind::NotFound)?;
+        let missing = || io::Error::new(io::ErrorKind::NotFound, "the file does not exist");
+        let file = disk.open(&source)?.ok_or_else(missing)?;
         let mut reader = Reader::default();
         let mut buffer = vec![0; CHUNK_BYTES];
         for offset in (0..file.size()).step_by(CHUNK_BYTES) {
