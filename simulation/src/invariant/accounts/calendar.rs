@@ -1,5 +1,5 @@
 //! `calendar`: no period begins before the clocks of a majority of the voters have reached it, and the calendar
-//! never goes back. In a healthy cluster it follows those clocks within seconds, also after all nodes were down.
+//! never decreases. In a healthy cluster it follows those clocks within seconds, also after all nodes were down.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +38,7 @@ pub struct Calendar {
     /// When the first revision with a calendar quota was activated.
     needed_from: Option<TrueNs>,
     has_periods: Vec<bool>,
-    went_back: Option<Finding>,
+    decrease: Option<Finding>,
 }
 
 impl Calendar {
@@ -74,8 +74,7 @@ impl Calendar {
                 match self.steps.iter().position(|(_, known)| *known == minute) {
                     Some(step) => self.applied.entry(host).or_default().push((at, step)),
                     None => {
-                        self.went_back =
-                            Some((at, format!("the calendar went back to {}", timestamp(minute))))
+                        self.decrease = Some((at, format!("the calendar decreased to {}", timestamp(minute))))
                     }
                 }
             }
@@ -109,7 +108,7 @@ impl Calendar {
 pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
     let history = books.history;
     let calendar = &history.calendar;
-    if let Some(finding) = &calendar.went_back {
+    if let Some(finding) = &calendar.decrease {
         return Err(finding.clone());
     }
     for (index, (at, minute)) in calendar.steps.iter().enumerate() {
