@@ -102,6 +102,10 @@ impl Invariant for Accounts {
     fn end(&mut self) -> Verdict {
         let Some(history) = &self.history else { return Ok(()) };
         let books = Books::new(history);
+        for (trace, charges) in history.traces.iter().zip(&books.charges) {
+            let is_checked = charges.iter().any(|(bucket, _)| books.keys.contains_key(bucket));
+            self.coverage.count("admissions checked", is_checked && !trace.exchanges.is_empty());
+        }
         for (name, check) in CHECKS {
             if let Err((at, description)) = check(&books, &mut self.coverage) {
                 self.violated = Some((name, at));
