@@ -1,6 +1,6 @@
 # A downgrade and an upgrade give nothing extra. A grant adds 10, and a reset the whole limit, although both are sent twice.
 for: 14s
-calm: 5s
+calm: 4s
 nodes: 3
 network: {delay: 1ms to 2ms}
 disk: {sync: 1ms to 4ms}

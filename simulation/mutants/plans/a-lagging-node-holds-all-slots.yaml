@@ -7,7 +7,7 @@ calm: 1s
 traffic:
   - {route: api, tenant: acme, rate: 4/20s, at_once: 4, spread: to node-3, response_time: 10s}
   - {route: api, tenant: acme, rate: 2/s, spread: to node-1, response_time: 10s}
-faults: [at 900ms slow-disk node-3 by 2500ms for 3s, at 1.900s mute node-3 for 8s]
+faults: [at 900ms deaf node-3 for 1.900s, at 1.200s mute node-3 for 8s]
 gateway:
   - |
     upstreams: {api: {endpoints: ["http://api.internal:8080"]}}
