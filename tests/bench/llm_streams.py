@@ -110,6 +110,14 @@ def gateway(binary, mock):
         yield {name: Target(node.process.pid, node.http, key, f"/{name}") for name in ["unmetered", "metered"]}
 
 
+def wait_for_litellm(process, port):
+    """Its imports can take more than a minute on a busy machine."""
+    for _ in range(5):
+        with contextlib.suppress(AssertionError):
+            return until("LiteLLM", lambda: process.poll() is not None or read(f"http://127.0.0.1:{port}/health/liveliness"))
+    raise TimeoutError("LiteLLM did not start")
+
+
 @contextlib.contextmanager
 def litellm(program, mock):
     (port,) = free_ports(1)
@@ -124,7 +132,8 @@ def litellm(program, mock):
         command = [program, "--config", file.name, "--host", "127.0.0.1", "--port", str(port)]
         process = subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         try:
-            until("LiteLLM", lambda: read(f"http://127.0.0.1:{port}/health/liveliness"))
+            wait_for_litellm(process, port)
+            assert process.poll() is None, f"LiteLLM exited with code {process.returncode}"
             yield Target(process.pid, port, KEY)
         finally:
             process.kill()
