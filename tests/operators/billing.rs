@@ -127,9 +127,9 @@ fn a_billing_system_reads_usage_grants_credit_and_gets_webhooks() {
     assert_eq!([0, 0].map(|node| cluster.decided(node, "/orders", &acme).status), [200, 429]);
     wait_for_credit(&cluster, 0, "acme", ["5", "1", "0"]);
 
-    // and a reset restores the limit, but not the bill
+    // and a reset restores the limit and the grant, but not the bill
     ok(&run(&billing, "quota reset credit --tenant acme"));
-    wait_for_credit(&cluster, 0, "acme", ["5", "5", "4"]);
+    wait_for_credit(&cluster, 0, "acme", ["5", "6", "5"]);
 
     // and a grant reaches the account of one API key
     let key = ok(&cluster.run(&words("key create ci --tenant acme")));

@@ -30,6 +30,8 @@ pub(super) struct Details {
     pub overage_at: Minute,
     pub lost: u64,
     pub granted: u64,
+    /// The part of `granted` that came from resets.
+    pub restored: u64,
     /// Sorted by holder.
     pub leases: Vec<Lease>,
     pub constraint: Option<Constraint>,
@@ -45,6 +47,7 @@ static NO_DETAILS: Details = Details {
     overage_at: 0,
     lost: 0,
     granted: 0,
+    restored: 0,
     leases: Vec::new(),
     constraint: None,
     models: ModelUsage::EMPTY,
@@ -128,7 +131,11 @@ impl Account {
             .number(self.used)
             .number(self.crashes.into());
         if let Some(details) = &self.details {
-            digester.number(details.overage).number(details.lost).number(details.granted);
+            digester
+                .number(details.overage)
+                .number(details.lost)
+                .number(details.granted)
+                .number(details.restored);
             digester
                 .number(details.reached.into())
                 .number(details.notified.into())

@@ -145,12 +145,18 @@ impl Accounts {
             AdjustmentKind::Grant(amount) => amount,
             AdjustmentKind::Reset => {
                 let remaining = self.balance(quota, period, account.limit, Some(&account)).remaining;
-                u64::try_from((i128::from(account.limit) - remaining).max(0)).unwrap_or(UNLIMITED)
+                let details = account.details();
+                let target = i128::from(account.limit) + i128::from(details.granted - details.restored);
+                u64::try_from((target - remaining).max(0)).unwrap_or(UNLIMITED)
             }
         };
         let details = account.details_mut();
         let granted = details.granted.checked_add(amount).filter(|granted| *granted <= Unit::SCALED_MAX);
         details.granted = granted.ok_or(AdjustError::Overflow)?;
+        let is_reset = adjustment.kind == AdjustmentKind::Reset;
+        if is_reset {
+            details.restored += amount;
+        }
         // Prepaid credit has no next period, so a top-up enables its webhooks again.
         if period == PeriodId::ENDLESS {
             details.reached = 0;
@@ -161,7 +167,6 @@ impl Accounts {
         self.update_constraint(quota, account_id, &mut account, false);
         self.save(account_id, account);
 
-        let is_reset = adjustment.kind == AdjustmentKind::Reset;
         self.receipts
             .insert(id, Receipt { account: account_id, amount, is_reset, applied_at: self.calendar.minute });
         Ok(Adjusted { account: account_id, amount, is_repeat: false })

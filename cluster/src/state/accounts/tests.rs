@@ -218,6 +218,17 @@ fn plans_records_and_anchors_apply_at_once() {
 }
 
 #[test]
+fn a_reset_keeps_granted_credit_and_restores_usage_only_once() {
+    use AdjustmentKind::{Grant, Reset};
+    let mut ledger = started(1, MONTHLY);
+    ledger.spend("acme", 70);
+    let amounts = [("a", Grant(25)), ("b", Reset), ("c", Reset)]
+        .map(|(id, kind)| ledger.adjust(id, "q", "acme", kind).map(|it| it.amount));
+    assert_eq!(amounts, [Ok(25), Ok(70), Ok(0)]);
+    assert_eq!(ledger.row("q", "acme").remaining, Some(10_025));
+}
+
+#[test]
 fn adjustments_are_idempotent_and_never_change_the_bill() {
     use AdjustmentKind::{Grant, Reset};
     let mut ledger = started(1, &format!("{MONTHLY}, slots: {{key: tenant, concurrent: 1}}"));
