@@ -13,8 +13,8 @@ use super::variant_named;
 pub struct Alert {
     /// The rule and its subject, such as `node-silent/node-3`. Stable for as long as the alert fires.
     pub key: String,
-    /// A stable name for the problem, which alerts about different subjects share: the rule, or the `kind` of a component.
-    #[serde(default)]
+    /// See [`Problem::kind`]. It is not serialized, because events embed an alert beside their own `kind`.
+    #[serde(skip)]
     pub kind: String,
     #[schemars(schema_with = "severity_schema")]
     pub severity: Severity,
@@ -65,6 +65,7 @@ impl Alert {
 /// The alerts of one kind.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Problem {
+    /// A stable name that alerts about different subjects share: the rule, or the `kind` of a component.
     pub kind: String,
     /// The highest severity of its alerts.
     #[schemars(schema_with = "severity_schema")]
