@@ -64,7 +64,14 @@ pub fn check_upstreams(scope: &Scope, before: &Split, after: &Split) -> Result<(
     let allowed_files: BTreeSet<String> =
         before.upstreams.iter().flat_map(files).chain(granted_files).collect();
     for upstream in &after.upstreams {
-        if let Some(file) = files(upstream).find(|file| !allowed_files.contains(file)) {
+        let is_granted = |name: &String| scope.grants.files.contains(name);
+        let is_sent_as_before = |old: &Upstream| {
+            (&old.credential, &old.endpoints, &old.tls, &old.health_check)
+                == (&upstream.credential, &upstream.endpoints, &upstream.tls, &upstream.health_check)
+        };
+        let redirected = credential(upstream)
+            .filter(|name| !is_granted(name) && !before.upstreams.iter().any(is_sent_as_before));
+        if let Some(file) = files(upstream).find(|file| !allowed_files.contains(file)).or(redirected) {
             return Err(not_granted(scope, upstream.name.as_str(), "files", &file));
         }
         for endpoint in targets(upstream).filter(|endpoint| !own_addresses.contains(&address(endpoint))) {
@@ -106,16 +113,20 @@ fn is_number(label: &str) -> bool {
     label.starts_with("0x") || label.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// What the nodes read for an upstream. Without a grant, a team could have any secret sent to its own endpoint.
+/// The TLS files of an upstream.
 fn files(upstream: &Upstream) -> impl Iterator<Item = String> {
     let tls = upstream.tls.iter().flat_map(|tls| {
         tls.ca.iter().chain(tls.client.iter().flat_map(|client| [&client.certificate, &client.key]))
     });
-    let credential = upstream.credential.iter().map(|credential| match &credential.source {
+    tls.cloned()
+}
+
+/// Where an upstream's credential is read from. Without a grant, a team could have any secret sent to its own endpoint.
+fn credential(upstream: &Upstream) -> Option<String> {
+    upstream.credential.as_ref().map(|credential| match &credential.source {
         SecretSource::File(file) => file.clone(),
         SecretSource::Env(name) => format!("env:{name}"),
-    });
-    tls.cloned().chain(credential)
+    })
 }
 
 /// Host and port, equal for the usual spellings of one endpoint.

@@ -107,6 +107,13 @@ fn a_granted_upstream_keeps_its_identity_headers() {
 }
 
 #[test]
+fn a_team_cannot_redirect_a_credential_that_an_owner_gave_its_upstream() {
+    let before = ACTIVE.replace(r#""http://10.0.0.2:80""#, r#""http://10.0.0.2:80", credential: {env: KEY}"#);
+    assert_verdict(&before, &before.replace("{env: KEY}", "{env: KEY}, response_timeout: 9s"), "");
+    assert_verdict(&before, &before.replace("10.0.0.2", "10.0.0.9"), "\"env:KEY\"");
+}
+
+#[test]
 fn an_upstream_cannot_stand_in_for_a_foreign_one() {
     let restricted =
         with_grants("endpoint_hosts: \"*.pay.internal\", endpoint_networks: 10.1.0.0/16, files: pay.pem");
