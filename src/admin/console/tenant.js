@@ -29,6 +29,13 @@ function labelOf({ quota, key }) {
   return [quota, ...Object.entries(parts).filter(([, value]) => value).map((part) => part.join(" "))].join(", ");
 }
 
+/**
+ * Holds each value until the next sample. A slope would suggest steady use in between.
+ * @param {[number, number][]} samples
+ * @returns {[number, number][]}
+ */
+const steps = (samples) => samples.flatMap((sample, index) => (index ? [[sample[0], samples[index - 1][1]], sample] : [sample]));
+
 /** @param {Series} series */
 function usageChart({ usage, points }) {
   const samples = points.map((point) => /** @type {[number, number]} */ ([point.at_ms, Number(point.billed)]));
@@ -36,7 +43,7 @@ function usageChart({ usage, points }) {
   const until = usage.period_end ? Date.parse(usage.period_end) : samples[samples.length - 1][0];
   const available = Number(usage.limit) + Number(usage.granted);
   /** @type {import("./chart.js").Line[]} */
-  const lines = [{ name: "billed", className: "primary", points: samples }];
+  const lines = [{ name: "billed", className: "primary", points: steps(samples) }];
   if (Number.isFinite(available)) lines.push({ name: "limit and grants", className: "over", points: [[from, available], [until, available]] });
   return lineChart(lines, {
     label: `Usage of ${labelOf(usage)} over the period`,
