@@ -1,4 +1,4 @@
-# A downgrade and an upgrade give nothing extra. A grant adds 10, and a reset the whole limit, although both are sent twice.
+# A downgrade and an upgrade give nothing extra. A grant adds 10, and a reset restores all 60, although both are sent twice.
 for: 14s
 calm: 4s
 nodes: 3
@@ -14,7 +14,7 @@ faults:
 expect:
   - {admitted: 50, before: 5.500s}
   - {admitted: 60, before: 8.500s}
-  - {admitted: 110}
+  - {admitted: 120}
 gateway:
   - |
     upstreams: {api: {endpoints: ["http://api.internal:8080"]}}
