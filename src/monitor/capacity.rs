@@ -85,16 +85,6 @@ const RESOURCES: &[Resource] = &[
         usage: |node, _| node.accounts().adjustment_capacity(),
     },
     Resource {
-        name: "account_keys",
-        remedy: Some("Raise `limits.quota_keys_max`, or revoke the tenant"),
-        usage: |node, _| node.account_manager.key_usage(),
-    },
-    Resource {
-        name: "account_waiters",
-        remedy: Some("Raise `limits.quota_waiters_max`, or shorten the quota's `wait`"),
-        usage: |node, _| node.account_manager.waiter_usage(),
-    },
-    Resource {
         name: "quota_keys",
         remedy: Some("Raise `limits.quota_keys_max`, or revoke the tenant"),
         usage: |node, _| node.quota_manager.key_usage(),
