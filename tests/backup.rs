@@ -46,7 +46,8 @@ fn a_backup_under_load_restores_the_configuration_and_the_usage() {
         assert_eq!(failed, Vec::<String>::new());
         let mode = std::fs::metadata(folder.join("a.backup")).expect("it was written").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        assert!(cluster.admin(follower, "/v1/audit").body.contains("/v1/cluster/backup"));
+        cluster
+            .wait(follower, "/v1/audit", "audited", |response| response.body.contains("/v1/cluster/backup"));
         // and it is replaced only on request
         assert_fails(&cluster.cluster(follower, &["backup", "a.backup"]), "already exists");
         ok(&cluster.cluster(follower, &["backup", "a.backup", "--force"]));

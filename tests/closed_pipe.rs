@@ -125,6 +125,8 @@ fn every_command(check: impl Fn(&Path, &[&str]) -> Option<String>) {
     let mut cluster = Cluster::start(1, GATEWAY);
     cluster.terminate(0);
     let stopped = cluster.folder.path().join("node-1.yaml").display().to_string();
+    let running = Cluster::start(1, GATEWAY);
+    let real_node = running.nodes[0].admin.to_string();
     let commands: &[&[&str]] = &[
         &["check", "gateway.yaml"],
         &["check", "bad.yaml"],
@@ -153,6 +155,9 @@ fn every_command(check: impl Fn(&Path, &[&str]) -> Option<String>) {
         &["cluster", "replace", "a", "b", "--admin", &node],
         &["cluster", "status", "--admin", &node],
         &["cluster", "recover", "--inspect", "--config", &stopped],
+        &["cluster", "backup", "a.backup", "--admin", &real_node],
+        &["cluster", "restore", "a.backup", "--inspect"],
+        &["cluster", "calendar", "--admin", &node],
         &["key", "create", "a", "--admin", &node],
         &["key", "list", "--admin", &node],
         &["key", "rotate", "a", "--admin", &node],

@@ -62,8 +62,15 @@ const LIBRARIES: &[(&str, &[&str])] = &[
 ];
 
 /// These macros panic on a closed pipe, so only tests may use them.
-const PRINT_MACROS: &[(&str, &[&str])] =
-    &[("println!", &["src/quota/lease_client/tests"]), ("print!", &[]), ("eprintln!", &[]), ("eprint!", &[])];
+const PRINT_MACROS: &[(&str, &[&str])] = &[
+    (
+        "println!",
+        &["src/quota/lease_client/tests", "src/quota/lease_client/closed_loop", "cluster/src/holder/tests"],
+    ),
+    ("print!", &[]),
+    ("eprintln!", &[]),
+    ("eprint!", &[]),
+];
 
 #[test]
 fn libraries_are_used_only_in_their_own_modules() {

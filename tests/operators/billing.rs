@@ -137,8 +137,9 @@ fn a_billing_system_reads_usage_grants_credit_and_gets_webhooks() {
     assert_eq!([0; 3].map(|node| cluster.decided(node, "/keys", &key).status), [200, 200, 429]);
 
     // and the would-be rejections of a token bucket in shadow mode are visible
-    cluster.spend(3, "/trial", &acme);
     cluster.wait(0, "/v1/overview", "counting", |response| {
+        // A decision that arrives after its request has ended is not counted by tenant.
+        cluster.spend(1, "/trial", &acme);
         response.json()["shadow"][0]["total"].as_u64() >= Some(1)
     });
     for line in ["top --tenant acme", "usage --tenant acme"] {
