@@ -137,7 +137,7 @@ mod tests {
         let node = crate::faults::WhichNode::Leader;
         let kind = crate::faults::FaultKind::ClockRunaway { node, ppm: 300_000 };
         plan.faults.push(crate::faults::Fault { at_ms: 0, for_ms: 0, kind });
-        names.extend(all(&plan).iter().map(|invariant| invariant.name()));
+        names.extend(all(&plan).iter().flat_map(|invariant| invariant.names()));
         for name in names {
             assert!(manual.contains(&format!("| `{name}` |")), "{name}");
         }
