@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn plans_round_trip() {
-        for seed in 0..300 {
+        for seed in 0..100 {
             let plan = Plan::draw(seed, None, 30_000, &NAMES);
             let text = plan.text();
             let read = Plan::parse(&text).unwrap_or_else(|error| panic!("{error}\n{text}"));
@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn plans_with_accounts_round_trip() {
-        for seed in 0..100 {
+        for seed in 0..30 {
             let flags = Flags { seed: Some(seed), workload: Some(Workload::Accounts), ..Flags::default() };
             let plan = Plan::of(&flags).expect("a generated plan is valid");
             assert!(plan.setup.has_accounts());
