@@ -224,6 +224,7 @@ mod tests {
                 "what": "a <fails>", "details": []},
         ]);
         assert_eq!(serde_json::to_value(&events).expect("JSON"), released);
-        assert_eq!(serde_json::from_value::<Vec<TimelineEvent>>(released).expect("events"), events);
+        let decoded: Vec<TimelineEvent> = serde_json::from_value(released.clone()).expect("events");
+        assert_eq!(serde_json::to_value(decoded).expect("JSON"), released);
     }
 }

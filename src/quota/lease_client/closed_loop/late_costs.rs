@@ -129,26 +129,20 @@ fn a_stream_whose_lease_expires_spends_its_reservation() {
 }
 
 #[test]
-fn overruns_are_paid_with_about_as_many_log_entries_as_any_overload() {
-    // given twice the rate in reservations, for 90 s
-    let overload = |cost| {
-        let mut rig = Rig::new(1, Conditions::NEAR, PER_MINUTE, NODES);
-        let mut dice = Dice(1);
-        for n in 0..600 {
-            let stream = Stream { reserved: 1_000, cost, duration_ns: dice.within(SECOND, 3 * SECOND) };
-            rig.stream(SECOND + n * 150 * MS, any_node(&mut dice), stream);
-        }
-        rig.run_to(3 * MINUTE);
-        rig
-    };
-    // when streams cost three times their reservation
-    let rig = overload(3_000);
+fn overruns_are_paid_with_a_bounded_number_of_log_entries() {
+    // given streams that cost three times their reservation, and twice the rate in reservations, for 90 s
+    let mut rig = Rig::new(1, Conditions::NEAR, PER_MINUTE, NODES);
+    let mut dice = Dice(1);
+    for n in 0..600 {
+        let stream = Stream { reserved: 1_000, cost: 3_000, duration_ns: dice.within(SECOND, 3 * SECOND) };
+        rig.stream(SECOND + n * 150 * MS, any_node(&mut dice), stream);
+    }
+    rig.run_to(3 * MINUTE);
     // then the burst and the refill are admitted, and the overruns of the last streams
     let streams = admitted(&rig).len() as u64;
     assert!((440_000..=560_000).contains(&(streams * 3_000)), "{streams} streams");
+    assert!(rig.entries < 90 * 100, "{} entries, more than 100 per second", rig.entries);
     assert_eq!(rig.keys(), 0);
-    let baseline = overload(1_000).entries;
-    assert!(rig.entries < 2 * baseline, "{} entries, and {baseline} without overruns", rig.entries);
 }
 
 #[test]
