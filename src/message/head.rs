@@ -18,16 +18,19 @@ use crate::message::paths;
 use crate::refusal::Refusal;
 
 /// Headers of a single connection (RFC 9110 section 7.6.1), besides those that `Connection` names.
-static HOP_BY_HOP: [HeaderName; 8] = [
-    header::CONNECTION,
-    HeaderName::from_static("keep-alive"),
-    HeaderName::from_static("proxy-connection"),
-    HeaderName::from_static("proxy-authentication-info"),
-    header::PROXY_AUTHENTICATE,
-    header::TE,
-    header::TRANSFER_ENCODING,
-    header::UPGRADE,
-];
+fn is_hop_by_hop(name: &str) -> bool {
+    matches!(
+        name,
+        "connection"
+            | "keep-alive"
+            | "proxy-connection"
+            | "proxy-authentication-info"
+            | "proxy-authenticate"
+            | "te"
+            | "transfer-encoding"
+            | "upgrade"
+    )
+}
 
 /// Headers that are not allowed in trailers, because they control framing, routing, authorization or caching (RFC 9110
 /// section 6.5.1).
@@ -62,7 +65,7 @@ const GATEWAY_PREFIX: &str = "quorumgate-";
 /// Removes hop-by-hop headers.
 pub fn strip_hop_by_hop(headers: &mut HeaderMap) {
     strip_named_by_connection(headers);
-    remove(headers, |name| HOP_BY_HOP.contains(name));
+    remove(headers, |name| is_hop_by_hop(name.as_str()));
 }
 
 fn strip_named_by_connection(headers: &mut HeaderMap) {
@@ -91,8 +94,14 @@ fn strip_named_by_connection(headers: &mut HeaderMap) {
 /// Removes the headers that `is_removed` selects. One pass over the existing headers is cheaper than a lookup for every possible
 /// name.
 pub(crate) fn remove(headers: &mut HeaderMap, is_removed: impl Fn(&HeaderName) -> bool) {
-    let gone: SmallVec<[HeaderName; 4]> = headers.keys().filter(|name| is_removed(name)).cloned().collect();
-    for name in gone {
+    let mut gone = SmallVec::<[HeaderName; 4]>::new();
+    // A loop, because `collect` costs more than the whole search if it finds nothing.
+    for name in headers.keys() {
+        if is_removed(name) {
+            gone.push(name.clone());
+        }
+    }
+    for name in &gone {
         headers.remove(name);
     }
 }
@@ -142,7 +151,7 @@ fn same_length(headers: &HeaderMap) -> Option<u64> {
 pub fn clean_trailers(trailers: &mut HeaderMap) {
     remove(trailers, |name| {
         let ours = [GATEWAY_PREFIX, "x-forwarded-"].iter().any(|prefix| name.as_str().starts_with(prefix));
-        ours || *name == X_REQUEST_ID || NO_TRAILERS.contains(name) || HOP_BY_HOP.contains(name)
+        ours || *name == X_REQUEST_ID || NO_TRAILERS.contains(name) || is_hop_by_hop(name.as_str())
     });
 }
 
@@ -197,11 +206,11 @@ pub fn prepare(parts: &mut Parts, arrival: &Arrival, prefix_to_strip: Option<&st
     let headers = &mut parts.headers;
     strip_named_by_connection(headers);
     remove(headers, |name| {
-        HOP_BY_HOP.contains(name)
-            || *name == header::EXPECT
-            || *name == header::PROXY_AUTHORIZATION
+        let text = name.as_str();
+        is_hop_by_hop(text)
+            || matches!(text, "expect" | "proxy-authorization")
             || lookalikes.drops(name)
-            || name.as_str().starts_with(GATEWAY_PREFIX)
+            || text.starts_with(GATEWAY_PREFIX)
             || (!arrival.caller.is_trusted && forwarded::is_forwarding_header(name))
     });
     if let Some(host) = &asked_host

@@ -21,6 +21,10 @@ pub(super) struct EndpointUrl<'a> {
 }
 
 pub(super) fn rewrite(headers: &mut HeaderMap, endpoint: &EndpointUrl<'_>, route: &Route) {
+    // Comparing the few names of a response is cheaper than three lookups.
+    if !headers.keys().any(|name| matches!(name.as_str(), "location" | "content-location" | "refresh")) {
+        return;
+    }
     for name in [header::LOCATION, header::CONTENT_LOCATION, header::REFRESH] {
         let Some(value) = headers.get_mut(&name) else { continue };
         let Ok(text) = std::str::from_utf8(value.as_bytes()) else { continue };
