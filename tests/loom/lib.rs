@@ -150,7 +150,9 @@ mod tests {
             // when a request races with the switch to an empty lease that expires at 20
             let other = Arc::clone(&cell);
             let request = thread::spawn(move || {
-                other.reserve_late(1).is_some_and(|(id, deadline_ns)| 15 < deadline_ns && other.admit_late(id))
+                other
+                    .reserve_late(1)
+                    .is_some_and(|(id, deadline_ns)| 15 < deadline_ns && other.admit_late(id))
             });
             cell.new_lease(0, 20);
             // then it is not admitted
