@@ -13,6 +13,7 @@ and so without budgets. Everything is on loopback.
 import argparse
 import asyncio
 import contextlib
+import itertools
 import json
 import os
 import pathlib
@@ -47,16 +48,18 @@ TEXT = "The quick brown fox jumps over the lazy dog. " * 45
 PARALLEL_STREAMS = 50
 EVENT_INTERVAL_S = 0.01
 ROUNDS = 3
+# One tenant may hold only half of a node's streams.
+TENANTS = 20
 
 
 class Target:
     """A proxy, or the mock itself."""
 
-    def __init__(self, pid, port, key, prefix="/v1"):
-        self.pid, self.port, self.key, self.path = pid, port, key, f"{prefix}/chat/completions"
+    def __init__(self, pid, port, keys, prefix="/v1"):
+        self.pid, self.port, self.keys, self.path = pid, port, itertools.cycle(keys), f"{prefix}/chat/completions"
 
     async def open(self, **script):
-        stream = await Stream.open(self.port, self.key, "small", prompt(TEXT, input=450, output=100, **script), self.path)
+        stream = await Stream.open(self.port, next(self.keys), "small", prompt(TEXT, input=450, output=100, **script), self.path)
         assert stream.status == 200, stream.error
         return stream
 
@@ -106,8 +109,8 @@ async def memory_per_stream(target, mock, count, gate):
 def gateway(binary, mock):
     with cluster(binary, GATEWAY.replace("PORT", str(mock.port))) as (nodes, secret):
         node = next(node for node in nodes if node.status()["role"] != "leader")
-        key = token(secret, 0, int(time.time())).decode()
-        yield {name: Target(node.process.pid, node.http, key, f"/{name}") for name in ["unmetered", "metered"]}
+        keys = [token(secret, number, int(time.time())).decode() for number in range(TENANTS)]
+        yield {name: Target(node.process.pid, node.http, keys, f"/{name}") for name in ["unmetered", "metered"]}
 
 
 def wait_for_litellm(process, port):
@@ -134,7 +137,7 @@ def litellm(program, mock):
         try:
             wait_for_litellm(process, port)
             assert process.poll() is None, f"LiteLLM exited with code {process.returncode}"
-            yield Target(process.pid, port, KEY)
+            yield Target(process.pid, port, [KEY])
         finally:
             process.kill()
             process.wait(PATIENCE_S)
@@ -143,7 +146,7 @@ def litellm(program, mock):
 async def measure(arguments, mock, stack):
     others = {"LiteLLM": stack.enter_context(litellm(arguments.litellm, mock))} if arguments.litellm else {}
     with gateway(arguments.binary, mock) as routes:
-        first = await first_event_ms({"direct": Target(None, mock.port, KEY), **routes, **others}, arguments.requests)
+        first = await first_event_ms({"direct": Target(None, mock.port, [KEY]), **routes, **others}, arguments.requests)
         rounds = [{name: await cpu_per_event_us(target, arguments.events) for name, target in routes.items()} for _ in range(ROUNDS)]
     cpu = {name: statistics.median(one[name] for one in rounds) for name in routes}
     counts = dict.fromkeys(routes, arguments.streams)
@@ -154,7 +157,8 @@ async def measure(arguments, mock, stack):
     for name, target in others.items():
         counts[name] = arguments.litellm_streams
         memory[name] = await memory_per_stream(target, mock, counts[name], name)
-        cpu[name] = await cpu_per_event_us(target, arguments.events)
+        # LiteLLM aborts a stream after 100 equal chunks.
+        cpu[name] = await cpu_per_event_us(target, min(arguments.events, 90))
 
     print("| proxy | first event | CPU per event | memory at rest | open streams | memory per stream |\n|---|---|---|---|---|---|")
     print(f"| none | {first['direct']:.2f} ms | | | | |")
