@@ -9,7 +9,7 @@ import sys
 
 ALLOWED = {
     "Apache-2.0", "Apache-2.0 WITH LLVM-exception", "MIT", "MIT-0", "BSD-3-Clause", "BSL-1.0", "CC0-1.0", "ISC",
-    "Unicode-3.0",
+    "Unicode-3.0", "Zlib",
 }
 # One TLS stack, one crypto provider.
 BANNED = {"openssl", "openssl-sys", "native-tls"}
