@@ -213,7 +213,7 @@ fn every_example_of_the_manual_is_valid() {
         }
         let value = serde_saphyr::from_str(&text).unwrap();
         let errors = schemas[usize::from(is_node)].iter_errors(&value);
-        let errors: Vec<String> = errors.map(|it| format!("{}: {it}", it.instance_path)).collect();
+        let errors: Vec<String> = errors.map(|it| format!("{}: {it}", it.instance_path())).collect();
         assert!(errors.is_empty(), "{}: {errors:?} in {text}", example.place);
     }
 }

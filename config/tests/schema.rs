@@ -125,7 +125,7 @@ fn every_example_fits_its_schema() {
         let validator = jsonschema::validator_for(schema).unwrap();
         let errors: Vec<String> = validator
             .iter_errors(&document)
-            .map(|error| format!("{}: {error}", error.instance_path))
+            .map(|error| format!("{}: {error}", error.instance_path()))
             .collect();
         assert!(errors.is_empty(), "{name}: {errors:?}");
     }

@@ -209,7 +209,7 @@ fn the_schemas_accept_valid_plans_and_reject_invalid_ones() {
     }
     for text in texts {
         let errors: Vec<String> =
-            validator.iter_errors(&value(&text)).map(|it| format!("{}: {it}", it.instance_path)).collect();
+            validator.iter_errors(&value(&text)).map(|it| format!("{}: {it}", it.instance_path())).collect();
         assert!(errors.is_empty(), "{errors:?}\n{text}");
     }
     for invalid in
