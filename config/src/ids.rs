@@ -92,6 +92,16 @@ names! {
     TeamName,
 }
 
+impl NodeName {
+    /// The DNS name of the certificate that all non-voters share. No node may have it as its name.
+    pub const NON_VOTER_CERTIFICATE: &str = "non-voter.quorumgate.invalid";
+
+    /// [`Self::NON_VOTER_CERTIFICATE`].
+    pub fn non_voter_certificate() -> Self {
+        Self(Self::NON_VOTER_CERTIFICATE.into())
+    }
+}
+
 /// A tenant ID, as in its tokens: 1 to 128 bytes of printable UTF-8, with spaces only inside. IDs are compared byte by byte.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]

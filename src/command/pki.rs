@@ -1,7 +1,7 @@
 //! `quorumgate pki`: the cluster's certificate authority, and an mTLS certificate for each node.
 //!
 //! Any holder of a certificate from this CA can act as the node that it names, so `ca.key` must not be stored
-//! on a node. Each certificate has a new key.
+//! on a node. Each certificate has a new key. All non-voters share one certificate, with a reserved DNS name.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -27,6 +27,9 @@ pub const NODE_DAYS: u32 = 730;
 /// Certificates are backdated by this much, for nodes whose clocks are behind.
 const BACKDATED: Duration = DAY;
 
+/// In a list of nodes, and in file names, this stands for the certificate of all non-voters.
+const NON_VOTER_FILES: &str = "non-voter";
+
 const MODE_PUBLIC: u32 = 0o644;
 const MODE_SECRET: u32 = 0o600;
 
@@ -41,14 +44,20 @@ pub(super) struct Pki {
     /// Skip nodes that already have a certificate and key.
     #[arg(long, alias = "missing", conflicts_with = "renew")]
     skip_existing: bool,
+    /// Also issue the certificate that all non-voters share, as non-voter.pem and non-voter.key.
+    #[arg(long)]
+    non_voter: bool,
     /// Node names, as in the node configurations.
-    #[arg(required = true, value_name = "NODE", value_parser = super::node_name)]
+    #[arg(required_unless_present = "non_voter", value_name = "NODE", value_parser = super::node_name)]
     nodes: Vec<NodeName>,
 }
 
 impl Pki {
     pub(super) fn run(self, format: Format) -> Result<ExitCode, CommandError> {
         let Self { out, mut nodes, .. } = self;
+        if self.non_voter {
+            nodes.push(NodeName::parse(NON_VOTER_FILES).expect("a valid name"));
+        }
         if self.skip_existing {
             nodes.retain(|node| !has(&out, node));
         }
@@ -217,8 +226,9 @@ fn make_ca() -> Result<(String, String), rcgen::Error> {
 
 fn make_node(node: &NodeName, ca: &Issuer<'_, KeyPair>) -> Result<(String, String), rcgen::Error> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    let mut params = CertificateParams::new([node.as_str().to_owned()])?;
-    params.distinguished_name.push(DnType::CommonName, node.as_str());
+    let name = if node.as_str() == NON_VOTER_FILES { NodeName::NON_VOTER_CERTIFICATE } else { node.as_str() };
+    let mut params = CertificateParams::new([name.to_owned()])?;
+    params.distinguished_name.push(DnType::CommonName, name);
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     // Every node is both a client and a server.
     params.extended_key_usages =
@@ -327,6 +337,14 @@ mod tests {
         let message = renew(dir, &names(&["node-2", "node-3"])).expect_err("no node-3").to_string();
         assert!(message.contains("has no node-3.pem to renew"), "{message}");
         assert_eq!(read("node-2.pem"), before[3], "checked before anything is written");
+    }
+
+    #[test]
+    fn the_certificate_of_non_voters_has_only_the_reserved_name() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        write_pki(dir.path(), &names(&[NON_VOTER_FILES])).expect("written");
+        let message = usable(dir.path(), NON_VOTER_FILES).expect_err("no voter can use it").to_string();
+        assert!(message.contains(NodeName::NON_VOTER_CERTIFICATE), "{message}");
     }
 
     #[test]
