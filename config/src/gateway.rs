@@ -32,7 +32,7 @@ pub fn parse(text: &str) -> Parsed<GatewayConfiguration> {
     let mut findings = Findings::in_file(&tree, left_out);
     check(&partial, &mut findings);
     diagnostics.extend(findings.finish());
-    variables::check(&tree, &mut diagnostics);
+    variables::check(&tree, variables::Expansion::Nothing, &mut diagnostics);
     let checked = conclude(diagnostics, partial.complete())?;
     let bytes = checked.value.to_canonical_json().len();
     if bytes > GatewayConfiguration::JSON_BYTES_MAX {

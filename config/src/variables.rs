@@ -1,5 +1,5 @@
 //! Detects values that the author expects a shell or another proxy to interpret: `${NAME}`, `$remote_addr`, `~/data`. Nothing is
-//! expanded, because a configuration must mean the same on every node.
+//! expanded in a gateway configuration, because it must mean the same on every node. A node file expands only `${NAME}`.
 
 use crate::diagnostic::limits::{push_bounded, truncate};
 use crate::diagnostic::{Diagnostic, Severity};
@@ -51,17 +51,25 @@ const PLACEHOLDERS: [&str; 8] = [
     "%[src]",
 ];
 
+/// What the file's parser expands.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Expansion {
+    Nothing,
+    /// `${NAME}`.
+    Environment,
+}
+
 /// Adds help to errors in values that contain a variable, and warns about valid values that contain one.
-pub(crate) fn check(tree: &Node, diagnostics: &mut Vec<Diagnostic>) {
+pub(crate) fn check(tree: &Node, expansion: Expansion, diagnostics: &mut Vec<Diagnostic>) {
     let Value::Text(text) = &tree.value else {
         match &tree.value {
-            Value::List(items) => items.iter().for_each(|item| check(item, diagnostics)),
-            Value::Map(entries) => entries.iter().for_each(|(_, value)| check(value, diagnostics)),
+            Value::List(items) => items.iter().for_each(|item| check(item, expansion, diagnostics)),
+            Value::Map(entries) => entries.iter().for_each(|(_, value)| check(value, expansion, diagnostics)),
             _ => {}
         }
         return;
     };
-    let Some((found, expected, help)) = describe(text) else { return };
+    let Some((found, expected, help)) = describe(text, expansion) else { return };
     let line = tree.position.line;
     let column = tree.position.column;
     let wrong =
@@ -75,12 +83,18 @@ pub(crate) fn check(tree: &Node, diagnostics: &mut Vec<Diagnostic>) {
 }
 
 /// What was found, what is expected, and the help. Only a name is quoted: the rest of the value may be a secret.
-fn describe(text: &str) -> Option<(String, &'static str, String)> {
+fn describe(text: &str, expansion: Expansion) -> Option<(String, &'static str, String)> {
+    if expansion == Expansion::Environment && text.contains("${") {
+        return None;
+    }
     if let Some(name) = first(text) {
         let name = truncate(name, NAME_CHARS_MAX);
-        let help = format!(
-            "variables are not expanded; preprocess the file, for example with `envsubst`, or give a `secret` as `{{env: {name}}}`"
-        );
+        let help = match expansion {
+            Expansion::Environment => format!("write `${{{name}}}` to expand it"),
+            Expansion::Nothing => format!(
+                "variables are not expanded; preprocess the file, for example with `envsubst`, or give a `secret` as `{{env: {name}}}`"
+            ),
+        };
         return Some((format!("the variable {name}"), "its value", help));
     }
     if let Some(name) = proxy_variable(text) {

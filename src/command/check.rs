@@ -88,7 +88,7 @@ fn validate_node(folder: &Path, name: &str, text: &str) -> Validation {
         Ok(folder) => folder,
         Err(error) => return Validation::Invalid { errors: format!("{name}: {error}\n") },
     };
-    let checked = match config::node::parse(text, &folder) {
+    let checked = match run::parse_node_file(text, &folder) {
         Ok(checked) => checked,
         Err(diagnostics) => return Validation::Invalid { errors: render(name, text, &diagnostics) },
     };

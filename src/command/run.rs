@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 use cluster::fatal::Fatal;
 use cluster::raft::LOG_TARGET;
-use config::diagnostic::{Diagnostic, Severity};
+use config::diagnostic::{Diagnostic, Parsed, Severity};
 use config::node::{LogFile, NodeFile};
 use tokio::sync::watch;
 use tracing::Level;
@@ -109,10 +109,15 @@ pub fn read_node_file(path: &Path, overlays: &OverlayArgs) -> Result<NodeFile, C
     let folder = std::path::absolute(path)
         .map(|path| path.parent().map(Path::to_owned).unwrap_or_default())
         .map_err(CommandError::io(format!("resolve the path {name}")))?;
-    let checked = config::node::parse(&text, &folder)
+    let checked = parse_node_file(&text, &folder)
         .map_err(|diagnostics| ConfigError::invalid(&name, &text, &diagnostics))?;
     print::notice(&config::diagnostic::render(&name, &text, &checked.warnings));
     Ok(checked.value)
+}
+
+/// Parses a node configuration with the environment variables of this process.
+pub fn parse_node_file(text: &str, folder: &Path) -> Parsed<NodeFile> {
+    config::node::parse_in(text, folder, &|name| std::env::var(name).ok())
 }
 
 /// Validates `log.filter`, which only the logger can parse.

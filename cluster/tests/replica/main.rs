@@ -76,6 +76,7 @@ fn file(n: &str, port: u16, data: &Path, peers: BTreeMap<NodeName, String>) -> N
             listen: local(port),
             advertise: format!("127.0.0.1:{port}"),
             peers,
+            bootstrap: None,
             tls: None,
             protocol_max: None,
         },

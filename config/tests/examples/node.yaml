@@ -1,11 +1,12 @@
 # A fuzz seed with every section of a node file.
 name: node-1
 data: /var/lib/quorumgate
-zone: eu-1a
+zone: ${ZONE:-eu-1a}
 cluster:
   listen: 0.0.0.0:7101
   advertise: node-1.internal:7101
   peers: {node-2: "node-2.internal:7101", node-3: "node-3.internal:7101"}
+  bootstrap: node-1
   tls: {ca: pki/ca.pem, certificate: pki/node-1.pem, key: pki/node-1.key}
   protocol_max: 3 # only to keep a downgrade possible after an upgrade
 http: {listen: "0.0.0.0:8101", workers: 4, trusted_proxies: [10.0.0.0/8], proxy_protocol: {from: [10.0.1.0/24]}}

@@ -1,0 +1,91 @@
+//! The client listeners: `http` and `https`.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use ipnet::IpNet;
+
+use super::values::{FilePath, parse_socket};
+use crate::declare::section;
+use crate::host::parse_network;
+use crate::kind::{Boolean, Kind, Number, Words, list, text, texts};
+use crate::reader::{Diagnostics, Fields};
+use crate::section::{Partial, section};
+
+section! {
+    /// The plaintext client listener, and the trusted proxies in front of all listeners.
+    #[derive(Default)]
+    pub struct HttpFile {
+        /// The listen address for plaintext clients. Required unless `https` is set.
+        listen: Option<SocketAddr> = text(parse_socket).optional("none"),
+        /// Number of data-plane threads.
+        workers: Option<u16> = Number(1..=1_024).optional("one per core"),
+        /// Networks of proxies whose `X-Forwarded-*` and `Forwarded` headers are trusted. Other clients' are
+        /// replaced.
+        trusted_proxies: Vec<IpNet> = texts(text(parse_network), 256).or_empty("none"),
+        /// Load balancers that start every connection, on any port, with a PROXY protocol header (version 1
+        /// or 2).
+        proxy_protocol_from as "proxy_protocol": Vec<IpNet> =
+            section::<ProxyProtocol>().then(|proxy_protocol| proxy_protocol.from).or_empty("none"),
+    }
+}
+
+section! {
+    /// The senders of PROXY protocol headers.
+    struct ProxyProtocol {
+        /// The networks of these load balancers.
+        from: Vec<IpNet> = texts(text(parse_network), 256).required(),
+    }
+}
+
+section! {
+    /// A TLS listener.
+    pub struct HttpsFile checked by check_https {
+        /// The listen address for TLS clients.
+        listen: SocketAddr = text(parse_socket).required(),
+        /// Server certificates, selected by SNI. The first one is the fallback.
+        certificates: Vec<CertificateFiles> =
+            list(section(), 1_000).at_least(1, "one certificate or more").required(),
+        /// Whether to reject a handshake whose SNI matches no certificate.
+        strict as "strict_sni" alias "strict": bool = Boolean.or("false"),
+        /// PEM file of the CAs that verify client certificates (mTLS).
+        client_ca: Option<PathBuf> = FilePath.optional("client certificates are not requested"),
+        /// Whether a client certificate is required. With `optional`, clients without one are served; an
+        /// invalid one is still rejected.
+        client_certificate: ClientCertificate =
+            Words(&[("required", ClientCertificate::Required), ("optional", ClientCertificate::Optional)]).or("required"),
+        /// The minimum TLS version.
+        min_version: TlsVersion = Words(&[("tls1.2", TlsVersion::Tls12), ("tls1.3", TlsVersion::Tls13)]).or("tls1.2"),
+    }
+}
+
+fn check_https(_: &mut Partial<HttpsFile>, fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
+    if let (Some(value), None) = (fields.get("client_certificate"), fields.get("client_ca")) {
+        let found = "`client_certificate` without `client_ca`";
+        value.report_key(diagnostics, found, "`client_ca`, the CAs that verify client certificates");
+    }
+}
+
+section! {
+    /// A server certificate and its private key.
+    pub struct CertificateFiles {
+        /// PEM file of a certificate, followed by intermediate certificates.
+        certificate: PathBuf = FilePath.required(),
+        /// PEM file of its private key.
+        key: PathBuf = FilePath.required(),
+    }
+}
+
+/// Whether a client needs a certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientCertificate {
+    Required,
+    /// A certificate that is presented must still be valid.
+    Optional,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TlsVersion {
+    Tls12,
+    Tls13,
+}
