@@ -147,6 +147,17 @@ enum Command {
     },
 }
 
+impl Command {
+    /// Whether it shuts down gracefully on `SIGTERM`.
+    fn handles_signals(&self) -> bool {
+        match self {
+            Self::Run(_) | Self::Dev(_) | Self::Demo(_) | Self::Echo { .. } => true,
+            Self::Apply(apply) => apply.is_watching(),
+            _ => false,
+        }
+    }
+}
+
 /// An invalid argument that clap cannot detect by itself.
 #[derive(Debug, thiserror::Error)]
 enum UsageError {
@@ -178,6 +189,9 @@ impl Cli {
         );
         if format == Format::Json && has_no_result {
             return Err(UsageError::NoJsonOutput.into());
+        }
+        if !self.command.handles_signals() {
+            run::signals::exit_as_pid_1().map_err(CommandError::io("install signal handlers"))?;
         }
         Ok(match self.command {
             Command::Run(command) => command.run().await?,
@@ -226,7 +240,7 @@ impl Cli {
                 let upstream =
                     upstream.map_err(CommandError::io(format!("listen on {listen} (--listen)")))?;
                 say!("echo upstream on http://{}", upstream.address);
-                tokio::signal::ctrl_c().await.map_err(CommandError::io("install signal handlers"))?;
+                run::signals::terminated().await.map_err(CommandError::io("install signal handlers"))?;
                 ExitCode::SUCCESS
             }
         })

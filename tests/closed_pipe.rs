@@ -154,6 +154,7 @@ fn every_command(check: impl Fn(&Path, &[&str]) -> Option<String>) {
         &["cluster", "leave", "--admin", &node],
         &["cluster", "replace", "a", "b", "--admin", &node],
         &["cluster", "status", "--admin", &node],
+        &["cluster", "verify", "--health", &node, "--voters", "a"],
         &["cluster", "recover", "--inspect", "--config", &stopped],
         &["cluster", "backup", "a.backup", "--admin", &real_node],
         &["cluster", "restore", "a.backup", "--inspect"],

@@ -134,3 +134,21 @@ fn a_watched_directory_is_applied_when_its_yaml_or_a_key_file_changes() {
     write(&text.replace("limit: 5/min", "limit: 6/min"));
     is_at(4);
 }
+
+#[test]
+fn if_changed_applies_each_content_once_and_does_not_undo_a_rollback() {
+    let cluster = Cluster::start(1, GATEWAY);
+    let first = std::fs::read_to_string(cluster.folder.path().join("gateway.yaml")).expect("written");
+    let second = first.replace("limit: 5/min", "limit: 6/min");
+    let revision_after = |text: &str| {
+        std::fs::write(cluster.folder.path().join("gateway.yaml"), text).expect("written");
+        ok(&cluster.run(&["apply", "gateway.yaml", "--if-changed"]));
+        cluster.status(0)["revision"].clone()
+    };
+    assert_eq!(revision_after(&second), 2);
+    ok(&cluster.run(&["rollback", "1"]));
+    assert_eq!(revision_after(&format!("# a comment\n{second}")), 3);
+    // Content that equals the active revision is recorded too, so the earlier content is a change again.
+    assert_eq!(revision_after(&first), 3);
+    assert_eq!(revision_after(&second), 4);
+}

@@ -12,7 +12,7 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use cluster::state::ids::Revision;
-use cluster::state::revisions::StoredRevision;
+use cluster::state::revisions::{StoredRevision, last_tracked};
 use cluster::view::View;
 use config::alias::spell_for_protocol;
 
@@ -24,7 +24,7 @@ use super::offload::Lane;
 use super::rejection::Rejection;
 use crate::api::config::{
     ChangeOptions, ChangeResponse, ConfigConfirmed, ConfigSource, ConfigTrial, ConfirmQuery, RevisionList,
-    RevisionQuery,
+    RevisionQuery, Rollout,
 };
 use crate::api::monitoring::RevisionSummary;
 use crate::revisions;
@@ -95,6 +95,23 @@ pub async fn list_revisions(State(admin): State<Arc<AdminState>>) -> Json<Revisi
         quorum: quorum.is_held(),
         view_age_ms: quorum.confirmed.map(|age| age.as_millis() as u64),
         revisions: view.history.iter().rev().map(RevisionSummary::from).collect(),
+    })
+}
+
+pub async fn rollout(State(admin): State<Arc<AdminState>>) -> Json<Rollout> {
+    // Read first, so that the view is at least as new as its confirmation.
+    let quorum = admin.quorum().is_held();
+    let view = admin.replica.view();
+    Json(Rollout {
+        quorum,
+        revision: view.revision.0,
+        content_id: last_tracked(&view.history).map(|(_, content_id)| format!("{content_id:032x}")),
+        voters: view
+            .members
+            .iter()
+            .filter(|member| member.voter)
+            .map(|member| member.name.to_string())
+            .collect(),
     })
 }
 

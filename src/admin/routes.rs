@@ -23,6 +23,7 @@ pub fn all() -> Vec<Route> {
         route(&api::config::CONFIRM_CONFIG, configuration::confirm),
         route(&api::config::ROLL_BACK_CONFIG, configuration::roll_back),
         route(&api::config::LIST_REVISIONS, configuration::list_revisions),
+        route(&api::config::ROLLOUT, configuration::rollout),
         route(&api::tenants::LIST_TENANTS, tenants::list),
         route(&api::tenants::SET_TENANTS, tenants::set),
         route(&api::tenants::GET_TENANT, tenants::get),

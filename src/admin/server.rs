@@ -17,6 +17,7 @@ use super::metrics::render_metrics;
 use super::rejection::Rejection;
 use super::route::Route;
 use super::{AdminState, configuration, connection, monitoring, offload, routes};
+use crate::api::config::ROLLOUT;
 use crate::client::tls::TlsAcceptor;
 use crate::message::caller::Proxies;
 
@@ -58,7 +59,7 @@ fn router(admin: &Arc<AdminState>) -> Router {
         .with_state(admin.clone())
 }
 
-/// Serves the health listener until dropped: readiness without the reasons, and metrics if `settings` enables them.
+/// Serves the health listener until dropped: readiness without the reasons, and with `settings.metrics` the metrics and the rollout state.
 pub async fn serve_health(
     admin: Arc<AdminState>,
     listener: Box<dyn Listener>,
@@ -71,7 +72,9 @@ pub async fn serve_health(
         let names_tenants = settings.tenant_metrics;
         let metrics =
             move |State(admin): State<Arc<AdminState>>| async move { render_metrics(&admin, names_tenants) };
-        router = router.route("/metrics", get(metrics));
+        router = router
+            .route("/metrics", get(metrics))
+            .route(ROLLOUT.description().path, get(configuration::rollout));
     }
     let router = router.layer(axum::middleware::from_fn_with_state(admin.clone(), offload::reports));
     let transport = Transport::OptionalProxyHeader(Arc::new(proxies));

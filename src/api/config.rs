@@ -44,6 +44,12 @@ pub const LIST_REVISIONS: Operation<NoQuery, EmptyBody, RevisionList> = Operatio
     "List the recent revisions of the gateway configuration.",
 );
 
+pub const ROLLOUT: Operation<NoQuery, EmptyBody, Rollout> = Operation::get(
+    "getRollout",
+    "/v1/rollout",
+    "Get the state that a deployment tool checks. The health listener serves it too, with `metrics: true`.",
+);
+
 /// [`APPLY_CONFIG`] as a dry run.
 pub fn plan(source: &ConfigSource) -> Call<ConfigPlan> {
     APPLY_CONFIG.with(&ChangeOptions { dry_run: true, ..ChangeOptions::default() }, source).narrow()
@@ -90,6 +96,11 @@ pub struct ChangeOptions {
     /// Serve the change to this percentage of clients until it is confirmed, such as `5%`.
     #[schemars(with = "Option<schema::Percent>")]
     pub canary: Option<String>,
+    /// 32 hexadecimal digits that identify the content. `GET /v1/rollout` returns the last one that was applied. Not allowed
+    /// for a trial.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = "^[0-9a-f]{32}$"))]
+    pub content_id: Option<String>,
     /// Report what would change, without changing anything.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
@@ -106,6 +117,20 @@ pub struct RollbackQuery {
     pub revision: u64,
     #[serde(flatten)]
     pub options: ChangeOptions,
+}
+
+/// One node's view of what is deployed.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Rollout {
+    /// Whether a majority of the voters has recently confirmed this view.
+    pub quorum: bool,
+    /// The active revision; 0 before the first.
+    pub revision: u64,
+    /// The `content_id` of the last change that had one, even if that change was rolled back or replaced.
+    pub content_id: Option<String>,
+    /// The names of the voters.
+    pub voters: Vec<String>,
 }
 
 /// A gateway configuration and the YAML that it was parsed from.

@@ -1,15 +1,19 @@
 //! `quorumgate plan` and `quorumgate apply`: previews and applies a gateway configuration.
 
+mod if_changed;
+
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use http::StatusCode;
 
+pub use self::if_changed::content_id;
 use super::check;
 use super::client::{self, AdminAddress, AdminArgs, CHANGE_TIMEOUT, print_reply};
 use super::input::{Input, InputError, OverlayArgs};
 use super::print::{self, Format};
+use super::run::signals;
 use super::validation::{Secrets, ValidationError, validate};
 use crate::api::config::{ChangeOptions, ConfigApplied, ConfigChange, ConfigSource};
 use crate::api::{self, Call, CommandError, CommandFailure, Reply};
@@ -40,6 +44,9 @@ pub struct Apply {
     /// process updates a checkout.
     #[arg(long, value_name = "DURATION", value_parser = config::units::parse_duration, conflicts_with_all = ["dry_run", "expected"])]
     watch: Option<Duration>,
+    /// Do nothing if this flag has last applied the same content, even if that was rolled back or replaced since.
+    #[arg(long, conflicts_with_all = ["dry_run", "expected", "confirm_within", "canary"])]
+    if_changed: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -100,6 +107,8 @@ enum ApplyError {
     Invalid(#[from] ValidationError),
     #[error("--watch requires a file or a directory, not standard input.")]
     WatchingStdin,
+    #[error("not applied: the node has no quorum, or has not joined a cluster yet.")]
+    NoQuorum,
     #[error("not applied: {0}")]
     NotSent(CommandError),
     #[error("not applied ({status}): {source}")]
@@ -139,13 +148,32 @@ impl Apply {
             {
                 return Err(ApplyError::WatchingStdin.into());
             }
-            return self.watch(interval, format).await;
+            return tokio::select! {
+                biased;
+                stop = signals::terminated() => {
+                    stop.map(|_| ExitCode::SUCCESS).map_err(CommandError::io("install signal handlers"))
+                }
+                result = self.watch(interval, format) => result,
+            };
         }
         let source = read_configuration(&self.source.file, &self.source.overlays)?;
         if self.dry_run {
             return plan(self.admin.address, &source, format).await;
         }
-        apply(self.admin.address, &source, &self.options).await?.print(format)
+        self.apply(&source).await?.print(format)
+    }
+
+    /// Whether the command runs until it receives a signal.
+    pub fn is_watching(&self) -> bool {
+        self.watch.is_some()
+    }
+
+    async fn apply(&self, source: &ConfigSource) -> Result<ApplyOutcome, CommandError> {
+        if self.if_changed {
+            if_changed::apply(self.admin.address, source, &self.options).await
+        } else {
+            apply(self.admin.address, source, &self.options).await
+        }
     }
 
     /// Applies every change. An error or warning is printed once, and does not stop the command; a closed standard output does.
@@ -161,7 +189,7 @@ impl Apply {
                         print::notice(&warnings);
                         last_warnings = warnings;
                     }
-                    match apply(self.admin.address, &source, &self.options).await {
+                    match self.apply(&source).await {
                         Ok(outcome) => {
                             applied = Some(source);
                             outcome.print(format)?;

@@ -11,6 +11,7 @@ mod recover;
 mod replace;
 mod restore;
 mod status;
+mod verify;
 
 use std::process::ExitCode;
 
@@ -38,6 +39,8 @@ enum Action {
     Replace(replace::Replace),
     /// Show a node's view of the cluster. Exits with 1 if there is no quorum.
     Status(status::Status),
+    /// Check the voters or the applied configuration during a deployment. Exits with 1 if a check fails.
+    Verify(verify::Verify),
     /// Show the time that determines the periods of quotas, and the voters' clocks.
     Calendar(calendar::Calendar),
     /// Write a consistent backup of the configuration, keys, tenants and usage while the cluster serves. Requires the owner role.
@@ -60,6 +63,7 @@ impl Cluster {
             Action::Leave(leave) => leave.run(format).await,
             Action::Replace(replace) => replace.run(format).await,
             Action::Status(status) => status.run(format).await,
+            Action::Verify(verify) => verify.run(format).await,
             Action::Calendar(calendar) => calendar.run(format).await,
             Action::Backup(backup) => backup.run(format).await,
             Action::Restore(restore) => restore.run(format).await,

@@ -48,6 +48,21 @@ pub enum ChangeKind {
     KeyRefresh,
     /// It rolls back the trial that started with this revision.
     Rollback(Revision),
+    /// From protocol 4: like `Permanent`, and it records the ID of the content that a deployment tool has applied.
+    Tracked(u128),
+}
+
+impl ChangeKind {
+    /// The protocol that introduced [`Self::Tracked`].
+    pub const TRACKED_SINCE: u16 = 4;
+}
+
+/// The newest revision with a content ID, and that ID. Later changes and rollbacks keep it.
+pub fn last_tracked(history: &VecDeque<StoredRevision>) -> Option<(Revision, u128)> {
+    history.iter().rev().find_map(|stored| match stored.note.as_ref()?.lasting {
+        ChangeKind::Tracked(content_id) => Some((stored.revision, content_id)),
+        _ => None,
+    })
 }
 
 /// A configuration that has not been confirmed yet.
@@ -115,7 +130,7 @@ impl RevisionHistory {
         self.history.back().map_or(Revision(0), |stored| stored.revision)
     }
 
-    /// The recent revisions, oldest first. The rollback target of a trial is never evicted.
+    /// The recent revisions, oldest first. The rollback target of a trial and [`last_tracked`] are never evicted.
     pub fn history(&self) -> &Arc<VecDeque<StoredRevision>> {
         &self.history
     }
@@ -156,6 +171,15 @@ impl RevisionHistory {
         }
     }
 
+    /// Records the content ID of a change that creates no revision. Rollbacks keep their kind, which [`Self::confirm`] reads.
+    fn track(&mut self, content_id: u128) {
+        let mut notes =
+            Arc::make_mut(&mut self.history).iter_mut().rev().filter_map(|stored| stored.note.as_mut());
+        if let Some(note) = notes.find(|note| !matches!(note.lasting, ChangeKind::Rollback(_))) {
+            Arc::make_mut(note).lasting = ChangeKind::Tracked(content_id);
+        }
+    }
+
     /// Checks whether a change with this note is allowed.
     pub(super) fn check_allowed(&self, note: &RevisionNote) -> Result<(), ConfigChangeError> {
         match note.lasting {
@@ -186,7 +210,11 @@ impl RevisionHistory {
                 Some(Trial { since, back_to, within_ms, clients })
             }
             (ChangeKind::KeyRefresh, _) | (ChangeKind::Trial { .. }, None) => self.trial,
-            (ChangeKind::Permanent | ChangeKind::Rollback(_), _) => None,
+            (ChangeKind::Tracked(content_id), None) => {
+                self.track(content_id);
+                None
+            }
+            (ChangeKind::Permanent | ChangeKind::Rollback(_) | ChangeKind::Tracked(_), _) => None,
         };
     }
 
@@ -221,11 +249,14 @@ impl RevisionHistory {
 
     /// Removes the oldest revisions of one kind, until `count_max` of them are left.
     fn evict(&mut self, count_max: usize, is_of_kind: impl Fn(&StoredRevision) -> bool) {
-        let back_to = self.trial.map(|trial| trial.back_to);
+        let pinned = [
+            self.trial.map(|trial| trial.back_to),
+            last_tracked(&self.history).map(|(revision, _)| revision),
+        ];
         let mut excess =
             self.history.iter().filter(|stored| is_of_kind(stored)).count().saturating_sub(count_max);
         Arc::make_mut(&mut self.history).retain(|stored| {
-            let is_evicted = excess > 0 && is_of_kind(stored) && Some(stored.revision) != back_to;
+            let is_evicted = excess > 0 && is_of_kind(stored) && !pinned.contains(&Some(stored.revision));
             excess -= usize::from(is_evicted);
             !is_evicted
         });

@@ -44,6 +44,10 @@ enum InvalidOptions {
     ConfirmWithin(BadUnit),
     #[error("confirm_within: a trial must last at least 1s")]
     TrialTooShort,
+    #[error("content_id: expected 32 hexadecimal digits")]
+    ContentId,
+    #[error("content_id cannot be combined with canary or confirm_within")]
+    TrackedTrial,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -56,6 +60,8 @@ enum Conflict {
     Overtaken,
     #[error("The configuration uses {}, which nodes of an older version would ignore: {UPGRADE_ALL}", .0.join(", "))]
     UnsupportedKeys(Vec<String>),
+    #[error("Nodes of an older version do not support `--if-changed` (content_id): {UPGRADE_ALL}")]
+    UnsupportedContentId,
     #[error(transparent)]
     PlanInUse(#[from] tenants::PlanInUse),
     #[error(
@@ -79,6 +85,11 @@ impl Change {
         options: ChangeOptions,
     ) -> Result<Self, Rejection> {
         let lasting = lasting(&options).map_err(Rejection::bad_request)?;
+        if principal.team.is_some() && options.content_id.is_some() {
+            return Err(Rejection::forbidden(
+                "An operator of a team cannot use `--if-changed` (content_id), because the cluster records only one content ID.",
+            ));
+        }
         Ok(Self { principal, source, options, lasting })
     }
 
@@ -116,11 +127,18 @@ fn lasting(options: &ChangeOptions) -> Result<ChangeKind, InvalidOptions> {
         options.canary.as_deref().map(Percentage::parse).transpose().map_err(InvalidOptions::Canary)?;
     let within =
         optional_duration(options.confirm_within.as_deref()).map_err(InvalidOptions::ConfirmWithin)?;
+    let content_id = options.content_id.as_deref().map(parse_content_id).transpose()?;
     match within.or(clients.map(|_| DEFAULT_CANARY_TRIAL)) {
-        None => Ok(ChangeKind::Permanent),
+        None => Ok(content_id.map_or(ChangeKind::Permanent, ChangeKind::Tracked)),
+        Some(_) if content_id.is_some() => Err(InvalidOptions::TrackedTrial),
         Some(within) if within < Duration::from_secs(1) => Err(InvalidOptions::TrialTooShort),
         Some(within) => Ok(ChangeKind::Trial { within_ms: within.as_millis() as u64, clients }),
     }
+}
+
+fn parse_content_id(text: &str) -> Result<u128, InvalidOptions> {
+    let content_id = u128::from_str_radix(text, 16).ok();
+    content_id.filter(|id| format!("{id:032x}").eq_ignore_ascii_case(text)).ok_or(InvalidOptions::ContentId)
 }
 
 /// The state that is kept between the attempts at one change.
@@ -224,6 +242,9 @@ impl Checked {
         keeps_text: bool,
     ) -> Result<Self, Rejection> {
         check_cluster_state(&view, &document, change.is_canary()).map_err(Rejection::conflict)?;
+        if matches!(change.lasting, ChangeKind::Tracked(_)) && view.protocol < ChangeKind::TRACKED_SINCE {
+            return Err(Rejection::conflict(Conflict::UnsupportedContentId));
+        }
         authorization::check_change(&change.principal, &view, &document, change.lasting)?;
         let mut warnings =
             view.configuration.as_ref().map(|active| plan::warnings(active, &document)).unwrap_or_default();

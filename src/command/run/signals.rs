@@ -6,7 +6,7 @@
 //! | `SIGHUP`, `SIGUSR1` | reopen the access log and reload all certificates |
 //! | `SIGUSR2`, `SIGXFSZ` | ignored |
 //!
-//! Handlers are installed before these functions return, so that a signal during startup does not kill the process.
+//! A node's handlers are installed before these functions return, so that a signal during startup does not kill the process.
 
 use std::io;
 
@@ -50,11 +50,36 @@ pub fn ignore_others() -> io::Result<()> {
     [file_size, SignalKind::user_defined2()].into_iter().try_for_each(|kind| signal(kind).map(drop))
 }
 
-/// Waits for Ctrl-C, or for the terminal to close. For a command that must stop the nodes that it started, which survive `SIGHUP`.
+/// Waits for `SIGTERM` or Ctrl-C, and returns which one it was.
+pub async fn terminated() -> io::Result<SignalKind> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    tokio::select! {
+        _ = terminate.recv() => Ok(SignalKind::terminate()),
+        _ = interrupt.recv() => Ok(SignalKind::interrupt()),
+    }
+}
+
+/// Lets `SIGTERM` and Ctrl-C end a command that has no handlers, even as PID 1 of a container, to which the kernel delivers no
+/// signal without one. The handler has a thread of its own, because the command may be blocked on its input.
+pub fn exit_as_pid_1() -> io::Result<()> {
+    if std::process::id() != 1 {
+        return Ok(());
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let exit = move || {
+        if let Ok(kind) = runtime.block_on(terminated()) {
+            std::process::exit(128 + kind.as_raw_value());
+        }
+    };
+    std::thread::Builder::new().name("signals".to_owned()).spawn(exit).map(drop)
+}
+
+/// Like [`terminated`], but also returns when the terminal closes. For a command that must stop the nodes that it started, which survive `SIGHUP`.
 pub async fn interrupted() -> io::Result<()> {
     let mut hangup = signal(SignalKind::hangup())?;
     tokio::select! {
-        interrupt = tokio::signal::ctrl_c() => interrupt,
+        stop = terminated() => stop.map(drop),
         _ = hangup.recv() => Ok(()),
     }
 }

@@ -516,6 +516,30 @@ fn a_trial_is_either_confirmed_or_rolled_back() {
 }
 
 #[test]
+fn the_last_content_id_outlives_later_revisions_and_needs_no_revision_of_its_own() {
+    let mut cluster = Cluster::with_protocol(4);
+    let mut request_id = 1_000;
+    let mut change = |tokens, lasting| {
+        request_id += 1;
+        let note =
+            RevisionNote { at: UnixMs(0), by: "a".to_owned(), message: String::new(), text: None, lasting };
+        let json = serde_json::to_string(&document(limit(tokens, 1), &[])).expect("data").into();
+        let change = ConfigChange { json, expected: None, request_id, note: Some(Arc::new(note)) };
+        cluster.apply(Stamped { document: Some(change), ..stamped(0) });
+        let history = through_snapshot(&cluster.state).revisions.history().clone();
+        (cluster.state.revision().0, crate::state::revisions::last_tracked(&history).map(|(_, id)| id))
+    };
+    assert_eq!(change(1, ChangeKind::Tracked(7)), (1, Some(7)));
+    for tokens in 2..=40 {
+        assert_eq!(change(tokens, ChangeKind::Permanent), (tokens, Some(7)));
+    }
+    assert_eq!(change(40, ChangeKind::Tracked(8)), (40, Some(8)));
+    change(41, ChangeKind::Trial { within_ms: 5, clients: None });
+    assert_eq!(change(40, ChangeKind::Rollback(Revision(41))), (42, Some(8)));
+    assert_eq!(change(40, ChangeKind::Tracked(9)), (42, Some(9)));
+}
+
+#[test]
 fn key_refreshes_do_not_evict_other_revisions_from_protocol_4_on() {
     let kept = |protocol| {
         let mut cluster = Cluster::with_protocol(protocol);
