@@ -15,6 +15,7 @@ mod legacy;
 mod node_report;
 pub mod notify;
 mod overview;
+pub mod quorum_margin;
 mod quota_usage;
 pub mod requests;
 mod routes;

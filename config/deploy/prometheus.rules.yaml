@@ -30,6 +30,16 @@ groups:
           summary: The cluster has lost its quorum
           description: Nodes admit rate-limited requests from their remaining leases or local shares, then return 503. Start the missing nodes.
 
+      - alert: QuorumgateQuorumMargin
+        expr: >-
+          sum by (cluster) (quorumgate_raft_is_voter * quorumgate_raft_has_leader)
+          == floor((max by (cluster) (quorumgate_voters) > 1) / 2) + 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster loses its quorum if one more voter stops
+          description: Before any restart, start the missing voters, add voters, or remove those that are gone with `quorumgate cluster leave`.
+
       - alert: QuorumgateSplitBrain
         expr: quorumgate_foreign_peers > 0
         labels: {severity: critical}

@@ -200,6 +200,8 @@ catalog! {
             "Current Raft term.";
         RAFT_IS_LEADER: Gauge "quorumgate_raft_is_leader" []
             "1 if this node is the leader and has a quorum.";
+        RAFT_IS_VOTER: Gauge "quorumgate_raft_is_voter" []
+            "1 if this node is a voter.";
         RAFT_HAS_LEADER: Gauge "quorumgate_raft_has_leader" []
             "1 if this node knows a leader that a majority has confirmed in the last 2.5 s.";
         RAFT_APPLIED_INDEX: Gauge "quorumgate_raft_applied_index" []

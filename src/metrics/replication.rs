@@ -11,6 +11,8 @@ pub(super) fn collect(scrape: &mut Scrape, sources: &Sources<'_>) {
     let quorum = replica.quorum(world.clock.boot());
     scrape.set(&catalog::RAFT_TERM, view.term);
     scrape.set(&catalog::RAFT_IS_LEADER, view.is_leader && quorum.is_held());
+    let is_voter = view.members.iter().any(|member| member.voter && Some(member.raft_id) == view.raft_id);
+    scrape.set(&catalog::RAFT_IS_VOTER, is_voter);
     scrape.set(&catalog::RAFT_HAS_LEADER, view.leader.is_some() && quorum.is_held());
     scrape.set(&catalog::RAFT_APPLIED_INDEX, view.applied_index);
     scrape.set(&catalog::LOG_ENTRIES, view.log_entries);

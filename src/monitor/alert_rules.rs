@@ -7,7 +7,7 @@ use std::time::Duration;
 use config::node::Severity;
 use config::units::show_duration;
 
-use super::{calendar, capacity, certificates, quota_usage};
+use super::{calendar, capacity, certificates, quorum_margin, quota_usage};
 use crate::api::calendar::CalendarJump;
 use crate::api::monitoring::{
     Alert, AlertRule, EndpointState, NodeOverview, NodeStatus, PendingRollback, Problem, SloStatus,
@@ -70,6 +70,7 @@ pub fn evaluate(snapshot: &ClusterSnapshot) -> Vec<Alert> {
     let nodes = &snapshot.nodes;
     let mut alerts = unreachable_nodes(nodes);
     alerts.extend(no_quorum(nodes));
+    alerts.extend(quorum_margin::alert(nodes));
     alerts.extend(split_brain(nodes));
     alerts.extend(error_rate(nodes));
     alerts.extend(unhealthy_upstreams(nodes));
@@ -304,7 +305,7 @@ mod tests {
 
     #[test]
     fn healthy_cluster_has_no_alerts() {
-        let nodes = vec![healthy("node-1"), healthy("node-2")];
+        let nodes = vec![healthy("node-1"), healthy("node-2"), healthy("node-3")];
         assert_eq!(evaluate(&ClusterSnapshot { nodes, ..ClusterSnapshot::default() }), []);
     }
 
@@ -382,7 +383,7 @@ mod tests {
             node
         };
         let alerts = evaluate(&ClusterSnapshot {
-            nodes: vec![degraded("node-1"), degraded("node-2")],
+            nodes: vec![degraded("node-1"), degraded("node-2"), healthy("node-3")],
             rate_limited: vec![TenantRequests {
                 tenant: Some("free".to_owned()),
                 requests: 500,

@@ -79,6 +79,7 @@ pub struct Problem {
 #[serde(rename_all = "kebab-case")]
 pub enum AlertRule {
     NoQuorum,
+    QuorumMargin,
     SplitBrain,
     #[serde(rename = "node-silent")]
     NodeUnreachable,

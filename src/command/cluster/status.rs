@@ -8,6 +8,7 @@ use crate::api::cluster::{self, MemberStatus, RaftRole, STATUS};
 use crate::api::monitoring::{NodeOverview, OVERVIEW, OverviewQuery};
 use crate::command::client::{self, AdminArgs, READ_TIMEOUT};
 use crate::command::print::{self, Format};
+use crate::monitor::quorum_margin;
 
 /// A member that the leader has not heard from for this long has missed heartbeats.
 const UNRESPONSIVE_AFTER_MS: u64 = 2_000;
@@ -69,6 +70,9 @@ fn render(status: &cluster::Status) -> String {
     row("cluster", status.node.cluster_id.as_deref().unwrap_or("-"));
     row("node", &format!("{} ({}), term {}", status.node.name, status.role, status.term));
     row("quorum", &quorum(status));
+    if let Some(warning) = margin_warning(status) {
+        row("warning", &warning);
+    }
     row("leader", &leader);
     row("revision", &format!("{}{as_of}", status.revision));
     row("applied", &format!("{}{as_of}", status.applied_index));
@@ -100,6 +104,16 @@ fn quorum(status: &cluster::Status) -> String {
         Some(age_ms) => format!("NO: no majority has confirmed a leader for {}; start the missing nodes", age(age_ms)),
         None => "NO: no majority has confirmed a leader since this node started".to_owned(),
     }
+}
+
+fn margin_warning(status: &cluster::Status) -> Option<String> {
+    let is_running = |member: &&MemberStatus| match member.silent_ms {
+        Some(silent_ms) => silent_ms <= UNRESPONSIVE_AFTER_MS,
+        None => member.is_reachable == Some(true),
+    };
+    let voters = status.members.iter().filter(|member| member.voter);
+    quorum_margin::warning(voters.clone().filter(is_running).count(), voters.count())
+        .filter(|_| status.quorum)
 }
 
 fn member_row(status: &cluster::Status, member: &MemberStatus) -> String {
@@ -197,6 +211,7 @@ mod tests {
 cluster   c
 node      node-1 (leader), term 3
 quorum    yes, confirmed 0.3 s ago
+warning   2 of 3 voters are running: the cluster loses its quorum if one more stops
 leader    node-1
 revision  4
 applied   90
@@ -205,6 +220,7 @@ member    node-2           id 2      voter    a:2  last seen 12 s ago
 member    node-3           id 3      voter    a:3  0 entries behind
 ";
         assert_eq!(render(&status(true, Some(300), Some(12_345))), expected);
+        assert!(!render(&status(true, Some(300), Some(100))).contains("warning"));
         assert!(render(&status(true, Some(300), None)).contains("a:2  not seen since the last election\n"));
     }
 
