@@ -3,6 +3,7 @@
 
 mod actions;
 mod charges;
+mod contracts;
 mod costs;
 mod fall_through;
 mod meters;
@@ -29,6 +30,7 @@ pub(crate) fn check(configuration: &PartialConfiguration, findings: &mut Finding
     check_plans_and_tenants(configuration, &names, findings);
     costs::check(configuration, findings);
     routes::check(configuration, &names, findings);
+    contracts::check(configuration, findings);
     meters::check(configuration, &names, findings);
     reservations::check(configuration, &names, findings);
     fall_through::check(configuration, findings);

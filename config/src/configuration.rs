@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::amount::Unit;
+use crate::contract::Contract;
 use crate::cors::Cors;
 use crate::cost::Cost;
 use crate::findings::{Findings, ValuePath};
@@ -157,6 +158,9 @@ configuration! {
     /// The language models that metered routes serve, with their limits and prices.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     models: Model by name = (Optional("none"), 1_000),
+    /// The OpenAPI documents that routes validate requests against.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    contracts: Contract by name = (Optional("none"), 256),
     /// Feature flags that are sent to upstreams.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     flags: Flag by name = (Optional("none"), 1_000),

@@ -88,6 +88,8 @@ names! {
     IssuerName,
     /// An API key.
     KeyName,
+    /// An OpenAPI contract.
+    ContractName,
     /// A team of operators.
     TeamName,
 }

@@ -19,6 +19,7 @@ pub mod units;
 // YAML parsing and diagnostics.
 pub mod diagnostic;
 pub mod encoding;
+pub mod json;
 mod lookalike;
 pub mod reader;
 pub mod yaml;
@@ -46,6 +47,7 @@ pub mod web_url;
 pub mod access;
 pub mod action;
 mod configuration;
+pub mod contract;
 pub mod cors;
 pub mod cost;
 pub mod credentials;
@@ -76,6 +78,9 @@ mod variables;
 pub mod diff;
 pub mod edit;
 pub mod export;
+
+// OpenAPI documents.
+pub mod openapi;
 
 // Tenant records, which the cluster stores outside the configuration.
 pub mod tenants;

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::{AccessKind, ForwardAuth};
 use crate::action::{Action, Headers, Mirror, Partition, PartitionBy, Respond, Rewrite};
+use crate::contract::{RouteContract, route_contract};
 use crate::cors::Cors;
 use crate::cost::{Cost, CostKind, OnDisconnect, StatusOrClass, StatusPattern};
 use crate::declare::section;
@@ -51,6 +52,8 @@ section! {
         /// `access`.
         #[serde(rename = "permission")]
         forward_auth alias "permission": Option<ForwardAuth> = section().optional("none"),
+        /// Validates requests against an OpenAPI contract, after authentication.
+        contract: Option<RouteContract> = route_contract().optional("none").since(4),
         /// The quotas that each request is charged to. Charging has two phases, before and after
         /// authentication. Each phase charges all of its quotas, or none if one is exhausted.
         charges as "quotas": Vec<Charge> = list(charge(), 8).or_empty("none").always_stored(),

@@ -24,6 +24,7 @@ impl GatewayConfiguration {
         let sections = [
             ("teams", !self.teams.is_empty()),
             ("models", !self.models.is_empty()),
+            ("contracts", !self.contracts.is_empty()),
             ("error_responses", !self.error_responses.is_empty()),
             ("compression", self.compression.is_some()),
             ("rate_limit_headers", self.rate_limit_headers.is_some()),

@@ -8,7 +8,7 @@ use crate::declare::section;
 use crate::flag::FlagName;
 use crate::host::{parse_host, parse_network};
 use crate::identity::parse_client_name;
-use crate::ids::{IssuerName, QuotaName, TeamName, UpstreamName};
+use crate::ids::{ContractName, IssuerName, QuotaName, TeamName, UpstreamName};
 use crate::kind::{DurationIn, Kind, any_text, name, text, texts};
 use crate::section::OwnName;
 
@@ -27,6 +27,8 @@ section! {
         login_clients: Vec<String> = texts(name(parse_client_name), 256).or_empty("only an issuer's default client"),
         /// Other feature flags that its routes may send.
         flags: Vec<FlagName> = texts(name(FlagName::parse), 256).or_empty("only its own"),
+        /// Other contracts that its routes may validate against.
+        contracts: Vec<ContractName> = texts(name(ContractName::parse), 256).or_empty("only its own"),
         /// Hosts on which the team may take over the paths below `/TEAM` from a broader route that names the
         /// host.
         hosts: Vec<String> = texts(text(parse_host), 256).or_empty("none"),

@@ -4,7 +4,6 @@ pub mod claims;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod iss;
-pub mod json;
 pub mod jwks;
 pub mod key;
 mod key_set;
@@ -13,6 +12,8 @@ pub mod policy;
 mod rsa;
 pub mod token;
 pub mod verifiers;
+
+pub use config::json;
 
 #[cfg(test)]
 mod key_tests;

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::amount::Decimal;
+use crate::amount::{Decimal, Unit};
 use crate::configuration::PartialConfiguration;
+use crate::cost::Cost;
 use crate::diagnostic::Severity;
 use crate::findings::{Findings, ValuePath};
 use crate::quota::{Limit, LimitValue};
@@ -76,14 +77,22 @@ pub(super) fn check(configuration: &PartialConfiguration, findings: &mut Finding
             else {
                 continue;
             };
+            let contract_path = route_path.key("contract");
+            let charge_path = charges_path.index(index);
+            let costs = route.contract.iter().flatten().flat_map(|contract| contract.costs.values().copied());
+            let is_replaced =
+                |_: &u64| matches!(charge.cost, Cost::Fixed(_)) && counts_requests(configuration, quota);
+            let (cost, path) = match costs.max().filter(|highest| *highest > cost).filter(is_replaced) {
+                Some(highest) => (highest, contract_path.key("costs")),
+                None => (cost, charge_path.key("cost")),
+            };
             let highest = highest_costs.entry(quota).or_insert(cost);
             *highest = cost.max(*highest);
             if let Some(smallest) = smallest.get(quota).filter(|it| cost > it.limit.burst) {
                 let burst = smallest.limit.burst;
                 let expected = format!("at most the smallest burst of `{quota}`, which is {burst}");
-                let path = charges_path.index(index);
                 let found = format!("a cost of {cost}");
-                findings.error(&path.key("cost"), found, expected).help =
+                findings.error(&path, found, expected).help =
                     Some(format!("that burst is set by {}", smallest.with_path(|path| path.show())));
             }
         }
@@ -113,6 +122,12 @@ pub(super) fn check(configuration: &PartialConfiguration, findings: &mut Finding
             });
         }
     }
+}
+
+fn counts_requests(configuration: &PartialConfiguration, name: &str) -> bool {
+    let quota =
+        configuration.quotas.iter().find(|quota| quota.name.as_ref().is_some_and(|it| it.as_str() == name));
+    quota.is_some_and(|quota| quota.unit.unwrap_or_default() == Unit::Requests)
 }
 
 /// Whether the burst lets clients use the full rate although tokens arrive in cycles: `B ≥ c + r·50 ms`. A

@@ -1,17 +1,23 @@
 //! Strict JSON: a repeated member is an error at any depth.
 //!
-//! RFC 7515 section 4 and RFC 7519 section 4 let a parser use the last of several members of the same name. Parsers that use
-//! different ones see different tokens, so such JSON is rejected here.
+//! RFC 8259 lets a parser use any of several members of the same name. Parsers that use different ones see different tokens and
+//! contracts, so such JSON is rejected here.
 
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
+/// # Errors
+/// `text` is not JSON, or repeats a member.
+pub fn parse(text: &[u8]) -> serde_json::Result<Value> {
+    serde_json::from_slice(text).map(|Strict(value)| value)
+}
+
 /// Parses `text` as one JSON object. None: it is not JSON, not an object, or repeats a member.
 pub fn object(text: &[u8]) -> Option<Map<String, Value>> {
-    match serde_json::from_slice::<Strict>(text) {
-        Ok(Strict(Value::Object(members))) => Some(members),
+    match parse(text) {
+        Ok(Value::Object(members)) => Some(members),
         Ok(_) | Err(_) => None,
     }
 }

@@ -1,0 +1,32 @@
+//! Validates the references between routes and contracts. The documents themselves are validated when they are compiled.
+
+use std::collections::BTreeSet;
+
+use crate::configuration::PartialConfiguration;
+use crate::findings::{Findings, ValuePath};
+use crate::yaml::quote;
+
+pub(super) fn check(configuration: &PartialConfiguration, findings: &mut Findings<'_>) {
+    let defined =
+        configuration.contracts.iter().filter_map(|contract| Some(contract.name.as_ref()?.as_str()));
+    let defined: BTreeSet<&str> = defined.collect();
+    let mut unused = defined.clone();
+    let routes = ValuePath::section("routes");
+    for (index, route) in configuration.routes.iter().enumerate() {
+        let Some(Some(contract)) = &route.contract else { continue };
+        let route_path = routes.index(index);
+        let path = route_path.key("contract");
+        let name = contract.name.as_str();
+        unused.remove(name);
+        if !defined.contains(name) {
+            findings.unknown(&path.key("name"), name, "a contract", defined.iter().copied());
+        }
+        if !contract.costs.is_empty() && route.charges.as_ref().is_none_or(Vec::is_empty) {
+            findings.key_warning(&path.key("costs"), "`costs` has no effect without `quotas`.".to_owned());
+        }
+    }
+    for name in unused {
+        let sentence = format!("Contract {} is not used by any route.", quote(name));
+        findings.key_warning(&ValuePath::section("contracts").key(name), sentence);
+    }
+}

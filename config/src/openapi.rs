@@ -1,0 +1,143 @@
+//! OpenAPI 3.0 and 3.1 documents: reading them, and everything that follows from a document without a request.
+//!
+//! A document stays a JSON value, because it is published again with all that this crate does not know. [`Api`] is a typed view of its
+//! operations. Diagnostics name a JSON pointer, which only a [`Bundle`] can turn into a file and a line.
+
+mod bundle;
+pub mod diff;
+pub mod import;
+mod model;
+pub mod publish;
+mod schemas;
+#[cfg(test)]
+mod tests;
+
+use serde_json::Value;
+
+pub use self::bundle::Bundle;
+pub use self::model::{Api, Body, Credential, Location, Operation, Parameter, Requirement, Style};
+pub use self::schemas::Schemas;
+use crate::diagnostic::DIAGNOSTICS_MAX;
+use crate::yaml::quote;
+
+/// A value of a document, with its JSON pointer (RFC 6901).
+#[derive(Clone, Debug)]
+pub struct Located<'d> {
+    pub value: &'d Value,
+    pub pointer: String,
+}
+
+impl<'d> Located<'d> {
+    fn child(&self, key: &str, value: &'d Value) -> Self {
+        Self { value, pointer: format!("{}/{}", self.pointer, escape(key)) }
+    }
+
+    /// `null` counts as absent.
+    fn get(&self, key: &str) -> Option<Self> {
+        self.value.get(key).filter(|value| !value.is_null()).map(|value| self.child(key, value))
+    }
+}
+
+/// Escapes one segment of a JSON pointer.
+pub fn escape(key: &str) -> String {
+    key.replace('~', "~0").replace('/', "~1")
+}
+
+/// An error or a warning about the value at `pointer`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("#{pointer}: {message}")]
+pub struct Finding {
+    pub pointer: String,
+    pub message: String,
+    /// The number of other places with the same warning.
+    repeats: usize,
+}
+
+/// The diagnostics of one document, up to the number that is shown.
+#[derive(Debug, Default)]
+pub struct Findings {
+    pub errors: Vec<Finding>,
+    /// Mostly the parts of the document that requests are not validated against.
+    pub warnings: Vec<Finding>,
+}
+
+impl Findings {
+    pub fn error(&mut self, pointer: &str, message: impl Into<String>) {
+        let finding = Finding { pointer: pointer.to_owned(), message: message.into(), repeats: 0 };
+        if self.errors.len() <= DIAGNOSTICS_MAX && !self.errors.contains(&finding) {
+            self.errors.push(finding);
+        }
+    }
+
+    /// Warnings with the same message are merged.
+    pub fn warning(&mut self, pointer: &str, message: impl Into<String>) {
+        let message = message.into();
+        if let Some(known) = self.warnings.iter_mut().find(|known| known.message == message) {
+            known.repeats += usize::from(known.pointer != pointer);
+        } else if self.warnings.len() <= DIAGNOSTICS_MAX {
+            self.warnings.push(Finding { pointer: pointer.to_owned(), message, repeats: 0 });
+        }
+    }
+
+    fn expected(&mut self, at: &Located<'_>, expected: &str) {
+        let found = match at.value {
+            Value::Null => "nothing".to_owned(),
+            Value::String(text) => quote(text),
+            Value::Array(_) => "a list".to_owned(),
+            Value::Object(_) => "a map".to_owned(),
+            scalar => scalar.to_string(),
+        };
+        self.error(&at.pointer, format!("found {found}, expected {expected}"));
+    }
+
+    /// The entries of an optional map. Reports any other value.
+    fn entries<'d>(&mut self, map: Option<Located<'d>>) -> Vec<(&'d str, Located<'d>)> {
+        let Some(map) = map else { return Vec::new() };
+        if !map.value.is_object() {
+            self.expected(&map, "a map");
+        }
+        members(map.value).map(|(key, value)| (key, map.child(key, value))).collect()
+    }
+
+    /// The items of an optional list. Reports any other value.
+    fn items<'d>(&mut self, list: Option<Located<'d>>) -> Vec<Located<'d>> {
+        let Some(list) = list else { return Vec::new() };
+        if !list.value.is_array() {
+            self.expected(&list, "a list");
+        }
+        elements(list.value)
+            .iter()
+            .enumerate()
+            .map(|(index, item)| list.child(&index.to_string(), item))
+            .collect()
+    }
+
+    /// An optional boolean. Reports any other value.
+    fn flag(&mut self, flag: Option<Located<'_>>) -> Option<bool> {
+        let flag = flag?;
+        if !flag.value.is_boolean() {
+            self.expected(&flag, "true or false");
+        }
+        flag.value.as_bool()
+    }
+}
+
+/// The members of an object, or none for any other value.
+pub fn members(value: &Value) -> impl Iterator<Item = (&str, &Value)> {
+    value.as_object().into_iter().flatten().map(|(key, value)| (key.as_str(), value))
+}
+
+/// The elements of an array, or none for any other value.
+pub fn elements(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// The strings of an array, or a single string.
+pub fn strings(value: &Value) -> impl Iterator<Item = &str> {
+    elements(value).iter().chain([value]).filter_map(Value::as_str)
+}
+
+/// Decodes the percent-encoding of a reference.
+fn decode(text: &str) -> std::borrow::Cow<'_, str> {
+    percent_encoding::percent_decode_str(text).decode_utf8_lossy()
+}

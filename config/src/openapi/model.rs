@@ -1,0 +1,419 @@
+//! The operations of a bundled document, with their references resolved and their defaults filled in.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use super::{Findings, Located, decode, elements, members, strings};
+use crate::reader::nearest;
+use crate::yaml::quote;
+
+pub(super) const METHODS: [&str; 8] = ["get", "put", "post", "delete", "options", "head", "patch", "trace"];
+const PATH_KEYS: &str = "summary description servers parameters";
+const OPERATION_KEYS: &str = "tags summary description externalDocs operationId parameters requestBody responses callbacks \
+    deprecated security servers";
+/// The longest chain of references.
+const HOPS_MAX: usize = 32;
+/// The most schemas that [`Api::flatten`] returns.
+const PARTS_MAX: usize = 256;
+const PATH_BYTES_MAX: usize = 1_024;
+const ID_BYTES_MAX: usize = 256;
+
+#[derive(Debug)]
+pub struct Api<'d> {
+    pub document: &'d Value,
+    /// Whether the schemas are those of OpenAPI 3.0, and not JSON Schema 2020-12.
+    pub(super) is_3_0: bool,
+    pub operations: Vec<Operation<'d>>,
+}
+
+#[derive(Debug)]
+pub struct Operation<'d> {
+    /// The `operationId`, or else the method and the path.
+    pub id: String,
+    /// In upper case.
+    pub method: String,
+    /// The template, without the base path.
+    pub path: &'d str,
+    pub parameters: Vec<Parameter<'d>>,
+    pub body: Body<'d>,
+    /// A caller must meet one of them. Never empty.
+    pub security: Vec<Requirement>,
+    pub at: Located<'d>,
+}
+
+#[derive(Debug)]
+pub struct Parameter<'d> {
+    /// In lower case for a header.
+    pub name: String,
+    pub location: Location,
+    pub is_required: bool,
+    pub allows_empty: bool,
+    pub style: Style,
+    pub explode: bool,
+    pub schema: Option<Located<'d>>,
+    pub pointer: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Location {
+    Path,
+    Query,
+    Header,
+    Cookie,
+}
+
+impl Location {
+    const ALL: [Self; 4] = [Self::Path, Self::Query, Self::Header, Self::Cookie];
+
+    pub fn as_str(self) -> &'static str {
+        ["path", "query", "header", "cookie"][self as usize]
+    }
+}
+
+/// How a parameter is serialized.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Style {
+    Simple,
+    Label,
+    Matrix,
+    /// `form`, `spaceDelimited` or `pipeDelimited`, with the delimiter.
+    Form(char),
+    DeepObject,
+    /// `content` with a JSON media type.
+    Json,
+}
+
+/// An operation without `requestBody` has no media types.
+#[derive(Debug, Default)]
+pub struct Body<'d> {
+    pub is_required: bool,
+    /// By media type or range, in lower case and without parameters.
+    pub content: BTreeMap<String, Located<'d>>,
+}
+
+impl<'d> Body<'d> {
+    /// The schema of one of `content`.
+    pub fn schema(media_type: &Located<'d>) -> Option<Located<'d>> {
+        media_type.get("schema")
+    }
+
+    /// `application/json` for `Application/JSON; charset=utf-8`.
+    pub fn essence(media_type: &str) -> String {
+        media_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
+    }
+
+    pub fn is_json(essence: &str) -> bool {
+        essence.ends_with("/json") || essence.ends_with("+json")
+    }
+}
+
+/// One alternative of `security`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Requirement {
+    /// The kinds of its schemes. Empty: anonymous access.
+    pub credentials: BTreeSet<Credential>,
+    pub scopes: BTreeSet<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Credential {
+    /// `oauth2`, `openIdConnect`, or `http` with the scheme `bearer`.
+    Token,
+    ApiKey,
+    Certificate,
+    /// Another HTTP scheme, such as `basic`.
+    Unsupported,
+}
+
+impl Credential {
+    pub(super) fn of(scheme: &Value) -> Self {
+        match scheme["type"].as_str().unwrap_or_default() {
+            "oauth2" | "openIdConnect" => Self::Token,
+            "http" if scheme["scheme"].as_str().is_some_and(|it| it.eq_ignore_ascii_case("bearer")) => {
+                Self::Token
+            }
+            "apiKey" => Self::ApiKey,
+            "mutualTLS" => Self::Certificate,
+            _ => Self::Unsupported,
+        }
+    }
+}
+
+impl<'d> Api<'d> {
+    /// Reads the valid operations, and reports the rest.
+    pub fn read(document: &'d Value, findings: &mut Findings) -> Self {
+        let root = Located { value: document, pointer: String::new() };
+        let version = document["openapi"].to_string();
+        let version: Vec<&str> = version.trim_matches('"').split('.').take(2).collect();
+        let mut api = Self { document, is_3_0: version == ["3", "0"], operations: Vec::new() };
+        if !api.is_3_0 && version != ["3", "1"] {
+            match (root.get("swagger"), root.get("openapi")) {
+                (Some(swagger), _) => findings.error(
+                    &swagger.pointer,
+                    "This is a Swagger 2 document. Convert it to OpenAPI 3.0 or 3.1, for example with swagger2openapi.",
+                ),
+                (_, Some(version)) => findings.expected(&version, "OpenAPI 3.0 or 3.1"),
+                _ => findings.error("", "found no key `openapi`, expected an OpenAPI 3.0 or 3.1 document"),
+            }
+            return api;
+        }
+        for (path, item) in findings.entries(root.get("paths")) {
+            if path.starts_with("x-") {
+                continue;
+            }
+            if !is_template(path) {
+                let expected = format!("a path of up to {PATH_BYTES_MAX} bytes, such as /orders/{{id}}");
+                findings.error(&item.pointer, format!("found {}, expected {expected}", quote(path)));
+                continue;
+            }
+            for (key, at) in findings.entries(Some(item.clone()).filter(|item| !item.value.is_null())) {
+                if METHODS.contains(&key) {
+                    let operation = api.operation(&root, path, &item, key, at, findings);
+                    api.operations.push(operation);
+                } else if !key.starts_with("x-") && !PATH_KEYS.split(' ').any(|known| known == key) {
+                    findings.error(
+                        &at.pointer,
+                        unknown_key(key, METHODS.into_iter().chain(PATH_KEYS.split(' '))),
+                    );
+                }
+            }
+        }
+        if api.operations.is_empty() {
+            findings.warning("/paths", "The document has no operations, so no request matches it.");
+        }
+        api
+    }
+
+    fn operation(
+        &self,
+        root: &Located<'d>,
+        path: &'d str,
+        item: &Located<'d>,
+        method: &str,
+        at: Located<'d>,
+        findings: &mut Findings,
+    ) -> Operation<'d> {
+        for (key, value) in findings.entries(Some(at.clone())) {
+            if !key.starts_with("x-") && !OPERATION_KEYS.split(' ').any(|known| known == key) {
+                findings.warning(&value.pointer, unknown_key(key, OPERATION_KEYS.split(' ')));
+            }
+        }
+        if let Some(servers) = at.get("servers").or_else(|| item.get("servers")) {
+            findings.warning(&servers.pointer, "The `servers` of paths and operations are ignored.");
+        }
+        let method = method.to_ascii_uppercase();
+        let mut id = format!("{method} {path}");
+        if let Some(own) = at.get("operationId") {
+            match own.value.as_str().filter(|id| id.len() <= ID_BYTES_MAX && !id.contains(char::is_control)) {
+                Some("") => {}
+                Some(own) => own.clone_into(&mut id),
+                None => findings.expected(&own, &format!("a string of up to {ID_BYTES_MAX} bytes")),
+            }
+        }
+        let mut parameters: Vec<Parameter<'d>> = Vec::new();
+        for declared in
+            [findings.items(at.get("parameters")), findings.items(item.get("parameters"))].concat()
+        {
+            let Some(new) = self.parameter(declared, findings) else { continue };
+            if new.location == Location::Path && !path.contains(&format!("{{{}}}", new.name)) {
+                findings.warning(&new.pointer, "A path parameter that is not part of its path is ignored.");
+            } else if !parameters
+                .iter()
+                .any(|known| (known.location, &known.name) == (new.location, &new.name))
+            {
+                parameters.push(new);
+            }
+        }
+        let body = at.get("requestBody").and_then(|body| self.resolve(body, findings));
+        let body = body.map(|body| Self::body(&body, findings)).unwrap_or_default();
+        let security = findings.items(at.get("security").or_else(|| root.get("security")));
+        let mut security: Vec<_> = security.into_iter().map(|it| self.requirement(it, findings)).collect();
+        if security.is_empty() {
+            security.push(Requirement::default());
+        }
+        Operation { id, method, path, parameters, body, security, at }
+    }
+
+    fn parameter(&self, at: Located<'d>, findings: &mut Findings) -> Option<Parameter<'d>> {
+        let at = self.resolve(at, findings)?;
+        let field = |key| at.child(key, &at.value[key]);
+        let Some(name) = at.value["name"].as_str() else {
+            findings.expected(&field("name"), "the `name` of the parameter");
+            return None;
+        };
+        let Some(location) = Location::ALL.into_iter().find(|it| at.value["in"] == it.as_str()) else {
+            findings.expected(&field("in"), "`in` with one of path, query, header, cookie");
+            return None;
+        };
+        let name = if location == Location::Header { name.to_ascii_lowercase() } else { name.to_owned() };
+        if location == Location::Header
+            && matches!(name.as_str(), "accept" | "content-type" | "authorization")
+        {
+            return None;
+        }
+        let mut style = match (location, at.value["style"].as_str()) {
+            (Location::Path | Location::Header, None | Some("simple")) => Style::Simple,
+            (Location::Path, Some("label")) => Style::Label,
+            (Location::Path, Some("matrix")) => Style::Matrix,
+            (Location::Query | Location::Cookie, None | Some("form")) => Style::Form(','),
+            (Location::Query, Some("spaceDelimited")) => Style::Form(' '),
+            (Location::Query, Some("pipeDelimited")) => Style::Form('|'),
+            (Location::Query, Some("deepObject")) => Style::DeepObject,
+            _ => {
+                findings.expected(&field("style"), &format!("a style of {} parameters", location.as_str()));
+                return None;
+            }
+        };
+        let explode = findings.flag(at.get("explode")).unwrap_or(style == Style::Form(','));
+        let mut schema = at.get("schema");
+        for (media_type, content) in findings.entries(at.get("content")) {
+            if Body::is_json(&Body::essence(media_type)) {
+                style = Style::Json;
+                schema = Body::schema(&content);
+            }
+        }
+        if schema.is_none() {
+            findings.warning(
+                &at.pointer,
+                "The value of a parameter without `schema` or JSON `content` is not validated.",
+            );
+        }
+        Some(Parameter {
+            name,
+            location,
+            is_required: findings.flag(at.get("required")).unwrap_or(false) || location == Location::Path,
+            allows_empty: findings.flag(at.get("allowEmptyValue")).unwrap_or(false),
+            style,
+            explode,
+            schema,
+            pointer: at.pointer,
+        })
+    }
+
+    fn body(at: &Located<'d>, findings: &mut Findings) -> Body<'d> {
+        let content = findings.entries(Some(at.child("content", &at.value["content"])));
+        for (media_type, content) in content.iter().filter(|(media_type, _)| !media_type.contains('/')) {
+            let found = quote(media_type);
+            findings.error(
+                &content.pointer,
+                format!("found {found}, expected a media type such as application/json"),
+            );
+        }
+        Body {
+            is_required: findings.flag(at.get("required")).unwrap_or(false),
+            content: content.into_iter().map(|(media_type, at)| (Body::essence(media_type), at)).collect(),
+        }
+    }
+
+    fn requirement(&self, at: Located<'d>, findings: &mut Findings) -> Requirement {
+        let mut requirement = Requirement::default();
+        for (name, scopes) in findings.entries(Some(at)) {
+            let scheme = self.follow(&self.document["components"]["securitySchemes"][name]);
+            if scheme.is_null() {
+                let expected = "one of components.securitySchemes";
+                findings.error(&scopes.pointer, format!("found {}, expected {expected}", quote(name)));
+            }
+            if !scopes.value.as_array().is_some_and(|all| all.iter().all(Value::is_string)) {
+                findings.expected(&scopes, "a list of scopes");
+            }
+            requirement.credentials.insert(Credential::of(scheme));
+            requirement.scopes.extend(strings(scopes.value).map(str::to_owned));
+        }
+        requirement
+    }
+
+    /// What the `$ref` of `value` points to.
+    pub(super) fn target(&self, value: &Value) -> Option<Located<'d>> {
+        let pointer = decode(value.get("$ref")?.as_str()?.strip_prefix('#')?).into_owned();
+        Some(Located { value: self.document.pointer(&pointer)?, pointer })
+    }
+
+    /// The end of a chain of references. Reports a chain without one.
+    pub(super) fn resolve(&self, start: Located<'d>, findings: &mut Findings) -> Option<Located<'d>> {
+        let chain = std::iter::successors(Some(start.clone()), |at| self.target(at.value));
+        let end = chain.take(HOPS_MAX).find(|at| at.value.get("$ref").is_none());
+        if end.is_none() {
+            let message =
+                format!("the reference is cyclic, or does not reach a definition in {HOPS_MAX} steps");
+            findings.error(&format!("{}/$ref", start.pointer), message);
+        }
+        end
+    }
+
+    /// As [`Self::resolve`], with `Null` for a chain without an end.
+    pub(super) fn follow(&self, value: &'d Value) -> &'d Value {
+        let end = self.resolve(Located { value, pointer: String::new() }, &mut Findings::default());
+        end.map_or(&Value::Null, |end| end.value)
+    }
+
+    /// `schemas`, and all that they include through `$ref` and through the lists of `keywords`, such as `allOf`.
+    pub fn flatten(&self, schemas: impl IntoIterator<Item = &'d Value>, keywords: &[&str]) -> Vec<&'d Value> {
+        let mut parts: Vec<&Value> = schemas.into_iter().collect();
+        let mut visited = 0;
+        while let Some(part) = parts.get(visited).copied() {
+            visited += 1;
+            let listed = keywords.iter().flat_map(|keyword| elements(&part[keyword]));
+            for next in self.target(part).map(|target| target.value).into_iter().chain(listed) {
+                if parts.len() < PARTS_MAX && !parts.iter().any(|known| std::ptr::eq(*known, next)) {
+                    parts.push(next);
+                }
+            }
+        }
+        parts
+    }
+
+    /// Whether a schema, or one that it extends, sets a keyword such as `readOnly`.
+    pub(super) fn is_marked(&self, schema: &'d Value, keyword: &str) -> bool {
+        self.flatten([schema], &["allOf"]).iter().any(|part| part[keyword] == true)
+    }
+
+    /// The URLs of `servers` with the defaults of their variables, each split into origin and path. A relative URL has no origin.
+    pub fn servers(&self) -> Vec<(String, String)> {
+        let split = |server: &Value| {
+            let mut url = server["url"].as_str()?.to_owned();
+            for (name, variable) in members(&server["variables"]) {
+                let default = variable["default"]
+                    .as_str()
+                    .map_or_else(|| variable["default"].to_string(), str::to_owned);
+                url = url.replace(&format!("{{{name}}}"), &default);
+            }
+            let host = url.find("//").map_or(0, |slashes| slashes + 2);
+            let path = url[host..].find('/').map_or(url.len(), |slash| host + slash);
+            let (origin, path) = url.split_at(path);
+            Some((origin.to_owned(), path.trim_end_matches('/').to_owned()))
+        };
+        elements(&self.document["servers"]).iter().filter_map(split).collect()
+    }
+
+    /// The path of the first server, without a trailing slash.
+    pub fn base(&self) -> String {
+        self.servers().into_iter().next().unwrap_or_default().1
+    }
+}
+
+impl Operation<'_> {
+    /// The path without the names of its parameters. Paths of the same shape match the same requests.
+    pub fn shape(&self) -> String {
+        self.path.split(['{', '}']).step_by(2).collect::<Vec<_>>().join("{}")
+    }
+
+    /// The position of a parameter among those of the path.
+    pub fn position(&self, name: &str) -> Option<usize> {
+        self.path.split(['{', '}']).skip(1).step_by(2).position(|found| found == name)
+    }
+}
+
+fn is_template(path: &str) -> bool {
+    let is_balanced =
+        |segment: &str| segment.matches(['{', '}']).collect::<String>().replace("{}", "").is_empty();
+    path.starts_with('/')
+        && path.len() <= PATH_BYTES_MAX
+        && !path.contains(char::is_control)
+        && path.split('/').all(is_balanced)
+}
+
+fn unknown_key<'k>(key: &str, known: impl Iterator<Item = &'k str>) -> String {
+    let help = nearest(key, known).map(|help| format!("; {help}")).unwrap_or_default();
+    format!("found the unknown key {}{help}", quote(key))
+}
