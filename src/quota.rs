@@ -4,6 +4,7 @@
 //! ```text
 //! accounts      (actor)    calendar quotas and concurrency limits; the other modules are for token buckets
 //! cost                     what a meter reserves and measures
+//! named_key     (pure)     a key that an operator or the quota service gives by name
 //! lease_cell    (atomics)  one lease: its tokens and its deadline          reserve -> commit | return
 //! open_costs    (pure)     a lease's reservations for late costs          settle -> refund | debt
 //! entry         (atomics)  one key: its cell, and what the manager publishes
@@ -22,6 +23,7 @@ mod late_cost;
 mod lease_cell;
 mod lease_client;
 pub mod manager;
+pub mod named_key;
 mod open_costs;
 mod rejection;
 mod reservation;

@@ -12,11 +12,11 @@ use config::amount::{BadAmount, Unit};
 use config::ids::QuotaName;
 use config::quota::QuotaKind;
 
-use self::key::KeyError;
 use super::AdminState;
 use super::extract::JsonBody;
 use super::rejection::Rejection;
 use crate::api::usage::{GrantRequest, QuotaAdjusted, ResetRequest, UsageKey};
+use crate::quota::named_key::KeyError;
 
 const ID_CHARS_MAX: usize = 128;
 

@@ -1,0 +1,237 @@
+//! Turns a key that is given by name, as in `tenant=acme`, into the key that routes charge. Pure.
+//!
+//! Operators name keys in grants, and the callers of the quota service in checks. Every part of the quota's key must be
+//! given, and no other: a misspelled name would select a bucket or an account that no route uses.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use cluster::secret::SecretKey;
+use cluster::state::accounts::{Label, LabelParts};
+use cluster::state::ids::{Key, LimitId};
+use cluster::state::key::{ClientOrigin, KeyValues, is_per_origin, key_in, limit_id, unshared_key_in};
+use config::gateway::GatewayConfiguration;
+use config::ids::{BadName, IssuerName, RouteName, TenantId};
+use config::quota::{KeyPart, Quota, QuotaKind};
+use config::route::Route;
+use smallvec::SmallVec;
+
+/// The prefix of the entry for a claim.
+pub const CLAIM: &str = "claim:";
+const HEADER: &str = "header:";
+const ORIGIN: &str = "origin";
+const API_KEY: &str = "api-key";
+const CERTIFICATE: &str = "certificate";
+const ISSUER: &str = "issuer:";
+
+#[derive(Debug, thiserror::Error)]
+pub enum KeyError {
+    #[error("The quota is keyed by {0}, so the key needs a value for it.")]
+    Missing(String),
+    #[error("The quota is not keyed by {0}. Leave it out.")]
+    Surplus(String),
+    #[error("The key has more than one value for {0}.")]
+    Repeated(String),
+    #[error("The quota is keyed by an address or a header, for which no value can be given.")]
+    Unsupported,
+    #[error(transparent)]
+    Name(#[from] BadName),
+    #[error("{0:?} is not an IP address.")]
+    Address(String),
+    #[error("Route {0:?} does not charge this quota.")]
+    Route(String),
+    #[error("Clients of the same name are counted separately for each origin. Set the origin to one of: {}.", .0.join(", "))]
+    AmbiguousOrigin(Vec<String>),
+    #[error(
+        "Origin {0:?} is not `api-key`, `certificate`, or `issuer:` with the name of a configured issuer."
+    )]
+    UnknownOrigin(String),
+}
+
+/// The name and the value of one part of a key. The names are `tenant`, `client`, `route`, `address`, `claim:NAME`,
+/// `header:NAME` and `origin`.
+pub type KeyEntry<'a> = (&'a str, &'a str);
+
+/// A resolved key.
+#[derive(Debug)]
+pub struct NamedKey<'a> {
+    pub key: Key,
+    /// The name of the account. `None` for a token bucket.
+    pub label: Option<Label>,
+    pub tenant: Option<TenantId>,
+    pub client: Option<&'a str>,
+}
+
+/// Resolves the keys of one quota.
+#[derive(Debug)]
+pub struct KeyResolver {
+    quota: Arc<Quota>,
+    limit: LimitId,
+    secret: SecretKey,
+    has_authenticated_header: bool,
+    /// `None`: the key has no client.
+    origins: Option<Origins>,
+}
+
+#[derive(Debug)]
+struct Origins {
+    issuers: Vec<IssuerName>,
+    /// The origins of the clients that routes charge. By route name if the quota is keyed by route, otherwise under `""`.
+    charged: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl KeyResolver {
+    /// - `routes`: those that charge the quota.
+    /// - `has_authenticated_header`: the quota counts by a header that their authentication sets.
+    pub fn new<'r>(
+        configuration: &GatewayConfiguration,
+        secret: SecretKey,
+        quota: Arc<Quota>,
+        routes: impl Iterator<Item = &'r Route>,
+        has_authenticated_header: bool,
+    ) -> Self {
+        let origins = quota.key.iter().any(is_per_origin).then(|| Origins::of(configuration, &quota, routes));
+        Self { limit: limit_id(&quota), quota, secret, has_authenticated_header, origins }
+    }
+
+    /// - `with_origin`: see [`QuotaManager::keys_have_origin`](super::QuotaManager::keys_have_origin).
+    ///
+    /// # Errors
+    /// An entry is missing, surplus, repeated or invalid.
+    pub fn resolve<'a>(&self, entries: &[KeyEntry<'a>], with_origin: bool) -> Result<NamedKey<'a>, KeyError> {
+        let quota = &*self.quota;
+        self.check_names(entries)?;
+        let mut values = KeyValues::default();
+        let mut others = SmallVec::<[Option<Cow<'_, str>>; 2]>::new();
+        let mut client = None;
+        for part in &quota.key {
+            let value = only(entries, |name| is_named(part, name))?;
+            let value = value.ok_or_else(|| KeyError::Missing(describe(&name_of(part))))?;
+            match part {
+                KeyPart::Tenant => values.tenant = Some(value),
+                KeyPart::Client => client = Some(value),
+                KeyPart::Route => values.route = Some(value),
+                KeyPart::Address => values.address = Some(parse_address(value)?),
+                KeyPart::Claim(_) | KeyPart::Header(_) => others.push(Some(value.into())),
+            }
+        }
+        let values = KeyValues { client, others: &others, ..values };
+        let tenant = values.tenant.map(TenantId::parse).transpose()?;
+        values.route.map(RouteName::parse).transpose()?;
+
+        let hash = if self.has_authenticated_header { unshared_key_in } else { key_in };
+        let mut key = hash(self.limit, &self.secret, quota, &values);
+        let mut origin = None;
+        if let Some(origins) = &self.origins {
+            let name = only(entries, |name| name == ORIGIN)?;
+            let name = name.map_or_else(|| origins.infer(values.route), Ok)?;
+            let parsed = origins.parse(name)?;
+            if with_origin {
+                key = parsed.qualify(key, quota);
+            }
+            origin = Some(name);
+        }
+        // Only accounts have labels. The key of a concurrency limit is never named.
+        let label = (quota.kind() != QuotaKind::Rate).then(|| {
+            let KeyValues { tenant, client, route, .. } = values;
+            let others: SmallVec<[Option<&str>; 2]> = others.iter().map(Option::as_deref).collect();
+            Label::new(LabelParts { tenant, client, origin, route, others: &others })
+        });
+        Ok(NamedKey { key, label, tenant, client })
+    }
+
+    fn check_names(&self, entries: &[KeyEntry<'_>]) -> Result<(), KeyError> {
+        let is_known = |name: &str| match name {
+            ORIGIN => self.origins.is_some(),
+            _ => self.quota.key.iter().any(|part| is_named(part, name)),
+        };
+        match entries.iter().find(|(name, _)| !is_known(name)) {
+            Some((ORIGIN, _)) => Err(KeyError::Surplus("client, so it has no origin".to_owned())),
+            Some((name, _)) => Err(KeyError::Surplus(describe(name))),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Origins {
+    fn of<'r>(
+        configuration: &GatewayConfiguration,
+        quota: &Quota,
+        routes: impl Iterator<Item = &'r Route>,
+    ) -> Self {
+        let mut charged = BTreeMap::<String, BTreeSet<String>>::new();
+        for route in routes {
+            let Some(access) = route.access.token() else { continue };
+            let name = if quota.key.contains(&KeyPart::Route) { route.name.as_str() } else { "" };
+            let origins = charged.entry(name.to_owned()).or_default();
+            origins.extend(access.issuers.iter().map(|issuer| format!("{ISSUER}{issuer}")));
+            origins.extend(access.api_keys.then(|| API_KEY.to_owned()));
+            origins.extend(access.client_certificates.then(|| CERTIFICATE.to_owned()));
+        }
+        Self { issuers: configuration.issuers.iter().map(|issuer| issuer.name.clone()).collect(), charged }
+    }
+
+    /// The origin of all clients that routes charge, if they have only one.
+    fn infer(&self, route: Option<&str>) -> Result<&str, KeyError> {
+        let Some(origins) = self.charged.get(route.unwrap_or_default()) else {
+            let all = vec![API_KEY.into(), CERTIFICATE.into(), format!("{ISSUER}NAME")];
+            return Err(KeyError::AmbiguousOrigin(all));
+        };
+        let only = origins.first().filter(|_| origins.len() == 1);
+        only.map(String::as_str).ok_or_else(|| KeyError::AmbiguousOrigin(origins.iter().cloned().collect()))
+    }
+
+    fn parse<'a>(&self, origin: &'a str) -> Result<ClientOrigin<'a>, KeyError> {
+        let is_configured = |name: &&str| self.issuers.iter().any(|issuer| issuer.as_str() == *name);
+        match origin {
+            API_KEY => Ok(ClientOrigin::ApiKey),
+            CERTIFICATE => Ok(ClientOrigin::Certificate),
+            _ => {
+                let issuer = origin.strip_prefix(ISSUER).filter(is_configured);
+                issuer.map(ClientOrigin::Issuer).ok_or_else(|| KeyError::UnknownOrigin(origin.to_owned()))
+            }
+        }
+    }
+}
+
+/// The value of the one entry that `is_wanted` selects by name. An empty value counts as none.
+fn only<'a>(entries: &[KeyEntry<'a>], is_wanted: impl Fn(&str) -> bool) -> Result<Option<&'a str>, KeyError> {
+    let mut found = entries.iter().filter(|(name, _)| is_wanted(name));
+    let value = found.next().map(|(_, value)| *value).filter(|value| !value.is_empty());
+    found.next().map_or(Ok(value), |(name, _)| Err(KeyError::Repeated(describe(name))))
+}
+
+fn is_named(part: &KeyPart, name: &str) -> bool {
+    match part {
+        KeyPart::Claim(claim) => name.strip_prefix(CLAIM) == Some(claim.as_str()),
+        KeyPart::Header(header) => {
+            name.strip_prefix(HEADER).is_some_and(|it| it.eq_ignore_ascii_case(header))
+        }
+        _ => name_of(part) == name,
+    }
+}
+
+fn name_of(part: &KeyPart) -> Cow<'static, str> {
+    match part {
+        KeyPart::Tenant => "tenant".into(),
+        KeyPart::Client => "client".into(),
+        KeyPart::Route => "route".into(),
+        KeyPart::Address => "address".into(),
+        KeyPart::Claim(name) => format!("{CLAIM}{name}").into(),
+        KeyPart::Header(name) => format!("{HEADER}{name}").into(),
+    }
+}
+
+/// An entry's name in a message.
+fn describe(name: &str) -> String {
+    match name.split_once(':') {
+        Some((kind @ ("claim" | "header"), name)) => format!("the {kind} {name:?}"),
+        _ => name.escape_debug().to_string(),
+    }
+}
+
+fn parse_address(text: &str) -> Result<IpAddr, KeyError> {
+    text.parse().map_err(|_| KeyError::Address(text.to_owned()))
+}
