@@ -14,6 +14,7 @@
 //! api_key_usage  when API keys were last used
 //! quota_keys     the cached quota keys of an identity
 //! secrets        reads the secrets and keys that a gateway configuration names
+//! service_tokens the tokens of the quota service's callers
 //! ```
 pub mod actor;
 pub mod api_key;
@@ -28,6 +29,7 @@ pub mod jwt;
 pub mod login;
 mod quota_keys;
 pub mod secrets;
+pub mod service_tokens;
 mod token_kind;
 
 use std::borrow::Cow;

@@ -12,6 +12,7 @@ mod admission;
 mod cors;
 mod dispatch;
 mod login;
+pub mod quota_service;
 mod receive;
 mod respond;
 mod routing;

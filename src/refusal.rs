@@ -4,6 +4,7 @@
 
 mod account;
 mod problem_type;
+mod quota_service;
 #[cfg(test)]
 mod reference;
 
@@ -17,6 +18,7 @@ use http::{Method, Response, StatusCode};
 
 pub use self::account::{AccountRefusal, AccountViolation};
 pub use self::problem_type::{GrpcCode, ProblemType};
+pub use self::quota_service::CallError;
 use crate::auth::AuthError;
 use crate::auth::login::LoginError;
 use crate::meter::MeterError;
@@ -27,7 +29,7 @@ use crate::quota::{QuotaError, QuotaRule, Violation};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     Client,
-    /// An upstream, an identity provider or a forward-auth service.
+    /// An upstream, an identity provider, a forward-auth service or a caller of the quota service.
     Upstream,
     /// The gateway or its cluster.
     Gateway,
@@ -139,6 +141,8 @@ pub enum Refusal {
     /// The node lost contact with the leader while the request held a concurrency slot.
     #[error("the request's concurrency slot expired")]
     SlotExpired,
+    #[error(transparent)]
+    QuotaService(Box<CallError>),
     /// A capacity limit is reached. Only the log shows `what`.
     #[error("overloaded: {what}")]
     Overloaded { what: &'static str },
@@ -235,6 +239,7 @@ impl Refusal {
             | Self::UpstreamSlow { .. }
             | Self::ProviderDown
             | Self::LoginFailed(_)
+            | Self::QuotaService(_)
             | Self::Fallback { .. } => Fault::Upstream,
             Self::NoConfiguration
             | Self::IncompleteConfiguration { .. }
@@ -292,6 +297,7 @@ impl Refusal {
             Self::Account(refusal) => refusal.problem_type(),
             Self::ReservationTooLarge { .. } => ProblemType::ReservationTooLarge,
             Self::SlotExpired => ProblemType::SlotExpired,
+            Self::QuotaService(error) => error.problem_type(),
             Self::Overloaded { .. } => ProblemType::Overloaded,
             Self::UpstreamUnreachable { .. } => ProblemType::UpstreamUnreachable,
             Self::UpstreamBroken { .. } => ProblemType::UpstreamBroken,
@@ -357,6 +363,7 @@ impl Refusal {
             | Self::Account(_)
             | Self::ReservationTooLarge { .. } => self.to_string().into(),
             Self::Auth(refusal) => refusal.client_detail(),
+            Self::QuotaService(error) => error.detail().into(),
             Self::Meter(error) => error.to_string().into(),
             _ => return None,
         })

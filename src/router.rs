@@ -20,6 +20,7 @@
 //! decision_headers  headers that routing decisions read, with the gateway's own values
 //! charges           the quotas of a route, and their costs
 //! quota_key         the bucket or account that a request is charged to
+//! named_quotas      the quotas that callers of the quota service charge by name
 //! usage             the accounts that a `usage: true` route shows
 //! freshness         whether the cluster view is recent enough to serve from
 //! rule              a compiled route
@@ -45,6 +46,7 @@ pub mod lifecycle;
 pub mod manager;
 pub mod match_input;
 pub mod mirror;
+pub mod named_quotas;
 pub mod partition;
 pub mod quota_key;
 pub mod responses;
@@ -70,6 +72,7 @@ use config::access::CredentialLocation;
 
 use cors::CorsRule;
 use ip_restriction::IpRule;
+use named_quotas::NamedQuotas;
 use responses::ResponseRules;
 
 use crate::auth::login::CookieCipher;
@@ -111,6 +114,8 @@ pub struct Common {
     pub seal: CookieCipher,
     /// The query parameters from which any route reads a credential.
     pub credential_parameters: Arc<BTreeSet<String>>,
+    /// For the quota service.
+    pub named_quotas: NamedQuotas,
 }
 
 /// A client's cohort during a canary rollout.

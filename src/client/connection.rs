@@ -35,11 +35,12 @@ use super::protocol_detection::{Detection, ExpectedProtocol, ProtocolDetector, R
 use super::proxy_protocol;
 use super::timeouts::{TimeoutKind, Timeouts, TrackedBody, TrackedStream};
 use super::tls::{HandshakeError, TlsAcceptor};
+use crate::auth::service_tokens::ServiceTokens;
 use crate::message::HYPER_HEADERS_MAX;
 use crate::message::body::Incoming;
 use crate::message::caller::{Caller, Proxies};
 use crate::message::interim::Interim;
-use crate::pipeline::{self, Gateway};
+use crate::pipeline::{self, Gateway, quota_service};
 use crate::stream::connection_limit::Activity;
 use crate::stream::stall::WriteTimeout;
 use crate::upstream::tunnel::Tunnel;
@@ -62,6 +63,8 @@ pub struct PortSettings {
     pub port: u16,
     /// The node is about to stop: each connection closes after its next response, so that clients move to other nodes.
     pub stopping: Arc<AtomicBool>,
+    /// Set on the port of the quota service.
+    pub quota_service: Option<Arc<ServiceTokens>>,
 }
 
 /// Why a connection closed.
@@ -138,7 +141,10 @@ impl Connection {
             Self::Woken(idle, begun) => (idle, begun),
         };
         // Boxed, so that a client that has sent nothing needs only the memory of this future.
-        Box::pin(http1(idle, begun, gateway, drain)).await
+        match idle.caller.quota_service {
+            None => Box::pin(http1::<false>(idle, begun, gateway, drain)).await,
+            Some(_) => Box::pin(http1::<true>(idle, begun, gateway, drain)).await,
+        }
     }
 }
 
@@ -187,6 +193,11 @@ async fn open(
     stream = Box::new(stalls);
     let scheme = if entrance.tls.is_some() { Scheme::Https } else { Scheme::Http };
     let mut caller = Caller::new(peer, scheme, entrance.port, entrance.proxies);
+    if entrance.quota_service.is_some() {
+        // Its calls are authenticated before their forwarding headers decide anything.
+        caller.is_trusted = true;
+        caller.quota_service = entrance.quota_service;
+    }
     let mut protocol = ExpectedProtocol::Either;
     if let Some(tls) = &entrance.tls {
         // Boxed, like everything that runs once per connection: otherwise this future would stay that large until the end.
@@ -212,8 +223,11 @@ async fn open(
     ControlFlow::Break(match opening.detect(drain).await {
         Detection::Http1(stream, begun) => return ControlFlow::Continue((Idle { stream, caller }, begun)),
         // Boxed: otherwise the more common HTTP/1.1 connections would carry its size.
+        Detection::Http2(stream) if caller.quota_service.is_none() => {
+            Box::pin(super::http2::serve::<false>(stream, caller, gateway.clone(), drain.clone())).await
+        }
         Detection::Http2(stream) => {
-            Box::pin(super::http2::serve(stream, caller, gateway.clone(), drain.clone())).await
+            Box::pin(super::http2::serve::<true>(stream, caller, gateway.clone(), drain.clone())).await
         }
         Detection::TimedOut(mut stream, late) => {
             if late == TimeoutKind::Head {
@@ -235,7 +249,9 @@ async fn open(
 pub(super) const PARK_AFTER: Duration = Duration::from_secs(2);
 
 /// Serves HTTP/1.1 until the connection closes, or has been idle for [`PARK_AFTER`]. `begun`: when the first request head began.
-async fn http1(
+///
+/// The kind of port is a constant, so that requests do not test it.
+async fn http1<const IS_QUOTA_SERVICE: bool>(
     idle: Idle,
     begun: Instant,
     gateway: &Arc<Gateway>,
@@ -268,16 +284,21 @@ async fn http1(
                 panic_point("connection");
                 // Not before the first poll: until then, hyper reads the part of a rejected body that has arrived.
                 let request = request.map(|body| Some(Incoming::Http1(body)));
-                let begun = pipeline::begin(gateway, caller, request);
-                let mut responding = pin!(pipeline::handle(gateway, begun, interim.clone()));
-                let mut response = match interim {
-                    Some(interim) => {
-                        poll_fn(|cx| {
-                            interim.poll_response(responding.as_mut(), cx, |it| interim_queue.push(&it))
-                        })
-                        .await
+                let mut response = if IS_QUOTA_SERVICE {
+                    // Boxed, because the futures of both kinds of port have the same layout.
+                    Box::pin(quota_service::handle(gateway, caller, request)).await
+                } else {
+                    let begun = pipeline::begin(gateway, caller, request);
+                    let mut responding = pin!(pipeline::handle(gateway, begun, interim.clone()));
+                    match interim {
+                        Some(interim) => {
+                            poll_fn(|cx| {
+                                interim.poll_response(responding.as_mut(), cx, |it| interim_queue.push(&it))
+                            })
+                            .await
+                        }
+                        None => responding.await,
                     }
-                    None => responding.await,
                 };
                 // hyper reads at most one more piece of an unread body. The end of a chunked body counts as one.
                 let Progress { complete, pieces } = control.progress();

@@ -31,8 +31,9 @@ use super::protocol_detection::ReadAhead;
 use super::timeouts::TimeoutKind;
 use crate::message::caller::Caller;
 use crate::pipeline::Gateway;
+use crate::pipeline::quota_service::envoy;
 
-pub(crate) async fn serve(
+pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
     stream: ReadAhead<Box<dyn Stream>>,
     caller: Arc<Caller>,
     gateway: Arc<Gateway>,
@@ -61,7 +62,14 @@ pub(crate) async fn serve(
                             drain.request();
                         }
                         drain.activity.set_busy();
-                        running.add(streams::answer(gateway.clone(), caller.clone(), request, respond));
+                        let gateway = gateway.clone();
+                        let caller = caller.clone();
+                        if IS_QUOTA_SERVICE && envoy::is_call(&request) {
+                            running.add(envoy::serve(gateway, caller, request, respond));
+                        } else {
+                            running
+                                .add(streams::answer::<IS_QUOTA_SERVICE>(gateway, caller, request, respond));
+                        }
                     }
                     Some(Err(error)) => return Poll::Ready(CloseReason::Http2Error(error)),
                     None => return Poll::Ready(CloseReason::Closed),

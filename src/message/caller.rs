@@ -9,6 +9,7 @@ use http::HeaderValue;
 use ipnet::IpNet;
 
 use crate::auth::PeerCertificate;
+use crate::auth::service_tokens::ServiceTokens;
 
 /// Which peers are proxies, as configured in the node file.
 #[derive(Debug, Default)]
@@ -54,6 +55,8 @@ pub struct Caller {
     pub address_field: HeaderValue,
     /// The port that it connected to, as a header value.
     pub port_field: HeaderValue,
+    /// Set if it connected to the quota service: the tokens that its calls need.
+    pub quota_service: Option<Arc<ServiceTokens>>,
 }
 
 impl Caller {
@@ -69,6 +72,7 @@ impl Caller {
             proxies,
             address_field: field.expect("an address is a field value"),
             port_field: HeaderValue::from(port),
+            quota_service: None,
         }
     }
 

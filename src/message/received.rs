@@ -150,6 +150,21 @@ impl Received {
         Ok(Self(Box::new(inner)))
     }
 
+    /// A call that is neither routed nor forwarded, so its head needs no validation. It has no host.
+    pub(crate) fn unrouted(parts: Parts, body: ClientBody, arrival: Arrival) -> Self {
+        Self(Box::new(Inner {
+            parts,
+            body,
+            declared_bytes: 0,
+            host: Box::default(),
+            spelled: None,
+            address: arrival.caller.peer.ip(),
+            scheme: arrival.caller.scheme,
+            arrival,
+            is_preflight: false,
+        }))
+    }
+
     /// The `Content-Length`, or 0 if there is none.
     pub fn declared_bytes(&self) -> u64 {
         self.0.declared_bytes

@@ -51,7 +51,7 @@ pub(super) async fn authenticate(
 
 /// Monitoring reports go to the other nodes, which before protocol 4 cannot decode an extended tenant ID. Quota keys get their
 /// origin with the same protocol.
-fn for_monitoring(gateway: &Gateway, identity: Arc<Identity>) -> Arc<Identity> {
+pub(super) fn for_monitoring(gateway: &Gateway, identity: Arc<Identity>) -> Arc<Identity> {
     if identity.tenant.as_ref().is_some_and(TenantId::is_extended)
         && !gateway.services.quotas.keys_have_origin()
     {

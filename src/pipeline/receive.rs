@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use http::request::Parts;
 use http::{HeaderValue, Method, header};
 use tokio::time::Instant;
 
@@ -30,6 +31,17 @@ pub fn begin(
     caller: &Arc<Caller>,
     request: http::Request<Option<Incoming>>,
 ) -> PendingRequest {
+    begin_with(gateway, caller, request, Received::check)
+}
+
+/// [`begin`] with another validation.
+#[inline]
+pub(super) fn begin_with(
+    gateway: &Gateway,
+    caller: &Arc<Caller>,
+    request: http::Request<Option<Incoming>>,
+    validate: impl FnOnce(Parts, ClientBody, Arrival) -> Result<Received, Refusal>,
+) -> PendingRequest {
     let arrival = Arrival { id: gateway.ids.next(), caller: caller.clone(), at: Instant::now() };
     gateway.recorder.received();
     let limits = &gateway.limits;
@@ -54,7 +66,7 @@ pub fn begin(
         // Only HTTP/2 gets here: hyper enforces the limit for HTTP/1.1.
         Err(Refusal::TooManyHeaders { fields_max: limits.headers_max })
     } else {
-        Received::check(parts, body, arrival)
+        validate(parts, body, arrival)
     };
     if let Some(target) = &mut exchange.target {
         access_log::redact(target, || {

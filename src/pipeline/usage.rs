@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::api::usage::UsageRow;
 use crate::refusal::Refusal;
 use crate::router::quota_key::KeySource;
-use crate::router::usage::UsageRule;
+use crate::router::usage::{UsageKey, UsageRule};
 use crate::steps::{Admitted, StepServices};
 
 #[derive(Serialize)]
@@ -36,8 +36,8 @@ pub(super) fn respond(
         identity: admitted.identity().map(AsRef::as_ref),
         with_origin: services.quotas.keys_have_origin(),
     };
-    let rows = rule.keys(&caller).filter_map(|key| {
-        let mut row = services.accounts.usage(key.of(&caller))?;
+    let rows = rule.keys(&caller).filter_map(|UsageKey { key, has_route }| {
+        let mut row = services.accounts.usage(key.of(&caller)).filter(|row| *has_route || row.used > 0)?;
         // An account that has not been used yet has no label.
         row.label = key.label(&caller);
         Some(UsageRow::from(&row))

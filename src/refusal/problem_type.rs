@@ -355,6 +355,32 @@ problem_types! {
             concurrency limit, the node's quota keys or waiters, or the idempotency store.",
         remedy: "Retry after `Retry-After`. The log names the limit; see [capacity](../operate/capacity.md).",
     }
+    CallerDenied("caller-denied", FORBIDDEN, Unauthenticated) {
+        title: "The caller of the quota service is not authenticated",
+        cause: "A call to the [quota service](../guides/quota-service.md) has none of the node's `quota_service.tokens`.",
+        remedy: "Have the proxy or the application send one in the `quorumgate-token` header.",
+    }
+    UnknownQuota("unknown-quota", BAD_REQUEST, InvalidArgument) {
+        title: "Unknown quota",
+        cause: "A call to the quota service names a quota that is not in the gateway configuration.",
+        remedy: "Correct the name in `detail`, or apply a configuration that has the quota.",
+    }
+    InvalidQuotaKey("invalid-quota-key", BAD_REQUEST, InvalidArgument) {
+        title: "Invalid quota key",
+        cause: "A call to the quota service lacks a part of the quota's key, or has a surplus or invalid one.",
+        remedy: "Send exactly the [parts of the key](../guides/quota-service.md#keys). `detail` names the wrong one.",
+    }
+    InvalidCheck("invalid-check", BAD_REQUEST, InvalidArgument) {
+        title: "Invalid call to the quota service",
+        cause: "The message is malformed, a cost is invalid, or a forward auth call lacks an `X-Forwarded-*` header.",
+        remedy: "Correct what `detail` names. The [guide](../guides/quota-service.md) has a recipe for each proxy.",
+    }
+    NeedsProxying("needs-proxying", NOT_IMPLEMENTED, Unimplemented) {
+        title: "Not supported by the quota service",
+        cause: "The quota or the route needs more than a request's headers, such as a concurrency limit, a late cost or \
+            a meter.",
+        remedy: "Proxy these requests through the gateway, or use a quota with a cost that is known up front.",
+    }
     NoConfiguration("no-configuration", SERVICE_UNAVAILABLE, Unavailable) {
         title: "The gateway has no configuration yet",
         cause: "The node has not received a gateway configuration.",

@@ -51,6 +51,19 @@ struct Advertised<'q> {
     is_violated: bool,
 }
 
+/// One limit, with the figures of the headers. Amounts of money are in millionths.
+#[derive(Clone, Copy, Debug)]
+pub struct LimitState {
+    pub unit: Unit,
+    /// Per window.
+    pub limit: u64,
+    /// `None`: the limit does not renew.
+    pub window_s: Option<u64>,
+    pub remaining: u64,
+    /// Seconds until the period ends, a bucket is full, or an empty one has a token again.
+    pub reset_s: Option<u64>,
+}
+
 impl<'q> Limits<'q> {
     /// Adds the quotas that have admitted the request, and those that have rejected it.
     pub fn add_all(
@@ -109,6 +122,20 @@ impl<'q> Limits<'q> {
             reset_s,
             is_violated,
         });
+    }
+
+    /// `None`: the quota is not advertised.
+    pub fn state_of(&self, quota: &QuotaName) -> Option<LimitState> {
+        let Advertised { policy, left, reset_s, .. } = *self.0.iter().find(|limit| limit.name == quota)?;
+        let (limit, window_s, reset_s) = match policy {
+            Policy::Rate { limit, .. } => {
+                let rate = AnnouncedRate::of(limit);
+                (rate.tokens, Some(rate.window_s), reset_s.or_else(|| Some(refill_s(limit, left))))
+            }
+            Policy::Calendar { limit, period_s, .. } => (limit, period_s, reset_s),
+            Policy::Concurrency { limit } => (limit, None, reset_s),
+        };
+        Some(LimitState { unit: policy.unit(), limit, window_s, remaining: left, reset_s })
     }
 
     /// Writes the headers that `settings` enables.

@@ -48,9 +48,14 @@ impl ChargePhase {
     /// Whether a hedged request would escape a limit: it would share one concurrency slot, or have a cost that no response
     /// reports.
     pub(super) fn forbids_hedging(&self) -> bool {
+        self.needing_completion().is_some()
+    }
+
+    /// An enforced quota that depends on how the request ends: a concurrency limit, or one with a late cost.
+    pub fn needing_completion(&self) -> Option<&QuotaName> {
         let accounts = self.accounts.iter().filter(|rule| rule.quota.mode == Mode::Enforce);
         let mut costs = accounts.map(|rule| &rule.cost).chain(self.buckets.iter().map(|rule| &rule.cost));
-        costs.any(|cost| !matches!(cost.source, CostSource::Fixed(_)))
+        costs.find(|cost| !matches!(cost.source, CostSource::Fixed(_))).map(|cost| &cost.quota)
     }
 }
 

@@ -40,6 +40,7 @@ use super::forward_auth::ForwardAuthRule;
 use super::ip_restriction::IpRule;
 use super::lifecycle::LifecycleRule;
 use super::mirror::MirrorRule;
+use super::named_quotas::NamedQuotas;
 use super::partition::PartitionRule;
 use super::quota_key::QuotaKey;
 use super::responses::ResponseRules;
@@ -189,6 +190,7 @@ pub fn compile(
         verifiers: verifiers.clone(),
         seal: CookieCipher::new(source.secret),
         credential_parameters: Arc::new(credential_parameters(document)),
+        named_quotas: NamedQuotas::compile(source, &quotas, &rules),
     });
     let problems = problems.into();
     let issuers = document.issuers.clone();

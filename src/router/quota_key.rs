@@ -16,6 +16,7 @@ use smallvec::SmallVec;
 use crate::auth::Identity;
 
 /// A quota's key expression on one route, compiled.
+#[derive(Clone)]
 pub struct QuotaKey {
     quota: Arc<Quota>,
     route: RouteName,
@@ -24,6 +25,8 @@ pub struct QuotaKey {
     secret: SecretKey,
     has_authenticated_header: bool,
     inputs: KeyInputs,
+    /// See [`QuotaKey::with_constant`].
+    label: Option<Label>,
 }
 
 /// What a key depends on, besides the route.
@@ -56,7 +59,12 @@ impl QuotaKey {
         } else {
             KeyInputs::Identity { expression: anonymous.value }
         };
-        Self { quota, route, limit, secret, has_authenticated_header, inputs }
+        Self { quota, route, limit, secret, has_authenticated_header, inputs, label: None }
+    }
+
+    /// The key that a caller has named, which does not depend on the request.
+    pub(super) fn with_constant(&self, key: Key, label: Option<Label>) -> Self {
+        Self { inputs: KeyInputs::Constant(key), label, ..self.clone() }
     }
 
     /// Whether the key is known before authentication.
@@ -89,6 +97,9 @@ impl QuotaKey {
 
     /// The readable name of a request's account. Header values are left out, because they may be secrets.
     pub fn label(&self, request: &KeySource<'_>) -> Label {
+        if let Some(label) = &self.label {
+            return label.clone();
+        }
         let identity = request.identity;
         let key = &self.quota.key;
         let address = request.address.to_string();

@@ -8,13 +8,20 @@ use std::sync::Arc;
 use cluster::secret::SecretKey;
 use config::gateway::GatewayConfiguration;
 use config::quota::{KeyPart, Mode, Quota};
+use config::route::Route;
 
 use super::quota_key::{KeySource, QuotaKey};
 
-/// The calendar quotas that some route charges by tenant, client or claim.
+/// The calendar quotas that are charged by tenant, client or claim.
 pub struct UsageRule {
     /// One for each quota, or for each of its routes if it counts by route.
-    keys: Box<[QuotaKey]>,
+    keys: Box<[UsageKey]>,
+}
+
+pub struct UsageKey {
+    pub key: QuotaKey,
+    /// If not, only the quota service can charge it, and it may not apply to the caller.
+    pub has_route: bool,
 }
 
 impl UsageRule {
@@ -24,19 +31,25 @@ impl UsageRule {
         let mut keys = Vec::new();
         for quota in document.quotas.iter().filter(is_shown) {
             let routes = document.routes.iter();
-            let routes = routes.filter(|route| route.charges.iter().any(|charge| charge.quota == quota.name));
-            let count = if quota.key.contains(&KeyPart::Route) { usize::MAX } else { 1 };
-            let quota = Arc::new(quota.clone());
-            let key = |route: &config::route::Route| {
-                QuotaKey::new(Arc::clone(&quota), route.name.clone(), secret, false)
+            let mut routes =
+                routes.filter(|route| route.charges.iter().any(|charge| charge.quota == quota.name));
+            let shared = Arc::new(quota.clone());
+            let key = |route: &Route, has_route| UsageKey {
+                key: QuotaKey::new(Arc::clone(&shared), route.name.clone(), secret, false),
+                has_route,
             };
-            keys.extend(routes.take(count).map(key));
+            if quota.key.contains(&KeyPart::Route) {
+                keys.extend(routes.map(|route| key(route, true)));
+            } else {
+                // The route's name is not a part of this key.
+                keys.extend(document.routes.first().map(|any| key(any, routes.next().is_some())));
+            }
         }
         Self { keys: keys.into() }
     }
 
     /// The caller's keys. It has none in a quota that counts by something that its credential lacks.
-    pub fn keys<'r>(&'r self, caller: &'r KeySource<'_>) -> impl Iterator<Item = &'r QuotaKey> {
-        self.keys.iter().filter(|key| key.is_complete(caller))
+    pub fn keys<'r>(&'r self, caller: &'r KeySource<'_>) -> impl Iterator<Item = &'r UsageKey> {
+        self.keys.iter().filter(|usage| usage.key.is_complete(caller))
     }
 }

@@ -8,6 +8,7 @@ use config::ids::TenantId;
 use smallvec::SmallVec;
 
 use super::StepServices;
+use crate::auth::Identity;
 use crate::message::received::Received;
 use crate::quota::accounts::{AccountCharge, AccountError, AccountReservation};
 use crate::quota::cost::Cost;
@@ -16,6 +17,7 @@ use crate::refusal::{AccountRefusal, Refusal};
 use crate::router::RouteRule;
 use crate::router::charges::{ChargePhase, ChargeRule};
 use crate::router::decision_headers::AuthResult;
+use crate::router::named_quotas::Check;
 use crate::router::quota_key::KeySource;
 use crate::settlement::Settlement;
 
@@ -234,17 +236,45 @@ impl Charging<'_> {
         let late =
             charges.iter().filter(|charge| charge.is_late && matches!(error, QuotaError::Exceeded { .. }));
         for charge in late {
-            let reservation = u64::from(charge.cost);
-            let reservation_max = self.services.quotas.cost_max(charge);
-            if (1..reservation).contains(&reservation_max) {
-                return Refusal::ReservationTooLarge {
-                    quota: charge.quota.clone(),
-                    reservation,
-                    reservation_max,
-                };
+            if let Some(refusal) = self.services.reject_oversized(charge) {
+                return refusal;
             }
         }
         error.into()
+    }
+}
+
+impl StepServices {
+    /// Charges the quotas that a call to the quota service names.
+    ///
+    /// # Errors
+    /// A quota is exhausted or undecided, or the node is overloaded. Nothing was charged.
+    pub async fn charge(
+        &self,
+        check: &Check<'_>,
+        received: &Received,
+        identity: &Identity,
+        receipt: &mut Receipt<'_>,
+    ) -> Result<(), Refusal> {
+        let auth = AuthResult { identity: Some(identity), forward_auth: None };
+        let charging = Charging {
+            services: self,
+            rule: check.rule(),
+            phase: &check.phase,
+            received,
+            auth,
+            metered: None,
+        };
+        charging.charge(receipt).await.map(drop)
+    }
+
+    /// The rejection of a charge that its bucket can never admit.
+    pub fn reject_oversized(&self, charge: &Charge) -> Option<Refusal> {
+        let reservation = u64::from(charge.cost);
+        let reservation_max = self.quotas.cost_max(charge);
+        let refusal =
+            || Refusal::ReservationTooLarge { quota: charge.quota.clone(), reservation, reservation_max };
+        (1..reservation).contains(&reservation_max).then(refusal)
     }
 }
 

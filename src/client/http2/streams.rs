@@ -28,7 +28,7 @@ use crate::message::body::Incoming;
 use crate::message::caller::Caller;
 use crate::message::head;
 use crate::message::interim::Interim;
-use crate::pipeline::{self, Gateway};
+use crate::pipeline::{self, Gateway, quota_service};
 use crate::response::ResponseBody;
 use crate::stream::stall::WriteTimeout;
 
@@ -58,7 +58,7 @@ impl Running {
 }
 
 /// Handles one stream, up to the end of its response or tunnel.
-pub(crate) async fn answer(
+pub(crate) async fn answer<const IS_QUOTA_SERVICE: bool>(
     gateway: Arc<Gateway>,
     caller: Arc<Caller>,
     request: Request<RecvStream>,
@@ -77,21 +77,14 @@ pub(crate) async fn answer(
     } else {
         (Some(Incoming::of_stream(stream, &parts.headers, &interim)), None)
     };
-    let begun = pipeline::begin(&gateway, &caller, Request::from_parts(parts, body));
-    let response = {
+    let request = Request::from_parts(parts, body);
+    let response = if IS_QUOTA_SERVICE {
+        let mut answer = Box::pin(quota_service::handle(&gateway, &caller, request));
+        poll_fn(|cx| poll_response(answer.as_mut(), &interim, &mut respond, cx)).await
+    } else {
+        let begun = pipeline::begin(&gateway, &caller, request);
         let mut answer = pin!(pipeline::handle(&gateway, begun, Some(interim.clone())));
-        poll_fn(|cx| {
-            let response = interim.poll_response(answer.as_mut(), cx, |response| {
-                // The client does not depend on interim responses.
-                let _ = respond.send_informational(response);
-            });
-            if let Poll::Ready(response) = response {
-                return Poll::Ready(Some(response));
-            }
-            // The client has reset the stream and expects no response.
-            respond.poll_reset(cx).map(|_| None)
-        })
-        .await
+        poll_fn(|cx| poll_response(answer.as_mut(), &interim, &mut respond, cx)).await
     };
     let Some(mut response) = response else { return };
     let tunnel = response.body_mut().take_tunnel();
@@ -117,6 +110,24 @@ pub(crate) async fn answer(
         _ if has_ended => {}
         _ => ResponseSender { to_client, write_timeout: limits.body_idle_timeout }.send(body).await,
     }
+}
+
+/// Sends interim responses meanwhile. `None`: the client has reset the stream and expects no response.
+#[inline]
+fn poll_response<F: Future>(
+    answer: Pin<&mut F>,
+    interim: &Interim,
+    respond: &mut SendResponse<Bytes>,
+    cx: &mut Context<'_>,
+) -> Poll<Option<F::Output>> {
+    let response = interim.poll_response(answer, cx, |response| {
+        // The client does not depend on interim responses.
+        let _ = respond.send_informational(response);
+    });
+    if let Poll::Ready(response) = response {
+        return Poll::Ready(Some(response));
+    }
+    respond.poll_reset(cx).map(|_| None)
 }
 
 /// Turns response headers into those of HTTP/2.
