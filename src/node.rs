@@ -33,7 +33,7 @@ use cluster::replica::{LeaveState, Replica, Started};
 use cluster::world::World;
 use config::node::NodeFile;
 use futures_util::FutureExt;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tracing::info;
 
@@ -48,6 +48,8 @@ use crate::monitor::notify;
 /// Runs one node until it is stopped or removed from its cluster. It then finishes the requests in flight, returns its leases
 /// and transfers leadership. The client ports open when the node is ready; until then, connections are refused.
 ///
+/// A non-voter that was removed for its silence starts over, and joins as a new member.
+///
 /// - `stop`: the number of stop signals received. After the first, the node reports that it is not ready and keeps serving
 ///   for `limits.drain_delay`. The second ends that delay.
 /// - `reloads`: changes when the certificate files must be reloaded immediately.
@@ -61,6 +63,41 @@ pub async fn run(
     reloads: watch::Receiver<()>,
 ) -> Result<(), Fatal> {
     let file = Arc::new(file);
+    if !file.is_non_voter() {
+        return run_once(world, file, stop, reloads).await.map(drop);
+    }
+    loop {
+        let member = run_once(world.clone(), file.clone(), stop.clone(), reloads.clone());
+        let (sender, exit) = oneshot::channel();
+        // On a thread of its own, so that no task outlives it and keeps a port open.
+        let thread = world.domains.spawn("node", Box::pin(async move { drop(sender.send(member.await)) }));
+        thread.await.map_err(|error| Fatal::Internal(format!("the node's thread failed: {error}")))?;
+        if exit.await.unwrap_or(Ok(Exit::Stopped))? == Exit::Stopped || *stop.borrow() > 0 {
+            return Ok(());
+        }
+        info!(node = %file.name, "joining the cluster again, as a new member");
+    }
+}
+
+/// Why a node has shut down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    /// It received a stop signal, or drained for `cluster leave`.
+    Stopped,
+    /// It found that it was no longer a member.
+    Removed,
+}
+
+/// [`run`], except that a removed non-voter does not start over.
+///
+/// # Errors
+/// As [`run`].
+pub async fn run_once(
+    world: World,
+    file: Arc<NodeFile>,
+    stop: watch::Receiver<u32>,
+    reloads: watch::Receiver<()>,
+) -> Result<Exit, Fatal> {
     let descriptors = DescriptorBudget::of_node(&world, &file)?;
     // Ports and files come first, so that a setup error is reported before the replica starts.
     let admin_sockets = AdminSockets::bind(&world, &file)?;
@@ -91,7 +128,8 @@ pub async fn run(
         fatal,
     };
     let served = node.serve(&ports).await;
-    node.shut_down(served).await
+    let exit = if *node.leave_states.borrow() == LeaveState::Removed { Exit::Removed } else { Exit::Stopped };
+    node.shut_down(served).await.map(|()| exit)
 }
 
 /// A node whose replica and supervisor are running.

@@ -38,6 +38,7 @@ mod llm_meter;
 mod login;
 mod members;
 mod metrics;
+mod non_voters;
 mod operators;
 mod outlier_detection;
 mod panics;

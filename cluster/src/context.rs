@@ -9,6 +9,7 @@
 //! introductions  cached checks of callers that are not in the membership yet
 //! foreign_nodes  nodes of another cluster
 //! jwks_refresh   requests for a JWKS refresh, and their outcome
+//! silence        which silent non-voters the leader removes
 //! pushes         queue of the leader's pushes to the gateway
 //! ```
 
@@ -20,6 +21,7 @@ pub(crate) mod pushes;
 pub(crate) mod quorum;
 pub(crate) mod raft_node;
 pub(crate) mod serving;
+pub(crate) mod silence;
 pub(crate) mod slot_requests;
 
 use std::path::Path;
@@ -243,6 +245,7 @@ impl Context {
             served: Mutex::default(),
             served_changed: tokio::sync::Notify::new(),
             progress: Mutex::default(),
+            silence: Mutex::default(),
             transfers,
             lost_leader: Mutex::default(),
             candidacy: Mutex::default(),
@@ -322,7 +325,9 @@ async fn watch_role(
                 }
                 addresses.update(&next.membership);
                 let others = members.nodes().filter(|(id, _)| **id != raft_node.raft_id.0);
-                context.peers.set_members(others.filter_map(|(id, node)| target(*id, node)).collect());
+                let relays =
+                    others.filter_map(|(id, node)| target(*id, node)).filter(|it| !it.is_non_voter());
+                context.peers.set_members(relays.collect());
                 *held = next;
             }
             differs

@@ -24,7 +24,7 @@
 //! join          join requests and responses        plan          the next step (pure)
 //! removal       the side of the removed node       drive         executes an operation
 //! bootstrap     probes peers before a new cluster  split_brain   detects a second cluster
-//! catch_up      learner progress (pure)
+//! catch_up      learner progress (pure)            non_voters    members that join and leave without an operation
 //! ```
 
 pub(crate) mod bootstrap;
@@ -34,6 +34,7 @@ pub(crate) mod drive;
 pub(crate) mod identity;
 pub(crate) mod introduction;
 pub(crate) mod join;
+pub(crate) mod non_voters;
 pub(crate) mod operations;
 mod plan;
 mod removal;

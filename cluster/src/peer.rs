@@ -109,12 +109,22 @@ pub(crate) const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
 /// The destination of an RPC.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target {
-    /// The name that its certificate must carry.
     pub name: NodeName,
     /// `host:port`.
     pub address: String,
-    /// `None` accepts any Raft ID.
+    /// `None` accepts any Raft ID, but not the certificate of non-voters.
     pub raft_id: Option<RaftId>,
+}
+
+impl Target {
+    pub(crate) fn is_non_voter(&self) -> bool {
+        self.raft_id.is_some_and(RaftId::is_non_voter)
+    }
+
+    /// The name that its certificate must carry.
+    fn certificate_name(&self) -> NodeName {
+        if self.is_non_voter() { NodeName::non_voter_certificate() } else { self.name.clone() }
+    }
 }
 
 /// This node's current identity.
@@ -132,8 +142,8 @@ pub struct Identity {
 /// Returns this node's identity. Called for every handshake, because joining changes it.
 pub type IdentitySource = Arc<dyn Fn() -> Identity + Send + Sync>;
 
-/// The sender of a request. Its name is verified against its certificate; its Raft ID is as claimed in the
-/// handshake.
+/// The sender of a request. Its name is verified against its certificate, unless it is a non-voter; its Raft ID is as claimed in
+/// the handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
     pub name: NodeName,
@@ -143,6 +153,8 @@ pub struct Caller {
     pub address: std::net::SocketAddr,
     /// The negotiated protocol version.
     pub protocol: u16,
+    /// It has the certificate of non-voters, or the Raft ID of one.
+    pub is_non_voter: bool,
 }
 
 /// An interval aligned to `epoch`, so that the timers of all connections fire together and an idle node wakes

@@ -12,6 +12,7 @@
 //! appends    ordering of AppendEntries requests
 //! serve      incoming RPCs
 //! check      validation of incoming RPCs (pure)
+//! non_voter_responses  validation of a non-voter's responses (pure)
 //! offline    access to a stopped node's data directory
 //! ```
 
@@ -22,6 +23,7 @@ pub mod incoming;
 pub mod log;
 pub mod machine;
 pub(crate) mod network;
+mod non_voter_responses;
 pub mod offline;
 pub(crate) mod serve;
 pub mod snapshot;

@@ -8,6 +8,7 @@
 //! leader_watch  fast leader failure detection           rpc_error   errors of peer RPCs
 //! compaction    bounds the log in bytes                 calendar    the voters' wall clocks
 //! accounts      the handle's methods for accounts       account_rpc account commands to the leader
+//! non_voter_access  the RPCs that a non-voter may send
 //! ```
 
 mod account_rpc;
@@ -17,6 +18,7 @@ mod change;
 mod compaction;
 mod leader_watch;
 mod lease_rpc;
+mod non_voter_access;
 mod rpc_error;
 mod run;
 mod service;
@@ -100,6 +102,7 @@ pub struct Replica {
     backups: Arc<Semaphore>,
     /// True once the thread has exited and no longer uses the disk.
     over: watch::Receiver<bool>,
+    is_non_voter: bool,
 }
 
 /// The result of [`Replica::start`].
@@ -146,6 +149,7 @@ impl Replica {
         let channels =
             Channels { published, certificate, requests: asked, pushes: pushed, keep_lock, started };
         let domains = world.domains.clone();
+        let is_non_voter = file.is_non_voter();
         let ended = domains.spawn("raft", Box::pin(run::run(world, file, channels)));
         let (end, mut over) = watch::channel(false);
         tokio::spawn(async move {
@@ -176,8 +180,14 @@ impl Replica {
             keyring_at,
             backups: Arc::new(Semaphore::new(1)),
             over,
+            is_non_voter,
         };
         Ok(Started { replica, pushes, peer_queries: looks, fatal })
+    }
+
+    /// Whether this node is configured as a non-voter. The other nodes reject its changes.
+    pub fn is_non_voter(&self) -> bool {
+        self.is_non_voter
     }
 
     /// The current view.
@@ -507,7 +517,8 @@ impl Replica {
         response.await.ok()
     }
 
-    /// Transfers leadership if this node is the leader, then stops.
+    /// Transfers leadership if this node is the leader, or leaves the cluster if it is a non-voter, then stops. The gateway must have
+    /// stopped serving requests.
     pub async fn stop(&self) {
         // Fails if the thread has already exited.
         let _ = self.requests.send(Request::Stop).await;

@@ -109,6 +109,13 @@ impl State {
                 self.end_holders(|node| members.get(node).is_none());
                 Outcome::None
             }
+            Command::AdmitNonVoter(member) => {
+                self.members.admit_non_voter(index, member).map_or(Outcome::None, Outcome::Admitted)
+            }
+            Command::RemoveNonVoters(ids) => {
+                ids.iter().for_each(|id| self.remove_non_voter(*id));
+                Outcome::None
+            }
             Command::Keyring(change) => {
                 Outcome::Keyring(Arc::make_mut(&mut self.records.keyring).apply(change, entry))
             }
@@ -126,6 +133,14 @@ impl State {
             Command::Confirm(since) => Outcome::Confirmed(self.revisions.confirm(*since).map(|()| index)),
             Command::Stamped(stamped) if stamped.term != term => Outcome::Fenced,
             Command::Stamped(stamped) => Outcome::Stamped(self.stamped(index, stamped)),
+        }
+    }
+
+    /// The ledger gets its allowance back with the next stamped entry, which counts the nodes again.
+    fn remove_non_voter(&mut self, id: RaftId) {
+        if self.members.remove_non_voter(id) {
+            self.ledger.sessions.remove_node(id);
+            self.end_holders(|node| node == id);
         }
     }
 

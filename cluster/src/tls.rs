@@ -4,6 +4,9 @@
 //! The cluster's own CA is the only trust root: a certificate that it issued authenticates a node, and its
 //! DNS names are the node names that its holder may use. Session resumption is disabled, because a resumed
 //! session presents no certificate to validate.
+//!
+//! Non-voters share one certificate, with the name [`NodeName::NON_VOTER_CERTIFICATE`]. A certificate that has this name is
+//! valid for no other, so that its holder cannot act as a voter.
 
 use std::io;
 use std::net::SocketAddr;
@@ -74,6 +77,11 @@ pub enum CredentialError {
     NoCertificate,
     #[error("{error}: this node is {node}, and its certificate must have that DNS name")]
     WrongName { node: NodeName, error: Box<NameError> },
+    #[error(
+        "the certificate of a non-voter must have the DNS name {}: issue it with `quorumgate pki --non-voter`",
+        NodeName::NON_VOTER_CERTIFICATE
+    )]
+    NotForNonVoters,
     #[error("the private key does not match the certificate; install a matching key and certificate")]
     KeyMismatch,
     #[error("the certificate is not signed by any CA in the CA file")]
@@ -85,6 +93,8 @@ pub enum CredentialError {
 pub enum NameError {
     #[error("node name {0} is not a valid DNS name, so it cannot be used in a certificate")]
     NotDnsName(NodeName),
+    #[error("the certificate is that of non-voters ({})", NodeName::NON_VOTER_CERTIFICATE)]
+    NonVoter,
     #[error(transparent)]
     Certificate(#[from] rustls::Error),
 }
@@ -151,7 +161,7 @@ impl TimeProvider for Now {
 }
 
 impl Tls {
-    /// Mutual TLS for node `me`.
+    /// Mutual TLS for a node whose certificate has the name `me`.
     ///
     /// # Errors
     /// [`TlsError::File`] if a file is malformed, the key does not match the certificate, or the certificate
@@ -170,7 +180,10 @@ impl Tls {
         let expires = expires(&chain).map_err(bad(PemFile::Certificate))?;
         let certified = Certified::Chain(chain.clone());
         certified.check(me).map_err(|error| {
-            bad(PemFile::Certificate)(CredentialError::WrongName { node: me.clone(), error: error.into() })
+            bad(PemFile::Certificate)(match me.as_str() {
+                NodeName::NON_VOTER_CERTIFICATE => CredentialError::NotForNonVoters,
+                _ => CredentialError::WrongName { node: me.clone(), error: error.into() },
+            })
         })?;
         let key = PrivateKeyDer::from_pem_slice(normalize_pem(&pem.key).as_bytes())
             .map_err(|e| bad(PemFile::Key)(e.into()))?;
@@ -345,8 +358,20 @@ impl Certified {
         Ok(Self::Chain(chain.iter().map(|certificate| certificate.clone().into_owned()).collect()))
     }
 
-    /// Checks that the peer may use `name`.
+    /// Whether the peer has the certificate of non-voters.
+    pub fn is_non_voter(&self) -> bool {
+        matches!(self, Self::Chain(_)) && self.has_name(&NodeName::non_voter_certificate()).is_ok()
+    }
+
+    /// Checks that the certificate is valid for `name`.
     pub fn check(&self, name: &NodeName) -> Result<(), NameError> {
+        if name.as_str() != NodeName::NON_VOTER_CERTIFICATE && self.is_non_voter() {
+            return Err(NameError::NonVoter);
+        }
+        self.has_name(name)
+    }
+
+    fn has_name(&self, name: &NodeName) -> Result<(), NameError> {
         match self {
             Self::Any => Ok(()),
             Self::Chain(chain) => {

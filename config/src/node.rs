@@ -17,7 +17,7 @@ use self::admin::{AdminFile, AdminHttps};
 pub use self::environment::Environment;
 pub use self::limits::{Http2Limits, Limits};
 pub use self::listeners::{CertificateFiles, ClientCertificate, HttpFile, HttpsFile, TlsVersion};
-pub use self::peers::{ClusterFile, TlsFiles};
+pub use self::peers::{ClusterFile, NodeRole, TlsFiles};
 pub use self::telemetry::{AccessLogFile, AccessLogFormat, LogFile, TracesFile};
 use self::values::FilePath;
 pub use self::values::parse_host_port;
@@ -99,10 +99,21 @@ pub struct NodeFile {
     pub snapshot_after_entries: u64,
 }
 
+impl NodeFile {
+    pub fn is_non_voter(&self) -> bool {
+        self.cluster.role == NodeRole::NonVoter
+    }
+
+    /// The DNS name that its cluster certificate must have.
+    pub fn certificate_name(&self) -> NodeName {
+        if self.is_non_voter() { NodeName::non_voter_certificate() } else { self.name.clone() }
+    }
+}
+
 section! {
     /// The sections of a node file.
     struct NodeSections checked by check_node {
-        /// The name of this node. Its cluster certificate must contain it.
+        /// The name of this node. A voter's cluster certificate must contain it.
         name: NodeName = name(NodeName::parse).required(),
         /// The data directory. Each node needs its own.
         data: PathBuf = FilePath.required(),
@@ -208,6 +219,22 @@ pub const SNAPSHOT_AFTER_ENTRIES_DEFAULT: u64 = 20_000;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_non_voter_needs_peers_and_a_name_of_its_own() {
+        let errors = |name: &str, peers: &str| {
+            let text = format!(
+                "{{name: {name}, data: d, http: {{listen: '127.0.0.1:1'}}, \
+                 cluster: {{role: non-voter, listen: '127.0.0.1:2', plaintext: true, peers: {{{peers}}}}}}}"
+            );
+            let errors = parse(&text, Path::new("/")).err().unwrap_or_default();
+            errors.into_iter().map(|error| error.path).collect::<Vec<_>>()
+        };
+        assert!(errors("pod", "a: '127.0.0.1:3'").is_empty());
+        assert_eq!(errors("pod", ""), ["cluster"]);
+        assert_eq!(errors("a", "a: '127.0.0.1:3'"), ["name"]);
+        assert_eq!(errors(NodeName::NON_VOTER_CERTIFICATE, "a: '127.0.0.1:3'"), ["name"]);
+    }
 
     #[test]
     fn the_snapshot_constant_equals_the_declared_default() {

@@ -65,6 +65,7 @@ fn member_status(view: &View, member: &ViewMember, report: Option<&Report>) -> M
         name: member.name.to_string(),
         address: member.address.clone(),
         voter: member.voter,
+        non_voter: member.raft_id.is_non_voter(),
         ..MemberStatus::default()
     };
     let Some(report) = report else { return status };

@@ -80,7 +80,7 @@ pub struct LeaderIdentity {
     pub name: Option<String>,
 }
 
-/// A node's Raft role. A voter without a quorum is a `candidate`; a node outside any cluster has `none`.
+/// A node's Raft role. A voter without a quorum is a `candidate`; a non-voter is a `learner`; a node outside any cluster has `none`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum RaftRole {
@@ -105,8 +105,11 @@ pub struct MemberStatus {
     pub name: String,
     /// Its peer address.
     pub address: String,
-    /// False for a learner.
+    /// False for a learner and for a non-voter.
     pub voter: bool,
+    /// Whether it has `cluster.role: non-voter`. Unlike a learner, it cannot be promoted.
+    #[serde(default)]
+    pub non_voter: bool,
     /// The revision that it serves.
     pub serving_revision: Option<u64>,
     /// The parts of the configuration that it cannot use, one per line.

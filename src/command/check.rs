@@ -102,7 +102,7 @@ fn validate_node(folder: &Path, name: &str, text: &str) -> Validation {
     };
     let mut errors = String::new();
     if let Some(Err(error)) =
-        node.cluster.tls.as_ref().map(|files| credentials::validate(&world, &node.name, files))
+        node.cluster.tls.as_ref().map(|files| credentials::validate(&world, &node.certificate_name(), files))
     {
         errors += &error_at("cluster.tls", &error);
     }

@@ -106,15 +106,19 @@ fn plural(count: usize, noun: &str) -> String {
 }
 
 fn without_quorum(nodes: &[NodeOverview]) -> Vec<&str> {
-    nodes.iter().filter(|node| node.state.quorum == Some(false)).map(|node| node.name.as_str()).collect()
+    // A non-voter has no quorum while it joins.
+    let reporters = nodes.iter().filter(|node| node.state.quorum == Some(false) && !node.non_voter);
+    reporters.map(|node| node.name.as_str()).collect()
 }
 
 fn unreachable_nodes(nodes: &[NodeOverview]) -> Vec<Alert> {
     let alert = |NodeOverview { name, .. }: &NodeOverview| {
         Alert::new(AlertRule::NodeUnreachable, name, Severity::Warning, &format!("{name} is unreachable"))
     };
-    let mut alerts: Vec<Alert> = nodes.iter().filter(|node| node.is_unreachable()).map(alert).collect();
-    let remaining = plural(nodes.len() - alerts.len(), "node");
+    // The leader removes an unreachable non-voter.
+    let voters = nodes.iter().filter(|node| !node.non_voter);
+    let mut alerts: Vec<Alert> = voters.clone().filter(|node| node.is_unreachable()).map(alert).collect();
+    let remaining = plural(voters.count() - alerts.len(), "node");
     if let Some(last) = alerts.last_mut().filter(|_| without_quorum(nodes).is_empty()) {
         last.details.push(format!("The cluster still has a quorum with {remaining}"));
     }
@@ -220,14 +224,19 @@ fn slo_burn_rate(slo: &SloStatus) -> Option<Alert> {
 }
 
 fn node_health(node: &NodeOverview) -> impl Iterator<Item = Alert> {
-    node.state.failing_components.iter().map(|component| {
-        let is_outage = node.state.status == NodeStatus::Unready && !component.planned;
-        let severity = if is_outage { Severity::Critical } else { Severity::Info };
-        let summary = format!("{}: {}: {}", node.name, component.name, component.detail);
-        let kind = if component.kind.is_empty() { &component.name } else { &component.kind };
-        let subject = format!("{}/{}", node.name, component.name);
-        Alert { kind: kind.clone(), ..Alert::new(AlertRule::NodeHealth, &subject, severity, &summary) }
-    })
+    // A non-voter that does not serve is starting or stopping, unless it cannot use the configuration.
+    let is_routine = node.non_voter && node.state.status == NodeStatus::Unready;
+    let failing = node.state.failing_components.iter();
+    failing.filter(move |component| !is_routine || component.kind == "configuration-unusable").map(
+        |component| {
+            let is_outage = node.state.status == NodeStatus::Unready && !component.planned;
+            let severity = if is_outage { Severity::Critical } else { Severity::Info };
+            let summary = format!("{}: {}: {}", node.name, component.name, component.detail);
+            let kind = if component.kind.is_empty() { &component.name } else { &component.kind };
+            let subject = format!("{}/{}", node.name, component.name);
+            Alert { kind: kind.clone(), ..Alert::new(AlertRule::NodeHealth, &subject, severity, &summary) }
+        },
+    )
 }
 
 /// Whether the count exceeds the threshold even if it is overestimated as much as possible.
@@ -297,6 +306,7 @@ mod tests {
         NodeOverview {
             name: name.to_owned(),
             voter: Some(true),
+            non_voter: false,
             state: NodeState { quorum: Some(true), certificate_s: Some(90 * 86_400), ..NodeState::default() },
             points: vec![point(0, 0, 90), point(900, 99, 1)],
             upstreams: vec![UpstreamStatus { name: "shop".to_owned(), endpoints }],
@@ -307,6 +317,26 @@ mod tests {
     fn healthy_cluster_has_no_alerts() {
         let nodes = vec![healthy("node-1"), healthy("node-2"), healthy("node-3")];
         assert_eq!(evaluate(&ClusterSnapshot { nodes, ..ClusterSnapshot::default() }), []);
+    }
+
+    #[test]
+    fn a_non_voter_raises_an_alert_only_if_it_is_degraded_or_cannot_use_the_configuration() {
+        for (status, kind, alerts) in [
+            (NodeStatus::Unreachable, None, 0),
+            (NodeStatus::Unready, Some("view-unconfirmed"), 0),
+            (NodeStatus::Unready, Some("configuration-unusable"), 1),
+            (NodeStatus::Degraded, Some("view-lease-expired"), 1),
+        ] {
+            let mut pod = NodeOverview { voter: Some(false), non_voter: true, ..healthy("pod") };
+            pod.state.status = status;
+            pod.state.quorum = Some(false);
+            let component =
+                |kind: &str| FailingComponent { kind: kind.to_owned(), ..FailingComponent::default() };
+            pod.state.failing_components.extend(kind.map(component));
+            let snapshot =
+                ClusterSnapshot { nodes: vec![healthy("node-1"), pod], ..ClusterSnapshot::default() };
+            assert_eq!(evaluate(&snapshot).len(), alerts, "{kind:?}");
+        }
     }
 
     #[test]

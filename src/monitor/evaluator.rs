@@ -90,9 +90,9 @@ impl Evaluator {
         for update in debouncer.observe(alert_rules::evaluate(&snapshot), now) {
             monitor.timeline.record_alert(&update, (!has_quorum).then_some(name));
         }
-        // Without a quorum, the reachable node with the lowest name reports that. It sends no other alert, because it may be the
+        // Without a quorum, the reachable voter with the lowest name reports that. It sends no other alert, because it may be the
         // one that is partitioned.
-        let reachable = snapshot.nodes.iter().filter(|node| !node.is_unreachable());
+        let reachable = snapshot.nodes.iter().filter(|node| !node.is_unreachable() && !node.non_voter);
         let is_first = reachable.map(|node| node.name.as_str()).min() == Some(name);
         let is_sender = if has_quorum { view.is_leader } else { is_first };
         let firing = debouncer.firing(view.cluster_id);

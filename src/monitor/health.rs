@@ -97,7 +97,9 @@ impl Probe {
         };
         // Without a session in the ledger, this node cannot decide on quotas.
         let has_session = || self.quota_manager.silent().is_none_or(|silent| silent >= FAILOVER_MAX);
-        has_newest && self.freshness.serves() && has_session()
+        // A non-voter starts from an empty log, so until a leader confirms it, its state may be of any age.
+        let is_confirmed = !self.replica.is_non_voter() || self.replica.view_lease().is_some();
+        has_newest && self.freshness.serves() && is_confirmed && has_session()
     }
 
     /// The current health.
@@ -141,7 +143,9 @@ impl Probe {
         }
         let joining =
             self.replica.join_status().map(|state| format!(" (join request: {state})")).unwrap_or_default();
-        if view.raft_id.is_none() {
+        if view.raft_id.is_none() && self.replica.is_non_voter() {
+            unready("not-a-member", format!("waiting for the voters to admit this non-voter{joining}"))
+        } else if view.raft_id.is_none() {
             unready(
                 "not-a-member",
                 format!(

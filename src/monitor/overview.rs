@@ -134,6 +134,8 @@ impl Monitor {
                     node.points = report.last_point.into_iter().collect();
                     node.upstreams = report.upstreams;
                 }
+                // It has left during the query.
+                Err(_) if node.voter.is_none() => continue,
                 Err(error) => node.state = unreachable(&error),
             }
             nodes.push(node);
@@ -158,8 +160,9 @@ fn shadow_rejections(window: &Window, tenant: Option<&TenantId>) -> Vec<ShadowRe
 }
 
 fn member(view: &View, name: String) -> NodeOverview {
-    let voter = view.members.iter().find(|member| member.name.as_str() == name).map(|member| member.voter);
-    NodeOverview { name, voter, ..NodeOverview::default() }
+    let member = view.members.iter().find(|member| member.name.as_str() == name);
+    let non_voter = member.is_some_and(|member| member.raft_id.is_non_voter());
+    NodeOverview { name, voter: member.map(|member| member.voter), non_voter, ..NodeOverview::default() }
 }
 
 fn unreachable(error: &FanOutError) -> NodeState {

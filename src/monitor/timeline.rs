@@ -83,11 +83,14 @@ impl Monitor {
                 Err(_) => unreachable.push(node),
             }
         }
+        // Non-voters evaluate no alerts, so no incident is missing without them.
+        let voters = view.members.iter().filter(|member| !member.raft_id.is_non_voter());
+        unreachable.retain(|node| voters.clone().any(|member| member.name.as_str() == node));
         let applied_ms = |revision: &RevisionSummary| revision.at_ms.unwrap_or(0);
         Events {
             from_ms,
             to_ms,
-            nodes: view.members.iter().map(|member| member.name.to_string()).collect(),
+            nodes: voters.map(|member| member.name.to_string()).collect(),
             unreachable,
             events: merge(events),
             revision_before: revision_summaries(&view).rfind(|revision| applied_ms(revision) < from_ms),

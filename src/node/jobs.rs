@@ -103,10 +103,13 @@ pub fn monitoring(services: &Services, receivers: Receivers, looks: mpsc::Receiv
         job("peer-queries", (monitor.clone(), looks), |(monitor, looks)| {
             Box::pin(monitor.serve_peers(looks))
         }),
-        job("alerts", evaluator, |evaluator| Box::pin(evaluator.run())),
-        job("usage-webhooks", notifier, |notifier| Box::pin(notifier.run())),
-        job("usage-history", monitor.clone(), |monitor| Box::pin(monitor.sample_usage_periodically())),
     ];
+    // Only a voter can be the leader that sends them. Each evaluation also queries every member.
+    if !services.file.is_non_voter() {
+        jobs.push(job("alerts", evaluator, |evaluator| Box::pin(evaluator.run())));
+        jobs.push(job("usage-webhooks", notifier, |notifier| Box::pin(notifier.run())));
+    }
+    jobs.push(job("usage-history", monitor.clone(), |monitor| Box::pin(monitor.sample_usage_periodically())));
     if let Some(traces) = services.traces.clone() {
         jobs.push(job("trace-export", traces, |traces| Box::pin(traces.export_periodically())));
     }
@@ -115,14 +118,17 @@ pub fn monitoring(services: &Services, receivers: Receivers, looks: mpsc::Receiv
 
 /// Jobs that write to the replicated state.
 pub fn housekeeping(services: &Services) -> Vec<Child> {
-    vec![
-        job("config-rollback", services.clone(), |services| {
+    let mut jobs = Vec::new();
+    // A non-voter cannot change the configuration.
+    if !services.file.is_non_voter() {
+        jobs.push(job("config-rollback", services.clone(), |services| {
             let Services { replica, providers, world, telemetry, .. } = &*services;
             let outcomes = |since| telemetry.canary_cohorts(since);
             Box::pin(revisions::supervise_trials(replica.clone(), providers.clone(), world.clone(), outcomes))
-        }),
-        job("api-key-usage", services.clone(), |services| {
-            Box::pin(services.tokens.api_key_usage().report(&services.world, &services.replica))
-        }),
-    ]
+        }));
+    }
+    jobs.push(job("api-key-usage", services.clone(), |services| {
+        Box::pin(services.tokens.api_key_usage().report(&services.world, &services.replica))
+    }));
+    jobs
 }

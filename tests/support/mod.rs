@@ -451,16 +451,21 @@ impl Cluster {
 
     /// Starts another node, which joins the existing ones automatically. Returns its index.
     pub fn add_node(&mut self) -> usize {
-        let index = self.nodes.len();
-        let name = format!("node-{}", index + 1);
-        let pki = quorumgate(self.folder.path(), &["pki", "--out", "pki", &name]);
-        assert!(pki.status.success(), "{}", String::from_utf8_lossy(&pki.stderr));
-        let others: Vec<(String, SocketAddr)> =
-            self.nodes.iter().map(|node| (node.name.clone(), node.peers)).collect();
-        let at = [(); 3].map(|()| loopback(port()));
-        self.nodes.push(Node::configure(self.folder.path(), &name, at, &others, "", ""));
+        let index = self.configure_node(self.nodes.len(), "");
+        ok(&quorumgate(self.folder.path(), &["pki", "--out", "pki", &self.nodes[index].name]));
         self.start_node(index);
         index
+    }
+
+    /// Writes the configuration of another node, with the first `peers` nodes as its peers and `settings` as in
+    /// [`Cluster::start_with`]. Returns its index.
+    pub fn configure_node(&mut self, peers: usize, settings: &str) -> usize {
+        let name = format!("node-{}", self.nodes.len() + 1);
+        let others: Vec<(String, SocketAddr)> =
+            self.nodes[..peers].iter().map(|node| (node.name.clone(), node.peers)).collect();
+        let at = [(); 3].map(|()| loopback(port()));
+        self.nodes.push(Node::configure(self.folder.path(), &name, at, &others, "", settings));
+        self.nodes.len() - 1
     }
 
     /// Changes the peer address of a stopped node, in its own configuration only.

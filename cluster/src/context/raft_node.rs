@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::introductions::Introductions;
 use super::serving::MemberReport;
+use super::silence::Silence;
 use super::slot_requests::SlotRequest;
 use crate::lease::LeaseError;
 use crate::peer::Target;
@@ -54,6 +55,8 @@ pub(crate) struct RaftNode {
     pub served_changed: Notify,
     /// Progress of the current membership operation. Only set on the leader.
     pub progress: Mutex<Option<Progress>>,
+    /// Only filled on the leader.
+    pub silence: Mutex<Silence>,
     pub transfers: Transfers,
     /// The leader that this node has lost contact with, if any.
     pub lost_leader: Mutex<Option<LeaderV1>>,
@@ -124,7 +127,7 @@ impl RaftNode {
     pub fn is_removed(&self, id: RaftId) -> bool {
         let replicated = self.shared.replicated.lock();
         let members = replicated.state.members();
-        if replicated.state.cluster_id().is_none() || id.0 > replicated.applied_index() {
+        if replicated.state.cluster_id().is_none() || id.assigned_at() > replicated.applied_index() {
             return false;
         }
         let membership = replicated.membership.membership();
@@ -225,6 +228,12 @@ impl RaftNode {
     pub fn members(&self) -> Vec<(u64, String)> {
         let role = self.role.borrow();
         role.membership.membership().nodes().map(|(id, node)| (*id, node.name.clone())).collect()
+    }
+
+    /// The RPC targets of the other members that vote, or may come to. Only they are trusted with questions of membership.
+    pub fn trusted_members(&self) -> Vec<Target> {
+        let ids = self.members().into_iter().map(|(id, _)| id);
+        ids.filter_map(|id| self.member(id)).filter(|target| !target.is_non_voter()).collect()
     }
 
     /// Like [`Self::members`], plus those that the current operation removes: their view leases may be valid

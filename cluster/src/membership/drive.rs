@@ -1,4 +1,5 @@
-//! Executes the current membership operation while this node is the leader.
+//! Executes the current membership operation while this node is the leader, and adds and removes the learners of non-voters between
+//! its steps. One task does both, because Raft accepts one membership change at a time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,6 +9,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::catch_up::{CatchUp, STALLED_MAX};
+use super::non_voters;
 use super::plan::{self, PlanInput, Step};
 use crate::context::Context;
 use crate::context::quorum::VIEW_LEASES_EXPIRE_AFTER;
@@ -119,6 +121,7 @@ async fn lead(context: &Arc<Context>, raft_node: &Arc<RaftNode>, term: u64) {
     while leads() {
         role.borrow_and_update();
         applied.borrow_and_update();
+        let are_learners_current = update_learners(raft_node).await;
         let (operation, no_removals) = {
             let replicated = raft_node.shared.replicated.lock();
             let members = replicated.state.members();
@@ -141,6 +144,10 @@ async fn lead(context: &Arc<Context>, raft_node: &Arc<RaftNode>, term: u64) {
         };
         let Some(step) = step else {
             *raft_node.progress.lock() = None;
+            if !are_learners_current {
+                sleep(POLL_INTERVAL).await;
+                continue;
+            }
             tokio::select! {
                 biased;
                 changed = role.changed() => if changed.is_err() { return },
@@ -158,6 +165,20 @@ async fn lead(context: &Arc<Context>, raft_node: &Arc<RaftNode>, term: u64) {
             sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// Returns false if Raft's learners differed from the non-voters, and have to be compared again.
+async fn update_learners(raft_node: &RaftNode) -> bool {
+    let membership = raft_node.role.borrow().membership.clone();
+    let learners = non_voters::learner_change(
+        raft_node.shared.replicated.lock().state.members(),
+        membership.membership(),
+    );
+    let Some(learners) = learners else { return true };
+    if let Err(reason) = change(raft_node, learners, true).await {
+        tracing::debug!(%reason, "retrying a change of the non-voters");
+    }
+    false
 }
 
 async fn caught_up_with_the_log(raft_node: &RaftNode) -> bool {

@@ -7,6 +7,8 @@ use crate::blocking::blocking;
 use crate::fatal::Fatal;
 use crate::peer::codec::{self, Kind};
 use crate::peer::message::control::IdentityV1;
+use crate::raft::offline;
+use crate::state::ids::RaftId;
 use crate::world::World;
 
 /// The file's name in the data directory.
@@ -25,6 +27,13 @@ pub(crate) enum IdentityError {
          be used. Move it aside and start this node with an empty one; it rejoins if `cluster.peers` lists a member"
     )]
     Removed { raft_id: u64, cluster_id: u128 },
+    #[error(
+        "the data directory belongs to voter {stored:?}, and a non-voter would delete it: use an empty one. To turn a voter into a \
+         non-voter, remove it with `quorumgate cluster leave` first"
+    )]
+    OfVoter { stored: String },
+    #[error("the data directory belongs to a non-voter: set `cluster.role: non-voter`, or use an empty one")]
+    OfNonVoter,
 }
 
 impl From<IdentityError> for Fatal {
@@ -33,10 +42,28 @@ impl From<IdentityError> for Fatal {
     }
 }
 
-/// Reads the identity file, if there is one. The outer error is a disk failure. Blocks.
+fn stored(world: &World) -> io::Result<Option<IdentityV1>> {
+    let Some(record) = world.disk.read(Path::new(IDENTITY))? else { return Ok(None) };
+    Ok(Some(codec::decode_stored(codec::open(Kind::Identity, &record)?)?))
+}
+
+/// Deletes what an earlier run of a non-voter left in the data directory. The outer error is a disk failure. Blocks.
+pub(crate) fn discard_non_voter(world: &World) -> io::Result<Result<(), IdentityError>> {
+    let Some(identity) = stored(world)? else { return Ok(Ok(())) };
+    if !RaftId(identity.raft_id).is_non_voter() {
+        return Ok(Err(IdentityError::OfVoter { stored: identity.name }));
+    }
+    offline::remove(world)?;
+    // Last, so that the next start repeats an interrupted attempt.
+    world.disk.remove(Path::new(IDENTITY)).map(Ok)
+}
+
+/// Reads a voter's identity file, if there is one. The outer error is a disk failure. Blocks.
 pub(crate) fn read(world: &World, name: &str) -> io::Result<Result<Option<IdentityV1>, IdentityError>> {
-    let Some(record) = world.disk.read(Path::new(IDENTITY))? else { return Ok(Ok(None)) };
-    let identity: IdentityV1 = codec::decode_stored(codec::open(Kind::Identity, &record)?)?;
+    let Some(identity) = stored(world)? else { return Ok(Ok(None)) };
+    if RaftId(identity.raft_id).is_non_voter() {
+        return Ok(Err(IdentityError::OfNonVoter));
+    }
     if identity.name != name {
         return Ok(Err(IdentityError::OtherNode { stored: identity.name, configured: name.to_owned() }));
     }

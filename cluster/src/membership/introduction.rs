@@ -127,9 +127,8 @@ async fn query_members(context: &Context, raft_node: &RaftNode, id: RaftId, name
         (None, Target { name: name.clone(), address: address.clone(), raft_id: None })
     });
     // Accept any Raft ID: a node that lost its disk and rejoined can respond too.
-    let members = raft_node.members().into_iter();
-    let members = members.filter_map(|(id, _)| raft_node.member(id).map(|it| (Some(id), it)));
-    let members = members.map(|(id, target)| (id, Target { raft_id: None, ..target }));
+    let members = raft_node.trusted_members().into_iter();
+    let members = members.map(|target| (target.raft_id.map(|id| id.0), Target { raft_id: None, ..target }));
     let question = Bytes::from(codec::encode(&IsMemberV1 { id: id.0, name: name.as_str().to_owned() }));
     // The caller cannot vouch for itself.
     let others = members.chain(named).filter(|(_, target)| target.name != *name);

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::create::become_member;
-use super::plan::VOTERS_MAX;
-use super::removal;
+use super::{non_voters, removal};
 use crate::context::Context;
 use crate::context::lifecycle::LeaveState;
 use crate::context::raft_node::RaftNode;
@@ -22,7 +22,7 @@ use crate::raft::types::PeerNode;
 use crate::state::allowance::NODES_MAX;
 use crate::state::command::{Command, Member, Outcome};
 use crate::state::ids::RaftId;
-use crate::state::members::MemberChange;
+use crate::state::members::{MemberChange, VOTERS_MAX};
 
 /// Marks a permanent rejection in the join status. Part of the admin API: released CLIs match on it.
 pub(crate) const REFUSED_PREFIX: &str = "refused: ";
@@ -52,7 +52,8 @@ pub(crate) async fn keep_joined(context: Arc<Context>) {
     let mut last_status = String::new();
     let mut confirmed = Instant::now();
     loop {
-        if context.lifecycle.leave_state() == LeaveState::Removed {
+        let is_leaving = context.file.is_non_voter() && context.is_shutting_down.load(Ordering::Acquire);
+        if is_leaving || context.lifecycle.leave_state() == LeaveState::Removed {
             return;
         }
         let raft_node = context.raft_node();
@@ -88,6 +89,7 @@ pub(crate) async fn keep_joined(context: Arc<Context>) {
         // if no known member contradicts it.
         let mut said_removed = false;
         let mut contradicted = false;
+        let mut is_ignored = true;
         // May be empty on a node that has not finished its bootstrap.
         let targets = join_targets(&context);
         let is_late = confirmed.elapsed() > BOOTSTRAP_GRACE;
@@ -105,7 +107,9 @@ pub(crate) async fn keep_joined(context: Arc<Context>) {
                 admitted,
                 forward: true,
             };
-            let answer = send_join(&context, &target, &join).await;
+            let kind = if context.file.is_non_voter() { kind::JOIN_NON_VOTER } else { kind::JOIN };
+            let answer = send_join(&context, &target, kind, &join).await;
+            is_ignored &= answer.is_err();
             let members = context.raft_node().map(|raft_node| raft_node.members()).unwrap_or_default();
             let is_known = members.iter().any(|(_, name)| target.name.as_str() == name);
             contradicted |= is_known && matches!(&answer, Ok(answer) if *answer != JoinResponseV1::Removed);
@@ -146,6 +150,11 @@ pub(crate) async fn keep_joined(context: Arc<Context>) {
         if let Some(raft_node) = context.raft_node().filter(|_| said_removed && !contradicted) {
             return removal::removed(&context, &raft_node).await;
         }
+        if let Some(raft_node) = context.raft_node().filter(|it| is_ignored && it.raft_id.is_non_voter())
+            && non_voters::is_cluster_replaced(&context, &raft_node).await
+        {
+            return removal::removed(&context, &raft_node).await;
+        }
         sleep(JOIN_RETRY).await;
     }
 }
@@ -160,7 +169,7 @@ async fn admitted_as(context: &Arc<Context>, cluster_id: u128, raft_id: RaftId) 
 }
 
 /// Whether the membership lists this node with its current address, and as a voter unless the voter set is
-/// full.
+/// full or it is a non-voter.
 fn is_settled(context: &Context, raft_node: &RaftNode) -> bool {
     is_member_as(raft_node, raft_node.raft_id.0, &context.myself())
 }
@@ -169,7 +178,8 @@ fn is_member_as(raft_node: &RaftNode, id: u64, node: &PeerNode) -> bool {
     let role = raft_node.role.borrow();
     let membership = role.membership.membership();
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
-    membership.get_node(&id) == Some(node) && (voters.contains(&id) || voters.len() >= VOTERS_MAX)
+    let awaits_vote = !voters.contains(&id) && voters.len() < VOTERS_MAX && !RaftId(id).is_non_voter();
+    membership.get_node(&id) == Some(node) && !awaits_vote
 }
 
 /// The leader, then the configured peers, then all members, without duplicates. The membership of a node that
@@ -178,9 +188,7 @@ fn join_targets(context: &Context) -> Vec<Target> {
     let raft_node = context.raft_node();
     let peers = context.file.cluster.peers.iter().filter(|(name, _)| **name != context.file.name);
     let peers = peers.map(|(name, address)| (name.clone(), address.clone()));
-    let members = raft_node
-        .iter()
-        .flat_map(|raft_node| raft_node.members().into_iter().filter_map(|(id, _)| raft_node.member(id)));
+    let members = raft_node.iter().flat_map(|raft_node| raft_node.trusted_members());
     let leader = raft_node.as_ref().and_then(|raft_node| raft_node.leader()).into_iter();
     let place = |target: Target| (target.name, target.address);
     let all = leader.map(place).chain(peers).chain(members.map(place));
@@ -190,14 +198,19 @@ fn join_targets(context: &Context) -> Vec<Target> {
     all.filter(|place| seen.insert(place.clone())).map(target).collect()
 }
 
-async fn send_join(context: &Context, target: &Target, join: &JoinV1) -> Result<JoinResponseV1, JoinError> {
+async fn send_join(
+    context: &Context,
+    target: &Target,
+    kind: u16,
+    join: &JoinV1,
+) -> Result<JoinResponseV1, JoinError> {
     let payload = Bytes::from(codec::encode(join));
-    let answer = context.peers.call(target, Lane::Control, kind::JOIN, payload, JOIN_TIMEOUT).await;
+    let answer = context.peers.call(target, Lane::Control, kind, payload, JOIN_TIMEOUT).await;
     Ok(codec::decode(&answer?)?)
 }
 
-/// Serves a join request.
-pub(crate) async fn serve_join(context: &Arc<Context>, join: JoinV1) -> JoinResponseV1 {
+/// Serves a join request. `kind` is [`kind::JOIN`] or [`kind::JOIN_NON_VOTER`].
+pub(crate) async fn serve_join(context: &Arc<Context>, kind: u16, join: JoinV1) -> JoinResponseV1 {
     let Some(raft_node) = context.raft_node() else { return JoinResponseV1::Retry };
     // Any member can report a removal, even without a leader.
     if let Some((cluster_id, id)) = join.admitted
@@ -209,7 +222,7 @@ pub(crate) async fn serve_join(context: &Arc<Context>, join: JoinV1) -> JoinResp
     if !raft_node.is_leader() {
         let Some(leader) = raft_node.leader().filter(|_| join.forward) else { return JoinResponseV1::Retry };
         let join = JoinV1 { forward: false, ..join };
-        return send_join(context, &leader, &join).await.unwrap_or(JoinResponseV1::Retry);
+        return send_join(context, &leader, kind, &join).await.unwrap_or(JoinResponseV1::Retry);
     }
     let Ok(name) = config::ids::NodeName::parse(&join.name) else {
         return JoinResponseV1::Refused(format!("{:?} is not a valid node name", join.name));
@@ -223,8 +236,15 @@ pub(crate) async fn serve_join(context: &Arc<Context>, join: JoinV1) -> JoinResp
             "{name} is the leader's own name: two nodes are configured with the same name"
         ));
     }
+    if kind == kind::JOIN_NON_VOTER {
+        return match join.admitted {
+            None => non_voters::admit(context, &raft_node, Member { name, address: join.address }).await,
+            Some(_) => JoinResponseV1::Underway,
+        };
+    }
     let Some((cluster_id, id)) = join.admitted else {
-        let members = raft_node.role.borrow().membership.membership().nodes().count();
+        // A node that lost its disk takes its own place.
+        let members = raft_node.members().iter().filter(|(_, other)| *other != join.name).count();
         if members >= NODES_MAX {
             return JoinResponseV1::Refused(format!(
                 "the cluster is full: it has {members} members, and the maximum is {NODES_MAX}"

@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use config::ids::NodeName;
 
-use super::plan::VOTERS_MAX;
 use super::{MembersRpcError, removal};
 use crate::context::Context;
 use crate::context::raft_node::RaftNode;
@@ -20,7 +19,7 @@ use crate::peer::message::members::{
 use crate::peer::{CallError, Lane, codec};
 use crate::state::command::{Command, Outcome};
 use crate::state::ids::RaftId;
-use crate::state::members::{MemberChange, StartOutcome};
+use crate::state::members::{MemberChange, StartOutcome, VOTERS_MAX};
 
 /// Short, because every status request fetches a report and must not hang when there is no leader.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(700);
@@ -157,6 +156,12 @@ fn replace(raft_node: &RaftNode, old: &str, new: &str) -> Result<MemberChange, R
     }
     let old_id = member(raft_node, old)?;
     let new_id = member(raft_node, new)?;
+    if RaftId(new_id).is_non_voter() {
+        let why = format!(
+            "{new} is a non-voter, and cannot be promoted: start a node with `cluster.role: voter` instead"
+        );
+        return Err((RefusalV1::Unsafe, why));
+    }
     let mut after = voters(raft_node);
     after.remove(&old_id);
     after.insert(new_id);

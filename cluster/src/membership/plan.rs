@@ -14,10 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::raft::types::{Membership, PeerNode};
-use crate::state::members::{MemberChange, Operation};
-
-/// With more voters, each commit would cost more than surviving another failure is worth.
-pub(crate) const VOTERS_MAX: usize = 5;
+use crate::state::members::{MemberChange, Operation, VOTERS_MAX};
 
 /// The current membership, and the leader's unreplicated state of the operation.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -63,7 +63,9 @@ pub(super) async fn removed(context: &Arc<Context>, raft_node: &RaftNode) {
     if let Err(error) = identity::write(&context.world, &identity).await {
         return context.signal.raise(context.signal.storage("writing the identity file", &error));
     }
-    if context.quorum().confirmed.is_none() && context.lifecycle.leave_state() == LeaveState::No {
+    let is_new_process =
+        context.quorum().confirmed.is_none() && context.lifecycle.leave_state() == LeaveState::No;
+    if is_new_process && !raft_node.raft_id.is_non_voter() {
         // It was removed before this process started.
         context.signal.raise(IdentityError::Removed { raft_id, cluster_id }.into());
     }

@@ -20,8 +20,11 @@ use crate::peer::probe::PeerState;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Probes until the replica stops.
+/// Probes until the replica stops. A non-voter leaves that to the voters.
 pub(crate) async fn run(context: Arc<Context>, raft_node: Arc<RaftNode>) {
+    if raft_node.raft_id.is_non_voter() {
+        return;
+    }
     context.lifecycle.foreign_nodes.remove_cluster(raft_node.cluster_id);
     loop {
         sleep(PROBE_INTERVAL).await;
@@ -60,7 +63,7 @@ pub(crate) fn observe(context: &Context, peer: &NodeName, cluster_id: u128) {
 fn suspects(context: &Context, raft_node: &RaftNode) -> Vec<Target> {
     let mut addresses: BTreeMap<NodeName, String> = context.file.cluster.peers.clone();
     addresses.remove(&context.file.name);
-    let members = raft_node.members().into_iter().filter_map(|(id, _)| Some((id, raft_node.member(id)?)));
+    let members = raft_node.trusted_members().into_iter().filter_map(|it| Some((it.raft_id?.0, it)));
     let responsive = raft_node.is_leader().then(|| raft_node.responsive_members(PROBE_INTERVAL));
     for (id, member) in members {
         if responsive.as_ref().is_some_and(|responsive| !responsive.contains(&id)) {

@@ -2,7 +2,8 @@
 //!
 //! Unauthenticated clients can fill all handshake slots at any time, so a new connection evicts the oldest
 //! pending handshake: a real node needs only milliseconds. After the handshake the limits apply per node and
-//! lane, so that no node, or holder of its certificate, can starve the others.
+//! lane, so that no node, or holder of its certificate, can starve the others. Non-voters choose their own names, so they are
+//! counted apart from voters, and have a common limit too.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,12 +12,14 @@ use config::ids::NodeName;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::Lane;
+use super::{Caller, Lane};
 
 /// Concurrent handshakes. Fewer if the limit on open files is low.
 pub(super) const HANDSHAKES_MAX: usize = 256;
 /// Established connections, over all nodes.
 pub(super) const CONNECTIONS_MAX: usize = 512;
+/// The part of them that non-voters may have.
+const NON_VOTER_CONNECTIONS_MAX: usize = CONNECTIONS_MAX * 3 / 4;
 /// Connections per node and lane: the active one, its replacement, and half-open ones left by a network
 /// partition.
 pub(super) const LANE_CONNECTIONS_MAX: usize = 8;
@@ -43,7 +46,14 @@ struct Taken {
     /// Oldest first. Dropping the sender evicts the connection.
     handshakes: BTreeMap<u64, oneshot::Sender<()>>,
     next: u64,
-    connections: BTreeMap<(NodeName, Lane), usize>,
+    connections: BTreeMap<ConnectionKey, usize>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ConnectionKey {
+    is_non_voter: bool,
+    node: NodeName,
+    lane: Lane,
 }
 
 /// Released on drop.
@@ -58,7 +68,7 @@ pub(super) struct HandshakeSlot {
 #[derive(Debug)]
 pub(super) struct ConnectionSlot {
     limits: Limits,
-    key: (NodeName, Lane),
+    key: ConnectionKey,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -67,6 +77,8 @@ pub(super) enum TooMany {
     OfNode(NodeName, Lane, usize),
     #[error("this node already has {CONNECTIONS_MAX} peer connections")]
     OfAll,
+    #[error("this node already has {NON_VOTER_CONNECTIONS_MAX} connections of non-voters")]
+    NonVoters,
 }
 
 impl Limits {
@@ -89,13 +101,19 @@ impl Limits {
         HandshakeSlot { limits: self.clone(), number, displaced }
     }
 
-    pub(super) fn connection(&self, node: &NodeName, lane: Lane) -> Result<ConnectionSlot, TooMany> {
+    pub(super) fn connection(&self, caller: &Caller, lane: Lane) -> Result<ConnectionSlot, TooMany> {
+        let node = &caller.name;
         let mut taken = self.0.lock();
         if taken.connections.values().sum::<usize>() >= CONNECTIONS_MAX {
             return Err(TooMany::OfAll);
         }
+        let of_non_voters =
+            taken.connections.iter().filter(|(key, _)| key.is_non_voter).map(|(_, held)| held);
+        if caller.is_non_voter && of_non_voters.sum::<usize>() >= NON_VOTER_CONNECTIONS_MAX {
+            return Err(TooMany::NonVoters);
+        }
         let most = if lane == Lane::Relay { RELAYED_MAX } else { LANE_CONNECTIONS_MAX };
-        let key = (node.clone(), lane);
+        let key = ConnectionKey { is_non_voter: caller.is_non_voter, node: node.clone(), lane };
         let held = taken.connections.entry(key.clone()).or_default();
         if *held >= most {
             return Err(TooMany::OfNode(node.clone(), lane, most));
@@ -136,8 +154,21 @@ mod tests {
 
     use super::*;
 
-    fn name(text: &str) -> NodeName {
-        NodeName::parse(text).expect("valid")
+    fn caller(name: &str, is_non_voter: bool) -> Caller {
+        let name = NodeName::parse(name).expect("valid");
+        Caller { name, raft_id: None, address: ([127, 0, 0, 1], 1).into(), protocol: 4, is_non_voter }
+    }
+
+    #[test]
+    fn non_voters_leave_room_for_voters() {
+        let limits = Limits::new(None);
+        let names = (0..CONNECTIONS_MAX).map(|n| format!("n{}", n / LANE_CONNECTIONS_MAX));
+        let slots: Vec<ConnectionSlot> =
+            names.filter_map(|name| limits.connection(&caller(&name, true), Lane::Control).ok()).collect();
+        assert_eq!(slots.len(), NON_VOTER_CONNECTIONS_MAX);
+        limits
+            .connection(&caller("n0", false), Lane::Control)
+            .expect("a slot for the voter of the same name");
     }
 
     #[test]
@@ -166,7 +197,7 @@ mod tests {
     fn connection_limits_apply_per_node_and_lane() {
         // given a node at its connection limit on one lane
         let limits = Limits::new(None);
-        let slot = |node: &str, lane| limits.connection(&name(node), lane);
+        let slot = |node: &str, lane| limits.connection(&caller(node, false), lane);
         let mut slots: Vec<ConnectionSlot> =
             (0..LANE_CONNECTIONS_MAX).map(|_| slot("n1", Lane::Raft).expect("a slot")).collect();
         // then it is rejected on that lane, but other lanes and nodes are unaffected

@@ -241,7 +241,8 @@ impl LinkTask {
         let (host, _) = host_and_port(&target.address)?;
         let mut files = self.tls.clone();
         let tls = files.borrow_and_update().clone();
-        let secured = tls.connect(stream, host, &target.name).await.map_err(|e| unreachable(&e))?;
+        let certificate_name = target.certificate_name();
+        let secured = tls.connect(stream, host, &certificate_name).await.map_err(|e| unreachable(&e))?;
         let (stream, certified) = secured.into_parts();
         let mut wire = Wire::new(stream);
         let me = (self.me)();
@@ -251,7 +252,7 @@ impl LinkTask {
             Frame::Hello(bytes) => {
                 let hello = HelloV1::decode(bytes).map_err(|e| unreachable(&e))?;
                 hello
-                    .check_server(&me, target, lane, |name| certified.check(name))
+                    .check_server(&me, target, lane, |_| certified.check(&certificate_name))
                     .map_err(|e| CallError::Refused(e.to_string()))?;
             }
             Frame::Reject(reason) => return Err(CallError::Refused(reason)),

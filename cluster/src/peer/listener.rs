@@ -33,6 +33,7 @@ use super::{
 };
 use crate::fatal::FatalSignal;
 use crate::hooks::panic_point;
+use crate::state::ids::RaftId;
 use crate::tls::{Tls, TlsError};
 use crate::warnings::WarningLimiter;
 use crate::world::{BoxFuture, Listener, Share, Stream, World};
@@ -202,20 +203,27 @@ impl Acceptor {
             return Err(WireError::Unexpected("a frame before the hello").into());
         };
         let me = (self.me)();
+        let has_shared_certificate = certified.is_non_voter();
+        let is_non_voter =
+            |raft_id: Option<RaftId>| has_shared_certificate || raft_id.is_some_and(RaftId::is_non_voter);
         let checked = HelloV1::decode(bytes).and_then(|hello| {
             if let Some(cluster_id) = hello.cluster
+                && !is_non_voter(hello.raft_id)
                 && certified.check(&hello.name).is_ok()
             {
                 self.service.observe_cluster(&hello.name, cluster_id);
             }
-            let protocol = hello.check_caller(&me, |name| certified.check(name))?;
+            // The service decides which names a non-voter may use.
+            let check_name = |name: &_| if has_shared_certificate { Ok(()) } else { certified.check(name) };
+            let protocol = hello.check_caller(&me, check_name)?;
             Ok((hello, protocol))
         });
         let admitted = checked.map_err(Refusal::from).and_then(|(hello, protocol)| {
             let HelloV1 { name, raft_id, lane, .. } = hello;
-            let caller = Caller { name, raft_id, address: peer, protocol };
+            let caller =
+                Caller { name, raft_id, address: peer, protocol, is_non_voter: is_non_voter(raft_id) };
             self.service.authorize(&caller, lane).map_err(Refusal::NotAdmitted)?;
-            let slot = self.limits.connection(&caller.name, lane)?;
+            let slot = self.limits.connection(&caller, lane)?;
             Ok((caller, lane, slot))
         });
         let reply = match &admitted {

@@ -87,6 +87,10 @@ pub mod kind {
     pub const PROBE_V2: u16 = 44;
     /// Nothing → [`crate::calendar::VoterClocks`], or `None` if the receiver is not the leader.
     pub const CLOCKS: u16 = 45;
+    /// Like [`JOIN`], for a non-voter. From protocol 4.
+    pub const JOIN_NON_VOTER: u16 = 46;
+    /// Nothing → nothing. Asks the leader to remove the calling non-voter, which has drained. From protocol 4.
+    pub const LEAVE_NON_VOTER: u16 = 47;
     /// Nothing → `super::control::StaysV1`.
     pub const STAYS: u16 = 48;
     // 49 is retired.

@@ -23,6 +23,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::machine::Shared;
+use super::non_voter_responses::Acknowledged;
 use super::snapshot::{Snapshot, SnapshotData};
 use super::types::{PeerNode, StoredMembership, TypeConfig, Vote};
 use super::wire;
@@ -30,7 +31,7 @@ use super::{appends, check};
 use crate::HISTORY;
 use crate::blocking::blocking;
 use crate::peer::codec;
-use crate::peer::message::log::VoteV1;
+use crate::peer::message::log::{LogIdV1, VoteV1};
 use crate::peer::message::raft::{
     AppendReplyV1, AppendV1, IntroductionV1, SnapshotChunkV1, SnapshotReplyV1, TransferReplyV1, TransferV1,
     VoteReplyV1, VoteRequestV1,
@@ -121,6 +122,8 @@ pub struct Network {
     addresses: Addresses,
     transfers: Transfers,
     world: World,
+    /// Shared by the clients of each non-voter.
+    non_voters: BTreeMap<u64, Arc<Mutex<Acknowledged>>>,
 }
 
 impl Network {
@@ -132,16 +135,18 @@ impl Network {
         transfers: Transfers,
         world: World,
     ) -> Self {
-        Self { me, peers, addresses, transfers, world }
+        Self { me, peers, addresses, transfers, world, non_voters: BTreeMap::new() }
     }
 
-    fn client(&self, id: u64, node: &PeerNode, lane: Lane) -> Client {
+    fn client(&mut self, id: u64, node: &PeerNode, lane: Lane) -> Client {
+        self.non_voters.retain(|_, acknowledged| Arc::strong_count(acknowledged) > 1);
+        let non_voter = RaftId(id).is_non_voter().then(|| self.non_voters.entry(id).or_default().clone());
         let peers = self.peers.clone();
         let addresses = self.addresses.clone();
         let transfers = self.transfers.clone();
         let me = self.me.clone();
         let world = self.world.clone();
-        Client { me, peers, addresses, transfers, world, id, node: node.clone(), lane }
+        Client { me, peers, addresses, transfers, world, id, node: node.clone(), lane, non_voter }
     }
 }
 
@@ -179,9 +184,15 @@ pub struct Client {
     /// The address when this client was created. Used once the node is no longer a member.
     node: PeerNode,
     lane: Lane,
+    /// Set if the node is a non-voter.
+    non_voter: Option<Arc<Mutex<Acknowledged>>>,
 }
 
 type Failed = RPCError<TypeConfig>;
+
+fn invalid_for_non_voter() -> Unreachable<TypeConfig> {
+    Unreachable::new(&AnyError::error("a non-voter cannot send this response"))
+}
 
 impl Client {
     async fn call<Q: Serialize, A: DeserializeOwned>(
@@ -217,7 +228,11 @@ impl Client {
         within: Duration,
     ) -> Result<AppendEntriesResponse<TypeConfig>, Failed> {
         let within = if self.lane == Lane::Heartbeat { within } else { within.max(APPEND_TIMEOUT) };
-        let reply: AppendReplyV1 = self.call(kind::APPEND, &AppendV1::from(&rpc), within).await?;
+        let request = AppendV1::from(&rpc);
+        let reply: AppendReplyV1 = self.call(kind::APPEND, &request, within).await?;
+        if self.non_voter.as_ref().is_some_and(|acknowledged| !acknowledged.lock().accept(&request, &reply)) {
+            return Err(invalid_for_non_voter().into());
+        }
         if let AppendReplyV1::HigherVote(vote) = reply {
             self.check(vote, rpc.vote)?;
         }
@@ -291,7 +306,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         let SnapshotData::Stored(file) = snapshot.snapshot else {
             return Err(failed("cannot send a snapshot that is not on disk yet".to_owned()).into());
         };
-        let last = snapshot.meta.last_log_id.map(Into::into);
+        let last = snapshot.meta.last_log_id.map(LogIdV1::from);
         let total = file.size();
         tracing::debug!(target: HISTORY, "snapshots begun to be sent");
         let transfer = self.transfers.begin(self.id);
@@ -309,6 +324,12 @@ impl RaftNetworkV2<TypeConfig> for Client {
             };
             match reply {
                 SnapshotReplyV1::Done(answered) => {
+                    if let Some(acknowledged) = &self.non_voter {
+                        if answered != vote.into() {
+                            return Err(invalid_for_non_voter().into());
+                        }
+                        acknowledged.lock().advance(answered.term, last.map(|id| id.index));
+                    }
                     self.check(answered, vote)?;
                     tracing::debug!(target: HISTORY, "snapshots sent");
                     return Ok(SnapshotResponse::new(answered.into()));

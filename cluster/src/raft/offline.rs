@@ -73,6 +73,11 @@ pub fn create(world: &World) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::InvalidData, text))
 }
 
+/// Deletes the log and the snapshot. Blocks.
+pub(crate) fn remove(world: &World) -> io::Result<()> {
+    [STORE, super::snapshot::FILE].into_iter().try_for_each(|file| world.disk.remove(Path::new(file)))
+}
+
 /// Reads a stopped node's data and applies its whole log, which is what it would commit if it won an
 /// election.
 ///

@@ -25,7 +25,7 @@ mod tests;
 pub(crate) use file::records;
 pub use file::{Content, Decoder, encode};
 
-const FILE: &str = "raft.snapshot";
+pub(super) const FILE: &str = "raft.snapshot";
 /// The chunk size for reading and sending.
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 

@@ -3,6 +3,7 @@
 use config::gateway::GatewayConfiguration;
 use config::ids::NodeName;
 
+use crate::context::raft_node::CommitError;
 use crate::membership::MembersRpcError;
 use crate::membership::introduction::IntroductionError;
 use crate::peer::Lane;
@@ -34,6 +35,12 @@ pub(super) enum RpcError {
     ForeignRaftId { node: NodeName, id: u64 },
     #[error("node {node} requested to join as {requested}")]
     ForeignJoin { node: NodeName, requested: String },
+    #[error("a non-voter cannot use the name or the Raft ID of a voter, as {0} does")]
+    NonVoterAsVoter(NodeName),
+    #[error("a non-voter cannot use lane {0:?}")]
+    NonVoterLane(Lane),
+    #[error("a non-voter cannot send this request (message kind {0})")]
+    NonVoterRequest(u16),
     #[error("node {0} is not the leader")]
     NotLeader(NodeName),
     #[error(
@@ -57,6 +64,8 @@ pub(super) enum RpcError {
     #[error(transparent)]
     Codec(#[from] CodecError),
     #[error(transparent)]
+    Commit(#[from] CommitError),
+    #[error(transparent)]
     Raft(#[from] RaftRpcError),
     #[error(transparent)]
     Introduction(#[from] IntroductionError),
@@ -69,7 +78,9 @@ impl RpcError {
     pub(super) fn reason(&self) -> Option<Reason> {
         match self {
             Self::NotMember(_) | Self::NotMemberAs { .. } | Self::Removed(_) => Some(Reason::NoMember),
-            Self::OwnRaftId => Some(Reason::Message),
+            Self::OwnRaftId | Self::NonVoterAsVoter(_) | Self::NonVoterLane(_) | Self::NonVoterRequest(_) => {
+                Some(Reason::Message)
+            }
             Self::Raft(error) => error.reason(),
             Self::Introduction(error) => error.reason(),
             _ => None,

@@ -22,6 +22,7 @@ use super::{calendar, change, compaction, leader_watch, lease_rpc, slot, view_le
 use crate::blocking::blocking;
 use crate::calendar::VoterClocks;
 use crate::context::jwks_refresh;
+use crate::context::lifecycle::LeaveState;
 use crate::context::pushes::Pushes;
 use crate::context::raft_node::RaftNode;
 use crate::context::slot_requests::SlotRequest;
@@ -32,7 +33,7 @@ use crate::hooks::panic_point;
 use crate::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
 use crate::membership::bootstrap::{BootstrapError, BootstrapOptions};
 use crate::membership::operations::OperationError;
-use crate::membership::{create, drive, identity, join, operations, split_brain};
+use crate::membership::{create, drive, identity, join, non_voters, operations, split_brain};
 use crate::peer::handshake::{PROTOCOL_MAX, PROTOCOL_MIN};
 use crate::peer::message::accounts::CommittedV1;
 use crate::peer::message::kind;
@@ -183,7 +184,11 @@ async fn start(
     let (tls, unfinished, member) = blocking(&world, move || {
         let tls = secure(&disk, &files, certificate);
         let unfinished = disk.disk.read(&Path::new(recover::FOLDER).join(recover::IDENTITY))?.is_some();
-        Ok((tls, unfinished, identity::read(&disk, files.name.as_str())?))
+        let member = match files.is_non_voter() {
+            true => identity::discard_non_voter(&disk)?.map(|()| None),
+            false => identity::read(&disk, files.name.as_str())?,
+        };
+        Ok((tls, unfinished, member))
     })
     .await
     .map_err(|error| signal.storage("reading the identity file", &error))?;
@@ -233,6 +238,10 @@ fn start_tasks(context: &Arc<Context>, raft_node: &Arc<RaftNode>, questions: mps
     let spawn = |what, task: BoxFuture<'static, ()>| drop(tokio::spawn(context.signal.guard(what, task)));
     let operations = drive::run(context.clone(), raft_node.clone());
     spawn("the membership driver", Box::pin(operations));
+    spawn(
+        "the removal of non-voters",
+        Box::pin(non_voters::remove_silent(context.clone(), raft_node.clone())),
+    );
     spawn("the leader slot", Box::pin(slot::run(context.clone(), raft_node.clone(), questions)));
     spawn("split-brain detection", Box::pin(split_brain::run(context.clone(), raft_node.clone())));
     spawn("the view publisher", Box::pin(views::run(context.clone(), raft_node.clone())));
@@ -253,7 +262,7 @@ fn secure(
         let tls = Tls::plaintext(file.cluster.listen, &file.cluster.advertise)?;
         return Ok((watch::channel(tls).1, None));
     };
-    let credentials = Credentials::read(world, &file.name, files, certificate)?;
+    let credentials = Credentials::read(world, &file.certificate_name(), files, certificate)?;
     Ok((credentials.tls(), Some(credentials)))
 }
 
@@ -428,8 +437,11 @@ async fn query_peers(context: &Context, question: Bytes) -> Vec<(String, Result<
     join_all(ask).await
 }
 
-/// Transfers leadership, then stops the Raft core.
+/// Transfers leadership, or leaves the cluster as a non-voter, then stops the Raft core.
 async fn shut_down(context: &Context, raft_node: &RaftNode) {
+    if raft_node.raft_id.is_non_voter() && context.lifecycle.leave_state() != LeaveState::Removed {
+        non_voters::leave(context, raft_node).await;
+    }
     if raft_node.is_leader() && !raft_node.other_voters().is_empty() {
         hand_over(context, raft_node).await;
     }

@@ -12,12 +12,12 @@ use tokio::time::timeout;
 use super::account_rpc::{self, Proposal};
 use super::change::{self, Applied, Attempt, Change};
 use super::rpc_error::RpcError;
-use super::{calendar, leader_watch, view_lease};
+use super::{calendar, leader_watch, non_voter_access, view_lease};
 use crate::context::raft_node::RaftNode;
 use crate::context::slot_requests::SlotRequest;
 use crate::context::{Context, PeerQuery};
 use crate::lease::{LeaseError, LeaseRequest};
-use crate::membership::{bootstrap, introduction, join, operations, split_brain};
+use crate::membership::{bootstrap, introduction, join, non_voters, operations, split_brain};
 use crate::peer::codec;
 use crate::peer::message::accounts::ProbeV2;
 use crate::peer::message::control::{ApplyResponseV1, ApplyV1, JoinV1, ProbeResponseV1, ProbeV1, StaysV1};
@@ -38,8 +38,14 @@ pub(crate) struct PeerService(pub Weak<Context>);
 
 impl Serve for PeerService {
     fn authorize(&self, caller: &Caller, lane: Lane) -> Result<(), ServeError> {
-        let raft_node = self.0.upgrade().and_then(|context| context.raft_node());
+        let context = self.0.upgrade().ok_or(RpcError::Stopping)?;
+        let raft_node = context.raft_node();
         check_protocol(raft_node.as_deref(), caller)?;
+        if caller.is_non_voter {
+            let mut voters = raft_node.iter().flat_map(|raft_node| raft_node.trusted_members());
+            non_voter_access::check_connection(caller, lane, voters.any(|voter| voter.name == caller.name))
+                .map_err(|error| note(&context, caller, error))?;
+        }
         let (Some(id), Some(raft_node)) = (caller.raft_id, raft_node) else { return Ok(()) };
         let holder =
             raft_node.role.borrow().membership.membership().get_node(&id.0).map(|node| node.name.clone());
@@ -69,6 +75,10 @@ impl Serve for PeerService {
         let context = self.0.upgrade();
         Box::pin(async move {
             let context = context.ok_or(RpcError::Stopping)?;
+            if from.is_non_voter {
+                non_voter_access::check_request(kind, &payload)
+                    .map_err(|error| note(&context, &from, error))?;
+            }
             let response = match lane {
                 Lane::Raft | Lane::Heartbeat | Lane::Snapshot => {
                     let answer = consensus(&context, &from, kind, &payload).await;
@@ -85,6 +95,10 @@ impl Serve for PeerService {
     fn relay_address(&self, caller: &Caller, to: RaftId) -> Result<String, ServeError> {
         let context = self.0.upgrade().ok_or(RpcError::Stopping)?;
         member(&context, caller)?;
+        // A non-voter chooses its own address, so it could have this node connect it to any host.
+        if caller.is_non_voter && to.is_non_voter() {
+            return Err(RpcError::NonVoterRequest(kind::RELAY).into());
+        }
         let target = context.raft_node().and_then(|raft_node| raft_node.member(to.0));
         Ok(target.ok_or(RpcError::UnknownRelayTarget(to.0))?.address)
     }
@@ -212,7 +226,10 @@ fn check_protocol(raft_node: Option<&RaftNode>, caller: &Caller) -> Result<(), R
 async fn control(context: &Arc<Context>, from: Caller, kind: u16, payload: &[u8]) -> Result<Bytes, RpcError> {
     // The cluster's protocol may have been upgraded since the handshake.
     check_protocol(context.raft_node().as_deref(), &from)?;
-    if !matches!(kind, kind::JOIN | kind::KNOWN | kind::BOOTSTRAP) {
+    if !matches!(
+        kind,
+        kind::JOIN | kind::JOIN_NON_VOTER | kind::LEAVE_NON_VOTER | kind::KNOWN | kind::BOOTSTRAP
+    ) {
         if let Some((id, raft_node)) = from.raft_id.zip(context.raft_node()) {
             refuse_removed(&raft_node, id)?;
         }
@@ -263,13 +280,25 @@ async fn control(context: &Arc<Context>, from: Caller, kind: u16, payload: &[u8]
             let change = Change::Record(read(payload)?);
             codec::encode(&applied(change::attempt_on_leader(context, &raft_node, change).await))
         }
-        kind::JOIN => {
+        kind::JOIN | kind::JOIN_NON_VOTER => {
             let join: JoinV1 = read(payload)?;
-            // A member may forward another node's request. A non-member may only request its own join.
-            if known(context, &from).is_none() && from.name.as_str() != join.name {
+            // A voter may forward another node's request. Other callers may only request their own join.
+            let may_forward = !from.is_non_voter && known(context, &from).is_some();
+            if !may_forward && from.name.as_str() != join.name {
                 return Err(RpcError::ForeignJoin { node: from.name, requested: join.name });
             }
-            codec::encode(&join::serve_join(context, join).await)
+            codec::encode(&join::serve_join(context, kind, join).await)
+        }
+        kind::LEAVE_NON_VOTER => {
+            let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
+            // The state, because Raft's membership may not have the node yet, or not any more.
+            let is_own = |id: &RaftId| {
+                let replicated = raft_node.shared.replicated.lock();
+                id.is_non_voter() && replicated.state.members().get(*id).is_none_or(|it| it.name == from.name)
+            };
+            let id = from.raft_id.filter(is_own).ok_or_else(|| RpcError::NotMember(from.name.clone()))?;
+            non_voters::serve_leave(&raft_node, id).await?;
+            Vec::new()
         }
         kind::PROBE | kind::PROBE_V2 => {
             let (probe, wall): (ProbeV1, _) = match kind {

@@ -33,7 +33,7 @@ use crate::peer::{Lane, codec};
 use crate::raft::snapshot::Content;
 use crate::raft::types::ReadPolicy;
 use crate::state::command::{ACCOUNTS_SINCE, Command};
-use crate::state::ids::Revision;
+use crate::state::ids::{RaftId, Revision};
 use crate::world::{BootNs, UnixMs};
 
 /// A member's reported protocol version is trusted for this long after its last probe.
@@ -57,7 +57,8 @@ pub(crate) async fn run(context: Arc<Context>, raft_node: Arc<RaftNode>) {
         if let Ok(Some(index)) = timeout(PROBE_TIMEOUT, probe(&context, &raft_node)).await {
             let mut applied = raft_node.shared.applied.clone();
             let shows = async { applied.wait_for(|applied| *applied >= index).await.is_ok() };
-            if timeout(PROBE_TIMEOUT, shows).await == Ok(true) {
+            // A new leader may respond to a non-voter whose removal it has not applied yet.
+            if timeout(PROBE_TIMEOUT, shows).await == Ok(true) && !raft_node.is_removed(raft_node.raft_id) {
                 publish(&context, &raft_node, false);
                 context.view_lease.renew(sent.plus(VIEW_LEASE));
                 let shown = context.view.borrow().revision;
@@ -149,7 +150,7 @@ pub(crate) async fn serve_probe(
     protocol: u16,
     wall: Option<UnixMs>,
 ) -> ProbeResponseV1 {
-    if !raft_node.is_leader() {
+    if !raft_node.is_leader() || raft_node.silence.lock().has_expired(RaftId(probe.node)) {
         return ProbeResponseV1::NotLeader;
     }
     let serving = Serving::new(Revision(probe.revision), probe.problem.as_deref());

@@ -16,6 +16,8 @@ use super::revisions::RevisionNote;
 
 /// The protocol that introduced accounts and the calendar.
 pub(crate) const ACCOUNTS_SINCE: u16 = 4;
+/// The protocol that introduced non-voters.
+pub(crate) const NON_VOTERS_SINCE: u16 = 4;
 
 /// A command in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +55,10 @@ pub enum Command {
     Confirm(Revision),
     /// Appends to the audit trail.
     Audit(AuditEntry),
+    /// Adds a non-voter, if its name is free and there is room. The outcome is its Raft ID.
+    AdmitNonVoter(Member),
+    /// Removes non-voters that have stopped serving requests, and releases their allowances.
+    RemoveNonVoters(Vec<RaftId>),
 }
 
 impl Command {
@@ -67,6 +73,7 @@ impl Command {
             Self::SetProtocol(protocol) => (*protocol).max(2),
             Self::Idempotency(change) => change.protocol(),
             Self::Confirm(_) | Self::Audit(_) => 2,
+            Self::AdmitNonVoter(_) | Self::RemoveNonVoters(_) => NON_VOTERS_SINCE,
             Self::Stamped(_)
             | Self::Bootstrap { .. }
             | Self::Admit(_)

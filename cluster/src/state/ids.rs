@@ -42,12 +42,32 @@ impl Key {
 }
 
 /// A node's ID in the Raft group. Assigned when it joins, never reused.
+///
+/// It is the log index of the node's admission, plus a constant for a non-voter. So every node can tell a non-voter by its ID,
+/// however far its own log lags.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RaftId(pub u64);
 
 impl RaftId {
     /// The bootstrap node's ID. It is fixed, because no log exists yet that could assign one.
     pub const BOOTSTRAP: Self = Self(1);
+    /// Beyond any log index, and small enough for a JSON number.
+    const NON_VOTER_BASE: u64 = 1_000_000_000_000_000;
+
+    /// The ID of the non-voter that the entry at `index` admits.
+    pub const fn non_voter(index: u64) -> Self {
+        Self(Self::NON_VOTER_BASE + index)
+    }
+
+    /// Whether it belongs to a member that can never vote. A learner that waits for a vote is not one.
+    pub const fn is_non_voter(self) -> bool {
+        self.0 >= Self::NON_VOTER_BASE
+    }
+
+    /// The log index at which it was assigned.
+    pub(crate) const fn assigned_at(self) -> u64 {
+        if self.is_non_voter() { self.0 - Self::NON_VOTER_BASE } else { self.0 }
+    }
 }
 
 /// A configuration revision, counted from 1. 0 means that no configuration was applied yet.

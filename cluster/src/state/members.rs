@@ -3,6 +3,8 @@
 //! An operation is in the log from start to finish, so a new leader resumes it, and a second one cannot start
 //! meanwhile. Raft IDs are never reused, so an unassigned ID below the log index belonged to a removed node.
 //! For a node that repeatedly fails to join, only its most recent IDs are kept.
+//!
+//! Non-voters join and leave without an operation, each in a single entry.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -10,6 +12,7 @@ use std::sync::Arc;
 use config::ids::NodeName;
 use serde::{Deserialize, Serialize};
 
+use super::allowance::NODES_MAX;
 use super::digest::Digester;
 use super::ids::RaftId;
 
@@ -18,6 +21,10 @@ const WAITING_MAX: usize = 8;
 /// Finished operations that are kept. Waiting nodes start the next operation at once, before the client that
 /// requested the previous one has polled its result.
 pub(crate) const ENDED_MAX: usize = 8;
+/// With more voters, each commit would cost more than surviving another failure is worth.
+pub(crate) const VOTERS_MAX: usize = 5;
+/// Non-voters cannot take the places of voters.
+pub const NON_VOTERS_MAX: usize = NODES_MAX - VOTERS_MAX;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
@@ -101,8 +108,21 @@ pub enum StartOutcome {
     Started(u64),
     /// Another operation is in progress.
     Busy,
-    /// It names an unassigned Raft ID.
+    /// It names an unassigned Raft ID, or would promote a non-voter.
     Unknown,
+}
+
+/// Why a non-voter is not admitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum NonVoterRefusal {
+    #[error("a voter has this name: choose another one")]
+    NameOfVoter,
+    #[error("another non-voter has this name; if it has stopped, it is removed within seconds")]
+    NameInUse(RaftId),
+    #[error(
+        "the cluster is full: it may have {NODES_MAX} members, of which {NON_VOTERS_MAX} may be non-voters"
+    )]
+    Full,
 }
 
 impl Members {
@@ -161,9 +181,44 @@ impl Members {
         self.check();
     }
 
+    pub(crate) fn non_voters(&self) -> impl Iterator<Item = (RaftId, &Member)> {
+        self.by_id.range(RaftId::non_voter(0)..).map(|(id, member)| (*id, member))
+    }
+
+    /// Checks that a non-voter of this name can be admitted now.
+    pub(crate) fn check_non_voter(&self, name: &NodeName) -> Result<(), NonVoterRefusal> {
+        match self.by_id.iter().find(|(_, member)| member.name == *name) {
+            Some((id, _)) if id.is_non_voter() => return Err(NonVoterRefusal::NameInUse(*id)),
+            Some(_) => return Err(NonVoterRefusal::NameOfVoter),
+            None => {}
+        }
+        let names: BTreeSet<&NodeName> = self.by_id.values().map(|member| &member.name).collect();
+        if names.len() >= NODES_MAX || self.non_voters().count() >= NON_VOTERS_MAX {
+            return Err(NonVoterRefusal::Full);
+        }
+        Ok(())
+    }
+
+    pub(super) fn admit_non_voter(&mut self, index: u64, member: &Member) -> Option<RaftId> {
+        self.check_non_voter(&member.name).ok()?;
+        let id = RaftId::non_voter(index);
+        self.by_id.insert(id, member.clone());
+        Some(id)
+    }
+
+    /// Returns false if no non-voter has this ID.
+    pub(super) fn remove_non_voter(&mut self, id: RaftId) -> bool {
+        id.is_non_voter() && self.by_id.remove(&id).is_some()
+    }
+
     pub(super) fn begin(&mut self, index: u64, change: &MemberChange) -> StartOutcome {
         if self.operation.is_some() {
             return StartOutcome::Busy;
+        }
+        if let MemberChange::Join { id, .. } | MemberChange::Replace { new: id, .. } = change
+            && id.is_non_voter()
+        {
+            return StartOutcome::Unknown;
         }
         let name = |id: &RaftId| self.by_id.get(id).map(|member| member.name.clone());
         let (node, by) = match change {
@@ -293,6 +348,40 @@ mod tests {
         members.end(201, None);
         assert_eq!(ids(&members), [2, 200]);
         assert!(members.is_joining(RaftId(2)) && !members.is_joining(RaftId(200)));
+    }
+
+    fn non_voter(name: &str) -> Member {
+        Member { name: NodeName::parse(name).expect("a valid name"), address: "a:1".to_owned() }
+    }
+
+    #[test]
+    fn non_voters_take_neither_the_names_nor_the_places_of_voters() {
+        let mut members = members(&[(1, "n1")]);
+        assert_eq!(members.check_non_voter(&non_voter("n1").name), Err(NonVoterRefusal::NameOfVoter));
+        let admitted: Vec<RaftId> = (10..50)
+            .filter_map(|index| members.admit_non_voter(index, &non_voter(&format!("p{index}"))))
+            .collect();
+        assert_eq!(admitted.len(), NON_VOTERS_MAX);
+        assert_eq!(
+            members.check_non_voter(&non_voter("p10").name),
+            Err(NonVoterRefusal::NameInUse(admitted[0]))
+        );
+        assert!(!members.remove_non_voter(RaftId(1)) && members.remove_non_voter(admitted[0]));
+        assert_eq!(members.admit_non_voter(50, &non_voter("p10")), Some(RaftId::non_voter(50)));
+    }
+
+    #[test]
+    fn no_operation_promotes_a_non_voter_and_none_delays_its_admission() {
+        let mut members = members(&[(1, "n1"), (2, "n2")]);
+        let id = members.admit_non_voter(3, &non_voter("p")).expect("there is room");
+        let join = MemberChange::Join { id, address: "a:1".to_owned() };
+        assert_eq!(members.begin(4, &join), StartOutcome::Unknown);
+        assert_eq!(
+            members.begin(5, &MemberChange::Replace { old: RaftId(1), new: id }),
+            StartOutcome::Unknown
+        );
+        assert_eq!(members.begin(6, &MemberChange::Leave { id: RaftId(2) }), StartOutcome::Started(6));
+        assert!(members.admit_non_voter(7, &non_voter("q")).is_some());
     }
 
     #[test]

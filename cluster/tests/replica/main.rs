@@ -21,7 +21,9 @@ use std::time::{Duration, Instant};
 
 use config::gateway::GatewayConfiguration;
 use config::ids::{NodeName, QuotaName};
-use config::node::{ClusterFile, HttpFile, Limits, LogFile, NodeFile, SNAPSHOT_AFTER_ENTRIES_DEFAULT};
+use config::node::{
+    ClusterFile, HttpFile, Limits, LogFile, NodeFile, NodeRole, SNAPSHOT_AFTER_ENTRIES_DEFAULT,
+};
 use config::quota::{KeyPart, Limit, Quota};
 use quorumgate_cluster::lease::{LeaseRequest, LeaseRequestItem, LeaseResponse};
 use quorumgate_cluster::replica::{Replica, Started};
@@ -73,6 +75,7 @@ fn file(n: &str, port: u16, data: &Path, peers: BTreeMap<NodeName, String>) -> N
         data: data.to_owned(),
         zone: None,
         cluster: ClusterFile {
+            role: NodeRole::Voter,
             listen: local(port),
             advertise: format!("127.0.0.1:{port}"),
             peers,

@@ -1,5 +1,6 @@
 //! Membership changes: join, leave, replace, address changes, and rejection of non-members.
 
+mod non_voters;
 mod unauthorized;
 
 use std::collections::BTreeMap;

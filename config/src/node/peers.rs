@@ -7,14 +7,25 @@ use std::path::PathBuf;
 use super::values::{FilePath, is_loopback, parse_host_port, parse_socket};
 use crate::declare::section;
 use crate::ids::NodeName;
-use crate::kind::{Kind, Number, map, name, text};
+use crate::kind::{Kind, Number, Words, map, name, text};
 use crate::reader::{ConfigValue, Diagnostics, Fields};
 use crate::section::{Partial, Source, section};
 use crate::shape::{Key, Presence, Shape};
 
+/// Whether a node may vote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeRole {
+    /// It votes, or waits as a learner until a vote is free.
+    Voter,
+    NonVoter,
+}
+
 section! {
     /// How a node connects to the other nodes.
     pub struct ClusterFile checked by check_cluster {
+        /// A `non-voter` serves requests, but never votes. It keeps no state across restarts, leaves the cluster when it stops,
+        /// and shares its certificate with the other non-voters. Its `peers` are the voters.
+        role: NodeRole = Words(&[("voter", NodeRole::Voter), ("non-voter", NodeRole::NonVoter)]).or("voter"),
         /// The listen address for connections from other nodes.
         listen: SocketAddr = text(parse_socket).required(),
         /// The `host:port` at which other nodes reach this one.
@@ -38,7 +49,8 @@ section! {
     pub struct TlsFiles {
         /// PEM file of the cluster's CA.
         ca: PathBuf = FilePath.required(),
-        /// PEM file of this node's certificate, with the node's name as a DNS name.
+        /// PEM file of this node's certificate, with the node's name as a DNS name. For a non-voter, that DNS name is
+        /// `non-voter.quorumgate.invalid`.
         certificate: PathBuf = FilePath.required(),
         /// PEM file of this node's private key.
         key: PathBuf = FilePath.required(),
@@ -126,6 +138,26 @@ fn check_cluster(cluster: &mut Partial<ClusterFile>, fields: &Fields<'_>, diagno
     }
 }
 
+/// A non-voter must know a voter, and must not be named as one.
+fn check_role(name: &NodeName, cluster: &ClusterFile, fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
+    let is_non_voter = cluster.role == NodeRole::NonVoter;
+    let is_named_as_voter = cluster.peers.contains_key(name) || cluster.bootstrap.as_ref() == Some(name);
+    if let Some(value) = fields.get("name") {
+        if name.as_str() == NodeName::NON_VOTER_CERTIFICATE {
+            value.report(
+                diagnostics,
+                "another name, because this one is reserved for the certificate of non-voters",
+            );
+        } else if is_non_voter && is_named_as_voter {
+            value.report(diagnostics, "a name that is not in `cluster.peers` or `cluster.bootstrap`").help =
+                Some("those name voters, and this node is a non-voter".to_owned());
+        }
+    }
+    if let Some(section) = fields.get("cluster").filter(|_| is_non_voter && cluster.peers.is_empty()) {
+        section.report_key(diagnostics, "a non-voter without `peers`", "`peers` that lists the voters");
+    }
+}
+
 /// Removes the node's own entry from `peers`, and verifies that `bootstrap` names a known node.
 pub(super) fn check_names(
     name: &NodeName,
@@ -133,6 +165,7 @@ pub(super) fn check_names(
     fields: &Fields<'_>,
     diagnostics: &mut Diagnostics,
 ) {
+    check_role(name, cluster, fields, diagnostics);
     cluster.peers.remove(name);
     let is_known = |node: &NodeName| node == name || cluster.peers.contains_key(node);
     if !cluster.bootstrap.as_ref().is_none_or(is_known)

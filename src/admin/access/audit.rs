@@ -110,6 +110,12 @@ async fn try_handle(
     let has_yaml = head.method == Method::POST && (APPLY_CONFIG.has_path(path) || SET_TENANTS.has_path(path));
     let limit = if has_yaml { configuration::BODY_BYTES_MAX } else { JSON_BODY_BYTES_MAX };
     let body = read_body(body, limit, head.headers.contains_key(header::EXPECT)).await?;
+    // The leader would reject both the change and its audit entry.
+    if admin.replica.is_non_voter() && !path.starts_with("/v1/test/") {
+        return Err(Rejection::forbidden(
+            "This node is a non-voter, and its admin API is read-only. Send the request to a voter.",
+        ));
+    }
     let mut fields = Fields::new();
     if !has_yaml {
         // Handlers would read a JSON array as the fields in their order, which the entry would miss.

@@ -184,10 +184,12 @@ function render(all) {
   show("latency", latencyChart(shown));
 
   const health = { ready: "good", degraded: "care-text", unready: "bad-text", silent: "bad-text" };
+  // A non-voter that is starting, stopping or gone is routine.
+  const tone = (it) => (it.non_voter && it.status !== "ready" ? "care-text" : health[it.status]);
   show("nodes", table("Nodes", [
     ["Node", (it) => it.name, "name"],
-    ["State", (it) => mark(it.status === "silent" ? "unreachable" : it.status, health[it.status])],
-    ["Role", (it) => it.role],
+    ["State", (it) => mark(it.status === "silent" ? "unreachable" : it.status, tone(it))],
+    ["Role", (it) => (it.non_voter ? "non-voter" : it.role)],
     ["Revision", (it) => it.revision && `${it.revision}`, "number"],
     ["Log index", (it) => it.applied_index && whole.format(it.applied_index), "number"],
     ["Connections", (it) => it.connections !== undefined && whole.format(it.connections), "number"],

@@ -13,6 +13,9 @@ pub struct NodeOverview {
     pub name: String,
     /// Null if the node is not a member.
     pub voter: Option<bool>,
+    /// Whether it has `cluster.role: non-voter`.
+    #[serde(default)]
+    pub non_voter: bool,
     #[serde(flatten)]
     pub state: NodeState,
     /// Oldest first.

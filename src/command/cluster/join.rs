@@ -69,10 +69,14 @@ fn progress(status: &Status) -> Result<JoinProgress, JoinError> {
     let name = &status.node.name;
     let operation =
         status.membership.operation.as_ref().filter(|it| it.is_join_of(name) && it.step.is_some());
+    let is_non_voter = status.members.iter().any(|member| member.name == *name && member.non_voter);
     Ok(match (status.role, operation, &status.membership.joining) {
         (RaftRole::Leader, ..) => Joined(format!("{name} is a voter and the leader")),
         (_, Some(operation), _) => Pending(describe(operation)),
         (RaftRole::Follower, ..) => Joined(format!("{name} is a voter")),
+        (RaftRole::Learner, _, None) if status.quorum && is_non_voter => {
+            Joined(format!("{name} is a non-voter"))
+        }
         (RaftRole::Learner, _, None) if status.quorum => Joined(format!(
             "{name} is a learner, because the cluster has the maximum number of voters. Promote it with `quorumgate cluster \
              replace OLD {name}`."

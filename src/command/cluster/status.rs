@@ -68,7 +68,10 @@ fn render(status: &cluster::Status) -> String {
     let mut out = String::new();
     let mut row = |label: &str, value: &str| out += &format!("{label:<9} {value}\n");
     row("cluster", status.node.cluster_id.as_deref().unwrap_or("-"));
-    row("node", &format!("{} ({}), term {}", status.node.name, status.role, status.term));
+    let is_non_voter =
+        status.members.iter().any(|it| it.non_voter && status.node.raft_id == Some(it.raft_id));
+    let role = if is_non_voter { "non-voter".to_owned() } else { status.role.to_string() };
+    row("node", &format!("{} ({role}), term {}", status.node.name, status.term));
     row("quorum", &quorum(status));
     if let Some(warning) = margin_warning(status) {
         row("warning", &warning);
@@ -128,13 +131,18 @@ fn member_row(status: &cluster::Status, member: &MemberStatus) -> String {
         }
         (Some(_), Some(lag)) if status.quorum => notes.push(format!("{lag} entries behind")),
         (Some(silent_ms), _) if !is_self => notes.push(format!("seen {} ago", age(silent_ms))),
+        (None, _) if status.quorum && member.non_voter => notes.push("not seen yet".to_owned()),
         (None, _) if status.quorum => notes.push("not seen since the last election".to_owned()),
         _ => {}
     }
     if status.leader.as_ref().is_some_and(|leader| leader.raft_id == *raft_id) {
         notes.push("leader".to_owned());
     }
-    let kind = if member.voter { "voter" } else { "learner" };
+    let kind = match member {
+        MemberStatus { voter: true, .. } => "voter",
+        MemberStatus { non_voter: true, .. } => "non-voter",
+        _ => "learner",
+    };
     format!("{name:<16} id {raft_id:<6} {kind:<8} {address}  {}", notes.join(", ")).trim_end().to_owned()
 }
 

@@ -125,6 +125,13 @@ fn account_commands_keep_their_bytes() {
 }
 
 #[test]
+fn commands_for_non_voters_keep_their_bytes() {
+    let member = super::log::MemberV1 { name: "n".into(), address: "a".into() };
+    frozen!(CommandV1::AdmitNonVoter(member), CommandV1, "0d 016e 0161");
+    frozen!(CommandV1::RemoveNonVoters(vec![RaftId::non_voter(7)]), CommandV1, "0e 01 fd0780c6a47e8d0300");
+}
+
+#[test]
 fn clock_reports_keep_their_bytes() {
     let probe = ProbeV1 { node: 1, revision: 2, problem: None, applied: 3 };
     frozen!(ProbeV2 { probe, wall: UnixMs(4) }, ProbeV2, "01020003 04");

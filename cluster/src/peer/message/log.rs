@@ -107,6 +107,10 @@ pub enum CommandV1 {
     Tenants(StampedV1, TenantsChange),
     /// [`Command::Stamped`] with a change of accounts.
     Accounts(StampedV1, AccountsChange),
+    /// [`Command::AdmitNonVoter`].
+    AdmitNonVoter(MemberV1),
+    /// [`Command::RemoveNonVoters`].
+    RemoveNonVoters(Vec<RaftId>),
 }
 
 /// [`MemberChange`].
@@ -283,6 +287,8 @@ impl From<&Command> for CommandV1 {
             Command::SetProtocol(protocol) => Self::SetProtocol(*protocol),
             Command::Confirm(since) => Self::Confirm(since.0),
             Command::Audit(act) => Self::Record(act.clone()),
+            Command::AdmitNonVoter(member) => Self::AdmitNonVoter(member.into()),
+            Command::RemoveNonVoters(ids) => Self::RemoveNonVoters(ids.clone()),
         }
     }
 }
@@ -303,6 +309,8 @@ impl TryFrom<CommandV1> for Command {
             CommandV1::SetProtocol(protocol) => Self::SetProtocol(protocol),
             CommandV1::Confirm(since) => Self::Confirm(Revision(since)),
             CommandV1::Record(act) => Self::Audit(act),
+            CommandV1::AdmitNonVoter(member) => Self::AdmitNonVoter(member.try_into()?),
+            CommandV1::RemoveNonVoters(ids) => Self::RemoveNonVoters(ids),
             CommandV1::Tenants(stamped, change) => {
                 Self::Stamped(Stamped { tenants: Some(change), ..stamped.into() })
             }

@@ -61,6 +61,22 @@ async fn a_certificate_is_valid_only_for_its_own_name() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_certificate_of_non_voters_is_valid_for_no_voter_whatever_other_names_it_has() {
+    // given a non-voter's certificate that also names n2
+    let ca = Authority::new();
+    let pem = ca.pem(&[NodeName::NON_VOTER_CERTIFICATE, "n2"], 2040);
+    assert!(mutual("n2", &pem).expect_err("a voter cannot start with it").to_string().contains("non-voters"));
+    let shared = mutual(NodeName::NON_VOTER_CERTIFICATE, &pem).expect("usable");
+    // when a voter calls n2, and its holder responds, then the call fails
+    let (_listener, to) = n2(shared.clone());
+    let error = n1(ca.tls("n1")).call(&to, Lane::Control, 0, Bytes::new(), SOON).await.expect_err("refused");
+    assert!(error.to_string().contains("that of non-voters"), "{error}");
+    // and as a caller, its holder counts as a non-voter
+    let (_, server) = meet(&shared, &ca.tls("n1"), "n1").await;
+    assert!(server.expect("secured").into_parts().1.is_non_voter());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_peer_of_another_ca_is_rejected() {
     let ours = Authority::new();
     let theirs = Authority::new();

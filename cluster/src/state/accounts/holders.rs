@@ -11,8 +11,11 @@ use crate::leader::times::{TTL, ns};
 use crate::state::digest::Digester;
 use crate::state::ids::{ClusterTime, RaftId};
 
-/// While this many crashed holders are remembered, new holders get no allowance.
+/// While this many crashed holders with an allowance are remembered, new holders get none.
 const CRASHED_MAX: usize = 256;
+/// While this many holders have an allowance, crashed ones included, a non-voter gets none. About 40 allowances fit into the part
+/// of a limit that is set aside for them, and no holder may draw beyond that, so crashing non-voters must not fill it.
+const NON_VOTER_ALLOWANCES_MAX: usize = 30;
 
 /// This is also the layout in snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,9 +115,18 @@ impl Holders {
             first_minute: minute,
             last_minute: minute,
             reported_at: now,
-            has_allowance: self.all().filter(|holder| holder.has_crashed).count() < CRASHED_MAX,
+            has_allowance: self.has_allowance_for(node),
             has_crashed: false,
         });
+    }
+
+    fn has_allowance_for(&self, node: RaftId) -> bool {
+        let with_allowance = self.all().filter(|holder| holder.has_allowance);
+        if node.is_non_voter() {
+            with_allowance.count() < NON_VOTER_ALLOWANCES_MAX
+        } else {
+            with_allowance.filter(|holder| holder.has_crashed).count() < CRASHED_MAX
+        }
     }
 
     pub fn mark_crashed(&mut self, is_gone: impl Fn(RaftId) -> bool) {

@@ -6,7 +6,7 @@ use config::period::BillingAnchor;
 use super::fixture::{Ledger, START};
 use super::quotas::DAY;
 use super::*;
-use crate::state::command::{Command, Outcome, Stamped};
+use crate::state::command::{Command, Member, Outcome, Register, Stamped};
 use crate::state::ids::Key;
 use crate::state::key::tenant_hash;
 use crate::state::members::{MemberChange, StartOutcome};
@@ -352,4 +352,31 @@ fn models_are_bounded_and_extreme_amounts_saturate() {
 #[test]
 fn a_stored_account_has_80_bytes() {
     assert_eq!(size_of::<(AccountId, Account)>(), 80);
+}
+
+#[test]
+fn crashing_non_voters_neither_grow_the_state_nor_use_up_the_allowances() {
+    // given three voters
+    let mut ledger = Ledger::new(3, MONTHLY);
+    (0..3).for_each(|node| ledger.register(node));
+    // when 2,000 non-voters join, register, and are removed without a last report
+    for number in 0..2_000 {
+        let name = config::ids::NodeName::parse(&format!("p{number}")).expect("a valid name");
+        let admit = Command::AdmitNonVoter(Member { name, address: "a:1".to_owned() });
+        let Outcome::Admitted(node) = ledger.apply(&admit) else { panic!("there is room") };
+        ledger.nodes.push(node);
+        ledger.register(3);
+        ledger.stamp(Stamped { registers: vec![Register { node, nonce: 1 }], ..stamped(0) });
+        ledger.apply(&Command::RemoveNonVoters(vec![node]));
+        ledger.nodes.pop();
+        ledger.now_ns += 10 * S;
+    }
+    // then only the crashed holders that had an allowance remain, and a restarted voter gets one that it may draw from
+    ledger.register(0);
+    assert_eq!((ledger.state.members().non_voters().count(), ledger.state.sessions().count()), (0, 0));
+    assert_eq!(ledger.accounts().holders.all().count(), 31);
+    let position = ledger.accounts().position(ledger.key("q", "acme")).expect("the quota is known");
+    let voter = ledger.accounts().holder_on(ledger.nodes[0]).expect("it has registered");
+    assert_eq!(ledger.accounts().allowance(&position, voter.id), 3);
+    ledger.through_snapshot();
 }

@@ -101,6 +101,12 @@ impl Sessions {
         self.by_id.get_mut(&id)
     }
 
+    /// Drops the sessions of a node that spends no more tokens. Its leases expire in their buckets.
+    pub(in crate::state) fn remove_node(&mut self, node: RaftId) {
+        self.by_id.retain(|_, session| session.node != node);
+        self.by_nonce.retain(|(other, _), _| *other != node);
+    }
+
     /// Visits a few sessions, and drops those that have expired and have no lease.
     pub(in crate::state) fn sweep(&mut self, tau: ClusterTime, visits_max: usize) {
         let next = (Bound::Excluded(self.cursor), Bound::Unbounded);
