@@ -4,12 +4,15 @@ mod accounts;
 mod draw;
 mod isolations;
 mod kind;
+mod non_voters;
 mod sentence;
 
 pub use accounts::with_accounts;
 pub use draw::draw;
 pub use isolations::alone;
 pub use kind::{
-    ALIASES, Fault, FaultKind, NAMES, ProviderFault, Unsynced, UpstreamFault, WhichNode, current_name,
+    ALIASES, Fault, FaultKind, NAMES, NonVoterFault, ProviderFault, Unsynced, UpstreamFault, WhichNode,
+    current_name,
 };
+pub use non_voters::with_non_voters;
 pub use sentence::manual;

@@ -29,6 +29,7 @@ mod limit_changes;
 pub mod local_share;
 pub mod message_integrity;
 pub mod mixed_cost_rejection;
+pub mod non_voters;
 pub mod over_admission;
 pub mod partial_partition;
 mod payments;
@@ -94,6 +95,7 @@ pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
         Box::new(election_safety::ElectionSafety::default()),
         Box::new(leader_failover::LeaderFailover::new(plan)),
         Box::new(peer_authorization::PeerAuthorization),
+        Box::new(non_voters::NonVoters::default()),
         Box::new(state_agreement::StateAgreement::default()),
         Box::new(config_durability::ConfigDurability::default()),
         Box::new(automatic_rollback::AutomaticRollback::new(plan)),

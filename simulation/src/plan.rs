@@ -21,7 +21,7 @@ use crate::error::{FileError, PlanError};
 use crate::faults::{self, Fault, FaultKind};
 use crate::plan::expectation::Expectation;
 use crate::setup::client::ClientPlan;
-use crate::setup::{DEFAULT_START, Setup};
+use crate::setup::{DEFAULT_START, Setup, Workload};
 use yaml::{block, list, word};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,13 +90,22 @@ impl Plan {
 
     /// Generates faults of these kinds. `revision` needs a second configuration, and identity provider faults
     /// need an issuer with a JWKS.
-    fn faults(seed: u64, setup: &Setup, until_ms: u64, kinds: &[&'static str]) -> Vec<Fault> {
+    fn faults(
+        seed: u64,
+        workload: Option<Workload>,
+        setup: &Setup,
+        until_ms: u64,
+        kinds: &[&'static str],
+    ) -> Vec<Fault> {
         let possible = |kind: &&'static str| match *kind {
             "revision" => setup.gateway.len() > 1,
             "provider" | "new-key" => setup.has_published_keys(),
             _ => true,
         };
         let kinds: Vec<&str> = kinds.iter().copied().filter(possible).collect();
+        if workload == Some(Workload::NonVoters) {
+            return faults::with_non_voters(seed, setup, until_ms, &kinds);
+        }
         if setup.has_accounts() {
             return faults::with_accounts(seed, setup, until_ms, &kinds);
         }
@@ -113,6 +122,10 @@ impl Plan {
     /// Whether nodes start on the previous version.
     pub fn has_upgrades(&self) -> bool {
         self.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Upgrade { .. }))
+    }
+
+    pub fn has_non_voters(&self) -> bool {
+        self.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Scale { .. }))
     }
 
     /// The fewest members that the cluster can have, at least 1, if every fault that may remove one does.
@@ -194,7 +207,6 @@ mod tests {
     use super::*;
     use crate::faults::NAMES;
     use crate::revision::Revision;
-    use crate::setup::Workload;
 
     #[test]
     fn plans_round_trip() {
@@ -214,6 +226,15 @@ mod tests {
             assert!(plan.setup.has_accounts());
             let text = plan.text();
             assert_eq!(Plan::parse(&text).unwrap_or_else(|error| panic!("{error}\n{text}")), plan);
+        }
+    }
+
+    #[test]
+    fn only_their_own_workload_has_non_voters() {
+        for seed in 0..10 {
+            let plan = Plan::parse(&format!("{{seed: {seed}, workload: non-voters}}")).expect("a valid plan");
+            assert!(plan.has_non_voters() && !Plan::draw(seed, None, 30_000, &NAMES).has_non_voters());
+            assert_eq!(Plan::parse(&plan.text()).expect("a valid plan"), plan);
         }
     }
 

@@ -6,6 +6,7 @@ mod changing_access;
 mod changing_limits;
 pub mod client;
 mod mixed_costs;
+mod non_voters;
 mod quotas;
 
 use std::collections::BTreeSet;
@@ -39,11 +40,14 @@ pub enum Workload {
     RateLimits,
     /// Calendar quotas, budgets, concurrency limits and late costs.
     Accounts,
+    /// Up to 25 non-voters that come and go. No seed has it by default.
+    NonVoters,
 }
 
 impl Workload {
     /// The names in plan files.
-    pub const WORDS: [(&str, Self); 2] = [("rate-limits", Self::RateLimits), ("accounts", Self::Accounts)];
+    pub const WORDS: [(&str, Self); 3] =
+        [("rate-limits", Self::RateLimits), ("accounts", Self::Accounts), ("non-voters", Self::NonVoters)];
 
     /// The workload of a seed whose plan is generated entirely.
     pub fn of_seed(seed: u64) -> Self {
@@ -132,6 +136,11 @@ impl Setup {
     /// Like [`Setup::draw`], for [`Workload::Accounts`].
     pub fn draw_accounts(seed: u64, nodes: Option<u8>) -> Self {
         accounts::draw(seed, Self::machines(nodes, &mut Random::new(seed, "scene")))
+    }
+
+    /// Like [`Setup::draw`], for [`Workload::NonVoters`].
+    pub fn draw_non_voters(seed: u64, nodes: Option<u8>) -> Self {
+        non_voters::draw(seed, Self::machines(nodes, &mut Random::new(seed, "scene")))
     }
 
     /// Nodes, network and disks, without a gateway configuration and clients.

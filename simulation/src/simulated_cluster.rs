@@ -10,6 +10,7 @@ mod majority;
 mod members;
 mod metered;
 mod non_member;
+mod non_voters;
 mod operator;
 mod provider;
 mod reinit;
@@ -33,8 +34,8 @@ use crate::history::event::Event;
 use crate::history::recorder::{self, Recorder};
 use crate::history::request::{Protocol, Token};
 use crate::machine::addresses::{
-    ADMIN_PORT, CLIENTS, CLUSTER_PORT, FIRST_CLIENT, HTTP_PORT, HostNumber, NODES_MAX, OPERATOR, PROVIDER,
-    SECRET_FILE, upstream_host,
+    ADMIN_PORT, CLIENTS, CLUSTER_PORT, FIRST_CLIENT, HTTP_PORT, HostNumber, NODES_MAX, NON_VOTERS, OPERATOR,
+    PROVIDER, SECRET_FILE, upstream_host,
 };
 use crate::machine::clock::{self, MS_NS, TrueNs};
 use crate::machine::disk::SimDisk;
@@ -51,6 +52,7 @@ use clients::{Behaviour, Kind, NewClient, REQUEST_TIMEOUT, Shared};
 use faults::ActiveFaults;
 use http::SECRET;
 use members::Members;
+use non_voters::{Deployment, Fleet};
 use operator::Operator;
 use provider::{Provider, ProviderKeys};
 use scripts::Scripts;
@@ -110,6 +112,7 @@ pub struct SimulatedCluster {
     /// Until then, no node changes its version.
     upgrades_from: TrueNs,
     faults: ActiveFaults,
+    deployment: Deployment,
     majority: usize,
     /// Nodes that cannot reach a majority.
     alone: BTreeSet<HostNumber>,
@@ -134,7 +137,9 @@ impl SimulatedCluster {
         let founders: Vec<HostNumber> = (1..=setup.nodes).collect();
         let members = Members::default();
         founders.iter().for_each(|founder| members.add(*founder));
-        let nodes: Vec<HostNumber> = (1..=NODES_MAX).collect();
+        let fleet =
+            Fleet { hosts: NON_VOTERS.filter(|_| plan.has_non_voters()).collect(), ..Fleet::default() };
+        let nodes: Vec<HostNumber> = (1..=NODES_MAX).chain(fleet.hosts.iter().copied()).collect();
         let upstreams = setup.upstreams();
         let others = (0..upstreams.len()).map(upstream_host).chain([PROVIDER, OPERATOR, CLIENTS]);
         let hosts = nodes.iter().copied().chain(others).map(|number| {
@@ -152,6 +157,7 @@ impl SimulatedCluster {
             recorder: recorder.clone(),
             next_number: Arc::new(AtomicU64::new(0)),
             members: members.clone(),
+            non_voters: fleet.serving.clone(),
             provider_keys: ProviderKeys::default(),
             scripts: Scripts::default(),
             seed,
@@ -164,6 +170,7 @@ impl SimulatedCluster {
             setup: setup.clone(),
             founders,
             members,
+            fleet,
             orders: Arc::default(),
             adjustments: Arc::default(),
             wiped: watch::Sender::default(),
@@ -188,6 +195,7 @@ impl SimulatedCluster {
             older: if plan.has_upgrades() { (1..=setup.nodes).collect() } else { BTreeSet::new() },
             upgrades_from: 0,
             faults: ActiveFaults::default(),
+            deployment: Deployment::default(),
             // Of the fewest members that the plan leaves.
             majority: usize::try_from(plan.members_min() / 2 + 1).expect("a cluster is small"),
             alone: BTreeSet::new(),
@@ -252,8 +260,9 @@ impl SimulatedCluster {
         self.operator.calm.store(true, Ordering::Relaxed);
         let converged = self.operator.converged.clone();
         let calm_since = self.now;
+        let removal_ms = if self.operator.fleet.hosts.is_empty() { 0 } else { non_voters::REMOVAL_MS };
         while !converged.load(Ordering::Relaxed) {
-            if self.now > calm_since + CONVERGE_MS_MAX * MS_NS {
+            if self.now > calm_since + (CONVERGE_MS_MAX + removal_ms) * MS_NS {
                 return Err(Aborted::NotConverged);
             }
             self.step(&mut each)?;
@@ -348,6 +357,9 @@ impl SimulatedCluster {
     fn process_ended(&mut self, number: HostNumber, ended: Result<(), Fatal>) {
         let Some(disk) = self.disks.get(&number) else { return };
         disk.process_ended();
+        if NON_VOTERS.contains(&number) {
+            return self.non_voter_ended(number, ended);
+        }
         // A setup error, such as the data directory of a removed member, would recur after a restart.
         let is_permanent = matches!(ended, Err(Fatal::Setup(_)));
         let (why, bug) = match ended {
@@ -403,7 +415,8 @@ impl SimulatedCluster {
     fn start_node(&mut self, number: HostNumber) {
         let members = self.operator.members.all();
         let host = self.hosts.get_mut(&number).expect("a node's host");
-        if host.is_up() {
+        let non_voter = NON_VOTERS.contains(&number).then(|| self.deployment.name(number));
+        if host.is_up() || (non_voter.is_some() && !self.operator.fleet.wanted.contains(number)) {
             return;
         }
         self.network.power_on(number);
@@ -413,9 +426,17 @@ impl SimulatedCluster {
         let (stop, stop_signal) = watch::channel(0);
         self.stops.insert(number, stop);
         self.peers.insert(number, members.clone());
-        let file = node_file(number, &members, self.plan.setup.snapshot_after, self.older.contains(&number));
+        let file = node_file(
+            number,
+            non_voter,
+            &members,
+            self.plan.setup.snapshot_after,
+            self.older.contains(&number),
+        );
         recorder::now_runs(number, self.now);
-        host.start(self.now, quorumgate::node::run(world, file, stop_signal, watch::channel(()).1));
+        // Simulated threads share a runtime, so a removed non-voter starts over in a new process.
+        let node = quorumgate::node::run_once(world, Arc::new(file), stop_signal, watch::channel(()).1);
+        host.start(self.now, async { node.await.map(drop) });
         self.recorder.record(Event::ProcessStarted { host: number, process: host.processes() });
         self.process_started(number);
     }
@@ -493,6 +514,10 @@ impl SimulatedCluster {
     /// Starts a client with its own address.
     fn start_client(&mut self, behaviour: Behaviour, shared: Shared) {
         let host = self.next_client;
+        assert!(
+            !self.operator.fleet.hosts.contains(&host),
+            "clients have used up the addresses below the non-voters'"
+        );
         self.next_client += 1;
         let new_clients = self.new_clients.as_ref().expect("clients start before the last fault ends");
         let sent = new_clients.try_send(NewClient { shared, host, behaviour });
@@ -566,8 +591,14 @@ pub const HEAD_TIMEOUT_S: u64 = 3;
 /// Nodes differ in how many data-plane threads they have.
 const WORKERS_MAX: u8 = 3;
 
-/// The node file of node `number`, with the current `members` as its peers.
-fn node_file(number: HostNumber, members: &[HostNumber], snapshot_after: u64, is_older: bool) -> NodeFile {
+/// The node file of node `number`, with the current `members` as its peers. `non_voter` is the name of a non-voter.
+fn node_file(
+    number: HostNumber,
+    non_voter: Option<String>,
+    members: &[HostNumber],
+    snapshot_after: u64,
+    is_older: bool,
+) -> NodeFile {
     let peers: String = members
         .iter()
         .filter(|peer| **peer != number)
@@ -575,9 +606,11 @@ fn node_file(number: HostNumber, members: &[HostNumber], snapshot_after: u64, is
         .collect();
     let peers = if peers.is_empty() { String::new() } else { format!("  peers:\n{peers}") };
     let version = if is_older { "  protocol_max: 3\n" } else { "" };
+    let role = if non_voter.is_some() { "  role: non-voter\n" } else { "" };
+    let name = non_voter.unwrap_or_else(|| format!("node-{number}"));
     let workers = 1 + number % WORKERS_MAX;
     let text = format!(
-        "name: node-{number}\ndata: /data\ncluster:\n  listen: 127.0.0.{number}:{CLUSTER_PORT}\n  plaintext: true\n{version}{peers}\
+        "name: {name}\ndata: /data\ncluster:\n  listen: 127.0.0.{number}:{CLUSTER_PORT}\n  plaintext: true\n{role}{version}{peers}\
          limits: {{header_timeout: {HEAD_TIMEOUT_S}s, drain_delay: {DRAIN_DELAY_MS}ms}}\n\
          http: {{listen: \"127.0.0.{number}:{HTTP_PORT}\", workers: {workers}}}\nadmin: {{listen: \"127.0.0.{number}:{ADMIN_PORT}\"}}\n\
          debug: {{stamp_admissions: true, snapshot_after_entries: {snapshot_after}}}\n"

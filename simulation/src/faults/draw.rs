@@ -1,6 +1,8 @@
 //! Generates the faults of a run from its seed: a few kinds, each several times.
 
-use crate::faults::kind::{Fault, FaultKind, OF_ACCOUNTS, ProviderFault, Unsynced, UpstreamFault, WhichNode};
+use crate::faults::kind::{
+    Fault, FaultKind, OF_ACCOUNTS, OF_NON_VOTERS, ProviderFault, Unsynced, UpstreamFault, WhichNode,
+};
 use crate::machine::random::Random;
 
 /// The largest rate error of a clock that quotas allow for: ε = 1/1000.
@@ -19,7 +21,8 @@ const KINDS_MAX: u64 = 7;
 ///
 /// - `upstreams`: the names of all upstreams, at least one.
 pub fn draw(seed: u64, nodes: u8, until_ms: u64, allowed: &[&str], upstreams: &[String]) -> Vec<Fault> {
-    let mut kinds: Vec<&str> = allowed.iter().copied().filter(|kind| !OF_ACCOUNTS.contains(kind)).collect();
+    let is_general = |kind: &&str| !OF_ACCOUNTS.contains(kind) && !OF_NON_VOTERS.contains(kind);
+    let mut kinds: Vec<&str> = allowed.iter().copied().filter(is_general).collect();
     if kinds.is_empty() || until_ms == 0 {
         return Vec::new();
     }

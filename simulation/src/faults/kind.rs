@@ -70,6 +70,18 @@ pub enum ProviderFault {
     Forgets,
 }
 
+/// What happens to non-voters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NonVoterFault {
+    /// The process is killed, and restarts with the same name and data directory.
+    Killed,
+    /// The machine loses its power, and a non-voter with a new name takes its address.
+    Lost,
+    Paused,
+    /// Partitioned from all voters, but not from the clients.
+    Isolated,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FaultKind {
     /// Kills the process, and restarts it when the fault ends.
@@ -169,6 +181,10 @@ pub enum FaultKind {
     QuotaReset { quota: String, tenant: String },
     /// The node's account actor panics.
     AccountPanic { node: WhichNode },
+    /// Starts non-voters, or shuts down the oldest ones, until there are `count`.
+    Scale { count: u8 },
+    /// Affects `count` running non-voters.
+    NonVoters { count: u8, fault: NonVoterFault },
 }
 
 /// One fault. It is written as a sentence, see [`sentence`](super::sentence).
@@ -233,6 +249,8 @@ impl FaultKind {
             | Self::Slowloris { .. }
             | Self::QuotaGrant { .. }
             | Self::QuotaReset { .. }
+            | Self::Scale { .. }
+            | Self::NonVoters { .. }
             | Self::NonMember { .. } => Vec::new(),
         }
     }
@@ -287,12 +305,14 @@ impl FaultKind {
             Self::QuotaGrant { .. } => "quota-grant",
             Self::QuotaReset { .. } => "quota-reset",
             Self::AccountPanic { .. } => "account-panic",
+            Self::Scale { .. } => "scale",
+            Self::NonVoters { .. } => "non-voters",
         }
     }
 }
 
 /// The names of all kinds.
-pub const NAMES: [&str; 47] = [
+pub const NAMES: [&str; 49] = [
     "kill",
     "power-cut",
     "cut-commit",
@@ -340,7 +360,12 @@ pub const NAMES: [&str; 47] = [
     "quota-grant",
     "quota-reset",
     "account-panic",
+    "scale",
+    "non-voters",
 ];
+
+/// The kinds that are generated only for the workload `non-voters`.
+pub const OF_NON_VOTERS: [&str; 2] = ["scale", "non-voters"];
 
 /// The kinds that are generated only for plans with accounts.
 pub const OF_ACCOUNTS: [&str; 3] = ["quota-grant", "quota-reset", "account-panic"];
@@ -359,7 +384,8 @@ pub fn current_name(name: &str) -> &str {
 }
 
 /// The names of kinds that have no duration.
-pub const MOMENTARY: [&str; 16] = [
+pub const MOMENTARY: [&str; 17] = [
+    "scale",
     "quota-grant",
     "quota-reset",
     "account-panic",

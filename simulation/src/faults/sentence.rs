@@ -5,12 +5,14 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
+use cluster::state::members::NON_VOTERS_MAX;
 use config::ids::TenantId;
 use config::reader::{Expected, nearest};
 use config::units::{parse_size, show_size};
 
 use crate::faults::kind::{
-    Fault, FaultKind, MOMENTARY, NAMES, ProviderFault, Unsynced, UpstreamFault, WhichNode, current_name,
+    Fault, FaultKind, MOMENTARY, NAMES, NonVoterFault, ProviderFault, Unsynced, UpstreamFault, WhichNode,
+    current_name,
 };
 use crate::machine::addresses::{NODES_MAX, node};
 use crate::plan::duration;
@@ -40,6 +42,13 @@ const PROVIDER_FAULTS: [(&str, ProviderFault); 5] = [
     ("fails", ProviderFault::Fails),
     ("garbage", ProviderFault::Garbage),
     ("forgets", ProviderFault::Forgets),
+];
+
+const NON_VOTER_FAULTS: [(&str, NonVoterFault); 4] = [
+    ("killed", NonVoterFault::Killed),
+    ("lost", NonVoterFault::Lost),
+    ("paused", NonVoterFault::Paused),
+    ("isolated", NonVoterFault::Isolated),
 ];
 
 /// A longer trial could outlast the run.
@@ -76,6 +85,8 @@ fn usage(name: &str) -> &'static str {
         "trial" | "canary" => "of TIME (1s to 10s)",
         "quota-grant" => "QUOTA TENANT COUNT",
         "quota-reset" => "QUOTA TENANT",
+        "scale" => "to COUNT (0 to 25)",
+        "non-voters" => "COUNT killed|lost|paused|isolated",
         "provider" => "refuses|hangs|fails|garbage|forgets",
         "rolling-restart" | "new-key" | "revision" | "join" => "",
         _ => "NODE",
@@ -114,6 +125,10 @@ impl fmt::Display for Fault {
             FaultKind::Provider { fault } => write!(f, " {}", word(&PROVIDER_FAULTS, *fault))?,
             FaultKind::QuotaGrant { quota, tenant, amount } => write!(f, " {quota} {tenant} {amount}")?,
             FaultKind::QuotaReset { quota, tenant } => write!(f, " {quota} {tenant}")?,
+            FaultKind::Scale { count } => write!(f, " to {count}")?,
+            FaultKind::NonVoters { count, fault } => {
+                write!(f, " {count} {}", word(&NON_VOTER_FAULTS, *fault))?
+            }
             FaultKind::Kill { node }
             | FaultKind::Stop { node }
             | FaultKind::Pause { node }
@@ -263,6 +278,10 @@ impl<'a> Words<'a> {
         self.after("of", Self::time).filter(|ms| TRIAL_MS.contains(ms))
     }
 
+    fn non_voters(&mut self) -> Option<u8> {
+        self.next()?.parse().ok().filter(|count| usize::from(*count) <= NON_VOTERS_MAX)
+    }
+
     fn tenant(&mut self) -> Option<String> {
         TenantId::parse(self.next()?).ok().map(|id| id.to_string())
     }
@@ -375,6 +394,10 @@ impl<'a> Words<'a> {
             },
             "quota-reset" => FaultKind::QuotaReset { quota: self.next()?.to_owned(), tenant: self.tenant()? },
             "account-panic" => FaultKind::AccountPanic { node: self.which_node()? },
+            "scale" => FaultKind::Scale { count: self.after("to", Self::non_voters)? },
+            "non-voters" => {
+                FaultKind::NonVoters { count: self.non_voters()?, fault: self.one_of(&NON_VOTER_FAULTS)? }
+            }
             _ => return None,
         })
     }
@@ -407,6 +430,7 @@ mod tests {
             }
         }
         kinds.extend(super::super::kind::OF_ACCOUNTS);
+        kinds.extend(super::super::kind::OF_NON_VOTERS);
         assert_eq!(kinds, BTreeSet::from(NAMES));
     }
 
@@ -429,6 +453,8 @@ mod tests {
             "at 5s quota-grant monthly acme 25",
             "at 5s quota-reset monthly acme",
             "at 5s account-panic holder",
+            "at 5s scale to 25",
+            "at 5s non-voters 3 isolated for 22s",
             "at 5s rolling-restart for 9s",
             "at 5s upgrade follower",
             "at 5s revision",

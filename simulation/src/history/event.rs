@@ -304,6 +304,19 @@ pub enum Event {
         applied: u64,
     },
     Holdings(Holdings),
+    /// The non-voters in the status of a leader with a quorum. Recorded only in plans with non-voters.
+    NonVotersListed {
+        names: Vec<String>,
+        /// How many of them have a vote.
+        votes: usize,
+        /// Voters and learners.
+        others: usize,
+    },
+    /// A non-voter has shut down: on request, or because it found that it was removed.
+    NonVoterExited {
+        name: String,
+        was_removed: bool,
+    },
     /// Whether the simulated network lets a node reach a majority of the members.
     Majority {
         host: HostNumber,

@@ -29,6 +29,8 @@ pub struct LimitChanges {
     slack: Slack,
     /// When a node first applied the switch to that protocol.
     keeps_spent_from: Option<TrueNs>,
+    /// The most nodes that may have an allowance.
+    allowances_max: u64,
 }
 
 impl LimitChanges {
@@ -38,6 +40,8 @@ impl LimitChanges {
             revisions: ActiveRevisions::new(0),
             slack,
             keeps_spent_from: (!plan.has_upgrades()).then_some(0),
+            // The session of a node that was wiped or replaced outlives it.
+            allowances_max: if plan.has_non_voters() { 31 } else { 2 * u64::from(NODES_MAX) },
         }
     }
 
@@ -113,8 +117,7 @@ impl LimitChanges {
         if !self.keeps_spent(window) || self.slack.late_leases > 0 {
             return 0;
         }
-        // The session of a node that was wiped or replaced outlives it.
-        let allowances = allowance(&old).map_or(0, |part| part.burst * 2 * u64::from(NODES_MAX));
+        let allowances = allowance(&old).map_or(0, |part| part.burst * self.allowances_max);
         old.burst.saturating_sub(new.burst + allowances)
     }
 }

@@ -143,9 +143,7 @@ impl Invariant for ResourceBounds {
 
     fn observe(&mut self, at: TrueNs, event: &Event) -> Verdict {
         match event {
-            Event::ProcessStarted { host, .. } if *host <= crate::machine::addresses::NODES_MAX => {
-                self.starts += 1
-            }
+            Event::ProcessStarted { .. } => self.starts += 1,
             Event::RequestSent(request) => {
                 let requested = self.requested(request);
                 self.sent.entry(request.node).or_default().push_back(at);

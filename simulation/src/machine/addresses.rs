@@ -22,6 +22,8 @@ pub const FIRST_NON_MEMBER: HostNumber = 31;
 pub const CLIENTS: HostNumber = 40;
 /// The address of the first client; each client has its own.
 pub const FIRST_CLIENT: HostNumber = 41;
+/// Hosts of non-voters. There are more of them than a cluster admits, so that some can start while others stop.
+pub const NON_VOTERS: RangeInclusive<HostNumber> = 226..=255;
 
 /// Where nodes talk to each other.
 pub const CLUSTER_PORT: u16 = 7101;

@@ -87,6 +87,8 @@ const CLIENT_FIELDS: [&str; 12] = [
 ];
 /// Longer runs would take hours.
 const FOR_MS_MAX: u64 = 86_400_000;
+/// Long enough for a silent non-voter to be removed.
+const NON_VOTERS_FOR_MS: u64 = 45_000;
 const DELAY_MS_MAX: u64 = 10_000;
 const FAULTS_MAX: usize = 10_000;
 const REVISIONS_MAX: usize = 100;
@@ -148,7 +150,9 @@ impl Reader<'_> {
         let nodes = flags.nodes.or(nodes.and_then(|nodes| u8::try_from(nodes).ok()));
         let workload =
             fields.optional("workload").and_then(|entry| entry.word(&mut self.diagnostics, &Workload::WORDS));
-        let mut setup = match flags.workload.or(workload) {
+        let workload = flags.workload.or(workload);
+        let mut setup = match workload {
+            Some(Workload::NonVoters) => Setup::draw_non_voters(seed, nodes),
             Some(Workload::Accounts) => Setup::draw_accounts(seed, nodes),
             Some(Workload::RateLimits) | None => Setup::draw(seed, nodes),
         };
@@ -202,7 +206,8 @@ impl Reader<'_> {
         // By default, the run covers the file's faults and a fault-free period.
         let for_ms = for_ms.unwrap_or_else(|| {
             let calm_ms = calm_or(FOR_MS);
-            faults.as_ref().map_or(FOR_MS, |faults| FOR_MS.max(ends(faults) + calm_ms))
+            let generated_ms = if workload == Some(Workload::NonVoters) { NON_VOTERS_FOR_MS } else { FOR_MS };
+            faults.as_ref().map_or(generated_ms, |faults| FOR_MS.max(ends(faults) + calm_ms))
         });
         let calm_ms = match calm {
             Some(entry) if calm_or(for_ms) > for_ms => {
@@ -231,7 +236,7 @@ impl Reader<'_> {
                 faults.sort_by_key(|fault| fault.at_ms);
                 faults
             }
-            None => Plan::faults(seed, &setup, faults_end_ms, &flags.kinds),
+            None => Plan::faults(seed, workload, &setup, faults_end_ms, &flags.kinds),
         };
         let own = fields.optional("expect");
         let expect = match &flags.expect {

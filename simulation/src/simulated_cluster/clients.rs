@@ -87,6 +87,8 @@ pub struct Shared {
     pub recorder: Recorder,
     pub next_number: Arc<AtomicU64>,
     pub members: Members,
+    /// The non-voters that get requests too.
+    pub non_voters: Members,
     pub provider_keys: ProviderKeys,
     pub scripts: Scripts,
     pub seed: u64,
@@ -94,6 +96,13 @@ pub struct Shared {
     pub start: Timestamp,
     /// Set to stop sending requests.
     pub stop: Arc<AtomicBool>,
+}
+
+impl Shared {
+    /// The nodes that get requests.
+    fn nodes(&self) -> Vec<HostNumber> {
+        [self.members.all(), self.non_voters.all()].concat()
+    }
 }
 
 /// One more client, with the address `host`.
@@ -171,7 +180,7 @@ struct Client {
 
 impl Client {
     fn choose_node(&self, sent: u64, passed_ms: u64) -> HostNumber {
-        let nodes = self.shared.members.all();
+        let nodes = self.shared.nodes();
         let count = nodes.len() as u64;
         let index = match self.behaviour.spread {
             Spread::One(node) => return self.shared.members.named(node),
@@ -329,7 +338,7 @@ impl Client {
         number: RequestNumber,
         request: impl Fn() -> Request<Body>,
     ) -> Result<RequestEnd, bool> {
-        let nodes = self.shared.members.all();
+        let nodes = self.shared.nodes();
         let first = nodes.iter().position(|it| *it == node).unwrap_or(0);
         let after = |count: usize| nodes[(first + count) % nodes.len()];
         let is_final = |end: &Result<RequestEnd, bool>| match end {

@@ -8,10 +8,11 @@ use std::time::Duration;
 use super::clients::Kind;
 use super::http::SECRET;
 use super::non_member::{self, NonMember};
+use super::non_voters::links_to_voters;
 use super::operator::{Order, revoked_tenant};
 use super::upstream::UpstreamFaults;
 use super::{RESTART_MS, SimulatedCluster, UPGRADE_EVERY_MS, secret_file};
-use crate::faults::{Fault, FaultKind, ProviderFault, Unsynced, UpstreamFault, WhichNode};
+use crate::faults::{Fault, FaultKind, NonVoterFault, ProviderFault, Unsynced, UpstreamFault, WhichNode};
 use crate::history::event::{Adjustment, Event};
 use crate::machine::addresses::{CLIENTS, FIRST_CLIENT, FIRST_NON_MEMBER, HostNumber, NODES_MAX};
 use crate::machine::clock::{MS_NS, TrueNs};
@@ -70,7 +71,7 @@ impl ActiveFaults {
 enum Undo {
     Nothing,
     Start(Vec<HostNumber>),
-    Resume(HostNumber),
+    Resume(Vec<HostNumber>),
     Unblock(Vec<(HostNumber, HostNumber)>),
     StopLosing(Vec<(HostNumber, HostNumber)>),
     SpeedUp(Vec<(HostNumber, HostNumber)>, u64),
@@ -93,6 +94,7 @@ impl SimulatedCluster {
     pub(super) fn begin(&mut self, fault: &Fault) {
         let name = fault.kind.name();
         let until = self.now + fault.for_ms * MS_NS;
+        self.deployment.has_had_failures |= !matches!(fault.kind, FaultKind::Scale { .. });
         if let FaultKind::RollingRestart = fault.kind {
             return self.begin_rolling_restart(fault.for_ms);
         }
@@ -170,7 +172,7 @@ impl SimulatedCluster {
             FaultKind::Pause { node } => {
                 let number = self.running(node)?;
                 self.pause(number, true);
-                Undo::Resume(number)
+                Undo::Resume(vec![number])
             }
             FaultKind::Isolate { node } => {
                 let number = self.node(node);
@@ -327,6 +329,19 @@ impl SimulatedCluster {
                 self.faults.panics.insert(self.running(node)?);
                 Undo::Nothing
             }
+            FaultKind::Scale { count } => {
+                self.scale(count.into());
+                Undo::Nothing
+            }
+            FaultKind::NonVoters { count, fault } => {
+                let hosts = self.pick_non_voters(count, until)?;
+                hosts.iter().for_each(|host| self.fail_non_voter(*host, fault));
+                match fault {
+                    NonVoterFault::Killed | NonVoterFault::Lost => self.keep_down(hosts),
+                    NonVoterFault::Paused => Undo::Resume(hosts),
+                    NonVoterFault::Isolated => self.block(links_to_voters(&hosts)),
+                }
+            }
             FaultKind::RollingRestart => unreachable!("a rolling restart is begun node by node"),
         })
     }
@@ -378,7 +393,7 @@ impl SimulatedCluster {
                     self.start_again_after(number, 1);
                 }
             }
-            Undo::Resume(number) => self.pause(number, false),
+            Undo::Resume(numbers) => numbers.into_iter().for_each(|number| self.pause(number, false)),
             Undo::Unblock(links) => links.iter().for_each(|(from, to)| self.network.unblock(*from, *to)),
             Undo::StopLosing(links) => {
                 links.iter().for_each(|(from, to)| self.network.stop_losing(*from, *to))
@@ -458,13 +473,13 @@ impl SimulatedCluster {
     }
 
     /// Cuts the disk first, so that writes during the teardown of the process do not reach it.
-    fn cut_power(&mut self, number: HostNumber, unsynced: Unsynced) {
+    pub(super) fn cut_power(&mut self, number: HostNumber, unsynced: Unsynced) {
         self.disks[&number].cut(unsynced);
         self.network.power_off(number);
         self.end_process(number);
     }
 
-    fn kill(&mut self, number: HostNumber) {
+    pub(super) fn kill(&mut self, number: HostNumber) {
         self.disks[&number].process_ended();
         self.end_process(number);
     }
@@ -477,7 +492,7 @@ impl SimulatedCluster {
         }
     }
 
-    fn pause(&mut self, number: HostNumber, paused: bool) {
+    pub(super) fn pause(&mut self, number: HostNumber, paused: bool) {
         let host = self.hosts.get_mut(&number).expect("a node's host");
         host.pause(paused);
         if host.is_up() {
@@ -556,6 +571,8 @@ impl SimulatedCluster {
             WhichNode::Node(number) => self.operator.members.named(number),
             WhichNode::Leader => self.recorder.leader(),
             WhichNode::Follower => *after(self.recorder.leader()),
+            // Non-voters have faults of their own.
+            WhichNode::Holder if self.recorder.holder() > NODES_MAX => self.recorder.leader(),
             WhichNode::Holder => self.recorder.holder(),
         }
     }
@@ -567,7 +584,7 @@ impl SimulatedCluster {
 
     fn to_others(&self, number: HostNumber) -> Vec<(HostNumber, HostNumber)> {
         let others = self.operator.members.all().into_iter().filter(|other| *other != number);
-        others.map(|other| (number, other)).collect()
+        others.chain(self.operator.fleet.hosts.iter().copied()).map(|other| (number, other)).collect()
     }
 
     fn by_others(&self, number: HostNumber) -> Vec<(HostNumber, HostNumber)> {

@@ -32,6 +32,14 @@ impl SimulatedCluster {
                 changed.push((*node, is_alone));
             }
         }
+        for host in self.operator.fleet.hosts.iter().filter(|host| runs(host)) {
+            let is_linked =
+                |voter: &HostNumber| self.network.passes(*host, *voter) && self.network.passes(*voter, *host);
+            let is_alone = !running.iter().any(|voter| !self.alone.contains(voter) && is_linked(voter));
+            if is_alone != self.alone.contains(host) {
+                changed.push((*host, is_alone));
+            }
+        }
         for (host, is_alone) in changed {
             if is_alone {
                 self.alone.insert(host)

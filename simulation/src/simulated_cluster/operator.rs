@@ -17,6 +17,7 @@ use tokio::sync::watch;
 
 use super::http::{AdminError, call_admin_api};
 use super::members::Members;
+use super::non_voters::Fleet;
 use crate::history::event::{Adjustment, Event, Holdings};
 use crate::history::recorder::Recorder;
 use crate::machine::addresses::{self, HostNumber, NODES_MAX, OPERATOR, PROVIDER, SECRET_FILE};
@@ -49,6 +50,7 @@ pub struct Operator {
     pub setup: Setup,
     pub founders: Vec<HostNumber>,
     pub members: Members,
+    pub fleet: Fleet,
     /// Executed in order, one at a time.
     pub orders: Arc<Mutex<VecDeque<Order>>>,
     /// Grants and resets that have not started. They run concurrently.
@@ -95,6 +97,9 @@ pub async fn operate(operator: Operator) -> Ended {
     operator.formed.store(true, Ordering::Relaxed);
     for node in 1..=NODES_MAX {
         tokio::spawn(operator.clone().poll_status(node));
+    }
+    for host in operator.fleet.hosts.iter() {
+        tokio::spawn(operator.clone().probe_non_voter(*host));
     }
     tokio::spawn(operator.clone().watch_convergence());
     tokio::spawn(operator.clone().init_wiped_nodes());
@@ -167,7 +172,7 @@ impl Operator {
         nodes[turn % nodes.len()]
     }
 
-    async fn status(&self, node: HostNumber) -> Option<Status> {
+    pub(super) async fn status(&self, node: HostNumber) -> Option<Status> {
         match call_admin_api(&self.network, OPERATOR, node, &cluster::STATUS.call(), POLL_TIMEOUT).await {
             Err(AdminError::Api(error @ ApiError::InvalidResponse { .. })) => panic!("node {node}: {error}"),
             status => status.ok(),
@@ -175,8 +180,12 @@ impl Operator {
     }
 
     async fn is_ready(&self, node: HostNumber) -> bool {
+        self.health(node).await == Some(Health::Ready)
+    }
+
+    pub(super) async fn health(&self, node: HostNumber) -> Option<Health> {
         let readiness = call_admin_api(&self.network, OPERATOR, node, &READINESS.call(), POLL_TIMEOUT).await;
-        readiness.is_ok_and(|readiness| readiness.status == Health::Ready)
+        readiness.ok().map(|readiness| readiness.status)
     }
 
     async fn bootstrap(&self) {
@@ -198,7 +207,7 @@ impl Operator {
     }
 
     fn has_all_members(&self, status: &Status) -> bool {
-        let members = &status.members;
+        let members: Vec<_> = status.members.iter().filter(|member| !member.non_voter).collect();
         let voters = members.iter().filter(|member| member.voter).count();
         let nodes = self.members.all();
         let named = nodes.iter().all(|node| members.iter().any(|member| member.name == node_name(*node)));
@@ -229,7 +238,7 @@ impl Operator {
         let applied = self.propose(options, revision, Trial::default()).await;
         self.recorder
             .count("configurations that a node could not use", u64::from(!applied.incomplete.is_empty()));
-        for host in hosts(&applied.unconfirmed) {
+        for host in self.unconfirmed(&applied.unconfirmed) {
             self.recorder.record(Event::RevisionUnconfirmed { host });
         }
         self.recorder.record(Event::RevisionActivated { revision, cluster_revision: applied.revision });
@@ -323,9 +332,10 @@ impl Operator {
         for turn in 0.. {
             match self.send(self.member(turn), &call).await {
                 Ok(revoked) => {
-                    return self
-                        .recorder
-                        .record(Event::Revoked { tenant, unconfirmed: hosts(&revoked.unconfirmed) });
+                    return self.recorder.record(Event::Revoked {
+                        tenant,
+                        unconfirmed: self.unconfirmed(&revoked.unconfirmed),
+                    });
                 }
                 // A node that has not joined yet responds with 409.
                 Err(error) if matches!(error.status(), Some(400..=408 | 410..=499)) => {
@@ -336,11 +346,21 @@ impl Operator {
         }
     }
 
+    /// The hosts that may serve stale routes after a change. A non-voter that was removed meanwhile is not among the `names`.
+    fn unconfirmed(&self, names: &[String]) -> Vec<HostNumber> {
+        names
+            .iter()
+            .filter_map(|name| addresses::node(name))
+            .chain(self.fleet.hosts.iter().copied())
+            .collect()
+    }
+
     async fn poll_status(self, node: HostNumber) {
         loop {
             if self.members.contains(node)
                 && let Some(status) = self.status(node).await
             {
+                self.record_non_voters(&status);
                 self.recorder.record(Event::Status {
                     host: node,
                     revision: status.revision,
@@ -376,7 +396,7 @@ impl Operator {
                 }
             }
             let agree = settled.windows(2).all(|pair| pair[0].serving_revision == pair[1].serving_revision);
-            if settled.len() == nodes.len() && agree {
+            if settled.len() == nodes.len() && agree && self.are_non_voters_settled(&settled[0]).await {
                 let first = &settled[0];
                 self.recorder.record(Event::Converged {
                     revision: first.serving_revision.unwrap_or(0),
@@ -400,8 +420,4 @@ fn lacks_keys(error: &AdminError) -> bool {
 
 fn node_name(node: HostNumber) -> String {
     format!("node-{node}")
-}
-
-fn hosts(names: &[String]) -> Vec<HostNumber> {
-    names.iter().filter_map(|name| addresses::node(name)).collect()
 }
