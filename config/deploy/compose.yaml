@@ -1,13 +1,14 @@
 # Three nodes and an upstream. `sh config/deploy/up.sh` builds the image and starts everything.
 #
 #   curl http://127.0.0.1:8101/        node 1; 8102 and 8103 are the others
+#   https://localhost:9443/            the console; up.sh prints a token
 x-node: &node
   image: quorumgate
   user: "65532:65532"
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  restart: on-failure
+  restart: unless-stopped
   # Longer than a node takes to drain.
   stop_grace_period: 60s
   depends_on: {certificates: {condition: service_completed_successfully}}
@@ -16,13 +17,13 @@ services:
   # In production, give each node only its own files, and keep the CA key elsewhere.
   certificates:
     image: quorumgate
-    command: [pki, --missing, --out, /files/pki, node-1, node-2, node-3]
+    command: [pki, --missing, --out, /files/pki, node-1, node-2, node-3, localhost]
     volumes: ["files:/files"]
 
   node-1:
     <<: *node
     container_name: quorumgate-node-1
-    ports: ["127.0.0.1:8101:8080"]
+    ports: ["127.0.0.1:8101:8080", "127.0.0.1:9443:9443"]
     volumes: ["./compose/node-1.yaml:/etc/quorumgate/node.yaml:ro", "files:/files:ro", "node-1:/data"]
   node-2:
     <<: *node
@@ -47,5 +48,6 @@ services:
   upstream:
     image: quorumgate
     command: [echo, --listen, "0.0.0.0:9000"]
+    restart: unless-stopped
 
 volumes: {files: , node-1: , node-2: , node-3: }

@@ -7,3 +7,5 @@ cluster:
   tls: {ca: /files/pki/ca.pem, certificate: /files/pki/node-1.pem, key: /files/pki/node-1.key}
 http: {listen: "0.0.0.0:8080"}
 health: {listen: "0.0.0.0:9102", metrics: true}
+admin:
+  https: {listen: "0.0.0.0:9443", certificate: /files/pki/localhost.pem, key: /files/pki/localhost.key}
