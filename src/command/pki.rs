@@ -3,11 +3,14 @@
 //! Any holder of a certificate from this CA can act as the node that it names, so `ca.key` must not be stored
 //! on a node. Each certificate has a new key. All non-voters share one certificate, with a reserved DNS name.
 
+mod secret;
+
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::slice;
 use std::time::{Duration, SystemTime};
 
 use config::ids::NodeName;
@@ -47,6 +50,9 @@ pub(super) struct Pki {
     /// Also issue the certificate that all non-voters share, as non-voter.pem and non-voter.key.
     #[arg(long)]
     non_voter: bool,
+    /// Print a Kubernetes Secret of this name, with one new certificate for all the nodes. Only the CA is kept in the directory.
+    #[arg(long, value_name = "NAME", value_parser = secret::parse_name, conflicts_with_all = ["renew", "skip_existing"])]
+    secret: Option<String>,
     /// Node names, as in the node configurations.
     #[arg(required_unless_present = "non_voter", value_name = "NODE", value_parser = super::node_name)]
     nodes: Vec<NodeName>,
@@ -57,6 +63,11 @@ impl Pki {
         let Self { out, mut nodes, .. } = self;
         if self.non_voter {
             nodes.push(NodeName::parse(NON_VOTER_FILES).expect("a valid name"));
+        }
+        if let Some(name) = &self.secret {
+            let secret = secret::issue(name, &out, &nodes).map_err(CommandError::io("issue certificates"))?;
+            print::result(format, &secret, &format!("{secret:#}\n"))?;
+            return Ok(ExitCode::SUCCESS);
         }
         if self.skip_existing {
             nodes.retain(|node| !has(&out, node));
@@ -93,21 +104,9 @@ pub fn write_pki(dir: &Path, nodes: &[NodeName]) -> io::Result<IssuedFiles> {
         let text = format!("{} exists. Replace it with `--renew`, or remove it first.", path.display());
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, text));
     }
-    let made_dir = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    made_dir.map_err(|error| io::Error::new(error.kind(), format!("creating {}: {error}", dir.display())))?;
-    let mut files = Vec::new();
-    let ca = match read_ca(dir)? {
-        Some(ca) => ca,
-        None => {
-            let (certificate, key) = make_ca().map_err(generation_failed)?;
-            write_new(&dir.join("ca.key"), key.as_bytes(), MODE_SECRET)?;
-            write_new(&dir.join("ca.pem"), certificate.as_bytes(), MODE_PUBLIC)?;
-            files.extend([dir.join("ca.pem"), dir.join("ca.key")]);
-            issuer(&certificate, &key)?
-        }
-    };
+    let (ca, mut files) = open_ca(dir)?;
     for node in nodes {
-        let (certificate, key) = make_node(node, &ca).map_err(generation_failed)?;
+        let (certificate, key) = make_certificate(slice::from_ref(node), &ca).map_err(generation_failed)?;
         let [certificate_path, key_path] = paths(dir, node);
         write_new(&key_path, key.as_bytes(), MODE_SECRET)?;
         write_new(&certificate_path, certificate.as_bytes(), MODE_PUBLIC)?;
@@ -140,7 +139,7 @@ pub fn renew(dir: &Path, nodes: &[NodeName]) -> io::Result<IssuedFiles> {
     }
     let mut files = Vec::new();
     for node in nodes {
-        let (certificate, key) = make_node(node, &ca).map_err(generation_failed)?;
+        let (certificate, key) = make_certificate(slice::from_ref(node), &ca).map_err(generation_failed)?;
         let [certificate_path, key_path] = paths(dir, node);
         replace(&key_path, key.as_bytes(), MODE_SECRET)?;
         replace(&certificate_path, certificate.as_bytes(), MODE_PUBLIC)?;
@@ -177,6 +176,19 @@ fn check(nodes: &[NodeName]) -> io::Result<()> {
 
 fn paths(dir: &Path, node: &NodeName) -> [PathBuf; 2] {
     [dir.join(format!("{node}.pem")), dir.join(format!("{node}.key"))]
+}
+
+/// Reads the CA in `dir`, or creates one. Also returns the files that it has created.
+fn open_ca(dir: &Path) -> io::Result<(Issuer<'static, KeyPair>, Vec<PathBuf>)> {
+    let made_dir = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    made_dir.map_err(|error| io::Error::new(error.kind(), format!("creating {}: {error}", dir.display())))?;
+    if let Some(ca) = read_ca(dir)? {
+        return Ok((ca, Vec::new()));
+    }
+    let (certificate, key) = make_ca().map_err(generation_failed)?;
+    write_new(&dir.join("ca.key"), key.as_bytes(), MODE_SECRET)?;
+    write_new(&dir.join("ca.pem"), certificate.as_bytes(), MODE_PUBLIC)?;
+    Ok((issuer(&certificate, &key)?, vec![dir.join("ca.pem"), dir.join("ca.key")]))
 }
 
 fn read_ca(dir: &Path) -> io::Result<Option<Issuer<'static, KeyPair>>> {
@@ -224,11 +236,15 @@ fn make_ca() -> Result<(String, String), rcgen::Error> {
     Ok((params.self_signed(&key)?.pem(), key.serialize_pem()))
 }
 
-fn make_node(node: &NodeName, ca: &Issuer<'_, KeyPair>) -> Result<(String, String), rcgen::Error> {
+/// A certificate that is valid for each of `nodes`, and its key, as PEM.
+fn make_certificate(nodes: &[NodeName], ca: &Issuer<'_, KeyPair>) -> Result<(String, String), rcgen::Error> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    let name = if node.as_str() == NON_VOTER_FILES { NodeName::NON_VOTER_CERTIFICATE } else { node.as_str() };
-    let mut params = CertificateParams::new([name.to_owned()])?;
-    params.distinguished_name.push(DnType::CommonName, name);
+    let dns_name = |node: &NodeName| match node.as_str() {
+        NON_VOTER_FILES => NodeName::NON_VOTER_CERTIFICATE.to_owned(),
+        name => name.to_owned(),
+    };
+    let mut params = CertificateParams::new(nodes.iter().map(dns_name).collect::<Vec<_>>())?;
+    params.distinguished_name.push(DnType::CommonName, nodes.first().map(dns_name).unwrap_or_default());
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     // Every node is both a client and a server.
     params.extended_key_usages =
