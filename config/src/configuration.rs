@@ -19,7 +19,7 @@ use crate::reader::{ConfigValue, Diagnostics, Fields};
 use crate::response::{Compression, ErrorResponse, RateLimitHeaders};
 use crate::route::Route;
 use crate::section::{OWN_NAME, Partial, Section, names};
-use crate::shape::Presence::{Optional, Required};
+use crate::shape::Presence::Optional;
 use crate::shape::{Key, Shape};
 use crate::team::Team;
 use crate::upstream::Upstream;
@@ -72,12 +72,13 @@ macro_rules! configuration {
             pub fn read(file: &ConfigValue<'_>, diagnostics: &mut Diagnostics) -> Self {
                 let fields = file.fields(diagnostics, &names(&keys()));
                 let fields = fields.unwrap_or_else(|| Fields::none(file));
+                // Otherwise an empty or incomplete file would remove every route.
+                if fields.get("quotas").is_none() || fields.get("upstreams").is_some() {
+                    fields.get_required(diagnostics, "routes");
+                }
                 Self {
                     $($field: {
-                        let sections = match $presence {
-                            Required => fields.get_required(diagnostics, stringify!($field)),
-                            _ => fields.get(stringify!($field)),
-                        };
+                        let sections = fields.get(stringify!($field));
                         read::<$section>(sections, $len_max, configuration!(@is_map $($name)?), diagnostics)
                     },)+
                     $($only: fields.get(stringify!($only)).map(|value| $only_section::read(value, diagnostics)),)+
@@ -146,7 +147,7 @@ macro_rules! configuration {
 
 configuration! {
     /// The services that requests are forwarded to.
-    upstreams: Upstream by name = (Required, 1_000),
+    upstreams: Upstream by name = (Optional("none"), 1_000),
     /// The identity providers whose tokens are accepted.
     issuers: Issuer by name = (Optional("none"), 1_000),
     /// Rate limits and quotas per tenant, client or address, enforced across the cluster.
@@ -168,7 +169,7 @@ configuration! {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     teams: Team by name = (Optional("no grants"), 1_000),
     /// Which requests go where, and who may send them. The order of routes does not matter.
-    routes: Route = (Required, GatewayConfiguration::ROUTES_MAX),
+    routes: Route = (Optional("none; allowed only with `quotas` and without `upstreams`, for the quota service"), GatewayConfiguration::ROUTES_MAX),
     /// Custom bodies for the gateway's own errors, on all routes and for requests that match none. The first match
     /// applies.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -467,7 +467,7 @@ fn suspicious_settings_are_warnings() {
         shown,
         [
             "warning: quotas.q.limit: found a burst of 5, expected 6 or more, for the rate to be fully used",
-            "warning: quotas.unused: Quota \"unused\" is not used by any route.",
+            "warning: quotas.unused: Quota \"unused\" is not used by any route. Ignore this if the quota service charges it.",
             "warning: routes[0].match.path: found /r%3Bs, expected a path without `;`",
         ]
     );

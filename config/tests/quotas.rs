@@ -176,3 +176,13 @@ fn settings_without_effect_and_reservations_that_never_fit_are_warnings() {
         assert!(warnings.len() == 1 && shown.contains(expected), "expected {expected:?} in\n{shown}");
     }
 }
+
+#[test]
+fn only_a_configuration_for_the_quota_service_may_omit_its_routes() {
+    let quotas = "quotas: {jobs: {key: tenant, limit: 5/s}}";
+    assert_eq!(gateway::parse(quotas).expect("valid").warnings, []);
+    for text in ["{}", &format!("{quotas}\nupstreams: {{a: {{endpoints: 'http://a'}}}}")] {
+        let errors = gateway::parse(text).expect_err(text);
+        assert!(render("f", text, &errors).contains("expected a value for `routes`"), "{errors:?}");
+    }
+}

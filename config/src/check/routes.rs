@@ -297,14 +297,19 @@ fn check_unused(configuration: &PartialConfiguration, names: &Names<'_>, finding
     let mut check = |section: &'static str, kind: &str, name: &str, used: &BTreeSet<&str>| {
         if !used.contains(name) {
             let mut sentence = format!("{kind} {} is not used by any route.", quote(name));
-            if section == "issuers" {
-                sentence += " Ignore this if operators log in with its tokens.";
+            match section {
+                "issuers" => sentence += " Ignore this if operators log in with its tokens.",
+                "quotas" => sentence += " Ignore this if the quota service charges it.",
+                _ => {}
             }
             findings.key_warning(&ValuePath::section(section).key(name), sentence);
         }
     };
     names.upstreams.iter().for_each(|name| check("upstreams", "Upstream", name, &upstreams));
-    names.quotas.keys().for_each(|name| check("quotas", "Quota", name, &quotas));
+    // Without routes, the configuration is for the quota service.
+    if !configuration.routes.is_empty() {
+        names.quotas.keys().for_each(|name| check("quotas", "Quota", name, &quotas));
+    }
     names.issuers.iter().for_each(|name| check("issuers", "Issuer", name, &issuers));
     names.flags.iter().for_each(|name| check("flags", "Flag", name, &flags));
 }
