@@ -48,6 +48,7 @@ mod public_surface;
 mod quorum_loss;
 mod quota_durability;
 mod quota_keys;
+mod quota_service;
 mod raw_requests;
 mod recovery;
 mod rejected_changes;

@@ -5,6 +5,7 @@ mod environment;
 mod limits;
 mod listeners;
 mod peers;
+mod quota_service;
 mod telemetry;
 mod values;
 mod webhooks;
@@ -18,6 +19,7 @@ pub use self::environment::Environment;
 pub use self::limits::{Http2Limits, Limits};
 pub use self::listeners::{CertificateFiles, ClientCertificate, HttpFile, HttpsFile, TlsVersion};
 pub use self::peers::{ClusterFile, NodeRole, TlsFiles};
+pub use self::quota_service::{QuotaServiceFile, QuotaServiceTls};
 pub use self::telemetry::{AccessLogFile, AccessLogFormat, LogFile, TracesFile};
 use self::values::FilePath;
 pub use self::values::parse_host_port;
@@ -79,6 +81,7 @@ pub struct NodeFile {
     pub http: HttpFile,
     /// The TLS client listener.
     pub https: Option<HttpsFile>,
+    pub quota_service: Option<QuotaServiceFile>,
     /// The loopback address of the admin API.
     pub admin: SocketAddr,
     /// The remote admin API listener.
@@ -121,10 +124,12 @@ section! {
         zone: Option<String> = any_text().optional("none"),
         /// Connections to other nodes.
         cluster: ClusterFile = section().required(),
-        /// The plaintext client listener. Required unless `https` is set.
+        /// The plaintext client listener. Required unless `https` or `quota_service` is set.
         http: HttpFile = section().or_empty("none"),
         /// The TLS client listener.
         https: Option<HttpsFile> = section().optional("none"),
+        /// The quota service: Envoy's rate limit service, forward auth for other proxies, and `POST /v1/check`.
+        quota_service: Option<QuotaServiceFile> = section().optional("none"),
         /// The admin API.
         admin: AdminFile = section().or_else("see below", || Some(defaults())),
         /// A separate listener for load balancer health checks: `/livez`, `/readyz` and `/readyz/tokens`.
@@ -157,6 +162,7 @@ impl NodeSections {
             cluster,
             http,
             https,
+            quota_service,
             admin,
             health,
             limits,
@@ -175,6 +181,7 @@ impl NodeSections {
             cluster,
             http,
             https,
+            quota_service,
             admin: admin.listen,
             admin_https: admin.https.map(AdminHttps::into_file),
             health,
@@ -192,6 +199,7 @@ impl NodeSections {
 
 fn check_node(node: &mut Partial<NodeSections>, fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
     if fields.get("https").is_none()
+        && fields.get("quota_service").is_none()
         && let Some(http) = fields.get_required(diagnostics, "http")
         // Its other keys were already validated.
         && let Some(http) = http.fields(&mut Diagnostics::default(), &["listen"])

@@ -1,15 +1,33 @@
-//! The tokens that authenticate the callers of the quota service.
+//! The tokens that authenticate the callers of the quota service, and their reload.
+
+use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
+use cluster::world::World;
+use config::identity::SecretSource;
+use config::node::NodeFile;
+use tokio::sync::oneshot;
+use tracing::{info, warn};
 
-use super::secrets::Secret;
+use super::secrets::{self, Secret, SecretError};
+
+const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The active `quota_service.tokens`. The default is a listener without tokens.
 #[derive(Debug, Default)]
 pub struct ServiceTokens(ArcSwap<Vec<Secret>>);
 
 impl ServiceTokens {
+    /// Blocks on the disk.
+    ///
+    /// # Errors
+    /// A token is missing or too short.
+    pub fn read(world: &World, file: &NodeFile) -> Result<Self, SecretError> {
+        Ok(Self(ArcSwap::from_pointee(load(world, file)?)))
+    }
+
     /// Whether a call with this token may proceed. Without configured tokens, TLS alone authenticates callers.
     pub fn accepts(&self, presented: Option<&[u8]>) -> bool {
         let tokens = self.0.load();
@@ -18,4 +36,34 @@ impl ServiceTokens {
         };
         tokens.is_empty() || tokens.iter().any(is_equal)
     }
+
+    /// Follows changes of the token files until it is dropped. While one is invalid, the previous tokens stay active.
+    pub async fn reload_forever(&self, world: &World, file: &Arc<NodeFile>) {
+        let mut has_warned = false;
+        loop {
+            world.clock.sleep(RELOAD_INTERVAL).await;
+            let (reply, loaded) = oneshot::channel();
+            let inputs = (world.clone(), Arc::clone(file));
+            world.domains.blocking(Box::new(move || drop(reply.send(load(&inputs.0, &inputs.1))))).await;
+            let Ok(loaded) = loaded.await else { continue };
+            let has_failed = loaded.is_err();
+            match loaded {
+                Ok(tokens) if tokens != **self.0.load() => {
+                    info!("reloaded quota_service.tokens");
+                    self.0.store(Arc::new(tokens));
+                }
+                Err(error) if !has_warned => {
+                    warn!(%error, "cannot reload quota_service.tokens; the previous ones stay active");
+                }
+                _ => {}
+            }
+            has_warned = has_failed;
+        }
+    }
+}
+
+fn load(world: &World, file: &NodeFile) -> Result<Vec<Secret>, SecretError> {
+    let load =
+        |source: &SecretSource| secrets::load(source, &file.folder, &*world.disk)?.into_signing_key(source);
+    file.quota_service.iter().flat_map(|service| &service.tokens).map(load).collect()
 }

@@ -76,9 +76,17 @@ pub fn certificate_reload(
             std::future::pending().await
         })
     })];
-    for (name, files) in
-        [("https-certificates", certificates.clients), ("admin-certificates", certificates.admin)]
-    {
+    if services.file.quota_service.as_ref().is_some_and(|service| !service.tokens.is_empty()) {
+        let state = (certificates.service_tokens, services.clone());
+        jobs.push(job("quota-service-tokens", state, |(tokens, services)| {
+            Box::pin(tokens.reload_forever(&services.world, &services.file))
+        }));
+    }
+    for (name, files) in [
+        ("https-certificates", certificates.clients),
+        ("admin-certificates", certificates.admin),
+        ("quota-service-certificates", certificates.quota_service),
+    ] {
         if let Some(files) = files {
             jobs.push(job(name, (files, reloads.clone()), |(files, reloads)| {
                 Box::pin(files.reload_forever(reloads))

@@ -7,8 +7,9 @@ use std::sync::atomic::AtomicBool;
 
 use cluster::fatal::Fatal;
 use cluster::world::{Listener, Reserved, Share, World};
-use config::node::{HttpsFile, NodeFile};
+use config::node::{HttpsFile, NodeFile, QuotaServiceFile};
 
+use crate::auth::service_tokens::ServiceTokens;
 use crate::client::connection::PortSettings;
 use crate::client::listener::ListenSocket;
 use crate::client::tls::files::CertificateStore;
@@ -41,10 +42,12 @@ impl AdminSockets {
     }
 }
 
-/// The certificate files of the TLS listeners that are configured.
+/// The certificate and token files of the listeners that are configured.
 pub struct Certificates {
     pub clients: Option<CertificateStore>,
     pub admin: Option<CertificateStore>,
+    pub quota_service: Option<CertificateStore>,
+    pub service_tokens: Arc<ServiceTokens>,
 }
 
 impl Certificates {
@@ -53,19 +56,27 @@ impl Certificates {
             let files = https.map(|https| CertificateStore::read(world, https)).transpose();
             files.map_err(|error| Fatal::Setup(format!("{setting}: {error}")))
         };
+        let service = file.quota_service.as_ref().and_then(QuotaServiceFile::https);
+        let tokens = ServiceTokens::read(world, file);
         Ok(Self {
             clients: read("https.certificates", file.https.as_ref())?,
             admin: read("admin.https", file.admin_https.as_ref())?,
+            quota_service: read("quota_service.tls", service.as_ref())?,
+            service_tokens: tokens
+                .map_err(|error| Fatal::Setup(format!("quota_service.tokens: {error}")))?
+                .into(),
         })
     }
 
     pub fn listeners(&self) -> Vec<TlsListener> {
-        let all = [("https", &self.clients), ("admin", &self.admin)].into_iter();
-        all.filter_map(|(name, files)| Some(TlsListener { name, active: files.as_ref()?.active() })).collect()
+        let all = [("https", &self.clients), ("admin", &self.admin), ("quota-service", &self.quota_service)];
+        all.into_iter()
+            .filter_map(|(name, files)| Some(TlsListener { name, active: files.as_ref()?.active() }))
+            .collect()
     }
 }
 
-/// The client ports: reserved at startup, and opened when the node is ready.
+/// The client ports and the port of the quota service: reserved at startup, and opened when the node is ready.
 pub struct ClientPorts(Vec<Port>);
 
 struct Port {
@@ -84,15 +95,22 @@ impl ClientPorts {
         stopping: &Arc<AtomicBool>,
     ) -> Result<Self, Fatal> {
         let limits = &file.limits;
-        let files = certificates.clients.as_ref();
-        let tls = files.map(|files| files.acceptor(limits.tls_handshakes_max, limits.tls_handshake_timeout));
+        let tls = |files: &CertificateStore| {
+            files.acceptor(limits.tls_handshakes_max, limits.tls_handshake_timeout)
+        };
         let proxies = Arc::new(Proxies::new(&file.http));
         let plain = PortSettings { proxies, stopping: stopping.clone(), ..PortSettings::default() };
-        let secure = PortSettings { tls, ..plain.clone() };
+        let secure = PortSettings { tls: certificates.clients.as_ref().map(tls), ..plain.clone() };
+        let service = PortSettings {
+            tls: certificates.quota_service.as_ref().map(tls),
+            quota_service: Some(Arc::clone(&certificates.service_tokens)),
+            ..plain.clone()
+        };
         let mut ports = Vec::new();
         for (setting, address, entrance) in [
             ("http.listen", file.http.listen, plain),
             ("https.listen", file.https.as_ref().map(|https| https.listen), secure),
+            ("quota_service.listen", file.quota_service.as_ref().map(|service| service.listen), service),
         ] {
             let Some(address) = address else { continue };
             let reserved =

@@ -16,7 +16,7 @@ section! {
     /// The plaintext client listener, and the trusted proxies in front of all listeners.
     #[derive(Default)]
     pub struct HttpFile {
-        /// The listen address for plaintext clients. Required unless `https` is set.
+        /// The listen address for plaintext clients. Required unless `https` or `quota_service` is set.
         listen: Option<SocketAddr> = text(parse_socket).optional("none"),
         /// Number of data-plane threads.
         workers: Option<u16> = Number(1..=1_024).optional("one per core"),

@@ -1,0 +1,214 @@
+//! The quota service charges the buckets and accounts of the gateway's routes, and admits no call that it cannot decide.
+//! `third_party/quota_service.py` tests it with real proxies.
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+use crate::support::{Cluster, OWN_SECRET, Response, loopback, ok, own_secret, port, request};
+
+const GATEWAY: &str = "
+issuers:
+  dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
+quotas:
+  hourly: {key: [tenant, client, route], limit: {rate: 1/h, burst: 5}, wait: 10s}
+  by-address: {key: [address, {header: x-device}], limit: {rate: 1/h, burst: 1}, wait: 10s}
+  credit: {key: tenant, unit: USD, limit: 10, period: never, wait: 10s}
+  trial: {key: tenant, limit: 1/h, mode: shadow}
+  parallel: {key: tenant, concurrent: 5}
+routes:
+  - name: orders
+    match: {path: /orders, methods: [GET]}
+    access: {api_keys: true, issuers: [dev], identity_headers: {x-tenant: tenant}}
+    quotas: [hourly]
+    respond: {status: 200}
+  - {name: open, match: {path: /open}, access: public, quotas: [by-address], respond: {status: 200}}
+  - {name: usage, match: {path: /usage}, access: {api_keys: true}, usage: true}
+  - {name: closed, match: {path: /closed}, access: public, respond: {status: 403}}
+  - {name: slow, match: {path: /slow}, access: {issuers: [dev]}, quotas: [parallel], respond: {status: 200}}
+";
+
+struct Service {
+    cluster: Cluster,
+    address: SocketAddr,
+    token: String,
+}
+
+impl Service {
+    fn start(gateway: &str) -> Self {
+        let address = loopback(port());
+        let settings = format!(
+            "quota_service: {{listen: '{address}', plaintext: true, tokens: [{{env: {OWN_SECRET}}}]}}\n"
+        );
+        Self { cluster: Cluster::start_with(1, gateway, &settings), address, token: own_secret("node-1") }
+    }
+
+    fn check(&self, quotas: Value) -> Response {
+        let bearer = format!("Bearer {}", self.token);
+        let headers = [("authorization", bearer.as_str()), ("content-type", "application/json")];
+        let body = json!({"quotas": quotas}).to_string();
+        request(self.address, "POST", "/v1/check", &headers, &body).expect("a response")
+    }
+
+    fn forward_auth(&self, method: &str, uri: &str, more: &[(&str, &str)]) -> Response {
+        let described = [
+            ("quorumgate-token", self.token.as_str()),
+            ("x-forwarded-method", method),
+            ("x-forwarded-host", "shop.test"),
+            ("x-forwarded-uri", uri),
+            ("x-forwarded-for", "198.51.100.1, 192.0.2.7"),
+        ];
+        request(self.address, "GET", "/v1/forward-auth", &[&described, more].concat(), "")
+            .expect("a response")
+    }
+
+    /// Calls `ShouldRateLimit` with one descriptor. Returns the `overall_code`, or the gRPC status of an error.
+    fn should_rate_limit(
+        &self,
+        token: &str,
+        entries: &[(&str, &str)],
+        hits_addend: u8,
+    ) -> Result<u8, String> {
+        let field = |tag: u8, bytes: &[u8]| [&[tag << 3 | 2, bytes.len() as u8], bytes].concat();
+        let entry = |(key, value): &(&str, &str)| {
+            field(1, &[field(1, key.as_bytes()), field(2, value.as_bytes())].concat())
+        };
+        let message =
+            [field(2, &entries.iter().flat_map(entry).collect::<Vec<_>>()), vec![3 << 3, hits_addend]]
+                .concat();
+        let call =
+            http::Request::post("http://test/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit");
+        let call = call.header("quorumgate-token", token).body(()).expect("a request");
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        runtime.block_on(async {
+            let stream = tokio::net::TcpStream::connect(self.address).await.expect("a connection");
+            let (mut client, connection) = h2::client::handshake(stream).await.expect("a handshake");
+            tokio::spawn(connection);
+            let (response, mut body) = client.send_request(call, false).expect("a stream");
+            body.send_data(Bytes::from(vec![0, 0, 0, 0, message.len() as u8]), false).expect("the prefix");
+            body.send_data(message.into(), true).expect("the message");
+            let mut response = response.await.expect("a response");
+            match response.headers().get("grpc-status") {
+                Some(status) => Err(status.to_str().expect("a number").to_owned()),
+                None => Ok(response.body_mut().data().await.expect("a message").expect("no reset")[6]),
+            }
+        })
+    }
+}
+
+fn problem(response: &Response) -> (u16, String) {
+    let problem = response.json()["type"].as_str().unwrap_or_default().replace("urn:quorumgate:problem:", "");
+    (response.status, problem)
+}
+
+#[test]
+fn all_entrances_share_the_buckets_of_a_route() {
+    const OK: Result<u8, String> = Ok(1);
+    const OVER_LIMIT: Result<u8, String> = Ok(2);
+    let service = Service::start(GATEWAY);
+    let secret = ok(&service.cluster.run(&["key", "create", "ci", "--tenant", "acme"]));
+    let api_key = [("x-api-key", secret.as_str())];
+    let key = json!({"tenant": "acme", "client": "ci", "origin": "api-key", "route": "orders"});
+    let descriptor = [
+        ("quota", "hourly"),
+        ("tenant", "acme"),
+        ("client", "ci"),
+        ("origin", "api-key"),
+        ("route", "orders"),
+    ];
+    let credit = json!({"name": "credit", "key": {"tenant": "acme"}, "cost": 0.25});
+    let both = json!([credit, {"name": "hourly", "key": key}]);
+
+    // when each entrance spends a part of a burst of 5
+    assert_eq!(service.should_rate_limit(&service.token, &descriptor, 6), OVER_LIMIT);
+    assert_eq!(service.should_rate_limit(&service.token, &descriptor, 2), OK);
+    assert_eq!(service.cluster.get(0, "/orders", Some(&secret)).status, 200);
+    let approval = service.forward_auth("GET", "/orders?page=2", &api_key);
+    assert_eq!((approval.status, approval.header("x-tenant")), (200, Some("acme")));
+    assert_eq!(service.check(both.clone()).json()["quotas"][0]["remaining"], json!(9.75));
+
+    // then all of them deny, and a denied call charges none of its quotas
+    assert_eq!(service.should_rate_limit(&service.token, &descriptor, 0), OVER_LIMIT);
+    assert_eq!(service.cluster.get(0, "/orders", Some(&secret)).status, 429);
+    assert_eq!(service.forward_auth("GET", "/orders", &api_key).status, 429);
+    let denial = service.check(both);
+    assert_eq!(denial.json()["violated-policies"], json!(["hourly"]));
+    let explained = ok(&service.cluster.run(&["explain", denial.header("x-request-id").expect("an id")]));
+    assert!(
+        explained.contains("tenant acme, client ci") && explained.contains("quota hourly"),
+        "{explained}"
+    );
+    assert_eq!(service.check(json!([credit])).json()["quotas"][0]["remaining"], json!(9.5));
+    let own_usage = || service.cluster.get(0, "/usage", Some(&secret)).json()["usage"][0]["used"].clone();
+    service.cluster.wait(0, "/livez", "billed", |_| own_usage() == "0.5");
+
+    // and a key from the request's address and headers is shared too
+    assert_eq!(service.forward_auth("GET", "/open", &[("x-device", "a")]).status, 200);
+    let descriptor =
+        [("generic_key", "by-address"), ("remote_address", "192.0.2.7"), ("header:X-Device", "a")];
+    assert_eq!(service.should_rate_limit(&service.token, &descriptor, 1), OVER_LIMIT);
+
+    // and a shadow quota denies nothing
+    let shadow = service.check(json!([{"name": "trial", "key": {"tenant": "acme"}, "cost": 1e9}]));
+    assert_eq!(shadow.json()["quotas"], json!([{"name": "trial"}]));
+}
+
+#[test]
+fn a_call_that_cannot_be_decided_is_an_error() {
+    let service = Service::start(GATEWAY);
+    let acme = json!({"tenant": "acme"});
+    let credit = json!({"name": "credit", "key": acme});
+    let hourly = |key: Value, cost: u32| json!([{"name": "hourly", "key": key, "cost": cost}]);
+    let client = json!({"tenant": "acme", "client": "ci", "route": "orders", "origin": "issuer:dev"});
+    for (quotas, status, expected) in [
+        (json!([credit, {"name": "credti", "key": acme}]), 400, "unknown-quota"),
+        (json!([{"name": "credit"}]), 400, "invalid-quota-key"),
+        (json!([{"name": "credit", "key": {"tenant": ""}}]), 400, "invalid-quota-key"),
+        (json!([{"name": "credit", "key": {"tenant": "acme", "route": "a"}}]), 400, "invalid-quota-key"),
+        (hourly(json!({"tenant": "acme", "client": "ci", "route": "orders"}), 1), 400, "invalid-quota-key"),
+        (json!([]), 400, "invalid-check"),
+        (json!([credit, credit]), 400, "invalid-check"),
+        (json!([{"name": "credit", "key": acme, "costs": 2}]), 400, "invalid-check"),
+        (json!([{"name": "credit", "key": acme, "cost": -1}]), 400, "invalid-check"),
+        (hourly(client.clone(), 0), 400, "invalid-check"),
+        (hourly(client.clone(), 6), 400, "reservation-too-large"),
+        (hourly(client, u32::MAX), 400, "reservation-too-large"),
+        (json!([{"name": "parallel", "key": acme}]), 501, "needs-proxying"),
+    ] {
+        assert_eq!(problem(&service.check(quotas.clone())), (status, expected.to_owned()), "{quotas}");
+    }
+    assert_eq!(service.check(json!([credit])).json()["quotas"][0]["remaining"], json!(9));
+
+    let descriptor = [("quota", "credit"), ("tenant", "acme")];
+    assert_eq!(service.should_rate_limit("wrong", &descriptor, 1), Err("16".into()));
+    assert_eq!(service.should_rate_limit(&service.token, &descriptor[..1], 1), Err("3".into()));
+    assert_eq!(service.should_rate_limit(&service.token, &descriptor[1..], 1), Err("3".into()));
+    for path in ["/v1/check", "/v1/forward-auth", "/v1/ext-authz/open"] {
+        let anonymous = request(service.address, "POST", path, &[("content-type", "application/grpc")], "");
+        assert_eq!(problem(&anonymous.expect("a response")), (403, "caller-denied".to_owned()), "{path}");
+    }
+
+    for (method, uri, more, status) in [
+        ("GET", "/orders", ("content-type", "application/grpc"), 401),
+        ("HEAD", "/orders", ("accept", "*/*"), 401),
+        ("POST", "/orders", ("accept", "*/*"), 405),
+        ("GET", "/closed", ("accept", "*/*"), 403),
+        ("GET", "/usage", ("accept", "*/*"), 501),
+        ("GET", "/slow", ("accept", "*/*"), 501),
+        ("GET", "/open#/../orders", ("accept", "*/*"), 400),
+        ("GET", "/orders", ("x-forwarded-uri", "/open"), 400),
+    ] {
+        assert_eq!(service.forward_auth(method, uri, &[more]).status, status, "{method} {uri}");
+    }
+    let counted =
+        r#"quorumgate_requests_answered_total{route="quota-service",class="4xx",refusal="unknown-quota"} 1"#;
+    assert!(service.cluster.admin(0, "/metrics").body.contains(counted));
+}
+
+#[test]
+fn a_configuration_of_quotas_alone_is_enough() {
+    let service = Service::start("quotas: {jobs: {key: all, limit: 1, period: never, wait: 10s}}");
+    let statuses = [(); 2].map(|()| service.check(json!([{"name": "jobs"}])).status);
+    assert_eq!(statuses, [200, 429]);
+}
