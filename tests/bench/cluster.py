@@ -132,8 +132,9 @@ class Connection:
 
 
 @contextlib.contextmanager
-def cluster(binary, document, groups=NODES * (None,), last_node_settings=""):
-    """One node for each of `groups`, serving this gateway configuration with the secret `dev.secret`. They end with the block."""
+def cluster(binary, document, groups=NODES * (None,), last_node_settings="", settings=()):
+    """One node for each of `groups`, serving this gateway configuration with the secret `dev.secret`. They end with the block.
+    `settings` has further lines for each node's file."""
     count = len(groups)
     secret, numbers = secrets.token_hex(32).encode(), free_ports(3 * count)
     ports = [numbers[first : first + 3] for first in range(0, len(numbers), 3)]
@@ -144,7 +145,7 @@ def cluster(binary, document, groups=NODES * (None,), last_node_settings=""):
         names = [f"node-{number}" for number in range(count)]
         run([binary, "pki", "--out", folder / "pki", *names])
         try:
-            settings = {count - 1: last_node_settings}
+            settings = dict(enumerate(settings)) or {count - 1: last_node_settings}
             nodes.extend(Node(binary, folder, number, ports, group, settings.get(number, "")) for number, group in enumerate(groups))
             until("a node that listens", nodes[0].metrics)
             run([binary, "cluster", "init", "--apply", folder / "gateway.yaml", "--admin", f"127.0.0.1:{nodes[0].admin}"])
