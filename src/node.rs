@@ -13,6 +13,7 @@
 //! ```
 
 mod background_job;
+mod bootstrap;
 mod descriptors;
 mod jobs;
 mod limited_net;
@@ -114,6 +115,7 @@ pub async fn run_once(
     children.extend(jobs::certificate_reload(&services, certificates, &reloads));
     children.extend(jobs::monitoring(&services, receivers, looks));
     children.extend(jobs::housekeeping(&services));
+    children.extend(bootstrap::job(&services));
     let supervisor = Supervisor::start(services.world.clock.clone(), children).await;
     let supervisor = supervisor.map_err(|error| Fatal::Internal(error.to_string()))?;
 

@@ -60,6 +60,27 @@ fn init_is_refused_on_a_wiped_node_without_peers_that_its_cluster_has_called() {
 }
 
 #[test]
+fn the_named_node_bootstraps_only_after_every_peer_has_confirmed_that_it_has_no_cluster() {
+    let mut cluster = stopped_nodes(3);
+    for index in 0..3 {
+        cluster.edit_file(index, |text| text.replace("cluster:\n", "cluster:\n  bootstrap: node-1\n"));
+    }
+    // when one peer is missing, then no cluster is created until it starts
+    [1, 0].into_iter().for_each(|index| start(&mut cluster, index));
+    cluster.wait(0, "/livez", "waiting", |_| cluster.log(0).contains("peer node-3 is not running"));
+    assert!(cluster_id(&cluster, 0).is_null());
+    start(&mut cluster, 2);
+    cluster
+        .wait(2, "/v1/rollout", "one of three voters", |response| response.json()["voters"][2].is_string());
+    // when the named node loses its disk, then it rejoins the same cluster
+    let existing = cluster_id(&cluster, 2);
+    wipe(&mut cluster, 0);
+    start(&mut cluster, 0);
+    cluster.wait(0, "/v1/status", "a member", |response| response.json()["node"]["cluster_id"].is_string());
+    assert_eq!(cluster_id(&cluster, 0), existing);
+}
+
+#[test]
 fn a_silent_peer_needs_force() {
     // given a peer that accepts connections and never responds
     let mut cluster = stopped_nodes(2);

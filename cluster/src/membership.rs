@@ -12,7 +12,7 @@
 //! One operation runs at a time. Its start and end are log entries, so a new leader resumes it (`plan`
 //! chooses the next step, `drive` executes it).
 //!
-//! A cluster is created only by an explicit command, never because a disk is empty. A node that lost its disk
+//! A cluster is created only by `cluster init` or `cluster.bootstrap`, never because a disk is empty. A node that lost its disk
 //! rejoins under its name with a new Raft ID: it is added as a learner, then swapped for the old ID in one
 //! joint consensus change. A node that restarts at another address has its address updated first. The Raft ID
 //! of a removed node is fenced: it can neither vote nor spend tokens, even if the node is unaware of its
