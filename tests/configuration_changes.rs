@@ -149,6 +149,8 @@ fn if_changed_applies_each_content_once_and_does_not_undo_a_rollback() {
     ok(&cluster.run(&["rollback", "1"]));
     assert_eq!(revision_after(&format!("# a comment\n{second}")), 3);
     // Content that equals the active revision is recorded too, so the earlier content is a change again.
+    let recorded = cluster.admin(0, "/v1/rollout").json();
     assert_eq!(revision_after(&first), 3);
+    cluster.wait(0, "/v1/rollout", "recorded", |response| response.json() != recorded);
     assert_eq!(revision_after(&second), 4);
 }

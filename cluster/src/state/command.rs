@@ -12,7 +12,7 @@ use super::records::audit::AuditEntry;
 use super::records::idempotency::{IdempotencyChange, IdempotencyStatus};
 use super::records::keyring::{KeyringChange, KeyringError};
 use super::records::tenants::{TenantsChange, TenantsError};
-use super::revisions::RevisionNote;
+use super::revisions::{ChangeKind, RevisionNote};
 
 /// The protocol that introduced accounts and the calendar.
 pub(crate) const ACCOUNTS_SINCE: u16 = 4;
@@ -67,6 +67,11 @@ impl Command {
         match self {
             Self::Keyring(change) => change.protocol(),
             Self::Stamped(Stamped { accounts: Some(_), .. }) => ACCOUNTS_SINCE,
+            Self::Stamped(Stamped { document: Some(ConfigChange { note: Some(note), .. }), .. })
+                if matches!(note.lasting, ChangeKind::Tracked(_)) =>
+            {
+                ChangeKind::TRACKED_SINCE
+            }
             Self::Stamped(Stamped { tenants: Some(_), .. }) => 3,
             Self::Stamped(Stamped { document: Some(document), .. }) if document.note.is_some() => 2,
             // Protocol 2 introduced this command itself.

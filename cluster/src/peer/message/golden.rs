@@ -125,6 +125,11 @@ fn account_commands_keep_their_bytes() {
 }
 
 #[test]
+fn a_content_id_keeps_its_bytes() {
+    assert_eq!(hex(&encode(&crate::state::revisions::ChangeKind::Tracked(7))), "0407");
+}
+
+#[test]
 fn commands_for_non_voters_keep_their_bytes() {
     let member = super::log::MemberV1 { name: "n".into(), address: "a".into() };
     frozen!(CommandV1::AdmitNonVoter(member), CommandV1, "0d 016e 0161");
