@@ -1,0 +1,80 @@
+{{/* The node file. Takes the root context and the role: `voter` or `non-voter`. */}}
+{{- define "quorumgate.nodeFile" -}}
+{{- $ := first . -}}
+{{- mergeOverwrite (include "quorumgate.nodeDefaults" . | fromYaml) (deepCopy $.Values.node) | toYaml -}}
+{{- end }}
+
+{{- define "quorumgate.nodeDefaults" -}}
+{{- $ := first . -}}
+{{- $isIPv6 := eq $.Values.ipFamily "IPv6" -}}
+{{- $any := ternary "[::]" "0.0.0.0" $isIPv6 -}}
+{{- $domain := include "quorumgate.votersDomain" $ -}}
+name: ${POD_NAME}
+# A subdirectory, because a node must own its directory and the root of a volume belongs to root.
+data: /data/node
+cluster:
+  listen: "{{ $any }}:7100"
+  {{- if eq (last .) "voter" }}
+  advertise: ${POD_NAME}.{{ $domain }}:7100
+  bootstrap: {{ include "quorumgate.fullname" $ }}-0
+  {{- else }}
+  advertise: "{{ ternary "[${POD_IP}]" "${POD_IP}" $isIPv6 }}:7100"
+  role: non-voter
+  {{- end }}
+  peers:
+    {{- range include "quorumgate.voterNames" $ | splitList "," }}
+    {{ . }}: {{ . }}.{{ $domain }}:7100
+    {{- end }}
+  tls: {ca: /tls/cluster/ca.crt, certificate: /tls/cluster/tls.crt, key: /tls/cluster/tls.key}
+http: {listen: "{{ $any }}:8080"}
+health: {listen: "{{ $any }}:9102", metrics: true}
+{{- with $.Values.https.secrets }}
+https:
+  listen: "{{ $any }}:8443"
+  certificates:
+    {{- range $index, $_ := . }}
+    - {certificate: /tls/https-{{ $index }}/tls.crt, key: /tls/https-{{ $index }}/tls.key}
+    {{- end }}
+{{- end }}
+{{- if $.Values.admin.tlsSecret }}
+admin:
+  https: {listen: "{{ $any }}:9443", certificate: /tls/admin/tls.crt, key: /tls/admin/tls.key}
+{{- end }}
+{{- with $.Values.quotaService }}
+{{- if .enabled }}
+{{- if eq (empty .tlsSecret) (not .plaintext) }}
+{{- fail "Set exactly one of quotaService.tlsSecret and quotaService.plaintext." }}
+{{- end }}
+{{- if and .requireClientCertificate .plaintext }}
+{{- fail "quotaService.requireClientCertificate needs quotaService.tlsSecret." }}
+{{- end }}
+{{- if not (or .tokenSecret .requireClientCertificate) }}
+{{- fail "The quota service needs authentication: set quotaService.tokenSecret or quotaService.requireClientCertificate." }}
+{{- end }}
+quota_service:
+  listen: "{{ $any }}:8081"
+  {{- if .plaintext }}
+  plaintext: true
+  {{- else }}
+  tls:
+    certificate: /tls/quota-service/tls.crt
+    key: /tls/quota-service/tls.key
+    {{- if .requireClientCertificate }}
+    client_ca: /tls/quota-service/ca.crt
+    {{- end }}
+  {{- end }}
+  {{- if .tokenSecret }}
+  tokens: [{file: /tls/quota-service-token/token}]
+  {{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The files of the gateway configuration, as the data of a ConfigMap. */}}
+{{- define "quorumgate.gatewayFiles" -}}
+{{- $files := deepCopy .Values.gateway.files -}}
+{{- with .Values.gateway.config -}}
+{{- $_ := set $files "gateway.yaml" (ternary . (toYaml .) (kindIs "string" .)) -}}
+{{- end -}}
+{{- $files | default (dict "gateway.yaml" (.Files.Get "files/placeholder.yaml")) | toYaml -}}
+{{- end }}

@@ -1,0 +1,47 @@
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "quorumgate.metadata" (list . "") | nindent 2 }}
+  {{- with .Values.service.annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
+spec:
+  type: {{ .Values.service.type }}
+  {{- with .Values.service.externalTrafficPolicy }}
+  externalTrafficPolicy: {{ . }}
+  {{- end }}
+  selector:
+    {{- include "quorumgate.selector" . | nindent 4 }}
+  ports:
+    - {name: http, port: {{ .Values.service.port }}, targetPort: http}
+    {{- if .Values.https.secrets }}
+    - {name: https, port: {{ .Values.service.httpsPort }}, targetPort: https}
+    {{- end }}
+{{- if .Values.admin.tlsSecret }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "quorumgate.metadata" (list . "-admin") | nindent 2 }}
+spec:
+  selector:
+    {{- include "quorumgate.selector" . | nindent 4 }}
+    app.kubernetes.io/component: voter
+  ports:
+    - {name: https, port: 9443, targetPort: admin}
+{{- end }}
+{{- if .Values.quotaService.enabled }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "quorumgate.metadata" (list . "-quota-service") | nindent 2 }}
+spec:
+  {{- if .Values.quotaService.headless }}
+  clusterIP: None
+  {{- end }}
+  selector:
+    {{- include "quorumgate.selector" . | nindent 4 }}
+  ports:
+    - {name: quota-service, port: 8081, targetPort: quota-service}
+{{- end }}

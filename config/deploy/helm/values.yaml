@@ -1,0 +1,161 @@
+# docs/operate/kubernetes.md explains these values.
+
+# The prefix of all resource names. Default: the release name, followed by `-quorumgate` unless it contains that word.
+fullnameOverride: ""
+
+image:
+  # `config/deploy/image.sh` builds the image.
+  repository: quorumgate
+  # Default: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+gateway:
+  # The gateway configuration, as a map or a string (`--set-file gateway.config=gateway.yaml`). Default: a placeholder route.
+  config:
+  # More files in the same directory, by name: other parts of the configuration, and public keys.
+  files: {}
+  # An existing ConfigMap whose keys are the files of the configuration. It replaces `config` and `files`.
+  existingConfigMap: ""
+  # How long a release waits until the cluster has accepted the configuration. Kubernetes can take 90 s to update a mounted ConfigMap.
+  timeout: 4m
+  # Of the container that applies the configuration, and of the hook Jobs.
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+    limits: {memory: 256Mi}
+
+# Settings that are merged into the node file, such as `log`, `limits`, `alerts` or `http.trusted_proxies`. `${NAME}` is expanded.
+node:
+  http: {workers: 2}
+
+# The certificates for connections between nodes: Secrets with the keys ca.crt, tls.crt and tls.key.
+certificates:
+  # Default: FULLNAME-voters.
+  votersSecret: ""
+  # Default: FULLNAME-non-voters.
+  nonVotersSecret: ""
+  certManager:
+    # Let cert-manager create and renew both Secrets.
+    enabled: false
+    # An issuer whose CA signs only for this cluster, such as {name: gateway-ca, kind: Issuer}. Default: a new self-signed CA.
+    issuerRef: {}
+
+voters:
+  # 1, 3 or 5. Remove voters from the cluster before you lower it.
+  replicas: 3
+  storage:
+    size: 2Gi
+    # Default: the cluster's default class.
+    className: ""
+  resources:
+    requests: {cpu: 500m, memory: 256Mi}
+    limits: {memory: 1Gi}
+  # `DoNotSchedule` leaves a voter pending rather than put it into an overfull zone or machine. Machines then need a zone label.
+  whenUnsatisfiable: ScheduleAnyway
+  # Replaces the constraints that spread the pods over zones and machines.
+  topologySpreadConstraints: []
+  affinity: {}
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
+# Members that serve requests, never vote, and need no persistent volume. A cluster has at most 25.
+nonVoters:
+  enabled: false
+  # Without autoscaling.
+  replicas: 2
+  autoscaling:
+    enabled: true
+    minReplicas: 1
+    maxReplicas: 20
+    targetCPUUtilizationPercentage: 70
+    # The `behavior` of the HorizontalPodAutoscaler.
+    behavior: {}
+  resources:
+    requests: {cpu: 500m, memory: 256Mi}
+    limits: {memory: 1Gi}
+  whenUnsatisfiable: ScheduleAnyway
+  topologySpreadConstraints: []
+  affinity: {}
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
+# The Service for clients. It selects voters and non-voters.
+service:
+  type: ClusterIP
+  port: 80
+  httpsPort: 443
+  annotations: {}
+  # `Local` preserves the client address behind a NodePort or LoadBalancer.
+  externalTrafficPolicy: ""
+
+https:
+  # TLS Secrets with the certificates for clients, selected by SNI. Without one, there is no HTTPS port.
+  secrets: []
+
+admin:
+  # A TLS Secret for the remote admin API and console. With it, the Service FULLNAME-admin has port 9443.
+  tlsSecret: ""
+
+# The listener for Envoy's rate limit service, forward auth and /v1/check, on port 8081 of the Service FULLNAME-quota-service.
+quotaService:
+  enabled: false
+  # A headless Service lets Envoy balance its long-lived connections over all pods.
+  headless: true
+  # A TLS Secret. Either this or `plaintext` is required.
+  tlsSecret: ""
+  plaintext: false
+  # Callers need a certificate from the CA in the key ca.crt of `tlsSecret`.
+  requireClientCertificate: false
+  # A Secret whose key `token` callers must send. Either this or `requireClientCertificate` is required.
+  tokenSecret: ""
+
+# Restricts incoming connections. Each list holds NetworkPolicy peers; an empty one allows every source.
+networkPolicy:
+  enabled: true
+  clients: []
+  # For probes and metrics.
+  monitoring: [{namespaceSelector: {}}]
+  admin: []
+  quotaService: [{namespaceSelector: {}}]
+
+# For the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  interval: 15s
+  labels: {}
+prometheusRule:
+  enabled: false
+  labels: {}
+
+# How long a pod must be ready before a rolling update continues.
+minReadySeconds: 10
+# Longer than the sum of `limits.drain_delay`, `limits.drain_timeout` and 15 s.
+terminationGracePeriodSeconds: 60
+clusterDomain: cluster.local
+# The family of the pods' primary addresses: IPv4 or IPv6.
+ipFamily: IPv4
+serviceAccountName: ""
+podAnnotations: {}
+podLabels: {}
+# For example, to keep the sidecar of a service mesh out of the hook Jobs.
+hookPodAnnotations: {}
+# For the nodes and the configuration check, such as secrets that the gateway configuration refers to.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+
+# These defaults meet the Pod Security Standard `restricted`.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
