@@ -25,7 +25,8 @@ pub fn to_yaml(configuration: &GatewayConfiguration) -> String {
     let mut yaml = String::new();
     for key in configuration::keys() {
         let value = &canonical[key.name];
-        if is_omitted(value, &key) {
+        // Only some configurations may omit their routes.
+        if key.name != "routes" && is_omitted(value, &key) {
             continue;
         }
         let items = value.as_array().map_or(&[][..], Vec::as_slice);
