@@ -67,7 +67,7 @@ pub struct NodeState {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ListenerCertificate {
-    /// `https` or `admin`.
+    /// `https`, `admin` or `quota-service`.
     pub listener: String,
     /// The certificate's file on the node.
     pub file: String,
