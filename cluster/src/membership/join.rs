@@ -143,7 +143,9 @@ pub(crate) async fn keep_joined(context: Arc<Context>) {
                 context.lifecycle.set_joining(Some(output.clone()));
                 last_status = output;
             }
-            if is_answered && context.raft_node().is_some_and(|raft_node| is_settled(&context, &raft_node)) {
+            // Many non-voters join at once, and each further target costs both sides a TLS handshake.
+            let is_settled = || context.raft_node().is_some_and(|raft_node| is_settled(&context, &raft_node));
+            if is_answered && (context.file.is_non_voter() || is_settled()) {
                 break;
             }
         }

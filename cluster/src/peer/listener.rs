@@ -242,6 +242,7 @@ impl Acceptor {
         let PeerConnection { wire, caller, lane, trust, _slot } = connection;
         let node = caller.name.clone();
         let peer = caller.address;
+        let is_non_voter = caller.is_non_voter;
         tracing::debug!(%node, %peer, ?lane, "peer connected");
         let reason = match lane {
             Lane::Relay => {
@@ -250,7 +251,8 @@ impl Acceptor {
             }
             _ => self.serve_requests(wire, caller, lane, trust).await,
         };
-        if matches!(reason, WireError::Closed) {
+        // Non-voters come and go all the time.
+        if matches!(reason, WireError::Closed) || (is_non_voter && matches!(reason, WireError::Io(_))) {
             tracing::debug!(%node, %peer, ?lane, "peer disconnected");
         } else if let Some(others) = self.log_line("dropped") {
             tracing::warn!(%node, %peer, ?lane, %reason, others, "peer connection dropped");
