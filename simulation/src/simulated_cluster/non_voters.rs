@@ -8,9 +8,10 @@ use std::time::Duration;
 use cluster::fatal::Fatal;
 use quorumgate::api::cluster::{Health, RaftRole, Status};
 
+use super::http::SECRET;
 use super::members::Members;
 use super::operator::Operator;
-use super::{RESTART_MS, SimulatedCluster};
+use super::{RESTART_MS, SimulatedCluster, secret_file};
 use crate::faults::{NonVoterFault, Unsynced};
 use crate::history::event::Event;
 use crate::machine::addresses::{HostNumber, NODES_MAX, NON_VOTERS};
@@ -78,6 +79,7 @@ impl SimulatedCluster {
         self.deployment.created += 1;
         self.deployment.pods.insert(host, self.deployment.created);
         self.disks[&host].wipe();
+        self.disks[&host].put(&secret_file(), SECRET);
     }
 
     /// Picks up to `count` running non-voters for a fault that lasts until `until`. `None` if none runs.
