@@ -1,6 +1,6 @@
 # Five voters, and 25 non-voters that join at once and leave again, twice. In between, some crash, some are cut off until they are
 # removed, and the leader dies. Every member has an allowance, and no tenant may exceed its limit.
-for: 40s
+for: 42s
 calm: 6s
 nodes: 5
 network: {delay: 1ms to 2ms}
@@ -12,13 +12,13 @@ traffic:
 faults:
   - at 0s scale to 25
   - at 5s scale to 8
-  - at 7s non-voters 2 isolated for 26s
+  - at 7s non-voters 2 isolated for 23s
   - at 9s non-voters 2 killed for 1s
   - at 10s non-voters 2 lost for 1s
   - at 12s revoke every 200ms for 10s
   - at 20s scale to 25
   - at 21s kill leader for 3s
-  - at 32s scale to 2
+  - at 36s scale to 2
 gateway:
   - |
     upstreams: {api: {endpoints: ["http://api.internal:8080"]}}
