@@ -65,6 +65,7 @@ use crate::raft::snapshot::Content;
 use crate::refusals::Reason;
 use crate::state::accounts::Accounts;
 use crate::state::audit::AuditEntry;
+use crate::state::contracts::ContractChunk;
 use crate::state::idempotency::{IdempotencyChange, IdempotencyStatus};
 use crate::state::ids::{Revision, SessionId};
 use crate::state::keyring::KeyringChange;
@@ -386,6 +387,14 @@ impl Replica {
     /// See [`ProposeError`].
     pub async fn confirm(&self, since: Revision) -> Result<Applied, ProposeError> {
         self.propose(|reply| Request::Confirm(since, reply)).await
+    }
+
+    /// Stores a part of an OpenAPI contract. A configuration can refer to the contract once all parts are stored.
+    ///
+    /// # Errors
+    /// See [`ProposeError`].
+    pub async fn store_contract_chunk(&self, chunk: ContractChunk) -> Result<Applied, ProposeError> {
+        self.propose(|reply| Request::Contract(Arc::new(chunk), reply)).await
     }
 
     /// Appends an entry to the audit log.

@@ -8,7 +8,7 @@
 //! | [`members`] | Raft IDs, and the membership change in progress |
 //! | `ledger` | token buckets and leases for rate limits |
 //! | [`accounts`] | usage of calendar quotas, and concurrency slots |
-//! | `records` | API keys, revocations, operators, tenants, idempotency keys, audit trail; how to add a record type |
+//! | `records` | API keys, revocations, operators, tenants, idempotency keys, audit trail, contracts; how to add a record type |
 //! | [`snapshot`] | the whole state as plain data, in parts of bounded size |
 //! | `digest` | a fingerprint for detecting divergence between replicas |
 //! | `paged` | the copy-on-write map that makes cloning the state cheap |
@@ -28,7 +28,7 @@ mod tests;
 
 pub(crate) use self::ledger::shadow;
 pub use self::ledger::{allowance, key, limits};
-pub use self::records::{audit, idempotency, keyring, tenants};
+pub use self::records::{audit, contracts, idempotency, keyring, tenants};
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -48,6 +48,7 @@ use self::ledger::sessions::Sessions;
 use self::ledger::shadow::BucketView;
 use self::members::Members;
 use self::records::audit::AuditTrail;
+use self::records::contracts::ContractStore;
 use self::records::keyring::Keyring;
 use self::records::tenants::{Tenants, TenantsChange, TenantsError};
 use self::records::{EntryContext, Record, Records};
@@ -128,6 +129,10 @@ impl State {
             }
             Command::Audit(act) => {
                 Arc::make_mut(&mut self.records.audit).apply(act, entry);
+                Outcome::None
+            }
+            Command::Contract(chunk) => {
+                Arc::make_mut(&mut self.records.contracts).apply(chunk, entry);
                 Outcome::None
             }
             Command::Confirm(since) => Outcome::Confirmed(self.revisions.confirm(*since).map(|()| index)),
@@ -227,11 +232,15 @@ impl State {
         }
         let document = revisions::read(&change.json)
             .map_err(|error| ConfigChangeError::Unreadable(error.to_string()))?;
+        if let Some(name) = self.contracts().missing(&document) {
+            return Err(ConfigChangeError::ContractMissing(name.clone()));
+        }
         let amounts =
             self.limits_under(&document, &founded.secret).map_err(ConfigChangeError::InvalidLimit)?;
         let protocol = self.protocol();
         let previous = self.configuration().cloned();
         let revision = self.revisions.push(change, document, self.ledger.cluster_time(), protocol);
+        Arc::make_mut(&mut self.records.contracts).retain(&self.revisions);
         self.derive_client_keys();
         if let Some(amounts) = amounts {
             self.ledger.set_limits(amounts);
@@ -342,6 +351,11 @@ impl State {
         &self.records.audit
     }
 
+    /// The documents of OpenAPI contracts.
+    pub fn contracts(&self) -> &Arc<ContractStore> {
+        &self.records.contracts
+    }
+
     /// API keys, revocations and operators.
     pub fn keyring(&self) -> &Arc<Keyring> {
         &self.records.keyring
@@ -419,6 +433,7 @@ impl State {
         self.ledger.check_all();
         self.accounts().check_all();
         if let Some((founded, document)) = self.identity.zip(self.configuration()) {
+            assert_eq!(self.contracts().missing(document), None, "the active contracts are stored");
             let amounts = EffectiveLimits::compile(document, &self.records.tenants, &founded.secret);
             let amounts = amounts.expect("the active configuration has valid limits");
             assert!(

@@ -9,6 +9,7 @@ use config::ids::NodeName;
 use crate::capacity::Usage;
 use crate::secret::SecretKey;
 use crate::state::audit::AuditEntry;
+use crate::state::contracts::ContractStore;
 use crate::state::ids::{RaftId, Revision};
 use crate::state::keyring::Keyring;
 use crate::state::limits::EffectiveLimits;
@@ -40,6 +41,8 @@ pub struct View {
     pub amounts: Arc<EffectiveLimits>,
     /// Recent audit entries, newest last.
     pub audit_log: Arc<VecDeque<AuditEntry>>,
+    /// The documents of the contracts of all revisions in `history`.
+    pub contracts: Arc<ContractStore>,
     /// API keys and revocations.
     pub keyring: Arc<Keyring>,
     /// Tenants with limits of their own.

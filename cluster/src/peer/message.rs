@@ -101,6 +101,8 @@ pub mod kind {
     /// Nothing → `super::bootstrap::BootstrapStateV1`. Only sent to a node without a cluster. Older releases
     /// reject it.
     pub const BOOTSTRAP: u16 = 57;
+    /// [`crate::state::contracts::ContractChunk`] → `super::control::ApplyResponseV1`.
+    pub const CONTRACT: u16 = 60;
 }
 
 /// Bytes that are written as one block. `Debug` shows only their length: snapshot chunks and stored responses hold secrets.

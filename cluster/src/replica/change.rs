@@ -1,6 +1,7 @@
-//! Proposes a change (configuration, keyring, tenants, audit entry or idempotency record) through the leader,
+//! Proposes a change (configuration, keyring, tenants, contract, audit entry or idempotency record) through the leader,
 //! and waits until it is active on all members.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use config::gateway::GatewayConfiguration;
@@ -20,6 +21,7 @@ use crate::peer::message::kind;
 use crate::peer::{Lane, codec};
 use crate::state::audit::AuditEntry;
 use crate::state::command::{Command, ConfigChange, Outcome};
+use crate::state::contracts::ContractChunk;
 use crate::state::idempotency::{IdempotencyChange, IdempotencyStatus};
 use crate::state::ids::Revision;
 use crate::state::keyring::KeyringChange;
@@ -51,6 +53,7 @@ pub(crate) enum Change {
     /// Appends an audit entry.
     Record(AuditEntry),
     Tenants(TenantsChange),
+    Contract(Arc<ContractChunk>),
 }
 
 impl Change {
@@ -59,7 +62,7 @@ impl Change {
         match self {
             Self::Keyring(change) => change.tenant().is_some_and(TenantId::is_extended),
             Self::Tenants(change) => change.ids().into_iter().any(TenantId::is_extended),
-            Self::Document(_) | Self::Confirm(_) | Self::Record(_) => false,
+            Self::Document(_) | Self::Confirm(_) | Self::Record(_) | Self::Contract(_) => false,
         }
     }
 }
@@ -113,6 +116,9 @@ pub(crate) async fn propose(context: &Context, change: Change) -> Result<Applied
     }
     if protocol < TenantsChange::V2_SINCE && matches!(change, Change::Tenants(TenantsChange::SetV2(_))) {
         return Err(too_old("tenant records with amounts or a billing anchor"));
+    }
+    if protocol < ContractChunk::SINCE && matches!(change, Change::Contract(_)) {
+        return Err(too_old("contracts"));
     }
     if protocol < TenantId::EXTENDED_SINCE && change.has_extended_tenant_id() {
         return Err(too_old(TenantId::EXTENDED));
@@ -178,6 +184,7 @@ async fn attempt(context: &Context, change: &Change) -> Attempt {
         Change::Record(act) => (kind::RECORD, codec::encode(act)),
         Change::Keyring(change) => (kind::KEYRING, codec::encode(change)),
         Change::Tenants(change) => (kind::TENANTS, codec::encode(change)),
+        Change::Contract(chunk) => (kind::CONTRACT, codec::encode(chunk)),
     };
     let within = LEADER_TIMEOUT + VIEW_LEASE + Duration::from_secs(1);
     let Ok(answer) = context.peers.call(&leader, Lane::Control, kind, payload.into(), within).await else {
@@ -206,10 +213,11 @@ pub(crate) async fn attempt_on_leader(context: &Context, raft_node: &RaftNode, c
             Err(_) => Attempt::Unknown,
         },
         Change::Tenants(change) => attempt_tenants(context, raft_node, change).await,
-        Change::Record(act) => match raft_node.propose(Command::Audit(act)).await {
-            Ok(_) => Attempt::Done(activation_status(context, raft_node, &|_| true)),
-            Err(_) => Attempt::Unknown,
-        },
+        Change::Record(act) => attempt_commit(context, raft_node, Command::Audit(act)).await,
+        Change::Contract(chunk) if !chunk.is_within_limits() => {
+            Attempt::Refused("the part of the contract exceeds the limits".to_owned())
+        }
+        Change::Contract(chunk) => attempt_commit(context, raft_node, Command::Contract(chunk)).await,
         Change::Confirm(since) => match raft_node.propose(Command::Confirm(since)).await {
             // Until then, clients outside the canary get the previous configuration.
             Ok(Outcome::Confirmed(Ok(index))) => Attempt::Done(
@@ -219,6 +227,14 @@ pub(crate) async fn attempt_on_leader(context: &Context, raft_node: &RaftNode, c
             Ok(_) => Attempt::NotDone,
             Err(_) => Attempt::Unknown,
         },
+    }
+}
+
+/// Commits a command that affects no request, so that no member has to activate it.
+async fn attempt_commit(context: &Context, raft_node: &RaftNode, command: Command) -> Attempt {
+    match raft_node.propose(command).await {
+        Ok(_) => Attempt::Done(activation_status(context, raft_node, &|_| true)),
+        Err(_) => Attempt::Unknown,
     }
 }
 

@@ -44,6 +44,7 @@ use crate::recover;
 use crate::state::accounts::AccountCommand;
 use crate::state::audit::AuditEntry;
 use crate::state::command::ConfigChange;
+use crate::state::contracts::ContractChunk;
 use crate::state::idempotency::{IdempotencyChange, IdempotencyStatus};
 use crate::state::ids::{RaftId, Revision, SessionId};
 use crate::state::keyring::KeyringChange;
@@ -83,6 +84,7 @@ pub(crate) enum Request {
     },
     Keyring(KeyringChange, oneshot::Sender<Result<Applied, ProposeError>>),
     Tenants(TenantsChange, oneshot::Sender<Result<Applied, ProposeError>>),
+    Contract(Arc<ContractChunk>, oneshot::Sender<Result<Applied, ProposeError>>),
     Record(AuditEntry, oneshot::Sender<Result<Applied, ProposeError>>),
     Confirm(Revision, oneshot::Sender<Result<Applied, ProposeError>>),
     Idempotency(IdempotencyChange, oneshot::Sender<Result<IdempotencyStatus, ProposeError>>),
@@ -298,6 +300,9 @@ async fn work(context: &Arc<Context>, request: Request) {
         Request::Confirm(since, reply) => {
             drop(reply.send(change::propose(context, Change::Confirm(since)).await));
         }
+        Request::Contract(chunk, reply) => {
+            drop(reply.send(change::propose(context, Change::Contract(chunk)).await));
+        }
         Request::Record(act, reply) => {
             drop(reply.send(change::propose(context, Change::Record(act)).await));
         }
@@ -387,6 +392,7 @@ fn refuse(request: Request) {
         Request::Apply { reply, .. }
         | Request::Keyring(_, reply)
         | Request::Confirm(_, reply)
+        | Request::Contract(_, reply)
         | Request::Record(_, reply)
         | Request::Tenants(_, reply) => {
             drop(reply.send(Err(ProposeError::NoLeader)));

@@ -101,6 +101,7 @@ fn build(raft_node: &RaftNode) -> View {
         trial: state.revisions().trial(),
         protocol: state.protocol(),
         amounts: Arc::clone(state.ledger().effective_limits()),
+        contracts: state.contracts().clone(),
         keyring: state.keyring().clone(),
         tenants: state.tenants().clone(),
         audit_log: state.audit_trail().clone(),

@@ -3,12 +3,15 @@
 use crate::secret::SecretKey;
 use std::sync::Arc;
 
+use config::ids::ContractName;
+
 use super::accounts::{AccountOutcome, AccountsChange};
 use super::ids::{ClusterTime, Key, LeaseId, RaftId, Revision, SessionId, Tokens};
 use super::limits::InvalidLimit;
 pub use super::members::Member;
 use super::members::{MemberChange, StartOutcome};
 use super::records::audit::AuditEntry;
+use super::records::contracts::ContractChunk;
 use super::records::idempotency::{IdempotencyChange, IdempotencyStatus};
 use super::records::keyring::{KeyringChange, KeyringError};
 use super::records::tenants::{TenantsChange, TenantsError};
@@ -55,6 +58,8 @@ pub enum Command {
     Confirm(Revision),
     /// Appends to the audit trail.
     Audit(AuditEntry),
+    /// Stores a part of an OpenAPI contract.
+    Contract(Arc<ContractChunk>),
     /// Adds a non-voter, if its name is free and there is room. The outcome is its Raft ID.
     AdmitNonVoter(Member),
     /// Removes non-voters that have stopped serving requests, and releases their allowances.
@@ -77,6 +82,7 @@ impl Command {
             // Protocol 2 introduced this command itself.
             Self::SetProtocol(protocol) => (*protocol).max(2),
             Self::Idempotency(change) => change.protocol(),
+            Self::Contract(_) => ContractChunk::SINCE,
             Self::Confirm(_) | Self::Audit(_) => 2,
             Self::AdmitNonVoter(_) | Self::RemoveNonVoters(_) => NON_VOTERS_SINCE,
             Self::Stamped(_)
@@ -206,6 +212,8 @@ pub enum ConfigChangeError {
     NotOnTrial(Revision),
     #[error("There is no active configuration to roll back to. Apply the first one without a trial.")]
     NoRollbackTarget,
+    #[error("The cluster does not have the document of contract \"{0}\". Apply the configuration again.")]
+    ContractMissing(ContractName),
     #[error("Cannot parse the configuration: {0}")]
     Unreadable(String),
     #[error(transparent)]

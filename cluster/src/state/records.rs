@@ -17,6 +17,7 @@
 //! leader in `replica/change.rs`.
 
 pub mod audit;
+pub mod contracts;
 pub mod idempotency;
 pub mod keyring;
 pub mod tenants;
@@ -97,6 +98,7 @@ records! {
     audit: audit::AuditTrail,
     tenants: tenants::Tenants,
     accounts: super::accounts::Accounts,
+    contracts: contracts::ContractStore,
 }
 
 impl Records {

@@ -9,7 +9,7 @@
 pub(super) mod format1;
 mod table_parts;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use config::ids::NodeName;
@@ -29,6 +29,7 @@ use super::ledger::{Ledger, Sweep};
 use super::members::{FinishedOperation, Members, Operation};
 use super::records::Records;
 use super::records::audit::AuditEntry;
+use super::records::contracts::ContractChunk;
 use super::records::idempotency::{IdempotencyKey, IdempotencyRecord, Origin};
 use super::records::keyring::operators::Operator;
 use super::records::keyring::{ApiKey, RevocationTarget};
@@ -116,6 +117,10 @@ pub(crate) enum PartV1 {
     TenantRecordsV2(u64, Vec<TenantRecord>),
     /// From protocol 4, once a quota has accounts.
     Accounts(AccountsPartV1),
+    /// From protocol 4: a part of an OpenAPI contract.
+    ContractChunk(Arc<ContractChunk>),
+    /// The hash of the preceding contract, and the revisions that refer to it.
+    ContractRevisions(String, BTreeSet<Revision>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

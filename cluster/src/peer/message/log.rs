@@ -10,6 +10,7 @@ use crate::secret::SecretKey;
 use crate::state::accounts::AccountsChange;
 use crate::state::audit::AuditEntry;
 use crate::state::command::{Batch, Command, ConfigChange, Item, Member, Register, Stamped};
+use crate::state::contracts::ContractChunk;
 use crate::state::idempotency::IdempotencyChange;
 use crate::state::ids::{ClusterTime, Key, LeaseId, LimitId, RaftId, Revision, SessionId};
 use crate::state::keyring::KeyringChange;
@@ -111,6 +112,8 @@ pub enum CommandV1 {
     AdmitNonVoter(MemberV1),
     /// [`Command::RemoveNonVoters`].
     RemoveNonVoters(Vec<RaftId>),
+    /// [`Command::Contract`].
+    Contract(Arc<ContractChunk>),
 }
 
 /// [`MemberChange`].
@@ -287,6 +290,7 @@ impl From<&Command> for CommandV1 {
             Command::SetProtocol(protocol) => Self::SetProtocol(*protocol),
             Command::Confirm(since) => Self::Confirm(since.0),
             Command::Audit(act) => Self::Record(act.clone()),
+            Command::Contract(chunk) => Self::Contract(chunk.clone()),
             Command::AdmitNonVoter(member) => Self::AdmitNonVoter(member.into()),
             Command::RemoveNonVoters(ids) => Self::RemoveNonVoters(ids.clone()),
         }
@@ -309,6 +313,7 @@ impl TryFrom<CommandV1> for Command {
             CommandV1::SetProtocol(protocol) => Self::SetProtocol(protocol),
             CommandV1::Confirm(since) => Self::Confirm(Revision(since)),
             CommandV1::Record(act) => Self::Audit(act),
+            CommandV1::Contract(chunk) => Self::Contract(chunk),
             CommandV1::AdmitNonVoter(member) => Self::AdmitNonVoter(member.try_into()?),
             CommandV1::RemoveNonVoters(ids) => Self::RemoveNonVoters(ids),
             CommandV1::Tenants(stamped, change) => {
