@@ -10,6 +10,7 @@ mod calendar;
 mod configuration;
 mod connection;
 mod console;
+mod contracts;
 mod cookie_key;
 mod drain;
 mod events;

@@ -11,6 +11,7 @@ mod call;
 pub mod cluster;
 mod command_error;
 pub mod config;
+pub mod contracts;
 pub mod idempotency;
 pub mod keys;
 pub mod meta;

@@ -4,6 +4,7 @@ mod apply;
 mod check;
 mod client;
 mod cluster;
+mod contract_files;
 mod cookie_key;
 mod demo;
 mod dev;
@@ -15,6 +16,7 @@ mod incident;
 mod input;
 mod key;
 mod log_writer;
+mod openapi;
 mod operator;
 pub mod pki;
 pub mod print;
@@ -74,6 +76,8 @@ enum Command {
     Check(check::Check),
     /// Test which route matches a request.
     Route(route::Route),
+    /// Import, compare and print OpenAPI documents.
+    Openapi(openapi::Openapi),
     /// Preview what a gateway configuration would change.
     Plan(apply::Plan),
     /// Replace the cluster's gateway configuration.
@@ -197,6 +201,7 @@ impl Cli {
             Command::Run(command) => command.run().await?,
             Command::Check(command) => command.run(format)?,
             Command::Route(command) => command.run(format)?,
+            Command::Openapi(command) => command.run(format).await?,
             Command::Plan(command) => command.run(format).await?,
             Command::Apply(command) => command.run(format).await?,
             Command::Confirm(command) => command.run(format).await?,

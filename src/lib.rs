@@ -6,6 +6,7 @@ pub mod auth;
 pub mod bounded_read;
 pub mod client;
 pub mod command;
+pub mod contract;
 pub mod fair_semaphore;
 pub mod message;
 pub mod meter;

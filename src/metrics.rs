@@ -11,6 +11,7 @@ mod capacity;
 mod catalog;
 mod endpoints;
 mod models;
+mod operations;
 mod process;
 mod quotas;
 #[cfg(test)]
@@ -76,6 +77,7 @@ pub fn render(sources: &Sources<'_>) -> String {
     let tally = sources.telemetry.tally();
     traffic::collect(&mut scrape, &tally);
     models::collect(&mut scrape, &tally.model_calls);
+    operations::collect(&mut scrape, sources.telemetry, sources.names_tenants);
     replication::collect(&mut scrape, sources);
     let configuration = sources.replica.view().configuration.clone().unwrap_or_default();
     quotas::collect(

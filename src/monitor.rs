@@ -14,6 +14,7 @@ pub mod health;
 mod legacy;
 mod node_report;
 pub mod notify;
+mod operation_callers;
 mod overview;
 pub mod quorum_margin;
 mod quota_usage;

@@ -27,7 +27,7 @@ use bytes::Bytes;
 use config::node::Limits;
 use http::Response;
 
-use self::admission::{admit, authenticate, limit, meter};
+use self::admission::{admit, authenticate, limit, meter, validate};
 use self::dispatch::dispatch;
 pub use self::receive::{PendingRequest, begin};
 use self::respond::{ResponseContext, respond};
@@ -57,7 +57,7 @@ pub struct Gateway {
     pub pool: Arc<Pool>,
     pub mirrors: Mirrors,
     pub compressors: Compressors,
-    /// The memory for the request bodies of metered routes, shared by all worker threads.
+    /// The memory for the bodies that meters and contracts buffer, shared by all worker threads.
     pub metered_bodies: BufferBudget,
     pub detached: Arc<DetachedRequests>,
     /// The `stale_if_error` cache, shared by all worker threads.
@@ -106,7 +106,15 @@ async fn pipeline(
         Break(response) => return Ok(Break(response)),
     };
     let limited = limit(gateway, routed, exchange, quotas).await?;
+    if limited.has_contract()
+        && let Some(document) = limited.published_contract(&gateway.metered_bodies)?
+    {
+        return Ok(Break(document));
+    }
     let mut authenticated = authenticate(gateway, limited, exchange).await?;
+    if authenticated.has_contract() {
+        Box::pin(validate(gateway, &mut authenticated, exchange)).await?;
+    }
     if authenticated.has_meter() {
         Box::pin(meter(gateway, &mut authenticated, exchange)).await?;
     }

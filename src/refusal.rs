@@ -3,6 +3,7 @@
 //! The `Display` text is for logs. Clients see the [`ProblemType`] and [`Refusal::detail`].
 
 mod account;
+mod contract;
 mod problem_type;
 mod quota_service;
 #[cfg(test)]
@@ -17,6 +18,7 @@ use config::ids::{QuotaName, UpstreamName, VersionName};
 use http::{Method, Response, StatusCode};
 
 pub use self::account::{AccountRefusal, AccountViolation};
+pub use self::contract::{ContractViolation, InputError};
 pub use self::problem_type::{GrpcCode, ProblemType};
 pub use self::quota_service::CallError;
 use crate::auth::AuthError;
@@ -115,6 +117,8 @@ pub enum Refusal {
     #[error(transparent)]
     LoginFailed(LoginError),
 
+    #[error(transparent)]
+    Contract(Box<ContractViolation>),
     /// The route's meter cannot bound the cost of the request, or the caller may not use its model.
     #[error(transparent)]
     Meter(Box<MeterError>),
@@ -229,6 +233,7 @@ impl Refusal {
             | Self::ForwardAuthDenied { .. }
             | Self::LoginRequired { .. }
             | Self::Idempotency(_)
+            | Self::Contract(_)
             | Self::Meter(_)
             | Self::OverQuota { .. }
             | Self::ReservationTooLarge { .. }
@@ -285,6 +290,7 @@ impl Refusal {
             Self::LoginRequired { .. } => ProblemType::LogIn,
             Self::ProviderDown => ProblemType::ProviderDown,
             Self::LoginFailed(_) => ProblemType::LoginFailed,
+            Self::Contract(violation) => violation.problem_type(),
             Self::Meter(error) => match **error {
                 MeterError::UnmeteredEndpoint { .. } => ProblemType::UnmeteredEndpoint,
                 MeterError::UnknownModel { .. } => ProblemType::UnknownModel,
@@ -359,6 +365,7 @@ impl Refusal {
             Self::BodyTooLarge { bytes_max } => format!("the limit is {bytes_max} bytes").into(),
             Self::VersionGone { .. }
             | Self::Idempotency(_)
+            | Self::Contract(_)
             | Self::LoginFailed(_)
             | Self::Account(_)
             | Self::ReservationTooLarge { .. } => self.to_string().into(),

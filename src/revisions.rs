@@ -53,7 +53,11 @@ pub fn parse(stored: &StoredRevision) -> Result<ConfigSource, RevisionError> {
     let document = GatewayConfiguration::from_canonical_json(&stored.json).map_err(|errors| {
         RevisionError::Invalid { diagnostics: config::diagnostic::render("document", &stored.json, &errors) }
     })?;
-    Ok(ConfigSource { document, text: stored.note.as_ref().and_then(|note| note.text.clone()) })
+    Ok(ConfigSource {
+        document,
+        text: stored.note.as_ref().and_then(|note| note.text.clone()),
+        contracts: Vec::new(),
+    })
 }
 
 /// The deadline of the current trial on this node's monotonic clock.
@@ -155,7 +159,8 @@ async fn roll_back(
     let (sender, parsed) = oneshot::channel();
     // Parsing a large configuration would stall the admin API.
     world.domains.blocking(Box::new(move || drop(sender.send(parse(&previous))))).await;
-    let ConfigSource { mut document, text } = parsed.await.map_err(|_| RollbackError::ParserPanicked)??;
+    let ConfigSource { mut document, text, .. } =
+        parsed.await.map_err(|_| RollbackError::ParserPanicked)??;
     providers
         .fill_published_keys(view, &mut document)
         .await

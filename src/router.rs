@@ -15,6 +15,7 @@
 //! responses         compression, rate limit headers and custom error bodies
 //! permission        forward auth requests and their cache keys
 //! lifecycle         deprecation and sunset of API versions
+//! contract          the OpenAPI contract of a route, and its published document
 //! flags             feature flags
 //! trusted_headers   identity headers that an upstream must never get from a client
 //! decision_headers  headers that routing decisions read, with the gateway's own values
@@ -31,6 +32,7 @@
 pub mod ambiguous_paths;
 pub mod charges;
 pub mod compile;
+pub mod contract;
 pub mod cors;
 pub mod decision_headers;
 pub mod direct;

@@ -5,6 +5,7 @@
 
 mod authentication;
 mod charging;
+mod contract;
 mod meter;
 
 use std::borrow::Cow;

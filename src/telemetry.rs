@@ -10,6 +10,7 @@ pub mod exchange;
 pub mod histogram;
 pub mod history;
 pub(crate) mod model_calls;
+pub mod operations;
 mod pairs;
 mod recent;
 pub(crate) mod recorder;
@@ -26,7 +27,7 @@ use std::time::Duration;
 use cluster::capacity::Usage;
 use cluster::state::ids::Revision;
 use cluster::world::{UnixMs, World};
-use config::ids::{RouteName, TenantId, VersionName};
+use config::ids::{ContractName, RouteName, TenantId, VersionName};
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 
@@ -35,6 +36,7 @@ use canary::CohortCounts;
 use debug_log::DebugLog;
 use exchange::{ExchangeObserver, Observers};
 use history::TrafficHistory;
+use operations::{Calls, OperationCounts};
 use recorder::Tally;
 use slo::{SloCounters, SloSnapshots, SloWindows};
 use tenant_counts::TenantCounts;
@@ -203,6 +205,13 @@ impl Telemetry {
     /// The top callers of each API version of each route.
     pub fn callers(&self) -> BTreeMap<(RouteName, VersionName), TenantCounts> {
         self.tally().callers
+    }
+
+    /// The counts of OpenAPI operations, with the callers that `is_wanted` selects by contract, `operationId` and calls.
+    pub fn operations(&self, is_wanted: &dyn Fn(&ContractName, &str, &Calls) -> bool) -> OperationCounts {
+        let mut sum = OperationCounts::default();
+        self.recents.lock().iter().for_each(|recent| sum.add(&recent.operations.lock(), is_wanted));
+        sum
     }
 
     pub(crate) fn tally(&self) -> Tally {

@@ -116,6 +116,7 @@ fn every_command(check: impl Fn(&Path, &[&str]) -> Option<String>) {
     let folder = folder.path();
     let write = |name: &str, text: &str| std::fs::write(folder.join(name), text).expect("written");
     write("gateway.yaml", GATEWAY);
+    write("api.yaml", "openapi: 3.1.0");
     write("bad.yaml", "routes: 1");
     write("tenants.yaml", "tenants: {}");
     write("dev.secret", &"s".repeat(32));
@@ -131,6 +132,9 @@ fn every_command(check: impl Fn(&Path, &[&str]) -> Option<String>) {
         &["check", "gateway.yaml"],
         &["check", "bad.yaml"],
         &["route", "explain", "--file", "gateway.yaml", "--host", "h", "--path", "/open"],
+        &["openapi", "import", "api.yaml"],
+        &["openapi", "diff", "api.yaml", "api.yaml"],
+        &["openapi", "show", "a", "--admin", &node],
         &["apply", "gateway.yaml", "--admin", &node],
         &["plan", "gateway.yaml", "--admin", &node],
         &["confirm", "--admin", &node],

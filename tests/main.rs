@@ -16,6 +16,7 @@ mod closed_pipe;
 mod cluster_port;
 mod configuration_changes;
 mod connection_limits;
+mod contracts;
 mod cors;
 mod debian_package;
 mod dev;

@@ -33,6 +33,19 @@ pub fn differences(before: &str, after: &str) -> Result<Vec<Difference>, Diagnos
     Ok(found)
 }
 
+/// The contracts whose documents differ, which their YAML does not show. Each map has the hashes of one revision, by name.
+pub fn contract_differences(
+    before: &BTreeMap<String, String>,
+    after: &BTreeMap<String, String>,
+) -> Vec<Difference> {
+    let show = |hash: &str| Some(format!("document {hash:.12}"));
+    let difference = |(name, new): (&String, &String)| {
+        let old = before.get(name).filter(|old| *old != new)?;
+        Some(Difference { path: format!("contracts.{name}"), before: show(old), after: show(new) })
+    };
+    after.iter().filter_map(difference).collect()
+}
+
 fn read_normalized(text: &str) -> Result<Node, Diagnostic> {
     let mut tree = yaml::read_all(text)?;
     alias::normalize(&mut tree, &configuration::keys(), &mut Diagnostics::default());

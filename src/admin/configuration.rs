@@ -1,6 +1,7 @@
 //! `/v1/config` and `/v1/revisions`: shows, applies, confirms and rolls back the gateway configuration.
 
 mod change;
+mod contracts;
 mod plan;
 pub mod source;
 
@@ -29,8 +30,15 @@ use crate::api::config::{
 use crate::api::monitoring::RevisionSummary;
 use crate::revisions;
 
-/// The largest request body of the admin API: a configuration or a tenant import.
+/// The largest configuration or tenant import in a request body.
 pub const BODY_BYTES_MAX: usize = 4 << 20;
+/// The largest [`ConfigSource`]. Its contracts are JSON within JSON strings.
+pub const SOURCE_BYTES_MAX: usize = BODY_BYTES_MAX + config::contract::Contract::TOTAL_BYTES_MAX * 3 / 2;
+
+/// Whether the request body is a [`ConfigSource`], and not YAML.
+pub fn is_parsed(headers: &HeaderMap) -> bool {
+    headers.get(header::CONTENT_TYPE).is_some_and(|value| value == ConfigSource::MEDIA_TYPE)
+}
 
 /// A revision as YAML, or as a [`CanonicalConfig`](crate::api::config::CanonicalConfig) for `Accept: application/json`.
 pub async fn get(
@@ -122,7 +130,7 @@ pub async fn apply(
     headers: HeaderMap,
     body: String,
 ) -> Result<Json<ChangeResponse>, Rejection> {
-    let is_parsed = headers.get(header::CONTENT_TYPE).is_some_and(|value| value == ConfigSource::MEDIA_TYPE);
+    let is_parsed = is_parsed(&headers);
     let source =
         admin.offload.run(Lane::Configuration, move || VerifiedSource::from_request(body, is_parsed)).await?;
     plan_or_apply(&admin, principal, source, options).await
@@ -137,6 +145,8 @@ pub async fn roll_back(
         .revision
         .ok_or_else(|| Rejection::bad_request("The query parameter `revision` is required."))?;
     let revision = stored(&admin.replica.view(), Some(number))?;
+    // A rollback is how a bad change is undone, so nothing may delay it.
+    options.allow_breaking = true;
     if options.message.is_empty() {
         options.message = format!("rollback to revision {number}");
     }

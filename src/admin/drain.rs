@@ -91,5 +91,5 @@ fn edit_config(
     let text = yaml.and_then(|yaml| config::edit::drain(yaml, &upstream.name, &urls));
     let message =
         format!("{} {name} {}", if request.drained { "drain" } else { "undrain" }, request.endpoint);
-    Ok((ConfigSource { document, text }, message))
+    Ok((ConfigSource { document, text, contracts: Vec::new() }, message))
 }

@@ -8,8 +8,8 @@ use axum::Json;
 use super::access::required_role;
 use super::route::{Route, route, unchecked_route};
 use super::{
-    audit, backup, calendar, configuration, cookie_key, idempotency, keys, metrics, monitoring, operators,
-    revocations, tenants,
+    audit, backup, calendar, configuration, contracts, cookie_key, idempotency, keys, metrics, monitoring,
+    operators, revocations, tenants,
 };
 use super::{quotas, usage};
 use crate::api;
@@ -24,6 +24,8 @@ pub fn all() -> Vec<Route> {
         route(&api::config::ROLL_BACK_CONFIG, configuration::roll_back),
         route(&api::config::LIST_REVISIONS, configuration::list_revisions),
         route(&api::config::ROLLOUT, configuration::rollout),
+        route(&api::contracts::LIST_CONTRACTS, contracts::list),
+        unchecked_route(&api::contracts::GET_CONTRACT, contracts::get),
         route(&api::tenants::LIST_TENANTS, tenants::list),
         route(&api::tenants::SET_TENANTS, tenants::set),
         route(&api::tenants::GET_TENANT, tenants::get),

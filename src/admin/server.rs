@@ -53,7 +53,7 @@ fn router(admin: &Arc<AdminState>) -> Router {
         .fallback(|| async {
             Rejection::not_found("The admin API has no such path. /v1/openapi.json lists all operations.")
         })
-        .layer(DefaultBodyLimit::max(configuration::BODY_BYTES_MAX))
+        .layer(DefaultBodyLimit::max(configuration::SOURCE_BYTES_MAX))
         .layer(axum::middleware::from_fn(to_problem_details))
         .layer(axum::middleware::from_fn_with_state(admin.clone(), offload::reports))
         .with_state(admin.clone())

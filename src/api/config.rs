@@ -9,6 +9,7 @@ use config::gateway::GatewayConfiguration;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
+use super::contracts::OperationChange;
 use super::monitoring::RevisionSummary;
 use super::operation::{JSON, YAML};
 use super::{Call, EmptyBody, NoQuery, Operation, Payload, schema};
@@ -101,6 +102,9 @@ pub struct ChangeOptions {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = "^[0-9a-f]{32}$"))]
     pub content_id: Option<String>,
+    /// Apply the change even if it breaks the clients of an OpenAPI contract.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub allow_breaking: bool,
     /// Report what would change, without changing anything.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
@@ -140,6 +144,9 @@ pub struct ConfigSource {
     pub document: GatewayConfiguration,
     /// Without it, the configuration is shown as generated YAML.
     pub text: Option<String>,
+    /// The documents of its contracts, as JSON. Those that the cluster has may be omitted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub contracts: Vec<String>,
 }
 
 impl ConfigSource {
@@ -155,7 +162,8 @@ impl Payload for ConfigSource {
     fn encode(&self) -> Bytes {
         // A node would not store a longer text, and it could push the request over the size limit.
         let text = self.text.as_ref().filter(|text| text.len() <= RevisionNote::TEXT_BYTES_MAX);
-        let sent = Self { document: self.document.clone(), text: text.cloned() };
+        let sent =
+            Self { document: self.document.clone(), text: text.cloned(), contracts: self.contracts.clone() };
         serde_json::to_vec(&sent).expect("a configuration serializes to JSON").into()
     }
 
@@ -233,6 +241,9 @@ pub struct ConfigPlan {
     /// Whether the configuration differs from the active one.
     pub changed: bool,
     pub changes: Vec<ConfigChange>,
+    /// The operations of OpenAPI contracts whose changes can break clients.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub operations: Vec<OperationChange>,
     pub warnings: Vec<String>,
     /// Up to 20 tenants whose changed limits would have no effect, because a tenant record overrides them.
     pub tenants_with_records: Vec<String>,

@@ -16,6 +16,7 @@ use super::print::{self, Format};
 use super::run::signals;
 use super::validation::{Secrets, ValidationError, validate};
 use crate::api::config::{ChangeOptions, ConfigApplied, ConfigChange, ConfigSource};
+use crate::api::contracts::OperationChange;
 use crate::api::{self, Call, CommandError, CommandFailure, Reply};
 
 /// With `--watch`, files must stay unchanged for this long before they are applied.
@@ -74,6 +75,9 @@ pub struct ChangeArgs {
     /// automatically if its error rate exceeds the baseline's, or if it is not confirmed within an hour (or --confirm-within).
     #[arg(long, value_name = "PERCENT")]
     pub canary: Option<String>,
+    /// Apply the change even if it breaks the clients of an OpenAPI contract. A rollback always may.
+    #[arg(long)]
+    pub allow_breaking: bool,
 }
 
 impl ChangeArgs {
@@ -88,6 +92,7 @@ impl ChangeArgs {
             message: self.message.clone().unwrap_or_default(),
             confirm_within: self.confirm_within.clone(),
             canary: self.canary.clone(),
+            allow_breaking: self.allow_breaking,
             ..ChangeOptions::default()
         }
     }
@@ -235,8 +240,8 @@ fn load(path: &Path, overlays: &OverlayArgs) -> Result<Loaded, ApplyError> {
     if check::looks_like_a_node_file(&text) {
         return Err(ApplyError::NodeFile(name));
     }
-    let (document, warnings) = validate(&name, &folder, &text, Secrets::Elsewhere)?;
-    Ok(Loaded { source: ConfigSource { document, text: Some(text) }, warnings: skipped + &warnings })
+    let (source, warnings) = validate(&name, &folder, &text, Secrets::Elsewhere)?;
+    Ok(Loaded { source, warnings: skipped + &warnings })
 }
 
 async fn plan(node: AdminAddress, source: &ConfigSource, format: Format) -> Result<ExitCode, CommandError> {
@@ -245,13 +250,21 @@ async fn plan(node: AdminAddress, source: &ConfigSource, format: Format) -> Resu
     print_reply(format, &reply, |plan| match plan.changes.as_slice() {
         [] => format!("No changes: the configuration matches revision {}.\n", plan.revision),
         changes => format!(
-            "{}{}\nDry run against revision {}: nothing was changed.\n",
+            "{}{}\n{}Dry run against revision {}: nothing was changed.\n",
             change_lines(changes),
             overridden_lines(&plan.tenants_with_records),
+            operation_lines(&plan.operations),
             plan.revision
         ),
     })?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn operation_lines(operations: &[OperationChange]) -> String {
+    let is_breaking = operations.iter().any(OperationChange::is_breaking);
+    let advice = is_breaking
+        .then(|| "This change breaks API clients, so `apply` needs --allow-breaking.\n".to_owned());
+    operations.iter().map(ToString::to_string).chain(advice).collect()
 }
 
 fn print_warnings(warnings: &[String]) {

@@ -1,14 +1,18 @@
 //! `quorumgate dev`: a single node in front of a local service, without configuration files.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use config::gateway::GatewayConfiguration;
 use config::meter::Api;
+use config::openapi::import;
 use serde_json::json;
 
 use super::run::ConfigError;
-use super::{apply, cluster, print, probe, run};
+use super::validation::{Secrets, validate};
+use super::{apply, cluster, openapi, print, probe, run};
 use crate::api::CommandError;
 use crate::api::config::ConfigSource;
 use crate::say;
@@ -27,10 +31,13 @@ const METERED_ROUTES: [(Api, &str); 4] = [
 #[derive(Debug, clap::Args)]
 pub struct Dev {
     /// The URL of your service, such as `http://127.0.0.1:3000`.
-    #[arg(long, value_name = "URL")]
-    upstream: String,
+    #[arg(long, value_name = "URL", required_unless_present = "openapi")]
+    upstream: Option<String>,
+    /// An OpenAPI document to enforce and publish, as configured by `openapi import`. Without --upstream, its first server is used.
+    #[arg(long, value_name = "FILE", conflicts_with = "budget")]
+    openapi: Option<String>,
     /// The rate limit per client address, such as `100/s` or `5/min`.
-    #[arg(long, value_name = "RATE", required_unless_present = "budget")]
+    #[arg(long, value_name = "RATE", required_unless_present_any = ["budget", "openapi"])]
     limit: Option<String>,
     /// A token budget for a model server with OpenAI's or Anthropic's API. All clients share it.
     #[arg(long, value_name = "TOKENS", requires = "model")]
@@ -58,7 +65,7 @@ pub struct Dev {
 impl Dev {
     /// Runs until Ctrl-C.
     pub async fn run(self) -> Result<ExitCode, CommandError> {
-        let source = ConfigSource { document: self.configuration()?, text: None };
+        let source = self.configuration()?;
         let folder = tempfile::Builder::new()
             .prefix("quorumgate-dev-")
             .tempdir()
@@ -79,7 +86,7 @@ impl Dev {
             wait_until_live(self.admin).await?;
             cluster::bootstrap(self.admin).await?;
             apply::apply(self.admin, &source, &apply::ChangeArgs::first()).await?;
-            say!("{}", self.summary());
+            say!("{}", self.contract_summary(&source.document).unwrap_or_else(|| self.summary()));
             Ok::<(), CommandError>(())
         };
         // There are no certificates to reload, so SIGHUP terminates it like any other foreground command.
@@ -97,7 +104,8 @@ impl Dev {
     }
 
     fn summary(&self) -> String {
-        let Self { listen, upstream, admin, period, .. } = self;
+        let Self { listen, admin, period, .. } = self;
+        let upstream = self.upstream.as_deref().unwrap_or_default();
         let rate = self.limit.iter().map(|limit| format!("{limit} per client address"));
         let budget = self.budget.map(|tokens| format!("a budget of {tokens} tokens (period: {period})"));
         let limits = rate.chain(budget).collect::<Vec<_>>().join(", ");
@@ -116,8 +124,29 @@ impl Dev {
         format!("http://{listen} -> {upstream}, {limits}\n{hints}")
     }
 
+    /// `None` without --openapi.
+    fn contract_summary(&self, configuration: &GatewayConfiguration) -> Option<String> {
+        let Self { listen, admin, .. } = self;
+        let contract = configuration.contracts.first()?;
+        let endpoint = configuration.upstreams.first()?.endpoints.first()?;
+        let mut summary = format!(
+            "http://{listen} -> {}:{}, enforcing {}\nContract: http://{listen}{}",
+            endpoint.host,
+            endpoint.port,
+            contract.file,
+            contract.publish.as_ref()?
+        );
+        if configuration.routes.first()?.access.token().is_some_and(|access| access.api_keys) {
+            summary += &format!("\nAPI key:  quorumgate key create dev --tenant dev --admin {admin}");
+        }
+        Some(summary)
+    }
+
     fn configuration_text(&self) -> String {
-        let mut text = format!("upstreams:\n  service: {{endpoints: [{:?}]}}\nquotas:\n", self.upstream);
+        let mut text = format!(
+            "upstreams:\n  service: {{endpoints: [{:?}]}}\nquotas:\n",
+            self.upstream.as_deref().unwrap_or_default()
+        );
         let mut quotas = Vec::new();
         if let Some(limit) = &self.limit {
             text += &format!("  per-address: {{key: address, limit: {limit:?}}}\n");
@@ -153,12 +182,20 @@ impl Dev {
         text
     }
 
-    fn configuration(&self) -> Result<config::gateway::GatewayConfiguration, ConfigError> {
-        let text = self.configuration_text();
-        let checked = config::gateway::parse(&text)
-            .map_err(|diagnostics| ConfigError::invalid("dev", &text, &diagnostics))?;
-        print::notice(&config::diagnostic::render("dev", &text, &checked.warnings));
-        Ok(checked.value)
+    fn configuration(&self) -> Result<ConfigSource, CommandError> {
+        let text = match &self.openapi {
+            Some(file) => openapi::configuration(&import::Options {
+                file,
+                upstream: self.upstream.as_deref(),
+                issuer: None,
+                limit: self.limit.as_deref(),
+                publishes: true,
+            })?,
+            None => self.configuration_text(),
+        };
+        let (source, warnings) = validate("dev", Path::new(""), &text, Secrets::Here)?;
+        print::notice(&warnings);
+        Ok(source)
     }
 }
 

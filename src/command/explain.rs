@@ -99,13 +99,19 @@ fn explain(record: &RequestRecord) -> String {
             optional(", client ", &record.client)
         ),
         match record.route.as_ref().zip(record.revision) {
-            Some((route, revision)) => format!("route {route}, revision {revision}"),
+            Some((route, revision)) => {
+                format!("route {route}, revision {revision}{}", optional(", operation ", &record.operation))
+            }
             None => "no route".to_owned(),
         },
     ];
     if let Some(reason) = &record.reason {
         lines.push(format!("{reason}{}", optional(": ", &record.why)));
     }
+    let reported = record.violation.as_ref().filter(|_| record.violation != record.why);
+    lines.extend(
+        reported.map(|violation| format!("violates the contract, which is in report mode: {violation}")),
+    );
     for it in &record.limits {
         lines.push(format!(
             "quota {}: {}, {} left, retry in {}",

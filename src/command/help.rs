@@ -8,7 +8,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 9] = [
     ("Cluster commands", &["run", "cluster", "pki"]),
     (
         "Configuration commands",
-        &["check", "route", "plan", "apply", "confirm", "rollback", "history", "show", "diff"],
+        &["check", "route", "openapi", "plan", "apply", "confirm", "rollback", "history", "show", "diff"],
     ),
     ("Traffic commands", &["upstreams", "tenant", "idempotency"]),
     ("Billing commands", &["usage", "quota"]),

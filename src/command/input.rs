@@ -86,6 +86,8 @@ impl Input {
         let mut listing = Listing::default();
         listing.visit(path, DEPTH_MAX).map_err(|error| failed(path, error))?;
         let Listing { mut files, mut skipped, .. } = listing;
+        let contracts = super::contract_files::among(&files);
+        files.retain(|file| !contracts.contains(file));
         if files.is_empty() || files.len() > FILES_MAX {
             return Err(InputError::FileCount { path: path.to_owned(), count: files.len() });
         }

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use config::diagnostic::Diagnostic;
-use config::diff::differences;
+use config::diff::{contract_differences, differences};
 use serde::{Deserialize, Serialize};
 
 use super::apply::{self, ChangeArgs, change_lines};
@@ -15,6 +15,7 @@ use crate::api::config::{
     CONFIRM_CONFIG, ConfigChange, ConfirmQuery, GET_CONFIG, LIST_REVISIONS, RevisionList, RevisionQuery,
     roll_back,
 };
+use crate::api::contracts::LIST_CONTRACTS;
 use crate::api::{CommandError, CommandFailure};
 
 #[derive(Debug, clap::Args)]
@@ -92,7 +93,16 @@ impl Diff {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
         let before = fetch_yaml(self.admin.address, Some(self.before)).await?;
         let after = fetch_yaml(self.admin.address, self.after).await?;
-        let changes = differences(&before, &after).map_err(InvalidYaml)?;
+        let mut changes = differences(&before, &after).map_err(InvalidYaml)?;
+        // Older nodes have neither contracts nor this operation.
+        if config::yaml::read_all(&after).is_ok_and(|tree| tree.get("contracts").is_some()) {
+            let hashes = async |revision| {
+                let call = LIST_CONTRACTS.with_query(&RevisionQuery { revision });
+                client::send(self.admin.address, &call, READ_TIMEOUT).await.map(|reply| reply.value.contracts)
+            };
+            changes
+                .extend(contract_differences(&hashes(Some(self.before)).await?, &hashes(self.after).await?));
+        }
         let result = DiffResult { changes: changes.into_iter().map(Into::into).collect() };
         print_value(format, &result, |result| match result.changes.as_slice() {
             [] => "No differences.\n".to_owned(),

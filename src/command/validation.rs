@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use config::diagnostic::{Severity, render, render_all_at};
-use config::gateway::GatewayConfiguration;
 use config::identity::{KeyMaterial, SecretSource};
 
+use super::contract_files::ContractFiles;
 use crate::api::CommandFailure;
+use crate::api::config::ConfigSource;
 use crate::auth::secrets::{self, Secret};
 use crate::bounded_read;
 use crate::router::compile::prepare;
@@ -33,7 +34,7 @@ pub enum ValidationError {
 
 impl CommandFailure for ValidationError {}
 
-/// Parses a gateway configuration, inlines its public key files, and checks that a node could use all of it. Returns it with its
+/// Parses a gateway configuration, reads its contracts and public key files, and checks that a node could use all of it. Returns it with its
 /// rendered warnings.
 ///
 /// `name` is the file name in diagnostics, and relative paths are resolved against `folder`.
@@ -42,11 +43,21 @@ pub fn validate(
     folder: &Path,
     text: &str,
     secrets: Secrets,
-) -> Result<(GatewayConfiguration, String), ValidationError> {
+) -> Result<(ConfigSource, String), ValidationError> {
     let checked = config::gateway::parse(text)
         .map_err(|errors| ValidationError::Invalid { diagnostics: render(name, text, &errors) })?;
     let mut warnings = render(name, text, &checked.warnings);
     let mut document = checked.value;
+    let report = |severity, problems: &[Unusable]| {
+        render_all_at(name, text, severity, problems.iter().map(|it| (it.path.as_str(), it.why.as_str())))
+    };
+    let contracts = ContractFiles::read(&mut document, folder, secrets == Secrets::Here);
+    if !contracts.errors.is_empty() || !contracts.unreadable.is_empty() {
+        let diagnostics = report(Severity::Error, &contracts.unreadable) + &contracts.errors;
+        return Err(ValidationError::Invalid { diagnostics });
+    }
+    warnings += &contracts.warnings;
+    warnings += &report(Severity::Warning, &contracts.unchecked_scopes(&document));
     let folder = std::path::absolute(folder.join("."))
         .map_err(|source| ValidationError::BaseDirectory { name: name.to_owned(), source })?;
     let read_file = |file: &str| bounded_read::bytes(folder.join(file));
@@ -62,10 +73,7 @@ pub fn validate(
         }
         found.map_or_else(|| Secret::from_bytes(vec![0; Secret::LEN_BYTES_MIN]), Ok)
     };
-    let problems = prepare(&mut document.clone(), read_file, read_secret);
-    let report = |severity, problems: &[Unusable]| {
-        render_all_at(name, text, severity, problems.iter().map(|it| (it.path.as_str(), it.why.as_str())))
-    };
+    let problems = prepare(&mut document.clone(), &contracts.compiled, read_file, read_secret);
     if !problems.is_empty() {
         return Err(ValidationError::Invalid { diagnostics: report(Severity::Error, &problems) });
     }
@@ -88,7 +96,8 @@ pub fn validate(
     warnings += &report(Severity::Warning, &missing);
     let unread = secrets::resolve_public_files(&mut document, read_file);
     debug_assert!(unread.is_empty(), "`prepare` has read these files");
-    Ok((document, warnings))
+    let contracts = contracts.compiled.documents().map(|(_, text)| text.to_owned()).collect();
+    Ok((ConfigSource { document, text: Some(text.to_owned()), contracts }, warnings))
 }
 
 fn describe_absent(source: &SecretSource) -> String {

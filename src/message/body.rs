@@ -272,6 +272,8 @@ enum Source {
     Client(Incoming),
     /// A complete body in memory. `None`: it was taken.
     Memory(Option<Bytes>),
+    /// Data that was already read, in reverse order, and the rest of its body.
+    Resumed(Vec<Bytes>, Box<ClientBody>),
 }
 
 impl ClientBody {
@@ -294,6 +296,13 @@ impl ClientBody {
             bytes_max,
             ReadTimeout::new(Duration::ZERO, Credit::unlimited()),
         )
+    }
+
+    /// Puts back data that was read from this body. Its limits still apply to the rest.
+    pub(crate) fn preceded_by(self, read: Vec<Bytes>) -> Self {
+        let read = read.into_iter().rev().filter(|data| !data.is_empty()).collect();
+        let timeout = ReadTimeout::new(Duration::ZERO, Credit::unlimited());
+        Self::of(Source::Resumed(read, Box::new(self)), u64::MAX, timeout)
     }
 
     fn of(source: Source, bytes_max: u64, silence: ReadTimeout) -> Self {
@@ -384,6 +393,13 @@ impl Streamed {
         let incoming = match &mut self.source {
             Source::Client(incoming) => incoming,
             Source::Memory(whole) => return Poll::Ready(whole.take().map(|whole| Ok(Frame::data(whole)))),
+            Source::Resumed(read, rest) => {
+                if let Some(data) = read.pop() {
+                    return Poll::Ready(Some(Ok(Frame::data(data))));
+                }
+                self.edits.iter().for_each(|edits| rest.set_trailer_edits(edits));
+                return Pin::new(&mut **rest).poll_frame(cx);
+            }
         };
         let Poll::Ready(next) = incoming.poll_frame(cx) else {
             ready!(self.silence.poll(cx));
@@ -424,6 +440,7 @@ impl Streamed {
         match &self.source {
             Source::Client(incoming) => incoming.is_end_stream(),
             Source::Memory(whole) => whole.is_none(),
+            Source::Resumed(read, rest) => read.is_empty() && rest.is_empty(),
         }
     }
 }
@@ -473,6 +490,11 @@ impl Body for ClientBody {
         match self.streamed.as_ref().map(|streamed| &streamed.source) {
             Some(Source::Client(incoming)) => incoming.size_hint(),
             Some(Source::Memory(Some(whole))) => SizeHint::with_exact(whole.len() as u64),
+            Some(Source::Resumed(read, rest)) => {
+                let read_bytes: u64 = read.iter().map(|data| data.len() as u64).sum();
+                let bytes = rest.size_hint().exact().map(|left| read_bytes + left);
+                bytes.map(SizeHint::with_exact).unwrap_or_default()
+            }
             Some(Source::Memory(None)) | None => SizeHint::with_exact(0),
         }
     }

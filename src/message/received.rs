@@ -182,7 +182,10 @@ impl Received {
         Ok(())
     }
 
-    /// The method as it was sent. For an extended CONNECT (RFC 8441): GET.
+    pub(crate) fn body_mut(&mut self) -> &mut ClientBody {
+        &mut self.0.body
+    }
+
     /// Takes the body, to read it before the request is forwarded.
     pub(crate) fn take_body(&mut self) -> ClientBody {
         std::mem::take(&mut self.0.body)
@@ -200,6 +203,7 @@ impl Received {
         self.0.parts.headers.insert(name, value);
     }
 
+    /// The method as it was sent. For an extended CONNECT (RFC 8441): GET.
     pub fn method(&self) -> &Method {
         &self.0.parts.method
     }

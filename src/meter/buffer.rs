@@ -1,4 +1,4 @@
-//! Buffers for the request bodies that meters read, within a memory budget for the whole node.
+//! Buffers for the bodies that meters and contracts need in full, within a memory budget for the whole node.
 //!
 //! A buffer is charged as its data arrives, so a client cannot occupy the budget by announcing a large body. Tenants share
 //! the budget by the rule of [`cluster::capacity`].

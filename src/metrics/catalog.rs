@@ -164,6 +164,18 @@ catalog! {
             "For billing, use `quorumgate usage`, which is exact.";
     }
 
+    "Contracts" {
+        OPERATION_REQUESTS: Counter "quorumgate_operation_requests_total" ["contract", "operation", "class"]
+            "Requests that reached validation, by `operationId` and status class."
+            "`operation` is empty for a request that matches none.";
+        CONTRACT_VIOLATIONS: Counter "quorumgate_contract_violations_total" ["contract", "operation", "reason", "mode"]
+            "Requests that violate their contract, by problem type."
+            "Those with the mode `report` were forwarded.";
+        TENANT_CONTRACT_VIOLATIONS: Gauge "quorumgate_tenant_contract_violations" ["contract", "operation", "tenant"]
+            "Contract violations since the node started, for the 100 pairs of operation and tenant with the most."
+            "The health listener exports it only if `health.tenant_metrics` is set.";
+    }
+
     "Tenants" {
         TENANT_REQUESTS: Gauge "quorumgate_tenant_requests" ["tenant"]
             "Requests in the last 5 to 10 minutes, for the busiest tenants."

@@ -133,7 +133,9 @@ const RESOURCES: &[Resource] = &[
     },
     Resource {
         name: "metered_body_bytes",
-        remedy: Some("Lower the meter's `body_bytes_max`, or add a concurrency limit or a quota by address"),
+        remedy: Some(
+            "Lower `body_bytes_max` of meters and contracts, or add a concurrency limit or a quota by address",
+        ),
         usage: |node, _| node.capacity.metered_bodies.usage(),
     },
     Resource {

@@ -33,6 +33,8 @@ pub enum MonitorQuery {
     RenewSession(RenewalRequest),
     /// Returns one curve for each account.
     UsageCurves(Vec<AccountId>),
+    /// Returns the `Callers` of each pair of contract and `operationId`.
+    OperationCallers(Vec<(String, String)>),
 }
 
 /// Why a peer's response is missing.
@@ -83,6 +85,7 @@ impl Monitor {
             MonitorQuery::AlertReport => encode(&self.alert_report()),
             MonitorQuery::Events { from_ms, to_ms } => encode(&self.timeline.read(from_ms, to_ms)),
             MonitorQuery::UsageCurves(ids) => encode(&self.usage_samples.curves(&ids)),
+            MonitorQuery::OperationCallers(operations) => encode(&self.local_callers(&operations)),
             MonitorQuery::RenewSession(request) => {
                 let common = self.node.routes.common(None);
                 encode(&common.and_then(|common| self.node.logins.serve_renewal(&common.verifiers, request)))

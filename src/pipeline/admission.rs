@@ -60,6 +60,17 @@ pub(super) fn for_monitoring(gateway: &Gateway, identity: Arc<Identity>) -> Arc<
     identity
 }
 
+/// Validates a request against the contract of its route.
+pub(super) async fn validate(
+    gateway: &Gateway,
+    authenticated: &mut Authenticated,
+    exchange: &mut Exchange,
+) -> Result<(), Refusal> {
+    authenticated.validate(&gateway.metered_bodies, &mut exchange.validation).await?;
+    exchange.step("validate");
+    Ok(())
+}
+
 /// Computes the worst-case cost of a request to a metered route.
 pub(super) async fn meter(
     gateway: &Gateway,

@@ -626,6 +626,7 @@ fn route_with_access(edit: &str, access: &str) -> Arc<RouteRule> {
         }
     }
     let source = Source {
+        contracts: Default::default(),
         revision: Revision(1),
         document: Arc::new(document),
         secret: cluster::secret::SecretKey::new([7; 16]),

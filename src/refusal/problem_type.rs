@@ -223,6 +223,22 @@ problem_types! {
             timed out.",
         remedy: "Retry after `Retry-After`. Check the service and its network path from the node.",
     }
+    UnknownOperation("unknown-operation", NOT_FOUND, Unimplemented) {
+        title: "No such operation",
+        cause: "The OpenAPI contract of the route has no operation with this path.",
+        remedy: "Check the path. If the operation exists, check the contract's `base`.",
+    }
+    UnsupportedMediaType("unsupported-media-type", UNSUPPORTED_MEDIA_TYPE, InvalidArgument) {
+        title: "Unsupported media type",
+        cause: "The operation takes no body, or none with this `Content-Type`. Or a JSON body is compressed or not UTF-8.",
+        remedy: "Send one of the media types that `detail` lists.",
+    }
+    InvalidRequest("invalid-request", BAD_REQUEST, InvalidArgument) {
+        title: "Invalid request",
+        cause: "A parameter or the JSON body violates the OpenAPI contract. `errors` lists up to 10 violations, each with \
+            `in`, the parameter's `name`, a JSON `pointer` and a `detail`.",
+        remedy: "Correct the request. Retrying it unchanged fails again.",
+    }
     InvalidLlmRequest("invalid-llm-request", BAD_REQUEST, Internal) {
         title: "Invalid model request",
         cause: "The route's meter cannot bound the cost of the request. Its body is not valid JSON, has a duplicate \

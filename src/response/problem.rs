@@ -16,7 +16,7 @@ use super::{ResponseBody, error_body, error_object};
 use crate::auth::AuthError;
 use crate::message::grpc;
 use crate::message::received::{RequestId, X_REQUEST_ID};
-use crate::refusal::{GrpcCode, IdempotencyConflict, ProblemType, Refusal};
+use crate::refusal::{ContractViolation, GrpcCode, IdempotencyConflict, ProblemType, Refusal};
 use crate::router::responses::ErrorBody;
 
 const PROXY_STATUS: HeaderName = HeaderName::from_static("proxy-status");
@@ -72,6 +72,11 @@ fn problem_document(id: RequestId, refusal: &Refusal) -> serde_json::Value {
     });
     if let Some(detail) = refusal.detail() {
         problem["detail"] = detail.into();
+    }
+    if let Refusal::Contract(violation) = refusal
+        && let ContractViolation::Invalid(errors) = &**violation
+    {
+        problem["errors"] = json!(errors);
     }
     let quotas: Vec<&str> = refusal.quotas().into_iter().map(|quota| quota.as_str()).collect();
     if !quotas.is_empty() {

@@ -24,13 +24,14 @@ use config::action::{Action, Partition, PartitionBy, Split, SplitBy, SplitOverri
 use config::flag::{Flag, FlagName};
 use config::gateway::GatewayConfiguration;
 use config::identity::{Issuer, SecretSource};
-use config::ids::{IssuerName, QuotaName, UpstreamName};
+use config::ids::{ContractName, IssuerName, QuotaName, UpstreamName};
 use config::quota::{KeyPart, Quota};
 use config::route::{Accept, Access, Route};
 use config::upstream::Upstream;
 use http::HeaderValue;
 
 use super::charges::{ChargePhase, ChargeRule, CostRule};
+use super::contract::{self, ContractRule, Served};
 use super::cors::CorsRule;
 use super::decision_headers::{DecisionHeaders, headers_read};
 use super::direct::{Direct, Fallback};
@@ -53,6 +54,7 @@ use super::{Common, PreRoutingAuth};
 use crate::auth::login::CookieCipher;
 use crate::auth::secrets::{self, Secret, SecretError};
 use crate::auth::{AccessRule, LoginRule, TokenRule, Verifiers};
+use crate::contract::store::ContractSet;
 use crate::message::edits::{HeaderEdits, RouteEdits};
 use crate::message::header_names::{Lookalikes, lookalike_of};
 use crate::message::identity_headers::IdentityHeaders;
@@ -75,6 +77,8 @@ pub struct Published {
     /// Settings that do not depend on the route.
     pub common: Arc<Common>,
     pub quotas: BTreeMap<LimitId, Arc<QuotaRule>>,
+    /// Kept for the next revision, which need not compile them again.
+    pub contracts: ContractSet,
     /// Unchanged upstreams are shared between revisions, which makes the lookup of their connection pools
     /// fast.
     pub(super) upstreams: BTreeMap<UpstreamName, Arc<Upstream>>,
@@ -98,6 +102,8 @@ impl Published {
 pub struct Source {
     pub revision: Revision,
     pub document: Arc<GatewayConfiguration>,
+    /// The documents of its contracts.
+    pub contracts: ContractSet,
     /// The cluster secret, for keyed hashes such as quota keys.
     pub secret: SecretKey,
 }
@@ -152,12 +158,13 @@ pub fn compile(
         flags: document.flags.iter().map(|flag| (flag.name.clone(), Arc::new(flag.clone()))).collect(),
         header_names: Arc::new(header_names(document)),
         trusted: TrustedHeaders::of(document),
+        contracts: contract::serve_all(source, &mut problems),
         usage: OnceCell::new(),
         ip_restriction: document.ip_restriction.as_ref().map(IpRule::top_level).map(Arc::new),
     };
     let mut rules = Vec::with_capacity(document.routes.len());
     for (index, route) in document.routes.iter().enumerate() {
-        let rule = compiler.route(&meter::with_defaults(route)).unwrap_or_else(|error| {
+        let rule = compiler.route_with_contract(&meter::with_defaults(route)).unwrap_or_else(|error| {
             problems.push(Unusable { path: format!("routes[{index}]"), why: error.to_string() });
             RouteRule {
                 responses: responses.clone(),
@@ -201,6 +208,7 @@ pub fn compile(
         pre_routing_auth: who_first,
         common,
         quotas,
+        contracts: source.contracts.clone(),
         upstreams,
         problems,
         issuers,
@@ -212,6 +220,7 @@ pub fn compile(
 /// and compiles it as every node will. Returns the parts that this node cannot use.
 pub fn prepare(
     document: &mut GatewayConfiguration,
+    contracts: &ContractSet,
     read_file: impl Fn(&str) -> io::Result<Vec<u8>>,
     mut read_secret: impl FnMut(&SecretSource) -> Result<Secret, SecretError>,
 ) -> Vec<Unusable> {
@@ -228,6 +237,7 @@ pub fn prepare(
     let source = Source {
         revision: Revision(0),
         document: Arc::new(document.clone()),
+        contracts: contracts.clone(),
         secret: SecretKey::new([0; 16]),
     };
     let unusable = compile(&source, None, read_secret).problems;
@@ -260,6 +270,7 @@ struct Compiler<'a> {
     quotas: BTreeMap<QuotaName, Arc<Quota>>,
     rules: &'a BTreeMap<LimitId, Arc<QuotaRule>>,
     flags: BTreeMap<FlagName, Arc<Flag>>,
+    contracts: BTreeMap<ContractName, Arc<Served>>,
     header_names: Arc<BTreeSet<String>>,
     trusted: TrustedHeaders<'a>,
     /// Shared by all routes with `usage: true`, because it can have a key for each route.
@@ -268,6 +279,23 @@ struct Compiler<'a> {
 }
 
 impl Compiler<'_> {
+    fn route_with_contract(&self, route: &Route) -> Result<RouteRule, RouteError> {
+        let mut rule = self.route(route)?;
+        if let Some(settings) = &route.contract {
+            let served = self.contracts.get(&settings.name).cloned();
+            let served = served.ok_or_else(|| RouteError::Contract { name: settings.name.clone() })?;
+            let variant = |variant: &Route| self.route(variant);
+            rule.contract = Some(Box::new(ContractRule::compile(
+                &self.source.document,
+                route,
+                settings,
+                served,
+                variant,
+            )?));
+        }
+        Ok(rule)
+    }
+
     // References were validated at parse time. One can be dangling here only if a node of another version accepted it.
     fn route(&self, route: &Route) -> Result<RouteRule, RouteError> {
         for pattern in route.matches.patterns() {
@@ -348,6 +376,7 @@ impl Compiler<'_> {
             upstreams,
             choice,
             mirror,
+            contract: None,
             meter: self.meter(route)?,
             flags: FlagsRule::new(flags, self.source.secret),
             forward_auth: permission,
@@ -416,6 +445,9 @@ impl Compiler<'_> {
     ) -> Result<(ChargePhase, ChargePhase), RouteError> {
         let mut pre_auth = ChargePhase::default();
         let mut post_auth = ChargePhase::default();
+        // Without an authentication step to protect, every quota can wait until the request is validated.
+        let validates_first =
+            route.contract.is_some() && route.access == Access::Public && route.forward_auth.is_none();
         for (index, charge) in route.charges.iter().enumerate() {
             let quota = self.quotas.get(&charge.quota);
             let quota = quota.ok_or_else(|| RouteError::undefined("quota", &charge.quota))?;
@@ -431,8 +463,11 @@ impl Compiler<'_> {
             );
             match self.rules.get(&limit_id(quota)) {
                 Some(bucket) => {
-                    let phase =
-                        if key.is_pre_auth() && !cost.is_late() { &mut pre_auth } else { &mut post_auth };
+                    let phase = if key.is_pre_auth() && !cost.is_late() && !validates_first {
+                        &mut pre_auth
+                    } else {
+                        &mut post_auth
+                    };
                     phase.add_bucket(quota.mode, ChargeRule { quota: Arc::clone(bucket), cost, key });
                 }
                 None => post_auth.accounts.push(ChargeRule {

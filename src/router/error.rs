@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cluster::state::ids::Revision;
 use config::diagnostic::Expected;
-use config::ids::QuotaName;
+use config::ids::{ContractName, QuotaName};
 use config::quota::Limit;
 
 use crate::message::edits::HeaderError;
@@ -18,6 +18,10 @@ pub enum RouteError {
     Pattern { pattern: String, rule: Expected },
     #[error("{kind} {name} is not defined")]
     Undefined { kind: &'static str, name: String },
+    #[error("contract {name} cannot be used")]
+    Contract { name: ContractName },
+    #[error("`contract.costs` names the operation {id:?}, which the contract does not have")]
+    UnknownOperation { id: String },
     #[error("quota {quota} is charged twice")]
     DuplicateQuota { quota: QuotaName },
     #[error(

@@ -44,6 +44,7 @@ use super::error::CompileError;
 use super::match_input::MatchInput;
 use super::{Cohort, Common, FindRoute, Found};
 use crate::auth::{AccessRule, Verification, secrets};
+use crate::contract::store::ContractSet;
 use crate::message::received::Received;
 use crate::refusal::Refusal;
 use crate::router::RouteRule;
@@ -184,6 +185,7 @@ impl Routes {
     pub async fn prepare(
         &self,
         mut document: GatewayConfiguration,
+        contracts: ContractSet,
     ) -> Result<GatewayConfiguration, CompileError> {
         let disk = Arc::clone(&self.shared.world.disk);
         let folder = self.shared.secrets.clone();
@@ -192,7 +194,7 @@ impl Routes {
                 disk.read(&folder.join(file))?.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))
             };
             let read_secret = |secret: &SecretSource| secrets::load(secret, &folder, disk.as_ref());
-            let problems = prepare(&mut document, read_file, read_secret);
+            let problems = prepare(&mut document, &contracts, read_file, read_secret);
             if problems.is_empty() { Ok(document) } else { Err(CompileError::Unusable { problems }) }
         });
         prepared.await?
@@ -380,17 +382,17 @@ impl Shared {
         if same.is_some_and(|same| same.problems.is_empty()) {
             return Retry::No;
         }
-        let source = Source { revision: view.revision, document: Arc::clone(document), secret };
-        let published = match self.compile(source, last.clone()).await {
-            Ok(published) => published,
-            Err(why) => {
-                // The leader does not renew the view lease of a node that serves an old revision, so this
-                // node soon stops accepting tokens.
-                let why = format!("revision {} cannot be compiled: {why}", view.revision.0);
-                self.report(last.as_ref().map_or(Revision(0), |last| last.revision), Some(why));
-                return Retry::Yes;
-            }
-        };
+        let published =
+            match self.compile(view, view.revision, Arc::clone(document), secret, last.clone()).await {
+                Ok(published) => published,
+                Err(why) => {
+                    // The leader does not renew the view lease of a node that serves an old revision, so this
+                    // node soon stops accepting tokens.
+                    let why = format!("revision {} cannot be compiled: {why}", view.revision.0);
+                    self.report(last.as_ref().map_or(Revision(0), |last| last.revision), Some(why));
+                    return Retry::Yes;
+                }
+            };
         let problem = published.problem();
         if same.is_some_and(|same| same.problem() == problem) {
             return Retry::Yes;
@@ -441,8 +443,7 @@ impl Shared {
         if let Some(newest) = &view.configuration {
             document.issuers.iter_mut().for_each(|issuer| issuer.update_published(&newest.issuers));
         }
-        let source = Source { revision: trial.back_to, document: Arc::new(document), secret };
-        let published = Arc::new(self.compile(source, last).await?);
+        let published = Arc::new(self.compile(view, trial.back_to, Arc::new(document), secret, last).await?);
         Ok(Baseline { published, trial, secret })
     }
 
@@ -460,7 +461,22 @@ impl Shared {
 
     /// Compiles on a blocking thread, because secrets are read from disk. If the disk hangs, the secrets count as missing: the
     /// previous revision must not stay active.
-    async fn compile(&self, source: Source, last: Option<Arc<Published>>) -> Result<Published, CompileError> {
+    async fn compile(
+        &self,
+        view: &View,
+        revision: Revision,
+        document: Arc<GatewayConfiguration>,
+        secret: SecretKey,
+        last: Option<Arc<Published>>,
+    ) -> Result<Published, CompileError> {
+        let mut contracts = ContractSet::default();
+        if !document.contracts.is_empty() {
+            let known = last.as_ref().map(|last| last.contracts.clone()).unwrap_or_default();
+            let document = Arc::clone(&document);
+            let store = Arc::clone(&view.contracts);
+            contracts = self.run_blocking(move || known.load(&document, &[], &store)).await?;
+        }
+        let source = Source { revision, document, contracts, secret };
         let disk = Arc::clone(&self.world.disk);
         let folder = self.secrets.clone();
         let read = move |secret: &SecretSource| secrets::load(secret, &folder, disk.as_ref());

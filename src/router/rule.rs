@@ -9,6 +9,7 @@ use config::amount::Unit;
 use http::{HeaderMap, HeaderValue};
 
 use super::charges::ChargePhase;
+use super::contract::ContractRule;
 use super::cors::CorsRule;
 use super::decision_headers::{AuthResult, DecisionHeaders};
 use super::direct::{Direct, Fallback};
@@ -41,6 +42,8 @@ pub struct RouteRule {
     pub choice: Option<Choice>,
     /// Copies requests to another upstream.
     pub mirror: Option<MirrorRule>,
+    /// Validates each request.
+    pub contract: Option<Box<ContractRule>>,
     /// Measures the cost of each request.
     pub meter: Option<Box<MeterRule>>,
     /// The feature flags that are sent upstream.
@@ -87,6 +90,7 @@ impl RouteRule {
             upstreams: Box::default(),
             choice: None,
             mirror: None,
+            contract: None,
             meter: None,
             flags: None,
             forward_auth: None,

@@ -269,6 +269,10 @@ impl Line {
                 json.field("upstream_us", exchange.attempts.waited.map(us));
                 json.field("head_us", us(exchange.head_after));
                 json.field("total_us", us(exchange.arrival.at.elapsed()));
+                if let Some(validation) = &exchange.validation {
+                    json.field("operation", validation.operation.as_deref());
+                    json.field("violation", validation.violation.as_ref().map(|violation| &violation.detail));
+                }
                 if let Some(usage) = model_calls::usage(exchange) {
                     json.field("usage", usage);
                 }

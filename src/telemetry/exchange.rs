@@ -12,6 +12,7 @@ use cluster::capacity::Owner;
 use config::ids::{QuotaName, RouteName, TenantId, UpstreamName};
 use http::{HeaderMap, HeaderValue, Method, Uri, Version};
 
+use super::operations::Validation;
 use super::traces::{Trace, Tracer};
 use crate::auth::Identity;
 use crate::message::body::{BodyError, RequestEnd};
@@ -79,6 +80,8 @@ pub struct Exchange {
     pub is_identity_rejected: bool,
     /// `Set-Cookie` values from the forward-auth service and from a session renewal.
     pub cookies: Vec<HeaderValue>,
+    /// `None`: the route has no contract, or the request was rejected before validation.
+    pub validation: Option<Box<Validation>>,
     /// Time from arrival until the quotas were charged. `None`: rejected before that.
     pub admitted_after: Option<Duration>,
     /// `None`: the request has no reservation, shadow quota or meter.
@@ -207,6 +210,7 @@ impl Exchange {
             identity: None,
             is_identity_rejected: false,
             cookies: Vec::new(),
+            validation: None,
             admitted_after: None,
             settlement: None,
             upstream_index: None,

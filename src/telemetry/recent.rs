@@ -4,13 +4,15 @@ use cluster::world::World;
 use parking_lot::Mutex;
 
 use super::exchange::{Exchange, ExchangeObserver};
+use super::operations::OperationCounts;
 use super::records::Records;
 use super::top_tenants::RollingWindows;
 
-/// Top tenants and route latencies of the last minutes, and request records of the last hour.
+/// Top tenants and route latencies of the last minutes, request records of the last hour, and the callers of operations.
 pub struct RecentActivity {
     world: World,
     pub(super) held: Mutex<(RollingWindows, Records)>,
+    pub(super) operations: Mutex<OperationCounts>,
 }
 
 impl std::fmt::Debug for RecentActivity {
@@ -22,13 +24,17 @@ impl std::fmt::Debug for RecentActivity {
 impl RecentActivity {
     /// Keeps at most `records_max` request records.
     pub fn new(world: World, records_max: usize) -> Self {
-        Self { world, held: Mutex::new((RollingWindows::default(), Records::new(records_max))) }
+        let held = Mutex::new((RollingWindows::default(), Records::new(records_max)));
+        Self { world, held, operations: Mutex::default() }
     }
 }
 
 impl ExchangeObserver for RecentActivity {
     fn ended(&self, exchange: &Exchange) {
         let now = self.world.clock.wall();
+        if let Some(validation) = &exchange.validation {
+            self.operations.lock().record(validation, exchange.tenant(), exchange.status, now);
+        }
         let (windows, records) = &mut *self.held.lock();
         let latency = (!exchange.is_rejected()).then_some(exchange.head_after);
         windows.record(now, exchange.route(), exchange.tenant(), exchange.status, latency);

@@ -39,6 +39,8 @@ struct Record {
     method: Box<str>,
     address: IpAddr,
     route: Option<(RouteName, Revision)>,
+    operation: Option<Arc<str>>,
+    violation: Option<Box<str>>,
     tenant: Option<TenantId>,
     client: Option<Arc<str>>,
     upstream: Option<UpstreamName>,
@@ -107,6 +109,8 @@ impl Records {
             499 => 1,
             _ if exchange.reason().is_some() && exchange.refusal.is_none() => 0,
             400..=499 => 1,
+            // In report mode, it is the rejection that `explain --tenant` would otherwise show.
+            _ if exchange.validation.as_ref().is_some_and(|it| it.violation.is_some()) => 1,
             _ => 2,
         };
         self.0[kind].offer(exchange.owner(), now, || Record::of(exchange, now));
@@ -229,6 +233,7 @@ impl Record {
             used,
             lost,
         };
+        let validation = exchange.validation.as_deref();
         Self {
             id: exchange.arrival.id,
             trace: exchange.trace,
@@ -236,6 +241,8 @@ impl Record {
             method: truncate(exchange.method.as_str()),
             address: exchange.arrival.caller.peer.ip(),
             route: exchange.rule.as_ref().map(|rule| (rule.route.name.clone(), rule.revision)),
+            operation: validation.and_then(|it| it.operation.clone()),
+            violation: validation.and_then(|it| it.violation.as_ref()).map(|it| truncate(&it.detail)),
             tenant: exchange.tenant().cloned(),
             client: exchange.identity.as_ref().and_then(|who| who.client.clone()),
             upstream: exchange.upstream().cloned(),
@@ -277,6 +284,8 @@ impl Record {
             address: self.address,
             route: self.route.as_ref().map(|(name, _)| name.to_string()),
             revision: self.route.as_ref().map(|(_, revision)| revision.0),
+            operation: self.operation.as_deref().map(str::to_owned),
+            violation: self.violation.as_deref().map(str::to_owned),
             tenant: self.tenant.as_ref().map(|tenant| tenant.as_str().to_owned()),
             client: self.client.as_deref().map(str::to_owned),
             upstream: self.upstream.as_ref().map(ToString::to_string),

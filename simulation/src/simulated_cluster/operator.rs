@@ -256,7 +256,7 @@ impl Operator {
         trial: Trial,
     ) -> ConfigApplied {
         let document = self.setup.gateway[revision].runnable(&self.setup.upstreams(), revision, trial);
-        let call = config::apply(&ConfigSource { document, text: None }, options);
+        let call = config::apply(&ConfigSource { document, text: None, contracts: Vec::new() }, options);
         for turn in revision.. {
             let error = match self.send(self.member(turn), &call).await {
                 Ok(applied) => return applied,

@@ -108,7 +108,13 @@ async fn try_handle(
     let (head, body) = request.into_parts();
     let path = head.uri.path();
     let has_yaml = head.method == Method::POST && (APPLY_CONFIG.has_path(path) || SET_TENANTS.has_path(path));
-    let limit = if has_yaml { configuration::BODY_BYTES_MAX } else { JSON_BODY_BYTES_MAX };
+    let has_contracts =
+        APPLY_CONFIG.has_path(path) && configuration::is_parsed(&head.headers) && rejection.is_none();
+    let limit = match has_yaml {
+        true if has_contracts => configuration::SOURCE_BYTES_MAX,
+        true => configuration::BODY_BYTES_MAX,
+        false => JSON_BODY_BYTES_MAX,
+    };
     let body = read_body(body, limit, head.headers.contains_key(header::EXPECT)).await?;
     // The leader would reject both the change and its audit entry.
     if admin.replica.is_non_voter() && !path.starts_with("/v1/test/") {

@@ -81,6 +81,7 @@ pub fn check_unresolved(
     let mut expected = source.document().clone();
     if let Some(active) = &view.configuration {
         source::copy_resolved_keys(&mut expected.issuers, &active.issuers, &active_files);
+        expected.copy_contract_hashes(active);
     }
     check_change(principal, view, &expected, lasting)?;
     // Canonical JSON bypasses the parsers of single values, on which the checks rely.

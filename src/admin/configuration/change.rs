@@ -17,15 +17,17 @@ use config::identity::Issuer;
 use config::units::{BadUnit, Percentage};
 use tokio::time::timeout;
 
-use super::plan;
 use super::source::VerifiedSource;
+use super::{contracts, plan};
 use crate::admin::access::{Principal, authorization};
 use crate::admin::extract::optional_duration;
 use crate::admin::offload::{Lane, Slot};
 use crate::admin::rejection::Rejection;
 use crate::admin::{AdminState, tenants};
 use crate::api::config::{ChangeOptions, ConfigApplied, ConfigPlan};
+use crate::api::contracts::OperationChange;
 use crate::api::operators::Role;
+use crate::contract::store::ContractSet;
 use crate::revisions;
 
 /// The length of a canary trial without `confirm_within`.
@@ -96,13 +98,21 @@ impl Change {
     /// Runs every check of [`Self::apply`], and reports what would change.
     pub async fn plan(self, admin: &AdminState) -> Result<ConfigPlan, Rejection> {
         let (slot, checked) = Attempts::start(admin, self).await?.check().await?;
-        Ok(slot.run(move || checked.into_plan()).await)
+        let mut plan = slot.run(move || checked.into_plan()).await;
+        drop(slot);
+        plan.warnings.extend(contracts::add_callers(admin, &mut plan.operations).await);
+        Ok(plan)
     }
 
     pub async fn apply(self, admin: &AdminState) -> Result<ConfigApplied, Rejection> {
         let mut attempts = Attempts::start(admin, self).await?;
         loop {
             let (slot, checked) = attempts.check().await?;
+            let breaking: Vec<_> = checked.operations.iter().filter(|it| it.is_breaking()).cloned().collect();
+            if !breaking.is_empty() && !attempts.change.options.allow_breaking {
+                drop(slot);
+                return Err(contracts::rejection(admin, breaking).await);
+            }
             if let Some(applied) = propose(admin, slot, &attempts.change, checked).await? {
                 return Ok(applied);
             }
@@ -117,6 +127,7 @@ impl Change {
     fn needs_base(&self) -> bool {
         self.is_canary()
             || self.principal.role < Role::Owner
+            || !self.source.document().contracts.is_empty()
             || self.source.document().issuers.iter().any(Issuer::has_published_keys)
     }
 }
@@ -186,6 +197,7 @@ impl<'a> Attempts<'a> {
         {
             return Err(Rejection::conflict(ConfigChangeError::Stale { found: base, expected }));
         }
+        let known = self.admin.routes.load().map(|active| active.contracts.clone()).unwrap_or_default();
         let authorize = {
             let change = Arc::clone(&self.change);
             let view = Arc::clone(&view);
@@ -196,10 +208,13 @@ impl<'a> Attempts<'a> {
                     &change.source,
                     change.lasting,
                 )?;
-                Ok::<_, Rejection>((change.source.document().clone(), keeps_text))
+                let mut document = change.source.document().clone();
+                view.configuration.iter().for_each(|active| document.copy_contract_hashes(active));
+                let contracts = known.load(&document, change.source.contracts(), &view.contracts);
+                Ok::<_, Rejection>((document, contracts, keeps_text))
             }
         };
-        let (mut document, keeps_text) = slot.run(authorize).await?;
+        let (mut document, contracts, keeps_text) = slot.run(authorize).await?;
         self.admin
             .providers
             .fill_published_keys(&view, &mut self.fetched)
@@ -207,14 +222,15 @@ impl<'a> Attempts<'a> {
             .map_err(Rejection::invalid)?;
         document.issuers.clone_from(&self.fetched.issuers);
         // A node never proposes a configuration that it cannot use itself.
-        let document = self.admin.routes.prepare(document).await.map_err(Rejection::invalid)?;
+        let document =
+            self.admin.routes.prepare(document, contracts.clone()).await.map_err(Rejection::invalid)?;
         // Those steps can be slow, and tenants and operators change without a new revision.
         let view = self.admin.replica.view();
         if view.revision != base {
             return Ok(None);
         }
         let change = Arc::clone(&self.change);
-        slot.run(move || Checked::new(&change, view, document, keeps_text)).await.map(Some)
+        slot.run(move || Checked::new(&change, view, document, contracts, keeps_text)).await.map(Some)
     }
 }
 
@@ -228,6 +244,9 @@ async fn catches_up(admin: &AdminState, revision: Revision) -> bool {
 struct Checked {
     view: Arc<View>,
     document: GatewayConfiguration,
+    contracts: ContractSet,
+    /// The changes of contracts that can break clients.
+    operations: Vec<OperationChange>,
     /// The YAML to store, with key names that every node of the cluster can parse.
     text: Option<String>,
     warnings: Vec<String>,
@@ -239,6 +258,7 @@ impl Checked {
         change: &Change,
         view: Arc<View>,
         document: GatewayConfiguration,
+        contracts: ContractSet,
         keeps_text: bool,
     ) -> Result<Self, Rejection> {
         check_cluster_state(&view, &document, change.is_canary()).map_err(Rejection::conflict)?;
@@ -261,7 +281,8 @@ impl Checked {
         let text =
             spelled.flatten().filter(|text| text.len() <= RevisionNote::TEXT_BYTES_MAX).map(Cow::into_owned);
         let tenants_with_records = tenants::overridden_by_records(&view, &document);
-        Ok(Self { view, document, text, warnings, tenants_with_records })
+        let operations = contracts::changes(&view, &document, &contracts);
+        Ok(Self { view, document, contracts, operations, text, warnings, tenants_with_records })
     }
 
     fn into_plan(self) -> ConfigPlan {
@@ -276,6 +297,7 @@ impl Checked {
             revision: self.view.revision.0,
             changed,
             changes: changes.into_iter().map(Into::into).collect(),
+            operations: self.operations,
             warnings: self.warnings,
             tenants_with_records: self.tenants_with_records,
         }
@@ -311,7 +333,9 @@ async fn propose(
     change: &Change,
     checked: Checked,
 ) -> Result<Option<ConfigApplied>, Rejection> {
-    let Checked { view, document, text, warnings, tenants_with_records } = checked;
+    let Checked { view, document, contracts, operations, text, mut warnings, tenants_with_records } = checked;
+    warnings.extend(contracts::summary(&operations));
+    contracts::upload(admin, &slot, &view, contracts).await?;
     let note = RevisionNote {
         at: admin.world.clock.wall(),
         by: change.principal.name.clone(),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use cluster::state::key::limit_id;
 use cluster::view::View;
-use config::diff::{Difference, differences};
+use config::diff::{Difference, contract_differences, differences};
 use config::export::to_yaml;
 use config::gateway::GatewayConfiguration;
 use config::identity::Issuer;
@@ -27,6 +27,7 @@ pub fn changes(view: &View, document: &GatewayConfiguration, text: Option<&str>)
     };
     let mut changes = found.unwrap_or_default();
     changes.extend(key_changes(active.document(), document));
+    changes.extend(contract_differences(&active.document().contract_hashes(), &document.contract_hashes()));
     changes.extend(time_zone_changes(active.document(), document));
     changes
 }

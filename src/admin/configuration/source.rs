@@ -25,19 +25,22 @@ pub struct VerifiedSource {
     document: GatewayConfiguration,
     text: Option<String>,
     key_files: KeyFiles,
+    /// Documents of contracts that the request brought.
+    contracts: Vec<String>,
 }
 
 impl VerifiedSource {
     /// Reads the body of `POST /v1/config`: [`ConfigSource`] as JSON if `is_parsed`, otherwise YAML or canonical JSON.
     pub fn from_request(body: String, is_parsed: bool) -> Result<Self, Rejection> {
         if is_parsed {
-            let ConfigSource { document, text } = serde_json::from_str(&body).map_err(Rejection::invalid)?;
+            let ConfigSource { document, text, contracts } =
+                serde_json::from_str(&body).map_err(Rejection::invalid)?;
             // Deserializing does not validate.
             let document = without_published(canonical(&document.to_canonical_json())?);
-            let Some(text) = text else { return Ok(Self::without_text(document)) };
+            let Some(text) = text else { return Ok(Self { contracts, ..Self::without_text(document) }) };
             let mismatch = "`text` does not describe the configuration in `document`. Nothing was changed.";
             let key_files = verify(&text, &document).ok_or_else(|| Rejection::invalid(mismatch))?;
-            return Ok(Self::verified(document, text, key_files));
+            return Ok(Self { contracts, ..Self::verified(document, text, key_files) });
         }
         match config::gateway::parse(&body) {
             Ok(checked) => {
@@ -55,11 +58,12 @@ impl VerifiedSource {
     }
 
     /// Discards YAML that describes another configuration.
-    pub fn new(ConfigSource { document, text }: ConfigSource) -> Self {
-        match text.and_then(|text| Some((verify(&text, &document)?, text))) {
+    pub fn new(ConfigSource { document, text, contracts }: ConfigSource) -> Self {
+        let source = match text.and_then(|text| Some((verify(&text, &document)?, text))) {
             Some((key_files, text)) => Self::verified(document, text, key_files),
             None => Self::without_text(document),
-        }
+        };
+        Self { contracts, ..source }
     }
 
     /// A stored revision.
@@ -70,7 +74,11 @@ impl VerifiedSource {
     /// The active revision, or an empty configuration before the first.
     pub fn active(view: &View) -> Self {
         let text = view.history.back().and_then(|revision| revision.note.as_ref()?.text.clone());
-        Self::new(ConfigSource { document: view.configuration.as_deref().cloned().unwrap_or_default(), text })
+        Self::new(ConfigSource {
+            document: view.configuration.as_deref().cloned().unwrap_or_default(),
+            text,
+            contracts: Vec::new(),
+        })
     }
 
     fn without_text(document: GatewayConfiguration) -> Self {
@@ -83,7 +91,7 @@ impl VerifiedSource {
         if !is_printable || text.len() > RevisionNote::TEXT_BYTES_MAX {
             return Self::without_text(document);
         }
-        Self { document, text: Some(text), key_files }
+        Self { document, text: Some(text), key_files, contracts: Vec::new() }
     }
 
     pub fn document(&self) -> &GatewayConfiguration {
@@ -93,6 +101,10 @@ impl VerifiedSource {
     /// The YAML as the operator wrote it.
     pub fn text(&self) -> Option<&str> {
         self.text.as_deref()
+    }
+
+    pub fn contracts(&self) -> &[String] {
+        &self.contracts
     }
 
     pub fn key_files(&self) -> &KeyFiles {
@@ -111,6 +123,7 @@ pub fn verify(text: &str, document: &GatewayConfiguration) -> Option<KeyFiles> {
     let files = key_files(&parsed);
     copy_resolved_keys(&mut parsed.issuers, &document.issuers, &files);
     parsed.copy_time_zone_rules(document);
+    parsed.copy_contract_hashes(document);
     (parsed == *document).then_some(files)
 }
 
@@ -182,7 +195,7 @@ routes: [{name: open, match: {path: /open}, upstream: a, access: public}]
     }
 
     fn submit(document: GatewayConfiguration, text: &str) -> Result<VerifiedSource, Rejection> {
-        let source = ConfigSource { document, text: Some(text.to_owned()) };
+        let source = ConfigSource { document, text: Some(text.to_owned()), contracts: Vec::new() };
         VerifiedSource::from_request(serde_json::to_string(&source).expect("plain data"), true)
     }
 
@@ -198,7 +211,8 @@ routes: [{name: open, match: {path: /open}, upstream: a, access: public}]
     #[test]
     fn stored_yaml_that_differs_or_has_control_characters_is_replaced() {
         for text in [Some(TEXT.replace("AAAA", "BBBB")), Some(format!("{TEXT}# \u{202e}\n")), None] {
-            let source = VerifiedSource::new(ConfigSource { document: document(), text });
+            let source =
+                VerifiedSource::new(ConfigSource { document: document(), text, contracts: Vec::new() });
             assert_eq!(source.text(), None);
             assert_eq!(config::gateway::parse(&source.into_yaml()).expect("valid").value, document());
         }

@@ -61,6 +61,12 @@ pub struct RequestRecord {
     pub route: Option<String>,
     /// The configuration revision of the route.
     pub revision: Option<u64>,
+    /// The `operationId`, on a route with a contract.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operation: Option<String>,
+    /// How the request violates that contract.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub violation: Option<String>,
     pub tenant: Option<String>,
     pub client: Option<String>,
     pub upstream: Option<String>,

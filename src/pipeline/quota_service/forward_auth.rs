@@ -160,6 +160,9 @@ fn check_route(rule: &RouteRule) -> Result<(), CallError> {
     if rule.meter.is_some() {
         return Err(CallError::NeedsProxying("a `meter`"));
     }
+    if rule.contract.is_some() {
+        return Err(CallError::NeedsProxying("a `contract`"));
+    }
     if rule.usage.is_some() {
         return Err(CallError::NeedsProxying("`usage`"));
     }

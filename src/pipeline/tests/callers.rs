@@ -27,6 +27,7 @@ pub(super) fn route_of(routes: &[&str]) -> Arc<RouteRule> {
     let mut document = checked.value;
     assert_eq!(crate::auth::secrets::fill_fingerprints(&mut document, |_| Ok(secret())), []);
     let source = Source {
+        contracts: Default::default(),
         revision: Revision(1),
         document: Arc::new(document),
         secret: cluster::secret::SecretKey::new([7; 16]),

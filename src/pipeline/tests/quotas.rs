@@ -95,8 +95,12 @@ impl Fixture {
         );
         let mut document = config::gateway::parse(&text).unwrap_or_else(|errors| panic!("{errors:?}")).value;
         assert_eq!(crate::auth::secrets::fill_fingerprints(&mut document, |_| Ok(secret())), []);
-        let source =
-            Source { revision: Revision(1), document: Arc::new(document), secret: SecretKey::new([7; 16]) };
+        let source = Source {
+            contracts: Default::default(),
+            revision: Revision(1),
+            document: Arc::new(document),
+            secret: SecretKey::new([7; 16]),
+        };
         let published = Arc::new(compile(&source, None, |_| Ok(secret())));
         assert_eq!(published.problem(), None);
 

@@ -63,6 +63,7 @@ pub(in super::super) fn document() -> GatewayConfiguration {
 
 fn source(revision: u64, document: GatewayConfiguration) -> Source {
     Source {
+        contracts: Default::default(),
         revision: Revision(revision),
         document: Arc::new(document),
         secret: cluster::secret::SecretKey::new([7; 16]),

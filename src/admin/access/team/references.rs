@@ -34,6 +34,9 @@ pub fn check_routes(scope: &Scope, routes: &[&Route]) -> Result<(), Violation> {
         if let Some(client) = route.access.token().and_then(|access| access.login_client.as_ref()) {
             check("login_clients", client, grants.login_clients.contains(client))?;
         }
+        if let Some(contract) = &route.contract {
+            check("contracts", contract.name.as_str(), grants.contracts.contains(&contract.name))?;
+        }
         for name in &route.flags {
             check("flags", name.as_str(), grants.flags.contains(name))?;
         }

@@ -1,0 +1,122 @@
+//! Reads OpenAPI documents from this machine, and compiles them as a node would.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use cluster::state::contracts::ContractStore;
+use config::diagnostic::Severity;
+use config::gateway::GatewayConfiguration;
+use config::openapi::{Bundle, Finding, Findings};
+use config::route::Access;
+
+use crate::api::CommandFailure;
+use crate::bounded_read;
+use crate::contract::CompiledContract;
+use crate::contract::store::ContractSet;
+use crate::unusable::Unusable;
+
+#[derive(Debug, thiserror::Error)]
+pub enum ContractError {
+    #[error("cannot read {}: {source}", .path.display())]
+    Unreadable { path: PathBuf, source: io::Error },
+    /// One diagnostic per error, each with its position.
+    #[error("{diagnostics}")]
+    Invalid { diagnostics: String },
+}
+
+impl CommandFailure for ContractError {}
+
+/// A valid document.
+pub struct ContractFile {
+    pub bundle: Bundle,
+    compiled: CompiledContract,
+    warnings: Vec<Finding>,
+}
+
+impl ContractFile {
+    pub fn read(path: &Path) -> Result<Self, ContractError> {
+        let mut findings = Findings::default();
+        let bundle = Bundle::read(path, &|path| bounded_read::string(path), &mut findings)
+            .map_err(|source| ContractError::Unreadable { path: path.to_owned(), source })?;
+        match CompiledContract::compile(&bundle.document, bundle.document.to_string(), &mut findings) {
+            Some(compiled) => Ok(Self { bundle, compiled, warnings: findings.warnings }),
+            None => {
+                Err(ContractError::Invalid { diagnostics: bundle.render(Severity::Error, &findings.errors) })
+            }
+        }
+    }
+
+    /// What is not validated, with its positions.
+    pub fn warnings(&self) -> String {
+        self.bundle.render(Severity::Warning, &self.warnings)
+    }
+}
+
+/// The contracts of a gateway configuration.
+#[derive(Default)]
+pub struct ContractFiles {
+    pub compiled: ContractSet,
+    /// Rendered diagnostics of the documents.
+    pub errors: String,
+    pub warnings: String,
+    pub unreadable: Vec<Unusable>,
+}
+
+impl ContractFiles {
+    /// Reads the documents relative to `folder`, and fills in their hashes. Finding the positions of warnings takes time, so they are
+    /// optional.
+    pub fn read(configuration: &mut GatewayConfiguration, folder: &Path, has_warnings: bool) -> Self {
+        let mut files = Self::default();
+        for contract in &mut configuration.contracts {
+            match ContractFile::read(&folder.join(&contract.file)) {
+                Ok(file) => {
+                    files.warnings.extend(has_warnings.then(|| file.warnings()));
+                    contract.sha256 = Some(files.compiled.insert(file.compiled));
+                }
+                Err(ContractError::Invalid { diagnostics }) => files.errors += &diagnostics,
+                Err(error) => {
+                    files.unreadable.push(Unusable {
+                        path: format!("contracts.{}.file", contract.name),
+                        why: error.to_string(),
+                    });
+                }
+            }
+        }
+        // This applies the limit on their total size.
+        files.compiled = files.compiled.load(configuration, &[], &ContractStore::default());
+        files
+    }
+
+    /// Warns of routes that cannot check the scopes of their contract.
+    pub fn unchecked_scopes(&self, configuration: &GatewayConfiguration) -> Vec<Unusable> {
+        let public =
+            configuration.routes.iter().enumerate().filter(|(_, route)| route.access == Access::Public);
+        let warnings = public.filter_map(|(index, route)| {
+            let contract = self.compiled.get(configuration.contract(&route.contract.as_ref()?.name)?).ok()?;
+            let id = &contract.operations().iter().find(|operation| operation.requires_scopes())?.id;
+            let why = format!("A public route does not check scopes. Make sure that it does not match operations such as {id}.");
+            Some(Unusable { path: format!("routes[{index}].access"), why })
+        });
+        warnings.collect()
+    }
+}
+
+/// Those of `files` that are OpenAPI documents, or that one of them refers to.
+pub fn among(files: &[PathBuf]) -> BTreeSet<PathBuf> {
+    let is_document = |text: String| {
+        let has_key = |key: &str| {
+            text.lines().any(|line| line.strip_prefix(key).is_some_and(|rest| rest.starts_with(':')))
+                || text.contains(&format!("\"{key}\""))
+                    && config::json::object(text.as_bytes()).is_some_and(|object| object.contains_key(key))
+        };
+        has_key("openapi") || has_key("swagger")
+    };
+    let documents = files.iter().filter(|file| bounded_read::string(file).is_ok_and(is_document));
+    let bundles = documents
+        .filter_map(|it| Bundle::read(it, &|path| bounded_read::string(path), &mut Findings::default()).ok());
+    let used: BTreeSet<PathBuf> = bundles
+        .flat_map(|bundle| Vec::from_iter(bundle.files().filter_map(|file| file.canonicalize().ok())))
+        .collect();
+    files.iter().filter(|file| file.canonicalize().is_ok_and(|file| used.contains(&file))).cloned().collect()
+}

@@ -1,0 +1,116 @@
+//! `quorumgate openapi`: imports, compares and prints OpenAPI documents.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use config::openapi::{Api, Findings, diff, import};
+use serde::Serialize;
+
+use super::client::{self, AdminArgs, READ_TIMEOUT};
+use super::contract_files::ContractFile;
+use super::print::{self, Format};
+use super::run::ConfigError;
+use crate::api::CommandError;
+use crate::api::config::RevisionQuery;
+use crate::api::contracts::{GET_CONTRACT, OperationChange};
+
+#[derive(Debug, clap::Args)]
+pub struct Openapi {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Action {
+    /// Print a gateway configuration that enforces an OpenAPI document.
+    ///
+    /// The upstream comes from `servers`, and the route's access from the security schemes. Comments mark what to review.
+    Import {
+        /// An OpenAPI 3.0 or 3.1 document, in YAML or JSON. The configuration refers to it by this path.
+        file: String,
+        /// The URL of your service. Default: the first of `servers`.
+        #[arg(long, value_name = "URL")]
+        upstream: Option<String>,
+        /// The OIDC issuer of the API's bearer tokens.
+        #[arg(long, value_name = "URL")]
+        issuer: Option<String>,
+    },
+    /// List the changes between two OpenAPI documents that can break clients.
+    ///
+    /// Exits with 1 if a change is breaking.
+    Diff {
+        /// The version that clients use.
+        old: PathBuf,
+        /// The version that replaces it.
+        new: PathBuf,
+    },
+    /// Print the document that the cluster stores for a contract, as JSON.
+    Show {
+        /// The name of the contract.
+        name: String,
+        /// The configuration revision. Default: the active one.
+        #[arg(long)]
+        revision: Option<u64>,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
+}
+
+#[derive(Serialize)]
+struct ImportResult<'a> {
+    text: &'a str,
+}
+
+#[derive(Serialize)]
+struct DiffResult<'a> {
+    operations: &'a [OperationChange],
+}
+
+impl Openapi {
+    pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
+        match self.action {
+            Action::Import { file, upstream, issuer } => {
+                let options = import::Options {
+                    file: &file,
+                    upstream: upstream.as_deref(),
+                    issuer: issuer.as_deref(),
+                    ..Default::default()
+                };
+                let text = configuration(&options)?;
+                print::result(format, &ImportResult { text: &text }, &text)?;
+            }
+            Action::Diff { old, new } => return compare(&old, &new, format),
+            Action::Show { name, revision, admin } => {
+                let call = GET_CONTRACT.with_query(&RevisionQuery { revision }).path(&name);
+                let document =
+                    serde_json::Value::from(client::send(admin.address, &call, READ_TIMEOUT).await?.value);
+                print::result(format, &document, &format!("{document:#}\n"))?;
+            }
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// The gateway configuration for a document, as YAML.
+pub fn configuration(options: &import::Options<'_>) -> Result<String, CommandError> {
+    let file = ContractFile::read(Path::new(options.file))?;
+    let text = import::configuration(&Api::read(&file.bundle.document, &mut Findings::default()), options);
+    // The URL of a server, or an option, may not be valid in a configuration.
+    config::gateway::parse(&text)
+        .map_err(|errors| ConfigError::invalid("imported-configuration", &text, &errors))?;
+    Ok(text)
+}
+
+fn compare(old: &Path, new: &Path, format: Format) -> Result<ExitCode, CommandError> {
+    let files = [ContractFile::read(old)?, ContractFile::read(new)?];
+    let [old, new] = files.each_ref().map(|file| Api::read(&file.bundle.document, &mut Findings::default()));
+    let changes = diff::compare(&old, &old.base(), &new, &new.base());
+    let operations: Vec<_> = changes.into_iter().map(|changes| OperationChange::new("", changes)).collect();
+    let mut text: String = operations.iter().map(ToString::to_string).collect();
+    let is_breaking = operations.iter().any(OperationChange::is_breaking);
+    if !is_breaking {
+        text += "No breaking changes were found.\n";
+    }
+    print::result(format, &DiffResult { operations: &operations }, &text)?;
+    Ok(if is_breaking { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}

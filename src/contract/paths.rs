@@ -1,0 +1,93 @@
+//! Matches a path against the templates of a contract, segment by segment. A literal segment takes precedence over one with
+//! parameters, and one such as `{id}.json` over a plain parameter.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use percent_encoding::percent_decode_str;
+use smallvec::SmallVec;
+
+pub(super) type Segments<'p> = SmallVec<[Cow<'p, str>; 8]>;
+
+pub(super) fn split(path: &str) -> impl Iterator<Item = Cow<'_, str>> {
+    path.split('/').skip(1).map(Cow::Borrowed)
+}
+
+pub(super) fn decoded(path: &str) -> impl Iterator<Item = Cow<'_, str>> {
+    path.split('/').skip(1).map(|segment| percent_decode_str(segment).decode_utf8_lossy())
+}
+
+/// The segments after those of `base`. The base itself counts as the path `/`.
+pub(super) fn below<'p>(
+    base: &str,
+    mut segments: impl Iterator<Item = Cow<'p, str>>,
+) -> Option<Segments<'p>> {
+    if !decoded(base).all(|expected| segments.next().is_some_and(|segment| segment == expected)) {
+        return None;
+    }
+    let first = segments.next().unwrap_or_default();
+    Some(std::iter::once(first).chain(segments).collect())
+}
+
+#[derive(Debug, Default)]
+pub(super) struct PathTree {
+    /// The operations of the path that ends here.
+    operations: Vec<usize>,
+    literals: BTreeMap<String, PathTree>,
+    /// Segments with `{}` for each parameter, the longest first.
+    templates: Vec<(String, PathTree)>,
+}
+
+impl PathTree {
+    /// Adds an operation by the [shape](config::openapi::Operation::shape) of its path.
+    pub fn insert(&mut self, shape: &str, operation: usize) {
+        let end = decoded(shape).fold(self, |node, segment| {
+            if !segment.contains("{}") {
+                return node.literals.entry(segment.into_owned()).or_default();
+            }
+            let position =
+                node.templates.iter().position(|(known, _)| *known == segment).unwrap_or_else(|| {
+                    let position = node.templates.partition_point(|(known, _)| known.len() >= segment.len());
+                    node.templates.insert(position, (segment.into_owned(), Self::default()));
+                    position
+                });
+            &mut node.templates[position].1
+        });
+        end.operations.push(operation);
+    }
+
+    /// Offers the operations of each matching path to `select`, by precedence. Returns its first choice, with the path's parameters.
+    pub fn find(
+        &self,
+        segments: &[Cow<'_, str>],
+        select: &mut dyn FnMut(&[usize]) -> Option<usize>,
+    ) -> Option<(usize, Vec<String>)> {
+        let Some((segment, rest)) = segments.split_first() else {
+            return Some((select(&self.operations)?, Vec::new()));
+        };
+        self.literals.get(&**segment).and_then(|node| node.find(rest, select)).or_else(|| {
+            self.templates.iter().find_map(|(template, node)| {
+                let mut parameters = capture(template, segment)?;
+                let (operation, later) = node.find(rest, select)?;
+                parameters.extend(later);
+                Some((operation, parameters))
+            })
+        })
+    }
+}
+
+/// The values of a segment's parameters. None is empty, and the first ones are as long as possible, as with a regular expression.
+fn capture(template: &str, segment: &str) -> Option<Vec<String>> {
+    let (prefix, template) = template.split_once("{}")?;
+    let mut literals = template.rsplit("{}");
+    let mut rest = segment.strip_prefix(prefix)?.strip_suffix(literals.next()?)?;
+    let mut values = Vec::new();
+    for literal in literals {
+        let (last, _) = rest.char_indices().next_back()?;
+        let start = rest[..last].rfind(literal)?;
+        values.insert(0, rest[start + literal.len()..].to_owned());
+        rest = &rest[..start];
+    }
+    values.insert(0, rest.to_owned());
+    (!rest.is_empty()).then_some(values)
+}

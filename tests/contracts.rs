@@ -1,0 +1,164 @@
+//! OpenAPI contracts: validation, report mode, publishing, breaking changes, and their place in the history and in backups.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use crate::support::service::{Behavior, Service};
+use crate::support::{Cluster, Response, TIMEOUT, assert_fails, ok, quorumgate, request};
+
+const EMPTY: &str = "{upstreams: {}, routes: []}";
+
+const GATEWAY: &str = "
+upstreams: {shop: {endpoints: 'http://@UPSTREAM@'}}
+issuers:
+  dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
+quotas: {daily: {key: tenant, limit: 100, period: day}}
+contracts: {orders: {file: orders.yaml, publish: /v1/openapi.json}}
+routes:
+  - name: orders
+    match: {path: /v1}
+    upstream: shop
+    access: {issuers: [dev]}
+    quotas: [daily]
+    contract: {name: orders, mode: enforce, costs: {createOrder: 60}, body_bytes_max: 1KiB}
+";
+
+/// Larger than one chunk.
+fn write_contract(cluster: &Cluster, maximum: u32) {
+    let description = "x".repeat(300_000);
+    let text = format!(
+        "openapi: 3.1.0
+info: {{title: Orders, version: '1', description: {description}}}
+servers: [{{url: 'https://internal.example/v1'}}]
+paths:
+  /orders:
+    post:
+      operationId: createOrder
+      requestBody: {{required: true, content: {{application/json: {{schema: {{properties: {{count: {{maximum: {maximum}}}}}}}}}}}}}
+  /reindex: {{post: {{x-internal: true, security: [{{oauth: [admin]}}]}}}}
+components: {{securitySchemes: {{oauth: {{type: oauth2}}}}}}"
+    );
+    std::fs::write(cluster.folder.path().join("orders.yaml"), text).expect("written");
+}
+
+fn post(cluster: &Cluster, node: usize, tenant: &str, path: &str, body: &str) -> Response {
+    let authorization = format!("Bearer {}", cluster.token(tenant, &[]));
+    let headers = [("authorization", authorization.as_str()), ("content-type", "application/json")];
+    request(cluster.nodes[node].http, "POST", path, &headers, body).expect("it listens")
+}
+
+#[test]
+fn invalid_requests_are_rejected_before_they_are_charged_or_only_reported() {
+    // given an enforced contract, and an upstream that returns what it receives
+    let cluster = Cluster::start_with(1, EMPTY, "access_log: {file: access.log}\n");
+    let service = Service::start(|_, request| Behavior::Respond("200 OK", request.to_owned()));
+    write_contract(&cluster, 5);
+    ok(&cluster.apply(&GATEWAY.replace("@UPSTREAM@", &service.address.to_string())));
+    // when requests violate it, then none reaches the upstream
+    let large = format!("\"{}\"", "x".repeat(2_000));
+    let violations = [
+        ("/v1/no", "", 404),
+        ("/v1/reindex", "", 403),
+        ("/v1/orders", "", 400),
+        ("/v1/orders", large.as_str(), 413),
+    ];
+    for (path, body, status) in violations {
+        assert_eq!(post(&cluster, 0, "acme", path, body).status, status, "{path} {body}");
+    }
+    let invalid = post(&cluster, 0, "acme", "/v1/orders", r#"{"count": 6}"#);
+    assert_eq!(invalid.json()["errors"][0]["pointer"], "/count");
+    assert_eq!(cluster.get(0, "/v1/orders", Some(&cluster.token("acme", &[]))).header("allow"), Some("POST"));
+    assert_eq!(service.requests(), 0);
+    // and a valid one arrives unchanged, and costs what its operation does
+    let valid = "{ \"count\":\t5.0 }";
+    assert!(post(&cluster, 0, "acme", "/v1/orders", valid).body.ends_with(valid));
+    assert_eq!(post(&cluster, 0, "acme", "/v1/orders", valid).status, 429);
+    // and the published contract needs no token
+    let published = cluster.get(0, "/v1/openapi.json", None).json();
+    assert_eq!(published["servers"][0]["url"], format!("http://{}/v1", cluster.nodes[0].http));
+    assert!(
+        published["paths"]["/orders"]["post"]["responses"]["429"].is_object()
+            && published["paths"]["/reindex"].is_null()
+    );
+
+    // when the mode is `report`, then the same requests are forwarded
+    ok(&cluster.apply(&GATEWAY.replace("enforce", "report").replace("60", "1")));
+    for (path, body, _) in violations {
+        assert_eq!(post(&cluster, 0, "globex", path, body).status, 200, "{path} {body}");
+    }
+    // and so is all of a chunked body that turns out to be too large
+    let mut stream = TcpStream::connect(cluster.nodes[0].http).expect("it listens");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+    let chunks = format!("200\r\n{}\r\n", "1".repeat(0x200)).repeat(8);
+    let token = cluster.token("globex", &[]);
+    let head = format!(
+        "host: a\r\nconnection: close\r\ncontent-type: application/json\r\nauthorization: Bearer {token}"
+    );
+    write!(
+        stream,
+        "POST /v1/orders HTTP/1.1\r\n{head}\r\ntransfer-encoding: chunked\r\n\r\n{chunks}0\r\n\r\n"
+    )
+    .expect("sent");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("a response");
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    // and the violations name their operation and their tenant
+    let series = r#"quorumgate_tenant_contract_violations{contract="orders",operation="createOrder",tenant="globex"} 3"#;
+    cluster.wait(0, "/metrics", series, |metrics| metrics.body.contains(series));
+    let explained = ok(&cluster.run(&["explain", "--tenant", "globex"]));
+    assert!(
+        explained.contains("operation createOrder") && explained.contains("report mode: body is required"),
+        "{explained}"
+    );
+    cluster.wait(0, "/livez", "logged", |_| {
+        let log = std::fs::read_to_string(cluster.folder.path().join("access.log")).unwrap_or_default();
+        log.contains(
+            r#""operation":"createOrder","violation":"body /count is greater than the maximum of 5""#,
+        )
+    });
+}
+
+#[test]
+fn a_breaking_change_names_its_tenants_and_can_be_rolled_back_even_from_a_backup() {
+    // given a contract that was applied through a follower, and a tenant that calls another node
+    let mut cluster = Cluster::start(3, EMPTY);
+    let folder = cluster.folder.path().to_owned();
+    let leader = cluster.leader();
+    let follower = cluster.nodes[(leader + 1) % 3].admin;
+    let run = |args: &[&str]| quorumgate(&folder, &[args, &["--admin", &follower.to_string()]].concat());
+    let gateway =
+        GATEWAY.replace("@UPSTREAM@", &cluster.upstream.address.to_string()).replace("createOrder: 60", "");
+    std::fs::write(folder.join("gateway.yaml"), &gateway).expect("written");
+    write_contract(&cluster, 9);
+    ok(&run(&["apply", "gateway.yaml"]));
+    let status =
+        |cluster: &Cluster, node| post(cluster, node, "acme", "/v1/orders", r#"{"count": 7}"#).status;
+    assert_eq!(status(&cluster, leader), 200);
+    // when the YAML alone is posted, then the contract stays
+    let unchanged = request(follower, "POST", "/v1/config", &[], &gateway).expect("it listens");
+    assert_eq!(unchanged.json()["changed"], false, "{unchanged:?}");
+
+    // when a bound gets tighter, then the node rejects that, and names the tenant
+    write_contract(&cluster, 5);
+    assert!(ok(&run(&["plan", "gateway.yaml"])).contains("by: acme (1)"));
+    assert_fails(&run(&["apply", "gateway.yaml"]), "409");
+    // and as a canary, it affects only the canary's clients
+    ok(&run(&["apply", "gateway.yaml", "--allow-breaking", "--canary", "0.0001%"]));
+    assert_eq!([0, 1, 2].map(|node| status(&cluster, node)), [200; 3]);
+    ok(&run(&["confirm"]));
+    assert_eq!([0, 1, 2].map(|node| status(&cluster, node)), [400; 3]);
+    assert!(ok(&run(&["diff", "2", "3"])).starts_with("~ contracts.orders: document"));
+
+    // when a backup is restored without the files, then it has both versions
+    ok(&cluster.cluster(leader, &["backup", "a.backup"]));
+    (0..3).for_each(|node| cluster.kill(node));
+    std::fs::remove_dir_all(folder.join("data")).expect("removed");
+    std::fs::remove_file(folder.join("orders.yaml")).expect("removed");
+    ok(&quorumgate(&folder, &["cluster", "restore", "a.backup", "--config", "node-1.yaml"]));
+    cluster.start_node(0);
+    cluster.wait(0, "/readyz", "ready", |response| response.status == 200);
+    assert_eq!(status(&cluster, 0), 400);
+    assert!(ok(&cluster.run(&["openapi", "show", "orders", "--revision", "2"])).contains("\"maximum\": 9"));
+    ok(&cluster.run(&["rollback", "2"]));
+    assert_eq!(status(&cluster, 0), 200);
+}
