@@ -233,7 +233,7 @@ catalog! {
             "Time until this node's cluster certificate expires, or 0 if it has expired.";
         LISTENER_CERTIFICATE_EXPIRES: Gauge "quorumgate_listener_certificate_expires_seconds" ["listener", "certificate"]
             "Time until a certificate of a TLS listener expires, or 0 if it has expired."
-            "`listener` is `https` or `admin`, and `certificate` is the file.";
+            "`listener` is `https`, `admin` or `quota-service`, and `certificate` is the file.";
         PEER_REJECTIONS: Counter "quorumgate_peer_refusals_total" ["reason"]
             "Peer messages rejected because of the identity or term that they claim."
             "`reason` is `no-member`, `term` or `message`.";
