@@ -148,14 +148,17 @@ async fn response(
     let response = Response::builder().header(NUMBER, number);
     let (mut response, all, whole, aborts) = match upstream.scripts.get(number) {
         Some(script) => {
-            let received =
-                bodies::read(request.into_body(), Version::HTTP_11, None).await.unwrap_or_default();
+            let version = request.version();
+            let Ok(received) = bodies::read(request.into_body(), Version::HTTP_11, None).await else {
+                close_after_truncation(version, &reset);
+                return std::future::pending().await;
+            };
             let ScriptedResponse { head, content, body, aborts } =
                 scripted::respond(response, number, &script, &received).await;
             (head, content, body, aborts)
         }
         None => {
-            receive(upstream.recorder.clone(), number, request).await;
+            receive(upstream.recorder.clone(), number, reset.clone(), request).await;
             (response, content(number), bodies::body(number), false)
         }
     };
@@ -229,14 +232,18 @@ async fn response(
 }
 
 /// Verifies a request's body. Returns when the response may begin.
-async fn receive(recorder: Recorder, number: RequestNumber, request: Request<Incoming>) {
+async fn receive(
+    recorder: Recorder,
+    number: RequestNumber,
+    reset: Arc<tokio::sync::Notify>,
+    request: Request<Incoming>,
+) {
     let (head, body) = request.into_parts();
     let taken = async move {
-        // A body that was cut off ends with an error.
-        if let Ok(body) = bodies::read(body, head.version, Some(number)).await
-            && has_body(&head.method)
-        {
-            verify_body(&recorder, number, &body);
+        match bodies::read(body, head.version, Some(number)).await {
+            Ok(body) if has_body(&head.method) => verify_body(&recorder, number, &body),
+            Ok(_) => {}
+            Err(_) => close_after_truncation(head.version, &reset),
         }
     };
     // Every other response is sent before the request's body has been read.
@@ -244,6 +251,14 @@ async fn receive(recorder: Recorder, number: RequestNumber, request: Request<Inc
         taken.await;
     } else {
         tokio::spawn(taken);
+    }
+}
+
+/// Ends the exchange of a request whose body was cut off. hyper does that by itself when an HTTP/2 stream is reset, but it
+/// stops watching an HTTP/1.1 connection that was closed in the middle of a body.
+fn close_after_truncation(version: Version, reset: &tokio::sync::Notify) {
+    if version != Version::HTTP_2 {
+        reset.notify_one();
     }
 }
 
