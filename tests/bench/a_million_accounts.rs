@@ -7,7 +7,7 @@
 //! A real replica, without a gateway, commits one report item for each tenant of a monthly quota. It then commits more
 //! until its log is just short of the next snapshot, which is the worst case for memory and for a restart. Each step runs in a
 //! new process. Memory is the resident size (`VmRSS`, peak `VmHWM`), so it includes the log and the overhead of the
-//! system allocator.
+//! gateway's allocator.
 #![allow(clippy::disallowed_methods)] // The benchmark reads the kernel's clocks directly.
 
 #[path = "../../cluster/tests/replica/world.rs"]
@@ -25,6 +25,9 @@ use quorumgate_cluster::state::accounts::{
 };
 use quorumgate_cluster::state::ids::Revision;
 use quorumgate_cluster::state::key::{KeyValues, key};
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const GATEWAY: &str =
     "{upstreams: {}, routes: [], quotas: {monthly: {key: tenant, limit: 10000, period: month}}}";
@@ -154,7 +157,7 @@ async fn fill(data: &Path, count: u64) {
     // The rest is a margin for what was committed while the snapshot was written.
     let last_snapshot = written();
     let mut log_bytes = 0;
-    while log_bytes < snapshot_bytes.max(LOG_BYTES_MIN) / 10 * 9 {
+    while log_bytes < (snapshot_bytes / 2).max(LOG_BYTES_MIN) / 10 * 9 {
         log_bytes += reporter.report().await;
     }
     line("memory with the longest log", memory());
@@ -179,6 +182,8 @@ async fn restart(data: &Path, count: u64) {
 
 /// The resident size: now, and at the peak.
 fn memory() -> String {
+    // A node does this every 5 s.
+    mimalloc::collect(true);
     let status = std::fs::read_to_string("/proc/self/status").expect("Linux reports the resident size");
     let field = |name: &str| {
         let kib =

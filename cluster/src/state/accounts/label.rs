@@ -1,8 +1,7 @@
 //! The readable name of an account. Keys are hashes, so usage could not be attributed without it.
 
-use std::sync::Arc;
-
 use serde::{Deserialize, Serialize};
+use smol_str::SmolStr;
 
 /// ASCII's unit separator. Control characters in values are replaced, so it cannot occur in one.
 const SEPARATOR: char = '\u{1f}';
@@ -24,9 +23,9 @@ pub struct LabelParts<'a> {
     pub others: &'a [Option<&'a str>],
 }
 
-/// [`LabelParts`] in one allocation, because there is a label for each account.
+/// [`LabelParts`] in one string, because there is a label for each account. Up to 23 bytes need no allocation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Label(Arc<str>);
+pub struct Label(SmolStr);
 
 impl Label {
     pub fn new(parts: LabelParts<'_>) -> Self {
