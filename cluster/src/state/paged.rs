@@ -53,16 +53,17 @@ impl<K, V> Paged<K, V> {
         groups.flat_map(|(group, used)| ones(*used).flat_map(|position| group[position].iter()))
     }
 
-    /// Pairs of corresponding pages, except shared ones. Both maps must have the same number of pages.
+    fn page(&self, position: usize) -> &[(K, V)] {
+        self.groups[position / GROUP].get(position % GROUP).map_or(&[], |page| page)
+    }
+
+    /// Pairs of corresponding pages, except shared and empty ones. Both maps must have the same number of pages.
     fn unshared<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = [&'a [(K, V)]; 2]> {
-        let groups =
-            self.groups.iter().zip(&other.groups).filter(|(ours, theirs)| !Arc::ptr_eq(ours, theirs));
-        let pages = groups.flat_map(|(ours, theirs)| {
-            (0..GROUP).map(move |position| (ours.get(position), theirs.get(position)))
-        });
-        let pages =
-            pages.filter(|pages| !matches!(pages, (Some(ours), Some(theirs)) if Arc::ptr_eq(ours, theirs)));
-        pages.map(|(ours, theirs)| [ours, theirs].map(|page| page.map_or(&[][..], |page| page)))
+        let groups = (0..self.groups.len()).filter(|at| !Arc::ptr_eq(&self.groups[*at], &other.groups[*at]));
+        let positions =
+            groups.flat_map(|at| ones(self.used[at] | other.used[at]).map(move |it| at * GROUP + it));
+        let pages = positions.map(|position| [self.page(position), other.page(position)]);
+        pages.filter(|[ours, theirs]| !std::ptr::eq(*ours, *theirs))
     }
 }
 
@@ -98,10 +99,6 @@ impl<K: PageKey, V: Clone> Paged<K, V> {
     pub fn page_of(&self, key: &K) -> usize {
         usize::try_from((u128::from(mixed(key.number())) * self.count as u128) >> 64)
             .expect("less than the number of pages")
-    }
-
-    fn page(&self, position: usize) -> &[(K, V)] {
-        self.groups[position / GROUP].get(position % GROUP).map_or(&[], |page| page)
     }
 
     fn page_mut(&mut self, position: usize) -> &mut Vec<(K, V)> {
