@@ -13,8 +13,6 @@ use cluster::world::BoxFuture;
 use config::amount::Unit;
 use config::cost::StatusPattern;
 use config::ids::QuotaName;
-use futures_util::FutureExt;
-use futures_util::future::select_all;
 use http::HeaderMap;
 use smallvec::SmallVec;
 
@@ -212,14 +210,15 @@ impl Settlement {
 impl Settlement {
     /// Whether a cost is waiting for the response.
     pub fn has_pending_cost(&self) -> bool {
-        self.lines().any(Line::is_pending)
+        self.accounts.iter().any(|account| account.line.is_pending())
+            || self.buckets.iter().any(|group| group.lines.iter().any(Line::is_pending))
     }
 
     /// Completes when this node loses one of the request's slots. `None`: no slot can expire.
     pub fn slot_expiry(&self) -> Option<BoxFuture<'static, ()>> {
         let slots = self.accounts.iter().filter(|account| account.line.is_slot());
-        let expiries: Vec<_> = slots.filter_map(|account| account.hold.as_ref()?.expired()).collect();
-        (!expiries.is_empty()).then(|| select_all(expiries).map(drop).boxed())
+        // All slots expire at once, so one of them stands for the others.
+        slots.filter_map(|account| account.hold.as_ref()).find_map(AccountHold::expired)
     }
 
     /// The state of each account, for the `RateLimit` headers. A settled cost replaces its reservation.
@@ -244,6 +243,16 @@ impl Settlement {
                 outcome,
             })
         })
+    }
+
+    /// The quotas whose cost was missing or invalid, with the reason.
+    pub fn cost_errors(&self, mut report: impl FnMut(&QuotaName, &'static str)) {
+        // `for_each` runs one plain loop for each part of the chain.
+        self.lines().for_each(|line| match line.bill.map(|bill| bill.outcome) {
+            Some(SettlementOutcome::CostMissing) => report(&line.cost.quota, "missing"),
+            Some(SettlementOutcome::CostInvalid) => report(&line.cost.quota, "invalid"),
+            _ => {}
+        });
     }
 
     /// The model, and the usage that the response has reported. `None`: the route has no meter.

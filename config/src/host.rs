@@ -18,13 +18,19 @@ pub fn normalize(host: &str) -> Option<Cow<'_, str>> {
         return Some(format!("[{address}]").into());
     }
     let name = host.strip_suffix('.').unwrap_or(host);
-    let in_label = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
-    let is_label = |label: &[u8]| !label.is_empty() && label.iter().copied().all(in_label);
-    if !name.as_bytes().split(|b| *b == b'.').all(is_label) {
-        return None;
+    // One pass, because this runs for every request. No label may be empty.
+    let mut is_lower = true;
+    let mut previous = b'.';
+    for byte in name.bytes() {
+        match byte {
+            b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' => {}
+            b'A'..=b'Z' => is_lower = false,
+            b'.' if previous != b'.' => {}
+            _ => return None,
+        }
+        previous = byte;
     }
-    let is_lower = !name.bytes().any(|b| b.is_ascii_uppercase());
-    Some(if is_lower { name.into() } else { name.to_ascii_lowercase().into() })
+    (previous != b'.').then(|| if is_lower { name.into() } else { name.to_ascii_lowercase().into() })
 }
 
 /// Splits `host`, `host:port` or `[IPv6 address]:port` into the host without brackets and the port, which is not 0.

@@ -29,11 +29,13 @@ pub fn value(write: impl FnOnce(&mut BytesMut) -> fmt::Result) -> Option<HeaderV
 
 /// A number in 32 lower-case hexadecimal digits. Each request has several, and `format!` takes several times as long.
 pub fn digits(number: u128) -> [u8; 32] {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    // Without a table, the compiler converts all bytes at once.
+    let digit = |nibble: u8| if nibble < 10 { b'0' + nibble } else { b'a' - 10 + nibble };
+    let bytes = number.to_be_bytes();
     let mut text = [0; 32];
-    for (index, byte) in number.to_be_bytes().into_iter().enumerate() {
-        text[index * 2] = DIGITS[usize::from(byte >> 4)];
-        text[index * 2 + 1] = DIGITS[usize::from(byte & 15)];
+    for index in 0..bytes.len() {
+        text[index * 2] = digit(bytes[index] >> 4);
+        text[index * 2 + 1] = digit(bytes[index] & 15);
     }
     text
 }

@@ -259,7 +259,7 @@ impl<T> Table<T> {
         self.nodes.iter().flat_map(|node| [&node.here, &node.below, &node.beyond])
     }
 
-    /// Calls `visit` with the buckets that match the path, the longest first.
+    /// Calls `visit` with the non-empty buckets that match the path, the longest first.
     pub(crate) fn walk<'t>(&'t self, path: &str, visit: &mut impl FnMut(&'t Bucket)) {
         if let Some(inner) = path.strip_prefix('/') {
             self.descend(0, (!inner.is_empty()).then_some(inner), visit);
@@ -272,11 +272,12 @@ impl<T> Table<T> {
     fn descend<'t>(&'t self, at: usize, rest: Option<&str>, visit: &mut impl FnMut(&'t Bucket)) {
         let node = &self.nodes[at];
         let Some(rest) = rest else {
-            visit(&node.here);
-            return visit(&node.below);
+            node.here.visit(visit);
+            return node.below.visit(visit);
         };
-        let (segment, remainder) = match rest.split_once('/') {
-            Some((segment, remainder)) => (segment, Some(remainder)),
+        // Segments are short, so this is several times faster than `split_once`.
+        let (segment, remainder) = match rest.bytes().position(|byte| byte == b'/') {
+            Some(slash) => (&rest[..slash], Some(&rest[slash + 1..])),
             None => (rest, None),
         };
         if let Some(child) = node.children.get(segment) {
@@ -286,9 +287,9 @@ impl<T> Table<T> {
             if let Some(child) = node.capture {
                 self.descend(child, remainder, visit);
             }
-            visit(&node.beyond);
+            node.beyond.visit(visit);
         }
-        visit(&node.below);
+        node.below.visit(visit);
     }
 }
 
@@ -300,6 +301,13 @@ fn prefer<'t, T>(best: &mut Option<Candidate<'t, T>>, next: Candidate<'t, T>) {
 }
 
 impl Bucket {
+    /// Most buckets along a path are empty.
+    fn visit<'b>(&'b self, visit: &mut impl FnMut(&'b Self)) {
+        if !(self.any_host.is_empty() && self.by_host.is_empty() && self.by_wildcard.is_empty()) {
+            visit(self);
+        }
+    }
+
     /// The routes for `host`, by how closely they match it.
     pub(crate) fn of_host<'s>(&'s self, host: &str) -> impl Iterator<Item = (HostFit, &'s [usize])> {
         let exact = self.by_host.get(host).map(|indexes| (HostFit::EXACT, indexes.as_slice()));

@@ -31,7 +31,12 @@ impl Credit {
     }
 
     /// Records a transfer of `bytes` after a wait.
+    #[inline]
     pub fn record_transfer(&mut self, waited: Duration, bytes: u64) {
+        // The usual case: nothing was used up, so nothing can be earned.
+        if waited.is_zero() && self.left == GRACE {
+            return;
+        }
         if let Some(earned_ms) = bytes.saturating_mul(1_000).checked_div(self.bytes_per_s) {
             let left = self.left.saturating_sub(waited).saturating_add(Duration::from_millis(earned_ms));
             self.left = left.min(GRACE);

@@ -19,7 +19,6 @@ use super::slo::SloCounters;
 use super::tenant_counts::TenantCounts;
 use crate::api::cluster::RequestTotals;
 use crate::refusal::Refusal;
-use crate::settlement::SettlementOutcome;
 
 /// The properties of a response that metrics record.
 #[derive(Clone, Copy, Debug)]
@@ -48,20 +47,18 @@ impl ExchangeObserver for Recorder {
         if let Some(tried) = &exchange.cohort {
             self.trial.lock().count(tried, exchange.status);
         }
-        for settled in exchange.settled() {
-            let reason = match settled.outcome {
-                SettlementOutcome::CostMissing => "missing",
-                SettlementOutcome::CostInvalid => "invalid",
-                _ => continue,
-            };
-            *self.tally.lock().cost_errors.entry((settled.quota.clone(), reason)).or_default() += 1;
+        let mut tally = self.tally.lock();
+        if let Some(settlement) = &exchange.settlement {
+            settlement.cost_errors(|quota, reason| {
+                *tally.cost_errors.entry((quota.clone(), reason)).or_default() += 1;
+            });
         }
         if exchange.has_response() {
             let refusal = exchange.refusal.as_ref().map(Refusal::slug);
             let class = (exchange.route().cloned(), exchange.status / 100, refusal);
-            *self.tally.lock().classes.entry(class).or_default() += 1;
+            *tally.classes.entry(class).or_default() += 1;
         }
-        self.responded(&ResponseSample {
+        tally.record(&ResponseSample {
             route: exchange.route(),
             objectives: exchange
                 .rule
@@ -292,25 +289,9 @@ impl Recorder {
         *self.tally.lock().connections_failed.entry(reason).or_default() += 1;
     }
 
-    /// Records a response and its latency.
-    pub fn responded(&self, answer: &ResponseSample<'_>) {
-        let ResponseSample { method, status, refusal, .. } = *answer;
-        // Names are cheap to clone.
-        let outcome =
-            ResponseLabels { route: answer.route.cloned(), method: method_label(method), status, refusal };
-        let mut tally = self.tally.lock();
-        tally.responses(outcome).record(answer.total);
-        if let Some((route, branch)) = answer.route.zip(answer.branch) {
-            tally.branch(route, branch)[usize::from((status / 100).min(5))] += 1;
-        }
-        if let Some((route, objectives)) = answer.route.zip(answer.objectives) {
-            tally.objectives.record(route, objectives, answer.status, answer.total);
-        }
-        if let Some(upstream) = answer.upstream {
-            tally.upstream.record(upstream);
-        }
-        tally.total.record(answer.total);
-        tally.added.record(answer.total.saturating_sub(answer.upstream.unwrap_or_default()));
+    #[cfg(test)]
+    pub fn responded(&self, sample: &ResponseSample<'_>) {
+        self.tally.lock().record(sample);
     }
 
     /// Counts an admitted request to an API version.
@@ -387,6 +368,26 @@ impl Recorder {
 }
 
 impl Tally {
+    /// Records a response and its latency.
+    fn record(&mut self, sample: &ResponseSample<'_>) {
+        let ResponseSample { method, status, refusal, .. } = *sample;
+        // Names are cheap to clone.
+        let outcome =
+            ResponseLabels { route: sample.route.cloned(), method: method_label(method), status, refusal };
+        self.responses(outcome).record(sample.total);
+        if let Some((route, branch)) = sample.route.zip(sample.branch) {
+            self.branch(route, branch)[usize::from((status / 100).min(5))] += 1;
+        }
+        if let Some((route, objectives)) = sample.route.zip(sample.objectives) {
+            self.objectives.record(route, objectives, sample.status, sample.total);
+        }
+        if let Some(upstream) = sample.upstream {
+            self.upstream.record(upstream);
+        }
+        self.total.record(sample.total);
+        self.added.record(sample.total.saturating_sub(sample.upstream.unwrap_or_default()));
+    }
+
     fn responses(&mut self, outcome: ResponseLabels) -> &mut DurationBuckets {
         let has_room =
             self.responses.len() < ResponseLabels::LEN_MAX || self.responses.contains_key(&outcome);

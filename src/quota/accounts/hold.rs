@@ -13,7 +13,7 @@ use super::rule::{AccountCharge, AccountRule, AccountStatus};
 #[derive(Debug)]
 #[must_use]
 pub struct AccountReservation {
-    holds: SmallVec<[AccountHold; 2]>,
+    holds: SmallVec<[AccountHold; 1]>,
 }
 
 impl AccountReservation {
@@ -23,18 +23,21 @@ impl AccountReservation {
         tickets: Tickets,
         unix_s: u64,
     ) -> Self {
-        let hold = |(charge, ticket): (&AccountCharge, Ticket)| AccountHold {
-            shared: Arc::clone(shared),
-            rule: Arc::clone(&charge.rule),
-            unix_s,
-            is_admitted: false,
-            ticket: Some(ticket),
-        };
-        Self { holds: charges.iter().zip(tickets).map(hold).collect() }
+        let mut holds = SmallVec::new();
+        for (charge, ticket) in charges.iter().zip(tickets) {
+            holds.push(AccountHold {
+                shared: Arc::clone(shared),
+                rule: Arc::clone(&charge.rule),
+                unix_s,
+                is_admitted: false,
+                ticket: Some(ticket),
+            });
+        }
+        Self { holds }
     }
 
     /// Admits the request. Returns one hold per charge, in their order.
-    pub fn admit(mut self) -> SmallVec<[AccountHold; 2]> {
+    pub fn admit(mut self) -> SmallVec<[AccountHold; 1]> {
         self.holds.iter_mut().for_each(|hold| hold.is_admitted = true);
         self.holds
     }
