@@ -33,7 +33,7 @@ use tokio::time::{Instant, timeout};
 use self::endpoints::EndpointConstraints;
 use self::location::EndpointUrl;
 pub use self::outgoing::Outgoing;
-use self::pool::{Pool, PooledConnection, Traffic, is_failure};
+use self::pool::{Pool, PooledConnection, Traffic};
 use self::response_body::{BodyKind, UpstreamBody};
 use self::retry::{AttemptContext, RetryCopy};
 use self::tunnel::SwitchedConnection;
@@ -155,7 +155,7 @@ async fn send(pool: &Pool, outgoing: Outgoing, attempts: &mut Attempts) -> Resul
         attempts.join(hedged, answered_by);
     }
     let (mut response, mut lease) = match first {
-        Ok((response, lease)) if !(may_repeat && is_failure(&response)) => (response, lease),
+        Ok((response, lease)) if !(may_repeat && lease.has_failed()) => (response, lease),
         first => Box::pin(trip.retry(first, spare, wish, &end, attempts)).await?,
     };
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -200,7 +200,7 @@ fn reply(
     response: Response<Incoming>,
     idle_timeout: Duration,
     kind: BodyKind,
-    lease: PooledConnection,
+    lease: Box<PooledConnection>,
     end: RequestEnd,
 ) -> Reply {
     let (mut parts, incoming) = response.into_parts();
@@ -218,7 +218,7 @@ async fn switch(
     upstream: &Upstream,
     owner: &Owner,
     mut response: Response<Incoming>,
-    mut lease: PooledConnection,
+    mut lease: Box<PooledConnection>,
     asked: Option<Box<Upgrade>>,
 ) -> Result<Reply, Refusal> {
     let broken = |why: String| Refusal::UpstreamBroken { upstream: upstream.name.clone(), why };

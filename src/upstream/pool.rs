@@ -5,6 +5,7 @@ mod connect;
 mod discovery;
 mod early_close;
 mod http2;
+mod idle;
 mod long_lived;
 mod maintenance;
 mod pooled;
@@ -28,6 +29,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 
 use self::http2::{Http2Connections, Http2Stream};
+use self::idle::Idle;
 use self::long_lived::{LongLivedLimit, WorkerLimit};
 pub(super) use self::pooled::{PooledConnection, ResponseWait, is_failure};
 use super::credential::CredentialCache;
@@ -84,14 +86,8 @@ struct Group {
     /// Idle HTTP/1.1 connections, oldest first. Together with the busy ones they stay within
     /// `connections_max`.
     idle: Mutex<VecDeque<Idle>>,
-}
-
-#[derive(Debug)]
-struct Idle {
-    link: Http1Connection,
-    /// The id of its address.
-    address: u64,
-    since: Instant,
+    /// Whether a connection has stayed open after a streamed response.
+    survives_streams: AtomicBool,
 }
 
 /// An HTTP/1.1 connection. Dropping it closes the connection.
@@ -108,8 +104,6 @@ impl Drop for Http1Connection {
     }
 }
 
-/// Servers hardly ever close an idle connection sooner than this.
-const SURELY_OPEN_FOR: Duration = Duration::from_secs(1);
 /// The length of the wait queue, per unit of `connections_max`.
 const WAITERS_PER_CONNECTION: usize = 4;
 
@@ -148,6 +142,7 @@ impl Group {
             is_used: AtomicBool::new(true),
             permits: FairSemaphore::new(in_flight_max, queue_max),
             idle: Mutex::default(),
+            survives_streams: AtomicBool::new(false),
         }
     }
 
@@ -180,46 +175,12 @@ impl Group {
         self.connections_max().saturating_sub(self.permits.available_permits())
     }
 
-    /// Closes the oldest idle connections, if there are too many.
-    fn make_room(&self, idle: &mut VecDeque<Idle>) {
-        let in_flight = self.in_flight();
-        while idle.len() + in_flight > self.connections_max() && idle.pop_front().is_some() {}
-    }
-
-    /// Closes the oldest idle connection to an address, to make room for a new one.
-    fn replace_oldest(&self, address: u64) {
-        let mut idle = self.idle.lock();
-        if let Some(at) = idle.iter().position(|idle| idle.address == address) {
-            idle.remove(at);
-        }
-    }
-
     /// A connection to `address` that is available now, and whether it was used before.
     fn ready(&self, address: &Address, wish: &EndpointConstraints) -> Option<(Transport, bool)> {
         match self.upstream.protocol {
             Protocol::Http1 => self.take_idle(address.id, wish).map(|link| (Transport::Http1(link), true)),
             Protocol::Http2 => self.shared(address).stream().map(http2_transport),
         }
-    }
-
-    /// Takes the most recently used idle connection to an address.
-    fn take_idle(&self, address: u64, wish: &EndpointConstraints) -> Option<Http1Connection> {
-        let now = Instant::now();
-        let mut idle = self.idle.lock();
-        while let Some(at) = idle.iter().rposition(|idle| idle.address == address) {
-            if wish.is_unrepeatable && now - idle[at].since >= SURELY_OPEN_FOR {
-                return None;
-            }
-            let Idle { link, since, .. } = idle.remove(at)?;
-            if link.sender.is_ready()
-                && !link.sender.is_closed()
-                && now - since < self.upstream.idle_timeout
-                && self.is_young(&link, now)
-            {
-                return Some(link);
-            }
-        }
-        None
     }
 
     fn sweep(&self) {
@@ -288,7 +249,7 @@ impl Pool {
         traffic: Traffic,
         owner: &Owner,
         wish: &EndpointConstraints,
-    ) -> Option<PooledConnection> {
+    ) -> Option<Box<PooledConnection>> {
         let group = self.group(upstream, traffic);
         let permit = group.permits.try_acquire(owner)?;
         let address = group.endpoints.pick(wish, || self.world.clock.boot())?;
@@ -310,7 +271,7 @@ impl Pool {
         owner: &Owner,
         fresh: bool,
         wish: &EndpointConstraints,
-    ) -> Result<PooledConnection, Refusal> {
+    ) -> Result<Box<PooledConnection>, Refusal> {
         let group = self.group(upstream, traffic);
         let permit = group.permit(owner).await?;
         let mut wish = wish.clone();

@@ -24,7 +24,7 @@ use crate::stream::rate::Credit;
 pub struct UpstreamBody {
     incoming: hyper::body::Incoming,
     silence: ReadTimeout,
-    lease: Option<(PooledConnection, RequestEnd)>,
+    lease: Option<(Box<PooledConnection>, RequestEnd)>,
     /// Set if the response is being stored for `stale_if_error`.
     cache_writer: Option<Box<CacheWriter>>,
     kind: BodyKind,
@@ -50,7 +50,7 @@ impl UpstreamBody {
     pub(super) fn new(
         incoming: hyper::body::Incoming,
         idle_timeout: Duration,
-        lease: PooledConnection,
+        lease: Box<PooledConnection>,
         request_end: RequestEnd,
         kind: BodyKind,
     ) -> Self {

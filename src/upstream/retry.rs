@@ -63,9 +63,10 @@ impl Head {
     fn of(request: &Request<ClientBody>) -> Self {
         let method = request.method().clone();
         let uri = request.uri().clone();
-        let each = request.headers().iter().map(|(name, value)| (name.clone(), value.clone()));
         let mut headers = Vec::with_capacity(request.headers().len());
-        headers.extend(each);
+        for (name, value) in request.headers() {
+            headers.push((name.clone(), value.clone()));
+        }
         Self { method, uri, headers }
     }
 
@@ -122,7 +123,7 @@ impl From<Refusal> for FailedAttempt {
     }
 }
 
-type AttemptResult = Result<(Response<Incoming>, PooledConnection), FailedAttempt>;
+type AttemptResult = Result<(Response<Incoming>, Box<PooledConnection>), FailedAttempt>;
 
 /// What all attempts of one request share.
 pub(super) struct AttemptContext<'t> {
@@ -145,7 +146,7 @@ impl AttemptContext<'_> {
         &self,
         fresh: bool,
         wish: &EndpointConstraints,
-    ) -> Result<PooledConnection, Refusal> {
+    ) -> Result<Box<PooledConnection>, Refusal> {
         let lease = self.pool.checkout(self.upstream, self.traffic, self.owner, fresh, wish);
         match self.deadline {
             None => lease.await,
@@ -163,7 +164,7 @@ impl AttemptContext<'_> {
         mut wish: EndpointConstraints,
         end: &RequestEnd,
         attempts: &mut Attempts,
-    ) -> Result<(Response<Incoming>, PooledConnection), Refusal> {
+    ) -> Result<(Response<Incoming>, Box<PooledConnection>), Refusal> {
         let endpoints = self.pool.endpoints(self.upstream, self.traffic);
         let mut first_response = None;
         let mut left = self.upstream.retries_max;
@@ -271,7 +272,7 @@ impl AttemptContext<'_> {
     /// Makes one attempt on one connection.
     pub(super) async fn attempt(
         &self,
-        mut lease: PooledConnection,
+        mut lease: Box<PooledConnection>,
         mut request: Box<Request<ClientBody>>,
         end: &RequestEnd,
         attempts: &mut Attempts,

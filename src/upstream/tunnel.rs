@@ -31,13 +31,13 @@ const REVOCATION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct SwitchedConnection {
     stream: Upgraded,
-    lease: PooledConnection,
+    lease: Box<PooledConnection>,
     idle_timeout: Duration,
 }
 
 impl SwitchedConnection {
     /// `lease` is that of the connection behind `stream`, and is held until the tunnel closes.
-    pub fn new(stream: Upgraded, lease: PooledConnection, idle_timeout: Duration) -> Self {
+    pub fn new(stream: Upgraded, lease: Box<PooledConnection>, idle_timeout: Duration) -> Self {
         Self { stream, lease, idle_timeout }
     }
 }

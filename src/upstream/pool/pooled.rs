@@ -39,6 +39,8 @@ pub struct PooledConnection {
     is_reported: bool,
     /// The connection must not be reused.
     is_last: bool,
+    /// The response is a stream.
+    is_stream: bool,
     slot: Slot,
 }
 
@@ -50,15 +52,17 @@ enum Slot {
 }
 
 impl PooledConnection {
+    /// Boxed, because it is part of the response, which is moved many times on its way to the client.
+    ///
     /// - `reused`: whether the connection served another request before.
     pub(super) fn new(
         group: Arc<Group>,
         address: Arc<Address>,
         (wire, reused): (Transport, bool),
         permit: Permit<Owner>,
-    ) -> Self {
+    ) -> Box<Self> {
         let load = Load::new(address);
-        Self {
+        Box::new(Self {
             wire,
             group,
             load,
@@ -67,8 +71,9 @@ impl PooledConnection {
             waited_us: None,
             is_reported: false,
             is_last: false,
+            is_stream: false,
             slot: Slot::Request { _permit: permit },
-        }
+        })
     }
 
     pub fn address(&self) -> &Arc<Address> {
@@ -119,6 +124,7 @@ impl PooledConnection {
     /// # Errors
     /// [`Refusal::Overloaded`] if it stays, and less than a quarter of `connections_max` is free.
     pub fn make_long_lived(&mut self, owner: &Owner) -> Result<(), Refusal> {
+        self.is_stream = true;
         if matches!(self.wire, Transport::Http2(_)) {
             return Ok(());
         }
@@ -165,6 +171,11 @@ impl PooledConnection {
         }
     }
 
+    /// Whether [`PooledConnection::on_response`] has recorded a failure.
+    pub fn has_failed(&self) -> bool {
+        self.is_reported
+    }
+
     /// Records a failure that is the endpoint's fault.
     pub fn failed(&mut self) {
         self.report(Outcome::Failed);
@@ -192,12 +203,12 @@ impl PooledConnection {
     /// Returns the connection to the pool after a complete exchange, or closes it if it cannot be reused.
     pub fn release(mut self) {
         self.report(Outcome::Good);
-        let Self { wire, group, load, is_last, slot, .. } = self;
+        let Self { wire, group, load, is_last, is_stream, slot, .. } = self;
         let Transport::Http1(link) = wire else { return };
         let now = Instant::now();
         if !is_last && link.sender.is_ready() && group.is_young(&link, now) {
             let mut idle = group.idle.lock();
-            idle.push_back(Idle { link, address: load.address().id, since: now });
+            idle.push_back(Idle { link, address: load.address().id, since: now, follows_stream: is_stream });
             drop(slot);
             group.make_room(&mut idle);
         }

@@ -131,6 +131,36 @@ async fn a_busy_connection_is_replaced_at_its_maximum_age() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_unrepeatable_request_follows_a_stream_only_if_the_upstream_keeps_connections_open() {
+    for (closes, expected) in [(true, [false; 4]), (false, [false, false, false, true])] {
+        let hosts = Arc::new(Hosts::default());
+        let world = World { net: hosts.clone(), ..TestWorld::new().world() };
+        let pool = Pool::new(world, "/".into(), AllEndpoints::default());
+        let upstream = Arc::new(upstream(&["a"]));
+        let wish = EndpointConstraints { is_unrepeatable: true, ..EndpointConstraints::default() };
+        let owner = tenant("acme");
+        // when each stream is requested as soon as the last one has ended
+        let mut reused = Vec::new();
+        for _ in 0..4 {
+            let checkout = pool.checkout(&upstream, Traffic::Requests, &owner, false, &wish);
+            let mut lease = checkout.await.expect("a connection");
+            reused.push(lease.reused);
+            if closes {
+                // The close of the previous connection arrives only now.
+                let mut made = hosts.made.lock();
+                let earlier = made.len() - 1;
+                made.drain(..earlier);
+            }
+            lease.make_long_lived(&owner).expect("room for a stream");
+            sleep(SECOND * 5).await;
+            lease.release();
+        }
+        // then a connection is reused only after one has survived its stream
+        assert_eq!(reused, expected, "closes: {closes}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_tenant_can_use_every_connection_but_cannot_starve_another() {
     // given a tenant that holds both connections and fills the queue
     let net = Arc::new(Hosts::default());
