@@ -157,7 +157,7 @@ async fn fill(data: &Path, count: u64) {
     // The rest is a margin for what was committed while the snapshot was written.
     let last_snapshot = written();
     let mut log_bytes = 0;
-    while log_bytes < (snapshot_bytes / 2).max(LOG_BYTES_MIN) / 10 * 9 {
+    while log_bytes < (snapshot_bytes / 3).max(LOG_BYTES_MIN) / 10 * 9 {
         log_bytes += reporter.report().await;
     }
     line("memory with the longest log", memory());

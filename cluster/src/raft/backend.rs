@@ -72,7 +72,7 @@ pub trait Backend: Debug + Send + Sync + 'static {
 const ENTRIES: TableDefinition<'static, u64, &'static [u8]> = TableDefinition::new("entries");
 const FACTS: TableDefinition<'static, &'static str, &'static [u8]> = TableDefinition::new("facts");
 /// The log is read once, at start; a large page cache would only duplicate the in-memory image.
-const CACHE_BYTES: usize = 8 << 20;
+const CACHE_BYTES: usize = 2 << 20;
 
 /// The magic number of a store. Source: redb's description of its file format, "Super-header".
 const MAGIC: [u8; 9] = *b"redb\x1a\x0a\xa9\x0d\x0a";

@@ -1,8 +1,8 @@
 //! Bounds the size of the log in bytes. openraft only counts entries, and an entry with reports can be a thousand times as large
 //! as another.
 //!
-//! A snapshot is due when the log since the last one is half as large as that snapshot. So writing snapshots at most triples
-//! the bytes written, and the log, which is held in memory and replayed at a restart, stays smaller than the state.
+//! A snapshot is due when the log since the last one is a third of that snapshot's size. So snapshots add at most three
+//! bytes to each byte written, and the log, which is held in memory and replayed at a restart, stays small beside the state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub(crate) async fn run(raft_node: Arc<RaftNode>) {
     loop {
         let index = *applied.borrow_and_update();
         let (snapshot_index, snapshot_bytes) = raft_node.shared.snapshots.index_and_size();
-        let threshold = (snapshot_bytes / 2).max(LOG_BYTES_MIN);
+        let threshold = (snapshot_bytes / 3).max(LOG_BYTES_MIN);
         let is_due = raft_node.log.bytes_between(snapshot_index, index) >= threshold;
         let excess = raft_node.log.excess(snapshot_index, threshold / RETAINED_DIVISOR);
         if is_due && trigger.snapshot().await.is_err() {
