@@ -126,6 +126,8 @@ fn a_billing_system_reads_usage_grants_credit_and_gets_webhooks() {
     assert!(audit.lines().any(is_grant), "{audit}");
     assert_eq!([0, 0].map(|node| cluster.decided(node, "/orders", &acme).status), [200, 429]);
     wait_for_credit(&cluster, 0, "acme", ["5", "1", "0"]);
+    // and credit that is used up after a top-up is a new event
+    cluster.wait(0, "/livez", "notifying", |_| reached().len() >= 3);
 
     // and a reset restores the limit and the grant, but not the bill
     ok(&run(&billing, "quota reset credit --tenant acme"));
@@ -162,5 +164,5 @@ fn a_billing_system_reads_usage_grants_credit_and_gets_webhooks() {
     cluster.wait(node, "/livez", "notifying", |_| reached().iter().any(|event| event.contains("beta")));
     let thresholds: Vec<_> =
         reached().iter().map(|event| words(event)[..2].join(" ").replace('"', "")).collect();
-    assert_eq!(thresholds, ["acme 100%", "acme 50%", "beta 50%"]);
+    assert_eq!(thresholds, ["acme 100%", "acme 100%", "acme 50%", "beta 50%"]);
 }
