@@ -15,7 +15,7 @@ use super::{EmptyBody, Operation};
 pub const LIST_CONTRACTS: Operation<RevisionQuery, EmptyBody, ContractList> =
     Operation::get("listContracts", "/v1/contracts", "List the OpenAPI contracts of a revision.");
 
-pub const GET_CONTRACT: Operation<RevisionQuery, EmptyBody, Map<String, Value>> = Operation::get(
+pub const GET_CONTRACT: Operation<RevisionQuery, EmptyBody, ContractDocument> = Operation::get(
     "getContract",
     "/v1/contracts/{name}",
     "Get the stored document of an OpenAPI contract, with its internal operations.",
@@ -26,6 +26,10 @@ pub struct ContractList {
     /// The SHA-256 of each contract's document, by name.
     pub contracts: BTreeMap<String, String>,
 }
+
+/// An OpenAPI document, with the files that it refers to bundled into it.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ContractDocument(pub Map<String, Value>);
 
 /// The changes of one operation that can break its clients.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]

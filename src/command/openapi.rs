@@ -83,7 +83,7 @@ impl Openapi {
             Action::Show { name, revision, admin } => {
                 let call = GET_CONTRACT.with_query(&RevisionQuery { revision }).path(&name);
                 let document =
-                    serde_json::Value::from(client::send(admin.address, &call, READ_TIMEOUT).await?.value);
+                    serde_json::Value::from(client::send(admin.address, &call, READ_TIMEOUT).await?.value.0);
                 print::result(format, &document, &format!("{document:#}\n"))?;
             }
         }
