@@ -42,7 +42,7 @@ const LIBRARIES: &[(&str, &[&str])] = &[
     ("openraft", &["cluster/src/raft"]),
     ("bincode", &["cluster/src/peer/codec"]),
     ("jsonwebtoken", &["src/auth"]),
-    ("jsonschema", &["src/contract"]),
+    ("jsonschema", &["src/contract", "simulation/src/plan/schema.rs"]),
     ("axum", &["src/admin"]),
     ("hdrhistogram", &["src/telemetry"]),
     ("prometheus_client", &["src/metrics"]),

@@ -232,7 +232,8 @@ mod tests {
                 seen.insert(fault.kind.name());
             }
         }
-        assert!(OF_ACCOUNTS.iter().all(|kind| seen.insert(kind)), "they have their own generator");
+        let mut special = OF_ACCOUNTS.iter().chain(&OF_NON_VOTERS);
+        assert!(special.all(|kind| seen.insert(kind)), "they have their own generators");
         assert_eq!(seen, BTreeSet::from(NAMES));
     }
 

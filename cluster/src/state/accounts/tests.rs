@@ -350,8 +350,8 @@ fn models_are_bounded_and_extreme_amounts_saturate() {
 }
 
 #[test]
-fn a_stored_account_has_80_bytes() {
-    assert_eq!(size_of::<(AccountId, Account)>(), 80);
+fn a_stored_account_has_88_bytes_with_a_short_label() {
+    assert_eq!(size_of::<(AccountId, Account)>(), 88);
 }
 
 #[test]
