@@ -75,10 +75,6 @@ impl std::fmt::Debug for Gateway {
 
 /// The response to a request that was not rejected.
 #[derive(Debug)]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "the large variant is the common one, and a box would cost an allocation"
-)]
 pub enum Dispatched {
     /// Streamed from an upstream.
     Upstream(Reply),

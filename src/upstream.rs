@@ -53,10 +53,6 @@ pub struct Reply {
 
 /// What follows the head of an upstream's response.
 #[derive(Debug)]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "nearly every response has a body, and a box would cost each an allocation"
-)]
 pub enum Content {
     Body(UpstreamBody),
     Tunnel(Box<SwitchedConnection>),

@@ -27,10 +27,6 @@ use crate::upstream::response_body::UpstreamBody;
 use crate::upstream::tunnel::{SwitchedConnection, Tunnel};
 
 #[derive(Debug)]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "the large variant is the common one, and a box would cost an allocation"
-)]
 pub(super) enum BodySource {
     /// Streamed from the upstream.
     Upstream(UpstreamBody),
