@@ -213,7 +213,9 @@ pub fn prepare(parts: &mut Parts, arrival: &Arrival, prefix_to_strip: Option<&st
             || text.starts_with(GATEWAY_PREFIX)
             || (!arrival.caller.is_trusted && forwarded::is_forwarding_header(name))
     });
-    if let Some(host) = &asked_host
+    trace_context::drop_invalid(headers);
+    if parts.uri.authority().is_some()
+        && let Some(host) = &asked_host
         && !headers.contains_key(header::HOST)
     {
         headers.insert(header::HOST, host.clone());
@@ -225,7 +227,6 @@ pub fn prepare(parts: &mut Parts, arrival: &Arrival, prefix_to_strip: Option<&st
     remove_sessions(headers);
     headers.insert(X_REQUEST_ID, arrival.id.header_value());
     max_forwards::decrement(&parts.method, headers);
-    trace_context::drop_invalid(headers);
     add_via(headers, parts.version);
     parts.uri = target(&parts.uri, prefix_to_strip);
     parts.version = Version::HTTP_11;

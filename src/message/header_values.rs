@@ -10,6 +10,17 @@ use bytes::BytesMut;
 use http::{HeaderMap, HeaderValue};
 
 const BUFFER_BYTES: usize = 4096;
+/// The hexadecimal digits of each byte.
+static DIGIT_PAIRS: [[u8; 2]; 256] = {
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    let mut pairs = [[0; 2]; 256];
+    let mut byte = 0;
+    while byte < pairs.len() {
+        pairs[byte] = [DIGITS[byte >> 4], DIGITS[byte & 15]];
+        byte += 1;
+    }
+    pairs
+};
 
 thread_local! {
     static BUFFER: RefCell<BytesMut> = RefCell::new(BytesMut::new());
@@ -29,13 +40,9 @@ pub fn value(write: impl FnOnce(&mut BytesMut) -> fmt::Result) -> Option<HeaderV
 
 /// A number in 32 lower-case hexadecimal digits. Each request has several, and `format!` takes several times as long.
 pub fn digits(number: u128) -> [u8; 32] {
-    // Without a table, the compiler converts all bytes at once.
-    let digit = |nibble: u8| if nibble < 10 { b'0' + nibble } else { b'a' - 10 + nibble };
-    let bytes = number.to_be_bytes();
     let mut text = [0; 32];
-    for index in 0..bytes.len() {
-        text[index * 2] = digit(bytes[index] >> 4);
-        text[index * 2 + 1] = digit(bytes[index] & 15);
+    for (pair, byte) in text.as_chunks_mut().0.iter_mut().zip(number.to_be_bytes()) {
+        *pair = DIGIT_PAIRS[usize::from(byte)];
     }
     text
 }
@@ -83,5 +90,6 @@ mod tests {
         assert_eq!(display("a\nb"), None);
         assert_eq!(display("c").expect("a letter"), "c");
         assert_eq!(hexadecimal(0xab), "000000000000000000000000000000ab");
+        assert_eq!(hexadecimal(0x0123_4567_89ab_cdef << 64), "0123456789abcdef0000000000000000");
     }
 }

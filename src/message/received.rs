@@ -452,9 +452,12 @@ fn one_length(headers: &HeaderMap, length: &HeaderValue) -> Option<u64> {
 
 /// Parses a length of digits only, without a leading zero, which some parsers read as octal. It must fit into an `i64`.
 pub(crate) fn plain_length(value: &[u8]) -> Option<u64> {
-    let is_plain = value.iter().all(u8::is_ascii_digit) && (value.len() == 1 || value.first() != Some(&b'0'));
-    let length: i64 = std::str::from_utf8(value).ok().filter(|_| is_plain)?.parse().ok()?;
-    u64::try_from(length).ok()
+    if matches!(value, [] | [b'0', _, ..]) {
+        return None;
+    }
+    let append =
+        |length: i64, byte: &u8| length.checked_mul(10)?.checked_add(char::from(*byte).to_digit(10)?.into());
+    u64::try_from(value.iter().try_fold(0, append)?).ok()
 }
 
 /// Only `100-continue` is supported (RFC 9110 section 10.1.1). The response to it is sent once the body is needed.

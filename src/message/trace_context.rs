@@ -50,6 +50,9 @@ fn put(digits: &mut [u8], mut number: u128) {
 
 /// The request's context. `None`: it is missing or invalid.
 pub fn context(headers: &HeaderMap) -> Option<Context> {
+    if !is_present(headers) {
+        return None;
+    }
     let mut parents = headers.get_all(TRACEPARENT).iter();
     match (parents.next(), parents.next()) {
         (Some(one), None) => parse(one.as_bytes()),
@@ -59,8 +62,7 @@ pub fn context(headers: &HeaderMap) -> Option<Context> {
 
 /// Drops an invalid context. A `tracestate` needs a valid `traceparent`.
 pub fn drop_invalid(headers: &mut HeaderMap) {
-    // Comparing the few names of a request is cheaper than hashing these two.
-    if !headers.keys().any(|name| name == TRACEPARENT || name == TRACESTATE) {
+    if !is_present(headers) {
         return;
     }
     let is_traced = context(headers).is_some();
@@ -75,6 +77,11 @@ pub fn drop_invalid(headers: &mut HeaderMap) {
         Some(state) => headers.insert(TRACESTATE, state),
         None => headers.remove(TRACESTATE),
     };
+}
+
+/// Comparing the few names of a request is cheaper than hashing these two.
+fn is_present(headers: &HeaderMap) -> bool {
+    headers.keys().any(|name| name == TRACEPARENT || name == TRACESTATE)
 }
 
 fn parse(text: &[u8]) -> Option<Context> {
