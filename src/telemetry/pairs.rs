@@ -1,21 +1,18 @@
 //! Serializes a map as a list of pairs, because JSON object keys must be strings.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-pub fn serialize<K: Serialize, V: Serialize, S: Serializer>(
-    map: &BTreeMap<K, V>,
+pub fn serialize<M: IntoIterator<Item: Serialize>, S: Serializer>(
+    map: M,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
     serializer.collect_seq(map)
 }
 
-pub fn deserialize<'de, K, V, D>(deserializer: D) -> Result<BTreeMap<K, V>, D::Error>
+pub fn deserialize<'de, M, D>(deserializer: D) -> Result<M, D::Error>
 where
-    K: Deserialize<'de> + Ord,
-    V: Deserialize<'de>,
+    M: IntoIterator<Item: Deserialize<'de>> + FromIterator<M::Item>,
     D: Deserializer<'de>,
 {
-    Ok(Vec::deserialize(deserializer)?.into_iter().collect())
+    Ok(Vec::<M::Item>::deserialize(deserializer)?.into_iter().collect())
 }

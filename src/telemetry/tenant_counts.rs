@@ -8,10 +8,9 @@
 //! elements in data streams", 2005), except that evicting half of the table at once is cheaper. Merging
 //! follows Agarwal and others, "Mergeable summaries", 2012.
 
-use std::collections::BTreeMap;
-
 use cluster::world::UnixMs;
 use config::ids::TenantId;
+use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 
 use super::pairs;
@@ -19,9 +18,9 @@ use super::pairs;
 /// The top tenants of an API version or of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TenantCounts {
-    /// `None` counts requests without a tenant.
+    /// `None` counts requests without a tenant. The table is too small for colliding IDs to do harm.
     #[serde(with = "pairs")]
-    calls: BTreeMap<Option<TenantId>, CountEstimate>,
+    calls: FxHashMap<Option<TenantId>, CountEstimate>,
     /// Calls by all tenants.
     total: u64,
     /// An upper bound on the calls of any tenant that is not in the table.
@@ -119,6 +118,8 @@ impl CountEstimate {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use proptest::prelude::*;
 
     use super::*;
