@@ -37,7 +37,7 @@ const INTEGER_MAX: u64 = 999_999_999_999_999;
 
 /// The limits that a response advertises. Shadow and unlimited quotas are not among them.
 #[derive(Debug, Default)]
-pub struct Limits<'q>(SmallVec<[Advertised<'q>; 3]>);
+pub struct Limits<'q>(SmallVec<[Advertised<'q>; 4]>);
 
 /// Amounts of money are in millionths: the headers have only integers, and billionths would not fit them.
 #[derive(Clone, Copy, Debug)]

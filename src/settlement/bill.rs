@@ -121,6 +121,7 @@ impl Bill {
 fn is_refunded(cost: &CostRule, delivery: Delivery<'_>, refunded: &[StatusPattern]) -> bool {
     let status = match delivery {
         Delivery::NotSent => return true,
+        _ if refunded.is_empty() => return false,
         Delivery::Responded { status, headers } => grpc::equivalent_status(headers).unwrap_or(status),
         // Only the upstream can say that a late cost was not incurred.
         Delivery::Failed(status) if !cost.is_late() => status,
