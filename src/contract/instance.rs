@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 use std::cell::Cell;
+use std::cmp::Ordering;
 use std::{fmt, iter, slice};
 
 use jsonschema::JsonType;
@@ -25,7 +26,7 @@ pub(super) enum Instance<'t> {
     Number(Number),
     String(Cow<'t, str>),
     Array(Vec<Instance<'t>>),
-    /// Sorted by key, without duplicates.
+    /// Sorted by [`key_order`], without duplicates.
     Object(Vec<Member<'t>>),
 }
 
@@ -33,14 +34,14 @@ impl<'t> Instance<'t> {
     /// # Errors
     /// A key that occurs twice.
     pub fn object(mut members: Vec<Member<'t>>) -> Result<Self, Cow<'t, str>> {
-        members.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-        match members.windows(2).find(|pair| pair[0].0 == pair[1].0) {
+        members.sort_unstable_by(|a, b| key_order(&a.0, &b.0));
+        match members.windows(2).find(|pair| key_order(&pair[0].0, &pair[1].0).is_eq()) {
             Some(pair) => Err(pair[0].0.clone()),
             None => Ok(Self::Object(members)),
         }
     }
 
-    fn to_json(&self) -> Value {
+    pub fn to_json(&self) -> Value {
         match self {
             Self::Null => Value::Null,
             Self::Bool(value) => Value::Bool(*value),
@@ -50,6 +51,12 @@ impl<'t> Instance<'t> {
             Self::Object(members) => members.iter().map(|(key, value)| (&**key, value.to_json())).collect(),
         }
     }
+}
+
+/// Lengths first, and then bytes in place, so that keys are compared without a call to `memcmp`.
+#[inline]
+fn key_order(a: &str, b: &str) -> Ordering {
+    a.len().cmp(&b.len()).then_with(|| a.bytes().cmp(b.bytes()))
 }
 
 /// Parses JSON with at most `values_max` values and keys.
@@ -203,7 +210,6 @@ impl Json for Instances {
     type PreparedKey = String;
     type StringBuffer = ();
 
-    const SORTED_MEMBERS: bool = true;
     const ACYCLIC: bool = true;
 
     fn prepare_key(key: &str) -> String {
@@ -255,6 +261,13 @@ impl<'a> Node<'a, Instances> for &'a Instance<'a> {
         }
     }
 
+    /// A character has one to four bytes, so the length in bytes usually decides.
+    fn string_length_within(&self, min: u64, max: u64) -> Option<bool> {
+        let Instance::String(text) = self else { return None };
+        let is_within = |length: usize| (min..=max).contains(&(length as u64));
+        Some((is_within(text.len()) && is_within(text.len().div_ceil(4))) || is_within(text.chars().count()))
+    }
+
     fn equals_value(&self, expected: &Value) -> bool {
         cmp::equal(&self.to_json(), expected)
     }
@@ -280,7 +293,7 @@ impl<'a> Object<'a, Instances> for &'a [Member<'a>] {
     }
 
     fn get(&self, key: &String) -> Option<Self::Node> {
-        let index = self.binary_search_by(|(known, _)| (**known).cmp(key)).ok()?;
+        let index = self.binary_search_by(|(known, _)| key_order(known, key)).ok()?;
         Visible(iter::once(&self[index].1)).next()
     }
 

@@ -10,11 +10,16 @@ use smallvec::SmallVec;
 pub(super) type Segments<'p> = SmallVec<[Cow<'p, str>; 8]>;
 
 pub(super) fn split(path: &str) -> impl Iterator<Item = Cow<'_, str>> {
-    path.split('/').skip(1).map(Cow::Borrowed)
+    // For short segments, a predicate is faster than the search for a `char`.
+    path.split(['/']).skip(1).map(Cow::Borrowed)
 }
 
 pub(super) fn decoded(path: &str) -> impl Iterator<Item = Cow<'_, str>> {
-    path.split('/').skip(1).map(|segment| percent_decode_str(segment).decode_utf8_lossy())
+    let is_encoded = path.contains('%');
+    split(path).map(move |segment| match segment {
+        Cow::Borrowed(text) if is_encoded => percent_decode_str(text).decode_utf8_lossy(),
+        plain => plain,
+    })
 }
 
 /// The segments after those of `base`. The base itself counts as the path `/`.
@@ -78,6 +83,9 @@ impl PathTree {
 
 /// The values of a segment's parameters. None is empty, and the first ones are as long as possible, as with a regular expression.
 fn capture(template: &str, segment: &str) -> Option<Vec<String>> {
+    if template == "{}" {
+        return (!segment.is_empty()).then(|| vec![segment.to_owned()]);
+    }
     let (prefix, template) = template.split_once("{}")?;
     let mut literals = template.rsplit("{}");
     let mut rest = segment.strip_prefix(prefix)?.strip_suffix(literals.next()?)?;
