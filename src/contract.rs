@@ -3,6 +3,8 @@
 //! [`config::openapi`] reads the documents. A compiled contract depends on nothing but its document, so revisions share it.
 
 mod body;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod instance;
 mod parameter;
 mod paths;
