@@ -2,14 +2,16 @@
 
     python3 tests/bench/contracts.py --binary target/release/quorumgate
 
-One node, with nginx as its upstream. The same 1 KB body goes to a route without a contract and to one with, in interleaved runs. While
-a contract is applied, one client measures the latency of another route. Needs nginx and wrk.
+One node, with nginx as its upstream. The same 1 KB body goes to a route without a contract and to one with, in interleaved runs. The
+node has one core, and the load generator and the upstream another. While a contract is applied, one client measures the latency of
+another route. Needs two cores, nginx and wrk.
 """
 
 import argparse
 import concurrent.futures
 import http.client
 import json
+import os
 import pathlib
 import re
 import statistics
@@ -80,7 +82,7 @@ def cpu_us(gateway: Gateway, route: str, seconds: int) -> float:
 
     before = used_ns()
     url = f"http://127.0.0.1:{gateway.http}/{route}/orders7/1"
-    command = ["wrk", "-t1", "-c16", f"-d{seconds}", "-s", gateway.folder / "post.lua", url]
+    command = ["wrk", "-t1", "-c64", f"-d{seconds}", "-s", gateway.folder / "post.lua", url]
     report = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     assert "Non-2xx" not in report, report
     return (used_ns() - before) / int(re.findall(r"(\d+) requests in", report)[0]) / 1000
@@ -106,7 +108,9 @@ def timed_apply(gateway: Gateway) -> tuple[float, float]:
         while not concurrent.futures.wait([applied], timeout=0.002).done:
             sent = time.monotonic()
             connection.request("GET", "/plain")
-            connection.getresponse().read()
+            response = connection.getresponse()
+            response.read()
+            assert response.status == 200, f"a request got {response.status} during the apply"
             slowest = max(slowest, time.monotonic() - sent)
         applied.result()
     return time.monotonic() - start, slowest * 1000
@@ -136,9 +140,14 @@ def main() -> None:
     options = parser.parse_args()
     port = free_ports(20)[-1]
     configuration = PLAIN.replace("PORT", str(port))
+    load_core, node_core = sorted(os.sched_getaffinity(0))[:2]
+    # Child processes inherit the affinity, and a node starts one worker per core that it may use.
+    os.sched_setaffinity(0, {load_core})
     with tempfile.TemporaryDirectory() as root, nginx(pathlib.Path(root) / "nginx", f"listen 127.0.0.1:{port};"):
         for operations in options.operations:
+            os.sched_setaffinity(0, {node_core})
             gateway = Gateway(options.binary, pathlib.Path(tempfile.mkdtemp(dir=root)), configuration)
+            os.sched_setaffinity(0, {load_core})
             try:
                 apply_contract(gateway, configuration, operations)
                 if operations == options.operations[0]:

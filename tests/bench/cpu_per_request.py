@@ -61,29 +61,26 @@ def load(proxy, workload, requests_file, seconds, start):
     return used_ns / requests / 1000, p99 and float(p99[1]) * {"us": 0.001, "ms": 1, "s": 1000}[p99[2]]
 
 
-def compare(name, proxies, folder, options):
-    workload = WORKLOADS[name]
-    proxies = [proxy for proxy in proxies if proxy.has_monthly or "monthly" not in name]
-    files = [folder / f"requests-{number}" for number in range(len(proxies))]
-    for proxy, file in zip(proxies, files, strict=True):
+def compare(cases, folder, options):
+    """Each case is the name of a workload and a proxy. The ratios are to the first."""
+    runs = [(proxy, WORKLOADS[name], folder / f"requests-{number}") for number, (name, proxy) in enumerate(cases)]
+    for proxy, workload, file in runs:
         file.write_bytes(b"".join(workload.requests(proxy.secret)))
         load(proxy, workload, file, max(1, workload.tenants // 10_000), 0)
-    rounds = [
-        [load(proxy, workload, file, options.seconds, number / options.rounds) for proxy, file in zip(proxies, files, strict=True)]
-        for number in range(options.rounds)
-    ]
-    for index, proxy in enumerate(proxies):
+    rounds = [[load(*one, options.seconds, number / options.rounds) for one in runs] for number in range(options.rounds)]
+    for index, (name, proxy) in enumerate(cases):
         ratios = [results[index][0] / results[0][0] for results in rounds]
         cpu_us = statistics.median(results[index][0] for results in rounds)
-        p99 = "" if workload.http2_over_tls else f"   p99 {statistics.median(results[index][1] for results in rounds):.1f} ms"
+        p99 = "" if WORKLOADS[name].http2_over_tls else f"   p99 {statistics.median(results[index][1] for results in rounds):.1f} ms"
         spread = f"{min(ratios):.2f}-{max(ratios):.2f}"
-        print(f"{name:22} {proxy.name:24} {cpu_us:6.1f} µs   ratio {statistics.median(ratios):.2f} ({spread}){p99}", flush=True)
+        print(f"{name:22} {proxy.name:24} {cpu_us:6.1f} µs   ratio {statistics.median(ratios):.3f} ({spread}){p99}", flush=True)
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binaries", type=pathlib.Path, nargs="+")
     parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
+    parser.add_argument("--against", choices=WORKLOADS, help="compare with this workload of the first build, instead of with nginx")
     parser.add_argument("--rounds", type=int, default=7)
     parser.add_argument("--seconds", type=int, default=2)
     parser.add_argument("--routes", type=int, default=0, help="additional routes that no request matches")
@@ -110,7 +107,10 @@ def main():
         os.sched_setaffinity(0, {load_core})
         stack.enter_context(nginx(folder / "upstream", f"listen 127.0.0.1:{upstream};"))
         for name in options.workloads:
-            compare(name, proxies, folder, options)
+            cases = [(name, proxy) for proxy in proxies if proxy.has_monthly or "monthly" not in name]
+            if options.against:
+                cases[0] = (options.against, proxies[1])
+            compare(cases, folder, options)
 
 
 if __name__ == "__main__":
