@@ -14,9 +14,8 @@ fn example(file: &str) -> PathBuf {
 fn the_examples_go_as_expected_and_as_by_the_command_line() {
     // given the example's files
     let simulation = Simulation::default().gateway(example("gateway.yaml")).faults(example("outage.yaml"));
-    // when they run, twice by the library and once by the command line
-    let ran = simulation.clone().expect(example("expect.yaml")).seed(7).run().expect("the files are good");
-    let again = simulation.seed(7).run().expect("the files are good");
+    // when they run, by the library and by the command line
+    let ran = simulation.expect(example("expect.yaml")).seed(7).run().expect("the files are good");
     let args = ["run", "--gateway", "gateway.yaml", "--faults", "outage.yaml", "--seed", "7"];
     let by_command = Command::new(env!("CARGO_BIN_EXE_quorumgate-simulation"))
         .args(args)
@@ -30,7 +29,6 @@ fn the_examples_go_as_expected_and_as_by_the_command_line() {
     let manual = include_str!("../../docs/simulator/usage.md");
     let is_shown = |expected: &str| manual.contains(&format!("\nas expected: {expected}: found "));
     assert!(ran.expected.iter().all(|outcome| is_shown(&outcome.expected)), "{:?}", ran.expected);
-    assert_eq!(ran.history, again.history);
     assert!(output.contains(&format!("history {} ", ran.history)), "{} is not in {output}", ran.history);
 }
 

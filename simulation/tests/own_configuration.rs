@@ -35,19 +35,26 @@ fn the_examples_violate_no_invariant() {
     assert!(admissions.is_some_and(|count| count.parse::<u32>().is_ok_and(|count| count > 300)), "{own}");
 }
 
-/// Runs the examples with these expectations. Returns the exit code, the output and the JUnit file.
+/// Much shorter than the example's outage, which takes minutes without optimization.
+const SHORT_OUTAGE: &str = "{for: 3s, calm: 2s, nodes: 1, faults: [at 200ms pause node-1 for 100ms], \
+    traffic: [{route: orders, tenant: acme, rate: 10/s}, {route: orders, tenant: mallory, rate: 5/s, token: forged}]}";
+
+/// Runs the example's gateway configuration with these expectations. Returns the exit code, the output and the JUnit file.
 fn expecting(name: &str, text_of_it: &str) -> (Option<i32>, String, String) {
     let file = |ending: &str| {
         std::env::temp_dir().join(format!("quorumgate-expecting-{name}-{}.{ending}", std::process::id()))
     };
     let expect = file("yaml");
     let junit = file("xml");
+    let faults = file("faults.yaml");
+    std::fs::write(&faults, SHORT_OUTAGE).expect("the folder exists");
     std::fs::write(&expect, text_of_it).expect("the folder exists");
-    let args = ["run", "--gateway", "gateway.yaml", "--faults", "outage.yaml"];
+    let args = ["run", "--gateway", "gateway.yaml", "--faults", &faults.to_string_lossy()];
     let files = ["--expect", &expect.to_string_lossy(), "--junit", &junit.to_string_lossy()];
     let ran = simulator(&[&args[..], &files].concat());
     let verdicts = std::fs::read_to_string(&junit).unwrap_or_default();
     std::fs::remove_file(&expect).expect("it was written");
+    std::fs::remove_file(&faults).expect("it was written");
     let _ = std::fs::remove_file(&junit);
     (ran.status.code(), text(&ran), verdicts)
 }
