@@ -12,6 +12,7 @@
 
 pub mod access;
 pub mod bucket;
+pub mod contracts;
 pub mod costs;
 
 use std::collections::{BTreeMap, BTreeSet};

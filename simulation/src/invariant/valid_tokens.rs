@@ -1,4 +1,4 @@
-//! A valid token never gets 401, and a request that needs no token never fails because of a missing key.
+//! A valid token never gets 401, and a request that needs no token never fails because of a missing key or contract.
 //!
 //! A node that lacks a key responds with 503, since a 401 would make clients discard valid tokens. Checked
 //! for requests that all revisions admit, with or without a token. A newly published key counts from a while
@@ -115,7 +115,7 @@ impl Invariant for ValidTokens {
                         Err(format!("request {number} had a valid token, but got 401 from node {node}"))
                     }
                     Some(Never::Incomplete) if why == INCOMPLETE => Err(format!(
-                        "request {number} needs no token, but node {node} rejected it because of a missing key"
+                        "request {number} needs no token, but node {node} lacked a part of the configuration for it"
                     )),
                     _ => Ok(()),
                 }

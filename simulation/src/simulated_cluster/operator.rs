@@ -23,7 +23,7 @@ use crate::history::recorder::Recorder;
 use crate::machine::addresses::{self, HostNumber, NODES_MAX, OPERATOR, PROVIDER, SECRET_FILE};
 use crate::machine::host::Ended;
 use crate::machine::network::Network;
-use crate::revision::Trial;
+use crate::revision::{Trial, contracts};
 use crate::setup::Setup;
 
 /// The readiness probe, which the admin listener serves beside the versioned API.
@@ -255,8 +255,12 @@ impl Operator {
         revision: usize,
         trial: Trial,
     ) -> ConfigApplied {
-        let document = self.setup.gateway[revision].runnable(&self.setup.upstreams(), revision, trial);
-        let call = config::apply(&ConfigSource { document, text: None, contracts: Vec::new() }, options);
+        let mut document = self.setup.gateway[revision].runnable(&self.setup.upstreams(), revision, trial);
+        let contracts = contracts::replace(&mut document, &format!("{revision}.{}", trial.number));
+        // A revision may remove the contract of an earlier one.
+        let allow_breaking = self.setup.gateway.iter().any(|it| !it.document.contracts.is_empty());
+        let source = ConfigSource { document, text: None, contracts: contracts.into_iter().collect() };
+        let call = config::apply(&source, ChangeOptions { allow_breaking, ..options });
         for turn in revision.. {
             let error = match self.send(self.member(turn), &call).await {
                 Ok(applied) => return applied,
