@@ -40,14 +40,23 @@ struct Types {
     null: bool,
     boolean: bool,
     number: bool,
+    /// Without it, a number must be written as an integer. An upstream would not parse `1e3` as one.
+    fraction: bool,
     string: bool,
     array: bool,
     object: bool,
 }
 
 impl Types {
-    const STRING: Self =
-        Self { null: false, boolean: false, number: false, string: true, array: false, object: false };
+    const STRING: Self = Self {
+        null: false,
+        boolean: false,
+        number: false,
+        fraction: false,
+        string: true,
+        array: false,
+        object: false,
+    };
 
     fn of<'d>(api: &Api<'d>, schemas: impl IntoIterator<Item = &'d Value>) -> Self {
         let parts = api.flatten(schemas, &COMBINATORS);
@@ -61,6 +70,7 @@ impl Types {
             null: has("null", Value::is_null),
             boolean: has("boolean", Value::is_boolean),
             number: has("number", Value::is_number) || has("integer", Value::is_number),
+            fraction: has("number", Value::is_f64),
             string: has("string", Value::is_string),
             array: has("array", Value::is_array) || parts.iter().any(|part| part.get("items").is_some()),
             object: has("object", Value::is_object)
@@ -72,6 +82,7 @@ impl Types {
             null,
             boolean: types.boolean || is_any,
             number: types.number || is_any,
+            fraction: types.fraction || is_any,
             string: types.string || is_any,
             ..types
         }
@@ -88,12 +99,12 @@ impl Types {
     /// Without `prefers_typed`, a value that may be a string is one.
     fn convert(self, text: &str, prefers_typed: bool) -> Instance<'_> {
         let types = if self.string && !prefers_typed { Self::STRING } else { self };
+        let is_number = types.number && (types.fraction || !text.contains(['.', 'e', 'E']));
         let number = || text.parse::<i64>().map(Number::from).ok().or_else(|| text.parse().ok());
         match text {
             "null" if types.null => Instance::Null,
             "true" | "false" if types.boolean => Instance::Bool(text == "true"),
-            _ => types
-                .number
+            _ => is_number
                 .then(number)
                 .flatten()
                 .map_or(Instance::String(Cow::Borrowed(text)), Instance::Number),
