@@ -4,10 +4,12 @@
 
 Each build runs as three nodes, of which one gets the load; the CPU time of all three counts. The proxies run on one core, and the
 load generator and the upstream on another. Runs are interleaved, and each figure is the median of the ratios within a round.
+With --simultaneous, the runs of a round share the cores, so that a noisy host slows them alike; their latency then means nothing.
 Needs two cores, nginx, wrk and h2load.
 """
 
 import argparse
+import concurrent.futures
 import contextlib
 import dataclasses
 import os
@@ -67,7 +69,11 @@ def compare(cases, folder, options):
     for proxy, workload, file in runs:
         file.write_bytes(b"".join(workload.requests(proxy.secret)))
         load(proxy, workload, file, max(1, workload.tenants // 10_000), 0)
-    rounds = [[load(*one, options.seconds, number / options.rounds) for one in runs] for number in range(options.rounds)]
+    rounds = []
+    with concurrent.futures.ThreadPoolExecutor(len(runs) if options.simultaneous else 1) as pool:
+        for number in range(options.rounds):
+            started = [pool.submit(load, *one, options.seconds, number / options.rounds) for one in runs]
+            rounds.append([one.result() for one in started])
     for index, (name, proxy) in enumerate(cases):
         ratios = [results[index][0] / results[0][0] for results in rounds]
         cpu_us = statistics.median(results[index][0] for results in rounds)
@@ -81,13 +87,15 @@ def main():
     parser.add_argument("binaries", type=pathlib.Path, nargs="+")
     parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
     parser.add_argument("--against", choices=WORKLOADS, help="compare with this workload of the first build, instead of with nginx")
+    parser.add_argument("--simultaneous", action="store_true")
     parser.add_argument("--rounds", type=int, default=7)
     parser.add_argument("--seconds", type=int, default=2)
     parser.add_argument("--routes", type=int, default=0, help="additional routes that no request matches")
     options = parser.parse_args()
     load_core, proxy_core = sorted(os.sched_getaffinity(0))[:2]
+    binaries = options.binaries[:1] + options.binaries if options.against else options.binaries
     # Above the ports that the nodes take.
-    upstream, http, https = free_ports(20 * len(options.binaries) + 3)[-3:]
+    upstream, http, https = free_ports(20 * len(binaries) + 3)[-3:]
     with contextlib.ExitStack() as stack:
         folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory()))
         run([options.binaries[0].resolve(), "pki", "--out", folder, "localhost"])
@@ -97,7 +105,7 @@ def main():
         listen = f"listen 127.0.0.1:{http}; listen 127.0.0.1:{https} ssl http2; ssl_certificate {certificate}; ssl_certificate_key {key};"
         reference = stack.enter_context(nginx(folder / "proxy", listen + " ssl_protocols TLSv1.3;", upstream))
         proxies = [Proxy("nginx", [reference.pid], http, https, b"unused")]
-        for binary in options.binaries:
+        for binary in binaries:
             has_monthly = has_calendar_quotas(binary.resolve())
             tls_port = free_ports(10)[-1]
             tls = f'https: {{listen: "127.0.0.1:{tls_port}", certificates: [{{certificate: {certificate}, key: {key}}}]}}'
@@ -109,7 +117,7 @@ def main():
         for name in options.workloads:
             cases = [(name, proxy) for proxy in proxies if proxy.has_monthly or "monthly" not in name]
             if options.against:
-                cases[0] = (options.against, proxies[1])
+                cases[:2] = [(options.against, proxies[1])]
             compare(cases, folder, options)
 
 
