@@ -1,5 +1,5 @@
-# Each revision and trial brings a new OpenAPI document. Leaders die while it is replicated, a trial is rolled back to the previous one,
-# and nodes get it from their disk or from the leader. A node without it would close the route, which violates `tokens`.
+# Each revision and trial brings a new OpenAPI document. The leader dies while it is replicated, nodes get it from their disk or from
+# the leader, and a trial is rolled back to the previous one. A node without it would close the route.
 for: 45s
 calm: 10s
 nodes: 3
@@ -10,12 +10,12 @@ traffic:
 faults:
   - at 2s revision
   - at 2.030s kill leader for 2s
-  - at 8s trial of 3s
-  - at 9s power-cut follower, torn, for 4s
-  - at 16s wipe follower for 1s
-  - at 17s revision
-  - at 26s all-power lost for 1s
-  - at 31s join
+  - at 7s wipe follower for 1s
+  - at 8s revision
+  - at 17s all-power lost for 1s
+  - at 21s join
+  - at 26s trial of 3s
+  - at 27s power-cut follower, torn, for 4s
 expect:
   - {served: 100%, after: 35s}
 gateway:
