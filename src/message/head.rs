@@ -214,8 +214,7 @@ pub fn prepare(parts: &mut Parts, arrival: &Arrival, prefix_to_strip: Option<&st
             || (!arrival.caller.is_trusted && forwarded::is_forwarding_header(name))
     });
     trace_context::drop_invalid(headers);
-    if parts.uri.authority().is_some()
-        && let Some(host) = &asked_host
+    if let Some(host) = &asked_host
         && !headers.contains_key(header::HOST)
     {
         headers.insert(header::HOST, host.clone());
@@ -391,6 +390,11 @@ mod tests {
             assert!(!headers.contains_key(gone), "{gone}");
         }
         assert_eq!(headers["x-public"], "2");
+    }
+
+    #[test]
+    fn connection_cannot_remove_the_host() {
+        assert_eq!(prepared(get("/a").header("connection", "host"), None).headers["host"], "api.example");
     }
 
     #[test]
