@@ -75,7 +75,7 @@ pub struct Granted {
     pub hold: bool,
     /// The bucket is nearly empty: report spends at once.
     pub tight: bool,
-    /// The bucket is at least half full: hold more tokens, and send fewer batches.
+    /// The bucket is not low: hold more tokens, and send fewer batches.
     pub plenty: bool,
     /// Tokens left in the bucket after this grant, for `RateLimit`. May be negative (debt).
     pub left: i64,

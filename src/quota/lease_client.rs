@@ -200,7 +200,7 @@ impl LeaseClient {
 
     /// Handles a request's notice that a key is low on tokens, or that a late cost was settled.
     pub fn on_low(&mut self, now: BootNs, key: Key) {
-        self.dirty.insert(key);
+        self.check_soon(key, now);
         self.pump(now);
     }
 
@@ -398,12 +398,14 @@ impl LeaseClient {
                 }
                 // A busy key gets a lease, which requests spend without the actor.
                 state.served_from_allowance(now);
-                self.dirty.insert(charge.key);
             }
             for (key, _) in shared {
                 self.keys[&key].entry.counts.shared();
             }
             self.resolve(id, Verdict::Ready(hold));
+            for (key, _) in allowed {
+                self.check_soon(key, now);
+            }
             return true;
         }
         for (key, cost) in shared {

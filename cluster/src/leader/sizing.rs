@@ -49,12 +49,18 @@ impl Level {
     pub fn tight(&self) -> bool {
         let room = i128::from(self.limit.burst) - i128::from(self.central) - i128::from(self.out);
         let refilled = i128::from(2 * report_interval_ns(&self.limit)) * i128::from(self.limit.tokens);
-        room.saturating_mul(i128::from(self.limit.per_ns)) < refilled && self.below_half()
+        room.saturating_mul(i128::from(self.limit.per_ns)) < refilled && self.is_low()
     }
 
-    /// Whether the bucket is at least half full, so that gateways may hold more and send fewer batches.
+    /// Whether the bucket has so many tokens that gateways may hold more and send fewer batches.
     pub fn plenty(&self) -> bool {
-        !self.below_half() && self.limit.burst >= 8
+        !self.is_low() && self.limit.burst >= 8
+    }
+
+    /// Whether less than a quarter is left, or less than half and only a few tokens. Leases take half of the
+    /// bucket even at a modest demand (see [`holdable`]), so half is no sign of a shortage.
+    fn is_low(&self) -> bool {
+        i128::from(self.central) * 4 < i128::from(self.limit.burst) || self.central < 4 && self.below_half()
     }
 
     /// Tokens that still fit. Leased tokens count towards the burst.
@@ -359,13 +365,16 @@ mod tests {
     }
 
     #[test]
-    fn a_fully_leased_bucket_is_tight_and_a_half_full_one_has_plenty() {
+    fn a_fully_leased_bucket_is_tight_and_a_quarter_of_it_is_plenty() {
         // given all of 100 tokens in leases
         let out = Level { out: 100, ..level(per_second(100, 100), 0) };
         assert!(out.tight() && !out.plenty());
-        // and a bucket that is half full
-        let half = Level { out: 50, ..level(per_second(100, 100), 50) };
-        assert!(!half.tight() && half.plenty());
+        // and buckets of which a quarter is left, or a little less
+        let left = |central: u64| Level { out: 100 - central, ..level(per_second(100, 100), central as i64) };
+        assert!(!left(25).tight() && left(25).plenty());
+        assert!(left(24).tight() && !left(24).plenty());
+        // and a small bucket, of which a quarter is only two tokens
+        assert_eq!([3, 4].map(|central| level(per_second(8, 8), central).plenty()), [false, true]);
         // and a single token that is spent, so there is nothing to report
         assert!(!level(per_second(1, 1), 0).tight());
         // and a single token that is leased

@@ -37,8 +37,12 @@ const UNREPORTED_PARTS: u64 = 64;
 const DEBT_PARTS: u64 = 16;
 /// A key gets a lease once this many of its requests within [`BUSY_WINDOW`] needed the lease client to spend an
 /// allowance.
-const BUSY_REQUESTS: u8 = 8;
-const BUSY_WINDOW: Duration = Duration::from_secs(1);
+const BUSY_REQUESTS: u8 = 3;
+const BUSY_WINDOW: Duration = Duration::from_secs(2);
+/// In a bucket with plenty of tokens, an idle key keeps its lease for as long as it was in use, within these bounds. A flood of
+/// new keys returns its leases soon, and a tenant's pause between two requests does not.
+const IDLE_LEASE_MIN: Duration = Duration::from_secs(1);
+const IDLE_LEASE_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub struct KeyState {
@@ -65,6 +69,7 @@ pub struct KeyState {
     /// Long-term demand, for status and alerts.
     steady: Demand,
     free_seen: Tokens,
+    first_wanted: BootNs,
     last_wanted: BootNs,
     last_report: BootNs,
     ask_at: BootNs,
@@ -115,6 +120,7 @@ impl KeyState {
             demand: Demand::new(now.0),
             steady: Demand::steady(now.0),
             free_seen: 0,
+            first_wanted: now,
             last_wanted: now,
             last_report: now,
             ask_at: BootNs(0),
@@ -164,7 +170,7 @@ impl KeyState {
     /// Whether the bucket and the lease are so large that a check can wait for the next [`TICK`].
     fn is_relaxed(&self) -> bool {
         self.plenty
-            && self.horizon() >= Duration::from_secs(1)
+            && self.horizon() >= Duration::from_millis(500)
             && self.report_interval() >= TICK * 2
             && !self.is_slow()
     }
@@ -196,13 +202,12 @@ impl KeyState {
     }
 
     fn idle_return(&self) -> Duration {
-        Duration::from_millis(if self.plenty {
-            1000
-        } else if self.tight {
-            50
+        if self.plenty {
+            Duration::from_nanos(self.last_wanted.since(self.first_wanted))
+                .clamp(IDLE_LEASE_MIN, IDLE_LEASE_MAX)
         } else {
-            500
-        })
+            Duration::from_millis(if self.tight { 50 } else { 500 })
+        }
     }
 
     /// Updates the demand from what requests took since the last check, and sets when they wake the manager.
@@ -499,6 +504,13 @@ impl KeyState {
             && self.spent() == self.spent_reported
             && !self.must_report
             && u128::from(now.since(self.last_wanted)) >= LINGER.as_nanos()
+    }
+
+    /// When to check after a request has found few tokens in the lease, or none. `None`: at once.
+    pub(crate) fn deferred_check(&self, now: BootNs) -> Option<BootNs> {
+        let is_on_allowance = self.lid.is_none() && self.allowed > 0;
+        let is_urgent = !self.queue.is_empty() || self.entry.cell.debt() > 0;
+        (!is_urgent && (self.is_relaxed() || is_on_allowance)).then(|| next_tick(now))
     }
 
     /// When to check again, after a check that found nothing to report.

@@ -308,7 +308,8 @@ impl LeaseClient {
             if state.is_forgettable(now) && share_unused && state.wanted_by == 0 {
                 self.forget(key);
             } else {
-                self.schedule_check(key, now);
+                let at = state.next_check(now, cycle);
+                self.schedule_check(key, at);
             }
         }
         while items.len() < LeaseRequest::ITEMS_MAX
@@ -339,9 +340,16 @@ impl LeaseClient {
         first.and_then(|id| self.waiters.charge(*id, key)).map_or(0, |(_, cost)| u64::from(cost))
     }
 
-    fn schedule_check(&mut self, key: Key, now: BootNs) {
+    /// Checks a key at once or, if that can wait, together with other keys.
+    pub(super) fn check_soon(&mut self, key: Key, now: BootNs) {
+        match self.keys.get(&key).and_then(|state| state.deferred_check(now)) {
+            Some(at) => self.schedule_check(key, at),
+            None => drop(self.dirty.insert(key)),
+        }
+    }
+
+    fn schedule_check(&mut self, key: Key, at: BootNs) {
         let Some(state) = self.keys.get_mut(&key) else { return };
-        let at = state.next_check(now, self.session.cycle);
         if let Some(old) = state.check_at.replace(at) {
             self.timers.remove(&(old, key));
         }

@@ -1,30 +1,43 @@
 //! How much work many tenants below their limits cause for the quota actor and the log.
 
-use super::per_second;
-use super::rig::{Conditions, Dice, End, MS, Rig, SECOND};
 use config::quota::Limit;
 
-const TENANTS: u64 = 200;
+use super::per_second;
+use super::rig::{Conditions, Dice, End, MS, Rig, SECOND};
+
+const TENANTS: u64 = 100;
 const LARGE: Limit = per_second(1_000_000, 5_000_000);
 
-/// Actor messages and log entries per 1000 requests, when each tenant sends `per_s` requests per second to one
-/// node. The first three seconds are not counted.
-fn work_per_thousand(limit: Limit, per_s: u64) -> (u64, u64) {
+#[derive(Debug, PartialEq, Eq)]
+struct Work {
+    /// Of 1000 requests, those that needed the actor.
+    messages: u64,
+    /// Of 1000 requests, those that waited for the leader.
+    waits: u64,
+    entries_per_s: u64,
+}
+
+/// The work when each tenant sends `per_s` requests per second at random times, to the first `nodes` of three.
+/// The first four seconds are not counted.
+fn work(limit: Limit, per_s: u64, nodes: u64) -> Work {
     let mut rig = Rig::new(1, Conditions::IDLE, limit, 3);
     let mut dice = Dice(1);
     let start = 30 * SECOND;
     let gap = SECOND / (TENANTS * per_s);
-    for n in 0..7 * TENANTS * per_s {
-        rig.request_for(start + n * gap, 0, dice.within(1, TENANTS));
+    for n in 0..8 * TENANTS * per_s {
+        rig.request_for(start + n * gap, dice.within(0, nodes - 1) as usize, dice.within(1, TENANTS));
     }
-    rig.run_to(start + 3 * SECOND);
-    let before = (rig.actor_messages, rig.entries);
-    rig.run_to(start + 7 * SECOND);
-    let per_thousand = |count: u64| count * 1_000 / (4 * TENANTS * per_s);
-    let work = (per_thousand(rig.actor_messages - before.0), per_thousand(rig.entries - before.1));
-
-    rig.run_to(rig.now + 100 * MS);
+    rig.run_to(start + 4 * SECOND);
+    let (requests, messages, entries) = (rig.requests.len(), rig.waits, rig.entries);
+    rig.run_to(start + 8 * SECOND + 100 * MS);
     assert!(rig.requests.iter().all(|request| request.end == Some(End::Admitted)));
+    let counted = &rig.requests[requests..];
+    let per_thousand = |count: u64| count * 1_000 / counted.len() as u64;
+    let work = Work {
+        messages: per_thousand(rig.waits - messages),
+        waits: per_thousand(counted.iter().filter(|request| request.ended_at > request.at).count() as u64),
+        entries_per_s: (rig.entries - entries) / 4,
+    };
     rig.run_to(rig.now + 7 * SECOND);
     assert_eq!(rig.keys(), 0, "the keys of tenants that have left are released");
     work
@@ -32,13 +45,32 @@ fn work_per_thousand(limit: Limit, per_s: u64) -> (u64, u64) {
 
 #[test]
 fn tenants_within_their_allowance_need_neither_the_actor_nor_the_log() {
-    assert_eq!(work_per_thousand(LARGE, 20), (0, 0));
+    assert_eq!(work(LARGE, 20, 1), Work { messages: 0, waits: 0, entries_per_s: 0 });
 }
 
 #[test]
-fn tenants_with_leases_share_timers_and_batches() {
-    for (limit, per_s, messages_max) in [(LARGE, 150, 50), (per_second(100, 200), 20, 250)] {
-        let (messages, entries) = work_per_thousand(limit, per_s);
-        assert!(messages <= messages_max && entries <= messages_max / 2, "{limit:?}: {messages}, {entries}");
+fn tenants_with_leases_share_batches_and_do_not_wait() {
+    let cases = [
+        (LARGE, 150, 1),
+        (per_second(100, 200), 20, 1),
+        (per_second(100, 200), 20, 3),
+        (per_second(100, 100), 20, 3),
+        (per_second(100, 100), 50, 1),
+        (per_second(100, 100), 50, 3),
+    ];
+    for (limit, per_s, nodes) in cases {
+        let work = work(limit, per_s, nodes);
+        assert!(
+            work.messages <= 10 && work.waits == 0 && work.entries_per_s <= 120,
+            "{limit:?}, {per_s}: {work:?}"
+        );
+    }
+}
+
+#[test]
+fn a_tenant_that_outgrows_its_allowance_gets_a_lease_before_it_has_to_wait() {
+    for (per_s, nodes) in [(2, 1), (8, 3)] {
+        let work = work(per_second(100, 200), per_s, nodes);
+        assert!(work.waits <= 2 && work.entries_per_s <= 120, "{per_s}: {work:?}");
     }
 }

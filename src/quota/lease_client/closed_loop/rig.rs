@@ -228,8 +228,6 @@ pub struct Rig {
     pub waits: u64,
     /// Requests that took from an allowance directly. The others spent a lease.
     pub allowed: u64,
-    /// Messages that the quota actors would have handled.
-    pub actor_messages: u64,
     charge: Charge,
     pub(super) dice: Dice,
     conditions: Conditions,
@@ -265,7 +263,6 @@ impl Rig {
             messages: 0,
             waits: 0,
             allowed: 0,
-            actor_messages: 0,
             charge: Charge { quota: Arc::new(rule), key, cost: 1, is_late: false },
             dice,
             conditions,
@@ -403,7 +400,6 @@ impl Rig {
 
     fn at_node(&mut self, node: usize, action: impl FnOnce(&mut LeaseClient, BootNs)) {
         let now = self.local_time(node);
-        self.actor_messages += 1;
         action(&mut self.nodes[node].lease_client, now);
         self.process_outputs(node);
     }
@@ -500,7 +496,6 @@ impl Rig {
 
     fn wait(&mut self, at: usize, number: usize) {
         self.waits += 1;
-        self.actor_messages += 1;
         let charges = [self.charge_of(number)].into_iter().collect();
         let now = self.local_time(at);
         let id = self.nodes[at].lease_client.admit(now, charges, Payment::Any);
