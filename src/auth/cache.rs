@@ -6,7 +6,8 @@
 //! and the parsing.
 //!
 //! The auth actor is the only writer. Eviction uses the CLOCK algorithm: an entry that was used since the hand last passed
-//! stays for another round. An owner that holds half of a full cache evicts no live entry of another owner.
+//! stays for another round. An owner that holds half of a full cache evicts no live entry of another owner. While
+//! the cache has room, the hand drops only expired tokens, so that memory follows the number of valid ones.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -21,6 +22,9 @@ use parking_lot::Mutex;
 use rustc_hash::FxBuildHasher;
 
 use super::identity::{Identity, Verified};
+
+/// Entries that each insert checks for expiry. More than one, so that cleanup outruns the inserts.
+const SWEEP_COUNT: usize = 3;
 
 /// The published side of the cache, which all data-plane threads read.
 #[derive(Debug)]
@@ -191,6 +195,8 @@ impl CacheWriter {
             None => {
                 if self.order.len() >= self.cache.entries_max {
                     self.evict(&owner, entry.since, now);
+                } else {
+                    self.sweep(now);
                 }
                 self.order.push_back(tail);
             }
@@ -198,6 +204,21 @@ impl CacheWriter {
         self.holdings.add(&owner, 1);
         self.cache.entries.pin().insert(tail, entry);
         *self.cache.top.lock() = self.holdings.largest().map(|(owner, held)| (owner.clone(), held));
+    }
+
+    /// Advances the hand by a few entries, and removes those that have expired.
+    fn sweep(&mut self, now: UnixMs) {
+        let entries = self.cache.entries.pin();
+        for _ in 0..SWEEP_COUNT.min(self.order.len()) {
+            let Some(tail) = self.order.pop_front() else { return };
+            match entries.get(&tail).filter(|entry| entry.verified.times.until <= now) {
+                Some(expired) => {
+                    self.holdings.release(&expired.owner(), 1);
+                    entries.remove(&tail);
+                }
+                None => self.order.push_back(tail),
+            }
+        }
     }
 
     /// Removes one entry to make room for one of `inserter`, verified at `revision`.
@@ -226,6 +247,7 @@ impl CacheWriter {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::auth::identity::Validity;
     use crate::auth::jwt::policy::tests::{NOW, verified_token};
 
     fn cache(entries_max: u32) -> (Arc<Cache>, CacheWriter) {
@@ -283,6 +305,27 @@ mod tests {
             assert!(cache.get(&token, Revision(1)).is_some());
             assert!(cache.stats().entries <= 3);
         }
+    }
+
+    #[test]
+    fn expired_tokens_are_dropped_long_before_the_cache_is_full() {
+        // given a large cache with a token that never expires
+        let (cache, mut writer) = cache(10_000);
+        let mut insert_until = |token: &str, end, now| {
+            let verified = Verified { times: Validity::until(end), ..verified_token("acme").1 };
+            writer.insert(Entry::new(token, Revision(1), verified, 7), now);
+        };
+        insert_until("an API key", None, NOW);
+        // when a new token arrives every second, and each is valid for 100 s
+        for second in 0..1_000 {
+            let now = UnixMs(NOW.0 + second * 1_000);
+            insert_until(&format!("{second:08}"), Some(UnixMs(now.0 + 100_000)), now);
+            assert!(cache.stats().entries <= 150, "{:?} after {second} s", cache.stats());
+        }
+        // then the valid ones are still there
+        let valid = (900..1_000).map(|second| format!("{second:08}")).chain(["an API key".to_owned()]);
+        assert!(valid.into_iter().all(|token| cache.get(&token, Revision(1)).is_some()));
+        assert_eq!(cache.usage().top.map(|top| top.used), Some(cache.stats().entries));
     }
 
     #[test]
