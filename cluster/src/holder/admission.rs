@@ -57,7 +57,8 @@ impl<'a> Context<'a> {
         request: &Request<'_>,
         since: Option<BootNs>,
     ) -> Assessments<'a> {
-        let assess = |charge: &Charge| {
+        let mut assessments = Assessments::new();
+        for charge in request.charges {
             let position = self.accounts.position(charge.key);
             let cell = position.as_ref().and_then(|position| cells.get(position.id));
             let has_cell =
@@ -82,9 +83,9 @@ impl<'a> Context<'a> {
                 check => check,
             };
             let status = position.as_ref().map_or(Status::UNKNOWN, |position| status(position, cell));
-            Assessment { position, status, check }
-        };
-        request.charges.iter().map(assess).collect()
+            assessments.push(Assessment { position, status, check });
+        }
+        assessments
     }
 
     fn check(
@@ -169,18 +170,20 @@ impl<'a> Context<'a> {
         request: &Request<'_>,
         assessments: &Assessments<'_>,
     ) -> Tickets {
-        let reserve = |(index, (charge, assessment)): (usize, (&Charge, &Assessment<'_>))| {
-            let mut ticket = Ticket {
+        let mut tickets = Tickets::new();
+        for (index, (charge, assessment)) in request.charges.iter().zip(assessments).enumerate() {
+            tickets.push(Ticket {
                 status: assessment.status,
                 is_slot: assessment.position.is_some_and(|position| position.is_slots),
                 generation: self.generation,
                 slot_epoch: self.slot_epoch,
                 ..Ticket::uncounted(charge)
-            };
+            });
+            let ticket = &mut tickets[index];
             let Some(position) =
                 assessment.position.as_ref().filter(|_| !matches!(assessment.check, Check::Uncounted))
             else {
-                return ticket;
+                continue;
             };
             let (cell, queue) = cells.open(position, request.tenant, || (request.label)(index));
             cell.open += 1;
@@ -195,9 +198,8 @@ impl<'a> Context<'a> {
                 let urgency = self.take(position, cell, charge.amount, draw);
                 queue.push(position.id, cell, urgency);
             }
-            ticket
-        };
-        request.charges.iter().zip(assessments).enumerate().map(reserve).collect()
+        }
+        tickets
     }
 
     fn take(&self, position: &Position<'_>, cell: &mut Cell, amount: u64, draw: u64) -> Urgency {
