@@ -29,7 +29,7 @@ def row(what, figure):
 class Node:
     """One node of the cluster."""
 
-    def __init__(self, binary, folder, number, ports, group, settings=""):
+    def __init__(self, binary, folder, number, ports, group, settings="", workers=None):
         """`ports`: three of each node. `group`: the id of its process's group, by which a packet filter knows it; or None."""
         self.group = group
         self.name, (self.peer, self.http, self.admin) = f"node-{number}", ports[number]
@@ -42,7 +42,7 @@ cluster:
   listen: "127.0.0.1:{self.peer}"
   peers: {{{peers}}}
   tls: {{ca: pki/ca.pem, certificate: pki/{self.name}.pem, key: pki/{self.name}.key}}
-http: {{listen: "127.0.0.1:{self.http}"}}
+http: {{listen: "127.0.0.1:{self.http}"{f", workers: {workers}" if workers else ""}}}
 admin: {{listen: "127.0.0.1:{self.admin}"}}
 limits: {{drain_delay: 0s}}
 {settings}
@@ -112,9 +112,9 @@ class Connection:
     def __init__(self, port):
         self.socket, self.number, self.answer = socket.create_connection(("127.0.0.1", port), PATIENCE_S), None, b""
 
-    def send(self, number, token):
+    def send(self, number, token, path=b"/"):
         self.number, self.answer = number, b""
-        self.socket.sendall(b"GET / HTTP/1.1\r\nhost: a\r\nauthorization: Bearer " + token + b"\r\n\r\n")
+        self.socket.sendall(b"GET " + path + b" HTTP/1.1\r\nhost: a\r\nauthorization: Bearer " + token + b"\r\n\r\n")
 
     def receive(self):
         """The head of the answer, once all of it is there."""
@@ -123,7 +123,7 @@ class Connection:
             raise ConnectionError(f"a connection ended after {self.answer!r}")
         self.answer += more
         head, end, body = self.answer.partition(b"\r\n\r\n")
-        return head if end and len(body) == int(re.search(rb"content-length: (\d+)", head)[1]) else None
+        return head if end and len(body) == int(re.search(rb"(?i)content-length: (\d+)", head)[1]) else None
 
     def wait(self):
         while not (head := self.receive()):
@@ -132,7 +132,7 @@ class Connection:
 
 
 @contextlib.contextmanager
-def cluster(binary, document, groups=NODES * (None,), last_node_settings="", settings=()):
+def cluster(binary, document, groups=NODES * (None,), last_node_settings="", settings=(), workers=None):
     """One node for each of `groups`, serving this gateway configuration with the secret `dev.secret`. They end with the block.
     `settings` has further lines for each node's file."""
     count = len(groups)
@@ -146,7 +146,7 @@ def cluster(binary, document, groups=NODES * (None,), last_node_settings="", set
         run([binary, "pki", "--out", folder / "pki", *names])
         try:
             settings = dict(enumerate(settings)) or {count - 1: last_node_settings}
-            nodes.extend(Node(binary, folder, number, ports, group, settings.get(number, "")) for number, group in enumerate(groups))
+            nodes.extend(Node(binary, folder, number, ports, group, settings.get(number, ""), workers) for number, group in enumerate(groups))
             until("a node that listens", nodes[0].metrics)
             run([binary, "cluster", "init", "--apply", folder / "gateway.yaml", "--admin", f"127.0.0.1:{nodes[0].admin}"])
             for node in nodes:
