@@ -26,10 +26,12 @@ quotas:
   per-client: {key: client, limit: 1000000/s}
   per-route: {key: route, limit: 1000000/s}
   usual: {key: tenant, limit: 100/s, burst: 200}
+  monthly: {key: tenant, limit: 1000000000, period: month}
   small: {key: address, limit: 10/s}
 routes:
   - {name: plain, match: {path: /plain}, upstream: echo, access: public}
   - {name: busy, match: {path: /busy}, upstream: echo, access: {issuers: [dev]}, quotas: [per-tenant, per-client, per-route]}
+  - {name: sold, match: {path: /sold}, upstream: echo, access: {issuers: [dev]}, quotas: [per-tenant, per-client, monthly]}
   - {name: small, match: {path: /small}, upstream: echo, access: public, quotas: [small]}
   - {name: seldom, match: {path: /}, upstream: echo, access: {issuers: [dev]}, quotas: [usual]}
 """
@@ -57,13 +59,14 @@ def train_cluster(nodes, secret, count):
         url = f"http://127.0.0.1:{node.http}"
         send(f"{url}/plain", 4 * count)
         send(f"{url}/busy", 4 * count, "-H", f"authorization: Bearer {tokens[0].decode()}", *BROWSER)
+        send(f"{url}/sold", 2 * count, "-H", f"authorization: Bearer {tokens[0].decode()}")
         send(f"{url}/plain", count, "-H", "connection: close")
         send(f"{url}/plain", count // 4, "--data", 20_000 * "x")
         send(f"{url}/small", count, statuses=("200", "429"))
         send(f"{url}/busy", count // 4, statuses=("401",))
         client = Connection(node.http)
-        for number in range(2 * count):
-            client.send(number, tokens[number % TENANTS])
+        for number in range(3 * count):
+            client.send(number, tokens[number % TENANTS], (b"/", b"/busy", b"/sold")[number % 3])
             client.wait()
 
 
