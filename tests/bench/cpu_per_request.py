@@ -4,14 +4,15 @@
 
 Each build runs as three nodes, of which one gets the load; the CPU time of all three counts. The proxies run on one core, and the
 load generator and the upstream on another. Runs are interleaved, and each figure is the median of the ratios within a round.
-With --simultaneous, the runs of a round share the cores, so that a noisy host slows them alike; their latency then means nothing.
-Needs two cores, nginx, wrk and h2load.
+With several --workers, nothing is pinned to a core. With --simultaneous, the runs of a round share the cores, so that a noisy host
+slows them alike; their latency then means nothing. Needs two cores, nginx, wrk and h2load.
 """
 
 import argparse
 import concurrent.futures
 import contextlib
 import dataclasses
+import itertools
 import os
 import pathlib
 import re
@@ -45,6 +46,11 @@ class Proxy:
         threads = (thread for pid in self.pids for thread in pathlib.Path(f"/proc/{pid}/task").iterdir())
         return sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads)
 
+    def user_and_kernel_ticks(self):
+        """Sampled by the kernel, so only their proportion is useful."""
+        stats = [pathlib.Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split() for pid in self.pids]
+        return [sum(int(fields[index]) for fields in stats) for index in (11, 12)]
+
 
 def load(proxy, workload, requests_file, seconds, start):
     """Returns CPU µs per request, and the p99 latency in ms if the tool reports it. `start`: where in the tenants to begin, 0 to 1."""
@@ -70,6 +76,7 @@ def compare(cases, folder, options):
         file.write_bytes(b"".join(workload.requests(proxy.secret)))
         load(proxy, workload, file, max(1, workload.tenants // 10_000), 0)
     rounds = []
+    ticks_before = [proxy.user_and_kernel_ticks() for _, proxy in cases]
     with concurrent.futures.ThreadPoolExecutor(len(runs) if options.simultaneous else 1) as pool:
         for number in range(options.rounds):
             started = [pool.submit(load, *one, options.seconds, number / options.rounds) for one in runs]
@@ -79,40 +86,47 @@ def compare(cases, folder, options):
         cpu_us = statistics.median(results[index][0] for results in rounds)
         p99 = "" if WORKLOADS[name].http2_over_tls else f"   p99 {statistics.median(results[index][1] for results in rounds):.1f} ms"
         spread = f"{min(ratios):.2f}-{max(ratios):.2f}"
-        print(f"{name:22} {proxy.name:24} {cpu_us:6.1f} µs   ratio {statistics.median(ratios):.3f} ({spread}){p99}", flush=True)
+        user, kernel = (new - old for new, old in zip(proxy.user_and_kernel_ticks(), ticks_before[index], strict=True))
+        cpu = f"{cpu_us:6.1f} µs ({cpu_us * kernel / (user + kernel):4.1f} in the kernel)"
+        print(f"{name:22} {proxy.name:24} {cpu}   ratio {statistics.median(ratios):.3f} ({spread}){p99}", flush=True)
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binaries", type=pathlib.Path, nargs="+")
     parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
-    parser.add_argument("--against", choices=WORKLOADS, help="compare with this workload of the first build, instead of with nginx")
+    parser.add_argument("--against", choices=WORKLOADS, help="compare with this workload of the first variant, instead of with nginx")
     parser.add_argument("--simultaneous", action="store_true")
     parser.add_argument("--rounds", type=int, default=7)
     parser.add_argument("--seconds", type=int, default=2)
-    parser.add_argument("--routes", type=int, default=0, help="additional routes that no request matches")
+    parser.add_argument("--routes", type=int, nargs="+", default=[0], help="add routes that no request matches, up to this total")
+    parser.add_argument("--workers", type=int, nargs="+", default=[1], help="worker threads per node")
     options = parser.parse_args()
-    load_core, proxy_core = sorted(os.sched_getaffinity(0))[:2]
-    binaries = options.binaries[:1] + options.binaries if options.against else options.binaries
+    cores = sorted(os.sched_getaffinity(0))[:2]
+    load_cores, proxy_cores = (cores, cores) if max(options.workers) > 1 else (cores[:1], cores[1:])
+    variants = list(itertools.product(options.binaries, options.routes, options.workers))
+    if options.against:
+        variants.insert(0, variants[0])
     # Above the ports that the nodes take.
-    upstream, http, https = free_ports(20 * len(binaries) + 3)[-3:]
+    upstream, http, https = free_ports(20 * len(variants) + 3)[-3:]
     with contextlib.ExitStack() as stack:
         folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory()))
         run([options.binaries[0].resolve(), "pki", "--out", folder, "localhost"])
         certificate, key = folder / "localhost.pem", folder / "localhost.key"
-        # Child processes inherit the affinity, and a node starts one worker per core that it may use.
-        os.sched_setaffinity(0, {proxy_core})
+        # Child processes inherit the affinity.
+        os.sched_setaffinity(0, proxy_cores)
         listen = f"listen 127.0.0.1:{http}; listen 127.0.0.1:{https} ssl http2; ssl_certificate {certificate}; ssl_certificate_key {key};"
         reference = stack.enter_context(nginx(folder / "proxy", listen + " ssl_protocols TLSv1.3;", upstream))
         proxies = [Proxy("nginx", [reference.pid], http, https, b"unused")]
-        for binary in binaries:
+        for binary, routes, workers in variants:
             has_monthly = has_calendar_quotas(binary.resolve())
             tls_port = free_ports(10)[-1]
             tls = f'https: {{listen: "127.0.0.1:{tls_port}", certificates: [{{certificate: {certificate}, key: {key}}}]}}'
-            text = configuration(upstream, has_monthly, options.routes)
-            nodes, secret = stack.enter_context(cluster(binary.resolve(), text, last_node_settings=tls))
-            proxies.append(Proxy(str(binary), [node.process.pid for node in nodes], nodes[-1].http, tls_port, secret, has_monthly))
-        os.sched_setaffinity(0, {load_core})
+            text = configuration(upstream, has_monthly, routes)
+            nodes, secret = stack.enter_context(cluster(binary.resolve(), text, last_node_settings=tls, workers=workers))
+            name = f"{binary} --routes {routes} --workers {workers}" if len(options.routes + options.workers) > 2 else str(binary)
+            proxies.append(Proxy(name, [node.process.pid for node in nodes], nodes[-1].http, tls_port, secret, has_monthly))
+        os.sched_setaffinity(0, load_cores)
         stack.enter_context(nginx(folder / "upstream", f"listen 127.0.0.1:{upstream};"))
         for name in options.workloads:
             cases = [(name, proxy) for proxy in proxies if proxy.has_monthly or "monthly" not in name]

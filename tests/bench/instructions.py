@@ -73,7 +73,8 @@ def measure(binary, names, folder):
                     continue
                 workload = WORKLOADS[name]
                 requests = workload.requests(secret)
-                send(http, workload, requests, max(REQUESTS, 2 * len(requests)))
+                # New tenants have all their requests recorded until they hold their share of the records.
+                send(http, workload, requests, max(REQUESTS, 12 * len(requests)))
                 control("--instr=on")
                 control("--zero")
                 send(http, workload, requests, REQUESTS)

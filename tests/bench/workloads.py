@@ -5,7 +5,7 @@ import dataclasses
 import subprocess
 import time
 
-from cluster import token
+from cluster import token, until
 
 
 @dataclasses.dataclass(frozen=True)
@@ -33,12 +33,13 @@ WORKLOADS = {
     "jwt-3-quotas": Workload("/quotas", tenants=1),
     "jwt-3-quotas-monthly": Workload("/monthly", tenants=1),
     "1000-tenants": Workload("/quotas", tenants=1000),
+    "1000-tenants-leases": Workload("/leases", tenants=1000),
     "100000-tenants": Workload("/quotas", tenants=100_000),
 }
 
 
-def configuration(upstream_port, has_monthly=True, more_routes=0):
-    """`has_monthly` is false for a binary that has no calendar quotas."""
+def configuration(upstream_port, has_monthly=True, routes=0):
+    """`has_monthly` is false for a binary that has no calendar quotas. Unused routes are added until there are `routes`."""
     route = "  - {{name: {0}, match: {{path: /{0}}}, upstream: service, {1}}}\n".format
     monthly = "  monthly: {key: tenant, limit: 1000000000000, period: month}\n" if has_monthly else ""
     text = f"""
@@ -49,14 +50,19 @@ quotas:
   per-tenant: {{key: tenant, limit: 1000000/s, burst: 5000000}}
   per-client: {{key: [tenant, client], limit: 1000000/s, burst: 5000000}}
   per-route: {{key: route, limit: 1000000/s, burst: 5000000}}
+  modest: {{key: tenant, limit: 300/s, burst: 600}}
+  small: {{key: tenant, limit: 100/s, burst: 200}}
 {monthly}routes:
 """
     text += route("plain", "access: public")
     text += route("jwt", "access: {issuers: [dev]}")
     text += route("quotas", "access: {issuers: [dev]}, quotas: [per-tenant, per-client, per-route]")
+    # Busy tenants exceed the allowance of this limit, so each needs a lease.
+    text += route("leases", "access: {issuers: [dev]}, quotas: [modest, per-client, per-route]")
+    text += route("small", "access: {issuers: [dev]}, quotas: [small]")
     if has_monthly:
         text += route("monthly", "access: {issuers: [dev]}, quotas: [per-tenant, per-client, per-route, monthly]")
-    return text + "".join(route(f"other-{number}", "access: public") for number in range(more_routes))
+    return text + "".join(route(f"other-{number}", "access: public") for number in range(routes - text.count("match:")))
 
 
 def has_calendar_quotas(binary):
@@ -64,7 +70,7 @@ def has_calendar_quotas(binary):
 
 
 @contextlib.contextmanager
-def nginx(folder, listen, upstream_port=None):
+def nginx(folder, listen, upstream_port=None, access_lua=None):
     """One nginx process. It proxies to `upstream_port`, or else responds with 100 bytes. `listen` has its `listen` directives."""
     folder.mkdir()
     location = f"return 200 {100 * 'x'};"
@@ -72,7 +78,12 @@ def nginx(folder, listen, upstream_port=None):
     if upstream_port:
         location = 'proxy_pass http://service; proxy_http_version 1.1; proxy_set_header Connection "";'
         upstream = f"upstream service {{ server 127.0.0.1:{upstream_port}; keepalive 128; keepalive_requests 1000000000; }}"
+    modules = ""
+    if access_lua:
+        modules = "".join(f"load_module /usr/lib/nginx/modules/{name}_module.so;" for name in ("ndk_http", "ngx_http_lua"))
+        location += f"access_by_lua_block {{ {access_lua} }}"
     (folder / "nginx.conf").write_text(f"""
+{modules}
 daemon off; master_process off; pid {folder}/pid; error_log stderr crit;
 events {{ worker_connections 4096; }}
 http {{
@@ -82,6 +93,8 @@ http {{
 }}""")
     process = subprocess.Popen(["nginx", "-p", folder, "-c", folder / "nginx.conf"])
     try:
+        # It writes this file once it listens.
+        until("nginx", (folder / "pid").exists)
         yield process
     finally:
         process.kill()
