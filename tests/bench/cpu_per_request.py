@@ -105,7 +105,8 @@ def main():
     cores = sorted(os.sched_getaffinity(0))[:2]
     load_cores, proxy_cores = (cores, cores) if max(options.workers) > 1 else (cores[:1], cores[1:])
     variants = list(itertools.product(options.binaries, options.routes, options.workers))
-    if options.against:
+    # One cluster serves both workloads if it can: two processes of one build differ by a few percent.
+    if options.against and options.simultaneous:
         variants.insert(0, variants[0])
     # Above the ports that the nodes take.
     upstream, http, https = free_ports(20 * len(variants) + 3)[-3:]
@@ -131,7 +132,7 @@ def main():
         for name in options.workloads:
             cases = [(name, proxy) for proxy in proxies if proxy.has_monthly or "monthly" not in name]
             if options.against:
-                cases[:2] = [(options.against, proxies[1])]
+                cases[: 2 if options.simultaneous else 1] = [(options.against, proxies[1])]
             compare(cases, folder, options)
 
 
