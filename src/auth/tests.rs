@@ -626,11 +626,13 @@ async fn the_actor_caches_tokens_that_were_verified_before_and_after_its_restart
     auth.kill_actor().await;
     verify("before");
     auth.start_actor().await;
-    assert_eq!(auth.tokens.stats().entries, 1);
+    verify("before");
+    assert_eq!(auth.tokens.stats().hits, 1);
     verify("after");
     // With paused time, this elapses once the actor is idle.
     tokio::time::sleep(Duration::from_millis(1)).await;
-    assert_eq!(auth.tokens.stats().entries, 2);
+    verify("after");
+    assert_eq!(auth.tokens.stats().hits, 2);
 }
 
 #[tokio::test(start_paused = true)]
