@@ -114,6 +114,11 @@ impl Wire {
 
     /// Receives the next frame, writing queued frames in the meantime. Cancel safe.
     pub(super) async fn next(&mut self) -> Result<Frame, WireError> {
+        // Only socket operations use up tokio's budget, and one read can bring hundreds of frames. Without this, a flood
+        // of small frames would delay the heartbeats on this thread.
+        if self.decoder.has_partial_frame() {
+            tokio::task::coop::consume_budget().await;
+        }
         loop {
             if let Some(frame) = self.decoder.next_frame()? {
                 self.received_at = Instant::now();
@@ -203,4 +208,26 @@ async fn write_some(write: &mut WriteHalf<Box<dyn Stream>>, outbox: &mut BytesMu
         return Err(io::ErrorKind::WriteZero.into());
     }
     Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_flood_of_buffered_frames_lets_other_tasks_run() {
+        // given many frames that have arrived at once, and another task
+        let (stream, _peer) = tokio::io::duplex(1);
+        let mut wire = Wire::new(Box::new(stream));
+        for _ in 0..1_000 {
+            Frame::Ping.encode(wire.decoder.buffer_mut()).expect("a ping is small");
+        }
+        let other = tokio::spawn(async {});
+        // when half of them are received
+        for _ in 0..500 {
+            assert!(matches!(wire.next().await, Ok(Frame::Ping)));
+        }
+        // then the other task has run
+        assert!(other.is_finished());
+    }
 }
