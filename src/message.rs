@@ -18,6 +18,7 @@ pub mod paths;
 pub mod received;
 pub mod redaction;
 pub mod replay;
+pub mod request_id;
 pub mod trace_context;
 pub mod upgrade;
 pub(crate) mod upload;

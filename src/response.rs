@@ -20,7 +20,7 @@ use self::body::BodySource;
 pub use self::body::ResponseBody;
 pub use self::compression::Compressors;
 pub use self::detached::DetachedRequests;
-use crate::message::received::{RequestId, X_REQUEST_ID};
+use crate::message::request_id::{RequestId, X_REQUEST_ID};
 use crate::upstream::idempotency::RecordedBody;
 use crate::upstream::{Content, Reply};
 

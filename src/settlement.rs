@@ -18,7 +18,7 @@ use smallvec::SmallVec;
 
 pub use self::bill::{Bill, Delivery, SettlementOutcome};
 use self::bill::{Evidence, Stage};
-use crate::message::received::RequestId;
+use crate::message::request_id::RequestId;
 use crate::quota::accounts::{AccountHold, AccountRule, AccountStatus};
 use crate::quota::cost::{Measurement, Metered, ResponseMeter};
 use crate::quota::{LateCosts, QuotaRule, ShadowAdmission};

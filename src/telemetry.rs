@@ -46,7 +46,7 @@ use traces::Tracer;
 use crate::api::cluster::RequestTotals;
 use crate::api::monitoring::RequestRecord;
 use crate::auth::Authenticator;
-use crate::message::received::RequestId;
+use crate::message::request_id::RequestId;
 pub use recent::RecentActivity;
 pub use recorder::{Recorder, ResponseSample};
 

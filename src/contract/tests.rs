@@ -7,7 +7,8 @@ use tokio::time::Instant;
 use super::*;
 use crate::message::body::ClientBody;
 use crate::message::caller::Caller;
-use crate::message::received::{Arrival, RequestId};
+use crate::message::received::Arrival;
+use crate::message::request_id::RequestId;
 
 fn try_compile(text: &str) -> (Option<CompiledContract>, Findings) {
     let mut findings = Findings::default();

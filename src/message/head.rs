@@ -11,7 +11,8 @@ use smallvec::SmallVec;
 
 use super::header_names::{Lookalikes, lookalike_of};
 use super::named_values::remove_cookies;
-use super::received::{Arrival, X_REQUEST_ID, plain_length};
+use super::received::{Arrival, plain_length};
+use super::request_id::X_REQUEST_ID;
 use super::{forwarded, grpc, max_forwards, trace_context};
 use crate::auth::login;
 use crate::message::paths;
@@ -361,7 +362,7 @@ mod tests {
 
     use super::*;
     use crate::message::caller::Caller;
-    use crate::message::received::RequestId;
+    use crate::message::request_id::RequestId;
 
     fn prepared(request: http::request::Builder, prefix: Option<&str>) -> Parts {
         let (mut parts, ()) = request.body(()).expect("well-formed").into_parts();

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::Monitor;
 use super::fan_out::{FanOutError, MonitorQuery};
 use crate::api::monitoring::{FailedRequests, RequestRecord, RequestsQuery};
-use crate::message::received::RequestId;
+use crate::message::request_id::RequestId;
 
 /// Records in one response.
 const RECORDS_MAX: usize = 50;

@@ -12,7 +12,7 @@ use tracing::{error, warn};
 use super::services::Services;
 use super::worker_count;
 use crate::client::listener::{ListenSocket, Listener, TooManyPanics};
-use crate::message::received::RequestIds;
+use crate::message::request_id::RequestIds;
 use crate::pipeline::Gateway;
 use crate::response::DetachedRequests;
 use crate::restart_budget::{RestartBudget, RestartDecision};

@@ -323,7 +323,8 @@ mod tests {
     use crate::auth::Identity;
     use crate::message::body::ClientBody;
     use crate::message::caller::Caller;
-    use crate::message::received::{Arrival, RequestId};
+    use crate::message::received::Arrival;
+    use crate::message::request_id::RequestId;
     use crate::telemetry::exchange::Observers;
 
     #[tokio::test(start_paused = true)]

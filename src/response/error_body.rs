@@ -3,7 +3,7 @@
 use config::response::{Placeholder, TemplatePart};
 use http::header::{self, HeaderMap};
 
-use crate::message::received::RequestId;
+use crate::message::request_id::RequestId;
 use crate::refusal::Refusal;
 use crate::router::responses::ErrorBody;
 

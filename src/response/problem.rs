@@ -15,7 +15,7 @@ use super::body::BodySource;
 use super::{ResponseBody, error_body, error_object};
 use crate::auth::AuthError;
 use crate::message::grpc;
-use crate::message::received::{RequestId, X_REQUEST_ID};
+use crate::message::request_id::{RequestId, X_REQUEST_ID};
 use crate::refusal::{ContractViolation, GrpcCode, IdempotencyConflict, ProblemType, Refusal};
 use crate::router::responses::ErrorBody;
 

@@ -18,7 +18,7 @@ use super::error::RouteError;
 use super::table::Table;
 use super::trusted_headers::identity_headers;
 use crate::contract::CompiledContract;
-use crate::message::received::X_REQUEST_ID;
+use crate::message::request_id::X_REQUEST_ID;
 use crate::unusable::Unusable;
 
 /// A contract of one revision. Its routes share it.

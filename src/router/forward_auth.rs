@@ -17,7 +17,8 @@ use super::error::RouteError;
 use crate::auth::{AccessRule, CallerId, Identity, caller_id};
 use crate::message::edits::HeaderEdits;
 use crate::message::header_names::lookalike_of;
-use crate::message::received::{Arrival, Received, X_REQUEST_ID};
+use crate::message::received::{Arrival, Received};
+use crate::message::request_id::X_REQUEST_ID;
 use crate::message::{credential, forwarded, head, paths};
 use crate::refusal::Refusal;
 

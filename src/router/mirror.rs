@@ -9,7 +9,7 @@ use config::ids::RouteName;
 use config::upstream::Upstream;
 
 use crate::message::edits::HeaderEdits;
-use crate::message::received::RequestId;
+use crate::message::request_id::RequestId;
 
 /// The mirror of a route, compiled.
 #[derive(Debug)]

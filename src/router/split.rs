@@ -11,7 +11,7 @@ use config::action::{Split, SplitBy, SplitOverride};
 use super::error::RouteError;
 use super::match_input::MatchInput;
 use crate::auth::Identity;
-use crate::message::received::RequestId;
+use crate::message::request_id::RequestId;
 
 /// A split, compiled.
 #[derive(Debug)]

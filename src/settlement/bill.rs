@@ -13,7 +13,7 @@ use http::{HeaderMap, HeaderName, StatusCode};
 use tokio::time::Instant;
 
 use crate::message::grpc;
-use crate::message::received::RequestId;
+use crate::message::request_id::RequestId;
 use crate::quota::cost::Measurement;
 use crate::router::charges::{CostRule, CostSource};
 

@@ -19,7 +19,7 @@ use config::ids::{QuotaName, RouteName, TenantId, UpstreamName};
 use super::exchange::Exchange;
 use super::model_calls;
 use crate::api::monitoring::{ExhaustedQuota, MeteredUsage, QuotaCharge, RequestRecord};
-use crate::message::received::RequestId;
+use crate::message::request_id::RequestId;
 use crate::quota::Violation;
 use crate::refusal::Refusal;
 use crate::settlement::Settled;

@@ -9,7 +9,8 @@ use crate::auth::Authenticator;
 use crate::message::body::ClientBody;
 use crate::message::caller::Caller;
 use crate::message::credential::find as find_credential;
-use crate::message::received::{Arrival, RequestId};
+use crate::message::received::Arrival;
+use crate::message::request_id::RequestId;
 use crate::router::compile::tests::{document, find};
 use crate::world::test_world::TestWorld;
 

@@ -11,7 +11,8 @@ use http::{HeaderValue, Method, Request, Version, header};
 use tokio::time::Instant;
 
 use crate::message::caller::Caller;
-use crate::message::received::{Arrival, RequestId};
+use crate::message::received::Arrival;
+use crate::message::request_id::RequestId;
 use crate::message::trace_context::{self, Context};
 use crate::message::{forwarded, head};
 
