@@ -23,7 +23,8 @@ use crate::history::recorder::Recorder;
 use crate::machine::addresses::{self, HostNumber, NODES_MAX, OPERATOR, PROVIDER, SECRET_FILE};
 use crate::machine::host::Ended;
 use crate::machine::network::Network;
-use crate::revision::{Trial, contracts};
+use crate::revision::contracts;
+use crate::revision::runnable::Trial;
 use crate::setup::Setup;
 
 /// The readiness probe, which the admin listener serves beside the versioned API.

@@ -13,7 +13,7 @@ use super::operator::{Operator, POLL_TIMEOUT};
 use crate::history::event::Event;
 use crate::history::request::Protocol;
 use crate::machine::addresses::{HTTP_PORT, HostNumber, PROBERS};
-use crate::revision::{TRIAL_HOST, Trial};
+use crate::revision::runnable::{TRIAL_HOST, Trial};
 
 const CANARY_SHARE: &str = "25%";
 const PROBE_INTERVAL: Duration = Duration::from_millis(300);

@@ -1,0 +1,96 @@
+//! Turns a revision into the configuration that simulated nodes run.
+//!
+//! The simulator replaces endpoints with simulated hosts: one host per upstream and one port per endpoint.
+//! Issuers sign with the simulator's secret. They keep their names, `iss`, audiences and key IDs, but not
+//! their keys, claim names or lifetime limits. Issuers that use a JWKS get it from a simulated identity
+//! provider. Everything else is unchanged: routes, access, scopes, quotas, plans, tenants and timeouts.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use config::gateway::GatewayConfiguration;
+use config::identity::{Algorithm, Issuer, Key, KeyMaterial, SecretSource};
+use config::route::Route;
+use config::upstream::Endpoint;
+use config::web_url::WebUrl;
+
+use super::{Revision, kids};
+use crate::machine::addresses::{PROVIDER, PROVIDER_PORT, SECRET_FILE, UPSTREAM_PORT, upstream_host};
+
+/// A change on trial: the response of a route that is added to every configuration and that no client uses.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Trial {
+    /// The response body. 0 means that nothing is on trial.
+    pub number: u64,
+    /// Whether the route responds with 500.
+    pub fails: bool,
+}
+
+/// The host of that route.
+pub const TRIAL_HOST: &str = "trial.example";
+
+impl Trial {
+    fn route(self) -> Route {
+        let status = if self.fails { 500 } else { 200 };
+        let text = format!(
+            "upstreams: {{}}\nroutes: [{{name: which-trial, priority: 1000, match: {{path: /, hosts: [{TRIAL_HOST}]}}, access: public, \
+             respond: {{status: {status}, body: \"{}\"}}}}]",
+            self.number
+        );
+        let parsed = config::gateway::parse(&text).unwrap_or_else(|diagnostics| panic!("{diagnostics:?}"));
+        parsed.value.routes.into_iter().next().expect("the text has one")
+    }
+}
+
+impl Revision {
+    /// The configuration that the operator applies.
+    ///
+    /// - `upstreams`: the upstream names of all revisions, in host order.
+    /// - `number`: the revision's index. It changes the issuers slightly, so that nodes reload their secret.
+    pub fn runnable(&self, upstreams: &[String], number: usize, trial: Trial) -> GatewayConfiguration {
+        let mut document = self.document.clone();
+        for upstream in &mut document.upstreams {
+            // Simulated upstreams speak plaintext.
+            upstream.tls = None;
+            // Simulated nodes have no provider's API key.
+            upstream.credential = None;
+            let index = upstreams.iter().position(|name| name == upstream.name.as_str());
+            let host = upstream_host(index.expect("every revision's upstreams are among them"));
+            for (number, endpoint) in (0..).zip(&mut upstream.endpoints) {
+                *endpoint = Endpoint::new(format!("127.0.0.{host}"), UPSTREAM_PORT + number);
+            }
+        }
+        for route in &mut document.routes {
+            // Mirrored requests belong to no client, and no API version reaches its sunset during a run.
+            route.mirror = None;
+            route.lifecycle = None;
+        }
+        document.routes.push(trial.route());
+        for issuer in &mut document.issuers {
+            let is_published = issuer.has_published_keys();
+            // Keep every key ID, because a later revision may remove one.
+            let own: BTreeSet<String> =
+                if is_published { BTreeSet::new() } else { kids(issuer).into_iter().collect() };
+            *issuer = Issuer {
+                audiences: issuer.audiences.clone(),
+                keys: own.into_iter().map(simulated_key).collect(),
+                jwks_url: is_published.then(|| keys_url(issuer)),
+                leeway: Duration::from_secs(number as u64 % 10),
+                ..Issuer::of(issuer.name.clone(), issuer.issuer.clone())
+            };
+        }
+        document
+    }
+}
+
+/// The JWKS URL of an issuer at the simulated identity provider.
+fn keys_url(issuer: &Issuer) -> WebUrl {
+    let url = format!("http://127.0.0.{PROVIDER}:{PROVIDER_PORT}/{}", issuer.name);
+    WebUrl::parse(&url).expect("a host, a port and a name are a URL")
+}
+
+/// A key whose secret all simulated nodes have.
+fn simulated_key(kid: String) -> Key {
+    let source = SecretSource::File(SECRET_FILE.to_owned());
+    Key::new(Some(kid), Algorithm::HS256, KeyMaterial::Secret { source, fingerprint: None })
+}

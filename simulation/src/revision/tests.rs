@@ -1,0 +1,177 @@
+use config::identity::Algorithm;
+
+use super::runnable::Trial;
+use super::*;
+
+const TEXT: &str = r#"
+upstreams:
+  db: {endpoints: ["http://10.0.0.1:80", "http://10.0.0.2:80"]}
+  web: {endpoints: ["http://web.internal:8080"]}
+issuers:
+  main:
+    issuer: https://id.example
+    audiences: [api]
+    tenant_claim: org
+    lifetime_max: 10m
+    keys: [{kid: k1, algorithm: RS256, public_key: {file: main.pem}}]
+quotas:
+  per-tenant: {key: tenant, limit: 10/s}
+plans:
+  gold: {limits: {per-tenant: 100/s}}
+tenants:
+  acme: {plan: gold}
+  globex: {plan: gold, limits: {per-tenant: 5/s}}
+routes:
+  - {name: all, match: {path: /}, upstream: web, access: public}
+  - {name: one, match: {path: /1}, upstream: web, access: public}
+  - {name: orders, match: {path: /orders}, upstream: db, access: {issuers: [main], scopes: [a, b]}, quotas: [per-tenant]}
+  - {name: get-orders, match: {path: /orders, methods: [GET]}, upstream: web, access: {issuers: [main]}}
+  - {name: other-host, match: {path: /, hosts: [b.example]}, upstream: db, access: public}
+"#;
+
+fn revision() -> Revision {
+    Revision::parse("text", TEXT).unwrap_or_else(|why| panic!("{why}"))
+}
+
+#[test]
+fn every_route_has_a_request_that_reaches_it() {
+    let revision = revision();
+    let target = |route: &str, method| revision.target(route, method).expect("there is one");
+    for route in ["all", "one", "orders", "get-orders", "other-host"] {
+        let found = target(route, None).unwrap_or_else(|wanted| panic!("{wanted:?}"));
+        assert_eq!(revision.takes(&found).map(|taken| taken.name.as_str()), Some(route));
+    }
+    assert_eq!(target("all", None).map(|it| it.path), Ok("/2".to_owned()), "/1 is another route's");
+    assert_eq!(target("orders", None).map(|it| it.method), Ok("POST".to_owned()), "GET is another route's");
+    assert!(target("orders", Some("GET")).is_err());
+    assert!(target("get-orders", Some("POST")).is_err_and(|it| it.expected.ends_with(": GET")));
+    assert_eq!(revision.target("ordes", None), None);
+    let revisions = [revision.clone()];
+    assert_eq!(known_route(&revisions, "ordes").unwrap_err().help, Some("did you mean `orders`?".to_owned()));
+}
+
+#[test]
+fn unreachable_routes_are_reported_with_a_reason() {
+    // given routes with all kinds of paths and conditions
+    let route = |name: &str, rest: &str| {
+        format!("  - {{name: {name}, upstream: web, access: public, match: {{{rest}}}}}\n")
+    };
+    let text = TEXT.to_owned()
+        + &route("exact", "path: {exact: /exact}")
+        + &route("template", "path: {template: '/t/{a}/{rest*}'}, hosts: ['*.c.example']")
+        + &route("no-cookie", "path: /cookies, cookies: {a: {present: false}}")
+        + &route("cookie", "path: /cookies, cookies: {a: b}")
+        + &route("home", "path: /home, sources: [127.0.0.0/8]")
+        + &route("away", "path: /away, sources: [10.0.0.0/8]")
+        + &route("header", "path: /header, headers: {x-a: {present: true}}")
+        + &route("query", "path: /query, query: {a: {regex: b}}")
+        + &route("regex", "path: {regex: '/regex/.*'}");
+    let revision = Revision::parse("text", &text).unwrap_or_else(|why| panic!("{why}"));
+    let target = |route: &str| revision.target(route, None).expect("there is one");
+    // then some have requests that reach them
+    for (route, host, path) in [
+        ("exact", "api.example", "/exact"),
+        ("template", "any.c.example", "/t/1/1"),
+        ("no-cookie", "api.example", "/cookies/1"),
+        ("home", "api.example", "/home/1"),
+    ] {
+        let found = target(route).unwrap_or_else(|wanted| panic!("{wanted:?}"));
+        assert_eq!((found.host.as_str(), found.path.as_str()), (host, path));
+    }
+    // and the others report why they are unreachable
+    for (route, why) in [
+        ("cookie", "it requires the cookie a: \"b\""),
+        ("away", "clients connect from 127.0.0.0/8"),
+        ("header", "it requires the header x-a: {present: true}"),
+        ("query", "it requires the query parameter a: {regex: \"b\"}"),
+        ("regex", "its path is a regular expression"),
+    ] {
+        let wanted = target(route).expect_err(route).expected;
+        let message = format!("no client can reach this route: {why}");
+        assert!(wanted.ends_with(&message), "{route}: {wanted}");
+    }
+}
+
+#[test]
+fn conditions_that_differ_between_clients_are_rejected() {
+    for condition in ["headers: {authorization: {present: true}}", "sources: [127.0.0.9/32]"] {
+        let text = TEXT.replace("match: {path: /1}", &format!("match: {{path: /1, {condition}}}"));
+        let why = Revision::parse("text", &text).expect_err(condition).to_string();
+        assert!(why.contains("routes[1].match."), "{why}");
+    }
+}
+
+#[test]
+fn a_route_without_an_upstream_has_no_callers_and_one_with_several_has() {
+    // given a split, a redirect and a direct response in place of an upstream
+    let split = "split: {by: request, branches: [{upstream: db, weight: 1}, {upstream: web, weight: 1}]}";
+    let others = ["redirect: {status: 308, path: /2}", "respond: {status: 200, body: hello}"];
+    let of = |action: &str| {
+        let text = TEXT.replace("path: /1}, upstream: web", &format!("path: /1}}, {action}"));
+        assert_ne!(text, TEXT);
+        Revision::parse("text", &text).unwrap_or_else(|why| panic!("{why}"))
+    };
+    // then only the split has clients, and all its branches are right
+    let revision = of(split);
+    assert!(revision.target("one", None).expect("there is one").is_ok());
+    let names: Vec<&str> = revision.document.routes[1].upstreams().map(|name| name.as_str()).collect();
+    assert_eq!(names, ["db", "web"]);
+    for other in others {
+        let why = of(other).target("one", None).expect("there is one").expect_err("nothing is reached");
+        assert!(why.expected.contains("no client can reach this route"), "{}", why.expected);
+    }
+    // and a route may not change the header that identifies requests
+    let edits = TEXT.replace(
+        "path: /1}, upstream: web",
+        "path: /1}, upstream: web, headers: {response: {remove: [x-number]}}",
+    );
+    let why = Revision::parse("text", &edits).expect_err("the number is the simulator's").to_string();
+    assert!(why.contains("routes[1].headers.response"), "{why}");
+}
+
+#[test]
+fn tenant_limits_override_plan_limits_which_override_quota_limits() {
+    let limit = |tenant| revision().limit("per-tenant", tenant).map(|limit| limit.to_string());
+    assert_eq!(limit("acme").as_deref(), Some("100/s"));
+    assert_eq!(limit("globex").as_deref(), Some("5/s"));
+    assert_eq!(limit("guest").as_deref(), Some("10/s"));
+    assert_eq!(revision().limit("hourly", "acme"), None);
+}
+
+#[test]
+fn an_issuer_whose_keys_are_published_has_those_of_the_simulated_provider() {
+    let text = "upstreams: {web: {endpoints: [\"http://a\"]}}\nissuers: {main: {issuer: \"https://id.example\", audiences: [api]}}\n\
+                    routes: [{name: a, match: {path: /}, upstream: web, access: {issuers: [main]}}]";
+    let revision = Revision::parse("open", text).expect("a good one");
+    let runnable = revision.runnable(&["web".into()], 0, Trial::default());
+    let runnable = GatewayConfiguration::from_canonical_json(&runnable.to_canonical_json());
+    let url = runnable.expect("sound").issuers[0].jwks_url.clone();
+    assert_eq!(url.expect("there is one").as_str(), "http://127.0.0.29:8001/main");
+    assert!(revision.claims(&revision.document.routes[0]).expect("an issuer").is_published);
+}
+
+#[test]
+fn a_runnable_configuration_is_valid_and_self_contained() {
+    let revision = revision();
+    let names = upstreams(std::slice::from_ref(&revision));
+    assert_eq!(names, ["db", "web"]);
+    let runnable = GatewayConfiguration::from_canonical_json(
+        &revision.runnable(&names, 0, Trial::default()).to_canonical_json(),
+    );
+    let runnable = runnable.unwrap_or_else(|diagnostics| panic!("{diagnostics:?}"));
+    let endpoints: Vec<String> = runnable
+        .upstreams
+        .iter()
+        .flat_map(|it| &it.endpoints)
+        .map(|it| format!("{}:{}", it.host, it.port))
+        .collect();
+    assert_eq!(endpoints, ["127.0.0.21:8000", "127.0.0.21:8001", "127.0.0.22:8000"]);
+    let issuer = &runnable.issuers[0];
+    assert_eq!((issuer.issuer.as_str(), issuer.tenant_claim.as_str()), ("https://id.example", "tenant"));
+    assert_eq!((issuer.lifetime_max, issuer.keys[0].algorithm), (None, Algorithm::HS256));
+    let (trial, routes) = runnable.routes.split_last().expect("there are several");
+    assert_eq!((trial.name.as_str(), routes), ("which-trial", &revision.document.routes[..]));
+    let claims = revision.claims(&revision.document.routes[2]).expect("there is an issuer");
+    assert_eq!((claims.kid.as_str(), claims.audience.as_str()), ("k1", "api"));
+    assert_eq!(claims.scopes, ["a", "b"]);
+}
