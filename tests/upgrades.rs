@@ -232,16 +232,12 @@ fn a_rolling_upgrade_and_downgrade_fail_no_request() {
         // given nodes that upgrade to the same binary, the only one available here
         let this = env!("CARGO_BIN_EXE_quorumgate");
         let args = ["demo", "--drive", "30s", "--floor", "80", "--upgrade-from", this];
-        let drive = || {
-            let done = support::quorumgate(Path::new(env!("CARGO_MANIFEST_DIR")), &args);
-            let output = String::from_utf8_lossy(&done.stdout).into_owned();
-            // then no request failed, and no limit was exceeded
-            support::assert_invariant(!output.contains("over the bound"), || output.clone());
-            let is_good = done.status.success() && output.matches(" runs ").count() == 7;
-            is_good.then_some(()).ok_or(done)
-        };
-        // Three unoptimized nodes nearly saturate a slow machine, where other load can cause timeouts.
-        drive().or_else(|_| drive()).or_else(|_| drive()).expect("one drive is undisturbed");
+        let done = support::quorumgate(Path::new(env!("CARGO_MANIFEST_DIR")), &args);
+        let output = String::from_utf8_lossy(&done.stdout).into_owned();
+        // then no request failed, and no limit was exceeded
+        support::assert_invariant(!output.contains("over the bound"), || output.clone());
+        assert!(done.status.success(), "{output}{}", String::from_utf8_lossy(&done.stderr));
+        assert_eq!(output.matches(" runs ").count(), 7, "{output}");
     });
 }
 
