@@ -31,7 +31,7 @@ pub(super) const FRAME_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) enum WireError {
     #[error("{0}")]
     Frame(#[from] FrameError),
-    #[error("{}", plain(.0))]
+    #[error("{0}")]
     Io(#[from] io::Error),
     #[error("the peer closed the connection")]
     Closed,
@@ -45,16 +45,6 @@ pub(super) enum WireError {
     Trust(#[from] TlsError),
     #[error("protocol error: received {0}")]
     Unexpected(&'static str),
-}
-
-/// Replaces the rustls message for an unexpected EOF, which links to its manual.
-fn plain(error: &io::Error) -> String {
-    match error.kind() {
-        io::ErrorKind::UnexpectedEof => {
-            "the peer closed the connection without a TLS close_notify".to_owned()
-        }
-        _ => error.to_string(),
-    }
 }
 
 /// One connection.
@@ -134,7 +124,7 @@ impl Wire {
                     self.written_at = Instant::now();
                 }
                 read = self.read.read_buf(self.decoder.buffer_mut()), if may_read => {
-                    if read? == 0 {
+                    if is_end(read)? {
                         self.decoder.finish()?;
                         return Err(WireError::Closed);
                     }
@@ -198,6 +188,15 @@ impl Wire {
     }
 }
 
+/// Whether a read has found the end of the stream. Peers close without a TLS `close_notify`, which rustls reports as
+/// an error. Frames have lengths, so a truncated one is still detected.
+fn is_end(read: io::Result<usize>) -> io::Result<bool> {
+    match read {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(true),
+        read => Ok(read? == 0),
+    }
+}
+
 /// Writes part of the outbox, or flushes if it is empty. Returns true after the flush.
 async fn write_some(write: &mut WriteHalf<Box<dyn Stream>>, outbox: &mut BytesMut) -> io::Result<bool> {
     if outbox.is_empty() {
@@ -213,6 +212,35 @@ async fn write_some(write: &mut WriteHalf<Box<dyn Stream>>, outbox: &mut BytesMu
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::peer::tests::fixture::{Authority, name};
+
+    /// Why a TLS connection ends whose peer sends `bytes` and closes it without a `close_notify`.
+    async fn end_after(bytes: &[u8]) -> WireError {
+        let authority = Authority::new();
+        let (client, server, node) = (authority.tls("n1"), authority.tls("n2"), name("n2"));
+        let (near, far) = tokio::io::duplex(1 << 16);
+        let (connected, accepted) = tokio::join!(
+            client.connect(Box::new(near), "127.0.0.1", &node),
+            server.accept(Box::new(far), ([127, 0, 0, 1], 4000).into())
+        );
+        let (mut peer, _) = connected.expect("trusted").into_parts();
+        peer.write_all(bytes).await.expect("written");
+        peer.flush().await.expect("flushed");
+        drop(peer);
+        let (stream, _) = accepted.expect("trusted").into_parts();
+        Wire::new(stream).next().await.expect_err("there is no whole frame")
+    }
+
+    #[tokio::test]
+    async fn a_close_without_close_notify_is_an_error_only_inside_a_frame() {
+        let between_frames = end_after(b"").await;
+        assert!(matches!(between_frames, WireError::Closed), "{between_frames}");
+
+        let mut ping = BytesMut::new();
+        Frame::Ping.encode(&mut ping).expect("a ping is small");
+        let inside_frame = end_after(&ping[..ping.len() - 1]).await;
+        assert!(matches!(inside_frame, WireError::Frame(FrameError::Truncated { .. })), "{inside_frame}");
+    }
 
     #[tokio::test]
     async fn a_flood_of_buffered_frames_lets_other_tasks_run() {
