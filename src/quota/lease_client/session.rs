@@ -173,6 +173,13 @@ impl LeaseClient {
         for (item, granted) in batch.ask.items.iter().zip(&reply.items) {
             assert_eq!(item.key, granted.key, "a reply has the batch's items in order");
             self.dirty.insert(item.key);
+            // The ledger has no bucket that could take a lease back, so a drain would return it forever.
+            if self.draining
+                && (granted.unknown || granted.full)
+                && let Some(state) = self.keys.get_mut(&item.key)
+            {
+                state.forget_lease();
+            }
             if granted.unknown {
                 self.release(item.key);
                 continue;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::lease::{LeaseError, LeaseRequest};
+use cluster::lease::{Granted, LeaseError, LeaseRequest};
 use cluster::perfect_bucket::PerfectBucket;
 use cluster::state::ids::{Key, LimitId, SessionId};
 use cluster::world::BootNs;
@@ -302,6 +302,29 @@ fn a_drained_lease_client_holds_nothing() {
     // then its leases are returned, and it reports that
     assert!(bench.drained);
     assert!(bench.entries.values().all(|entry| entry.cell.held().total() == 0));
+}
+
+#[test]
+fn a_drain_ends_if_the_ledger_has_no_bucket_for_a_lease() {
+    for (unknown, full) in [(true, false), (false, true)] {
+        // given a lease that is being returned
+        let mut bench = Bench::new(limit(1, 9));
+        bench.admit(&[charge(1, 1, limit(1, 9), OnQuorumLoss::Deny)]);
+        bench.answer(MS);
+        let _ = bench.admitted();
+        bench.lease_client.drain(bench.now);
+        bench.collect();
+        let ask = bench.asks.remove(0);
+        let lid = ask.items[0].lid;
+        assert!(lid.is_some());
+        // when its quota was removed, or the ledger has no room for its key
+        let mut reply = bench.leader.apply(&ask, bench.now).expect("it is the latest batch");
+        reply.items[0] = Granted { keep: false, lid, ttl_ns: 0, unknown, full, ..reply.items[0] };
+        bench.lease_client.on_reply(bench.now, ask.session, ask.seq, Ok(reply));
+        bench.collect();
+        // then it is not returned again
+        assert!(bench.drained && bench.asks.is_empty(), "{:?}", bench.asks);
+    }
 }
 
 #[test]
