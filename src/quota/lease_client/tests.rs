@@ -286,16 +286,22 @@ fn a_local_share_opens_only_after_a_failover_of_silence() {
     assert_eq!((before, bench.admitted().len()), (0, 1));
 }
 
-#[test]
-fn a_drained_lease_client_holds_nothing() {
-    // given a lease of some tokens
+/// A lease client with a lease of some tokens, whose drain has begun.
+fn draining() -> Bench {
     let mut bench = Bench::new(limit(1, 9));
     bench.admit(&[charge(1, 1, limit(1, 9), OnQuorumLoss::Deny)]);
     bench.answer(MS);
     let _ = bench.admitted();
-    // when it is drained
     bench.lease_client.drain(bench.now);
     bench.collect();
+    bench
+}
+
+#[test]
+fn a_drained_lease_client_holds_nothing() {
+    // given a lease that is being returned
+    let mut bench = draining();
+    // when the leader responds
     while !bench.asks.is_empty() {
         bench.answer(MS);
     }
@@ -308,12 +314,7 @@ fn a_drained_lease_client_holds_nothing() {
 fn a_drain_ends_if_the_ledger_has_no_bucket_for_a_lease() {
     for (unknown, full) in [(true, false), (false, true)] {
         // given a lease that is being returned
-        let mut bench = Bench::new(limit(1, 9));
-        bench.admit(&[charge(1, 1, limit(1, 9), OnQuorumLoss::Deny)]);
-        bench.answer(MS);
-        let _ = bench.admitted();
-        bench.lease_client.drain(bench.now);
-        bench.collect();
+        let mut bench = draining();
         let ask = bench.asks.remove(0);
         let lid = ask.items[0].lid;
         assert!(lid.is_some());
