@@ -1,6 +1,6 @@
 //! When nodes may have been unable to report, and which processes took unreported usage with them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::faults::Fault;
 use crate::history::event::Event;
@@ -46,13 +46,18 @@ pub struct Disruptions {
     until_recovery: Vec<usize>,
     /// The index in `disrupted` for each node that reaches no majority.
     without_majority: BTreeMap<HostNumber, usize>,
+    /// The possible voters that have a process.
+    running: BTreeSet<HostNumber>,
+    /// The index in `disrupted` while `running` is empty. Only running nodes record the loss of a majority.
+    outage: Option<usize>,
     paused: BTreeMap<HostNumber, Vec<Interval>>,
     down: BTreeMap<HostNumber, Vec<Interval>>,
 }
 
 impl Disruptions {
     pub fn new(plan: &Plan) -> Self {
-        Self { report_ns: plan.setup.report_ms() * MS_NS, ..Self::default() }
+        let running = (1..=plan.setup.nodes).collect();
+        Self { report_ns: plan.setup.report_ms() * MS_NS, running, ..Self::default() }
     }
 
     pub fn observe(&mut self, at: TrueNs, event: &Event) {
@@ -78,10 +83,7 @@ impl Disruptions {
                     self.until_recovery.retain(|other| *other != index);
                 }
             }
-            Event::ProcessStarted { host, .. } if self.is_formed => {
-                close(self.down.entry(host).or_default(), at);
-                self.disrupt(at, at + SETTLE_NS);
-            }
+            Event::ProcessStarted { host, .. } => self.process_started(host, at),
             Event::ProcessPaused { host, paused: true } => {
                 self.paused.entry(host).or_default().push(Interval { from: at, until: NEVER });
             }
@@ -112,6 +114,19 @@ impl Disruptions {
         }
     }
 
+    fn process_started(&mut self, node: HostNumber, at: TrueNs) {
+        if node <= NODES_MAX {
+            self.running.insert(node);
+            if let Some(index) = self.outage.take() {
+                self.disrupted[index].until = at;
+            }
+        }
+        if self.is_formed {
+            close(self.down.entry(node).or_default(), at);
+            self.disrupt(at, at + SETTLE_NS);
+        }
+    }
+
     fn process_ended(&mut self, node: HostNumber, at: TrueNs, is_graceful: bool) {
         close(self.paused.entry(node).or_default(), at);
         self.down.entry(node).or_default().push(Interval { from: at, until: NEVER });
@@ -121,6 +136,9 @@ impl Disruptions {
             let unreported = Interval { from: self.reported_until(at), until: at };
             self.crashes.push(Crash { node, unreported });
             self.disrupt(at, at + SLOTS_RETURN_NS);
+        }
+        if self.running.remove(&node) && self.running.is_empty() {
+            self.outage = Some(self.disrupt(at, NEVER));
         }
     }
 

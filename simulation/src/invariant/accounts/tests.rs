@@ -202,6 +202,24 @@ fn the_calendar_follows_a_majority_of_the_clocks() {
 }
 
 #[test]
+fn the_calendar_is_due_only_after_a_long_outage_of_all_nodes() {
+    let next = minute(SECOND_DAY);
+    let advances_at = |ms| {
+        let outage = |run: Run, host| {
+            run.with(1_000, Event::ProcessKilled { host })
+                .with(20_000, Event::ProcessStarted { host, process: 2 })
+        };
+        (1..=3)
+            .fold(Run::new(), outage)
+            .with(2_000, Event::WallClocks { minutes: vec![next; 3] })
+            .with(ms, Event::CalendarApplied { host: 1, minute: next })
+            .audit([])
+    };
+    assert_eq!(advances_at(21_000).verdict(), "ok");
+    assert_eq!(advances_at(35_000).verdict(), "calendar");
+}
+
+#[test]
 fn a_budget_is_its_limit_in_each_period_plus_its_grants() {
     let exhausted = Run::new().serve(1_000, "calls", 3);
     assert_eq!(exhausted.clone().verdict(), "ok");
