@@ -57,6 +57,20 @@ fn the_health_port_names_tenants_only_on_request() {
 }
 
 #[test]
+fn writes_to_the_log_are_timed() {
+    let cluster = Cluster::start(1, GATEWAY);
+    let read = |suffix: &str| -> f64 {
+        let text = cluster.admin(0, "/metrics").body;
+        let prefix = format!("quorumgate_log_write_duration_seconds_{suffix} ");
+        let value = text.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok());
+        value.unwrap_or_else(|| panic!("no {prefix}in\n{text}"))
+    };
+    let (count, sum) = (read("count"), read("sum"));
+    assert!(cluster.apply(&GATEWAY.replace("/many", "/more")).status.success());
+    assert!(read("count") > count && read("sum") > sum);
+}
+
+#[test]
 fn a_node_exports_exactly_the_documented_metrics() {
     let page = include_str!("../docs/reference/metrics.md");
     let row = |line: &str| {

@@ -50,7 +50,7 @@ use crate::peer::message::quota::PushV1;
 use crate::peer::{Identity, Lane, Peers, codec};
 use crate::raft::backend::Redb;
 use crate::raft::check::TERM_MAX;
-use crate::raft::log::Log;
+use crate::raft::log::{Log, WriteDurations};
 use crate::raft::machine::{Machine, Raft, check_protocol};
 use crate::raft::network::{Addresses, LocalNode, Network, Transfers, target};
 use crate::raft::offline::STORE;
@@ -76,6 +76,7 @@ pub(crate) struct Published {
     pub serving: Arc<ServingState>,
     pub jwks_refresh: Arc<jwks_refresh::JwksRefreshState>,
     pub keyring_at: Arc<AtomicU64>,
+    pub log_writes: Arc<Mutex<WriteDurations>>,
     pub peer_queries: mpsc::Sender<PeerQuery>,
     pub signal: FatalSignal,
 }
@@ -108,6 +109,7 @@ pub(crate) struct Context {
     pub membership: tokio::sync::Mutex<()>,
     /// Set before a deliberate shutdown of the Raft core.
     pub is_shutting_down: AtomicBool,
+    log_writes: Arc<Mutex<WriteDurations>>,
     identity: Arc<Mutex<Identity>>,
     raft_node: Mutex<Option<Arc<RaftNode>>>,
     start_tasks: StartTasks,
@@ -132,7 +134,8 @@ impl Context {
             serving,
             jwks_refresh,
             keyring_at,
-            peer_queries: looks,
+            log_writes,
+            peer_queries,
             signal,
         } = published;
         Arc::new(Self {
@@ -146,7 +149,8 @@ impl Context {
             serving,
             jwks_refresh,
             keyring_at,
-            peer_queries: looks,
+            log_writes,
+            peer_queries,
             signal,
             pushes,
             membership: tokio::sync::Mutex::default(),
@@ -200,8 +204,9 @@ impl Context {
         let world = self.world.clone();
         let opened = blocking(&self.world, move || Redb::open_existing(&world, Path::new(STORE))).await;
         let backend = Arc::new(opened.map_err(failed("opening the log"))?);
-        let log =
-            Log::open(&self.world, backend, self.signal.clone()).await.map_err(failed("reading the log"))?;
+        let log = Log::open(&self.world, backend, self.signal.clone(), self.log_writes.clone())
+            .await
+            .map_err(failed("reading the log"))?;
         if log.term() > TERM_MAX {
             return Err(Fatal::Setup(format!(
                 "the data directory {} holds Raft term {}, above the maximum of {TERM_MAX}, so no election is possible. If a \

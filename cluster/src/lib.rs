@@ -27,6 +27,7 @@ pub const HISTORY: &str = "quorumgate::history";
 
 mod blocking;
 pub mod fatal;
+pub mod histogram;
 pub mod hooks;
 pub mod refusals;
 pub mod secret;

@@ -36,6 +36,7 @@ use bytes::Bytes;
 use config::gateway::GatewayConfiguration;
 use config::ids::{IssuerName, NodeName};
 use config::node::NodeFile;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 
@@ -61,6 +62,7 @@ pub use crate::membership::bootstrap::{BootstrapError, BootstrapOptions};
 pub use crate::membership::operations::OperationError;
 use crate::peer::message::members::MembersV1;
 pub use crate::peer::message::members::{EndedV1 as Ended, ProgressV1 as Progress, ReportV1 as Report};
+use crate::raft::log::WriteDurations;
 use crate::raft::snapshot::Content;
 use crate::refusals::Reason;
 use crate::state::accounts::Accounts;
@@ -99,6 +101,7 @@ pub struct Replica {
     serving: Arc<ServingState>,
     jwks_refresh: Arc<JwksRefreshState>,
     keyring_at: Arc<AtomicU64>,
+    log_writes: Arc<Mutex<WriteDurations>>,
     /// One permit: a backup keeps an old version of the state in memory.
     backups: Arc<Semaphore>,
     /// True once the thread has exited and no longer uses the disk.
@@ -136,6 +139,7 @@ impl Replica {
         let serving = Arc::<ServingState>::default();
         let jwks_refresh = Arc::<JwksRefreshState>::default();
         let keyring_at = Arc::<AtomicU64>::default();
+        let log_writes = Arc::<Mutex<WriteDurations>>::default();
         let published = Published {
             view,
             accounts: published_accounts,
@@ -144,6 +148,7 @@ impl Replica {
             serving: serving.clone(),
             jwks_refresh: jwks_refresh.clone(),
             keyring_at: keyring_at.clone(),
+            log_writes: log_writes.clone(),
             peer_queries: looked,
             signal: signal.clone(),
         };
@@ -179,6 +184,7 @@ impl Replica {
             serving,
             jwks_refresh,
             keyring_at,
+            log_writes,
             backups: Arc::new(Semaphore::new(1)),
             over,
             is_non_voter,
@@ -359,6 +365,11 @@ impl Replica {
     /// Requests and responses of other nodes that were rejected for `reason` since startup.
     pub fn refused(&self, reason: Reason) -> u64 {
         self.lifecycle.refusals.count(reason)
+    }
+
+    /// How long this node's writes to the Raft log have taken since startup.
+    pub fn log_writes(&self) -> WriteDurations {
+        *self.log_writes.lock()
     }
 
     /// Replaces the gateway configuration. Returns when every member's gateway serves it, or can no longer

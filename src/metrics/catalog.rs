@@ -220,6 +220,9 @@ catalog! {
             "Index of the last applied Raft log entry.";
         LOG_ENTRIES: Gauge "quorumgate_log_entries" []
             "Entries in this node's Raft log.";
+        LOG_WRITE_DURATION: Histogram "quorumgate_log_write_duration_seconds" []
+            "Time to write a batch to this node's Raft log, including fsync."
+            "A request that needs a new lease waits for a write on a majority of the voters. Buckets: 1 ms to 10 s.";
         MEMBERS: Gauge "quorumgate_members" []
             "Cluster members, including learners.";
         VOTERS: Gauge "quorumgate_voters" []

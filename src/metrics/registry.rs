@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use cluster::histogram::FixedHistogram;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, prometheus_text};
 use prometheus_client::metrics::MetricType;
@@ -116,6 +117,19 @@ impl Collector for Scrape {
 }
 
 impl Sample {
+    /// `per_unit` recorded values make one of the metric's unit.
+    pub(super) fn from_histogram<const N: usize>(
+        histogram: &FixedHistogram<N>,
+        bounds: &[u64; N],
+        per_unit: f64,
+    ) -> Self {
+        Self::Histogram {
+            sum: histogram.sum as f64 / per_unit,
+            count: histogram.count,
+            buckets: bounds.iter().map(|bound| *bound as f64 / per_unit).zip(histogram.buckets).collect(),
+        }
+    }
+
     fn encode(&self, kind: MetricType, mut encoder: MetricEncoder) -> fmt::Result {
         let is_counter = kind == MetricType::Counter;
         match self {

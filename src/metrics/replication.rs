@@ -1,8 +1,9 @@
 //! Metrics for Raft, membership, peers and the replicated state.
 
+use cluster::raft::log::WRITE_BOUNDS_US;
 use cluster::refusals::Reason;
 
-use super::registry::Scrape;
+use super::registry::{Sample, Scrape};
 use super::{Sources, catalog};
 
 pub(super) fn collect(scrape: &mut Scrape, sources: &Sources<'_>) {
@@ -16,6 +17,10 @@ pub(super) fn collect(scrape: &mut Scrape, sources: &Sources<'_>) {
     scrape.set(&catalog::RAFT_HAS_LEADER, view.leader.is_some() && quorum.is_held());
     scrape.set(&catalog::RAFT_APPLIED_INDEX, view.applied_index);
     scrape.set(&catalog::LOG_ENTRIES, view.log_entries);
+    scrape.set(
+        &catalog::LOG_WRITE_DURATION,
+        Sample::from_histogram(&replica.log_writes(), &WRITE_BOUNDS_US, 1e6),
+    );
     scrape.set_if_known(&catalog::VIEW_AGE, quorum.confirmed);
 
     scrape.set(&catalog::MEMBERS, view.members.len() as u64);

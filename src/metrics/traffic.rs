@@ -2,7 +2,7 @@
 
 use super::catalog::{self, Metric};
 use super::registry::{Sample, Scrape};
-use crate::telemetry::recorder::{DurationBuckets, Latency, Tally};
+use crate::telemetry::recorder::{DURATION_BOUNDS_US, Latency, Tally};
 use crate::telemetry::{access_log, slo, traces};
 
 /// Upper bounds of the buckets for upstream and added latency, in µs.
@@ -58,8 +58,7 @@ fn durations(scrape: &mut Scrape, tally: &Tally) {
         let route = outcome.route.as_ref().map_or("", |route| route.as_str());
         let status = outcome.status.to_string();
         let error = outcome.refusal.unwrap_or(if outcome.status >= 500 { &status } else { "" });
-        let buckets = DurationBuckets::BOUNDS_US.map(seconds).into_iter().zip(timed.counts).collect();
-        let histogram = Sample::Histogram { sum: seconds(timed.sum_us), count: timed.count(), buckets };
+        let histogram = Sample::from_histogram(timed, &DURATION_BOUNDS_US, 1e6);
         requests.add(&[outcome.method, &status, route, error], histogram);
     }
     scrape.set(&catalog::UPSTREAM_DURATION, histogram(&tally.upstream));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cluster::histogram::FixedHistogram;
 use config::amount::Decimal;
 use config::ids::RouteName;
 use config::meter::Api;
@@ -80,34 +81,14 @@ pub struct CallLabels {
     pub provider: &'static str,
 }
 
-/// A histogram with fixed bounds.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Buckets {
-    /// One count for each bound, then the overflow bucket.
-    pub counts: [u64; BOUNDS + 1],
-    pub sum: u64,
-}
-
-impl Buckets {
-    fn record(&mut self, bounds: &[u64; BOUNDS], value: u64) {
-        self.counts[bounds.partition_point(|bound| *bound < value)] += 1;
-        self.sum = self.sum.saturating_add(value);
-    }
-
-    fn add(&mut self, other: &Self) {
-        self.counts.iter_mut().zip(other.counts).for_each(|(sum, count)| *sum += count);
-        self.sum = self.sum.saturating_add(other.sum);
-    }
-}
-
 #[derive(Debug, Default)]
 pub struct CallStats {
-    pub input_tokens: Buckets,
-    pub output_tokens: Buckets,
+    pub input_tokens: FixedHistogram<BOUNDS>,
+    pub output_tokens: FixedHistogram<BOUNDS>,
     pub cached_tokens: u64,
     pub cost_billionths: u128,
     /// By `error.type`, which is empty for a success. There are a few dozen at most.
-    pub durations_ms: BTreeMap<&'static str, Buckets>,
+    pub durations_ms: BTreeMap<&'static str, FixedHistogram<BOUNDS>>,
 }
 
 /// The model calls of one thread, or the sum of several.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use cluster::histogram::FixedHistogram;
 use cluster::state::ids::Revision;
 use cluster::world::UnixMs;
 use config::ids::{QuotaName, RouteName, TenantId, UpstreamName, VersionName};
@@ -123,36 +124,13 @@ fn method_label(method: &Method) -> &'static str {
     KNOWN.into_iter().find(|known| *known == method.as_str()).unwrap_or(OTHER_METHOD)
 }
 
-/// A fixed-bucket histogram of the time to the response head.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct DurationBuckets {
-    /// One count for each of [`DurationBuckets::BOUNDS_US`], then the overflow bucket.
-    pub(crate) counts: [u64; Self::BOUNDS_US.len() + 1],
-    pub(crate) sum_us: u64,
-}
+/// The bucket bounds for the time to the response head: those that OpenTelemetry recommends, plus two shorter ones.
+pub(crate) const DURATION_BOUNDS_US: [u64; 16] = [
+    1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 75_000, 100_000, 250_000, 500_000, 750_000, 1_000_000,
+    2_500_000, 5_000_000, 7_500_000, 10_000_000,
+];
 
-impl DurationBuckets {
-    /// The bounds that OpenTelemetry recommends, plus two shorter ones.
-    pub(crate) const BOUNDS_US: [u64; 16] = [
-        1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 75_000, 100_000, 250_000, 500_000, 750_000, 1_000_000,
-        2_500_000, 5_000_000, 7_500_000, 10_000_000,
-    ];
-
-    fn record(&mut self, elapsed: Duration) {
-        let us = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
-        self.counts[Self::BOUNDS_US.partition_point(|bound| *bound < us)] += 1;
-        self.sum_us = self.sum_us.saturating_add(us);
-    }
-
-    fn add(&mut self, other: &Self) {
-        self.counts.iter_mut().zip(other.counts).for_each(|(sum, count)| *sum += count);
-        self.sum_us = self.sum_us.saturating_add(other.sum_us);
-    }
-
-    pub(crate) fn count(&self) -> u64 {
-        self.counts.iter().sum()
-    }
-}
+type DurationBuckets = FixedHistogram<{ DURATION_BOUNDS_US.len() }>;
 
 /// The counts of one recorder, or the sum of several.
 #[derive(Debug, Default)]
@@ -374,7 +352,8 @@ impl Tally {
         // Names are cheap to clone.
         let outcome =
             ResponseLabels { route: sample.route.cloned(), method: method_label(method), status, refusal };
-        self.responses(outcome).record(sample.total);
+        let total_us = u64::try_from(sample.total.as_micros()).unwrap_or(u64::MAX);
+        self.responses(outcome).record(&DURATION_BOUNDS_US, total_us);
         if let Some((route, branch)) = sample.route.zip(sample.branch) {
             self.branch(route, branch)[usize::from((status / 100).min(5))] += 1;
         }
@@ -417,7 +396,7 @@ impl Tally {
     pub(crate) fn summary(&self) -> RequestTotals {
         let count = |is_counted: &dyn Fn(&ResponseLabels) -> bool| {
             let all = self.responses.iter().filter(|(outcome, _)| is_counted(outcome));
-            all.map(|(_, timed)| timed.count()).sum::<u64>()
+            all.map(|(_, timed)| timed.count).sum::<u64>()
         };
         let class = |class: u16| count(&|outcome| outcome.status / 100 == class);
         let refusal = |slug: &str| count(&|outcome| outcome.refusal == Some(slug));

@@ -31,6 +31,7 @@ use super::wire;
 use crate::HISTORY;
 use crate::blocking::{blocking, drop_in_background};
 use crate::fatal::FatalSignal;
+use crate::histogram::FixedHistogram;
 use crate::hooks::panic_point;
 use crate::peer::codec::{self, CodecError, Kind};
 use crate::peer::message::log::{EntryV1, LogIdV1, VoteV1};
@@ -45,6 +46,14 @@ const BATCH_MAX: usize = 512;
 const COMMITTED_WITHIN: Duration = Duration::from_secs(1);
 /// Maximum bytes of entries per message to a follower, regardless of the range that openraft requests.
 const READ_BYTES_MAX: usize = 1 << 20;
+
+/// The bucket bounds of [`WriteDurations`].
+pub const WRITE_BOUNDS_US: [u64; 12] = [
+    1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000, 10_000_000,
+];
+
+/// The durations of group commits in µs, including fsync.
+pub type WriteDurations = FixedHistogram<{ WRITE_BOUNDS_US.len() }>;
 
 /// The Raft log. Cheap to clone; clones share one log.
 #[derive(Clone, Debug)]
@@ -122,7 +131,12 @@ impl Log {
     ///
     /// # Errors
     /// A record is corrupt. The log cannot be trusted, and the node must not start.
-    pub async fn open(world: &World, backend: Arc<dyn Backend>, signal: FatalSignal) -> io::Result<Self> {
+    pub async fn open(
+        world: &World,
+        backend: Arc<dyn Backend>,
+        signal: FatalSignal,
+        durations: Arc<Mutex<WriteDurations>>,
+    ) -> io::Result<Self> {
         let loaded = blocking(world, {
             let backend = backend.clone();
             move || backend.load()
@@ -131,8 +145,15 @@ impl Log {
         let image = Arc::new(Mutex::new(Image::read(loaded)?));
         let (queue, ops) = mpsc::channel(QUEUE_MAX);
         let put = image.lock().last().map(|id| id.index);
-        let writer =
-            Writer { world: world.clone(), backend, image: image.clone(), ops, put, signal: signal.clone() };
+        let writer = Writer {
+            world: world.clone(),
+            backend,
+            image: image.clone(),
+            ops,
+            put,
+            signal: signal.clone(),
+            durations,
+        };
         tokio::spawn(signal.guard("the log writer", writer.run()));
         Ok(Self { world: world.clone(), image, queue })
     }
@@ -345,6 +366,7 @@ struct Writer {
     /// The last index given to the backend.
     put: Option<u64>,
     signal: FatalSignal,
+    durations: Arc<Mutex<WriteDurations>>,
 }
 
 impl Writer {
@@ -365,7 +387,9 @@ impl Writer {
                 continue;
             }
             let backend = self.backend.clone();
+            let began = self.world.clock.mono();
             let result = blocking(&self.world, move || backend.write(&writes)).await;
+            self.durations.lock().record(&WRITE_BOUNDS_US, self.world.clock.mono().since(began) / 1_000);
             let failed = result.err().map(|error| {
                 // Raise this first, because any error that the Raft core reports next is a consequence of it.
                 self.signal.raise(self.signal.storage("writing the log", &error));

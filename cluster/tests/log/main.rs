@@ -29,7 +29,8 @@ impl StoreBuilder<TypeConfig, Log, Machine, tempfile::TempDir> for Fresh {
         let world = world::world(dir.path());
         let backend = Arc::new(Redb::open(&world, Path::new("log")).expect("an empty store opens"));
         let (signal, _) = FatalSignal::new(dir.path().to_owned());
-        let log = Log::open(&world, backend, signal.clone()).await.expect("an empty log opens");
+        let log =
+            Log::open(&world, backend, signal.clone(), Arc::default()).await.expect("an empty log opens");
         let (machine, _) =
             Machine::open(&world, log.clone(), signal, PROTOCOL_MAX).await.expect("there is no snapshot");
         Ok((dir, log, machine))
@@ -49,7 +50,8 @@ async fn the_commit_index_is_persisted_without_other_writes() {
     let world = world::world(dir.path());
     let backend = Arc::new(Redb::open(&world, Path::new("log")).expect("an empty store opens"));
     let (signal, _) = FatalSignal::new(dir.path().to_owned());
-    let mut log = Log::open(&world, backend.clone(), signal).await.expect("an empty log opens");
+    let mut log =
+        Log::open(&world, backend.clone(), signal, Arc::default()).await.expect("an empty log opens");
     let last = LogId::from(LogIdV1 { term: 1, index: 5 });
     log.purge(last).await.expect("it is queued");
     // when its last entry is committed, and nothing else is written
