@@ -9,7 +9,6 @@ pub mod backup;
 pub mod calendar;
 mod call;
 pub mod cluster;
-mod command_error;
 pub mod config;
 pub mod contracts;
 pub mod idempotency;
@@ -28,7 +27,6 @@ mod timestamp;
 pub mod usage;
 
 pub use call::{ApiError, Call, Reply};
-pub use command_error::{CommandError, CommandFailure, TransportError};
 pub use operation::{Description, EmptyBody, NoQuery, Operation, Payload, PlainText, Query};
 pub use page::PageSize;
 pub use problem::ProblemDetails;

@@ -30,6 +30,7 @@ pub mod login;
 mod quota_keys;
 pub mod secrets;
 pub mod service_tokens;
+pub mod testing;
 mod token_kind;
 
 use std::borrow::Cow;
@@ -148,8 +149,7 @@ impl Authenticator {
     }
 
     /// For a cluster without API keys and revocations.
-    #[cfg(test)]
-    pub(crate) fn without_keyring(tokens_cached_max: u32) -> Self {
+    pub fn without_keyring(tokens_cached_max: u32) -> Self {
         let load = Arc::new(Arc::<Keyring>::default);
         Self::new(tokens_cached_max, KeyringSource { changed_at: Arc::default(), load })
     }

@@ -9,6 +9,7 @@ mod cookie_key;
 mod demo;
 mod dev;
 mod echo;
+pub mod error;
 mod explain;
 mod help;
 mod idempotency;
@@ -47,7 +48,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use config::ids::{NodeName, QuotaName, TenantId};
 
 use self::print::Format;
-use crate::api::{CommandError, CommandFailure};
+use crate::command::error::{CommandError, CommandFailure};
 use crate::say;
 
 /// An API gateway cluster whose cluster-wide quotas are exact.
@@ -63,7 +64,7 @@ pub struct Cli {
 
 /// The package version, and the highest peer protocol that it supports.
 static VERSION: LazyLock<String> =
-    LazyLock::new(|| format!("{} (protocol {})", env!("CARGO_PKG_VERSION"), ::cluster::peer::PROTOCOL_MAX));
+    LazyLock::new(|| format!("{} (protocol {})", env!("CARGO_PKG_VERSION"), ::cluster::state::PROTOCOL_MAX));
 
 // A new command also needs a place in `help::GROUPS`.
 #[derive(Debug, Subcommand)]

@@ -15,6 +15,7 @@ pub mod monitor;
 pub mod node;
 pub mod outbound;
 pub mod pipeline;
+pub mod print;
 pub mod provider;
 pub mod quota;
 pub mod refusal;

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::FromArgMatches;
-use quorumgate::api::CommandError;
+use quorumgate::command::error::CommandError;
 use quorumgate::command::{Cli, print};
 
 #[global_allocator]
@@ -31,5 +31,5 @@ fn main() -> ExitCode {
     let result = runtime
         .map_err(CommandError::io("start the runtime"))
         .and_then(|runtime| runtime.block_on(cli.run()));
-    result.unwrap_or_else(|error| print::failed("quorumgate", format, &error.to_string()))
+    result.unwrap_or_else(|error| print::failed(format, &error.to_string()))
 }

@@ -35,7 +35,7 @@ use crate::quota::QuotaManager;
 use crate::quota::accounts::AccountManager;
 use crate::router::Routes;
 use crate::telemetry::Telemetry;
-use crate::upstream::endpoints::AllEndpoints;
+use crate::telemetry::upstreams::UpstreamReports;
 
 /// The `Content-Type` of [`render`]'s output.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4";
@@ -47,7 +47,7 @@ pub struct Sources<'a> {
     pub quota_manager: &'a QuotaManager,
     pub account_manager: &'a AccountManager,
     pub routes: &'a Routes,
-    pub endpoints: &'a AllEndpoints,
+    pub upstreams: &'a dyn UpstreamReports,
     pub telemetry: &'a Telemetry,
     /// Whether tenant IDs may appear in labels.
     pub names_tenants: bool,
@@ -88,7 +88,7 @@ pub fn render(sources: &Sources<'_>) -> String {
     );
     usage::collect(&mut scrape, &sources.period_totals);
     tenants::collect(&mut scrape, &sources.telemetry.recent_window(clock.wall()), sources.names_tenants);
-    endpoints::collect(&mut scrape, sources.endpoints, clock.boot());
+    endpoints::collect(&mut scrape, sources.upstreams, clock.boot());
     capacity::collect(&mut scrape, &sources.capacities);
     let budgets = scrape.family(&catalog::SLO_ERROR_BUDGET);
     for budget in &sources.error_budgets {

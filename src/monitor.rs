@@ -51,9 +51,7 @@ use crate::router::jwks_refresh::JwksRefresh;
 use crate::stream::connection_limit::ConnectionLimit;
 use crate::telemetry::Telemetry;
 use crate::telemetry::slo::NAMES;
-use crate::upstream::capacity::SharedCapacity;
-use crate::upstream::endpoints::AllEndpoints;
-use crate::upstream::stale_cache::StaleCache;
+use crate::telemetry::upstreams::UpstreamReports;
 
 /// The components of a node that the monitor reads.
 #[derive(Clone)]
@@ -64,9 +62,7 @@ pub struct Sources {
     pub account_manager: AccountManager,
     pub routes: Routes,
     pub telemetry: Telemetry,
-    pub endpoints: AllEndpoints,
-    pub last_good: StaleCache,
-    pub capacity: SharedCapacity,
+    pub upstreams: Arc<dyn UpstreamReports>,
     pub tokens: Authenticator,
     pub logins: Arc<TokenEndpoint>,
     pub new_keys: Arc<JwksRefresh>,
@@ -138,7 +134,7 @@ impl Monitor {
             quota_manager: &node.quota_manager,
             account_manager: &node.account_manager,
             routes: &node.routes,
-            endpoints: &node.endpoints,
+            upstreams: &*node.upstreams,
             telemetry: &node.telemetry,
             names_tenants,
             alerts_dropped: notify::dropped_total(),

@@ -18,6 +18,7 @@ mod descriptors;
 mod jobs;
 mod limited_net;
 mod renewal_leader;
+mod replicated;
 mod services;
 mod shutdown;
 mod sockets;

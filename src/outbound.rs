@@ -4,6 +4,7 @@
 pub mod credentials;
 mod proxy;
 mod redirect;
+pub mod testing;
 #[cfg(test)]
 pub(crate) mod tests;
 

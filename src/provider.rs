@@ -19,7 +19,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::hooks::panic_point;
-use cluster::replica::{ProposeError, Replica};
+use cluster::replica::Replica;
+use cluster::state::proposal::ProposeError;
 use cluster::state::revisions::{ChangeKind, RevisionNote};
 use cluster::view::View;
 use cluster::world::{BootNs, BoxFuture, World};

@@ -30,9 +30,8 @@ mod reservation;
 pub mod rule;
 mod shares;
 mod sync;
+pub mod testing;
 
-#[cfg(test)]
-pub(crate) use lease_client::fake;
 pub use manager::{LateCosts, Ledger, PendingAdmission, QuotaManager, ShadowAdmission};
 pub use rule::{
     Admission, Charge, ChargeIndexes, QuotaError, QuotaRule, QuotaStats, QuotaStatus, QuotaStatuses, Stats,

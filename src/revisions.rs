@@ -7,8 +7,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::replica::{ProposeError, Replica};
+use cluster::replica::Replica;
 use cluster::state::ids::Revision;
+use cluster::state::proposal::ProposeError;
 use cluster::state::revisions::{ChangeKind, RevisionNote, StoredRevision, Trial};
 use cluster::view::View;
 use cluster::world::{BootNs, UnixMs, World};

@@ -55,14 +55,9 @@ pub mod responses;
 pub mod rule;
 pub mod split;
 pub mod table;
-#[cfg(test)]
-pub(crate) mod testing;
+pub mod testing;
 mod trusted_headers;
 pub mod usage;
-
-pub use compile::Published;
-pub use manager::Routes;
-pub use rule::RouteRule;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -72,15 +67,17 @@ use cluster::state::ids::Revision;
 use cluster::state::tenants::Tenants;
 use config::access::CredentialLocation;
 
-use cors::CorsRule;
-use ip_restriction::IpRule;
-use named_quotas::NamedQuotas;
-use responses::ResponseRules;
-
 use crate::auth::login::CookieCipher;
 use crate::auth::{Verification, Verifiers};
 use crate::message::received::Received;
 use crate::refusal::Refusal;
+pub use compile::Published;
+use cors::CorsRule;
+use ip_restriction::IpRule;
+pub use manager::Routes;
+use named_quotas::NamedQuotas;
+use responses::ResponseRules;
+pub use rule::RouteRule;
 
 /// The result of a route lookup.
 #[derive(Debug)]

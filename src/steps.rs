@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cluster::capacity::Owner;
-use cluster::replica::ProposeError;
 use cluster::state::idempotency::{IdempotencyChange, IdempotencyStatus};
+use cluster::state::proposal::ProposeError;
 use cluster::world::{BoxFuture, World};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response};
@@ -26,9 +26,8 @@ use crate::auth::{
     AccessRule, AuthError, Authenticator, CallerId, Identity, TokenEndpoint, Verification, login,
 };
 use crate::message::body::ClientBody;
-use crate::message::credential;
 use crate::message::received::{Arrival, Received};
-use crate::message::upgrade;
+use crate::message::{credential, upgrade};
 use crate::quota::QuotaManager;
 use crate::quota::accounts::AccountManager;
 use crate::quota::cost::Metered;

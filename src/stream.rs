@@ -4,6 +4,7 @@ pub mod client_address;
 pub mod connection_limit;
 pub(crate) mod forward;
 pub mod rate;
+pub mod read_ahead;
 pub mod stall;
 pub mod tls_client;
 pub mod wall_clock;

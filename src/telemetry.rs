@@ -19,6 +19,7 @@ pub mod slo;
 pub mod tenant_counts;
 pub mod top_tenants;
 pub mod traces;
+pub mod upstreams;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -11,6 +11,7 @@ mod location;
 pub mod mirror;
 mod outgoing;
 pub mod pool;
+pub mod reports;
 pub mod response_body;
 mod retry;
 pub mod stale_cache;

@@ -13,8 +13,6 @@ mod dns;
 mod domains;
 mod net;
 pub mod process;
-#[cfg(test)]
-pub(crate) mod test_world;
 
 /// The real operating system, for one node.
 pub fn real() -> World {

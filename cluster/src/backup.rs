@@ -19,11 +19,11 @@ use tokio::time::timeout;
 pub use self::file::{BackupInfo, InvalidBackup, Verifier};
 use crate::blocking::blocking;
 use crate::fatal::Fatal;
-use crate::peer::PROTOCOL_MAX;
 use crate::raft::machine::check_protocol;
 use crate::raft::offline::DiskContents;
 use crate::raft::snapshot::{CHUNK_BYTES, Content, Decoder};
 use crate::recover::{self, Recovered};
+use crate::state::PROTOCOL_MAX;
 use crate::world::World;
 
 /// A download that takes longer is aborted, because it keeps an old state in memory and blocks other backups.

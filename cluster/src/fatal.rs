@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn an_unknown_format_is_not_reported_as_damage() {
         let (signal, _) = FatalSignal::new("/data".into());
-        let error = crate::peer::codec::CodecError::UnknownFormat(2).into();
+        let error = io::Error::new(io::ErrorKind::Unsupported, "unknown format 2");
         let Fatal::Setup(message) = signal.storage("reading the log", &error) else {
             panic!("not a setup error")
         };

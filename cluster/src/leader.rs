@@ -16,7 +16,6 @@ mod demand;
 mod lease_cap;
 mod pending;
 mod sizing;
-pub mod times;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -27,7 +26,6 @@ use self::demand::Demands;
 pub use self::lease_cap::lease_cap;
 use self::pending::{PendingBatch, PendingEntry};
 pub use self::sizing::is_scarce;
-use self::times::{FAILOVER_MAX, ns};
 use crate::clock::ClusterClock;
 use crate::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
 use crate::state::State;
@@ -35,6 +33,7 @@ use crate::state::accounts::{AccountOutcome, Minute};
 use crate::state::command::{Batch, ConfigChange, ConfigChangeError, Register, Stamped, StampedOutcome};
 use crate::state::ids::{RaftId, Revision, SessionId};
 use crate::state::tenants::{TenantsChange, TenantsError};
+use crate::state::times::{FAILOVER_MAX, ns};
 use crate::world::MonoNs;
 
 /// Identifies a pending request.

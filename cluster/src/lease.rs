@@ -13,7 +13,7 @@ use crate::state::ids::{Key, LeaseId, LimitId, SessionId, Tokens};
 /// void.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseRequest {
-    /// From [`crate::replica::Replica::register`].
+    /// From `Replica::register`.
     pub session: SessionId,
     /// Increases with every batch of the session.
     pub seq: u64,

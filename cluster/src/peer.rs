@@ -40,7 +40,6 @@ pub(crate) mod tests;
 mod trust;
 mod wire;
 
-pub use self::handshake::PROTOCOL_MAX;
 pub use limits::descriptors_reserved;
 pub use link::Peers;
 pub use listener::PeerListener;

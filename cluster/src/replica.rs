@@ -41,7 +41,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 pub use self::accounts::AdjustResponse;
-pub use self::change::{Applied, ProposeError};
+pub use self::change::Applied;
 pub use self::run::PeerQueryError;
 use self::run::{Channels, DirectoryLock, Request};
 use crate::backup::{self, BackupError};
@@ -53,7 +53,6 @@ pub use crate::context::lifecycle::LeaveState;
 use crate::context::lifecycle::Lifecycle;
 pub use crate::context::quorum::Quorum;
 use crate::context::quorum::ViewLease;
-pub use crate::context::serving::Serving;
 use crate::context::serving::ServingState;
 use crate::credentials::CertificateStatus;
 use crate::fatal::{Fatal, FatalSignal};
@@ -71,9 +70,10 @@ use crate::state::contracts::ContractChunk;
 use crate::state::idempotency::{IdempotencyChange, IdempotencyStatus};
 use crate::state::ids::{Revision, SessionId};
 use crate::state::keyring::KeyringChange;
+use crate::state::proposal::ProposeError;
 use crate::state::revisions::RevisionNote;
 use crate::state::tenants::TenantsChange;
-use crate::view::View;
+use crate::view::{Serving, View};
 use crate::world::{BootNs, World};
 
 /// Capacity of the request queue to the replica's thread.

@@ -40,9 +40,8 @@ mod tests {
 
     use super::*;
     use crate::peer::codec::encode;
-    use crate::peer::message::Blob;
-    use crate::peer::message::log::CommandV1;
     use crate::state::State;
+    use crate::state::blob::Blob;
     use crate::state::command::{Command, Member};
     use crate::state::idempotency::{IdempotencyChange, IdempotencyKey, StoredResponse};
     use crate::state::keyring::{KeyHash, KeyringChange};
@@ -78,9 +77,8 @@ mod tests {
             Command::Idempotency(IdempotencyChange::Complete { key, attempt: 1, answer }),
         ];
         let state = state_after(&commands);
-        let on_disk: Vec<CommandV1> = commands.iter().map(CommandV1::from).collect();
         let snapshot = (HeadV1::from(&state), parts(&state).collect::<Vec<_>>());
-        let text = format!("{commands:?} {on_disk:?} {state:?} {snapshot:?} {:?}", KeyHash([201; 32]));
+        let text = format!("{commands:?} {state:?} {snapshot:?} {:?}", KeyHash([201; 32]));
         assert!(!text.contains("201, 201"));
     }
 

@@ -14,21 +14,20 @@
 //! | `paged` | the copy-on-write map that makes cloning the state cheap |
 
 pub mod accounts;
+pub mod blob;
 pub mod command;
 mod digest;
 pub mod ids;
 pub(crate) mod ledger;
 pub mod members;
 mod paged;
+pub mod proposal;
 mod records;
 pub mod revisions;
 pub mod snapshot;
 #[cfg(test)]
 mod tests;
-
-pub(crate) use self::ledger::shadow;
-pub use self::ledger::{allowance, key, limits};
-pub use self::records::{audit, contracts, idempotency, keyring, tenants};
+pub mod times;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,15 +44,26 @@ use self::ledger::client_keys::ClientKeys;
 use self::ledger::key::limit_id;
 use self::ledger::limits::{EffectiveLimits, InvalidLimit};
 use self::ledger::sessions::Sessions;
+pub(crate) use self::ledger::shadow;
 use self::ledger::shadow::BucketView;
+pub use self::ledger::{allowance, key, limits};
 use self::members::Members;
 use self::records::audit::AuditTrail;
 use self::records::contracts::ContractStore;
 use self::records::keyring::Keyring;
 use self::records::tenants::{Tenants, TenantsChange, TenantsError};
 use self::records::{EntryContext, Record, Records};
+pub use self::records::{audit, contracts, idempotency, keyring, tenants};
 use self::revisions::RevisionHistory;
 use crate::secret::SecretKey;
+
+/// The newest protocol version that this build supports. A cluster enables a version once all its members
+/// support it:
+///
+/// - 2: idempotency keys; author and reason of configuration changes; trial and canary rollouts.
+/// - 3: tenant records.
+/// - 4: limit changes that keep what was spent; per-tenant shares of replicated stores.
+pub const PROTOCOL_MAX: u16 = 4;
 
 /// Extra items that a tenant change adds to the sweep's budget, on top of one per tenant.
 const TENANT_CHANGE_SWEEP_ITEMS: usize = 256;

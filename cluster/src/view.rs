@@ -84,3 +84,38 @@ pub struct ViewMember {
     /// False for a learner.
     pub voter: bool,
 }
+
+/// The configuration that a gateway serves.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Serving {
+    /// The revision that applies to new requests, or 0 before the first.
+    pub revision: Revision,
+    /// Which parts of the revision this node cannot use, and why.
+    pub problem: Option<Arc<str>>,
+}
+
+impl Serving {
+    /// `problem` is truncated to this length, because it is sent to other nodes.
+    const PROBLEM_BYTES_MAX: usize = 2048;
+
+    pub fn new(revision: Revision, problem: Option<&str>) -> Self {
+        let problem = problem.map(|text| {
+            let end = text.floor_char_boundary(Self::PROBLEM_BYTES_MAX);
+            text[..end].into()
+        });
+        Self { revision, problem }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_problem_is_cut_between_two_characters() {
+        let long = format!("a{}", "ä".repeat(Serving::PROBLEM_BYTES_MAX));
+        let problem = Serving::new(Revision(1), Some(&long)).problem.expect("it has one");
+        assert_eq!(problem.len(), Serving::PROBLEM_BYTES_MAX - 1);
+        assert!(long.starts_with(&*problem));
+    }
+}

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 mod contract;
+pub mod testing;
 pub use contract::contract;
 
 /// A boxed future that may cross threads.

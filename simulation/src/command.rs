@@ -7,24 +7,17 @@ use std::sync::Arc;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
-use quorumgate::command::print;
-use quorumgate::say;
+use quorumgate::{print, say};
 
 use crate::error::{FileError, PlanError, SimulatorError};
-use crate::faults;
 use crate::invariant::expectations::Outcome;
-use crate::mutants;
-use crate::plan::Plan;
-use crate::plan::duration;
-use crate::run::junit;
-use crate::run::process;
-use crate::run::repeat;
+use crate::plan::{Plan, duration};
 use crate::run::report::{Files, Report};
-use crate::run::shrink;
-use crate::run::sweep::seeds;
-use crate::run::sweep::{COVERAGE, Sweep};
+use crate::run::sweep::{COVERAGE, Sweep, seeds};
+use crate::run::{junit, process, repeat, shrink};
 use crate::setup::Workload;
 use crate::simulation::Simulation;
+use crate::{faults, mutants};
 
 /// Deterministic simulation of quorumgate clusters, with fault injection.
 #[derive(Debug, Parser)]
@@ -42,9 +35,7 @@ const EXIT_UNMET: u8 = 3;
 
 /// Runs the command line.
 pub fn main() -> ExitCode {
-    Cli::parse().run().unwrap_or_else(|error| {
-        print::failed("quorumgate-simulation", print::Format::Text, &error.to_string())
-    })
+    Cli::parse().run().unwrap_or_else(|error| print::failed(&format!("quorumgate-simulation: {error}")))
 }
 
 #[derive(Debug, Subcommand)]

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use config::diagnostic::{Diagnostic, render};
-use quorumgate::api::CommandError;
+use quorumgate::print::OutputError;
 
 use crate::machine::addresses::NODES_MAX;
 use crate::mutants::MutantError;
@@ -29,7 +29,7 @@ pub enum SimulatorError {
     #[error(transparent)]
     Process(#[from] io::Error),
     #[error(transparent)]
-    Output(#[from] CommandError),
+    Output(#[from] OutputError),
     #[error(transparent)]
     Mutant(#[from] MutantError),
 }

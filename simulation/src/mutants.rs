@@ -16,21 +16,18 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Args;
-use quorumgate::command::print;
-use quorumgate::{note, say};
+use quorumgate::{note, print, say};
 
 pub use self::error::MutantError;
 use self::finding::{Finding, Findings};
 use self::patch::{Mutant, Search};
 use self::scratch::{Scratch, last};
-
 use crate::error::SimulatorError;
 use crate::faults;
 use crate::plan::Plan;
 use crate::run::process;
 use crate::run::report::{Files, Report, Violation};
-use crate::run::sweep::Sweep;
-use crate::run::sweep::seeds;
+use crate::run::sweep::{Sweep, seeds};
 
 /// The number of mutants that generated plans alone must detect.
 const FOUND_BY_RANDOM_MIN: usize = 18;

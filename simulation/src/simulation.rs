@@ -3,12 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorumgate::command::print;
+use quorumgate::print;
 
 use crate::error::{FileError, PlanError, SimulatorError};
 use crate::faults;
-use crate::plan::Flags;
-use crate::plan::Plan;
+use crate::plan::{Flags, Plan};
 use crate::revision::Revision;
 use crate::run::process;
 use crate::run::report::{Files, Report};

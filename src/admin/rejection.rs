@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use cluster::replica::ProposeError;
+use cluster::state::proposal::ProposeError;
 use config::ids::BadName;
 use config::units::BadUnit;
 

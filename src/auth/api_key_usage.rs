@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use cluster::replica::Replica;
 use cluster::state::keyring::KeyringChange;
+use cluster::state::proposal::ProposeError;
 use cluster::world::{UnixMs, World};
 use config::ids::KeyName;
 
@@ -44,15 +44,18 @@ impl ApiKeyUsage {
         all.take(REPORTED_MAX).collect()
     }
 
-    /// Reports periodically, until it is dropped.
-    pub async fn report(&self, world: &World, replica: &Replica) {
+    /// Reports periodically through `propose`, until it is dropped.
+    pub async fn report<T, F>(&self, world: &World, propose: impl Fn(KeyringChange) -> F)
+    where
+        F: Future<Output = Result<T, ProposeError>>,
+    {
         loop {
             world.clock.sleep(REPORT_INTERVAL).await;
             let used = self.all();
             if used.is_empty() {
                 continue;
             }
-            match replica.change_keyring(KeyringChange::Used(used.clone())).await {
+            match propose(KeyringChange::Used(used.clone())).await {
                 Ok(_) => {
                     let uses = self.0.pin();
                     for (name, at) in used {

@@ -248,7 +248,7 @@ impl CacheWriter {
 mod tests {
     use super::*;
     use crate::auth::identity::Validity;
-    use crate::auth::jwt::policy::tests::{NOW, verified_token};
+    use crate::auth::testing::{NOW, verified_token};
 
     fn cache(entries_max: u32) -> (Arc<Cache>, CacheWriter) {
         let cache = Arc::new(Cache::new(entries_max));

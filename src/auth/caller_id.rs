@@ -127,7 +127,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::auth::jwt::policy::tests::{NOW, claims, issuer, token, verifiers};
+    use crate::auth::testing::{NOW, claims, issuer, token, verifiers};
 
     /// The identity of a signed token with these changes to its claims; `null` removes a claim.
     fn bearer(changes: Value) -> Identity {

@@ -16,9 +16,8 @@ use serde_json::json;
 use super::actor::{CALLS_MAX, CallError};
 use super::cache::CacheWriter;
 use super::jwt::policy::IntrospectionEndpoint;
-use super::jwt::policy::tests::{NOW, claims, issuer, secret, token, verifiers};
+use super::testing::{NOW, claims, issuer, secret, token, verifiers};
 use super::*;
-use crate::message::credential::find;
 
 fn rule() -> TokenRule {
     TokenRule {
@@ -46,6 +45,13 @@ fn headers(values: &[&str]) -> HeaderMap {
     headers
 }
 
+/// The bearer token of a request.
+fn find(headers: &HeaderMap) -> Result<Credential<'_>, AuthError> {
+    let value = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
+    let token = value.and_then(|value| value.strip_prefix("Bearer ")).ok_or(AuthError::Missing)?;
+    Ok(Credential { text: token.into(), user: None })
+}
+
 fn request(
     tokens: &Authenticator,
     rule: TokenRule,
@@ -65,7 +71,7 @@ fn authenticate(
     looked: Option<Verification>,
     now: UnixMs,
 ) -> Result<Option<Arc<Identity>>, AuthError> {
-    tokens.authenticate(access, |places| find(places, headers, None), looked, None, now)
+    tokens.authenticate(access, |_| find(headers), looked, None, now)
 }
 
 fn presented(name: &str, organisation: Option<&str>, thumbprint: u8) -> PeerCertificate {
@@ -88,8 +94,7 @@ fn a_client_certificate_is_used_if_the_route_allows_it_and_no_token_is_sent() {
         let rule = TokenRule { client_certificates, scopes: Arc::default(), ..rule() };
         let access = AccessRule::Token(rule);
         let headers = headers(values);
-        let found =
-            tokens.authenticate(&access, |places| find(places, &headers, None), None, certificate, NOW);
+        let found = tokens.authenticate(&access, |_| find(&headers), None, certificate, NOW);
         found.map(|identity| identity.and_then(|identity| identity.client.clone()).map(|it| it.to_string()))
     };
     assert_eq!(request(true, Some(&presented), &[]), Ok(Some("billing".into())));
@@ -113,7 +118,7 @@ fn a_certificate_bound_token_requires_its_certificate() {
         claims["cnf"] = confirmation;
         let headers = headers(&[&format!("Bearer {}", token(&claims))]);
         let access = AccessRule::Token(rule());
-        tokens.authenticate(&access, |places| find(places, &headers, None), None, certificate, NOW).is_ok()
+        tokens.authenticate(&access, |_| find(&headers), None, certificate, NOW).is_ok()
     };
     // 32 times the byte 1, as base64url
     let bound = || json!({"x5t#S256": "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE"});
@@ -249,14 +254,7 @@ fn a_token_that_routing_has_verified_is_not_verified_again() {
     let tokens = Authenticator::without_keyring(0);
     let headers = headers(&[&format!("Bearer {}", token(&claims()))]);
     let rule = rule();
-    let look = || {
-        Some(tokens.verify_for_routing(
-            &rule.verifiers,
-            &rule.locations,
-            find(&rule.locations, &headers, None),
-            NOW,
-        ))
-    };
+    let look = || Some(tokens.verify_for_routing(&rule.verifiers, &rule.locations, find(&headers), NOW));
     let looked = look();
     assert!(looked.as_ref().is_some_and(|looked| looked.identity().is_ok()));
     // when its route authenticates it
@@ -356,7 +354,7 @@ fn the_holder_of_a_rejected_credential_is_known_unless_it_is_forged() {
         let headers = headers(&[&format!("Bearer {credential}")]);
         let access = AccessRule::Token(rule.clone());
         let error = authenticate(&cluster.tokens, &access, &headers, None, now).expect_err("no such scope");
-        let found = find(&rule.locations, &headers, None);
+        let found = find(&headers);
         let holder = cluster.tokens.holder_of_rejected(&rule, found, None, &error, now)?;
         holder.tenant.as_ref().map(TenantId::to_string)
     };
@@ -494,7 +492,7 @@ routes: [{name: a, match: {path: /}, upstream: a, access: {issuers: [ours]}}]
             calls: AtomicU64::new(0),
             refresh_starts: tokio::sync::Semaphore::new(0),
         });
-        let clock = crate::world::test_world::TestWorld::new().world().clock;
+        let clock = cluster::world::testing::TestWorld::new().world().clock;
         let rule = TokenRule {
             verifiers: Arc::new(verifiers),
             scopes: Arc::default(),
@@ -532,7 +530,7 @@ routes: [{name: a, match: {path: /}, upstream: a, access: {issuers: [ours]}}]
         let check = |looked| authenticate(&self.tokens, &access, &headers, looked, self.clock.wall());
         let identity = match check(None) {
             Err(AuthError::NeedsIntrospection) => {
-                let credential = find(&self.rule.locations, &headers, None);
+                let credential = find(&headers);
                 let client = IpAddr::from([192, 0, 2, host]).into();
                 check(Some(
                     self.tokens
@@ -620,7 +618,7 @@ async fn killing_the_auth_actor_keeps_the_cache_and_releases_all_permits() {
 async fn the_actor_caches_tokens_that_were_verified_before_and_after_its_restart() {
     let auth = Introspecting::start().await;
     let verify = |tenant| {
-        let (token, _) = jwt::policy::tests::verified_token(tenant);
+        let (token, _) = testing::verified_token(tenant);
         auth.tokens.check(&rule().verifiers, &token, NOW).expect("a valid token");
     };
     auth.kill_actor().await;

@@ -31,7 +31,7 @@ use super::http1::interim::{InterimQueue, InterimWriter};
 use super::http1::linger::Linger;
 use super::http1::scan::Progress;
 use super::http1::strict::{ScanControl, Strict};
-use super::protocol_detection::{Detection, ExpectedProtocol, ProtocolDetector, ReadAhead};
+use super::protocol_detection::{Detection, ExpectedProtocol, ProtocolDetector};
 use super::proxy_protocol;
 use super::timeouts::{TimeoutKind, Timeouts, TrackedBody, TrackedStream};
 use super::tls::{HandshakeError, TlsAcceptor};
@@ -42,6 +42,7 @@ use crate::message::caller::{Caller, Proxies};
 use crate::message::interim::Interim;
 use crate::pipeline::{self, Gateway, quota_service};
 use crate::stream::connection_limit::Activity;
+use crate::stream::read_ahead::ReadAhead;
 use crate::stream::stall::WriteTimeout;
 use crate::upstream::tunnel::Tunnel;
 

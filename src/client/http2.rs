@@ -27,11 +27,11 @@ use tokio::time::{Instant, Sleep};
 use self::frames::Frames;
 use self::streams::Running;
 use super::connection::{CloseReason, Drain};
-use super::protocol_detection::ReadAhead;
 use super::timeouts::TimeoutKind;
 use crate::message::caller::Caller;
 use crate::pipeline::Gateway;
 use crate::pipeline::quota_service::envoy;
+use crate::stream::read_ahead::ReadAhead;
 
 pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
     stream: ReadAhead<Box<dyn Stream>>,

@@ -2,18 +2,16 @@
 //! the server of that protocol.
 
 use std::future::{Future, poll_fn};
-use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, Sleep};
 
 use super::connection::{CloseReason, Drain};
 use super::timeouts::TimeoutKind;
-use crate::stream::forward::forward_writes;
+use crate::stream::read_ahead::ReadAhead;
 
 /// Every HTTP/2 client sends this first, and then a SETTINGS frame.
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -23,8 +21,6 @@ const FRAME_TYPE_AT: usize = 3;
 const SETTINGS: u8 = 4;
 /// The preface and the header of the first frame.
 const HTTP2_BYTES: usize = PREFACE.len() + FRAME_HEAD_BYTES;
-/// The size of one read. Most request heads fit, and are then read by one system call.
-const READ_BYTES: usize = 1 << 10;
 
 /// What the first bytes indicate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,7 +105,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ProtocolDetector<S> {
     /// Reads until the protocol is known or a timeout expires. If the node drains, a connection that has sent nothing is
     /// closed.
     pub(crate) async fn detect(mut self, drain: &Drain) -> Detection<S> {
-        if !self.ahead.bytes.is_empty() {
+        if !self.ahead.bytes().is_empty() {
             return Detection::Http1(self.ahead, Instant::now());
         }
         let mut timer = std::pin::pin!(tokio::time::sleep(self.idle_timeout));
@@ -150,7 +146,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ProtocolDetector<S> {
                 Poll::Pending => return timer.poll(cx).map(|()| Ok(Detected::More)),
             };
             match read {
-                Ok(0) if self.ahead.bytes.is_empty() => return Poll::Ready(Err(CloseReason::Closed)),
+                Ok(0) if self.ahead.bytes().is_empty() => return Poll::Ready(Err(CloseReason::Closed)),
                 // An incomplete request. The HTTP/1.1 server rejects it.
                 Ok(0) => return Poll::Ready(Ok(Detected::Http1)),
                 Ok(_) => {}
@@ -161,7 +157,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ProtocolDetector<S> {
                 *begun = Some(now);
                 timer.as_mut().reset(now + self.head_timeout);
             }
-            match self.expected.detect(&self.ahead.bytes) {
+            match self.expected.detect(self.ahead.bytes()) {
                 Detected::More => {}
                 known => return Poll::Ready(Ok(known)),
             }
@@ -169,55 +165,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ProtocolDetector<S> {
     }
 }
 
-/// A stream that first replays the bytes that were read ahead.
-pub(crate) struct ReadAhead<S> {
-    stream: S,
-    bytes: Bytes,
-}
-
-impl<S> ReadAhead<S> {
-    /// - `bytes`: the beginning of a request, already read from `stream`.
-    pub(crate) fn new(stream: S, bytes: Bytes) -> Self {
-        // An empty `Bytes` may still keep its original buffer alive.
-        Self { stream, bytes: if bytes.is_empty() { Bytes::new() } else { bytes } }
-    }
-
-    pub(crate) fn into_inner(self) -> S {
-        self.stream
-    }
-}
-
-impl<S: AsyncRead + Unpin> ReadAhead<S> {
-    /// Reads more bytes ahead. Returns how many; 0 at EOF.
-    fn poll_more(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        let mut bytes = [0; READ_BYTES];
-        let mut buf = ReadBuf::new(&mut bytes);
-        buf.put_slice(&self.bytes);
-        ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buf))?;
-        let count = buf.filled().len() - self.bytes.len();
-        self.bytes = Bytes::copy_from_slice(buf.filled());
-        Poll::Ready(Ok(count))
-    }
-}
-
-impl<S: AsyncRead + Unpin> AsyncRead for ReadAhead<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let count = buf.remaining().min(self.bytes.len());
-        buf.put_slice(&self.bytes.split_to(count));
-        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
-        // Returned together with any bytes that have arrived since, because a second read would make hyper double its buffer.
-        if count > 0 && read.is_pending() { Poll::Ready(Ok(())) } else { read }
-    }
-}
-
-forward_writes!(ReadAhead);
-
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use tokio::io::{AsyncReadExt, DuplexStream};
 
     use super::*;
@@ -276,13 +226,6 @@ mod tests {
             // then no byte is lost
             assert_eq!(tokio::join!(write, read).1, text, "{cut}");
         }
-    }
-
-    #[test]
-    fn an_idle_connection_releases_hypers_read_buffer() {
-        let buffer = bytes::BytesMut::with_capacity(8 << 10).freeze();
-        assert!(buffer.is_empty() && buffer.is_unique(), "it owns memory");
-        assert!(!ReadAhead::new((), buffer).bytes.is_unique());
     }
 
     #[tokio::test(start_paused = true)]

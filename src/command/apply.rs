@@ -17,7 +17,8 @@ use super::run::signals;
 use super::validation::{Secrets, ValidationError, validate};
 use crate::api::config::{ChangeOptions, ConfigApplied, ConfigChange, ConfigSource};
 use crate::api::contracts::OperationChange;
-use crate::api::{self, Call, CommandError, CommandFailure, Reply};
+use crate::api::{self, Call, Reply};
+use crate::command::error::{CommandError, CommandFailure};
 
 /// With `--watch`, files must stay unchanged for this long before they are applied.
 const DEBOUNCE: Duration = Duration::from_millis(500);

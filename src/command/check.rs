@@ -11,8 +11,8 @@ use super::input::{Input, OverlayArgs};
 use super::print::Format;
 use super::validation::{self, Secrets};
 use super::{print, run};
-use crate::api::CommandError;
 use crate::client::tls::files::CertificateStore;
+use crate::command::error::CommandError;
 
 #[derive(Debug, clap::Args)]
 pub struct Check {

@@ -11,9 +11,8 @@ use serde_json::Value;
 
 pub use self::transport::{AdminAddress, Download};
 use super::print::{self, Format};
-use crate::api::{
-    ApiError, Call, CommandError, CommandFailure, Payload, ProblemDetails, Reply, TransportError,
-};
+use crate::api::{ApiError, Call, Payload, ProblemDetails, Reply};
+use crate::command::error::{CommandError, CommandFailure, TransportError};
 use crate::note;
 
 /// The timeout of a request that changes nothing.
@@ -144,5 +143,5 @@ fn print_json<T: DeserializeOwned>(
         Format::Text => render(&serde_json::from_value(print::escaped(json))?),
         Format::Json => format!("{json}\n"),
     };
-    print::output(&text)
+    Ok(print::output(&text)?)
 }

@@ -19,7 +19,7 @@ pub use each_node::NodeList;
 pub use init::bootstrap;
 
 use super::print::Format;
-use crate::api::CommandError;
+use crate::command::error::CommandError;
 
 #[derive(Debug, clap::Args)]
 pub struct Cluster {

@@ -10,8 +10,8 @@ use config::gateway::GatewayConfiguration;
 use config::openapi::{Bundle, Finding, Findings};
 use config::route::Access;
 
-use crate::api::CommandFailure;
 use crate::bounded_read;
+use crate::command::error::CommandFailure;
 use crate::contract::CompiledContract;
 use crate::contract::store::ContractSet;
 use crate::unusable::Unusable;

@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use super::client::{AdminArgs, print_reply, report_unconfirmed};
 use super::print::Format;
-use crate::api::CommandError;
 use crate::api::keys::{ROTATE_COOKIE_KEY, RotateCookieKeyRequest};
+use crate::command::error::CommandError;
 
 #[derive(Debug, clap::Args)]
 pub struct CookieKey {

@@ -21,7 +21,7 @@ pub use load_test::Kill;
 
 use self::error::DemoError;
 use super::print;
-use crate::api::CommandError;
+use crate::command::error::CommandError;
 use crate::say;
 #[derive(Debug, clap::Args)]
 pub struct Demo {

@@ -13,8 +13,8 @@ use serde_json::json;
 use super::run::ConfigError;
 use super::validation::{Secrets, validate};
 use super::{apply, cluster, openapi, print, probe, run};
-use crate::api::CommandError;
 use crate::api::config::ConfigSource;
+use crate::command::error::CommandError;
 use crate::say;
 
 /// How long the node may take to open its admin API.

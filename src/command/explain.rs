@@ -7,10 +7,10 @@ use config::ids::TenantId;
 use super::client::AdminArgs;
 use super::print::{self, Format};
 use super::tenant_id;
-use crate::api::CommandError;
 use crate::api::monitoring::{
     EXPLAIN, FAILED_REQUESTS, FailedRequests, MeteredUsage, QuotaCharge, RequestRecord, RequestsQuery,
 };
+use crate::command::error::CommandError;
 
 /// The status that is recorded when the client disconnects before the response.
 const CLIENT_CLOSED_REQUEST: u16 = 499;

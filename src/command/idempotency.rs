@@ -6,8 +6,8 @@ use config::ids::{RouteName, TenantId};
 
 use super::client::{AdminArgs, print_reply};
 use super::print::Format;
-use crate::api::CommandError;
 use crate::api::idempotency::{PURGE_IDEMPOTENCY, PurgeRequest};
+use crate::command::error::CommandError;
 
 #[derive(Debug, clap::Args)]
 pub struct Idempotency {

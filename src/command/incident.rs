@@ -18,7 +18,7 @@ use crate::api::monitoring::{
     EVENTS, EventKind, Events, EventsQuery, FAILED_REQUESTS, QueryTimeMs, RequestsQuery, RevisionSummary,
     TimelineEvent,
 };
-use crate::api::{CommandError, CommandFailure};
+use crate::command::error::{CommandError, CommandFailure};
 
 #[derive(Debug, clap::Args)]
 pub struct Incident {

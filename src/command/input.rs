@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use config::diagnostic::DIAGNOSTICS_MAX;
 use config::yaml;
 
-use crate::api::CommandFailure;
 use crate::bounded_read;
+use crate::command::error::CommandFailure;
 
 /// The deepest nesting of directories.
 const DEPTH_MAX: usize = 8;

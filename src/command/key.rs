@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use super::client::{self, AdminArgs, CHANGE_TIMEOUT, print_reply, print_value, report_unconfirmed};
 use super::print::{self, Format};
-use crate::api::CommandError;
 use crate::api::keys::{
     CREATE_KEY, CreateKeyRequest, DELETE_KEY, KeyChanged, KeyInfo, KeyQuery, KeySecret, LIST_KEYS,
     ROTATE_KEY, RotateKeyRequest,
 };
+use crate::command::error::CommandError;
 
 #[derive(Debug, clap::Args)]
 pub struct Key {

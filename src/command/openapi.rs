@@ -10,9 +10,9 @@ use super::client::{self, AdminArgs, READ_TIMEOUT};
 use super::contract_files::ContractFile;
 use super::print::{self, Format};
 use super::run::ConfigError;
-use crate::api::CommandError;
 use crate::api::config::RevisionQuery;
 use crate::api::contracts::{GET_CONTRACT, OperationChange};
+use crate::command::error::CommandError;
 
 #[derive(Debug, clap::Args)]
 pub struct Openapi {

@@ -6,11 +6,11 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 
 use super::client::{AdminArgs, print_reply, report_unconfirmed};
 use super::print::{self, Format};
-use crate::api::CommandError;
 use crate::api::operators::{
     ADD_OPERATOR, AddOperatorRequest, AuditRecord, LIST_AUDIT_ENTRIES, LIST_OPERATORS, OperatorInfo,
     REMOVE_OPERATOR, Role,
 };
+use crate::command::error::CommandError;
 
 #[derive(Debug, clap::Args)]
 pub struct Operator {

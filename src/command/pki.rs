@@ -21,7 +21,7 @@ use rcgen::{
 use serde::Serialize;
 
 use super::print::{self, Format};
-use crate::api::CommandError;
+use crate::command::error::CommandError;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// How long the CA is valid.
 pub const CA_DAYS: u32 = 3652;

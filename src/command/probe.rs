@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::client;
 use crate::api::cluster::{Health, INIT, InitQuery, Readiness, STATUS, Status};
 use crate::api::config::ConfigYaml;
-use crate::api::{CommandError, EmptyBody, NoQuery, Operation, PlainText};
+use crate::api::{EmptyBody, NoQuery, Operation, PlainText};
+use crate::command::error::CommandError;
 
 const LIVE: Operation<NoQuery, EmptyBody, PlainText> = Operation::get("live", "/livez", "Check liveness.");
 const READY: Operation<NoQuery, EmptyBody, Readiness> =

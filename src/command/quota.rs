@@ -8,8 +8,8 @@ use super::client::{AdminArgs, print_reply, report_unconfirmed};
 use super::print::Format;
 use super::usage::remaining;
 use super::{claim, quota_name};
-use crate::api::CommandError;
 use crate::api::usage::{GRANT, GrantRequest, QuotaAdjusted, RESET, ResetRequest, UsageKey};
+use crate::command::error::CommandError;
 
 #[derive(Debug, clap::Args)]
 pub struct Quota {

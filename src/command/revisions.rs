@@ -16,7 +16,7 @@ use crate::api::config::{
     roll_back,
 };
 use crate::api::contracts::LIST_CONTRACTS;
-use crate::api::{CommandError, CommandFailure};
+use crate::command::error::{CommandError, CommandFailure};
 
 #[derive(Debug, clap::Args)]
 pub struct History {

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use super::client::{AdminArgs, print_reply, report_unconfirmed};
 use super::print::{self, Format};
 use crate::api::revocations::{REVOKE, RevokeRequest, StaleRoute};
-use crate::api::{CommandError, CommandFailure};
+use crate::command::error::{CommandError, CommandFailure};
 use crate::note;
 
 #[derive(Debug, clap::Args)]

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use super::input::{Input, OverlayArgs};
 use super::print::{self, Format};
 use super::run::ConfigError;
-use crate::api::{CommandError, CommandFailure};
+use crate::command::error::{CommandError, CommandFailure};
 use crate::message::body::ClientBody;
 use crate::message::caller::Caller;
 use crate::message::received::{Arrival, Received};

@@ -18,7 +18,7 @@ use tracing_subscriber::filter::{Directive, Targets};
 use super::input::{Input, OverlayArgs};
 use super::log_writer::EscapingWriter;
 use super::print;
-use crate::api::{CommandError, CommandFailure};
+use crate::command::error::{CommandError, CommandFailure};
 use crate::note;
 use crate::telemetry::access_log;
 

@@ -18,7 +18,7 @@ use crate::api::tenants::{
     DELETE_TENANT, GET_TENANT, LIST_TENANTS, SET_TENANTS, TenantDetails, TenantQuery, TenantSettings,
     TenantsSet, TenantsYaml,
 };
-use crate::api::{CommandError, CommandFailure};
+use crate::command::error::{CommandError, CommandFailure};
 use crate::note;
 
 /// Tenants per request of an import. A node accepts bodies of up to 4 MiB.

@@ -9,9 +9,9 @@ use cluster::world::UnixMs;
 use serde::Serialize;
 
 use super::print::{self, Format};
-use crate::api::{CommandError, CommandFailure};
 use crate::auth::jwt::mint::{Grant, mint};
 use crate::auth::secrets::SecretError;
+use crate::command::error::{CommandError, CommandFailure};
 
 // The defaults match `config/examples/three/gateway.yaml`.
 #[derive(Debug, clap::Args)]

@@ -9,8 +9,8 @@ use super::client::AdminArgs;
 use super::explain::millis;
 use super::print::Format;
 use super::tenant_id;
-use crate::api::CommandError;
 use crate::api::monitoring::{OVERVIEW, Overview, OverviewQuery, ShadowRejections, TenantRequests, percent};
+use crate::command::error::CommandError;
 
 #[derive(Debug, clap::Args)]
 pub struct Latency {

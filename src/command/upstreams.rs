@@ -7,8 +7,8 @@ use std::process::ExitCode;
 use self::drain::Drain;
 use super::cluster::NodeList;
 use super::print::Format;
-use crate::api::CommandError;
 use crate::api::monitoring::{self, EndpointStatus, UPSTREAMS};
+use crate::command::error::CommandError;
 
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]

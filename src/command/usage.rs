@@ -11,7 +11,7 @@ use super::client::{self, AdminArgs, CHANGE_TIMEOUT};
 use super::print::{self, Format};
 use super::{quota_name, tenant_id};
 use crate::api::usage::{LIST_USAGE, UsageList, UsageQuery, UsageRow};
-use crate::api::{CommandError, CommandFailure};
+use crate::command::error::{CommandError, CommandFailure};
 use crate::note;
 
 #[derive(Debug, clap::Args)]

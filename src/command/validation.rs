@@ -7,10 +7,10 @@ use config::diagnostic::{Severity, render, render_all_at};
 use config::identity::{KeyMaterial, SecretSource};
 
 use super::contract_files::ContractFiles;
-use crate::api::CommandFailure;
 use crate::api::config::ConfigSource;
 use crate::auth::secrets::{self, Secret};
 use crate::bounded_read;
+use crate::command::error::CommandFailure;
 use crate::router::compile::prepare;
 use crate::unusable::Unusable;
 

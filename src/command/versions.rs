@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use super::cluster::NodeList;
 use super::print::{Format, date};
-use crate::api::CommandError;
 use crate::api::monitoring::{self, VERSIONS};
+use crate::command::error::CommandError;
 
 #[derive(Debug, clap::Args)]
 pub struct Versions {

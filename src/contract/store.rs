@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::sync::Arc;
 
-use cluster::peer::message::Blob;
+use cluster::state::blob::Blob;
 use cluster::state::contracts::{ContractChunk, ContractStore};
 use config::contract::Contract;
 use config::gateway::GatewayConfiguration;

@@ -4,26 +4,17 @@ use cluster::world::BootNs;
 
 use super::catalog::{self, Metric};
 use super::registry::Scrape;
-use crate::upstream::endpoints::{AllEndpoints, EndpointReport};
+use crate::telemetry::upstreams::{EndpointReport, UpstreamReports};
 
 /// The maximum number of series per metric. `GET /v1/upstreams` lists every endpoint.
 const ENDPOINTS_MAX: usize = 1_000;
 
-pub(super) fn collect(scrape: &mut Scrape, endpoints: &AllEndpoints, now: BootNs) {
-    let upstreams = endpoints.all();
-    let reports = upstreams.iter().flat_map(|endpoints| {
-        let upstream = endpoints.upstream().name.as_str();
-        let addresses = endpoints.addresses();
-        addresses
-            .iter()
-            .map(|address| (upstream, address.to_string(), address.report(now)))
-            .collect::<Vec<_>>()
-    });
-    let reports: Vec<_> = reports.take(ENDPOINTS_MAX).collect();
+pub(super) fn collect(scrape: &mut Scrape, upstreams: &dyn UpstreamReports, now: BootNs) {
+    let endpoints = upstreams.endpoints(ENDPOINTS_MAX, now);
     let mut add = |metric: &'static Metric, value: fn(&EndpointReport) -> u64| {
         let family = scrape.family(metric);
-        for (upstream, endpoint, report) in &reports {
-            family.add(&[upstream, endpoint], value(report));
+        for endpoint in &endpoints {
+            family.add(&[endpoint.upstream.as_str(), &endpoint.address], value(&endpoint.report));
         }
     };
     add(&catalog::ENDPOINT_UP, |report| report.is_up().into());

@@ -115,16 +115,6 @@ fn seconds(us: u64) -> f64 {
 }
 
 #[cfg(test)]
-impl crate::telemetry::Telemetry {
-    /// Renders the request and connection metrics alone, for tests that run no node.
-    pub(crate) fn render_prometheus(&self) -> String {
-        let mut scrape = Scrape::default();
-        collect(&mut scrape, &self.tally());
-        scrape.encode()
-    }
-}
-
-#[cfg(test)]
 mod tests {
     use std::time::Duration;
 
@@ -132,6 +122,7 @@ mod tests {
     use config::slo::Objectives;
     use config::units::Percentage;
 
+    use super::{Scrape, Tally, collect};
     use crate::telemetry::{ResponseSample, Telemetry};
 
     fn answer<'a>(route: &'a RouteName, status: u16, refusal: Option<&'static str>) -> ResponseSample<'a> {
@@ -146,6 +137,43 @@ mod tests {
             refusal,
             total,
             upstream,
+        }
+    }
+
+    fn render(tally: &Tally) -> String {
+        let mut scrape = Scrape::default();
+        collect(&mut scrape, tally);
+        scrape.encode()
+    }
+
+    #[test]
+    fn splits_mirrors_tunnels_and_failed_connections_are_exported() {
+        let route = RouteName::parse("v1").expect("a name");
+        let blue = config::ids::UpstreamName::parse("blue").expect("a name");
+        let text = render(&Tally {
+            branches: [(route.clone(), [(blue, [0, 0, 2, 0, 0, 0])].into())].into(),
+            mirrors: [(route, [("answered", 3)].into())].into(),
+            connections_failed: [("proxy-header-late", 4)].into(),
+            tunnels_opened: 7,
+            tunnels_closed: 2,
+            tunnel_up_bytes: 8,
+            tunnel_down_bytes: 9,
+            ..Telemetry::new().tally()
+        });
+        for line in [
+            r#"quorumgate_split_requests_answered_total{route="v1",upstream="blue",class="2xx"} 2"#,
+            r#"quorumgate_mirrored_requests_total{route="v1",outcome="answered"} 3"#,
+            r#"quorumgate_connections_failed_total{reason="proxy-header-late"} 4"#,
+            "quorumgate_tunnels 5",
+            "quorumgate_tunnels_opened_total 7",
+            r#"quorumgate_tunnel_bytes_total{from="client"} 8"#,
+            r#"quorumgate_tunnel_bytes_total{from="upstream"} 9"#,
+        ] {
+            assert!(
+                text.lines().any(|exported| exported == line),
+                "{line} is missing in
+{text}"
+            );
         }
     }
 
@@ -176,7 +204,7 @@ mod tests {
         // then the sums are reported
         assert_eq!((summary.received, summary.answered_2xx, summary.answered_4xx), (4, 2, 2));
         assert_eq!((summary.admitted, summary.refused_over_quota, summary.connections), (2, 2, 2));
-        let text = telemetry.render_prometheus();
+        let text = render(&telemetry.tally());
         for line in [
             "http_server_request_duration_seconds_bucket{http_request_method=\"GET\",http_response_status_code=\"200\",http_route=\"orders\",error_type=\"\",le=\"0.005\"} 2",
             "http_server_request_duration_seconds_count{http_request_method=\"GET\",http_response_status_code=\"429\",http_route=\"orders\",error_type=\"over-quota\"} 2",
@@ -204,7 +232,7 @@ mod tests {
             recorder.responded(&answer(&route, 204, None));
         }
         let tally = telemetry.tally();
-        let text = telemetry.render_prometheus();
+        let text = render(&telemetry.tally());
         let rest = "http_server_request_duration_seconds_count{http_request_method=\"_OTHER\",http_response_status_code=\"200\",http_route=\"\",error_type=\"\"} 2000";
         assert!(text.lines().any(|line| line == rest), "{rest} is missing");
         assert_eq!((tally.responses.len(), tally.summary().answered_2xx), (1_001, 3_000));
@@ -212,7 +240,7 @@ mod tests {
 
     #[test]
     fn every_family_has_its_help_and_type_once() {
-        let text = Telemetry::new().render_prometheus();
+        let text = render(&Telemetry::new().tally());
         let helped: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("# HELP ")).collect();
         let names: std::collections::BTreeSet<&str> =
             helped.iter().filter_map(|line| line.split(' ').next()).collect();
@@ -222,7 +250,7 @@ mod tests {
 
     #[test]
     fn bucket_bounds_are_plain_decimals() {
-        let text = Telemetry::new().render_prometheus();
+        let text = render(&Telemetry::new().tally());
         let prefix = "quorumgate_added_duration_seconds_bucket{le=\"";
         let bounds = text.lines().filter_map(|line| line.strip_prefix(prefix)?.strip_suffix("\"} 0"));
         assert_eq!(

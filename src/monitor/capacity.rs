@@ -10,6 +10,7 @@ use config::node::Severity;
 
 use super::{Monitor, Sources};
 use crate::api::monitoring::{Alert, AlertRule, ResourceUsage};
+use crate::telemetry::upstreams::UpstreamResource;
 
 /// Usage, in percent, at which an alert fires.
 const ALERT_PERCENT: u64 = 80;
@@ -112,36 +113,36 @@ const RESOURCES: &[Resource] = &[
     Resource {
         name: "upstream_requests",
         remedy: Some("Raise the upstream's `connections_max`, or add a quota to the route"),
-        usage: |node, _| node.capacity.upstream_requests(),
+        usage: |node, _| node.upstreams.usage(UpstreamResource::UpstreamRequests),
     },
     Resource {
         name: "long_lived_connections",
         remedy: Some(
             "Raise the upstream's `long_lived_max` or the limit on open files, or shorten `stream_idle_timeout`",
         ),
-        usage: |node, _| node.capacity.long_lived_connections(),
+        usage: |node, _| node.upstreams.usage(UpstreamResource::LongLivedConnections),
     },
     Resource {
         name: "mirrored_requests",
         remedy: Some("Raise `limits.mirrors_max`, or lower the mirror's `percentage` or `timeout`"),
-        usage: |node, _| node.capacity.mirrored_requests(),
+        usage: |node, _| node.upstreams.usage(UpstreamResource::MirroredRequests),
     },
     Resource {
         name: "detached_requests",
         remedy: Some("Add a concurrency limit to the routes with late costs, or set `on_disconnect: cancel`"),
-        usage: |node, _| node.capacity.detached_requests(),
+        usage: |node, _| node.upstreams.usage(UpstreamResource::DetachedRequests),
     },
     Resource {
         name: "metered_body_bytes",
         remedy: Some(
             "Lower `body_bytes_max` of meters and contracts, or add a concurrency limit or a quota by address",
         ),
-        usage: |node, _| node.capacity.metered_bodies.usage(),
+        usage: |node, _| node.upstreams.usage(UpstreamResource::BufferedBodies),
     },
     Resource {
         name: "idempotency_proposals",
         remedy: Some("Add a quota to the routes with `idempotency_keys`, or check the leader's disk latency"),
-        usage: |node, _| node.capacity.idempotency_proposals(),
+        usage: |node, _| node.upstreams.usage(UpstreamResource::IdempotencyProposals),
     },
     Resource {
         name: "introspection_calls",
@@ -172,11 +173,15 @@ const RESOURCES: &[Resource] = &[
     },
     Resource { name: "explain_records", remedy: None, usage: |node, _| node.telemetry.record_usage() },
     Resource { name: "cached_tokens", remedy: None, usage: |node, _| node.tokens.cache_usage() },
-    Resource { name: "last_good_bytes", remedy: None, usage: |node, _| node.last_good.usage() },
+    Resource {
+        name: "last_good_bytes",
+        remedy: None,
+        usage: |node, _| node.upstreams.usage(UpstreamResource::StaleCache),
+    },
     Resource {
         name: "forward_auth_results",
         remedy: None,
-        usage: |node, _| node.capacity.forward_auth_results(),
+        usage: |node, _| node.upstreams.usage(UpstreamResource::ForwardAuthResults),
     },
 ];
 

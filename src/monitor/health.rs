@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::leader::times::{ELECTED_WITHIN, FAILOVER_MAX};
 use cluster::replica::{LeaveState, Replica};
 use cluster::state::ids::Revision;
+use cluster::state::times::{ELECTED_WITHIN, FAILOVER_MAX};
 use cluster::view::View;
 use cluster::world::World;
 use parking_lot::Mutex;

@@ -1,7 +1,5 @@
 //! What one node reports about itself, to its own admin API and to its peers.
 
-use std::sync::Arc;
-
 use cluster::replica::Quorum;
 use cluster::view::View;
 use config::ids::TenantId;
@@ -140,12 +138,11 @@ impl Monitor {
         let view = self.node.replica.view();
         let mut upstreams = Vec::new();
         for upstream in view.configuration.iter().flat_map(|config| &config.upstreams) {
-            let addresses = self.node.endpoints.of(&Arc::new(upstream.clone())).addresses();
-            let endpoints = addresses.iter().map(|address| {
-                let report = address.report(now);
+            let endpoints = self.node.upstreams.endpoints_of(upstream, now).into_iter().map(|endpoint| {
+                let report = endpoint.report;
                 EndpointStatus {
-                    host: address.location.host.to_string(),
-                    port: address.location.port,
+                    host: endpoint.host,
+                    port: endpoint.port,
                     state: EndpointState::from_name(report.state),
                     ejected_for_s: report.since_s,
                     ejected_total_s: report.ejected_s,

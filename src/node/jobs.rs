@@ -136,7 +136,8 @@ pub fn housekeeping(services: &Services) -> Vec<Child> {
         }));
     }
     jobs.push(job("api-key-usage", services.clone(), |services| {
-        Box::pin(services.tokens.api_key_usage().report(&services.world, &services.replica))
+        let Services { tokens, world, replica, .. } = &*services;
+        Box::pin(tokens.api_key_usage().report(world, |change| replica.change_keyring(change)))
     }));
     jobs
 }

@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 
 use super::descriptors::DescriptorBudget;
 use super::renewal_leader::query_leader;
+use super::replicated::ReplicatedLedger;
 use crate::admin;
 use crate::auth::{Authenticator, KeyringSource, TokenEndpoint};
 use crate::monitor::health::Probe;
@@ -25,6 +26,7 @@ use crate::telemetry::Telemetry;
 use crate::telemetry::traces::Tracer;
 use crate::upstream::capacity::SharedCapacity;
 use crate::upstream::endpoints::AllEndpoints;
+use crate::upstream::reports::Reports;
 use crate::upstream::stale_cache::StaleCache;
 
 /// Handles to the shared services. Cheap to clone. They stay valid when the actor behind them is restarted.
@@ -47,7 +49,7 @@ pub struct Services {
     pub providers: Providers,
     pub new_keys: Arc<JwksRefresh>,
     pub endpoints: AllEndpoints,
-    pub last_good: StaleCache,
+    pub stale_cache: StaleCache,
     pub capacity: SharedCapacity,
     pub telemetry: Telemetry,
     pub traces: Option<Arc<Tracer>>,
@@ -69,7 +71,7 @@ impl Services {
         let routes = routes(&world, &file, &replica);
         let providers = Providers::new(world.clone(), file.folder.clone(), replica.clone());
         let quota_manager = quota_manager(&world, &file, &replica, pushes);
-        let accounts = AccountManager::new(&world, Arc::new(replica.clone()), &file.limits);
+        let accounts = AccountManager::new(&world, Arc::new(ReplicatedLedger(replica.clone())), &file.limits);
         let freshness = freshness(&world, &replica);
         let probe = Probe::new(
             world.clone(),
@@ -79,6 +81,9 @@ impl Services {
             freshness.clone(),
             providers.clone(),
         );
+        let endpoints = AllEndpoints::in_zone(file.zone.as_deref()).following(Arc::new(routes.clone()));
+        let stale_cache = StaleCache::new(file.limits.last_good_bytes_max);
+        let capacity = SharedCapacity::default();
         let sources = monitor::Sources {
             name: file.name.clone(),
             replica: replica.clone(),
@@ -86,9 +91,11 @@ impl Services {
             account_manager: accounts.clone(),
             routes: routes.clone(),
             telemetry: Telemetry::new(),
-            endpoints: AllEndpoints::in_zone(file.zone.as_deref()).following(Arc::new(routes.clone())),
-            last_good: StaleCache::new(file.limits.last_good_bytes_max),
-            capacity: SharedCapacity::default(),
+            upstreams: Arc::new(Reports {
+                endpoints: endpoints.clone(),
+                stale_cache: stale_cache.clone(),
+                capacity: capacity.clone(),
+            }),
             tokens: tokens(&file, &replica),
             logins: Arc::new(
                 TokenEndpoint::new(world.clone(), providers.token_endpoint())
@@ -107,9 +114,9 @@ impl Services {
             tokens: sources.tokens,
             logins: sources.logins,
             new_keys: sources.new_keys,
-            endpoints: sources.endpoints,
-            last_good: sources.last_good,
-            capacity: sources.capacity,
+            endpoints,
+            stale_cache,
+            capacity,
             telemetry: sources.telemetry,
             traces: Tracer::of(&world, &file),
             world,
@@ -152,7 +159,13 @@ fn quota_manager(
     replica: &Replica,
     pushes: mpsc::Receiver<Push>,
 ) -> QuotaManager {
-    QuotaManager::new(world.clone(), Arc::new(replica.clone()), replica.views(), pushes, &file.limits)
+    QuotaManager::new(
+        world.clone(),
+        Arc::new(ReplicatedLedger(replica.clone())),
+        replica.views(),
+        pushes,
+        &file.limits,
+    )
 }
 
 fn routes(world: &World, file: &NodeFile, replica: &Replica) -> Routes {

@@ -152,11 +152,11 @@ impl Actor for SupervisorActor {
 
 #[cfg(test)]
 mod tests {
+    use cluster::world::testing::TestWorld;
     use tokio::sync::mpsc;
 
     use super::*;
     use crate::node::background_job::job;
-    use crate::world::test_world::TestWorld;
 
     /// A job that reports each start, and panics on request.
     struct Probe {

@@ -9,6 +9,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 use tracing::{error, warn};
 
+use super::replicated::ReplicatedStore;
 use super::services::Services;
 use super::worker_count;
 use crate::client::listener::{ListenSocket, Listener, TooManyPanics};
@@ -115,14 +116,17 @@ fn gateway(services: Services) -> Gateway {
             forward_auth: Arc::new(forward_auth),
             quotas: services.quota_manager,
             accounts: services.accounts,
-            idempotency: services.capacity.idempotency_store(services.replica),
+            idempotency: Arc::new(ReplicatedStore {
+                replica: services.replica,
+                capacity: services.capacity.clone(),
+            }),
         },
         mirrors,
         compressors: Default::default(),
         metered_bodies: services.capacity.metered_bodies.clone(),
         detached,
         pool,
-        stale_cache: services.last_good,
+        stale_cache: services.stale_cache,
         observers: around,
         recorder,
         ids: RequestIds::new(world),

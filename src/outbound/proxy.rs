@@ -129,8 +129,9 @@ fn is_exempt(url: &WebUrl, no_proxy: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use cluster::world::testing::TestWorld;
+
     use super::*;
-    use crate::world::test_world::TestWorld;
 
     fn proxy(variables: &[(&str, &str)], url: &str) -> Result<Option<String>, ProxyError> {
         let world = TestWorld::new();

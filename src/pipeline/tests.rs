@@ -10,6 +10,7 @@ use cluster::lease::{LeaseError, LeaseRequest, LeaseResponse};
 use cluster::state::accounts::{AccountCommand, Accounts};
 use cluster::state::ids::{RaftId, Revision, SessionId};
 use cluster::view::View;
+use cluster::world::testing::TestWorld;
 use cluster::world::{BootNs, BoxFuture, Listener, Net, Share, Stream, World};
 use config::identity::KeyMaterial;
 use config::ids::UpstreamName;
@@ -45,7 +46,6 @@ use crate::upstream::forward_auth::CachingForwardAuth;
 use crate::upstream::mirror::Mirrors;
 use crate::upstream::pool::Pool;
 use crate::upstream::stale_cache::StaleCache;
-use crate::world::test_world::TestWorld;
 
 mod callers;
 mod early_responses;
@@ -490,8 +490,7 @@ async fn the_proxy_protocol_sets_the_client_address() {
     let begin = Instant::now();
     assert!(client.is_closed().await && begin.elapsed().as_secs() == 5);
     sleep(Duration::from_millis(1)).await;
-    let metrics = client.telemetry.render_prometheus();
-    assert!(metrics.contains("connections_failed_total{reason=\"proxy-header-late\"} 1"), "{metrics}");
+    assert_eq!(client.telemetry.tally().connections_failed["proxy-header-late"], 1);
     // and a PROXY header from any other peer is a bad request
     let mut client = Client::connect(|_, _| UpstreamAction::Respond(OK)).await;
     client.send("PROXY TCP4 203.0.113.7 10.0.0.1 4000 80\r\n\r\n").await;
@@ -796,10 +795,8 @@ async fn a_split_is_sticky_and_its_override_header_selects_a_branch() {
         assert!(seen.contains(&format!("host: {host}.test\r\n")), "{field}: {seen}");
     }
     // and the metrics count each branch
-    let metrics = client.telemetry.render_prometheus();
-    for (upstream, count) in [("blue", 2), ("green", 1)] {
-        let name = "quorumgate_split_requests_answered_total";
-        let line = format!("{name}{{route=\"v1\",upstream=\"{upstream}\",class=\"2xx\"}} {count}");
-        assert!(metrics.contains(&line), "{metrics}");
-    }
+    let tally = client.telemetry.tally();
+    let branches =
+        tally.branches.values().flatten().map(|(upstream, classes)| (upstream.as_str(), classes[2]));
+    assert_eq!(branches.collect::<Vec<_>>(), [("blue", 2), ("green", 1)]);
 }

@@ -64,7 +64,7 @@ fn with_basic(request: Builder, client_id: &str, secret: &Secret) -> Builder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::auth::login::tests::Site;
+    use crate::auth::testing::Site;
 
     #[test]
     fn a_client_authenticates_in_exactly_one_way() {

@@ -7,8 +7,7 @@
 mod driver;
 mod hold;
 mod rule;
-#[cfg(test)]
-pub(crate) mod testing;
+pub mod testing;
 #[cfg(test)]
 mod tests;
 
@@ -20,7 +19,6 @@ use cluster::capacity::Usage;
 use cluster::holder::{Bounds, Charge, Holder, Request, Status, Verdict, WaiterId};
 pub use cluster::holder::{Denial, QuotaCounters};
 use cluster::lease::LeaseError;
-use cluster::replica::Replica;
 use cluster::state::accounts::{AccountCommand, Accounts, Label, UsageRow};
 use cluster::state::ids::{Key, RaftId};
 use cluster::world::{BootNs, BoxFuture, Clock, World};
@@ -47,21 +45,6 @@ pub trait AccountLedger: Send + Sync + 'static {
     fn view_lease(&self) -> Option<BootNs>;
     /// `None` until this node has joined.
     fn node(&self) -> Option<RaftId>;
-}
-
-impl AccountLedger for Replica {
-    fn accounts(&self) -> watch::Receiver<Arc<Accounts>> {
-        Self::accounts(self)
-    }
-    fn send(&self, command: AccountCommand) -> BoxFuture<'static, Result<(), LeaseError>> {
-        Box::pin(self.send_account_command(command))
-    }
-    fn view_lease(&self) -> Option<BootNs> {
-        Self::view_lease(self)
-    }
-    fn node(&self) -> Option<RaftId> {
-        self.view().raft_id
-    }
 }
 
 /// Account statistics of this node.

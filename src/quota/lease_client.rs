@@ -14,8 +14,6 @@ mod waiter;
 #[cfg(test)]
 mod closed_loop;
 #[cfg(test)]
-pub(crate) mod fake;
-#[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -24,10 +22,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::leader::is_scarce;
-use cluster::leader::times::ELECTED_WITHIN;
 use cluster::lease::{LeaseRequest, Push};
 use cluster::state::ids::Key;
 use cluster::state::limits::EffectiveLimits;
+use cluster::state::times::ELECTED_WITHIN;
 use cluster::world::BootNs;
 use config::ids::QuotaName;
 

@@ -20,7 +20,6 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use cluster::capacity;
 use cluster::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
-use cluster::replica::Replica;
 use cluster::state::allowance::allowance;
 use cluster::state::ids::{Key, SessionId};
 use cluster::state::key::ClientOrigin;
@@ -54,18 +53,6 @@ pub trait Ledger: Send + Sync + 'static {
     /// Until when this node's view of the limits is valid. `None` if it never was.
     fn view_lease(&self) -> Option<BootNs> {
         None
-    }
-}
-
-impl Ledger for Replica {
-    fn register(&self, nonce: u128) -> BoxFuture<'static, Result<SessionId, LeaseError>> {
-        Box::pin(Self::register(self, nonce))
-    }
-    fn request_leases(&self, ask: LeaseRequest) -> BoxFuture<'static, Result<LeaseResponse, LeaseError>> {
-        Box::pin(Self::request_leases(self, ask))
-    }
-    fn view_lease(&self) -> Option<BootNs> {
-        Self::view_lease(self)
     }
 }
 

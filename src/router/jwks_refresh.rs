@@ -109,10 +109,10 @@ impl JwksRefresh {
 mod tests {
     use std::net::IpAddr;
 
+    use cluster::world::testing::TestWorld;
     use futures_util::future::join_all;
 
     use super::*;
-    use crate::world::test_world::TestWorld;
 
     #[tokio::test(start_paused = true)]
     async fn an_unknown_key_is_no_verdict_while_the_jwks_cannot_be_fetched() {

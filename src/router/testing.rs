@@ -3,7 +3,7 @@
 use config::route::Route;
 
 /// A public route that forwards `prefix` to `upstream`, with the default of every other key.
-pub(crate) fn route(name: &str, prefix: &str, upstream: &str) -> Route {
+pub fn route(name: &str, prefix: &str, upstream: &str) -> Route {
     let stored = serde_json::json!({
         "name": name,
         "matches": {"path": prefix},

@@ -267,7 +267,7 @@ impl Recorder {
         *self.tally.lock().connections_failed.entry(reason).or_default() += 1;
     }
 
-    #[cfg(test)]
+    /// Counts a response that has no [`Exchange`].
     pub fn responded(&self, sample: &ResponseSample<'_>) {
         self.tally.lock().record(sample);
     }

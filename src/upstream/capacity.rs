@@ -6,9 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cluster::capacity::{Owner, Usage};
-use cluster::replica::{ProposeError, Replica};
-use cluster::state::idempotency::{IdempotencyChange, IdempotencyStatus};
-use cluster::world::BoxFuture;
+use cluster::state::proposal::ProposeError;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -17,7 +15,6 @@ use super::mirror::Mirrors;
 use super::pool::Pool;
 use crate::fair_semaphore::{FairSemaphore, Permit};
 use crate::meter::buffer::BufferBudget;
-use crate::steps::{IdempotencyStore, ProposeIdempotency};
 
 /// Idempotency records that a node replicates at once. Quota requests use the same path to the leader, and must not
 /// queue behind them.
@@ -70,9 +67,13 @@ impl SharedCapacity {
         });
     }
 
-    /// The cluster's idempotency records, behind this node's limit on concurrent proposals.
-    pub fn idempotency_store(&self, replica: Replica) -> IdempotencyStore {
-        Arc::new(ReplicatedStore { replica, proposals: self.proposals.clone() })
+    /// Waits until `owner` may replicate an idempotency record.
+    ///
+    /// # Errors
+    /// [`ProposeError::NoLeader`], which tells the caller that nothing was changed.
+    pub async fn proposal_permit(&self, owner: &Owner) -> Result<Permit<Owner>, ProposeError> {
+        let permit = timeout(PROPOSAL_WAIT, self.proposals.acquire(owner)).await;
+        permit.ok().and_then(Result::ok).ok_or(ProposeError::NoLeader)
     }
 
     /// Requests in flight to the upstream that is closest to its `connections_max`.
@@ -120,36 +121,6 @@ fn fullest(usages: impl Iterator<Item = Usage>) -> Usage {
     usages.max_by_key(|usage| usage.used * 1_000_000 / usage.limit.max(1)).unwrap_or_default()
 }
 
-struct ReplicatedStore {
-    replica: Replica,
-    proposals: FairSemaphore<Owner>,
-}
-
-impl ProposeIdempotency for ReplicatedStore {
-    fn propose(
-        &self,
-        owner: &Owner,
-        change: IdempotencyChange,
-    ) -> BoxFuture<'static, Result<IdempotencyStatus, ProposeError>> {
-        let replica = self.replica.clone();
-        let proposals = self.proposals.clone();
-        let owner = owner.clone();
-        Box::pin(async move {
-            let _permit = proposal_permit(&proposals, &owner).await?;
-            replica.change_idempotency(change).await
-        })
-    }
-}
-
-/// Fails with [`ProposeError::NoLeader`], which tells the caller that nothing was changed.
-async fn proposal_permit(
-    proposals: &FairSemaphore<Owner>,
-    owner: &Owner,
-) -> Result<Permit<Owner>, ProposeError> {
-    let permit = timeout(PROPOSAL_WAIT, proposals.acquire(owner)).await;
-    permit.ok().and_then(Result::ok).ok_or(ProposeError::NoLeader)
-}
-
 #[cfg(test)]
 mod tests {
     use tokio::time::{Instant, sleep};
@@ -162,9 +133,9 @@ mod tests {
         let replication = Duration::from_millis(100);
         let capacity = SharedCapacity::default();
         for _ in 0..PROPOSALS_MAX * 40 {
-            let proposals = capacity.proposals.clone();
+            let capacity = capacity.clone();
             tokio::spawn(async move {
-                let _permit = proposal_permit(&proposals, &Owner::Client("greedy".into())).await;
+                let _permit = capacity.proposal_permit(&Owner::Client("greedy".into())).await;
                 sleep(replication).await;
             });
         }
@@ -172,7 +143,7 @@ mod tests {
         assert_eq!(capacity.idempotency_proposals().used, PROPOSALS_MAX as u64);
         // when another tenant proposes, then it gets the next permit that is released
         let start = Instant::now();
-        assert!(proposal_permit(&capacity.proposals, &Owner::Client("quiet".into())).await.is_ok());
+        assert!(capacity.proposal_permit(&Owner::Client("quiet".into())).await.is_ok());
         assert!(start.elapsed() < replication);
     }
 

@@ -28,7 +28,6 @@ use self::load_balancing::{Candidate, Candidates, consistent_hash, least_busy, r
 use self::outlier::{EjectionReason, EndpointHealth, Gate};
 pub use self::path_history::PathHash;
 pub use self::registry::{ActiveUpstreams, AllEndpoints};
-pub use self::report::EndpointReport;
 use self::retry_budget::RetryBudget;
 use crate::message::head::host_of;
 

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster::peer::message::Blob;
-use cluster::replica::ProposeError;
+use cluster::state::blob::Blob;
 use cluster::state::idempotency::{
     IdempotencyChange, IdempotencyKey, IdempotencyStatus, Origin, StoredResponse,
 };
+use cluster::state::proposal::ProposeError;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};

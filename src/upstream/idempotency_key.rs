@@ -125,7 +125,7 @@ fn legacy_key(route: &str, identity: Option<&Identity>, client_key: &[u8]) -> Id
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::auth::jwt::policy::tests::verified_token;
+    use crate::auth::testing::verified_token;
 
     #[test]
     fn only_a_well_formed_string_is_unquoted() {

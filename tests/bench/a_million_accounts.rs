@@ -19,12 +19,13 @@ use std::time::{Duration, Instant};
 
 use config::gateway::GatewayConfiguration;
 use quorumgate_cluster::peer::codec;
-use quorumgate_cluster::replica::{Replica, Serving};
+use quorumgate_cluster::replica::Replica;
 use quorumgate_cluster::state::accounts::{
     AccountCommand, AccountId, HolderId, Label, Registration, Report, ReportItem,
 };
 use quorumgate_cluster::state::ids::Revision;
 use quorumgate_cluster::state::key::{KeyValues, key};
+use quorumgate_cluster::view::Serving;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::leader::times::FAILOVER_MAX;
+use crate::state::times::FAILOVER_MAX;
 use crate::world::BootNs;
 
 /// How long a view is valid after the probe was sent.

@@ -1,35 +1,11 @@
 //! The configuration revision that this node's gateway serves. The replica publishes a revision first; the
 //! gateway activates it shortly afterwards.
 
-use std::sync::Arc;
-
 use tokio::sync::watch;
 
 use super::quorum::ViewLease;
-use crate::state::ids::Revision;
+use crate::view::Serving;
 use crate::world::{BootNs, UnixMs};
-
-/// The configuration that a gateway serves.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Serving {
-    /// The revision that applies to new requests, or 0 before the first.
-    pub revision: Revision,
-    /// Which parts of the revision this node cannot use, and why.
-    pub problem: Option<Arc<str>>,
-}
-
-impl Serving {
-    /// `problem` is truncated to this length, because it is sent to other nodes.
-    pub(crate) const PROBLEM_BYTES_MAX: usize = 2048;
-
-    pub fn new(revision: Revision, problem: Option<&str>) -> Self {
-        let problem = problem.map(|text| {
-            let end = text.floor_char_boundary(Self::PROBLEM_BYTES_MAX);
-            text[..end].into()
-        });
-        Self { revision, problem }
-    }
-}
 
 /// A member's last probe, as recorded by the leader.
 #[derive(Clone, Debug, Default)]
@@ -73,18 +49,5 @@ impl ServingState {
             *held = serving;
             differs
         });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_long_problem_is_cut_between_two_characters() {
-        let long = format!("a{}", "ä".repeat(Serving::PROBLEM_BYTES_MAX));
-        let problem = Serving::new(Revision(1), Some(&long)).problem.expect("it has one");
-        assert_eq!(problem.len(), Serving::PROBLEM_BYTES_MAX - 1);
-        assert!(long.starts_with(&*problem));
     }
 }

@@ -12,8 +12,8 @@ use super::request::{
     Charge, Denial, Denied, Funding, Request, Settlement, Status, Ticket, Tickets, Verdict,
 };
 use super::review::Context;
-use crate::leader::times::{FAILOVER_MAX, ns};
 use crate::state::accounts::{AccountCommand, Position, UNLIMITED};
+use crate::state::times::{FAILOVER_MAX, ns};
 use crate::world::BootNs;
 
 /// The default of [`Charge::wait`] for a calendar quota. It covers a failover, during which no lease can be returned.

@@ -7,8 +7,8 @@ use config::quota::{OnCrash, Quota};
 
 use super::request::Owner;
 use super::waiters::WaiterId;
-use crate::leader::times::ns;
 use crate::state::accounts::{Label, ModelUsage, UNLIMITED};
+use crate::state::times::ns;
 use crate::world::BootNs;
 
 /// A key prefetches its demand of this long, if it had at least `PREFETCH_REQUESTS_MIN` requests in it.

@@ -7,10 +7,10 @@ use std::time::Duration;
 use super::Holder;
 use super::cell::{Cell, Urgency};
 use super::review::Context;
-use crate::leader::times::{ELECTED_WITHIN, TTL_NODE, ns};
 use crate::state::accounts::{
     AccountCommand, AccountId, HolderId, HolderRecord, Minute, Registration, Report, ReportItem,
 };
+use crate::state::times::{ELECTED_WITHIN, TTL_NODE, ns};
 use crate::world::BootNs;
 
 /// Usage is reported, and slots are renewed, this long after the last report.

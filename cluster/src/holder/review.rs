@@ -9,8 +9,8 @@ use super::Holder;
 use super::cell::{Cell, DEMAND_WINDOW, Urgency};
 use super::cells::Cells;
 use super::waiters::Waiters;
-use crate::leader::times::ns;
 use crate::state::accounts::{AccountId, Accounts, HolderId, Position};
+use crate::state::times::ns;
 use crate::world::BootNs;
 
 /// How long a node retains idle slots of an account that is not constrained.

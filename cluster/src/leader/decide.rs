@@ -7,13 +7,13 @@ use config::quota::Limit;
 use super::demand::{Demands, Recalled};
 use super::lease_cap::lease_cap;
 use super::sizing::{self, ItemRequest, Level};
-use super::times::{TTL, ns};
 use crate::lease::{Granted, LeaseRequestItem, Push};
 use crate::state::State;
 use crate::state::allowance::allowance;
 use crate::state::command::Item;
 use crate::state::ids::{ClusterTime, Key, RaftId, SessionId, Tokens};
 use crate::state::shadow::BucketView;
+use crate::state::times::{TTL, ns};
 use crate::world::MonoNs;
 
 /// When tokens are needed urgently, a gateway that has not reported the key for this long is recalled, even

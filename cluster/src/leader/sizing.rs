@@ -6,9 +6,9 @@
 use config::quota::Limit;
 
 use super::lease_cap::lease_cap;
-use super::times::{HOLD_MAX, HOLD_MIN, ns};
 use crate::state::ids::Tokens;
 use crate::state::shadow::BucketView;
+use crate::state::times::{HOLD_MAX, HOLD_MIN, ns};
 
 /// Demand is counted in tokens per this many nanoseconds.
 const KILOSECOND_NS: u128 = 1_000_000_000_000;

@@ -13,7 +13,6 @@ use super::{non_voters, removal};
 use crate::context::Context;
 use crate::context::lifecycle::LeaveState;
 use crate::context::raft_node::RaftNode;
-use crate::leader::times::FAILOVER_MAX;
 use crate::peer::codec::CodecError;
 use crate::peer::message::control::{JoinResponseV1, JoinV1};
 use crate::peer::message::kind;
@@ -23,6 +22,7 @@ use crate::state::allowance::NODES_MAX;
 use crate::state::command::{Command, Member, Outcome};
 use crate::state::ids::RaftId;
 use crate::state::members::{MemberChange, VOTERS_MAX};
+use crate::state::times::FAILOVER_MAX;
 
 /// Marks a permanent rejection in the join status. Part of the admin API: released CLIs match on it.
 pub(crate) const REFUSED_PREFIX: &str = "refused: ";

@@ -20,13 +20,6 @@ use crate::tls::NameError;
 /// The oldest protocol version that this build supports. Stored data of protocol 1 is still read, but its
 /// probes and reports have other layouts, so its nodes are rejected.
 pub const PROTOCOL_MIN: u16 = 2;
-/// The newest protocol version that this build supports. A cluster enables a version once all its members
-/// support it:
-///
-/// - 2: idempotency keys; author and reason of configuration changes; trial and canary rollouts.
-/// - 3: tenant records.
-/// - 4: limit changes that keep what was spent; per-tenant shares of replicated stores.
-pub const PROTOCOL_MAX: u16 = 4;
 
 const HELLO_VERSION: u8 = 1;
 
@@ -224,6 +217,7 @@ fn flag(byte: u8) -> Result<bool, HandshakeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::PROTOCOL_MAX;
 
     fn name(text: &str) -> NodeName {
         NodeName::parse(text).expect("valid")

@@ -27,8 +27,6 @@ mod golden;
 #[cfg(test)]
 mod released;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
 /// Message kinds, each with its request and response type. Numbers are never reused.
 pub mod kind {
     /// [`super::raft::AppendV1`] → [`super::raft::AppendReplyV1`].
@@ -103,39 +101,4 @@ pub mod kind {
     pub const BOOTSTRAP: u16 = 57;
     /// [`crate::state::contracts::ContractChunk`] → `super::control::ApplyResponseV1`.
     pub const CONTRACT: u16 = 60;
-}
-
-/// Bytes that are written as one block. `Debug` shows only their length: snapshot chunks and stored responses hold secrets.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct Blob(pub Vec<u8>);
-
-impl std::fmt::Debug for Blob {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Blob({} bytes)", self.0.len())
-    }
-}
-
-impl Serialize for Blob {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&self.0)
-    }
-}
-
-impl<'de> Deserialize<'de> for Blob {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Visitor;
-        impl serde::de::Visitor<'_> for Visitor {
-            type Value = Blob;
-            fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.write_str("a block of bytes")
-            }
-            fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Blob, E> {
-                Ok(Blob(bytes.to_vec()))
-            }
-            fn visit_byte_buf<E>(self, bytes: Vec<u8>) -> Result<Blob, E> {
-                Ok(Blob(bytes))
-            }
-        }
-        deserializer.deserialize_byte_buf(Visitor)
-    }
 }

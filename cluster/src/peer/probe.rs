@@ -11,11 +11,12 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout_at};
 
 use super::frame::{Frame, FrameError};
-use super::handshake::{HandshakeError, HelloV1, PROTOCOL_MAX};
+use super::handshake::{HandshakeError, HelloV1};
 use super::message::bootstrap::BootstrapStateV1;
 use super::message::kind;
 use super::wire::{Wire, WireError};
 use super::{Identity, Lane, Target, codec, host_and_port};
+use crate::state::PROTOCOL_MAX;
 use crate::tls::{Tls, TlsError};
 use crate::world::{Stream, World};
 

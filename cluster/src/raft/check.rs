@@ -121,7 +121,7 @@ fn place(id: Option<LogIdV1>, vote: &VoteV1) -> Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peer::message::Blob;
+    use crate::state::blob::Blob;
 
     const FROM: RaftId = RaftId(2);
 

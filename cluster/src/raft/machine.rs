@@ -22,10 +22,9 @@ use crate::blocking::drop_in_background;
 use crate::clock::ClusterClock;
 use crate::fatal::{Fatal, FatalSignal};
 use crate::hooks::{self, panic_point};
-use crate::peer::PROTOCOL_MAX;
-use crate::state::State;
 use crate::state::accounts::{AccountCommand, CalendarChange};
 use crate::state::command::{BatchOutcome, Command, Outcome, Stamped};
+use crate::state::{PROTOCOL_MAX, State};
 use crate::world::World;
 
 /// The Raft core.

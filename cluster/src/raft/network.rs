@@ -26,20 +26,19 @@ use super::machine::Shared;
 use super::non_voter_responses::Acknowledged;
 use super::snapshot::{Snapshot, SnapshotData};
 use super::types::{PeerNode, StoredMembership, TypeConfig, Vote};
-use super::wire;
-use super::{appends, check};
+use super::{appends, check, wire};
 use crate::HISTORY;
 use crate::blocking::blocking;
-use crate::peer::codec;
+use crate::peer::message::kind;
 use crate::peer::message::log::{LogIdV1, VoteV1};
 use crate::peer::message::raft::{
     AppendReplyV1, AppendV1, IntroductionV1, SnapshotChunkV1, SnapshotReplyV1, TransferReplyV1, TransferV1,
     VoteReplyV1, VoteRequestV1,
 };
-use crate::peer::message::{Blob, kind};
 use crate::peer::proof::proof;
-use crate::peer::{CallError, Lane, Peers, Target};
+use crate::peer::{CallError, Lane, Peers, Target, codec};
 use crate::refusals::Refusals;
+use crate::state::blob::Blob;
 use crate::state::ids::RaftId;
 use crate::world::{BoxFuture, World};
 

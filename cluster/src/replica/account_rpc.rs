@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::change::{ProposeError, await_activation, too_old};
+use super::change::{await_activation, too_old};
 use super::views::publish;
 use super::{calendar, lease_rpc};
 use crate::context::Context;
@@ -17,6 +17,7 @@ use crate::peer::message::accounts::{AccountResponseV1, CommittedV1};
 use crate::peer::message::kind;
 use crate::state::accounts::{AccountCommand, AccountOutcome};
 use crate::state::command::ACCOUNTS_SINCE;
+use crate::state::proposal::ProposeError;
 
 /// Timeout for the leader to commit a command.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(4);

@@ -8,9 +8,9 @@ use crate::calendar::{CLOCK_VALID_FOR, MajorityTime, VoterClocks};
 use crate::context::Context;
 use crate::context::quorum::PROBE_TIMEOUT;
 use crate::context::raft_node::RaftNode;
-use crate::leader::times::ns;
 use crate::peer::message::kind;
 use crate::peer::{Lane, codec};
+use crate::state::times::ns;
 use crate::world::{BootNs, Clock, UnixMs};
 
 /// The wall clocks that members have reported recently, by Raft ID.

@@ -25,6 +25,7 @@ use crate::state::contracts::ContractChunk;
 use crate::state::idempotency::{IdempotencyChange, IdempotencyStatus};
 use crate::state::ids::Revision;
 use crate::state::keyring::KeyringChange;
+use crate::state::proposal::ProposeError;
 use crate::state::tenants::TenantsChange;
 use crate::view::UPGRADE_ALL;
 
@@ -76,25 +77,6 @@ pub struct Applied {
     pub unconfirmed: Vec<String>,
     /// Members that cannot use all of it, each with the reason.
     pub incomplete: Vec<(String, String)>,
-}
-
-/// Why a change failed, or has an unknown outcome.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ProposeError {
-    /// There is no quorum. Nothing was changed.
-    #[error(
-        "the cluster has no quorum, so nothing was changed: start the nodes that `quorumgate cluster status` reports as \
-         missing, then try again"
-    )]
-    NoLeader,
-    /// The proposal timed out. It may have been committed, or may still be.
-    #[error(
-        "the leader received the change, but lost its quorum or timed out before confirming it; the change may still take effect"
-    )]
-    Unknown,
-    /// The change was rejected, with this message.
-    #[error("{0}")]
-    Refused(String),
 }
 
 /// The result of one attempt.

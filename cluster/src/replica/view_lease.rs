@@ -22,9 +22,8 @@ use super::views::publish;
 use crate::context::Context;
 use crate::context::quorum::{PROBE_INTERVAL, PROBE_TIMEOUT, Quorum, VIEW_LEASE};
 use crate::context::raft_node::RaftNode;
-use crate::context::serving::{MemberReport, Serving};
+use crate::context::serving::MemberReport;
 use crate::hooks::panic_point;
-use crate::leader::times::FAILOVER_MAX;
 use crate::peer::handshake::PROTOCOL_MIN;
 use crate::peer::message::accounts::ProbeV2;
 use crate::peer::message::control::{ProbeResponseV1, ProbeV1};
@@ -34,6 +33,8 @@ use crate::raft::snapshot::Content;
 use crate::raft::types::ReadPolicy;
 use crate::state::command::{ACCOUNTS_SINCE, Command};
 use crate::state::ids::{RaftId, Revision};
+use crate::state::times::FAILOVER_MAX;
+use crate::view::Serving;
 use crate::world::{BootNs, UnixMs};
 
 /// A member's reported protocol version is trusted for this long after its last probe.

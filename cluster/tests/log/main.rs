@@ -12,12 +12,12 @@ use openraft::StorageError;
 use openraft::storage::RaftLogStorage;
 use openraft::testing::log::{StoreBuilder, Suite};
 use quorumgate_cluster::fatal::FatalSignal;
-use quorumgate_cluster::peer::PROTOCOL_MAX;
 use quorumgate_cluster::peer::message::log::LogIdV1;
 use quorumgate_cluster::raft::backend::{Backend, Loaded, MetaKey, Redb, Write};
 use quorumgate_cluster::raft::log::Log;
 use quorumgate_cluster::raft::machine::Machine;
 use quorumgate_cluster::raft::types::{LogId, TypeConfig};
+use quorumgate_cluster::state::PROTOCOL_MAX;
 
 use self::disk::{SeededRng, SimDisk};
 

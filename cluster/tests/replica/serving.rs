@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use quorumgate_cluster::replica::{Replica, Serving};
+use quorumgate_cluster::replica::Replica;
 use quorumgate_cluster::state::ids::Revision;
+use quorumgate_cluster::view::Serving;
 
 use crate::{LONG, document, nodes, until, wait_for, world};
 

@@ -6,13 +6,13 @@ use std::sync::atomic::AtomicU64;
 use config::ids::TenantId;
 use config::quota::Tenant;
 use quorumgate_cluster::fatal::{Fatal, FatalSignal};
-use quorumgate_cluster::peer::message::Blob;
 use quorumgate_cluster::peer::message::log::VoteV1;
 use quorumgate_cluster::peer::message::raft::SnapshotChunkV1;
 use quorumgate_cluster::raft::incoming::{ChunkResult, SnapshotReceiver, TransferError};
 use quorumgate_cluster::raft::offline;
 use quorumgate_cluster::raft::snapshot::{Content, SnapshotStore, encode};
 use quorumgate_cluster::raft::types::{SnapshotMeta, StoredMembership};
+use quorumgate_cluster::state::blob::Blob;
 
 use super::gate::Gate;
 use super::storage::{Gateway, all_equal};

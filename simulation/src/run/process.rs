@@ -13,8 +13,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quorumgate::command::print;
-use quorumgate::note;
+use quorumgate::{note, print};
 
 use crate::error::SimulatorError;
 use crate::history::recorder::Counts;

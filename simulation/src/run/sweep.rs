@@ -8,8 +8,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-use quorumgate::command::print;
-use quorumgate::note;
+use quorumgate::{note, print};
 
 use crate::error::PlanError;
 use crate::history::recorder::Counts;

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster::peer::message::Blob;
 use cluster::peer::message::control::{ApplyV1, JoinV1, ProbeV1};
 use cluster::peer::message::kind;
 use cluster::peer::message::log::{EntryV1, LogIdV1, PayloadV1, VoteV1};
@@ -16,7 +15,9 @@ use cluster::peer::message::members::MembersV1;
 use cluster::peer::message::quota::{LeaseRequestV1, PushV1, RegisterV1};
 use cluster::peer::message::raft::{AppendV1, IntroductionV1, SnapshotChunkV1, TransferV1, VoteRequestV1};
 use cluster::peer::message::relay::RelayV1;
-use cluster::peer::{CallError, Identity, Lane, PROTOCOL_MAX, Peers, Target, codec};
+use cluster::peer::{CallError, Identity, Lane, Peers, Target, codec};
+use cluster::state::PROTOCOL_MAX;
+use cluster::state::blob::Blob;
 use cluster::state::ids::RaftId;
 use cluster::tls::Tls;
 use cluster::world::World;

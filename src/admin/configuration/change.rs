@@ -6,9 +6,10 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::replica::{Applied, ProposeError};
+use cluster::replica::Applied;
 use cluster::state::command::ConfigChangeError;
 use cluster::state::ids::Revision;
+use cluster::state::proposal::ProposeError;
 use cluster::state::revisions::{ChangeKind, RevisionNote};
 use cluster::view::{UPGRADE_ALL, View};
 use config::alias::spell_for_protocol;

@@ -8,48 +8,19 @@ use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use cluster::secret::SecretKey;
-use cluster::state::ids::Revision;
+use cluster::world::testing::TestWorld;
 use cluster::world::{Rng, UnixMs, World};
 use config::access::SessionToken;
 use http::HeaderValue;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::auth::jwt::policy::tests::{NOW, secret, token};
-use crate::auth::secrets::fill_fingerprints;
-use crate::auth::{AuthError, Identity, Verifiers};
-use crate::world::test_world::TestWorld;
+use crate::auth::testing::{NOW, Site, token};
+use crate::auth::{AuthError, Identity};
 
 const NOW_S: u64 = NOW.0 / 1_000;
 
-pub(crate) struct Site {
-    pub verifiers: Arc<Verifiers>,
-    /// The default client.
-    pub login: Arc<Login>,
-}
-
 impl Site {
-    /// - `login`: further settings of the login.
-    pub fn new(login: &str) -> Self {
-        Self::with_issuer("audiences: [api]", login)
-    }
-
-    fn with_issuer(issuer: &str, login: &str) -> Self {
-        let separator = if login.is_empty() { "" } else { ", " };
-        let text = format!(
-            "upstreams: {{}}\nroutes: []\nissuers: {{main: {{issuer: 'https://id.example', {issuer}, \
-             keys: [{{kid: k, algorithm: HS256, secret: {{env: KEY}}}}], \
-             login: {{client_id: web, scopes: [read], authorization_endpoint: 'https://id.example/in?a=b', \
-             token_endpoint: 'https://id.example/token', end_session_endpoint: 'https://id.example/out'{separator}{login}}}}}}}"
-        );
-        let mut document = config::gateway::parse(&text).expect("a valid configuration").value;
-        assert_eq!(fill_fingerprints(&mut document, |_| Ok(secret())), []);
-        let (verifiers, problems) = Verifiers::compile(Revision(1), &document.issuers, |_| Ok(secret()));
-        assert_eq!(problems, []);
-        let login = Arc::clone(verifiers.logins().next().expect("a login"));
-        Self { verifiers: Arc::new(verifiers.keeping(["roles"])), login }
-    }
-
     pub fn begin(&self, response: &TokenResponse) -> Session {
         Session::begin(&self.verifiers, &self.login, response, "n").expect("a valid ID token")
     }

@@ -305,11 +305,12 @@ async fn acquire(
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
+    use cluster::world::testing::TestWorld;
     use futures_util::future::join_all;
 
     use super::*;
-    use crate::auth::login::tests::{Site, response};
-    use crate::world::test_world::TestWorld;
+    use crate::auth::login::tests::response;
+    use crate::auth::testing::Site;
 
     const TOKENS: Bytes = Bytes::from_static(b"{\"id_token\": \"new\"}");
 

@@ -4,7 +4,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::ids::NodeName;
 use config::node::{CertificateFiles, ClientCertificate, HttpsFile, TlsVersion};
 use rcgen::{CertificateParams, DnType, KeyPair, SanType};
 use rustls::pki_types::pem::PemObject;
@@ -14,15 +13,25 @@ use tokio_rustls::TlsConnector;
 
 use super::files::CertificateStore;
 use super::{HandshakeError, TlsAcceptor, parse_client_certificate};
-use crate::command::pki::write_pki;
 
 const HANDSHAKE: Duration = Duration::from_secs(5);
 
 /// A directory with certificates for these names.
 fn folder(names: &[&str]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let names: Vec<NodeName> = names.iter().map(|name| NodeName::parse(name).expect("valid")).collect();
-    write_pki(dir.path(), &names).expect("written");
+    let write = |name: &str, pem: String| std::fs::write(dir.path().join(name), pem).expect("written");
+    let mut params = CertificateParams::default();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let ca_key = KeyPair::generate().expect("a key");
+    write("ca.pem", params.self_signed(&ca_key).expect("a certificate").pem());
+    let ca = rcgen::Issuer::new(params, ca_key);
+    for name in names {
+        let key = KeyPair::generate().expect("a key");
+        let mut params = CertificateParams::new([(*name).to_owned()]).expect("a DNS name");
+        params.distinguished_name.push(DnType::CommonName, *name);
+        write(&format!("{name}.pem"), params.signed_by(&key, &ca).expect("a certificate").pem());
+        write(&format!("{name}.key"), key.serialize_pem());
+    }
     dir
 }
 

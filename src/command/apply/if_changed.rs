@@ -6,8 +6,9 @@ use aws_lc_rs::digest::{SHA256, digest};
 
 use super::{ApplyError, ApplyOutcome, ChangeArgs};
 use crate::api::config::{ChangeOptions, ConfigApplied, ConfigSource, ROLLOUT, Rollout};
-use crate::api::{self, CommandError, Reply};
+use crate::api::{self, Reply};
 use crate::command::client::{self, AdminAddress, READ_TIMEOUT};
+use crate::command::error::CommandError;
 
 /// Covers the settings and the public keys, but not comments, layout or file names.
 pub fn content_id(source: &ConfigSource) -> String {

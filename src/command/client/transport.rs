@@ -17,8 +17,8 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use crate::api::TransportError;
 use crate::api::operators::CALLER_HEADER;
+use crate::command::error::TransportError;
 use crate::note;
 use crate::stream::tls_client::{TlsClient, TlsClientError};
 

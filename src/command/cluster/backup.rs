@@ -10,8 +10,8 @@ use serde::Serialize;
 use tempfile::NamedTempFile;
 
 use crate::api::backup::CREATE_BACKUP;
-use crate::api::{CommandError, CommandFailure};
 use crate::command::client::AdminArgs;
+use crate::command::error::{CommandError, CommandFailure};
 use crate::command::print::{self, Format};
 
 #[derive(Debug, clap::Args)]

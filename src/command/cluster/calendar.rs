@@ -2,9 +2,9 @@
 
 use std::process::ExitCode;
 
-use crate::api::CommandError;
 use crate::api::calendar::{CalendarSetBack, CalendarStatus, GET_CALENDAR, SET_CALENDAR_BACK};
 use crate::command::client::{AdminArgs, print_reply, report_unconfirmed};
+use crate::command::error::CommandError;
 use crate::command::print::{Format, date};
 
 #[derive(Debug, clap::Args)]

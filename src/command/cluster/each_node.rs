@@ -5,8 +5,9 @@ use std::process::ExitCode;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::api::{Call, CommandError, CommandFailure, Payload};
+use crate::api::{Call, Payload};
 use crate::command::client::{self, AdminAddress, READ_TIMEOUT};
+use crate::command::error::{CommandError, CommandFailure};
 use crate::command::print::{self, Format};
 
 #[derive(Debug, clap::Args)]

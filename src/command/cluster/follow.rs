@@ -3,11 +3,12 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use crate::api::Call;
 use crate::api::cluster::{
     FinishedOperation, MembershipStatus, OperationResult, OperationStarted, RunningOperation, STATUS,
 };
-use crate::api::{Call, CommandError, CommandFailure};
 use crate::command::client::{self, AdminAddress, READ_TIMEOUT};
+use crate::command::error::{CommandError, CommandFailure};
 use crate::command::print::{self, Format};
 
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use super::follow::{POLL_INTERVAL, ProgressPrinter, describe};
 use crate::api::cluster::{JoinState, RaftRole, STATUS, Status};
-use crate::api::{CommandError, CommandFailure};
 use crate::command::client::{self, AdminArgs, READ_TIMEOUT};
 use crate::command::duration;
+use crate::command::error::{CommandError, CommandFailure};
 use crate::command::print::Format;
 
 #[derive(Debug, clap::Args)]

@@ -6,9 +6,9 @@ use std::time::Duration;
 use config::ids::NodeName;
 
 use super::follow;
-use crate::api::CommandError;
 use crate::api::cluster::{LEAVE, LeaveRequest};
 use crate::command::client::AdminArgs;
+use crate::command::error::CommandError;
 use crate::command::print::Format;
 use crate::command::{duration, node_name};
 

@@ -10,7 +10,7 @@ use config::node::NodeFile;
 use serde::Serialize;
 
 use crate::api::cluster::NodeIdentity;
-use crate::api::{CommandError, CommandFailure};
+use crate::command::error::{CommandError, CommandFailure};
 use crate::command::input::OverlayArgs;
 use crate::command::print::{self, Format};
 use crate::command::run::read_node_file;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use serde::Serialize;
 
 use super::backup::BackupSummary;
-use crate::api::CommandError;
+use crate::command::error::CommandError;
 use crate::command::input::OverlayArgs;
 use crate::command::print::{self, Format};
 use crate::command::run::read_node_file;

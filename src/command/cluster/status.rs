@@ -3,10 +3,10 @@
 use std::process::ExitCode;
 
 use super::follow::{describe, title};
-use crate::api::CommandError;
 use crate::api::cluster::{self, MemberStatus, RaftRole, STATUS};
 use crate::api::monitoring::{NodeOverview, OVERVIEW, OverviewQuery};
 use crate::command::client::{self, AdminArgs, READ_TIMEOUT};
+use crate::command::error::CommandError;
 use crate::command::print::{self, Format};
 use crate::monitor::quorum_margin;
 

@@ -11,8 +11,8 @@ use config::ids::NodeName;
 use futures_util::future::join_all;
 use serde::Serialize;
 
-use crate::api::CommandError;
 use crate::api::config::{ROLLOUT, Rollout};
+use crate::command::error::CommandError;
 use crate::command::input::OverlayArgs;
 use crate::command::print::{self, Format};
 use crate::command::{apply, client, duration, node_name};

@@ -4,7 +4,7 @@ use std::time::Duration;
 use http::StatusCode;
 
 use super::load::ExchangeError;
-use crate::api::CommandFailure;
+use crate::command::error::CommandFailure;
 
 /// Why the demo could not run. A failed check is part of the verdict instead.
 #[derive(Debug, thiserror::Error)]

@@ -12,8 +12,8 @@ use super::local_cluster::{Condition, LocalCluster};
 use super::upgrade::upgrade;
 use super::verdict::{Failover, Observations, Verdict};
 use super::workloads::Workload;
-use crate::api::CommandError;
 use crate::api::cluster::RaftRole;
+use crate::command::error::CommandError;
 use crate::command::probe;
 use crate::say;
 

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use config::ids::NodeName;
 
 use super::error::DemoError;
-use crate::api::CommandError;
 use crate::command::echo::{Echo, Recorder};
+use crate::command::error::CommandError;
 use crate::command::probe;
 use crate::command::token::SigningError;
 

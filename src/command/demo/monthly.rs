@@ -12,10 +12,11 @@ use super::error::DemoError;
 use super::load::{self, Target};
 use super::load_test::{RESTART_TIMEOUT, wait_for_leader};
 use super::local_cluster::{self, Condition, LocalCluster};
+use crate::api::ProblemDetails;
 use crate::api::tenants::{SET_TENANTS, TenantsYaml};
 use crate::api::usage::{LIST_USAGE, UsageQuery, UsageRow};
-use crate::api::{CommandError, ProblemDetails};
 use crate::command::client::{self, CHANGE_TIMEOUT, READ_TIMEOUT};
+use crate::command::error::CommandError;
 use crate::say;
 
 const TENANT: &str = "acme";

@@ -22,8 +22,8 @@ use super::local_cluster::LocalCluster;
 use super::oracle::check_bound;
 use super::verdict::stamps;
 use super::workloads::{CALM, GREEDY, PER_CLIENT, QUOTA, TIMES_OVER, TenantLoad, UNAUTHORIZED};
-use crate::api::CommandError;
 use crate::command::echo::Recorded;
+use crate::command::error::CommandError;
 use crate::command::probe;
 use crate::say;
 

@@ -5,7 +5,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use super::local_cluster::LocalCluster;
-use crate::api::CommandError;
+use crate::command::error::CommandError;
 use crate::command::{print, probe};
 
 const EVERY: Duration = Duration::from_secs(1);

@@ -9,7 +9,7 @@ use super::error::DemoError;
 use super::load::Load;
 use super::load_test::{RESTART_TIMEOUT, clock};
 use super::local_cluster::{Condition, LocalCluster};
-use crate::api::CommandError;
+use crate::command::error::CommandError;
 use crate::say;
 
 /// How long a graceful shutdown may take.

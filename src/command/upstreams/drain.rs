@@ -2,10 +2,10 @@
 
 use std::process::ExitCode;
 
-use crate::api::CommandError;
 use crate::api::monitoring::{DRAIN, DrainRequest};
 use crate::command::apply;
 use crate::command::client::AdminArgs;
+use crate::command::error::CommandError;
 use crate::command::print::Format;
 
 #[derive(Debug, clap::Args)]

@@ -1,11 +1,11 @@
 //! Replays and caches keep callers apart, and no service gets a client's own identity headers.
 
 use cluster::capacity::Owner;
-use cluster::peer::message::Blob;
-use cluster::replica::ProposeError;
 use cluster::state::State;
+use cluster::state::blob::Blob;
 use cluster::state::command::{Command, Member, Outcome};
 use cluster::state::idempotency::{IdempotencyChange, IdempotencyKey, StoredResponse};
+use cluster::state::proposal::ProposeError;
 use config::ids::NodeName;
 
 use super::*;

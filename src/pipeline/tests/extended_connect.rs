@@ -53,9 +53,9 @@ impl Http2 {
     }
 
     /// Lets all ready tasks run, and returns the number of open tunnels.
-    async fn tunnels(&self) -> String {
+    async fn tunnels(&self) -> u64 {
         sleep(Duration::from_millis(10)).await;
-        self.client.metric("quorumgate_tunnels ")
+        self.client.open_tunnels()
     }
 }
 
@@ -143,12 +143,12 @@ async fn extended_connect_becomes_an_http1_upgrade_at_the_upstream() {
     let mut second = client.open().await;
     second.echoes("other").await;
     stream.echoes("pong").await;
-    assert_eq!(client.tunnels().await, "2");
+    assert_eq!(client.tunnels().await, 2);
     // and a half-close is passed on, while the other direction stays open
     stream.to.send_data("last".into(), true).expect("it is open");
     assert_eq!(stream.text().await, "last");
-    assert_eq!(client.tunnels().await, "1");
-    assert_eq!(client.client.metric("quorumgate_tunnel_bytes_total{from=\"upstream\"}"), "12");
+    assert_eq!(client.tunnels().await, 1);
+    assert_eq!(client.client.telemetry.tally().tunnel_down_bytes, 12);
     second.echoes("more").await;
 }
 
@@ -172,7 +172,7 @@ async fn messages_of_all_sizes_pass_both_ways_with_backpressure() {
     let ((), received) = tokio::join!(reports, Stream::receive(&mut from, usize::MAX));
     // then all of them come back
     assert!(received.expect("no reset") == whole, "something else came back");
-    assert_eq!(client.tunnels().await, "0");
+    assert_eq!(client.tunnels().await, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -181,9 +181,9 @@ async fn a_stream_that_is_reset_ends_its_tunnel_at_once() {
     let mut client = Http2::connect(|_, _| UpstreamAction::Pieces(&[SWITCHED])).await;
     for reason in [Reason::CANCEL, Reason::NO_ERROR, Reason::INTERNAL_ERROR] {
         let mut stream = client.open().await;
-        assert_eq!(client.tunnels().await, "1");
+        assert_eq!(client.tunnels().await, 1);
         stream.to.send_reset(reason);
-        assert_eq!(client.tunnels().await, "0", "{reason}");
+        assert_eq!(client.tunnels().await, 0, "{reason}");
     }
 }
 
@@ -198,10 +198,10 @@ async fn an_upstream_close_half_closes_the_stream_and_a_failure_resets_it() {
     Stream::send_all(&mut stream.to, "\r\n\r\n".into()).await;
     // when it closes, then the stream is half-closed, and the client may still send
     assert_eq!(stream.end().await, Ok(()));
-    assert_eq!(client.tunnels().await, "1");
+    assert_eq!(client.tunnels().await, 1);
     // until its data cannot be delivered
     Stream::send_all(&mut stream.to, "hello".into()).await;
-    assert_eq!(client.tunnels().await, "0");
+    assert_eq!(client.tunnels().await, 0);
     assert!(stream.to.send_data("?".into(), false).is_err(), "it was reset");
 }
 
@@ -234,7 +234,7 @@ async fn a_tunnel_needs_a_correct_101_from_the_upstream() {
             let text = stream.text().await;
             assert!(stream.head.status.as_u16() == status && text.contains(words), "{text}");
         }
-        assert_eq!(client.tunnels().await, "0");
+        assert_eq!(client.tunnels().await, 0);
     }
 }
 
@@ -291,7 +291,7 @@ async fn a_stream_whose_client_stops_reading_is_reset() {
     stream.to.send_data(vec![7; 600_000].into(), false).expect("it is open");
     let reason = std::future::poll_fn(|cx| stream.to.poll_reset(cx)).await.expect("a reset");
     assert_eq!((reason, begin.elapsed().as_secs()), (Reason::CANCEL, 7));
-    assert_eq!(client.tunnels().await, "0");
+    assert_eq!(client.tunnels().await, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -307,13 +307,13 @@ async fn a_drain_waits_for_a_stream_and_cuts_it_with_its_connection() {
     // until the drain timeout
     client.client.abort();
     assert!(stream.end().await.is_err(), "it is cut");
-    assert_eq!(client.tunnels().await, "0");
+    assert_eq!(client.tunnels().await, 0);
     // and another connection closes as soon as its tunnel has closed
     let mut client = Http2::connect(|_, _| UpstreamAction::Echo(SWITCHED)).await;
     let mut stream = client.open().await;
     client.client.drain();
     stream.to.send_data("last".into(), true).expect("it is open");
     assert_eq!(stream.text().await, "last");
-    assert_eq!(client.tunnels().await, "0");
+    assert_eq!(client.tunnels().await, 0);
     assert_eq!(client.client.telemetry.summary().connections, 0);
 }

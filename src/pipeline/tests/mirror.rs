@@ -26,14 +26,14 @@ fn rule_with(shadow: u16, body_bytes_max: u64) -> Arc<RouteRule> {
 
 /// Waits until `count` copies have this outcome.
 async fn wait_for(client: &Client, outcome: &str, count: u64) {
-    let line = format!("quorumgate_mirrored_requests_total{{route=\"v1\",outcome=\"{outcome}\"}} {count}\n");
+    let mirrors = || client.telemetry.tally().mirrors;
     for _ in 0..1_000 {
-        if client.telemetry.render_prometheus().contains(&line) {
+        if mirrors().values().any(|outcomes| outcomes.get(outcome) == Some(&count)) {
             return;
         }
         sleep(Duration::from_millis(100)).await;
     }
-    panic!("{line} is missing in\n{}", client.telemetry.render_prometheus());
+    panic!("expected {count} copies with the outcome {outcome}: {:?}", mirrors());
 }
 
 #[tokio::test(start_paused = true)]

@@ -11,7 +11,7 @@ use config::quota::Limit;
 use super::callers::{bearer, secret};
 use super::*;
 use crate::quota::accounts::testing::TestLedger;
-use crate::quota::fake::Leader;
+use crate::quota::testing::Leader;
 use crate::response::DetachedRequests;
 use crate::router::Published;
 use crate::router::quota_key::KeySource;

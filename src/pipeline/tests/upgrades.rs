@@ -20,10 +20,9 @@ impl Client {
         assert_eq!(String::from_utf8(received).expect("text"), expected);
     }
 
-    pub(crate) fn metric(&self, name: &str) -> String {
-        let metrics = self.telemetry.render_prometheus();
-        let line = metrics.lines().find_map(|line| line.strip_prefix(name)).expect("a metric");
-        line.trim().to_owned()
+    pub(crate) fn open_tunnels(&self) -> u64 {
+        let tally = self.telemetry.tally();
+        tally.tunnels_opened - tally.tunnels_closed
     }
 }
 
@@ -42,16 +41,16 @@ async fn bytes_go_both_ways_after_both_sides_have_agreed() {
     client.receives("early").await;
     client.send("ping").await;
     client.receives("ping").await;
-    assert_eq!(client.metric("quorumgate_tunnels "), "1");
+    assert_eq!(client.open_tunnels(), 1);
     // and a half-close is passed on, while the other direction stays open
     client.send("last").await;
     client.stream.shutdown().await.expect("the gateway listens");
     client.receives("last").await;
     assert!(client.is_closed().await);
     sleep(Duration::from_millis(10)).await;
-    assert_eq!(client.metric("quorumgate_tunnels "), "0");
-    assert_eq!(client.metric("quorumgate_tunnel_bytes_total{from=\"client\"}"), "13");
-    assert_eq!(client.metric("quorumgate_tunnel_bytes_total{from=\"upstream\"}"), "13");
+    assert_eq!(client.open_tunnels(), 0);
+    assert_eq!(client.telemetry.tally().tunnel_up_bytes, 13);
+    assert_eq!(client.telemetry.tally().tunnel_down_bytes, 13);
     let summary = client.telemetry.summary();
     assert_eq!((summary.received, summary.admitted, summary.connections), (1, 1, 0));
 }
@@ -64,7 +63,7 @@ async fn malformed_data_before_an_upgrade_reaches_no_tunnel() {
     // when the upstream accepts, then the connection is closed without further data
     assert!(head.starts_with("http/1.1 101"), "{head}");
     assert!(client.is_closed().await);
-    assert_eq!(client.metric("quorumgate_tunnel_bytes_total{from=\"client\"}"), "0");
+    assert_eq!(client.telemetry.tally().tunnel_up_bytes, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -145,9 +144,9 @@ async fn a_tunnel_survives_a_drain_until_its_timeout() {
     client.abort();
     assert!(client.is_closed().await);
     sleep(Duration::from_millis(10)).await;
-    assert_eq!(client.metric("quorumgate_tunnels "), "0");
-    assert_eq!(client.metric("quorumgate_tunnels_opened_total "), "1");
-    assert_eq!(client.metric("quorumgate_tunnel_bytes_total{from=\"client\"}"), "4");
+    assert_eq!(client.open_tunnels(), 0);
+    assert_eq!(client.telemetry.tally().tunnels_opened, 1);
+    assert_eq!(client.telemetry.tally().tunnel_up_bytes, 4);
 }
 
 #[tokio::test(start_paused = true)]

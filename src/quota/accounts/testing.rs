@@ -80,7 +80,7 @@ impl AccountLedger for MemoryLedger {
 }
 
 /// The real state machine, holder and actor. Commands commit at once.
-pub(crate) struct TestLedger {
+pub struct TestLedger {
     ledger: Arc<MemoryLedger>,
     manager: AccountManager,
     actor: JoinHandle<()>,
@@ -88,7 +88,7 @@ pub(crate) struct TestLedger {
 
 impl TestLedger {
     /// Returns when the holder has registered, if the configuration has accounts.
-    pub(crate) async fn start(world: World, configuration: &GatewayConfiguration, secret: [u8; 16]) -> Self {
+    pub async fn start(world: World, configuration: &GatewayConfiguration, secret: [u8; 16]) -> Self {
         let log = Mutex::new(Log { state: State::default(), index: 0, disconnected_at: None });
         let ledger = Arc::new(MemoryLedger { world: world.clone(), log, accounts: watch::Sender::default() });
         let founder =
@@ -108,31 +108,31 @@ impl TestLedger {
         Self { ledger, manager, actor }
     }
 
-    pub(crate) fn manager(&self) -> AccountManager {
+    pub fn manager(&self) -> AccountManager {
         self.manager.clone()
     }
 
     /// The current usage of a key, with everything that has been settled.
-    pub(crate) async fn row(&self, key: Key) -> UsageRow {
+    pub async fn row(&self, key: Key) -> UsageRow {
         tokio::task::yield_now().await;
         self.manager.usage(key).expect("the quota has accounts")
     }
 
     /// What the ledger has booked.
-    pub(crate) fn accounts(&self) -> Arc<Accounts> {
+    pub fn accounts(&self) -> Arc<Accounts> {
         self.ledger.accounts.borrow().clone()
     }
 
     /// From now on no command commits. The view lease and the slots expire within 5 s.
-    pub(crate) fn disconnect(&self) {
+    pub fn disconnect(&self) {
         self.ledger.log.lock().disconnected_at = Some(self.ledger.world.clock.boot());
     }
 
-    pub(crate) fn reconnect(&self) {
+    pub fn reconnect(&self) {
         self.ledger.log.lock().disconnected_at = None;
     }
 
-    pub(crate) fn restart_actor(&mut self) {
+    pub fn restart_actor(&mut self) {
         self.actor.abort();
         self.actor = spawn_actor(&self.manager);
     }

@@ -1,12 +1,12 @@
 //! The handle and the actor, with paused time. The protocol itself is tested in `cluster::holder`.
 
 use cluster::state::key::{KeyValues, key};
+use cluster::world::testing::TestWorld;
 use futures_util::FutureExt;
 use tokio::time::sleep;
 
 use super::testing::TestLedger;
 use super::*;
-use crate::world::test_world::TestWorld;
 
 const SECRET: [u8; 16] = [7; 16];
 

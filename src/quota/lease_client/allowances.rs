@@ -11,10 +11,10 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::leader::times::ALLOWANCE_TTL;
 use cluster::state::allowance::{FULL_AFTER_NS, allowance};
 use cluster::state::ids::{Key, LimitId, Tokens};
 use cluster::state::limits::{EffectiveLimits, LimitChanges, TenantLimitKey};
+use cluster::state::times::ALLOWANCE_TTL;
 use cluster::world::BootNs;
 use config::quota::Limit;
 use parking_lot::Mutex;

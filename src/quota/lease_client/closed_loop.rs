@@ -7,9 +7,10 @@ mod late_costs;
 mod rig;
 mod voters;
 
-use cluster::leader::times::FAILOVER_MAX;
 use cluster::perfect_bucket::{CLOCK_ERROR_PPM, PerfectBucket};
+use cluster::state::times::FAILOVER_MAX;
 use config::quota::Limit;
+
 use rig::{Conditions, Dice, End, MS, Request, Rig, SECOND};
 
 const fn per_second(tokens: u64, burst: u64) -> Limit {

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster::HISTORY;
-use cluster::leader::times::ALLOWANCE_TTL;
 use cluster::lease::{LeaseError, LeaseRequest, LeaseRequestItem, LeaseResponse};
 use cluster::state::ids::{Key, SessionId, Tokens};
+use cluster::state::times::ALLOWANCE_TTL;
 use cluster::world::BootNs;
 
 use super::pace::Cycle;

@@ -11,9 +11,9 @@ use config::ids::QuotaName;
 use config::quota::{Limit, OnQuorumLoss};
 use proptest::prelude::*;
 
-use super::fake::Leader;
 use super::*;
 use crate::quota::rule::{Charge, QuotaRule};
+use crate::quota::testing::Leader;
 
 mod costs;
 mod flood;
@@ -435,6 +435,6 @@ fn a_lease_expires_at_four_fifths_of_its_ttl_from_the_send() {
     bench.admit(std::slice::from_ref(&one));
     bench.answer(40 * MS);
     // then the deadline counts from the send
-    let end = sent.plus(Duration::from_nanos(super::fake::TTL_NS / 5 * 4));
+    let end = sent.plus(Duration::from_nanos(crate::quota::testing::TTL_NS / 5 * 4));
     assert_eq!(bench.entries[&one.key].cell.deadline_ns(), end.0);
 }

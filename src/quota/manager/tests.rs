@@ -1,7 +1,9 @@
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use cluster::state::ids::LimitId;
 use cluster::world::Clock;
+use cluster::world::testing::TestWorld;
 use config::quota::{Limit, OnQuorumLoss};
 use futures_util::FutureExt;
 use ractor::ActorProcessingErr;
@@ -9,9 +11,8 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::quota::lease_client::Verdict;
-use crate::quota::lease_client::fake::Leader;
 use crate::quota::reservation::Reservation;
-use crate::world::test_world::TestWorld;
+use crate::quota::testing::Leader;
 
 mod late_costs;
 mod shadow;

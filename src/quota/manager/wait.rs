@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::HISTORY;
-use cluster::leader::times::FAILOVER_MAX;
+use cluster::state::times::FAILOVER_MAX;
 use config::ids::TenantId;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};

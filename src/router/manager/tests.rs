@@ -1,6 +1,7 @@
 use std::path::Path;
 
 use cluster::state::ids::Revision;
+use cluster::world::testing::TestWorld;
 use cluster::world::{Disk, UnixMs};
 use config::route::Access;
 
@@ -12,7 +13,6 @@ use crate::message::credential::find as find_credential;
 use crate::message::received::Arrival;
 use crate::message::request_id::RequestId;
 use crate::router::compile::tests::{document, find};
-use crate::world::test_world::TestWorld;
 
 /// A supervisor that outlives its child.
 struct Parent;

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use cluster::world::testing::TestWorld;
 use cluster::world::{BoxFuture, Disk, Domains, ThreadError};
 use config::upstream::ClientFiles;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
@@ -11,7 +12,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::TlsAcceptor;
 
 use super::*;
-use crate::world::test_world::TestWorld;
 
 struct Authority {
     pem: String,

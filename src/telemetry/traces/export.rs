@@ -252,13 +252,13 @@ fn retry_after(headers: &HeaderMap, now: UnixMs) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
+    use cluster::world::testing::TestWorld;
     use config::units::Percentage;
     use config::web_url::WebUrl;
     use tokio::time::Instant;
 
     use super::*;
-    use crate::outbound::tests::{response, scripted};
-    use crate::world::test_world::TestWorld;
+    use crate::outbound::testing::{response, scripted};
 
     /// The collector panics at a request for which it has no response.
     fn exporter(responses: Vec<Vec<u8>>) -> Exporter {

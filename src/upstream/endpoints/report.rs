@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use cluster::world::BootNs;
 
 use super::Address;
+use crate::telemetry::upstreams::EndpointReport;
 
 impl Address {
     /// A snapshot for the admin API and metrics.
@@ -32,31 +33,5 @@ impl Address {
             failures: known.failures.load(Ordering::Relaxed),
             latency_us: known.latency_us.load(Ordering::Relaxed),
         }
-    }
-}
-
-/// The health and load of one address.
-#[derive(Clone, Copy, Debug, serde::Serialize)]
-pub struct EndpointReport {
-    /// `good`, `unasked` (not tried or checked yet), `standby`, `drained`, `failing-in-use` (it fails constantly, but is
-    /// the last endpoint or the configuration forbids ejecting it), or the reason for its ejection.
-    pub state: &'static str,
-    /// The duration of the current ejection.
-    pub since_s: Option<u64>,
-    /// Total time ejected since the process started, including the current ejection.
-    #[serde(rename = "left_alone_s")]
-    pub ejected_s: u64,
-    pub in_flight: u32,
-    /// Finished requests since the process started.
-    pub requests: u64,
-    pub failures: u64,
-    /// The recent time until the response head.
-    pub latency_us: u32,
-}
-
-impl EndpointReport {
-    /// Whether it gets requests.
-    pub fn is_up(&self) -> bool {
-        matches!(self.state, "good" | "unasked" | "standby" | "failing-in-use")
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 
+use cluster::world::testing::TestWorld;
 use cluster::world::{BoxFuture, Listener, Net, Share, Stream};
 use config::upstream::Endpoint;
 use futures_util::FutureExt;
@@ -11,7 +12,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::sleep;
 
 use super::*;
-use crate::world::test_world::TestWorld;
 
 const SECOND: Duration = Duration::from_secs(1);
 

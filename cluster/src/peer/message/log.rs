@@ -401,3 +401,6 @@ impl From<BatchV1> for Batch {
         Self { session: SessionId(batch.session), seq: batch.seq, items: items.collect() }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Blob;
 use super::log::{EntryV1, LogIdV1, VoteV1};
+use crate::state::blob::Blob;
 
 /// AppendEntries: new entries, or a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,7 +11,6 @@ use config::quota::Limit;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::Blob;
 use super::control::*;
 use super::golden::hex;
 use super::log::*;
@@ -22,6 +21,7 @@ use super::relay::*;
 use crate::peer::codec::{decode, encode};
 use crate::secret::SecretKey;
 use crate::state::audit::AuditEntry;
+use crate::state::blob::Blob;
 use crate::state::idempotency::{IdempotencyChange, IdempotencyKey, IdempotencyStatus, StoredResponse};
 use crate::state::ids::Revision;
 use crate::state::keyring::{ApiKey, KeyHash, KeyringChange, RevocationScope, RevocationTarget};

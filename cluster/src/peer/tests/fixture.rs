@@ -16,9 +16,8 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_tim
 use tokio::io::DuplexStream;
 use tokio::sync::{mpsc, watch};
 
-use super::super::{
-    Caller, Identity, IdentitySource, Lane, PROTOCOL_MAX, PeerListener, Peers, Serve, ServeError, Target,
-};
+use super::super::{Caller, Identity, IdentitySource, Lane, PeerListener, Peers, Serve, ServeError, Target};
+use crate::state::PROTOCOL_MAX;
 use crate::state::ids::RaftId;
 use crate::tls::{Pem, Tls, TlsError};
 use crate::world::*;

@@ -12,7 +12,8 @@ use crate::peer::frame::{Decoder, Frame, MAGIC, VERSION};
 use crate::peer::handshake::HelloV1;
 use crate::peer::listener::HANDSHAKE_TIMEOUT;
 use crate::peer::wire::{FRAME_TIMEOUT, WRITE_STALL_MAX, Wire, WireError};
-use crate::peer::{CallError, Identity, Lane, PROTOCOL_MAX};
+use crate::peer::{CallError, Identity, Lane};
+use crate::state::PROTOCOL_MAX;
 use crate::tls::{Certified, Secured, Tls, TlsError};
 use crate::world::Share;
 

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::Accounts;
 use super::change::CalendarChange;
 use super::ids::Minute;
-use crate::leader::times::ns;
 use crate::state::ids::ClusterTime;
+use crate::state::times::ns;
 
 /// A larger step, in minutes, is a [`CalendarJump`].
 const STEP_MAX: Minute = 60;

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::change::Registration;
 use super::ids::{HolderId, Minute, PeriodId};
-use crate::leader::times::{TTL, ns};
 use crate::state::digest::Digester;
 use crate::state::ids::{ClusterTime, RaftId};
+use crate::state::times::{TTL, ns};
 
 /// While this many crashed holders with an allowance are remembered, new holders get none.
 const CRASHED_MAX: usize = 256;

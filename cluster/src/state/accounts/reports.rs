@@ -7,7 +7,7 @@ use super::account::{Account, Constraint, Lease};
 use super::change::{Report, ReportItem};
 use super::ids::{AccountId, HolderId, Minute};
 use super::quotas::AccountQuota;
-use crate::leader::times::ns;
+use crate::state::times::ns;
 
 /// An account becomes constrained when fewer allowances than this are free, and stays so until twice as many are. Any value
 /// is safe.

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use crate::leader::times::{SESSION_TTL, ns};
 use crate::state::command::Register;
 use crate::state::digest::Digester;
 use crate::state::ids::{ClusterTime, RaftId, SessionId};
+use crate::state::times::{SESSION_TTL, ns};
 
 /// A session without leases expires after this much cluster time without a batch or registration.
 const IDLE_TIMEOUT_NS: u64 = ns(SESSION_TTL);

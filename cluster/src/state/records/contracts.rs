@@ -13,7 +13,7 @@ use config::ids::ContractName;
 use serde::{Deserialize, Serialize};
 
 use super::{EntryContext, Parts, Record};
-use crate::peer::message::Blob;
+use crate::state::blob::Blob;
 use crate::state::digest::Digester;
 use crate::state::ids::Revision;
 use crate::state::revisions::RevisionHistory;
@@ -143,7 +143,6 @@ impl Record for ContractStore {
 mod tests {
     use super::*;
     use crate::peer::codec::encode;
-    use crate::peer::message::log::CommandV1;
     use crate::state::command::{Command, ConfigChangeError};
     use crate::state::tests::fixture::{Cluster, through_snapshot};
 
@@ -206,7 +205,6 @@ mod tests {
     fn contract_records_keep_their_bytes() {
         let chunk =
             Arc::new(ContractChunk { sha256: "a".to_owned(), index: 2, count: 3, bytes: Blob(vec![4]) });
-        assert_eq!(encode(&CommandV1::Contract(chunk.clone())), [15, 1, b'a', 2, 3, 1, 4]);
         assert_eq!(encode(&PartV1::ContractChunk(chunk)), [22, 1, b'a', 2, 3, 1, 4]);
         assert_eq!(
             encode(&PartV1::ContractRevisions("a".to_owned(), [Revision(5)].into())),

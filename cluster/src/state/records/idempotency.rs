@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{EntryContext, Parts, Record};
 use crate::capacity::{Holdings, Owner, SHARES_SINCE, Usage, is_within_share};
-use crate::peer::message::Blob;
+use crate::state::blob::Blob;
 use crate::state::digest::Digester;
 use crate::state::ids::ClusterTime;
 use crate::state::snapshot::{PART_MAX, PartV1, in_parts};

@@ -4,8 +4,7 @@ use config::gateway::GatewayConfiguration;
 use config::ids::{NodeName, QuotaName, TenantId};
 use config::quota::{KeyPart, Limit, Quota, Tenant};
 
-use crate::peer::{PROTOCOL_MAX, codec};
-use crate::state::State;
+use crate::peer::codec;
 use crate::state::command::*;
 use crate::state::ids::*;
 use crate::state::ledger::SWEEP_PAGES;
@@ -13,6 +12,7 @@ use crate::state::ledger::key::{KeyValues, key};
 use crate::state::ledger::pages::PAGES;
 use crate::state::records::tenants::{TenantRecord, TenantsChange, TenantsError};
 use crate::state::snapshot::{HeadV1, PartV1, StateBuilder, parts};
+use crate::state::{PROTOCOL_MAX, State};
 
 pub(in crate::state) const SECRET: [u8; 16] = [7; 16];
 pub(in crate::state) const MS: u64 = 1_000_000;

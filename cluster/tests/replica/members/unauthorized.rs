@@ -5,7 +5,6 @@
 use std::sync::atomic::Ordering;
 
 use quorumgate_cluster::fatal::FatalSignal;
-use quorumgate_cluster::peer::message::Blob;
 use quorumgate_cluster::peer::message::log::{EntryV1, LogIdV1, PayloadV1, VoteV1};
 use quorumgate_cluster::peer::message::raft::{
     AppendReplyV1, AppendV1, IntroductionV1, SnapshotChunkV1, TransferV1, VoteReplyV1, VoteRequestV1,
@@ -15,8 +14,9 @@ use quorumgate_cluster::peer::{Caller, PAYLOAD_BYTES_MAX, PeerListener, Serve, S
 use quorumgate_cluster::raft::backend::{Backend, MetaKey, Redb, Write};
 use quorumgate_cluster::raft::offline::STORE;
 use quorumgate_cluster::recover::recover;
-use quorumgate_cluster::replica::ProposeError;
 use quorumgate_cluster::state::accounts::{AccountCommand, AccountId, PeriodId, Registration};
+use quorumgate_cluster::state::blob::Blob;
+use quorumgate_cluster::state::proposal::ProposeError;
 use quorumgate_cluster::world::BoxFuture;
 
 use super::*;

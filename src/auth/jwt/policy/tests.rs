@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster::state::ids::Revision;
-use config::identity::{Algorithm, Key, KeyMaterial, SecretSource};
+use config::identity::{KeyMaterial, SecretSource};
 use config::ids::IssuerName;
 use proptest::prelude::*;
 use serde_json::json;
@@ -13,50 +13,7 @@ use crate::auth::Verifiers;
 use crate::auth::jwt::mint::sign;
 use crate::auth::jwt::testing::base64url;
 use crate::auth::secrets::SecretError;
-
-/// The current time in these tests: 2026-11-25.
-pub(crate) const NOW: UnixMs = UnixMs(1_795_564_800_000);
-const NOW_S: u64 = NOW.0 / 1000;
-
-pub(crate) fn secret() -> Secret {
-    Secret::from_bytes(vec![b's'; 32]).expect("long enough")
-}
-
-pub(crate) fn issuer() -> Issuer {
-    let source = SecretSource::Env("TESTS".into());
-    let material = KeyMaterial::Secret { source, fingerprint: Some(secret().fingerprint()) };
-    Issuer {
-        audiences: vec!["api".into()],
-        keys: vec![Key::new(Some("k".into()), Algorithm::HS256, material)],
-        ..Issuer::of(IssuerName::parse("ours").expect("a name"), "https://id.example".into())
-    }
-}
-
-pub(crate) fn verifiers(issuer: Issuer) -> Verifiers {
-    let (verifiers, problems) = Verifiers::compile(Revision(1), &[issuer], |_| Ok(secret()));
-    assert_eq!(problems, [], "the tests' issuer is complete");
-    verifiers
-}
-
-pub(crate) fn claims() -> Value {
-    json!({
-        "iss": "https://id.example", "aud": "api", "sub": "client-1", "tenant": "acme", "scope": "read write",
-        "iat": NOW_S - 60, "exp": NOW_S + 600,
-    })
-}
-
-pub(crate) fn token(claims: &Value) -> String {
-    sign(&secret(), r#"{"alg":"HS256","kid":"k"}"#, &claims.to_string()).expect("signs")
-}
-
-/// A token of `tenant`, and the result of verifying it.
-pub(crate) fn verified_token(tenant: &str) -> (String, Verified) {
-    let mut claims = claims();
-    claims["tenant"] = json!(tenant);
-    let token = token(&claims);
-    let verified = verifiers(issuer()).verify(&token, NOW).expect("a valid token");
-    (token, verified)
-}
+use crate::auth::testing::{NOW, NOW_S, claims, issuer, secret, token, verifiers};
 
 fn verify(token: &str) -> Result<Verified, AuthError> {
     verifiers(issuer()).verify(token, NOW)

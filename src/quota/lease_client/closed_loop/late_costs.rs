@@ -1,7 +1,7 @@
 //! Streams that reserve their worst case in a token bucket: utilization, and the bound.
 
-use cluster::leader::times::FAILOVER_MAX;
 use cluster::perfect_bucket::{CLOCK_ERROR_PPM, PerfectBucket};
+use cluster::state::times::FAILOVER_MAX;
 use config::quota::Limit;
 
 use super::rig::{Conditions, Dice, End, MS, Rig, SECOND, Stream};

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 
+use cluster::world::testing::TestWorld;
 use cluster::world::{BoxFuture, Listener, Net, Share, Stream, World};
 use config::upstream::Upstream;
 use parking_lot::Mutex;
@@ -11,7 +12,6 @@ use tokio::time::sleep;
 
 use super::*;
 use crate::upstream::endpoints::{ActiveUpstreams, AllEndpoints};
-use crate::world::test_world::TestWorld;
 
 /// A configuration, and a network in which every endpoint responds with 204.
 #[derive(Debug, Default)]

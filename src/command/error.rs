@@ -5,7 +5,8 @@ use std::io;
 
 use http::StatusCode;
 
-use super::ApiError;
+use crate::api::ApiError;
+use crate::print::OutputError;
 
 /// Why a command failed. It is printed to standard error, and the exit code is 2.
 #[derive(Debug, thiserror::Error)]
@@ -33,6 +34,7 @@ pub enum CommandError {
 pub trait CommandFailure: Error + Send + Sync + 'static {}
 
 impl CommandFailure for serde_json::Error {}
+impl CommandFailure for OutputError {}
 
 impl<E: CommandFailure> From<E> for CommandError {
     fn from(error: E) -> Self {

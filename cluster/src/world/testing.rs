@@ -1,21 +1,23 @@
 //! A world for unit tests: tokio's clock, which may be paused, files in memory, no randomness and no network.
 
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind::Unsupported};
+use std::io;
+use std::io::ErrorKind::Unsupported;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::world::{
-    BootNs, BoxFuture, Clock, Disk, Domains, Listener, MonoNs, Net, ReadFile, Rng, Share, Stream, TempFile,
-    ThreadError, UnixMs, World,
-};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::{
+    BootNs, BoxFuture, Clock, Disk, Domains, Listener, MonoNs, Net, ReadFile, Rng, Share, Stream, TempFile,
+    ThreadError, UnixMs, World,
+};
+
 /// Tests may write and remove its files through [`Disk`].
-pub(crate) struct TestWorld {
+pub struct TestWorld {
     started: Instant,
     files: Mutex<BTreeMap<PathBuf, Vec<u8>>>,
     variables: Mutex<BTreeMap<String, String>>,

@@ -1,0 +1,38 @@
+use std::sync::Arc;
+
+use config::ids::NodeName;
+
+use super::CommandV1;
+use crate::peer::codec::encode;
+use crate::secret::SecretKey;
+use crate::state::blob::Blob;
+use crate::state::command::{Command, Member};
+use crate::state::contracts::ContractChunk;
+use crate::state::idempotency::{IdempotencyChange, IdempotencyKey, StoredResponse};
+use crate::state::keyring::KeyringChange;
+
+#[test]
+fn debug_output_of_log_entries_has_no_secret() {
+    let secret = SecretKey::new([201; 16]);
+    let founder = Member { name: NodeName::parse("n1").expect("a name"), address: "n1:1".into() };
+    let blob = || Blob(secret.to_vec());
+    let answer =
+        StoredResponse { status: 200, headers: vec![("set-cookie".into(), blob())], body: Some(blob()) };
+    for command in [
+        Command::Bootstrap { cluster_id: 1, secret, founder },
+        Command::Keyring(KeyringChange::RotateCookieKey(secret)),
+        Command::Idempotency(IdempotencyChange::Complete {
+            key: IdempotencyKey([1; 32]),
+            attempt: 1,
+            answer,
+        }),
+    ] {
+        assert!(!format!("{:?}", CommandV1::from(&command)).contains("201, 201"));
+    }
+}
+
+#[test]
+fn a_contract_chunk_keeps_its_bytes() {
+    let chunk = ContractChunk { sha256: "a".to_owned(), index: 2, count: 3, bytes: Blob(vec![4]) };
+    assert_eq!(encode(&CommandV1::Contract(Arc::new(chunk))), [15, 1, b'a', 2, 3, 1, 4]);
+}

@@ -1,0 +1,75 @@
+//! Connects the data plane to the Raft replica. The data plane knows only the traits, so it builds without Raft.
+
+use std::sync::Arc;
+
+use cluster::capacity::Owner;
+use cluster::lease::{LeaseError, LeaseRequest, LeaseResponse};
+use cluster::replica::Replica;
+use cluster::state::accounts::{AccountCommand, Accounts};
+use cluster::state::idempotency::{IdempotencyChange, IdempotencyStatus};
+use cluster::state::ids::{RaftId, SessionId};
+use cluster::state::proposal::ProposeError;
+use cluster::world::{BootNs, BoxFuture};
+use tokio::sync::watch;
+
+use crate::quota::Ledger;
+use crate::quota::accounts::AccountLedger;
+use crate::steps::ProposeIdempotency;
+use crate::upstream::capacity::SharedCapacity;
+
+/// The cluster's token buckets and accounts.
+pub struct ReplicatedLedger(pub Replica);
+
+impl Ledger for ReplicatedLedger {
+    fn register(&self, nonce: u128) -> BoxFuture<'static, Result<SessionId, LeaseError>> {
+        Box::pin(self.0.register(nonce))
+    }
+
+    fn request_leases(&self, request: LeaseRequest) -> BoxFuture<'static, Result<LeaseResponse, LeaseError>> {
+        Box::pin(self.0.request_leases(request))
+    }
+
+    fn view_lease(&self) -> Option<BootNs> {
+        self.0.view_lease()
+    }
+}
+
+impl AccountLedger for ReplicatedLedger {
+    fn accounts(&self) -> watch::Receiver<Arc<Accounts>> {
+        self.0.accounts()
+    }
+
+    fn send(&self, command: AccountCommand) -> BoxFuture<'static, Result<(), LeaseError>> {
+        Box::pin(self.0.send_account_command(command))
+    }
+
+    fn view_lease(&self) -> Option<BootNs> {
+        self.0.view_lease()
+    }
+
+    fn node(&self) -> Option<RaftId> {
+        self.0.view().raft_id
+    }
+}
+
+/// The cluster's idempotency records, behind this node's limit on concurrent proposals.
+pub struct ReplicatedStore {
+    pub replica: Replica,
+    pub capacity: SharedCapacity,
+}
+
+impl ProposeIdempotency for ReplicatedStore {
+    fn propose(
+        &self,
+        owner: &Owner,
+        change: IdempotencyChange,
+    ) -> BoxFuture<'static, Result<IdempotencyStatus, ProposeError>> {
+        let replica = self.replica.clone();
+        let capacity = self.capacity.clone();
+        let owner = owner.clone();
+        Box::pin(async move {
+            let _permit = capacity.proposal_permit(&owner).await?;
+            replica.change_idempotency(change).await
+        })
+    }
+}

@@ -1,0 +1,65 @@
+//! What monitoring reads from the upstream side of the proxy. It is a trait, so that neither crate depends on the other.
+
+use cluster::capacity::Usage;
+use cluster::world::BootNs;
+use config::ids::UpstreamName;
+use config::upstream::Upstream;
+
+/// The state of the upstream side of this node.
+pub trait UpstreamReports: Send + Sync {
+    /// The endpoints of `upstream`, even if it has had no traffic.
+    fn endpoints_of(&self, upstream: &Upstream, now: BootNs) -> Vec<ReportedEndpoint>;
+    /// The first `count_max` endpoints of the upstreams that are in use, sorted by upstream.
+    fn endpoints(&self, count_max: usize, now: BootNs) -> Vec<ReportedEndpoint>;
+    fn usage(&self, resource: UpstreamResource) -> Usage;
+}
+
+/// A bounded resource of the upstream side that all tenants share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UpstreamResource {
+    UpstreamRequests,
+    LongLivedConnections,
+    MirroredRequests,
+    DetachedRequests,
+    BufferedBodies,
+    IdempotencyProposals,
+    StaleCache,
+    ForwardAuthResults,
+}
+
+/// One address of an upstream, with its health and load.
+#[derive(Clone, Debug)]
+pub struct ReportedEndpoint {
+    pub upstream: UpstreamName,
+    pub host: String,
+    pub port: u16,
+    /// The address as logs and metrics show it.
+    pub address: String,
+    pub report: EndpointReport,
+}
+
+/// The health and load of one address.
+#[derive(Clone, Copy, Debug, serde::Serialize)]
+pub struct EndpointReport {
+    /// `good`, `unasked` (not tried or checked yet), `standby`, `drained`, `failing-in-use` (it fails constantly, but is
+    /// the last endpoint or the configuration forbids ejecting it), or the reason for its ejection.
+    pub state: &'static str,
+    /// The duration of the current ejection.
+    pub since_s: Option<u64>,
+    /// Total time ejected since the process started, including the current ejection.
+    #[serde(rename = "left_alone_s")]
+    pub ejected_s: u64,
+    pub in_flight: u32,
+    /// Finished requests since the process started.
+    pub requests: u64,
+    pub failures: u64,
+    /// The recent time until the response head.
+    pub latency_us: u32,
+}
+
+impl EndpointReport {
+    /// Whether it gets requests.
+    pub fn is_up(&self) -> bool {
+        matches!(self.state, "good" | "unasked" | "standby" | "failing-in-use")
+    }
+}
