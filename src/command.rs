@@ -46,10 +46,11 @@ use std::time::Duration;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use config::ids::{NodeName, QuotaName, TenantId};
+use futures_util::future::LocalBoxFuture;
+use gateway_io::say;
 
 use self::print::Format;
 use crate::command::error::{CommandError, CommandFailure};
-use crate::say;
 
 /// An API gateway cluster whose cluster-wide quotas are exact.
 #[derive(Debug, Parser)]
@@ -64,7 +65,7 @@ pub struct Cli {
 
 /// The package version, and the highest peer protocol that it supports.
 static VERSION: LazyLock<String> =
-    LazyLock::new(|| format!("{} (protocol {})", env!("CARGO_PKG_VERSION"), ::cluster::state::PROTOCOL_MAX));
+    LazyLock::new(|| format!("{} (protocol {})", env!("CARGO_PKG_VERSION"), state::PROTOCOL_MAX));
 
 // A new command also needs a place in `help::GROUPS`.
 #[derive(Debug, Subcommand)]
@@ -181,7 +182,11 @@ impl Cli {
     }
 
     /// Runs the command, and returns its exit code.
-    pub async fn run(self) -> Result<ExitCode, CommandError> {
+    pub fn run(self) -> LocalBoxFuture<'static, Result<ExitCode, CommandError>> {
+        Box::pin(self.execute())
+    }
+
+    async fn execute(self) -> Result<ExitCode, CommandError> {
         let format = self.output;
         let has_no_result = matches!(
             self.command,

@@ -7,9 +7,9 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
+use api::cluster::{FinishedOperation, OperationStarted, RaftRole, Status};
+use api::monitoring::{Events, FailedRequests, Overview, Upstreams, Versions};
 use clap::CommandFactory;
-use quorumgate::api::cluster::{FinishedOperation, OperationStarted, RaftRole, Status};
-use quorumgate::api::monitoring::{Events, FailedRequests, Overview, Upstreams, Versions};
 use serde_json::json;
 
 use crate::support::{self, Cluster, quorumgate};

@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
-use quorumgate::auth::jwt::mint::{Grant, mint};
+use auth::jwt::mint::{Grant, mint};
 use socket2::{Domain, Socket, Type};
 
 use crate::support::{self, Cluster, Defer, TIMEOUT};
@@ -57,7 +57,7 @@ fn a_flood_of_new_keys_harms_no_tenant_and_leaves_no_state() {
         let normal = cluster.token("globex", &[]);
         let secret =
             std::fs::read_to_string(cluster.folder.path().join("dev.secret")).expect("it was written");
-        let now = quorumgate::world::real().clock.wall();
+        let now = gateway_io::os::real().clock.wall();
         let (over, minted) = (AtomicBool::new(false), AtomicU32::new(0));
         let (seen, flooded) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()));
         let mut most = (0, 0);

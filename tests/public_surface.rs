@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use quorumgate::refusal::ProblemType;
+use router::rejection::ProblemType;
 use serde_json::{Value, json};
 
 use crate::support::{Cluster, GATEWAY, TIMEOUT, request};

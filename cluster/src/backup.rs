@@ -13,18 +13,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::node::NodeFile;
+use state::PROTOCOL_MAX;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
+use world::World;
+use world::fatal::Fatal;
 
 pub use self::file::{BackupInfo, InvalidBackup, Verifier};
 use crate::blocking::blocking;
-use crate::fatal::Fatal;
 use crate::raft::machine::check_protocol;
 use crate::raft::offline::DiskContents;
 use crate::raft::snapshot::{CHUNK_BYTES, Content, Decoder};
 use crate::recover::{self, Recovered};
-use crate::state::PROTOCOL_MAX;
-use crate::world::World;
 
 /// A download that takes longer is aborted, because it keeps an old state in memory and blocks other backups.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -187,9 +187,10 @@ impl Reader {
 
 #[cfg(test)]
 mod tests {
+    use state::codec;
+    use world::UnixMs;
+
     use super::*;
-    use crate::peer::codec;
-    use crate::world::UnixMs;
 
     /// The state of the second release's data directory.
     fn content() -> Content {

@@ -4,7 +4,7 @@ use std::io;
 
 use tokio::sync::oneshot;
 
-use crate::world::World;
+use world::World;
 
 /// Runs `work` on the blocking pool and waits for its result.
 pub(crate) async fn blocking<T: Send + 'static>(

@@ -11,11 +11,11 @@ use std::time::Duration;
 use config::ids::NodeName;
 use config::node::TlsFiles;
 use tokio::sync::watch;
+use world::{UnixMs, World};
 
 use crate::blocking::blocking;
 use crate::context::lifecycle::Lifecycle;
 use crate::tls::{CredentialError, Pem, PemFile, Tls, TlsError};
-use crate::world::{UnixMs, World};
 
 /// How often the files are checked for changes.
 pub(crate) const RELOAD_INTERVAL: Duration = Duration::from_secs(5);

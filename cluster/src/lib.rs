@@ -19,29 +19,8 @@
 //! perfect_bucket  an exact reference token bucket, for checking what a cluster admitted
 //! ```
 
-/// The `tracing` target of the debug events that record a node's history: applied entries, elections,
-/// installed snapshots, failed batches and expired leases. The simulator and tests match on an event's
-/// message, so it is an identifier and must not be reworded. Events with a plural message are only counted,
-/// by their `count` field or else as one.
-pub const HISTORY: &str = "quorumgate::history";
-
 mod blocking;
-pub mod fatal;
-pub mod histogram;
-pub mod hooks;
 pub mod refusals;
-pub mod secret;
-pub mod warnings;
-pub mod world;
-
-pub mod calendar;
-pub mod capacity;
-pub mod clock;
-pub mod holder;
-pub mod leader;
-pub mod lease;
-pub mod perfect_bucket;
-pub mod state;
 
 pub mod peer;
 pub mod raft;
@@ -53,7 +32,6 @@ pub mod credentials;
 mod membership;
 pub mod recover;
 pub mod replica;
-pub mod view;
 
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

@@ -21,10 +21,9 @@ use bytes::Bytes;
 use config::ids::NodeName;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
-use crate::state::ids::RaftId;
-use crate::world::BoxFuture;
+use state::ids::RaftId;
+use world::BoxFuture;
 
-pub mod codec;
 pub(crate) mod frame;
 pub(crate) mod handshake;
 mod limits;

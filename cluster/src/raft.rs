@@ -36,7 +36,7 @@ use std::time::Duration;
 
 use openraft::{Config, Instant as _, SnapshotPolicy};
 
-use crate::state::times::{ELECTION_MAX, ELECTION_MIN, HEARTBEAT};
+use state::times::{ELECTION_MAX, ELECTION_MIN, HEARTBEAT};
 
 /// The `tracing` target of openraft's own events.
 pub const LOG_TARGET: &str = "openraft";

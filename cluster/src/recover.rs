@@ -17,18 +17,17 @@ use std::fmt;
 use std::path::Path;
 
 use config::node::NodeFile;
+use state::command::Member;
+use state::ids::{RaftId, Revision};
+use state::view::ViewMember;
+use world::World;
+use world::fatal::{Fatal, FatalSignal};
 
-use crate::fatal::{Fatal, FatalSignal};
 use crate::membership::identity;
+pub use crate::membership::identity::IDENTITY;
 use crate::peer::message::control::IdentityV1;
 use crate::raft::offline::{self, DiskContents};
 use crate::raft::types::{LogId, term};
-use crate::state::command::Member;
-use crate::state::ids::{RaftId, Revision};
-use crate::view::ViewMember;
-use crate::world::World;
-
-pub use crate::membership::identity::IDENTITY;
 
 /// The subdirectory in which the new cluster's files are staged. While it contains an identity file, the
 /// recovery must be completed before the node can start.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::warnings::WarningLimiter;
-use crate::world::BootNs;
+use world::BootNs;
+use world::warnings::WarningLimiter;
 
 /// Why a request or response was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

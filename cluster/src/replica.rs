@@ -37,8 +37,21 @@ use config::gateway::GatewayConfiguration;
 use config::ids::{IssuerName, NodeName};
 use config::node::NodeFile;
 use parking_lot::Mutex;
+use state::accounts::Accounts;
+use state::audit::AuditEntry;
+use state::contracts::ContractChunk;
+use state::idempotency::{IdempotencyChange, IdempotencyStatus};
+use state::ids::{Revision, SessionId};
+use state::keyring::KeyringChange;
+use state::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
+use state::proposal::ProposeError;
+use state::revisions::RevisionNote;
+use state::tenants::TenantsChange;
+use state::view::{Serving, View};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
+use world::fatal::{Fatal, FatalSignal};
+use world::{BootNs, BoxFuture, World};
 
 pub use self::accounts::AdjustResponse;
 pub use self::change::Applied;
@@ -55,8 +68,6 @@ pub use crate::context::quorum::Quorum;
 use crate::context::quorum::ViewLease;
 use crate::context::serving::ServingState;
 use crate::credentials::CertificateStatus;
-use crate::fatal::{Fatal, FatalSignal};
-use crate::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
 pub use crate::membership::bootstrap::{BootstrapError, BootstrapOptions};
 pub use crate::membership::operations::OperationError;
 use crate::peer::message::members::MembersV1;
@@ -64,17 +75,6 @@ pub use crate::peer::message::members::{EndedV1 as Ended, ProgressV1 as Progress
 use crate::raft::log::WriteDurations;
 use crate::raft::snapshot::Content;
 use crate::refusals::Reason;
-use crate::state::accounts::Accounts;
-use crate::state::audit::AuditEntry;
-use crate::state::contracts::ContractChunk;
-use crate::state::idempotency::{IdempotencyChange, IdempotencyStatus};
-use crate::state::ids::{Revision, SessionId};
-use crate::state::keyring::KeyringChange;
-use crate::state::proposal::ProposeError;
-use crate::state::revisions::RevisionNote;
-use crate::state::tenants::TenantsChange;
-use crate::view::{Serving, View};
-use crate::world::{BootNs, World};
 
 /// Capacity of the request queue to the replica's thread.
 const REQUESTS_MAX: usize = 1024;
@@ -124,7 +124,11 @@ pub struct Started {
 impl Replica {
     /// Starts the replica: locks the data directory, loads log, vote and snapshot, and listens for peers. A
     /// node without a cluster keeps sending join requests to its configured peers. Never creates a cluster.
-    pub async fn start(world: World, file: Arc<NodeFile>) -> Result<Started, Fatal> {
+    pub fn start(world: World, file: Arc<NodeFile>) -> BoxFuture<'static, Result<Started, Fatal>> {
+        Box::pin(Self::start_thread(world, file))
+    }
+
+    async fn start_thread(world: World, file: Arc<NodeFile>) -> Result<Started, Fatal> {
         let (view, views) = watch::channel(Arc::new(View::default()));
         let (published_accounts, accounts) = watch::channel(Arc::default());
         let (certificate, certificates) = watch::channel(CertificateStatus::default());

@@ -15,8 +15,7 @@ use std::time::Duration;
 
 use config::encoding::normalize_pem;
 use config::ids::NodeName;
-use rustls::client::Resumption;
-use rustls::client::verify_server_name;
+use rustls::client::{Resumption, verify_server_name};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, DnsName, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
@@ -24,8 +23,7 @@ use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVeri
 use rustls::time_provider::TimeProvider;
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
-
-use crate::world::{Clock, Stream, UnixMs};
+use world::{Clock, Stream, UnixMs};
 
 /// The contents of one node's PEM files.
 #[derive(Clone, PartialEq, Eq)]

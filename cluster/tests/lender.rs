@@ -4,16 +4,14 @@
 use config::gateway::GatewayConfiguration;
 use config::ids::{NodeName, QuotaName};
 use config::quota::{Limit, Quota};
-use quorumgate_cluster::clock::ClusterClock;
-use quorumgate_cluster::leader::{ChangeError, Lender, LenderOutput, NextClose, Reply, Ticket, TicketReply};
-use quorumgate_cluster::lease::{LeaseError, LeaseRequest, LeaseRequestItem, LeaseResponse, Push};
-use quorumgate_cluster::state::State;
-use quorumgate_cluster::state::command::{
-    Command, ConfigChange, Member, Outcome, Register, Stamped, StampedOutcome,
-};
-use quorumgate_cluster::state::ids::{ClusterTime, Key, LeaseId, RaftId, SessionId};
-use quorumgate_cluster::state::key::limit_id;
-use quorumgate_cluster::world::MonoNs;
+use state::State;
+use state::clock::ClusterClock;
+use state::command::{Command, ConfigChange, Member, Outcome, Register, Stamped, StampedOutcome};
+use state::ids::{ClusterTime, Key, LeaseId, RaftId, SessionId};
+use state::key::limit_id;
+use state::leader::{ChangeError, Lender, LenderOutput, NextClose, Reply, Ticket, TicketReply};
+use state::lease::{LeaseError, LeaseRequest, LeaseRequestItem, LeaseResponse, Push};
+use world::MonoNs;
 
 const MS: u64 = 1_000_000;
 const TERM: u64 = 4;
@@ -83,11 +81,7 @@ impl Ledger {
         let founder = Member { name, address: "founder:1".to_owned() };
         ledger.command(
             1,
-            &Command::Bootstrap {
-                cluster_id: 1,
-                secret: quorumgate_cluster::secret::SecretKey::new([1; 16]),
-                founder,
-            },
+            &Command::Bootstrap { cluster_id: 1, secret: state::secret::SecretKey::new([1; 16]), founder },
         );
         ledger.command(1, &Command::SetProtocol(4));
         let change = document(limit);

@@ -18,7 +18,7 @@
 //!
 //! A new key of a stored section declares its protocol version with `.since(N)`; see `since_protocol`.
 //!
-//! After a change, run `WRITE_SCHEMAS=1 cargo test --workspace --test schema` to regenerate the schemas and
+//! After a change, run `WRITE_SCHEMAS=1 cargo test -p quorumgate-config schema::` to regenerate the schemas and
 //! the reference. Another test requires an example of every key under `docs/`.
 
 /// Declares a section.

@@ -1,7 +1,7 @@
 //! The JSON Schemas in `config/schema/` and the key tables in `docs/reference/` match the declarations, and every example is valid
 //! against its schema.
 //!
-//! `WRITE_SCHEMAS=1 cargo test --workspace --test schema` regenerates the schemas and the tables.
+//! `WRITE_SCHEMAS=1 cargo test -p quorumgate-config schema::` regenerates the schemas and the tables.
 
 use std::fs;
 use std::path::{Path, PathBuf};

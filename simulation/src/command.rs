@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
-use quorumgate::{print, say};
+use gateway_io::{print, say};
 
 use crate::error::{FileError, PlanError, SimulatorError};
 use crate::invariant::expectations::Outcome;

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use config::diagnostic::{Diagnostic, render};
-use quorumgate::print::OutputError;
+use gateway_io::print::OutputError;
 
 use crate::machine::addresses::NODES_MAX;
 use crate::mutants::MutantError;

@@ -16,7 +16,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Args;
-use quorumgate::{note, print, say};
+use gateway_io::{note, print, say};
 
 pub use self::error::MutantError;
 use self::finding::{Finding, Findings};

@@ -64,10 +64,10 @@ impl Plan {
     /// # Errors
     /// As [`Plan::read`].
     pub fn read_with(file: &Path, flags: &Flags) -> Result<Self, PlanError> {
-        let text = quorumgate::bounded_read::string(file).map_err(FileError::at(file))?;
+        let text = gateway_io::bounded_read::string(file).map_err(FileError::at(file))?;
         let folder = file.parent().unwrap_or(Path::new(""));
         read(&file.display().to_string(), &text, flags, &|name| {
-            quorumgate::bounded_read::string(folder.join(name))
+            gateway_io::bounded_read::string(folder.join(name))
         })
     }
 

@@ -20,7 +20,7 @@ use config::ids::{QuotaName, TenantId};
 use config::quota::{KeyPart, Limit, LimitValue, Mode, Quota, QuotaKind, Tenant};
 use config::reader::{Expected, nearest};
 use config::route::Route;
-use quorumgate::router::Table;
+use router::Table;
 use serde_json::{Map, Value, json};
 
 use self::targets::unpredictable_conditions;

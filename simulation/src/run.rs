@@ -33,7 +33,7 @@ const CHECK_EVERY_MS: u64 = 10;
 pub fn run(plan: &Plan, files: &Files) -> Result<Report, FileError> {
     libc_overrides::activate(plan.seed);
     recorder::now_runs(0, 0);
-    cluster::hooks::check_invariants();
+    world::hooks::check_invariants();
     let recorder = Recorder::default();
     if let Some(trace) = &files.trace {
         recorder.write_to(trace).map_err(FileError::at(trace))?;

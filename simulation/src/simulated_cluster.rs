@@ -24,10 +24,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster::fatal::Fatal;
-use cluster::hooks;
 use config::node::NodeFile;
 use tokio::sync::{mpsc, watch};
+use world::fatal::Fatal;
+use world::hooks;
 
 use crate::faults::ProviderFault;
 use crate::history::event::Event;
@@ -435,7 +435,7 @@ impl SimulatedCluster {
         );
         recorder::now_runs(number, self.now);
         // Simulated threads share a runtime, so a removed non-voter starts over in a new process.
-        let node = quorumgate::node::run_once(world, Arc::new(file), stop_signal, watch::channel(()).1);
+        let node = node::run_once(world, Arc::new(file), stop_signal, watch::channel(()).1);
         host.start(self.now, async { node.await.map(drop) });
         self.recorder.record(Event::ProcessStarted { host: number, process: host.processes() });
         self.process_started(number);

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorumgate::print;
+use gateway_io::print;
 
 use crate::error::{FileError, PlanError, SimulatorError};
 use crate::faults;
@@ -109,7 +109,7 @@ impl Simulation {
     pub(crate) fn load(&self) -> Result<PlanSource, PlanError> {
         let read = |file: &PathBuf| {
             let name = file.display().to_string();
-            let text = quorumgate::bounded_read::string(file).map_err(FileError::at(file))?;
+            let text = gateway_io::bounded_read::string(file).map_err(FileError::at(file))?;
             Ok::<_, FileError>((name, text))
         };
         let mut gateway = Vec::new();

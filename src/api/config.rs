@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cluster::state::revisions::{RevisionNote, StoredRevision};
 use config::diff::Difference;
 use config::gateway::GatewayConfiguration;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
+use state::revisions::{RevisionNote, StoredRevision};
 
 use super::contracts::OperationChange;
 use super::monitoring::RevisionSummary;

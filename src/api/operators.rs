@@ -1,8 +1,8 @@
 //! `/v1/operators` and `/v1/audit`: role-based access control (RBAC) of the admin API, and its audit trail.
 
-pub use cluster::state::keyring::operators::Role;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
+pub use state::keyring::operators::Role;
 
 use super::{EmptyBody, NoQuery, Operation, schema};
 

@@ -1,8 +1,8 @@
 //! Times in responses and webhooks that other programs read.
 
-use cluster::world::UnixMs;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
+use world::UnixMs;
 
 /// Such as `2026-01-31T23:00:00Z`. Empty after the year 9999.
 pub fn rfc3339(at: UnixMs) -> String {

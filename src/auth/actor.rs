@@ -17,27 +17,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster::capacity::Usage;
-use cluster::fatal::panic_message;
-use cluster::hooks::panic_point;
-use cluster::state::ids::Revision;
-use cluster::state::keyring::KeyHash;
-use cluster::warnings::WarningLimiter;
-use cluster::world::{BoxFuture, Clock, UnixMs};
 use futures_util::FutureExt;
+use gateway_io::fair_semaphore::{FairSemaphore, Permit};
+use gateway_io::stream::client_address::ClientAddress;
 use parking_lot::Mutex;
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, SpawnErr};
+use state::ids::Revision;
+use state::keyring::KeyHash;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::warn;
+use world::capacity::Usage;
+use world::fatal::panic_message;
+use world::hooks::panic_point;
+use world::warnings::WarningLimiter;
+use world::{BoxFuture, Clock, UnixMs};
 
 use super::cache::{Cache, CacheWriter, Entry};
 use super::introspection::{RejectedTokens, stale_result};
 use super::jwt::policy::IntrospectionEndpoint;
 use super::{AuthError, KeyringSource, Verified, Verifiers, api_key};
-use crate::fair_semaphore::{FairSemaphore, Permit};
-use crate::stream::client_address::ClientAddress;
 
 /// Concurrent introspection calls, and how long another one waits for its turn.
 pub(super) const CALLS_MAX: usize = 64;

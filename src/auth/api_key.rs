@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use cluster::state::keyring::{KeyHash, Keyring};
-use cluster::world::Rng;
+use state::keyring::{KeyHash, Keyring};
+use world::Rng;
 
 use super::identity::{Identity, Validity, Verified};
 
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn generated_keys_have_the_prefix_and_are_unique() {
-        let world = crate::world::real();
+        let world = gateway_io::os::real();
         let keys = [generate(world.rng.as_ref()), generate(world.rng.as_ref())];
         assert_ne!(keys[0], keys[1]);
         for key in keys {

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use cluster::state::keyring::KeyringChange;
-use cluster::state::proposal::ProposeError;
-use cluster::world::{UnixMs, World};
 use config::ids::KeyName;
+use state::keyring::KeyringChange;
+use state::proposal::ProposeError;
+use world::{UnixMs, World};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 const MINUTE_MS: u64 = 60_000;

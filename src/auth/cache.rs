@@ -14,12 +14,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use cluster::capacity::{Holdings, ShareUsage, Usage};
-use cluster::state::ids::Revision;
-use cluster::world::UnixMs;
 use config::ids::{IssuerName, TenantId};
 use parking_lot::Mutex;
 use rustc_hash::FxBuildHasher;
+use state::ids::Revision;
+use world::UnixMs;
+use world::capacity::{Holdings, ShareUsage, Usage};
 
 use super::identity::{Identity, Verified};
 
@@ -247,8 +247,8 @@ impl CacheWriter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::auth::identity::Validity;
-    use crate::auth::testing::{NOW, verified_token};
+    use crate::identity::Validity;
+    use crate::testing::{NOW, verified_token};
 
     fn cache(entries_max: u32) -> (Arc<Cache>, CacheWriter) {
         let cache = Arc::new(Cache::new(entries_max));

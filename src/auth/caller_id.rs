@@ -109,7 +109,7 @@ pub(super) fn pseudonym(claims: &Map<String, Value>, has_client: bool, token: &s
 }
 
 /// SHA-256 of length-prefixed parts. Stored idempotency records depend on this encoding.
-pub(crate) fn hash(parts: &[&[u8]]) -> [u8; 32] {
+pub fn hash(parts: &[&[u8]]) -> [u8; 32] {
     let mut hash = Context::new(&SHA256);
     for part in parts {
         hash.update(&(part.len() as u64).to_le_bytes());
@@ -122,12 +122,12 @@ pub(crate) fn hash(parts: &[&[u8]]) -> [u8; 32] {
 
 #[cfg(test)]
 mod tests {
-    use cluster::state::keyring::KeyHash;
     use config::ids::IssuerName;
     use serde_json::json;
+    use state::keyring::KeyHash;
 
     use super::*;
-    use crate::auth::testing::{NOW, claims, issuer, token, verifiers};
+    use crate::testing::{NOW, claims, issuer, token, verifiers};
 
     /// The identity of a signed token with these changes to its claims; `null` removes a claim.
     fn bearer(changes: Value) -> Identity {

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use cluster::world::UnixMs;
 use config::ids::TenantId;
 use http::HeaderValue;
+use world::UnixMs;
 
 use super::identity::Identity;
 

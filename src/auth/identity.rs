@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::state::keyring::{KeyHash, TokenFacts};
-use cluster::world::UnixMs;
 use config::ids::TenantId;
+use state::keyring::{KeyHash, TokenFacts};
+use world::UnixMs;
 
 use super::certificate::PeerCertificate;
 use super::error::AuthError;
@@ -21,7 +21,7 @@ pub struct Identity {
     /// The SHA-256 of the client certificate to which the token is bound (RFC 8705). `None`: it is a bearer
     /// token.
     pub bound_to: Option<Box<[u8; 32]>>,
-    /// Stands in for the subject of a token without `sub`; see [`CallerId`](crate::auth::CallerId).
+    /// Stands in for the subject of a token without `sub`; see [`CallerId`](crate::CallerId).
     pub pseudonym: Option<Box<[u8; 32]>>,
     /// Whether the provider has marked the token as an ID token. Routes accept those in a login session only.
     pub is_id_token: bool,

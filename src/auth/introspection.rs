@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster::state::keyring::KeyHash;
-use cluster::world::UnixMs;
+use state::keyring::KeyHash;
+use world::UnixMs;
 
 use super::error::AuthError;
 use super::identity::{IntrospectionLifetime, Verified};

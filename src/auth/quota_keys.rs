@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-use cluster::state::ids::Key;
+use state::ids::Key;
 
 /// Further keys are computed for each request. This bounds the memory of a cached credential.
 const KEYS_MAX: usize = 8;
@@ -53,7 +53,7 @@ impl Eq for QuotaKeyCache {}
 mod tests {
     use std::cell::Cell;
 
-    use cluster::state::ids::LimitId;
+    use state::ids::LimitId;
 
     use super::*;
 

@@ -3,18 +3,17 @@
 //! A gateway configuration contains no secret, only its fingerprint, by which nodes detect that their secrets
 //! differ.
 
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
-use cluster::world::Disk;
 use config::encoding::{decode, normalize_pem};
 use config::gateway::GatewayConfiguration;
 use config::identity::{Key, KeyMaterial, SecretSource};
+use gateway_io::unusable::Unusable;
+use world::Disk;
 
 use super::jwt::jwks;
 use super::jwt::key::KeyError;
-use crate::unusable::Unusable;
 
 /// Why a secret cannot be used. Never contains the secret.
 #[derive(Debug, thiserror::Error)]
@@ -136,7 +135,7 @@ impl Secret {
         if bytes < Self::LEN_BYTES_MIN { Err(SecretError::TooShort { bytes }) } else { Ok(self) }
     }
 
-    pub(crate) fn expose(&self) -> &[u8] {
+    pub fn expose(&self) -> &[u8] {
         &self.bytes
     }
 

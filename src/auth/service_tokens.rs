@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
-use cluster::world::World;
 use config::identity::SecretSource;
 use config::node::NodeFile;
 use tokio::sync::oneshot;
 use tracing::{info, warn};
+use world::World;
 
 use super::secrets::{self, Secret, SecretError};
 

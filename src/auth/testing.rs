@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use cluster::state::ids::Revision;
-use cluster::world::UnixMs;
 use config::identity::{Algorithm, Issuer, Key, KeyMaterial, SecretSource};
 use config::ids::IssuerName;
 use serde_json::{Value, json};
+use state::ids::Revision;
+use world::UnixMs;
 
-use crate::auth::jwt::mint::sign;
-use crate::auth::login::Login;
-use crate::auth::secrets::{Secret, fill_fingerprints};
-use crate::auth::{Verified, Verifiers};
+use crate::jwt::mint::sign;
+use crate::login::Login;
+use crate::secrets::{Secret, fill_fingerprints};
+use crate::{Verified, Verifiers};
 
 /// The current time in these tests: 2026-11-25.
 pub const NOW: UnixMs = UnixMs(1_795_564_800_000);

@@ -1,17 +1,17 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use cluster::state::State;
-use cluster::state::command::{Command, Member, Outcome};
-use cluster::state::ids::Revision;
-use cluster::state::keyring::{ApiKey, KeyringChange, RevocationScope, RevocationTarget};
-use cluster::world::BoxFuture;
 use config::ids::{KeyName, NodeName, TenantId};
 use futures_util::future::join_all;
 use http::{HeaderMap, HeaderValue, header};
 use parking_lot::Mutex;
 use proptest::prelude::*;
 use serde_json::json;
+use state::State;
+use state::command::{Command, Member, Outcome};
+use state::ids::Revision;
+use state::keyring::{ApiKey, KeyringChange, RevocationScope, RevocationTarget};
+use world::BoxFuture;
 
 use super::actor::{CALLS_MAX, CallError};
 use super::cache::CacheWriter;
@@ -285,7 +285,7 @@ impl Cluster {
         state.apply(
             1,
             1,
-            &Command::Bootstrap { cluster_id: 1, secret: cluster::secret::SecretKey::new([7; 16]), founder },
+            &Command::Bootstrap { cluster_id: 1, secret: state::secret::SecretKey::new([7; 16]), founder },
         );
         let state = Arc::new(Mutex::new(state));
         let changed_at = Arc::<AtomicU64>::default();
@@ -492,7 +492,7 @@ routes: [{name: a, match: {path: /}, upstream: a, access: {issuers: [ours]}}]
             calls: AtomicU64::new(0),
             refresh_starts: tokio::sync::Semaphore::new(0),
         });
-        let clock = cluster::world::testing::TestWorld::new().world().clock;
+        let clock = world::testing::TestWorld::new().world().clock;
         let rule = TokenRule {
             verifiers: Arc::new(verifiers),
             scopes: Arc::default(),

@@ -6,6 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use api::config::{ChangeOptions, ConfigApplied, ConfigChange, ConfigSource};
+use api::contracts::OperationChange;
+use api::{Call, Reply};
 use http::StatusCode;
 
 pub use self::if_changed::content_id;
@@ -15,9 +18,6 @@ use super::input::{Input, InputError, OverlayArgs};
 use super::print::{self, Format};
 use super::run::signals;
 use super::validation::{Secrets, ValidationError, validate};
-use crate::api::config::{ChangeOptions, ConfigApplied, ConfigChange, ConfigSource};
-use crate::api::contracts::OperationChange;
-use crate::api::{self, Call, Reply};
 use crate::command::error::{CommandError, CommandFailure};
 
 /// With `--watch`, files must stay unchanged for this long before they are applied.

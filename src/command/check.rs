@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use auth::tls::files::CertificateStore;
 use cluster::credentials;
 use config::diagnostic::{Severity, render, render_at};
 use serde::Serialize;
@@ -11,7 +12,6 @@ use super::input::{Input, OverlayArgs};
 use super::print::Format;
 use super::validation::{self, Secrets};
 use super::{print, run};
-use crate::client::tls::files::CertificateStore;
 use crate::command::error::CommandError;
 
 #[derive(Debug, clap::Args)]
@@ -96,7 +96,7 @@ fn validate_node(folder: &Path, name: &str, text: &str) -> Validation {
     if let Err(diagnostic) = run::check_log(&node.log) {
         return Validation::Invalid { errors: render(name, text, &[diagnostic]) };
     }
-    let world = crate::world::real();
+    let world = gateway_io::os::real();
     let error_at = |path, error: &dyn std::fmt::Display| {
         render_at(name, text, Severity::Error, path, &error.to_string())
     };

@@ -5,15 +5,15 @@ mod transport;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use api::{ApiError, Call, Payload, ProblemDetails, Reply};
+use gateway_io::note;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 pub use self::transport::{AdminAddress, Download};
 use super::print::{self, Format};
-use crate::api::{ApiError, Call, Payload, ProblemDetails, Reply};
 use crate::command::error::{CommandError, CommandFailure, TransportError};
-use crate::note;
 
 /// The timeout of a request that changes nothing.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(10);

@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cluster::state::contracts::ContractStore;
 use config::diagnostic::Severity;
 use config::gateway::GatewayConfiguration;
 use config::openapi::{Bundle, Finding, Findings};
 use config::route::Access;
+use gateway_io::bounded_read;
+use gateway_io::unusable::Unusable;
+use router::contract::CompiledContract;
+use router::contract::store::ContractSet;
+use state::contracts::ContractStore;
 
-use crate::bounded_read;
 use crate::command::error::CommandFailure;
-use crate::contract::CompiledContract;
-use crate::contract::store::ContractSet;
-use crate::unusable::Unusable;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ContractError {

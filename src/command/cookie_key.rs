@@ -2,9 +2,10 @@
 
 use std::process::ExitCode;
 
+use api::keys::{ROTATE_COOKIE_KEY, RotateCookieKeyRequest};
+
 use super::client::{AdminArgs, print_reply, report_unconfirmed};
 use super::print::Format;
-use crate::api::keys::{ROTATE_COOKIE_KEY, RotateCookieKeyRequest};
 use crate::command::error::CommandError;
 
 #[derive(Debug, clap::Args)]

@@ -17,12 +17,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-pub use load_test::Kill;
+use gateway_io::say;
 
 use self::error::DemoError;
 use super::print;
 use crate::command::error::CommandError;
-use crate::say;
+pub use load_test::Kill;
 #[derive(Debug, clap::Args)]
 pub struct Demo {
     /// Run a load test for this long, such as `30s` or `2m`, then print a verdict.
@@ -91,7 +91,7 @@ impl Demo {
     pub async fn run(self) -> Result<ExitCode, CommandError> {
         self.validate()?;
         // Each request in flight has a connection. If the limit stays too low, the verdict reports the failed connections.
-        let _ = crate::world::process::raise_descriptor_limit();
+        let _ = gateway_io::os::process::raise_descriptor_limit();
         let this = std::env::current_exe().map_err(CommandError::io("locate the running binary"))?;
         let old = self
             .upgrade_from
@@ -105,7 +105,7 @@ impl Demo {
         };
         workload.floor_per_mille =
             self.min_utilization.map_or(workload.floor_per_mille, |percent| u64::from(percent) * 10);
-        let now = crate::api::rfc3339(crate::world::real().clock.wall());
+        let now = api::rfc3339(gateway_io::os::real().clock.wall());
         let today = now.split('T').next().unwrap_or_default();
         let document = if self.scenario == Scenario::Monthly {
             monthly::gateway_configuration(today)

@@ -5,17 +5,17 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use api::config::ConfigSource;
 use config::gateway::GatewayConfiguration;
 use config::meter::Api;
 use config::openapi::import;
+use gateway_io::say;
 use serde_json::json;
 
 use super::run::ConfigError;
 use super::validation::{Secrets, validate};
 use super::{apply, cluster, openapi, print, probe, run};
-use crate::api::config::ConfigSource;
 use crate::command::error::CommandError;
-use crate::say;
 
 /// How long the node may take to open its admin API.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);

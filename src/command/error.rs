@@ -5,8 +5,8 @@ use std::io;
 
 use http::StatusCode;
 
-use crate::api::ApiError;
-use crate::print::OutputError;
+use api::ApiError;
+use gateway_io::print::OutputError;
 
 /// Why a command failed. It is printed to standard error, and the exit code is 2.
 #[derive(Debug, thiserror::Error)]

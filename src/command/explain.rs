@@ -2,14 +2,14 @@
 
 use std::process::ExitCode;
 
+use api::monitoring::{
+    EXPLAIN, FAILED_REQUESTS, FailedRequests, MeteredUsage, QuotaCharge, RequestRecord, RequestsQuery,
+};
 use config::ids::TenantId;
 
 use super::client::AdminArgs;
 use super::print::{self, Format};
 use super::tenant_id;
-use crate::api::monitoring::{
-    EXPLAIN, FAILED_REQUESTS, FailedRequests, MeteredUsage, QuotaCharge, RequestRecord, RequestsQuery,
-};
 use crate::command::error::CommandError;
 
 /// The status that is recorded when the client disconnects before the response.

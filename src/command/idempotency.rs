@@ -2,11 +2,11 @@
 
 use std::process::ExitCode;
 
+use api::idempotency::{PURGE_IDEMPOTENCY, PurgeRequest};
 use config::ids::{RouteName, TenantId};
 
 use super::client::{AdminArgs, print_reply};
 use super::print::Format;
-use crate::api::idempotency::{PURGE_IDEMPOTENCY, PurgeRequest};
 use crate::command::error::CommandError;
 
 #[derive(Debug, clap::Args)]

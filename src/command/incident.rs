@@ -7,6 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use api::monitoring::{
+    EVENTS, EventKind, Events, EventsQuery, FAILED_REQUESTS, QueryTimeMs, RequestsQuery, RevisionSummary,
+    TimelineEvent,
+};
 use config::node::Severity;
 use config::printable;
 use config::units::UnixS;
@@ -14,10 +18,6 @@ use config::units::UnixS;
 use super::client::{self, AdminArgs, READ_TIMEOUT};
 use super::print::{self, Format};
 use super::revisions;
-use crate::api::monitoring::{
-    EVENTS, EventKind, Events, EventsQuery, FAILED_REQUESTS, QueryTimeMs, RequestsQuery, RevisionSummary,
-    TimelineEvent,
-};
 use crate::command::error::{CommandError, CommandFailure};
 
 #[derive(Debug, clap::Args)]
@@ -53,7 +53,7 @@ impl CommandFailure for TimeRangeError {}
 impl Incident {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
         let admin = self.admin.address;
-        let query = self.time_range(crate::world::real().clock.wall().0)?;
+        let query = self.time_range(gateway_io::os::real().clock.wall().0)?;
         let reply = client::send(admin, &EVENTS.with_query(&query), READ_TIMEOUT).await?;
         let events = &reply.value;
         if !events.unreachable.is_empty() {

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use config::diagnostic::DIAGNOSTICS_MAX;
 use config::yaml;
+use gateway_io::bounded_read;
 
-use crate::bounded_read;
 use crate::command::error::CommandFailure;
 
 /// The deepest nesting of directories.

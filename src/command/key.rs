@@ -2,16 +2,16 @@
 
 use std::process::ExitCode;
 
+use api::keys::{
+    CREATE_KEY, CreateKeyRequest, DELETE_KEY, KeyChanged, KeyInfo, KeyQuery, KeySecret, LIST_KEYS,
+    ROTATE_KEY, RotateKeyRequest,
+};
 use clap::Subcommand;
 use config::ids::{KeyName, TenantId};
 use serde::{Deserialize, Serialize};
 
 use super::client::{self, AdminArgs, CHANGE_TIMEOUT, print_reply, print_value, report_unconfirmed};
 use super::print::{self, Format};
-use crate::api::keys::{
-    CREATE_KEY, CreateKeyRequest, DELETE_KEY, KeyChanged, KeyInfo, KeyQuery, KeySecret, LIST_KEYS,
-    ROTATE_KEY, RotateKeyRequest,
-};
 use crate::command::error::CommandError;
 
 #[derive(Debug, clap::Args)]
@@ -103,7 +103,7 @@ impl Key {
 }
 
 fn read_secret() -> Result<String, CommandError> {
-    let text = crate::bounded_read::stdin().map_err(CommandError::io("read standard input"))?;
+    let text = gateway_io::bounded_read::stdin().map_err(CommandError::io("read standard input"))?;
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 

@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use api::config::RevisionQuery;
+use api::contracts::{GET_CONTRACT, OperationChange};
 use config::openapi::{Api, Findings, diff, import};
 use serde::Serialize;
 
@@ -10,8 +12,6 @@ use super::client::{self, AdminArgs, READ_TIMEOUT};
 use super::contract_files::ContractFile;
 use super::print::{self, Format};
 use super::run::ConfigError;
-use crate::api::config::RevisionQuery;
-use crate::api::contracts::{GET_CONTRACT, OperationChange};
 use crate::command::error::CommandError;
 
 #[derive(Debug, clap::Args)]

@@ -2,14 +2,14 @@
 
 use std::process::ExitCode;
 
+use api::operators::{
+    ADD_OPERATOR, AddOperatorRequest, AuditRecord, LIST_AUDIT_ENTRIES, LIST_OPERATORS, OperatorInfo,
+    REMOVE_OPERATOR, Role,
+};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 
 use super::client::{AdminArgs, print_reply, report_unconfirmed};
 use super::print::{self, Format};
-use crate::api::operators::{
-    ADD_OPERATOR, AddOperatorRequest, AuditRecord, LIST_AUDIT_ENTRIES, LIST_OPERATORS, OperatorInfo,
-    REMOVE_OPERATOR, Role,
-};
 use crate::command::error::CommandError;
 
 #[derive(Debug, clap::Args)]

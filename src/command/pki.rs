@@ -192,7 +192,7 @@ fn open_ca(dir: &Path) -> io::Result<(Issuer<'static, KeyPair>, Vec<PathBuf>)> {
 }
 
 fn read_ca(dir: &Path) -> io::Result<Option<Issuer<'static, KeyPair>>> {
-    let read = |name: &str| match crate::bounded_read::string(dir.join(name)) {
+    let read = |name: &str| match gateway_io::bounded_read::string(dir.join(name)) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(io::Error::new(error.kind(), format!("{}: {error}", dir.join(name).display()))),
@@ -298,7 +298,7 @@ mod tests {
         let certificate = read(&format!("{name}.pem"));
         let key = read(&format!("{name}.key"));
         let pem = Pem { ca: read("ca.pem"), certificate, key };
-        Tls::mutual(crate::world::real().clock, &names(&[name])[0], &pem)
+        Tls::mutual(gateway_io::os::real().clock, &names(&[name])[0], &pem)
     }
 
     #[test]

@@ -6,12 +6,12 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use config::printable;
+pub use gateway_io::print::{EXIT_BROKEN_PIPE, notice, output, progress, redraw};
+use gateway_io::{note, say};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::error::CommandError;
-pub use crate::print::{EXIT_BROKEN_PIPE, notice, output, progress, redraw};
-use crate::{note, say};
 
 /// How a command prints its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -59,7 +59,7 @@ pub fn date(unix_ms: u64) -> String {
 
 /// Prints a command's error, unless the pipe is closed, and returns the exit code.
 pub fn failed(format: Format, why: &str) -> ExitCode {
-    crate::print::failed(&match format {
+    gateway_io::print::failed(&match format {
         Format::Text => format!("quorumgate: {why}"),
         Format::Json => json!({ "error": why.trim_end() }).to_string(),
     })

@@ -3,10 +3,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use api::cluster::{Health, INIT, InitQuery, Readiness, STATUS, Status};
+use api::config::ConfigYaml;
+use api::{EmptyBody, NoQuery, Operation, PlainText};
+
 use super::client;
-use crate::api::cluster::{Health, INIT, InitQuery, Readiness, STATUS, Status};
-use crate::api::config::ConfigYaml;
-use crate::api::{EmptyBody, NoQuery, Operation, PlainText};
 use crate::command::error::CommandError;
 
 const LIVE: Operation<NoQuery, EmptyBody, PlainText> = Operation::get("live", "/livez", "Check liveness.");

@@ -2,13 +2,13 @@
 
 use std::process::ExitCode;
 
+use api::usage::{GRANT, GrantRequest, QuotaAdjusted, RESET, ResetRequest, UsageKey};
 use config::ids::QuotaName;
 
 use super::client::{AdminArgs, print_reply, report_unconfirmed};
 use super::print::Format;
 use super::usage::remaining;
 use super::{claim, quota_name};
-use crate::api::usage::{GRANT, GrantRequest, QuotaAdjusted, RESET, ResetRequest, UsageKey};
 use crate::command::error::CommandError;
 
 #[derive(Debug, clap::Args)]

@@ -2,6 +2,11 @@
 
 use std::process::ExitCode;
 
+use api::config::{
+    CONFIRM_CONFIG, ConfigChange, ConfirmQuery, GET_CONFIG, LIST_REVISIONS, RevisionList, RevisionQuery,
+    roll_back,
+};
+use api::contracts::LIST_CONTRACTS;
 use config::diagnostic::Diagnostic;
 use config::diff::{contract_differences, differences};
 use serde::{Deserialize, Serialize};
@@ -11,11 +16,6 @@ use super::client::{
     self, AdminAddress, AdminArgs, READ_TIMEOUT, print_reply, print_value, report_unconfirmed,
 };
 use super::print::{self, Format};
-use crate::api::config::{
-    CONFIRM_CONFIG, ConfigChange, ConfirmQuery, GET_CONFIG, LIST_REVISIONS, RevisionList, RevisionQuery,
-    roll_back,
-};
-use crate::api::contracts::LIST_CONTRACTS;
 use crate::command::error::{CommandError, CommandFailure};
 
 #[derive(Debug, clap::Args)]

@@ -2,15 +2,15 @@
 
 use std::process::ExitCode;
 
+use api::revocations::{REVOKE, RevokeRequest, StaleRoute};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use gateway_io::note;
 use serde::Deserialize;
 
 use super::client::{AdminArgs, print_reply, report_unconfirmed};
 use super::print::{self, Format};
-use crate::api::revocations::{REVOKE, RevokeRequest, StaleRoute};
 use crate::command::error::{CommandError, CommandFailure};
-use crate::note;
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("what").required(true).multiple(true))]
@@ -58,7 +58,7 @@ impl Revoke {
             self;
         if token_from_stdin {
             token = Some(token_id(
-                &crate::bounded_read::stdin().map_err(CommandError::io("read standard input"))?,
+                &gateway_io::bounded_read::stdin().map_err(CommandError::io("read standard input"))?,
             )?);
         }
         let text = match (&issuer, &tenant, &subject) {

@@ -15,6 +15,15 @@ use config::printable;
 use config::quota::{Mode, Quota, QuotaKind};
 use config::route::Accept;
 use http::Uri;
+use router::ambiguous_paths::Ambiguity;
+use router::explain::Why;
+use router::ip_restriction::IpRule;
+use router::message::body::ClientBody;
+use router::message::caller::Caller;
+use router::message::received::{Arrival, Received};
+use router::message::request_id::RequestId;
+use router::rejection::Refusal;
+use router::{MatchInput, Table};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -22,15 +31,6 @@ use super::input::{Input, OverlayArgs};
 use super::print::{self, Format};
 use super::run::ConfigError;
 use crate::command::error::{CommandError, CommandFailure};
-use crate::message::body::ClientBody;
-use crate::message::caller::Caller;
-use crate::message::received::{Arrival, Received};
-use crate::message::request_id::RequestId;
-use crate::refusal::Refusal;
-use crate::router::ambiguous_paths::Ambiguity;
-use crate::router::explain::Why;
-use crate::router::ip_restriction::IpRule;
-use crate::router::{MatchInput, Table};
 
 #[derive(Debug, clap::Args)]
 pub struct Route {

@@ -6,21 +6,21 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::str::FromStr;
 
-use cluster::fatal::Fatal;
 use cluster::raft::LOG_TARGET;
 use config::diagnostic::{Diagnostic, Parsed, Severity};
 use config::node::{LogFile, NodeFile};
+use gateway_io::note;
+use telemetry::access_log;
 use tokio::sync::watch;
 use tracing::Level;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::{Directive, Targets};
+use world::fatal::Fatal;
 
 use super::input::{Input, OverlayArgs};
 use super::log_writer::EscapingWriter;
 use super::print;
 use crate::command::error::{CommandError, CommandFailure};
-use crate::note;
-use crate::telemetry::access_log;
 
 /// An invalid configuration.
 #[derive(Debug, thiserror::Error)]
@@ -68,14 +68,14 @@ pub async fn node(file: NodeFile, reloads: watch::Receiver<()>) -> ExitCode {
             return ExitCode::from(EX_SOFTWARE);
         }
     };
-    if let Err(error) = crate::world::process::raise_descriptor_limit() {
+    if let Err(error) = gateway_io::os::process::raise_descriptor_limit() {
         tracing::warn!(%error, "cannot raise the limit on open files");
     }
     if let Some(Err(error)) = file.access_log.as_ref().map(access_log::start) {
         note!("quorumgate: {error}");
         return ExitCode::from(2);
     }
-    let result = crate::node::run(crate::world::real(), file, shutdowns, reloads).await;
+    let result = node::run(gateway_io::os::real(), file, shutdowns, reloads).await;
     access_log::flush();
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -98,7 +98,7 @@ const EX_IOERR: u8 = 74;
 /// Reads and validates a node configuration. Warnings go to standard error.
 pub fn read_node_file(path: &Path, overlays: &OverlayArgs) -> Result<NodeFile, CommandError> {
     let name = path.display().to_string();
-    let mut text = crate::bounded_read::string(path)
+    let mut text = gateway_io::bounded_read::string(path)
         .map_err(CommandError::io(format!("read the node configuration {name} (--config)")))?;
     for path in &overlays.overlays {
         let overlay = Input::load(path)?;

@@ -4,22 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use api::config::{GET_CONFIG, RevisionQuery};
+use api::monitoring::QuotaLimit;
+use api::tenants::{
+    DELETE_TENANT, GET_TENANT, LIST_TENANTS, SET_TENANTS, TenantDetails, TenantQuery, TenantSettings,
+    TenantsSet, TenantsYaml,
+};
 use clap::Subcommand;
 use config::amount::Amount;
 use config::ids::{PlanName, TenantId};
+use gateway_io::note;
 use serde::{Deserialize, Serialize};
 
 use super::client::{self, AdminArgs, CHANGE_TIMEOUT, print_reply, print_value, report_unconfirmed};
 use super::input::Input;
 use super::print::{self, Format};
-use crate::api::config::{GET_CONFIG, RevisionQuery};
-use crate::api::monitoring::QuotaLimit;
-use crate::api::tenants::{
-    DELETE_TENANT, GET_TENANT, LIST_TENANTS, SET_TENANTS, TenantDetails, TenantQuery, TenantSettings,
-    TenantsSet, TenantsYaml,
-};
 use crate::command::error::{CommandError, CommandFailure};
-use crate::note;
 
 /// Tenants per request of an import. A node accepts bodies of up to 4 MiB.
 const BATCH_SIZE: usize = 10_000;

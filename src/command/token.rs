@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use cluster::world::UnixMs;
+use auth::jwt::mint::{Grant, mint};
+use auth::secrets::SecretError;
 use serde::Serialize;
+use world::UnixMs;
 
 use super::print::{self, Format};
-use crate::auth::jwt::mint::{Grant, mint};
-use crate::auth::secrets::SecretError;
 use crate::command::error::{CommandError, CommandFailure};
 
 // The defaults match `config/examples/three/gateway.yaml`.
@@ -63,7 +63,7 @@ struct Minted<'a> {
 impl Token {
     pub fn run(self, format: Format) -> Result<ExitCode, CommandError> {
         let file = self.secret_file.display().to_string();
-        let secret = crate::bounded_read::bytes(&self.secret_file)
+        let secret = gateway_io::bounded_read::bytes(&self.secret_file)
             .map_err(CommandError::io(format!("read the issuer's secret {file} (--secret-file)")))?;
         let scopes: Vec<&str> = self.scopes.iter().map(String::as_str).collect();
         let grant = Grant {
@@ -106,5 +106,5 @@ pub fn development(
 }
 
 fn now_ms() -> UnixMs {
-    crate::world::real().clock.wall()
+    gateway_io::os::real().clock.wall()
 }

@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use api::monitoring::{OVERVIEW, Overview, OverviewQuery, ShadowRejections, TenantRequests, percent};
 use config::ids::TenantId;
 use config::printable;
 
@@ -9,7 +10,6 @@ use super::client::AdminArgs;
 use super::explain::millis;
 use super::print::Format;
 use super::tenant_id;
-use crate::api::monitoring::{OVERVIEW, Overview, OverviewQuery, ShadowRejections, TenantRequests, percent};
 use crate::command::error::CommandError;
 
 #[derive(Debug, clap::Args)]
@@ -106,8 +106,9 @@ fn tenant_line(count: &TenantRequests) -> String {
 
 #[cfg(test)]
 mod tests {
+    use api::monitoring::{NodeOverview, NodeStatus};
+
     use super::*;
-    use crate::api::monitoring::{NodeOverview, NodeStatus};
 
     #[test]
     fn heading_names_unreachable_nodes() {

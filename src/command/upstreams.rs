@@ -4,10 +4,11 @@ mod drain;
 
 use std::process::ExitCode;
 
+use api::monitoring::{self, EndpointStatus, UPSTREAMS};
+
 use self::drain::Drain;
 use super::cluster::NodeList;
 use super::print::Format;
-use crate::api::monitoring::{self, EndpointStatus, UPSTREAMS};
 use crate::command::error::CommandError;
 
 #[derive(Debug, clap::Args)]
@@ -60,8 +61,9 @@ fn endpoint_row(endpoint: &EndpointStatus) -> String {
 
 #[cfg(test)]
 mod tests {
+    use api::monitoring::{EndpointState, UpstreamStatus};
+
     use super::*;
-    use crate::api::monitoring::{EndpointState, UpstreamStatus};
 
     #[test]
     fn each_endpoint_has_a_row_with_its_state() {

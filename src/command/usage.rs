@@ -5,14 +5,14 @@ mod table;
 
 use std::process::ExitCode;
 
+use api::usage::{LIST_USAGE, UsageList, UsageQuery, UsageRow};
 use config::ids::{QuotaName, TenantId};
+use gateway_io::note;
 
 use super::client::{self, AdminArgs, CHANGE_TIMEOUT};
 use super::print::{self, Format};
 use super::{quota_name, tenant_id};
-use crate::api::usage::{LIST_USAGE, UsageList, UsageQuery, UsageRow};
 use crate::command::error::{CommandError, CommandFailure};
-use crate::note;
 
 #[derive(Debug, clap::Args)]
 pub struct Usage {

@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use api::config::ConfigSource;
+use auth::secrets::{self, Secret};
 use config::diagnostic::{Severity, render, render_all_at};
 use config::identity::{KeyMaterial, SecretSource};
+use gateway_io::bounded_read;
+use gateway_io::unusable::Unusable;
+use router::compile::prepare;
 
 use super::contract_files::ContractFiles;
-use crate::api::config::ConfigSource;
-use crate::auth::secrets::{self, Secret};
-use crate::bounded_read;
 use crate::command::error::CommandFailure;
-use crate::router::compile::prepare;
-use crate::unusable::Unusable;
 
 /// Where the secrets of a gateway configuration are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub fn validate(
     let folder = std::path::absolute(folder.join("."))
         .map_err(|source| ValidationError::BaseDirectory { name: name.to_owned(), source })?;
     let read_file = |file: &str| bounded_read::bytes(folder.join(file));
-    let disk = crate::world::real().disk;
+    let disk = gateway_io::os::real().disk;
     let mut absent = BTreeSet::new();
     let read_secret = |source: &SecretSource| {
         let found = match secrets {

@@ -2,9 +2,10 @@
 
 use std::process::ExitCode;
 
+use api::monitoring::{self, VERSIONS};
+
 use super::cluster::NodeList;
 use super::print::{Format, date};
-use crate::api::monitoring::{self, VERSIONS};
 use crate::command::error::CommandError;
 
 #[derive(Debug, clap::Args)]
@@ -52,8 +53,9 @@ fn render(response: &monitoring::Versions, top: usize) -> String {
 
 #[cfg(test)]
 mod tests {
+    use api::monitoring::{VersionCaller, VersionUsage};
+
     use super::*;
-    use crate::api::monitoring::{VersionCaller, VersionUsage};
 
     fn response(quorum: bool) -> monitoring::Versions {
         let caller = |tenant: Option<&str>, error_max| VersionCaller {

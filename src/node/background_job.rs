@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
-use cluster::hooks::panic_point;
-use cluster::world::BoxFuture;
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 use tokio::sync::Mutex;
+use world::BoxFuture;
+use world::hooks::panic_point;
 
 use super::supervisor::Child;
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use cluster::fatal::Fatal;
-use cluster::world::World;
 use config::node::NodeFile;
 use tracing::{info, warn};
+use world::World;
+use world::fatal::Fatal;
 
 use super::limited_net;
 

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use cluster::replica::PeerQuery;
+use control::monitor::Evaluator;
+use control::monitor::notify::{Receivers, ThresholdNotifier};
+use control::{admin, revisions};
+use router::message::caller::Proxies;
 use tokio::sync::{mpsc, watch};
 
 use super::background_job::{critical_job, job};
 use super::services::Services;
 use super::sockets::{AdminSockets, Certificates};
 use super::supervisor::Child;
-use crate::message::caller::Proxies;
-use crate::monitor::Evaluator;
-use crate::monitor::notify::{Receivers, ThresholdNotifier};
-use crate::{admin, revisions};
 
 /// The actors that the request path consults.
 pub fn actors(services: &Services) -> Vec<Child> {
@@ -108,14 +108,12 @@ pub fn monitoring(services: &Services, receivers: Receivers, looks: mpsc::Receiv
         job("traffic-minutes", services.clone(), |services| {
             Box::pin(services.telemetry.snapshot_slos_periodically(&services.world))
         }),
-        job("peer-queries", (monitor.clone(), looks), |(monitor, looks)| {
-            Box::pin(monitor.serve_peers(looks))
-        }),
+        job("peer-queries", (monitor.clone(), looks), |(monitor, looks)| monitor.serve_peers(looks)),
     ];
     // Only a voter can be the leader that sends them. Each evaluation also queries every member.
     if !services.file.is_non_voter() {
-        jobs.push(job("alerts", evaluator, |evaluator| Box::pin(evaluator.run())));
-        jobs.push(job("usage-webhooks", notifier, |notifier| Box::pin(notifier.run())));
+        jobs.push(job("alerts", evaluator, |evaluator| evaluator.run()));
+        jobs.push(job("usage-webhooks", notifier, |notifier| notifier.run()));
     }
     jobs.push(job("usage-history", monitor.clone(), |monitor| Box::pin(monitor.sample_usage_periodically())));
     if let Some(traces) = services.traces.clone() {

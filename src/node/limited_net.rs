@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use cluster::world::{BoxFuture, Listener, Net, Reserved, Service, Share, Stream, World};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
+use world::{BoxFuture, Listener, Net, Reserved, Service, Share, Stream, World};
 
-use crate::stream::forward::forward_writes;
+use gateway_io::forward_writes;
 
 /// Limits `world` to `connections_max` outgoing connections. A further one waits up to `wait` for another to
 /// close, and then fails with [`io::ErrorKind::QuotaExceeded`].

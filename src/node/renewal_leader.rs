@@ -2,8 +2,8 @@
 
 use cluster::replica::Replica;
 
-use crate::auth::login::{LeaderReply, QueryLeader};
-use crate::monitor::MonitorQuery;
+use auth::login::{LeaderReply, QueryLeader};
+use control::monitor::MonitorQuery;
 
 pub fn query_leader(replica: Replica) -> QueryLeader {
     Box::new(move |request| {

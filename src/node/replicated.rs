@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
-use cluster::capacity::Owner;
-use cluster::lease::{LeaseError, LeaseRequest, LeaseResponse};
 use cluster::replica::Replica;
-use cluster::state::accounts::{AccountCommand, Accounts};
-use cluster::state::idempotency::{IdempotencyChange, IdempotencyStatus};
-use cluster::state::ids::{RaftId, SessionId};
-use cluster::state::proposal::ProposeError;
-use cluster::world::{BootNs, BoxFuture};
+use state::accounts::{AccountCommand, Accounts};
+use state::idempotency::{IdempotencyChange, IdempotencyStatus};
+use state::ids::{RaftId, SessionId};
+use state::lease::{LeaseError, LeaseRequest, LeaseResponse};
+use state::proposal::ProposeError;
 use tokio::sync::watch;
+use world::capacity::Owner;
+use world::{BootNs, BoxFuture};
 
-use crate::quota::Ledger;
-use crate::quota::accounts::AccountLedger;
-use crate::steps::ProposeIdempotency;
-use crate::upstream::capacity::SharedCapacity;
+use proxy::steps::ProposeIdempotency;
+use proxy::upstream::capacity::SharedCapacity;
+use quota::Ledger;
+use quota::accounts::AccountLedger;
 
 /// The cluster's token buckets and accounts.
 pub struct ReplicatedLedger(pub Replica);

@@ -2,32 +2,32 @@
 
 use std::sync::Arc;
 
-use cluster::lease::Push;
+use auth::{Authenticator, KeyringSource, TokenEndpoint};
 use cluster::replica::Replica;
-use cluster::world::World;
 use config::node::NodeFile;
+use control::admin;
+use control::monitor::health::Probe;
+use control::monitor::{self, Monitor};
+use control::provider::Providers;
+use gateway_io::stream::connection_limit::ConnectionLimit;
+use proxy::upstream::capacity::SharedCapacity;
+use proxy::upstream::endpoints::AllEndpoints;
+use proxy::upstream::reports::Reports;
+use proxy::upstream::stale_cache::StaleCache;
+use quota::QuotaManager;
+use quota::accounts::AccountManager;
+use router::Routes;
+use router::freshness::Freshness;
+use router::jwks_refresh::JwksRefresh;
+use state::lease::Push;
+use telemetry::Telemetry;
+use telemetry::traces::Tracer;
 use tokio::sync::mpsc;
+use world::World;
 
 use super::descriptors::DescriptorBudget;
 use super::renewal_leader::query_leader;
 use super::replicated::ReplicatedLedger;
-use crate::admin;
-use crate::auth::{Authenticator, KeyringSource, TokenEndpoint};
-use crate::monitor::health::Probe;
-use crate::monitor::{self, Monitor};
-use crate::provider::Providers;
-use crate::quota::QuotaManager;
-use crate::quota::accounts::AccountManager;
-use crate::router::Routes;
-use crate::router::freshness::Freshness;
-use crate::router::jwks_refresh::JwksRefresh;
-use crate::stream::connection_limit::ConnectionLimit;
-use crate::telemetry::Telemetry;
-use crate::telemetry::traces::Tracer;
-use crate::upstream::capacity::SharedCapacity;
-use crate::upstream::endpoints::AllEndpoints;
-use crate::upstream::reports::Reports;
-use crate::upstream::stale_cache::StaleCache;
 
 /// Handles to the shared services. Cheap to clone. They stay valid when the actor behind them is restarted.
 #[derive(Clone)]

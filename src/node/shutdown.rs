@@ -3,13 +3,13 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster::fatal::Fatal;
 use cluster::replica::LeaveState;
+use control::monitor::health::DataPlane;
 use tokio::time::{sleep, timeout};
 use tracing::{error, info, warn};
+use world::fatal::Fatal;
 
 use super::{Node, replica_failure, stop_signals};
-use crate::monitor::health::DataPlane;
 
 /// Timeout of each step after the drain: returning leases, transferring leadership, and flushing traces.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);

@@ -5,16 +5,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use cluster::fatal::Fatal;
-use cluster::world::{Listener, Reserved, Share, World};
 use config::node::{HttpsFile, NodeFile, QuotaServiceFile};
+use world::fatal::Fatal;
+use world::{Listener, Reserved, Share, World};
 
-use crate::auth::service_tokens::ServiceTokens;
-use crate::client::connection::PortSettings;
-use crate::client::listener::ListenSocket;
-use crate::client::tls::files::CertificateStore;
-use crate::message::caller::Proxies;
-use crate::monitor::TlsListener;
+use auth::service_tokens::ServiceTokens;
+use auth::tls::files::CertificateStore;
+use control::monitor::TlsListener;
+use proxy::client::connection::PortSettings;
+use proxy::client::listener::ListenSocket;
+use router::message::caller::Proxies;
 
 /// The sockets of the admin API and the health endpoint.
 pub struct AdminSockets {

@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::world::{BoxFuture, Clock};
 use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
 use tokio::sync::oneshot;
 use tracing::{error, warn};
+use world::{BoxFuture, Clock};
 
-use crate::restart_budget::{RestartBudget, RestartDecision};
+use gateway_io::restart_budget::{RestartBudget, RestartDecision};
 
 /// Stops the supervisor and kills its children when it is dropped.
 pub struct Supervisor {
@@ -152,11 +152,11 @@ impl Actor for SupervisorActor {
 
 #[cfg(test)]
 mod tests {
-    use cluster::world::testing::TestWorld;
     use tokio::sync::mpsc;
+    use world::testing::TestWorld;
 
     use super::*;
-    use crate::node::background_job::job;
+    use crate::background_job::job;
 
     /// A job that reports each start, and panics on request.
     struct Probe {

@@ -3,26 +3,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::world::{BoxFuture, ThreadError};
+use gateway_io::restart_budget::{RestartBudget, RestartDecision};
+use gateway_io::stream::connection_limit::ConnectionLimit;
+use proxy::client::listener::{ListenSocket, Listener, TooManyPanics};
+use proxy::pipeline::Gateway;
+use proxy::response::DetachedRequests;
+use proxy::steps::StepServices;
+use proxy::upstream::forward_auth::CachingForwardAuth;
+use proxy::upstream::mirror::Mirrors;
+use proxy::upstream::pool::Pool;
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
+use router::message::request_id::RequestIds;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 use tracing::{error, warn};
+use world::{BoxFuture, ThreadError};
 
 use super::replicated::ReplicatedStore;
 use super::services::Services;
 use super::worker_count;
-use crate::client::listener::{ListenSocket, Listener, TooManyPanics};
-use crate::message::request_id::RequestIds;
-use crate::pipeline::Gateway;
-use crate::response::DetachedRequests;
-use crate::restart_budget::{RestartBudget, RestartDecision};
-use crate::steps::StepServices;
-use crate::stream::connection_limit::ConnectionLimit;
-use crate::telemetry;
-use crate::upstream::forward_auth::CachingForwardAuth;
-use crate::upstream::mirror::Mirrors;
-use crate::upstream::pool::Pool;
 
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerError {

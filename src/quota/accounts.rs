@@ -1,6 +1,6 @@
 //! Calendar quotas and concurrency limits on this node: the handle through which requests reserve from accounts.
 //!
-//! The logic is in [`cluster::holder`], behind one lock. A request that this node's leases or allowances cover takes that lock
+//! The logic is in [`state::holder`], behind one lock. A request that this node's leases or allowances cover takes that lock
 //! once to reserve, and once per charge to settle. It sends no message. The actor (`driver`) only runs timers and sends reports,
 //! and keeps no state of its own, so its restart loses nothing.
 
@@ -15,19 +15,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::capacity::Usage;
-use cluster::holder::{Bounds, Charge, Holder, Request, Status, Verdict, WaiterId};
-pub use cluster::holder::{Denial, QuotaCounters};
-use cluster::lease::LeaseError;
-use cluster::state::accounts::{AccountCommand, Accounts, Label, UsageRow};
-use cluster::state::ids::{Key, RaftId};
-use cluster::world::{BootNs, BoxFuture, Clock, World};
 use config::ids::{QuotaName, TenantId};
 use config::node::Limits;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
+use state::accounts::{AccountCommand, Accounts, Label, UsageRow};
+use state::holder::{Bounds, Charge, Holder, Request, Status, Verdict, WaiterId};
+pub use state::holder::{Denial, QuotaCounters};
+use state::ids::{Key, RaftId};
+use state::lease::LeaseError;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::timeout;
+use world::capacity::Usage;
+use world::{BootNs, BoxFuture, Clock, World};
 
 pub use self::hold::{AccountHold, AccountReservation};
 pub use self::rule::{AccountCharge, AccountError, AccountRule, AccountStatus};

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use cluster::state::ids::Key;
-use cluster::world::BootNs;
 use config::quota::Limit;
+use state::ids::Key;
+use world::BootNs;
 
 use super::lease_cell::LeaseCell;
 use super::rejection::Rejection;

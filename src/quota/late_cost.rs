@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use cluster::state::ids::Key;
-use cluster::world::BootNs;
+use state::ids::Key;
+use world::BootNs;
 
 use super::entry::Entry;
 use super::open_costs::OpenCostId;

@@ -21,13 +21,13 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::leader::is_scarce;
-use cluster::lease::{LeaseRequest, Push};
-use cluster::state::ids::Key;
-use cluster::state::limits::EffectiveLimits;
-use cluster::state::times::ELECTED_WITHIN;
-use cluster::world::BootNs;
 use config::ids::QuotaName;
+use state::ids::Key;
+use state::leader::is_scarce;
+use state::lease::{LeaseRequest, Push};
+use state::limits::EffectiveLimits;
+use state::times::ELECTED_WITHIN;
+use world::BootNs;
 
 pub use allowances::{Allowances, SharedAllowances};
 use key_state::{KeyState, ReplyEffect};

@@ -18,20 +18,19 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use cluster::capacity;
-use cluster::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
-use cluster::state::allowance::allowance;
-use cluster::state::ids::{Key, SessionId};
-use cluster::state::key::ClientOrigin;
-use cluster::state::limits::EffectiveLimits;
-use cluster::view::View;
-use cluster::world::{BootNs, BoxFuture, World};
 use config::ids::{QuotaName, TenantId};
 use config::node::Limits;
 use ractor::{Actor, ActorCell, ActorRef, SpawnErr};
 use rustc_hash::FxBuildHasher;
+use state::allowance::allowance;
+use state::ids::{Key, SessionId};
+use state::key::ClientOrigin;
+use state::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
+use state::limits::EffectiveLimits;
+use state::view::View;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::timeout;
+use world::{BootNs, BoxFuture, World, capacity};
 
 use self::actor::{Msg, QuotaManagerActor};
 pub use self::late_costs::LateCosts;
@@ -153,11 +152,13 @@ impl QuotaManager {
     ///
     /// # Errors
     /// If the actor cannot be spawned.
-    pub async fn start(&self, supervisor: ActorCell) -> Result<ActorCell, SpawnErr> {
-        let shared = Arc::clone(&self.shared);
-        let (actor, _) = Actor::spawn_linked(None, QuotaManagerActor, shared, supervisor).await?;
-        self.shared.actor.store(Some(Arc::new(actor.clone())));
-        Ok(actor.get_cell())
+    pub fn start(&self, supervisor: ActorCell) -> BoxFuture<'_, Result<ActorCell, SpawnErr>> {
+        Box::pin(async move {
+            let shared = Arc::clone(&self.shared);
+            let (actor, _) = Actor::spawn_linked(None, QuotaManagerActor, shared, supervisor).await?;
+            self.shared.actor.store(Some(Arc::new(actor.clone())));
+            Ok(actor.get_cell())
+        })
     }
 
     /// Whether the keys of charges must include the [`ClientOrigin`]. Once true, it stays true.

@@ -8,15 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use cluster::secret::SecretKey;
-use cluster::state::accounts::{Label, LabelParts};
-use cluster::state::ids::{Key, LimitId};
-use cluster::state::key::{ClientOrigin, KeyValues, is_per_origin, key_in, limit_id, unshared_key_in};
 use config::gateway::GatewayConfiguration;
 use config::ids::{BadName, IssuerName, RouteName, TenantId};
 use config::quota::{KeyPart, Quota, QuotaKind};
 use config::route::Route;
 use smallvec::SmallVec;
+use state::accounts::{Label, LabelParts};
+use state::ids::{Key, LimitId};
+use state::key::{ClientOrigin, KeyValues, is_per_origin, key_in, limit_id, unshared_key_in};
+use state::secret::SecretKey;
 
 /// The prefix of the entry for a claim.
 pub const CLAIM: &str = "claim:";

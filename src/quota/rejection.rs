@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use cluster::state::ids::Tokens;
-use cluster::world::BootNs;
 use config::quota::Limit;
+use state::ids::Tokens;
+use world::BootNs;
 
 /// The leader's rejection of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

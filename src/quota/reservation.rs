@@ -3,8 +3,8 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use cluster::world::BootNs;
 use smallvec::SmallVec;
+use world::BootNs;
 
 use super::entry::Entry;
 use super::late_cost::LateCost;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::state::ids::{Key, LimitId};
-use cluster::world::BootNs;
 use config::ids::QuotaName;
 use config::quota::{Limit, OnQuorumLoss};
 use smallvec::SmallVec;
+use state::ids::{Key, LimitId};
+use world::BootNs;
 
 use super::manager::LateCosts;
 

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use cluster::capacity::{Holdings, Usage, is_within_share};
-use cluster::state::ids::Key;
 use config::ids::{QuotaName, TenantId};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
+use state::ids::Key;
+use world::capacity::{Holdings, Usage, is_within_share};
 
 use super::rule::Charge;
 

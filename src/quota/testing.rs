@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use cluster::lease::{Granted, LeaseRequest, LeaseResponse};
-use cluster::perfect_bucket::PerfectBucket;
-use cluster::state::ids::{Key, LeaseId};
-use cluster::world::BootNs;
 use config::quota::Limit;
+use state::ids::{Key, LeaseId};
+use state::lease::{Granted, LeaseRequest, LeaseResponse};
+use state::perfect_bucket::PerfectBucket;
+use world::BootNs;
 
 /// A lease's TTL in the ledger.
 pub const TTL_NS: u64 = 1_000_000_000;

@@ -10,11 +10,11 @@ use config::cost::{Cost, Settle};
 use config::ids::QuotaName;
 use config::quota::{Limit, Mode, Quota, QuotaKind};
 use http::HeaderName;
+use quota::accounts::AccountRule;
+use quota::{QuotaRule, cost};
 
 use super::error::RouteError;
 use super::quota_key::QuotaKey;
-use crate::quota::accounts::AccountRule;
-use crate::quota::{QuotaRule, cost};
 
 /// The quotas that are charged together or not at all. Each list is in the configuration's order.
 #[derive(Default)]

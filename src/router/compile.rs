@@ -16,9 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-use cluster::secret::SecretKey;
-use cluster::state::ids::{LimitId, Revision};
-use cluster::state::key::limit_id;
+use auth::login::CookieCipher;
+use auth::secrets::{self, Secret, SecretError};
+use auth::{AccessRule, LoginRule, TokenRule, Verifiers};
 use config::access::{CredentialLocation, TokenAccess};
 use config::action::{Action, Partition, PartitionBy, Split, SplitBy, SplitOverride};
 use config::flag::{Flag, FlagName};
@@ -28,10 +28,16 @@ use config::ids::{ContractName, IssuerName, QuotaName, UpstreamName};
 use config::quota::{KeyPart, Quota};
 use config::route::{Accept, Access, Route};
 use config::upstream::Upstream;
+use gateway_io::unusable::{self, Unusable};
 use http::HeaderValue;
+use quota::QuotaRule;
+use quota::accounts::AccountRule;
+use quota::meter::{self, MeterRule};
+use state::ids::{LimitId, Revision};
+use state::key::limit_id;
+use state::secret::SecretKey;
 
 use super::charges::{ChargePhase, ChargeRule, CostRule};
-use super::contract::{self, ContractRule, Served};
 use super::cors::CorsRule;
 use super::decision_headers::{DecisionHeaders, headers_read};
 use super::direct::{Direct, Fallback};
@@ -51,17 +57,11 @@ use super::table::Table;
 use super::trusted_headers::{TrustedHeaders, identity_headers};
 use super::usage::UsageRule;
 use super::{Common, PreRoutingAuth};
-use crate::auth::login::CookieCipher;
-use crate::auth::secrets::{self, Secret, SecretError};
-use crate::auth::{AccessRule, LoginRule, TokenRule, Verifiers};
 use crate::contract::store::ContractSet;
+use crate::contract_rule::{self, ContractRule, Served};
 use crate::message::edits::{HeaderEdits, RouteEdits};
 use crate::message::header_names::{Lookalikes, lookalike_of};
 use crate::message::identity_headers::IdentityHeaders;
-use crate::meter::{self, MeterRule};
-use crate::quota::QuotaRule;
-use crate::quota::accounts::AccountRule;
-use crate::unusable::{self, Unusable};
 
 /// A compiled revision: everything that requests read. Immutable.
 #[derive(Debug)]
@@ -158,7 +158,7 @@ pub fn compile(
         flags: document.flags.iter().map(|flag| (flag.name.clone(), Arc::new(flag.clone()))).collect(),
         header_names: Arc::new(header_names(document)),
         trusted: TrustedHeaders::of(document),
-        contracts: contract::serve_all(source, &mut problems),
+        contracts: contract_rule::serve_all(source, &mut problems),
         usage: OnceCell::new(),
         ip_restriction: document.ip_restriction.as_ref().map(IpRule::top_level).map(Arc::new),
     };

@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use auth::Identity;
 use config::action::{Action, Partition, PartitionBy, Split, SplitOverride};
 use config::flag::Flag;
 use config::quota::{KeyPart, Quota};
@@ -14,7 +15,6 @@ use config::route::Route;
 use config::upstream::{Balance, HashBy, Upstream};
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 
-use crate::auth::Identity;
 use crate::message::header_names::lookalike_of;
 use crate::message::identity_headers::IdentityHeaders;
 use crate::message::received::Received;

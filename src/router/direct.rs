@@ -13,7 +13,7 @@ use super::RouteRule;
 use super::error::RouteError;
 use crate::message::paths;
 use crate::message::received::Received;
-use crate::refusal::Refusal;
+use crate::rejection::Refusal;
 
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 

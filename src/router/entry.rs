@@ -79,7 +79,7 @@ pub enum Unmet<'e> {
 }
 
 impl<T> Entry<T> {
-    pub(crate) fn new(route: &Route, value: T) -> Self {
+    pub fn new(route: &Route, value: T) -> Self {
         let matches = &route.matches;
         // A trailing `/` is no literal, or `/{user}/` would take `/admin/` from the prefix `/admin`.
         let is_literal =
@@ -239,7 +239,7 @@ impl fmt::Display for Preference {
 }
 
 /// A matching route, and how closely it matches the request's host.
-pub(crate) struct Candidate<'e, T> {
+pub struct Candidate<'e, T> {
     pub(crate) entry: &'e Entry<T>,
     pub(crate) host: HostFit,
     as_get: bool,
@@ -257,7 +257,7 @@ type Step<T> = (Preference, fn(&Candidate<'_, T>, &Candidate<'_, T>) -> Ordering
 
 impl<'e, T> Candidate<'e, T> {
     /// For comparing routes as if neither had a host.
-    pub(crate) fn of_any_host(entry: &'e Entry<T>) -> Self {
+    pub fn of_any_host(entry: &'e Entry<T>) -> Self {
         Self { entry, host: HostFit::ANY, as_get: false }
     }
 
@@ -289,7 +289,7 @@ impl<'e, T> Candidate<'e, T> {
     ];
 
     /// `Less`: this route is preferred. Also returns the rule that decided.
-    pub(crate) fn compare(&self, other: &Self) -> (Ordering, Preference) {
+    pub fn compare(&self, other: &Self) -> (Ordering, Preference) {
         let decided = Self::ORDER.iter().find_map(|(preference, compare)| {
             let order = compare(self, other);
             order.is_ne().then_some((order, *preference))

@@ -3,13 +3,13 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use cluster::state::ids::Revision;
 use config::diagnostic::Expected;
 use config::ids::{ContractName, QuotaName};
 use config::quota::Limit;
+use gateway_io::unusable::{self, Unusable};
+use state::ids::Revision;
 
 use crate::message::edits::HeaderError;
-use crate::unusable::{self, Unusable};
 
 /// Why a route cannot be compiled. Validation rules these out, unless a node of another version accepted the configuration.
 #[derive(Debug, thiserror::Error)]

@@ -7,13 +7,13 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use cluster::secret::SecretKey;
-use cluster::state::key::{ShareKey, ShareSalt, share};
+use auth::Identity;
 use config::flag::Flag;
 use http::HeaderValue;
+use state::key::{ShareKey, ShareSalt, share};
+use state::secret::SecretKey;
 
 use super::match_input::MatchInput;
-use crate::auth::Identity;
 use crate::message::header_values;
 
 /// A route's flags, compiled.

@@ -3,24 +3,24 @@
 
 use std::sync::Arc;
 
+use auth::{AccessRule, CallerId, Identity, caller_id};
 use bytes::Bytes;
-use cluster::world::BoxFuture;
 use config::access::{CredentialLocation, ForwardAuth};
 use config::upstream::Upstream;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode, Uri};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use world::BoxFuture;
 
 use super::RouteRule;
 use super::error::RouteError;
-use crate::auth::{AccessRule, CallerId, Identity, caller_id};
 use crate::message::edits::HeaderEdits;
 use crate::message::header_names::lookalike_of;
 use crate::message::received::{Arrival, Received};
 use crate::message::request_id::X_REQUEST_ID;
 use crate::message::{credential, forwarded, head, paths};
-use crate::refusal::Refusal;
+use crate::rejection::Refusal;
 
 const METHOD: HeaderName = HeaderName::from_static("x-forwarded-method");
 const TARGET: HeaderName = HeaderName::from_static("x-forwarded-uri");

@@ -13,7 +13,7 @@
 
 use std::time::Duration;
 
-use cluster::world::{BootNs, World};
+use world::{BootNs, World};
 
 /// Returns when the view lease expires, or `None` if the view was never confirmed.
 pub type FreshUntil = Box<dyn Fn() -> Option<BootNs> + Send + Sync>;

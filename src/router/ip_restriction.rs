@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use config::ip_restriction::IpRestriction;
 use ipnet::IpNet;
 
-use crate::refusal::Refusal;
+use crate::rejection::Refusal;
 
 /// A compiled `ip_restriction`.
 #[derive(Debug)]

@@ -3,16 +3,16 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use cluster::capacity::Usage;
-use cluster::state::ids::Revision;
-use cluster::world::World;
 use config::ids::IssuerName;
+use state::ids::Revision;
 use tokio::sync::watch;
 use tokio::time::timeout;
+use world::World;
+use world::capacity::Usage;
 
-use crate::auth::AuthError;
-use crate::fair_semaphore::FairSemaphore;
-use crate::stream::client_address::ClientAddress;
+use auth::AuthError;
+use gateway_io::fair_semaphore::FairSemaphore;
+use gateway_io::stream::client_address::ClientAddress;
 
 /// Long enough for the leader to fetch the keys and replicate them.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -109,8 +109,8 @@ impl JwksRefresh {
 mod tests {
     use std::net::IpAddr;
 
-    use cluster::world::testing::TestWorld;
     use futures_util::future::join_all;
+    use world::testing::TestWorld;
 
     use super::*;
 

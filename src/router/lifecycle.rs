@@ -6,11 +6,11 @@
 
 use std::time::{Duration, SystemTime};
 
-use cluster::world::UnixMs;
 use config::ids::VersionName;
 use config::lifecycle::Lifecycle;
 use config::units::UnixS;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use world::UnixMs;
 
 use super::error::RouteError;
 

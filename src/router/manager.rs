@@ -17,15 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use cluster::fatal::panic_message;
-use cluster::hooks::panic_point;
-use cluster::secret::SecretKey;
-use cluster::state::ids::Revision;
-use cluster::state::key::{ShareKey, ShareSalt, share};
-use cluster::state::revisions::Trial;
-use cluster::state::tenants::Tenants;
-use cluster::view::{Serving, View};
-use cluster::world::World;
+use auth::{AccessRule, Verification, secrets};
 use config::gateway::GatewayConfiguration;
 use config::identity::SecretSource;
 use config::ids::{IssuerName, RouteName};
@@ -33,20 +25,28 @@ use config::route::Route;
 use config::upstream::Upstream;
 use futures_util::FutureExt;
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, SpawnErr};
+use state::ids::Revision;
+use state::key::{ShareKey, ShareSalt, share};
+use state::revisions::Trial;
+use state::secret::SecretKey;
+use state::tenants::Tenants;
+use state::view::{Serving, View};
 use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
 use tracing::{error, info, warn};
+use world::fatal::panic_message;
+use world::hooks::panic_point;
+use world::{BoxFuture, World};
 
 use super::compile::{Published, Source, compile, prepare};
 use super::entry::Entry;
 use super::error::CompileError;
 use super::match_input::MatchInput;
 use super::{Cohort, Common, FindRoute, Found};
-use crate::auth::{AccessRule, Verification, secrets};
+use crate::RouteRule;
 use crate::contract::store::ContractSet;
 use crate::message::received::Received;
-use crate::refusal::Refusal;
-use crate::router::RouteRule;
+use crate::rejection::Refusal;
 
 /// Delay before a revision with problems is recompiled.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -134,10 +134,12 @@ impl Routes {
     ///
     /// # Errors
     /// If the actor cannot be spawned.
-    pub async fn start(&self, supervisor: ActorCell) -> Result<ActorCell, SpawnErr> {
-        let shared = Arc::clone(&self.shared);
-        let (actor, _) = Actor::spawn_linked(None, RoutesActor, shared, supervisor).await?;
-        Ok(actor.get_cell())
+    pub fn start(&self, supervisor: ActorCell) -> BoxFuture<'_, Result<ActorCell, SpawnErr>> {
+        Box::pin(async move {
+            let shared = Arc::clone(&self.shared);
+            let (actor, _) = Actor::spawn_linked(None, RoutesActor, shared, supervisor).await?;
+            Ok(actor.get_cell())
+        })
     }
 
     /// The active revision on this node, or `None` before the first.

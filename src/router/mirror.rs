@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use cluster::secret::SecretKey;
-use cluster::state::key::{ShareKey, ShareSalt, share};
 use config::action::Mirror;
 use config::ids::RouteName;
 use config::upstream::Upstream;
+use state::key::{ShareKey, ShareSalt, share};
+use state::secret::SecretKey;
 
 use crate::message::edits::HeaderEdits;
 use crate::message::request_id::RequestId;

@@ -5,24 +5,24 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::state::ids::LimitId;
-use cluster::state::key::limit_id;
+use auth::Identity;
 use config::amount::{Decimal, Unit};
 use config::ids::{QuotaName, RouteName};
 use config::quota::{Limit, Mode, Quota};
 use config::route::Route;
+use quota::accounts::AccountRule;
+use quota::named_key::{KeyEntry, KeyResolver};
+use quota::{Charge, QuotaRule};
 use serde_json::json;
 use smallvec::SmallVec;
+use state::ids::LimitId;
+use state::key::limit_id;
 
 use super::RouteRule;
 use super::charges::{ChargePhase, ChargeRule, CostRule, CostSource};
 use super::compile::Source;
 use super::quota_key::QuotaKey;
-use crate::auth::Identity;
-use crate::quota::accounts::AccountRule;
-use crate::quota::named_key::{KeyEntry, KeyResolver};
-use crate::quota::{Charge, QuotaRule};
-use crate::refusal::{CallError, Refusal};
+use crate::rejection::{CallError, Refusal};
 
 /// Every quota of one revision.
 pub struct NamedQuotas {

@@ -6,10 +6,10 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use auth::Identity;
 use config::action::{Partition, PartitionBy};
 
 use super::match_input::MatchInput;
-use crate::auth::Identity;
 
 /// A partition, compiled.
 #[derive(Debug)]

@@ -4,16 +4,16 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use cluster::secret::SecretKey;
-use cluster::state::accounts::{Label, LabelParts};
-use cluster::state::ids::{Key, LimitId};
-use cluster::state::key::{ClientOrigin, KeyValues, is_per_origin, key_in, limit_id, unshared_key_in};
 use config::ids::{RouteName, TenantId};
 use config::quota::{KeyPart, Quota};
 use http::HeaderMap;
 use smallvec::SmallVec;
+use state::accounts::{Label, LabelParts};
+use state::ids::{Key, LimitId};
+use state::key::{ClientOrigin, KeyValues, is_per_origin, key_in, limit_id, unshared_key_in};
+use state::secret::SecretKey;
 
-use crate::auth::Identity;
+use auth::Identity;
 
 /// A quota's key expression on one route, compiled.
 #[derive(Clone)]
@@ -165,7 +165,7 @@ pub struct KeySource<'r> {
     pub address: IpAddr,
     /// `None` before authentication, and on public routes.
     pub identity: Option<&'r Identity>,
-    /// See [`QuotaManager::keys_have_origin`](crate::quota::QuotaManager::keys_have_origin).
+    /// See [`QuotaManager::keys_have_origin`](quota::QuotaManager::keys_have_origin).
     pub with_origin: bool,
 }
 

@@ -8,7 +8,7 @@ use config::route::Route;
 use http::HeaderValue;
 
 use super::error::RouteError;
-use crate::refusal::ProblemType;
+use crate::rejection::ProblemType;
 
 /// The top-level settings, or those of a route with the top-level ones filled in.
 #[derive(Clone, Debug, Default)]

@@ -3,13 +3,15 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use cluster::state::ids::Revision;
+use auth::AccessRule;
 use config::access::CredentialLocation;
 use config::amount::Unit;
 use http::{HeaderMap, HeaderValue};
+use quota::QuotaRule;
+use quota::meter::MeterRule;
+use state::ids::Revision;
 
 use super::charges::ChargePhase;
-use super::contract::ContractRule;
 use super::cors::CorsRule;
 use super::decision_headers::{AuthResult, DecisionHeaders};
 use super::direct::{Direct, Fallback};
@@ -23,15 +25,13 @@ use super::partition::PartitionRule;
 use super::responses::ResponseRules;
 use super::split::SplitRule;
 use super::usage::UsageRule;
-use crate::auth::AccessRule;
+use crate::contract_rule::ContractRule;
 use crate::message::edits::RouteEdits;
 use crate::message::header_names::Lookalikes;
 use crate::message::identity_headers::IdentityHeaders;
 use crate::message::named_values::without_parameter;
 use crate::message::received::Received;
-use crate::meter::MeterRule;
-use crate::quota::QuotaRule;
-use crate::refusal::Refusal;
+use crate::rejection::Refusal;
 
 /// A route, compiled from one revision of the gateway configuration.
 pub struct RouteRule {
@@ -84,7 +84,7 @@ pub struct RouteRule {
 
 impl RouteRule {
     /// A fail-closed route. It still matches its requests, so that no other route does, and rejects them.
-    pub(crate) fn closed(route: config::route::Route, revision: Revision) -> Self {
+    pub fn closed(route: config::route::Route, revision: Revision) -> Self {
         Self {
             route,
             upstreams: Box::default(),

@@ -4,13 +4,13 @@
 //! configuration's order, divide this range by weight. So every node chooses alike, and changing the weights
 //! moves only the requests between the old and new boundaries.
 
-use cluster::secret::SecretKey;
-use cluster::state::key::{ShareKey, ShareSalt, share};
+use auth::Identity;
 use config::action::{Split, SplitBy, SplitOverride};
+use state::key::{ShareKey, ShareSalt, share};
+use state::secret::SecretKey;
 
 use super::error::RouteError;
 use super::match_input::MatchInput;
-use crate::auth::Identity;
 use crate::message::request_id::RequestId;
 
 /// A split, compiled.

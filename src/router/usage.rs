@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
-use cluster::secret::SecretKey;
 use config::gateway::GatewayConfiguration;
 use config::quota::{KeyPart, Mode, Quota};
 use config::route::Route;
+use state::secret::SecretKey;
 
 use super::quota_key::{KeySource, QuotaKey};
 

@@ -15,17 +15,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use cluster::world::{UnixMs, World};
 use config::ids::{RouteName, TenantId, UpstreamName};
 use config::node::{AccessLogFile, AccessLogFormat};
 use http::header;
 use parking_lot::Mutex;
+use router::message::redaction::redact_url;
 use serde::Serialize;
 use time::OffsetDateTime;
+use world::{UnixMs, World};
 
 use super::exchange::{Exchange, ExchangeObserver, Target};
 use super::model_calls;
-use crate::message::redaction::redact_url;
 
 /// The maximum size of the queue.
 const QUEUE_BYTES_MAX: usize = 16 << 20;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use cluster::state::ids::Revision;
+use state::ids::Revision;
 
-use crate::router::Cohort;
+use router::Cohort;
 
 /// The responses sent to one cohort.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,13 +1,13 @@
 //! Logs each exchange at `debug`, and a rate-limited warning for rejections that are not the client's fault.
 
-use cluster::warnings::WarningLimiter;
-use cluster::world::World;
 use config::ids::{RouteName, TenantId, UpstreamName};
 use parking_lot::Mutex;
+use router::rejection::Fault;
 use tracing::{Level, debug, enabled, warn};
+use world::World;
+use world::warnings::WarningLimiter;
 
 use super::exchange::{Exchange, ExchangeObserver};
-use crate::refusal::Fault;
 
 /// The debug log of one data-plane thread.
 pub struct DebugLog {

@@ -8,22 +8,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cluster::capacity::Owner;
+use auth::Identity;
 use config::ids::{QuotaName, RouteName, TenantId, UpstreamName};
 use http::{HeaderMap, HeaderValue, Method, Uri, Version};
+use quota::cost::Measurement;
+use router::message::body::{BodyError, RequestEnd};
+use router::message::content_coding::AcceptsGzip;
+use router::message::received::Arrival;
+use router::message::request_id::RequestId;
+use router::message::trace_context;
+use router::rejection::{Fault, Refusal};
+use router::settlement::{Delivery, Settled, Settlement};
+use router::{Cohort, RouteRule};
+use world::capacity::Owner;
 
 use super::operations::Validation;
 use super::traces::{Trace, Tracer};
-use crate::auth::Identity;
-use crate::message::body::{BodyError, RequestEnd};
-use crate::message::content_coding::AcceptsGzip;
-use crate::message::received::Arrival;
-use crate::message::request_id::RequestId;
-use crate::message::trace_context;
-use crate::quota::cost::Measurement;
-use crate::refusal::{Fault, Refusal};
-use crate::router::{Cohort, RouteRule};
-use crate::settlement::{Delivery, Settled, Settlement};
 
 /// The status that nginx logs when the client disconnects before the response.
 const CLIENT_LEFT: u16 = 499;

@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use cluster::world::World;
+use api::cluster::RequestTotals;
+use api::monitoring::TrafficPoint;
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
+use world::World;
 
 use super::Telemetry;
-use crate::api::cluster::RequestTotals;
-use crate::api::monitoring::TrafficPoint;
 
 /// The interval of fine points, and how many are kept (30 minutes).
 const FINE: (Duration, usize) = (Duration::from_secs(10), 180);

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::histogram::FixedHistogram;
+use api::monitoring::MeteredUsage;
 use config::amount::Decimal;
 use config::ids::RouteName;
 use config::meter::Api;
+use quota::cost::Measurement;
+use world::histogram::FixedHistogram;
 
 use super::exchange::Exchange;
-use crate::api::monitoring::MeteredUsage;
-use crate::quota::cost::Measurement;
 
 /// The bucket bounds that the conventions recommend.
 pub const TOKEN_BOUNDS: [u64; BOUNDS] =

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::world::UnixMs;
 use config::contract::Mode;
 use config::ids::{ContractName, TenantId};
+use world::UnixMs;
 
 /// Operations per thread. Further ones are counted without their ID.
 const OPERATIONS_MAX: usize = 10_000;

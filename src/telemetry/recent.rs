@@ -1,7 +1,7 @@
 //! The recent activity of one data-plane thread. Only that thread writes it; any thread may read it.
 
-use cluster::world::World;
 use parking_lot::Mutex;
+use world::World;
 
 use super::exchange::{Exchange, ExchangeObserver};
 use super::operations::OperationCounts;

@@ -4,22 +4,22 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cluster::histogram::FixedHistogram;
-use cluster::state::ids::Revision;
-use cluster::world::UnixMs;
+use api::cluster::RequestTotals;
 use config::ids::{QuotaName, RouteName, TenantId, UpstreamName, VersionName};
 use config::slo::Objectives;
 use hdrhistogram::Histogram;
 use http::Method;
 use parking_lot::Mutex;
+use router::rejection::Refusal;
+use state::ids::Revision;
+use world::UnixMs;
+use world::histogram::FixedHistogram;
 
 use super::canary::{CanaryCounts, CohortCounts};
 use super::exchange::{Exchange, ExchangeObserver};
 use super::model_calls::{ModelCall, ModelCalls};
 use super::slo::SloCounters;
 use super::tenant_counts::TenantCounts;
-use crate::api::cluster::RequestTotals;
-use crate::refusal::Refusal;
 
 /// The properties of a response that metrics record.
 #[derive(Clone, Copy, Debug)]
@@ -98,12 +98,12 @@ pub(crate) type Branches = BTreeMap<UpstreamName, [u64; 6]>;
 
 /// The label set of a request duration series.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ResponseLabels {
+pub struct ResponseLabels {
     /// `None` if no route matched, or the series limit was reached.
-    pub(crate) route: Option<RouteName>,
-    pub(crate) method: &'static str,
-    pub(crate) status: u16,
-    pub(crate) refusal: Option<&'static str>,
+    pub route: Option<RouteName>,
+    pub method: &'static str,
+    pub status: u16,
+    pub refusal: Option<&'static str>,
 }
 
 impl ResponseLabels {
@@ -125,7 +125,7 @@ fn method_label(method: &Method) -> &'static str {
 }
 
 /// The bucket bounds for the time to the response head: those that OpenTelemetry recommends, plus two shorter ones.
-pub(crate) const DURATION_BOUNDS_US: [u64; 16] = [
+pub const DURATION_BOUNDS_US: [u64; 16] = [
     1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 75_000, 100_000, 250_000, 500_000, 750_000, 1_000_000,
     2_500_000, 5_000_000, 7_500_000, 10_000_000,
 ];
@@ -134,47 +134,47 @@ type DurationBuckets = FixedHistogram<{ DURATION_BOUNDS_US.len() }>;
 
 /// The counts of one recorder, or the sum of several.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
-    pub(crate) received: u64,
-    pub(crate) admitted: u64,
-    pub(crate) connections_opened: u64,
-    pub(crate) connections_closed: u64,
-    pub(crate) connections_refused: u64,
-    pub(crate) tunnels_opened: u64,
-    pub(crate) tunnels_closed: u64,
+pub struct Tally {
+    pub received: u64,
+    pub admitted: u64,
+    pub connections_opened: u64,
+    pub connections_closed: u64,
+    pub connections_refused: u64,
+    pub tunnels_opened: u64,
+    pub tunnels_closed: u64,
     /// Bytes from clients, in closed tunnels.
-    pub(crate) tunnel_up_bytes: u64,
+    pub tunnel_up_bytes: u64,
     /// Bytes from upstreams, in closed tunnels.
-    pub(crate) tunnel_down_bytes: u64,
+    pub tunnel_down_bytes: u64,
     /// By reason. The set of reasons is fixed.
-    pub(crate) connections_failed: BTreeMap<&'static str, u64>,
+    pub connections_failed: BTreeMap<&'static str, u64>,
     /// Bounded by [`ResponseLabels::LEN_MAX`] per thread.
-    pub(crate) responses: BTreeMap<ResponseLabels, DurationBuckets>,
+    pub responses: BTreeMap<ResponseLabels, DurationBuckets>,
     /// Responses by route, status class and `Refusal::slug`. This map and the following ones keep the routes
     /// of old revisions, so they are bounded by the routes of all revisions.
-    pub(crate) classes: BTreeMap<(Option<RouteName>, u16, Option<&'static str>), u64>,
+    pub classes: BTreeMap<(Option<RouteName>, u16, Option<&'static str>), u64>,
     /// Late costs that were missing or invalid.
-    pub(crate) cost_errors: BTreeMap<(QuotaName, &'static str), u64>,
+    pub cost_errors: BTreeMap<(QuotaName, &'static str), u64>,
     /// For routes with several upstreams.
-    pub(crate) branches: BTreeMap<RouteName, Branches>,
+    pub branches: BTreeMap<RouteName, Branches>,
     /// For routes with SLOs.
-    pub(crate) objectives: SloCounters,
+    pub objectives: SloCounters,
     /// Mirrored requests by outcome.
-    pub(crate) mirrors: BTreeMap<RouteName, BTreeMap<&'static str, u64>>,
-    pub(crate) model_calls: ModelCalls,
+    pub mirrors: BTreeMap<RouteName, BTreeMap<&'static str, u64>>,
+    pub model_calls: ModelCalls,
     /// The top callers of each API version.
-    pub(crate) callers: BTreeMap<(RouteName, VersionName), TenantCounts>,
-    pub(crate) upstream: Latency,
-    pub(crate) added: Latency,
+    pub callers: BTreeMap<(RouteName, VersionName), TenantCounts>,
+    pub upstream: Latency,
+    pub added: Latency,
     /// Time from a request's arrival to its response head.
-    pub(crate) total: Latency,
+    pub total: Latency,
 }
 
 /// An HDR histogram of durations in µs, with two significant digits and a maximum of one hour.
 #[derive(Debug)]
-pub(crate) struct Latency {
-    pub(crate) histogram: Histogram<u64>,
-    pub(crate) sum_us: u64,
+pub struct Latency {
+    pub histogram: Histogram<u64>,
+    pub sum_us: u64,
 }
 
 const LATENCY_US_MAX: u64 = 3_600_000_000;
@@ -393,7 +393,7 @@ impl Tally {
         self.mirrors.get_mut(route).expect("the entry exists")
     }
 
-    pub(crate) fn summary(&self) -> RequestTotals {
+    pub fn summary(&self) -> RequestTotals {
         let count = |is_counted: &dyn Fn(&ResponseLabels) -> bool| {
             let all = self.responses.iter().filter(|(outcome, _)| is_counted(outcome));
             all.map(|(_, timed)| timed.count).sum::<u64>()

@@ -10,19 +10,19 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::capacity::{Holdings, Owner, Usage};
-use cluster::state::ids::Revision;
-use cluster::world::UnixMs;
+use api::monitoring::{ExhaustedQuota, MeteredUsage, QuotaCharge, RequestRecord};
 use config::amount::Unit;
 use config::ids::{QuotaName, RouteName, TenantId, UpstreamName};
+use quota::Violation;
+use router::message::request_id::RequestId;
+use router::rejection::Refusal;
+use router::settlement::Settled;
+use state::ids::Revision;
+use world::UnixMs;
+use world::capacity::{Holdings, Owner, Usage};
 
 use super::exchange::Exchange;
 use super::model_calls;
-use crate::api::monitoring::{ExhaustedQuota, MeteredUsage, QuotaCharge, RequestRecord};
-use crate::message::request_id::RequestId;
-use crate::quota::Violation;
-use crate::refusal::Refusal;
-use crate::settlement::Settled;
 
 /// Retention time, capacity permitting.
 const RETENTION_MS: u64 = 3_600_000;

@@ -8,10 +8,10 @@
 //! elements in data streams", 2005), except that evicting half of the table at once is cheaper. Merging
 //! follows Agarwal and others, "Mergeable summaries", 2012.
 
-use cluster::world::UnixMs;
 use config::ids::TenantId;
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
+use world::UnixMs;
 
 use super::pairs;
 

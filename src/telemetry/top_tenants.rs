@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::world::UnixMs;
 use config::ids::{QuotaName, RouteName, TenantId};
 use serde::{Deserialize, Serialize};
+use world::UnixMs;
 
 use super::histogram::LatencyHistogram;
 use super::pairs;

@@ -17,19 +17,19 @@ mod trace;
 
 use std::sync::Arc;
 
-use cluster::world::World;
 use config::node::NodeFile;
 use config::units::Percentage;
+use gateway_io::outbound::HttpClient;
 use http::HeaderMap;
 use parking_lot::Mutex;
+use router::message::received::Arrival;
+use router::message::trace_context;
+use world::World;
 
 use self::export::Exporter;
 pub use self::export::{ExportError, dropped};
 pub use self::trace::Trace;
 use super::exchange::{Exchange, ExchangeObserver};
-use crate::message::received::Arrival;
-use crate::message::trace_context;
-use crate::outbound::HttpClient;
 
 /// The maximum number of requests per second that are sampled because the client requested it.
 const CLIENT_SAMPLED_PER_S_MAX: u64 = 100;

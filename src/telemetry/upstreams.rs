@@ -1,9 +1,9 @@
 //! What monitoring reads from the upstream side of the proxy. It is a trait, so that neither crate depends on the other.
 
-use cluster::capacity::Usage;
-use cluster::world::BootNs;
 use config::ids::UpstreamName;
 use config::upstream::Upstream;
+use world::BootNs;
+use world::capacity::Usage;
 
 /// The state of the upstream side of this node.
 pub trait UpstreamReports: Send + Sync {

@@ -10,22 +10,20 @@
 //! gateway's allocator.
 #![allow(clippy::disallowed_methods)] // The benchmark reads the kernel's clocks directly.
 
-#[path = "../../cluster/tests/replica/world.rs"]
-mod world;
+#[path = "../../cluster/tests/loopback.rs"]
+mod loopback;
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use config::gateway::GatewayConfiguration;
-use quorumgate_cluster::peer::codec;
 use quorumgate_cluster::replica::Replica;
-use quorumgate_cluster::state::accounts::{
-    AccountCommand, AccountId, HolderId, Label, Registration, Report, ReportItem,
-};
-use quorumgate_cluster::state::ids::Revision;
-use quorumgate_cluster::state::key::{KeyValues, key};
-use quorumgate_cluster::view::Serving;
+use state::accounts::{AccountCommand, AccountId, HolderId, Label, Registration, Report, ReportItem};
+use state::codec;
+use state::ids::Revision;
+use state::key::{KeyValues, key};
+use state::view::Serving;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -69,7 +67,7 @@ async fn start(data: &Path) -> Replica {
         "name: n1\ndata: .\ncluster: {{listen: '{address}', plaintext: true}}\nhttp: {{listen: '127.0.0.1:8080'}}\n"
     );
     let file = config::node::parse(&text, data).expect("a valid node file").value;
-    let replica = Replica::start(world::world(data), Arc::new(file)).await.expect("it starts").replica;
+    let replica = Replica::start(loopback::world(data), Arc::new(file)).await.expect("it starts").replica;
     replica.set_serving(Serving::new(Revision(1), None));
     replica
 }

@@ -17,22 +17,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use cluster::lease::LeaseRequest;
-use cluster::peer::codec::{self, Kind};
 use cluster::peer::message::log::{CommandV1, EntryV1, LogIdV1, PayloadV1};
 use cluster::raft::backend::{Backend, MetaKey, Redb, Write};
 use cluster::raft::offline::{self, STORE};
 use cluster::raft::snapshot::{Content, SnapshotStore};
 use cluster::raft::types::SnapshotMeta;
-use cluster::state::State;
-use cluster::state::command::{Batch, Command, ConfigChange, Item, Member, Outcome, Register, Stamped};
-use cluster::state::ids::{ClusterTime, Key, RaftId, SessionId};
-use cluster::state::key::{KeyValues, key};
-use cluster::state::tenants::{TenantRecord, TenantsChange};
 use config::gateway::GatewayConfiguration;
 use config::ids::{NodeName, QuotaName, TenantId};
 use config::quota::{KeyPart, Limit, Quota, Tenant};
 use rustix::time::{ClockId, clock_gettime};
+use state::State;
+use state::codec::{self, Kind};
+use state::command::{Batch, Command, ConfigChange, Item, Member, Outcome, Register, Stamped};
+use state::ids::{ClusterTime, Key, RaftId, SessionId};
+use state::key::{KeyValues, key};
+use state::lease::LeaseRequest;
+use state::tenants::{TenantRecord, TenantsChange};
 
 const SECRET: [u8; 16] = [7; 16];
 const SECOND: u64 = 1_000_000_000;
@@ -130,7 +130,7 @@ impl Ledger {
         let founder = Member { name, address: "node-1:1".to_owned() };
         ledger.apply(&Command::Bootstrap {
             cluster_id: 1,
-            secret: cluster::secret::SecretKey::new(SECRET),
+            secret: state::secret::SecretKey::new(SECRET),
             founder,
         });
         ledger.change(document);
@@ -236,7 +236,7 @@ impl Ledger {
         let before = memory().0;
         reset_peak();
         let encoder = std::thread::spawn(move || {
-            let world = quorumgate::world::real();
+            let world = gateway_io::os::real();
             let _lock = world.disk.lock(&folder).expect("an empty directory");
             let began = Instant::now();
             run(SnapshotStore::new(world).store(content)).expect("it is written");
@@ -265,7 +265,7 @@ impl Ledger {
 
     /// Reads the snapshot and a log of entries after it, as a node does at its start.
     fn restart(&mut self, keys: &[Key], folder: &Path) {
-        let world = quorumgate::world::real();
+        let world = gateway_io::os::real();
         let _lock = world.disk.lock(folder).expect("the encoder has ended");
         let at = {
             let content =

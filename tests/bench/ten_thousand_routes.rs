@@ -13,7 +13,7 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use http::{HeaderMap, Method};
-use quorumgate::router::{MatchInput, Table};
+use router::{MatchInput, Table};
 use rustix::time::{ClockId, clock_gettime};
 
 const LOOKUPS: usize = 400_000;

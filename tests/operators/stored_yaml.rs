@@ -1,6 +1,6 @@
 //! What `show` and `plan` print is the configuration that is served.
 
-use quorumgate::api::config::ConfigSource;
+use api::config::ConfigSource;
 use serde_json::json;
 
 use crate::support::signer::Signer;

@@ -223,7 +223,7 @@ pub fn port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     static CLAIMS: Mutex<VecDeque<UdpSocket>> = Mutex::new(VecDeque::new());
     // Every test that opens connections calls this first, and all tests of a binary share one limit.
-    quorumgate::world::process::raise_descriptor_limit().expect("a process may raise its soft limit");
+    gateway_io::os::process::raise_descriptor_limit().expect("a process may raise its soft limit");
     loop {
         let offset = NEXT.fetch_add(1, Ordering::SeqCst);
         let port = 10_000 + (u16::try_from(std::process::id() % 15_000).unwrap_or(0) + offset) % 20_000;

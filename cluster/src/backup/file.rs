@@ -11,10 +11,10 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
+use state::codec::{self, CodecError, Kind};
+use world::UnixMs;
 
-use crate::peer::codec::{self, CodecError, Kind};
 use crate::raft::snapshot::{Content, records};
-use crate::world::UnixMs;
 
 const MAGIC: &[u8] = b"quorumgate backup\n";
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use config::ids::NodeName;
 use parking_lot::Mutex;
 
-use crate::world::BootNs;
+use world::BootNs;
 
 /// Covers two rounds of probes (`membership::split_brain`).
 const EXPIRY: Duration = Duration::from_secs(20);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use config::ids::NodeName;
 use tokio::time::Instant;
 
-use crate::state::ids::RaftId;
+use state::ids::RaftId;
 
 /// How long an accepted introduction stays valid.
 const ACCEPTED_FOR: Duration = Duration::from_secs(30);

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::peer::codec;
+use state::codec;
 
 /// How long a node waits for the leader's response.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(1);

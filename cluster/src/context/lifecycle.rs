@@ -4,10 +4,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
+use world::BootNs;
 
 use super::foreign_nodes::ForeignNodes;
 use crate::refusals::Refusals;
-use crate::world::BootNs;
 
 /// Progress of this node's removal from its cluster. Only advances.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 
-use crate::lease::Push;
+use state::lease::Push;
 
 const WAITING_MAX: usize = 1024;
 

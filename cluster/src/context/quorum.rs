@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::state::times::FAILOVER_MAX;
-use crate::world::BootNs;
+use state::times::FAILOVER_MAX;
+use world::BootNs;
 
 /// How long a view is valid after the probe was sent.
 pub(crate) const VIEW_LEASE: Duration = FAILOVER_MAX.saturating_mul(2);

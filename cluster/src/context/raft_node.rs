@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use config::ids::NodeName;
 use parking_lot::Mutex;
+use state::command::{Command, Outcome};
+use state::ids::RaftId;
+use state::lease::LeaseError;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -14,7 +17,6 @@ use super::introductions::Introductions;
 use super::serving::MemberReport;
 use super::silence::Silence;
 use super::slot_requests::SlotRequest;
-use crate::lease::LeaseError;
 use crate::peer::Target;
 use crate::peer::message::raft::LeaderV1;
 use crate::raft::log::Log;
@@ -22,8 +24,6 @@ use crate::raft::machine::{Raft, Shared};
 use crate::raft::network::{Transfers, target};
 use crate::raft::serve::Service;
 use crate::raft::types::{Local, StoredMembership, WatchReceiver, WriteError};
-use crate::state::command::{Command, Outcome};
-use crate::state::ids::RaftId;
 
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const PROPOSE_RETRY: Duration = Duration::from_millis(50);

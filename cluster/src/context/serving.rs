@@ -1,11 +1,11 @@
 //! The configuration revision that this node's gateway serves. The replica publishes a revision first; the
 //! gateway activates it shortly afterwards.
 
+use state::view::Serving;
 use tokio::sync::watch;
+use world::{BootNs, UnixMs};
 
 use super::quorum::ViewLease;
-use crate::view::Serving;
-use crate::world::{BootNs, UnixMs};
 
 /// A member's last probe, as recorded by the leader.
 #[derive(Clone, Debug, Default)]

@@ -5,8 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use state::ids::RaftId;
+
 use super::quorum::VIEW_LEASES_EXPIRE_AFTER;
-use crate::state::ids::RaftId;
 
 /// The minimum time between two checks.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -2,12 +2,12 @@
 
 use tokio::sync::oneshot;
 
-use crate::leader::{AccountRequest, ChangeError};
-use crate::lease::{LeaseError, LeaseRequest, LeaseResponse};
-use crate::state::accounts::AccountOutcome;
-use crate::state::command::{ConfigChange, Register};
-use crate::state::ids::{RaftId, Revision, SessionId};
-use crate::state::tenants::TenantsChange;
+use state::accounts::AccountOutcome;
+use state::command::{ConfigChange, Register};
+use state::ids::{RaftId, Revision, SessionId};
+use state::leader::{AccountRequest, ChangeError};
+use state::lease::{LeaseError, LeaseRequest, LeaseResponse};
+use state::tenants::TenantsChange;
 
 /// Capacity of the slot's queue.
 pub(crate) const SLOT_QUEUE_MAX: usize = 256;

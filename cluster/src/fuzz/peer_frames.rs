@@ -8,17 +8,16 @@ use std::fmt::Debug;
 use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use state::accounts::AccountCommand;
+use state::calendar::VoterClocks;
+use state::ids::RaftId;
+use state::{audit, codec, idempotency, keyring, revisions, tenants};
 
-use crate::calendar::VoterClocks;
-use crate::peer::codec;
 use crate::peer::frame::{BODY_BYTES_MAX, Decoder, Frame, FrameError, HEAD_BYTES, MAGIC, VERSION};
 use crate::peer::handshake::HelloV1;
 use crate::peer::message::log::{CommandV1, EntryV1, LogIdV1, MemberV1, PayloadV1, VoteV1};
 use crate::peer::message::{accounts, control, members, quota, raft, relay};
 use crate::raft::{check as validate, wire};
-use crate::state::accounts::AccountCommand;
-use crate::state::ids::RaftId;
-use crate::state::{audit, idempotency, keyring, revisions, tenants};
 
 /// One check per message type; each returns whether the payload is of its type. A request's message kind is an index here.
 const MESSAGE_CHECKS: &[fn(&[u8]) -> bool] = &[
@@ -75,7 +74,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let hello = [&[1, 1, 0, 3, 0, 1, 1][..], &[7; 16], &[1], &[2; 8], &[2], b"n1"].concat();
     let founder = MemberV1 { name: "n1".into(), address: "a:1".into() };
     let command =
-        CommandV1::Bootstrap { cluster_id: 1, secret: crate::secret::SecretKey::new([7; 16]), founder };
+        CommandV1::Bootstrap { cluster_id: 1, secret: state::secret::SecretKey::new([7; 16]), founder };
     let append = raft::AppendV1 {
         vote: VoteV1 { term: 1, node: 1, committed: true },
         prev: None,

@@ -5,9 +5,10 @@
 
 use std::io;
 
-use crate::peer::codec::{self, Kind};
+use state::codec::{self, Kind};
+use state::snapshot::PartV1;
+
 use crate::raft::snapshot::{Content, Decoder, encode};
-use crate::state::snapshot::PartV1;
 
 const SEPARATOR: &[u8] = b"\xffPART";
 

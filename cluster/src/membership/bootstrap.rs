@@ -10,9 +10,9 @@ use config::ids::NodeName;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
+use world::fatal::Fatal;
 
 use crate::context::Context;
-use crate::fatal::Fatal;
 use crate::peer::Target;
 use crate::peer::message::bootstrap::BootstrapStateV1;
 use crate::peer::probe::PeerState;

@@ -5,21 +5,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::ids::NodeName;
+use state::command::{Command, Member, Outcome};
+use state::ids::RaftId;
+use state::secret::SecretKey;
 use tokio::time::timeout;
+use world::HISTORY;
+use world::fatal::Fatal;
 
 use super::bootstrap::{self, BootstrapError, BootstrapOptions};
 use super::identity;
-use crate::HISTORY;
 use crate::blocking::blocking;
 use crate::context::Context;
 use crate::context::raft_node::RaftNode;
-use crate::fatal::Fatal;
 use crate::peer::handshake::PROTOCOL_MIN;
 use crate::peer::message::control::IdentityV1;
 use crate::raft::offline;
-use crate::secret::SecretKey;
-use crate::state::command::{Command, Member, Outcome};
-use crate::state::ids::RaftId;
 
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -6,7 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use state::codec;
+use state::codec::CodecError;
+use state::command::Command;
+use state::members::{MemberChange, Operation};
 use tokio::time::{Instant, sleep, timeout};
+use world::BootNs;
 
 use super::catch_up::{CatchUp, STALLED_MAX};
 use super::non_voters;
@@ -14,15 +19,11 @@ use super::plan::{self, PlanInput, Step};
 use crate::context::Context;
 use crate::context::quorum::VIEW_LEASES_EXPIRE_AFTER;
 use crate::context::raft_node::{CommitError, Progress, RaftNode};
-use crate::peer::codec::CodecError;
 use crate::peer::message::kind;
 use crate::peer::message::members::{MembersResponseV1, MembersV1};
-use crate::peer::{CallError, Lane, Target, codec};
+use crate::peer::{CallError, Lane, Target};
 use crate::raft::network::target;
 use crate::raft::types::{ChangeMembers, PeerNode, ReadPolicy};
-use crate::state::command::Command;
-use crate::state::members::{MemberChange, Operation};
-use crate::world::BootNs;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -3,13 +3,14 @@
 use std::io;
 use std::path::Path;
 
+use state::codec::{self, Kind};
+use state::ids::RaftId;
+use world::World;
+use world::fatal::Fatal;
+
 use crate::blocking::blocking;
-use crate::fatal::Fatal;
-use crate::peer::codec::{self, Kind};
 use crate::peer::message::control::IdentityV1;
 use crate::raft::offline;
-use crate::state::ids::RaftId;
-use crate::world::World;
 
 /// The file's name in the data directory.
 pub const IDENTITY: &str = "identity";

@@ -27,6 +27,9 @@ use bytes::Bytes;
 use config::ids::NodeName;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use state::codec;
+use state::ids::RaftId;
+use state::secret::SecretKey;
 use tokio::time::Instant;
 
 use crate::context::Context;
@@ -35,10 +38,8 @@ use crate::peer::message::kind;
 use crate::peer::message::members::{IsMemberResponseV1, IsMemberV1};
 use crate::peer::message::raft::IntroductionV1;
 use crate::peer::proof::proof;
-use crate::peer::{Lane, Target, codec};
+use crate::peer::{Lane, Target};
 use crate::refusals::Reason;
-use crate::secret::SecretKey;
-use crate::state::ids::RaftId;
 
 /// A member that responds later is ignored.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);

@@ -6,6 +6,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use state::allowance::NODES_MAX;
+use state::codec;
+use state::codec::CodecError;
+use state::command::{Command, Member, Outcome};
+use state::ids::RaftId;
+use state::members::{MemberChange, VOTERS_MAX};
+use state::times::FAILOVER_MAX;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::create::become_member;
@@ -13,16 +20,10 @@ use super::{non_voters, removal};
 use crate::context::Context;
 use crate::context::lifecycle::LeaveState;
 use crate::context::raft_node::RaftNode;
-use crate::peer::codec::CodecError;
 use crate::peer::message::control::{JoinResponseV1, JoinV1};
 use crate::peer::message::kind;
-use crate::peer::{CallError, Lane, Target, codec};
+use crate::peer::{CallError, Lane, Target};
 use crate::raft::types::PeerNode;
-use crate::state::allowance::NODES_MAX;
-use crate::state::command::{Command, Member, Outcome};
-use crate::state::ids::RaftId;
-use crate::state::members::{MemberChange, VOTERS_MAX};
-use crate::state::times::FAILOVER_MAX;
 
 /// Marks a permanent rejection in the join status. Part of the admin API: released CLIs match on it.
 pub(crate) const REFUSED_PREFIX: &str = "refused: ";

@@ -17,9 +17,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use state::command::{Command, Member, NON_VOTERS_SINCE, Outcome};
+use state::ids::RaftId;
+use state::members::{Members, NonVoterRefusal};
+use state::view::UPGRADE_ALL;
 use tokio::time::{sleep, timeout};
+use world::{BootNs, HISTORY};
 
-use crate::HISTORY;
 use crate::context::Context;
 use crate::context::raft_node::{CommitError, RaftNode};
 use crate::context::silence::{CHECK_INTERVAL, Silence};
@@ -28,11 +32,6 @@ use crate::peer::message::kind;
 use crate::peer::probe::PeerState;
 use crate::peer::{Lane, Target};
 use crate::raft::types::{ChangeMembers, Membership, PeerNode};
-use crate::state::command::{Command, Member, NON_VOTERS_SINCE, Outcome};
-use crate::state::ids::RaftId;
-use crate::state::members::{Members, NonVoterRefusal};
-use crate::view::UPGRADE_ALL;
-use crate::world::BootNs;
 
 /// How long a stopping non-voter tries to leave. After that, it is removed for its silence.
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(2_500);

@@ -7,6 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::ids::NodeName;
+use state::codec;
+use state::command::{Command, Outcome};
+use state::ids::RaftId;
+use state::members::{MemberChange, StartOutcome, VOTERS_MAX};
 
 use super::{MembersRpcError, removal};
 use crate::context::Context;
@@ -16,10 +20,7 @@ use crate::peer::message::kind;
 use crate::peer::message::members::{
     EndedV1, MembersResponseV1, MembersV1, ProgressV1, RefusalV1, ReportV1, ServingV1,
 };
-use crate::peer::{CallError, Lane, codec};
-use crate::state::command::{Command, Outcome};
-use crate::state::ids::RaftId;
-use crate::state::members::{MemberChange, StartOutcome, VOTERS_MAX};
+use crate::peer::{CallError, Lane};
 
 /// Short, because every status request fetches a report and must not hang when there is no leader.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(700);

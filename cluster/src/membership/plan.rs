@@ -13,8 +13,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use state::members::{MemberChange, Operation, VOTERS_MAX};
+
 use crate::raft::types::{Membership, PeerNode};
-use crate::state::members::{MemberChange, Operation, VOTERS_MAX};
 
 /// The current membership, and the leader's unreplicated state of the operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -164,9 +165,9 @@ fn remove(removed: u64, successor: Option<u64>, now: &PlanInput<'_>) -> Step {
 #[cfg(test)]
 mod tests {
     use config::ids::NodeName;
+    use state::ids::RaftId;
 
     use super::*;
-    use crate::state::ids::RaftId;
 
     fn node(name: &str) -> PeerNode {
         PeerNode { name: name.to_owned(), address: format!("{name}:1") }

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use state::ids::RaftId;
+
 use super::MembersRpcError;
 use super::identity::{self, IdentityError};
 use crate::context::Context;
@@ -9,7 +11,6 @@ use crate::context::lifecycle::LeaveState;
 use crate::context::raft_node::RaftNode;
 use crate::peer::message::control::IdentityV1;
 use crate::peer::message::members::MembersResponseV1;
-use crate::state::ids::RaftId;
 
 /// Serves the leader's request to finish requests and return leases.
 pub(super) fn serve_drain(

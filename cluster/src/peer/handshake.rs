@@ -12,9 +12,9 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use config::ids::NodeName;
+use state::ids::RaftId;
 
 use super::{Identity, Lane, Target};
-use crate::state::ids::RaftId;
 use crate::tls::NameError;
 
 /// The oldest protocol version that this build supports. Stored data of protocol 1 is still read, but its
@@ -216,8 +216,9 @@ fn flag(byte: u8) -> Result<bool, HandshakeError> {
 
 #[cfg(test)]
 mod tests {
+    use state::PROTOCOL_MAX;
+
     use super::*;
-    use crate::state::PROTOCOL_MAX;
 
     fn name(text: &str) -> NodeName {
         NodeName::parse(text).expect("valid")

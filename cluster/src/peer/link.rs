@@ -22,12 +22,12 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
+use world::World;
 
 use super::link_task::{Call, LastSeen, LinkKey, LinkState, LinkTask};
 use super::probe::{PeerState, probe};
 use super::{CallError, IN_FLIGHT_BYTES_MAX, IdentitySource, Lane, PAYLOAD_BYTES_MAX, Target};
 use crate::tls::Tls;
-use crate::world::World;
 
 /// A link that is idle for this long is dropped when another one is created.
 const UNUSED_MAX: Duration = Duration::from_secs(60);

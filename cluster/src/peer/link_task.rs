@@ -9,15 +9,15 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+use world::hooks::panic_point;
+use world::{BoxFuture, Stream, World};
 
 use super::frame::{BODY_BYTES_MAX, Frame};
 use super::handshake::HelloV1;
 use super::trust::Trust;
 use super::wire::{CONNECT_TIMEOUT, Wire, WireError};
 use super::{CallError, Identity, IdentitySource, Lane, Target, host_and_port, relay, ticks};
-use crate::hooks::panic_point;
 use crate::tls::Tls;
-use crate::world::{BoxFuture, Stream, World};
 
 /// Interval of health checks on a connection, and minimum interval of pings.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

@@ -19,9 +19,14 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
+use state::ids::RaftId;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
+use world::fatal::FatalSignal;
+use world::hooks::panic_point;
+use world::warnings::WarningLimiter;
+use world::{BoxFuture, Listener, Share, Stream, World};
 
 use super::frame::{BODY_BYTES_MAX, Frame};
 use super::handshake::{HandshakeError, HelloV1};
@@ -31,12 +36,7 @@ use super::wire::{IDLE_MAX, Wire, WireError};
 use super::{
     Caller, IN_FLIGHT_BYTES_MAX, IdentitySource, Lane, PAYLOAD_BYTES_MAX, Serve, ServeError, relay, ticks,
 };
-use crate::fatal::FatalSignal;
-use crate::hooks::panic_point;
-use crate::state::ids::RaftId;
 use crate::tls::{Tls, TlsError};
-use crate::warnings::WarningLimiter;
-use crate::world::{BoxFuture, Listener, Share, Stream, World};
 
 /// Timeout for the TLS handshake and the hello.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -55,7 +55,7 @@ impl PeerListener {
     /// `tls`.
     ///
     /// # Errors
-    /// As [`crate::world::Net::bind`].
+    /// As [`world::Net::bind`].
     pub fn open(
         world: &World,
         listen: SocketAddr,

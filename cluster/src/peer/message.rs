@@ -51,7 +51,7 @@ pub mod kind {
     pub const REGISTER: u16 = 17;
     /// [`super::quota::PushV1`] → nothing.
     pub const PUSH: u16 = 18;
-    /// [`crate::state::accounts::AccountCommand`] → `super::accounts::AccountResponseV1`.
+    /// [`state::accounts::AccountCommand`] → `super::accounts::AccountResponseV1`.
     pub const ACCOUNTS: u16 = 19;
     /// Nothing → `super::accounts::AccountResponseV1`. Sets the calendar back to the voters' clocks.
     pub const SET_BACK: u16 = 20;
@@ -66,24 +66,24 @@ pub mod kind {
     /// Nothing → the names of the issuers whose last refresh failed; before protocol 4, nothing. Requests a JWKS refresh,
     /// because a token has an unknown key ID.
     pub const JWKS_REFRESH: u16 = 36;
-    /// [`crate::state::keyring::KeyringChange`] → `super::control::ApplyResponseV1`.
+    /// [`state::keyring::KeyringChange`] → `super::control::ApplyResponseV1`.
     pub const KEYRING: u16 = 37;
-    /// [`crate::state::idempotency::IdempotencyChange`] → [`crate::state::idempotency::IdempotencyStatus`], or `None`
+    /// [`state::idempotency::IdempotencyChange`] → [`state::idempotency::IdempotencyStatus`], or `None`
     /// if it was not committed.
     pub const IDEMPOTENCY: u16 = 38;
-    /// [`super::control::ApplyV1`] and [`crate::state::revisions::RevisionNote`] → `super::control::ApplyResponseV1`.
+    /// [`super::control::ApplyV1`] and [`state::revisions::RevisionNote`] → `super::control::ApplyResponseV1`.
     pub const APPLY_NOTED: u16 = 39;
     /// The first revision of a trial → `super::control::ApplyResponseV1`.
     pub const CONFIRM: u16 = 40;
-    /// [`crate::state::audit::AuditEntry`] → `super::control::ApplyResponseV1`.
+    /// [`state::audit::AuditEntry`] → `super::control::ApplyResponseV1`.
     pub const RECORD: u16 = 41;
-    /// [`crate::state::tenants::TenantsChange`] → `super::control::ApplyResponseV1`.
+    /// [`state::tenants::TenantsChange`] → `super::control::ApplyResponseV1`.
     pub const TENANTS: u16 = 42;
     /// An admin API query → its response. Both are opaque to this crate.
     pub const PEER_QUERY: u16 = 43;
     /// [`super::accounts::ProbeV2`] → `super::control::ProbeResponseV1`. Replaces [`PROBE`] from protocol 4.
     pub const PROBE_V2: u16 = 44;
-    /// Nothing → [`crate::calendar::VoterClocks`], or `None` if the receiver is not the leader.
+    /// Nothing → [`state::calendar::VoterClocks`], or `None` if the receiver is not the leader.
     pub const CLOCKS: u16 = 45;
     /// Like [`JOIN`], for a non-voter. From protocol 4.
     pub const JOIN_NON_VOTER: u16 = 46;
@@ -99,6 +99,6 @@ pub mod kind {
     /// Nothing → `super::bootstrap::BootstrapStateV1`. Only sent to a node without a cluster. Older releases
     /// reject it.
     pub const BOOTSTRAP: u16 = 57;
-    /// [`crate::state::contracts::ContractChunk`] → `super::control::ApplyResponseV1`.
+    /// [`state::contracts::ContractChunk`] → `super::control::ApplyResponseV1`.
     pub const CONTRACT: u16 = 60;
 }

@@ -7,18 +7,18 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use state::{PROTOCOL_MAX, codec};
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout_at};
+use world::{Stream, World};
 
 use super::frame::{Frame, FrameError};
 use super::handshake::{HandshakeError, HelloV1};
 use super::message::bootstrap::BootstrapStateV1;
 use super::message::kind;
 use super::wire::{Wire, WireError};
-use super::{Identity, Lane, Target, codec, host_and_port};
-use crate::state::PROTOCOL_MAX;
+use super::{Identity, Lane, Target, host_and_port};
 use crate::tls::{Tls, TlsError};
-use crate::world::{Stream, World};
 
 /// Longer than Linux takes to report a host on the local network as unreachable, which is 3 s.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);

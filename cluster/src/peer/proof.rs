@@ -5,7 +5,7 @@ use std::hash::Hasher;
 
 use siphasher::sip128::{Hasher128, SipHasher24};
 
-use crate::state::ids::RaftId;
+use state::ids::RaftId;
 
 /// The proof of node `name` with Raft ID `from`. Valid only for the node with Raft ID `to`.
 pub fn proof(secret: &[u8; 16], from: RaftId, name: &str, to: RaftId) -> u128 {

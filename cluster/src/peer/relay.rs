@@ -14,17 +14,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::ids::NodeName;
+use state::codec;
+use state::ids::RaftId;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
+use world::{Stream, World};
 
 use super::frame::Frame;
 use super::message::kind;
 use super::message::relay::RelayV1;
 use super::trust::Trust;
 use super::wire::{CONNECT_TIMEOUT, IDLE_MAX, Wire, WireError};
-use super::{InvalidAddress, ServeError, codec, host_and_port};
-use crate::state::ids::RaftId;
-use crate::world::{Stream, World};
+use super::{InvalidAddress, ServeError, host_and_port};
 
 /// Timeout for reading the request, and for writing its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);

@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::Instant;
+use world::Stream;
 
 use super::frame::{Decoder, Frame, FrameError, HANDSHAKE_BYTES_MAX};
 use crate::tls::TlsError;
-use crate::world::Stream;
 
 /// Timeout for the TCP connect, TLS handshake and hello together.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
 
-use crate::world::World;
+use world::World;
 
 /// One change. The changes of a batch are applied in order and atomically.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,10 +3,11 @@
 //! The core trusts its input, and some damage is permanent: a higher term is persisted and never decreases,
 //! no election can follow the maximum term, and a log with a gap cannot be loaded again.
 
+use state::ids::RaftId;
+
 use crate::peer::message::log::{LogIdV1, VoteV1};
 use crate::peer::message::raft::{AppendV1, SnapshotChunkV1, TransferV1, VoteRequestV1};
 use crate::refusals::Reason;
-use crate::state::ids::RaftId;
 
 /// How far another node's term may be ahead. At two elections per second, that takes 68 years of downtime.
 pub(crate) const TERMS_AHEAD_MAX: u64 = 1 << 32;
@@ -120,8 +121,9 @@ fn place(id: Option<LogIdV1>, vote: &VoteV1) -> Verdict {
 
 #[cfg(test)]
 mod tests {
+    use state::blob::Blob;
+
     use super::*;
-    use crate::state::blob::Blob;
 
     const FROM: RaftId = RaftId(2);
 

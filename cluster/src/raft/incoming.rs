@@ -11,14 +11,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
+use world::World;
+use world::fatal::{FatalSignal, is_unknown_format};
 
 use super::snapshot::{Received, SnapshotWriter};
 use super::types::Vote;
 use crate::blocking::{blocking, drop_in_background};
-use crate::fatal::{FatalSignal, is_unknown_format};
 use crate::peer::message::log::LogIdV1;
 use crate::peer::message::raft::SnapshotChunkV1;
-use crate::world::World;
 
 /// The largest accepted snapshot: several times the size of a full ledger.
 const BYTES_MAX: u64 = 4 << 30;

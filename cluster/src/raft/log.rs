@@ -22,21 +22,20 @@ use std::time::Duration;
 use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::Mutex;
+use state::codec::{self, CodecError, Kind};
+use state::command::Command;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
+use world::fatal::FatalSignal;
+use world::histogram::FixedHistogram;
+use world::hooks::panic_point;
+use world::{HISTORY, MonoNs, World};
 
 use super::backend::{Backend, Loaded, MetaKey, Write};
 use super::types::{Entry, Local, LogId, TypeConfig, Vote};
 use super::wire;
-use crate::HISTORY;
 use crate::blocking::{blocking, drop_in_background};
-use crate::fatal::FatalSignal;
-use crate::histogram::FixedHistogram;
-use crate::hooks::panic_point;
-use crate::peer::codec::{self, CodecError, Kind};
 use crate::peer::message::log::{EntryV1, LogIdV1, VoteV1};
-use crate::state::command::Command;
-use crate::world::{MonoNs, World};
 
 /// Capacity of the writer's queue. openraft blocks when it is full.
 const QUEUE_MAX: usize = 1024;

@@ -12,20 +12,19 @@ use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
+use state::accounts::{AccountCommand, CalendarChange};
+use state::clock::ClusterClock;
+use state::command::{BatchOutcome, Command, Outcome, Stamped};
+use state::{PROTOCOL_MAX, State};
 use tokio::sync::watch;
+use world::fatal::{Fatal, FatalSignal};
+use world::hooks::{self, panic_point};
+use world::{HISTORY, World};
 
 use super::log::Log;
 use super::snapshot::{Content, Snapshot, SnapshotData, SnapshotStore};
 use super::types::{Local, LogId, SnapshotMeta, StoredMembership, TypeConfig, term};
-use crate::HISTORY;
 use crate::blocking::drop_in_background;
-use crate::clock::ClusterClock;
-use crate::fatal::{Fatal, FatalSignal};
-use crate::hooks::{self, panic_point};
-use crate::state::accounts::{AccountCommand, CalendarChange};
-use crate::state::command::{BatchOutcome, Command, Outcome, Stamped};
-use crate::state::{PROTOCOL_MAX, State};
-use crate::world::World;
 
 /// The Raft core.
 pub type Raft = openraft::Raft<TypeConfig, Machine>;

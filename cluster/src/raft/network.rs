@@ -21,13 +21,16 @@ use openraft::{AnyError, OptionalSend};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use state::blob::Blob;
+use state::codec;
+use state::ids::RaftId;
+use world::{BoxFuture, HISTORY, World};
 
 use super::machine::Shared;
 use super::non_voter_responses::Acknowledged;
 use super::snapshot::{Snapshot, SnapshotData};
 use super::types::{PeerNode, StoredMembership, TypeConfig, Vote};
 use super::{appends, check, wire};
-use crate::HISTORY;
 use crate::blocking::blocking;
 use crate::peer::message::kind;
 use crate::peer::message::log::{LogIdV1, VoteV1};
@@ -36,11 +39,8 @@ use crate::peer::message::raft::{
     VoteReplyV1, VoteRequestV1,
 };
 use crate::peer::proof::proof;
-use crate::peer::{CallError, Lane, Peers, Target, codec};
+use crate::peer::{CallError, Lane, Peers, Target};
 use crate::refusals::Refusals;
-use crate::state::blob::Blob;
-use crate::state::ids::RaftId;
-use crate::world::{BoxFuture, World};
 
 /// A busy follower's fsync may take longer than the heartbeat interval. Heartbeats use their own lane.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);

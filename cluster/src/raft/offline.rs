@@ -6,6 +6,11 @@ use std::io;
 use std::path::Path;
 
 use openraft::EntryPayload;
+use state::State;
+use state::codec::{self, Kind};
+use state::command::Member;
+use state::ids::{RaftId, Revision};
+use world::World;
 
 use super::backend::{Backend, Loaded, MetaKey, Redb, Write};
 use super::check;
@@ -15,12 +20,7 @@ use super::types::{
     LeaderId, Local, LogId, Membership, PeerNode, SnapshotMeta, StoredMembership, Vote, term,
 };
 use crate::blocking::blocking;
-use crate::peer::codec::{self, Kind};
 use crate::peer::message::log::{LogIdV1, VoteV1};
-use crate::state::State;
-use crate::state::command::Member;
-use crate::state::ids::{RaftId, Revision};
-use crate::world::World;
 
 /// File name of the log store.
 pub const STORE: &str = "raft.redb";

@@ -4,6 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use state::codec::{self, CodecError};
+use state::ids::RaftId;
+use world::fatal::FatalSignal;
+use world::{HISTORY, World};
 
 use super::check::InvalidRpc;
 use super::incoming::{ChunkResult, SnapshotReceiver, TransferError};
@@ -11,16 +15,11 @@ use super::machine::Raft;
 use super::snapshot::{Snapshot, SnapshotData};
 use super::types::WatchReceiver;
 use super::{check, wire};
-use crate::HISTORY;
-use crate::fatal::FatalSignal;
-use crate::peer::codec::{self, CodecError};
 use crate::peer::message::kind;
 use crate::peer::message::raft::{
     AppendReplyV1, AppendV1, SnapshotChunkV1, SnapshotReplyV1, TransferV1, VoteReplyV1, VoteRequestV1,
 };
 use crate::refusals::Reason;
-use crate::state::ids::RaftId;
-use crate::world::World;
 
 /// A snapshot transfer that stalls for this long is aborted. The sender's timeout per chunk is shorter.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);

@@ -7,16 +7,15 @@
 //!                         └─▶ decoder ─▶ state
 //! ```
 
-use std::fmt;
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use parking_lot::Mutex;
+use world::{ReadFile, TempFile, World};
 
 use super::types::{LogId, SnapshotMeta, TypeConfig};
 use crate::blocking::{blocking, blocking_cancellable, drop_in_background};
-use crate::world::{ReadFile, TempFile, World};
 
 mod file;
 #[cfg(test)]

@@ -7,7 +7,7 @@ pub use openraft::impls::ProgressResponder;
 pub use openraft::{ChangeMembers, ReadPolicy};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::state::command::{Command, Outcome};
+use state::command::{Command, Outcome};
 
 openraft::declare_raft_types!(
     /// Standard Raft terms: at most one leader per term.

@@ -7,9 +7,9 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use state::codec::CodecError;
 
 use super::types::{Entry, LeaderId, Local, LogId, Membership, PeerNode, TypeConfig, Vote};
-use crate::peer::codec::CodecError;
 use crate::peer::message::log::{EntryV1, LogIdV1, MembershipV1, NodeV1, PayloadV1, VoteV1};
 use crate::peer::message::raft::{
     AppendReplyV1, AppendV1, TransferReplyV1, TransferV1, VoteReplyV1, VoteRequestV1,

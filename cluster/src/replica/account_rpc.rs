@@ -2,6 +2,12 @@
 
 use std::time::Duration;
 
+use state::accounts::{AccountCommand, AccountOutcome};
+use state::codec;
+use state::command::ACCOUNTS_SINCE;
+use state::leader::AccountRequest;
+use state::lease::LeaseError;
+use state::proposal::ProposeError;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::change::{await_activation, too_old};
@@ -10,14 +16,8 @@ use super::{calendar, lease_rpc};
 use crate::context::Context;
 use crate::context::raft_node::RaftNode;
 use crate::context::slot_requests::SlotRequest;
-use crate::leader::AccountRequest;
-use crate::lease::LeaseError;
-use crate::peer::codec;
 use crate::peer::message::accounts::{AccountResponseV1, CommittedV1};
 use crate::peer::message::kind;
-use crate::state::accounts::{AccountCommand, AccountOutcome};
-use crate::state::command::ACCOUNTS_SINCE;
-use crate::state::proposal::ProposeError;
 
 /// Timeout for the leader to commit a command.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(4);

@@ -3,17 +3,17 @@
 use std::future::Future;
 use std::sync::Arc;
 
+use state::accounts::{
+    AccountCommand, AccountId, AccountOutcome, Accounts, AdjustError, Adjusted, Adjustment,
+};
+use state::calendar::VoterClocks;
+use state::lease::LeaseError;
 use tokio::sync::{oneshot, watch};
 
 use super::account_rpc::Proposal;
 use super::run::Request;
 use super::{ProposeError, Replica};
-use crate::calendar::VoterClocks;
-use crate::lease::LeaseError;
 use crate::peer::message::accounts::CommittedV1;
-use crate::state::accounts::{
-    AccountCommand, AccountId, AccountOutcome, Accounts, AdjustError, Adjusted, Adjustment,
-};
 
 /// The response of the cluster to a grant or reset.
 #[derive(Clone, Debug, PartialEq, Eq)]

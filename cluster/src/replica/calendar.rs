@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use state::calendar::{CLOCK_VALID_FOR, MajorityTime, VoterClocks};
+use state::codec;
+use state::times::ns;
+use world::{BootNs, Clock, UnixMs};
 
-use crate::calendar::{CLOCK_VALID_FOR, MajorityTime, VoterClocks};
 use crate::context::Context;
 use crate::context::quorum::PROBE_TIMEOUT;
 use crate::context::raft_node::RaftNode;
+use crate::peer::Lane;
 use crate::peer::message::kind;
-use crate::peer::{Lane, codec};
-use crate::state::times::ns;
-use crate::world::{BootNs, Clock, UnixMs};
 
 /// The wall clocks that members have reported recently, by Raft ID.
 fn recent_clocks(raft_node: &RaftNode, now: BootNs) -> BTreeMap<u64, UnixMs> {
@@ -24,7 +25,7 @@ fn recent_clocks(raft_node: &RaftNode, now: BootNs) -> BTreeMap<u64, UnixMs> {
 pub(super) fn majority_time(raft_node: &RaftNode, now: BootNs) -> Option<MajorityTime> {
     let clocks = recent_clocks(raft_node, now);
     let role = raft_node.role.borrow();
-    crate::calendar::majority_time(role.membership.membership().get_joint_config(), &clocks)
+    state::calendar::majority_time(role.membership.membership().get_joint_config(), &clocks)
 }
 
 /// On the leader, waits until the calendar is current, unless no quota needs it. Returns the index that a member must apply to

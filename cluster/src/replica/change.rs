@@ -6,6 +6,17 @@ use std::time::Duration;
 
 use config::gateway::GatewayConfiguration;
 use config::ids::TenantId;
+use state::audit::AuditEntry;
+use state::codec;
+use state::command::{Command, ConfigChange, Outcome};
+use state::contracts::ContractChunk;
+use state::idempotency::{IdempotencyChange, IdempotencyStatus};
+use state::ids::Revision;
+use state::keyring::KeyringChange;
+use state::leader::ChangeError;
+use state::proposal::ProposeError;
+use state::tenants::TenantsChange;
+use state::view::UPGRADE_ALL;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -15,19 +26,9 @@ use crate::context::quorum::{VIEW_LEASE, VIEW_LEASES_EXPIRE_AFTER};
 use crate::context::raft_node::RaftNode;
 use crate::context::serving::MemberReport;
 use crate::context::slot_requests::SlotRequest;
-use crate::leader::ChangeError;
+use crate::peer::Lane;
 use crate::peer::message::control::{ApplyResponseV1, ApplyV1};
 use crate::peer::message::kind;
-use crate::peer::{Lane, codec};
-use crate::state::audit::AuditEntry;
-use crate::state::command::{Command, ConfigChange, Outcome};
-use crate::state::contracts::ContractChunk;
-use crate::state::idempotency::{IdempotencyChange, IdempotencyStatus};
-use crate::state::ids::Revision;
-use crate::state::keyring::KeyringChange;
-use crate::state::proposal::ProposeError;
-use crate::state::tenants::TenantsChange;
-use crate::view::UPGRADE_ALL;
 
 /// Timeout for the leader to commit a change.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -363,8 +364,9 @@ fn activation_status(
 
 #[cfg(test)]
 mod tests {
+    use state::keyring::{RevocationScope, RevocationTarget};
+
     use super::*;
-    use crate::state::keyring::{RevocationScope, RevocationTarget};
 
     #[test]
     fn changes_with_an_extended_tenant_id_are_recognized() {

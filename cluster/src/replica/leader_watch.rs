@@ -28,15 +28,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use state::codec;
 use tokio::time::{Instant, sleep};
+use world::hooks::panic_point;
 
 use crate::context::Context;
 use crate::context::raft_node::RaftNode;
-use crate::hooks::panic_point;
 use crate::peer::message::kind;
 use crate::peer::message::log::LogIdV1;
 use crate::peer::message::raft::{LeaderV1, LostResponseV1, WatchResponseV1, WatchV1};
-use crate::peer::{CallError, Lane, Target, codec};
+use crate::peer::{CallError, Lane, Target};
 
 /// The leader responds to a long poll after this time.
 const HOLD: Duration = Duration::from_millis(100);

@@ -3,16 +3,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use state::codec;
+use state::command::Register;
+use state::ids::SessionId;
+use state::lease::{LeaseError, LeaseRequest, LeaseResponse};
 
 use crate::context::Context;
 use crate::context::raft_node::RaftNode;
 use crate::context::slot_requests::SlotRequest;
-use crate::lease::{LeaseError, LeaseRequest, LeaseResponse};
 use crate::peer::message::kind;
 use crate::peer::message::quota::{LeaseRequestV1, LeaseResponseV1, RegisterResponseV1, RegisterV1};
-use crate::peer::{CallError, Lane, codec};
-use crate::state::command::Register;
-use crate::state::ids::SessionId;
+use crate::peer::{CallError, Lane};
 
 /// The gateway times out long before this.
 const RPC_TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,13 +3,15 @@
 //! Everything is denied unless it is listed here, so a new kind of RPC is closed to non-voters until it is added. A relay only copies
 //! bytes, so these checks apply to relayed connections too.
 
+use state::accounts::AccountCommand;
+use state::codec;
+use state::idempotency::IdempotencyChange;
+use state::keyring::KeyringChange;
+
 use super::rpc_error::RpcError;
 use crate::peer::message::kind;
 use crate::peer::message::members::MembersV1;
-use crate::peer::{Caller, Lane, PAYLOAD_BYTES_MAX, codec};
-use crate::state::accounts::AccountCommand;
-use crate::state::idempotency::IdempotencyChange;
-use crate::state::keyring::KeyringChange;
+use crate::peer::{Caller, Lane, PAYLOAD_BYTES_MAX};
 
 /// A larger request might fit its message, but not the one that replicates its log entry, and would block the log.
 const REQUEST_BYTES_MAX: usize = PAYLOAD_BYTES_MAX / 2;

@@ -2,12 +2,12 @@
 
 use config::gateway::GatewayConfiguration;
 use config::ids::NodeName;
+use state::codec::CodecError;
 
 use crate::context::raft_node::CommitError;
 use crate::membership::MembersRpcError;
 use crate::membership::introduction::IntroductionError;
 use crate::peer::Lane;
-use crate::peer::codec::CodecError;
 use crate::raft::serve::RaftRpcError;
 use crate::refusals::Reason;
 

@@ -6,8 +6,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use config::gateway::GatewayConfiguration;
 use config::ids::NodeName;
+use state::accounts::AccountCommand;
+use state::codec;
+use state::command::{ConfigChange, Register};
+use state::ids::{RaftId, Revision};
+use state::lease::{LeaseError, LeaseRequest};
+use state::revisions::RevisionNote;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
+use world::BoxFuture;
 
 use super::account_rpc::{self, Proposal};
 use super::change::{self, Applied, Attempt, Change};
@@ -16,19 +23,12 @@ use super::{calendar, leader_watch, non_voter_access, view_lease};
 use crate::context::raft_node::RaftNode;
 use crate::context::slot_requests::SlotRequest;
 use crate::context::{Context, PeerQuery};
-use crate::lease::{LeaseError, LeaseRequest};
 use crate::membership::{bootstrap, introduction, join, non_voters, operations, split_brain};
-use crate::peer::codec;
 use crate::peer::message::accounts::ProbeV2;
 use crate::peer::message::control::{ApplyResponseV1, ApplyV1, JoinV1, ProbeResponseV1, ProbeV1, StaysV1};
 use crate::peer::message::kind;
 use crate::peer::message::quota::{LeaseRequestV1, LeaseResponseV1, PushV1, RegisterResponseV1, RegisterV1};
 use crate::peer::{Caller, Lane, Serve, ServeError};
-use crate::state::accounts::AccountCommand;
-use crate::state::command::{ConfigChange, Register};
-use crate::state::ids::{RaftId, Revision};
-use crate::state::revisions::RevisionNote;
-use crate::world::BoxFuture;
 
 /// Longer than the callers' timeouts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);

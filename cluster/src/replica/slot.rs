@@ -12,22 +12,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use state::accounts::AccountOutcome;
+use state::command::{Command, Outcome, Stamped};
+use state::ids::{RaftId, Revision, SessionId};
+use state::leader::{ChangeError, Lender, NextClose, Reply, Ticket, TicketReply};
+use state::lease::{LeaseError, LeaseResponse, Push};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
+use world::HISTORY;
+use world::hooks::panic_point;
 
 use super::calendar;
-use crate::HISTORY;
 use crate::context::Context;
 use crate::context::raft_node::RaftNode;
 use crate::context::slot_requests::SlotRequest;
-use crate::hooks::panic_point;
-use crate::leader::{ChangeError, Lender, NextClose, Reply, Ticket, TicketReply};
-use crate::lease::{LeaseError, LeaseResponse, Push};
 use crate::raft::machine::Replicated;
 use crate::raft::types::{Local, ProgressResponder, ReadPolicy, WriteResult};
-use crate::state::accounts::AccountOutcome;
-use crate::state::command::{Command, Outcome, Stamped};
-use crate::state::ids::{RaftId, Revision, SessionId};
 
 const RECV_BATCH_MAX: usize = 64;
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use state::codec;
 use tokio::time::sleep;
 
 use crate::context::Context;
 use crate::context::raft_node::RaftNode;
 use crate::peer::message::control::StaysV1;
 use crate::peer::message::kind;
-use crate::peer::{CallError, Lane, codec};
+use crate::peer::{CallError, Lane};
 
 const POLL_TIMEOUT: Duration = Duration::from_millis(300);
 /// The polling interval. Most leadership transfers finish before the first poll.

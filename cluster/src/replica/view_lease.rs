@@ -15,7 +15,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use state::codec;
+use state::command::{ACCOUNTS_SINCE, Command};
+use state::ids::{RaftId, Revision};
+use state::times::FAILOVER_MAX;
+use state::view::Serving;
 use tokio::time::{sleep, timeout};
+use world::hooks::panic_point;
+use world::{BootNs, UnixMs};
 
 use super::calendar;
 use super::views::publish;
@@ -23,19 +30,13 @@ use crate::context::Context;
 use crate::context::quorum::{PROBE_INTERVAL, PROBE_TIMEOUT, Quorum, VIEW_LEASE};
 use crate::context::raft_node::RaftNode;
 use crate::context::serving::MemberReport;
-use crate::hooks::panic_point;
+use crate::peer::Lane;
 use crate::peer::handshake::PROTOCOL_MIN;
 use crate::peer::message::accounts::ProbeV2;
 use crate::peer::message::control::{ProbeResponseV1, ProbeV1};
 use crate::peer::message::kind;
-use crate::peer::{Lane, codec};
 use crate::raft::snapshot::Content;
 use crate::raft::types::ReadPolicy;
-use crate::state::command::{ACCOUNTS_SINCE, Command};
-use crate::state::ids::{RaftId, Revision};
-use crate::state::times::FAILOVER_MAX;
-use crate::view::Serving;
-use crate::world::{BootNs, UnixMs};
 
 /// A member's reported protocol version is trusted for this long after its last probe.
 const REPORT_VALID_FOR: Duration = Duration::from_secs(2);

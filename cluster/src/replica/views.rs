@@ -5,13 +5,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use config::ids::NodeName;
+use state::ids::RaftId;
+use state::view::{View, ViewMember};
 use tokio::time::{Instant, sleep_until};
+use world::hooks::panic_point;
 
 use crate::context::Context;
 use crate::context::raft_node::RaftNode;
-use crate::hooks::panic_point;
-use crate::state::ids::RaftId;
-use crate::view::{View, ViewMember};
 
 /// Maximum publication delay for a view that differs only in its applied index and counters.
 const INDEX_WITHIN: Duration = Duration::from_millis(100);

@@ -3,12 +3,12 @@
 use std::sync::atomic::AtomicU64;
 
 use quorumgate_cluster::backup::{self, BackupError, RestoreError};
-use quorumgate_cluster::calendar::start_of;
-use quorumgate_cluster::state::accounts::{
+use state::accounts::{
     AccountCommand, AccountId, Accounts, Adjustment, AdjustmentKind, HolderId, Label, LabelParts, Minute,
     Registration, Report, ReportItem,
 };
-use quorumgate_cluster::world::{BootNs, BoxFuture, Clock, MonoNs, UnixMs};
+use state::calendar::start_of;
+use world::{BootNs, BoxFuture, Clock, MonoNs, UnixMs};
 
 use super::storage::all_equal;
 use super::*;
@@ -46,7 +46,7 @@ impl Clock for ManualClock {
 }
 
 async fn start_at(node: &Node, minute: Minute) -> (Replica, Arc<ManualClock>) {
-    let world = world::world(node.dir.path());
+    let world = loopback::world(node.dir.path());
     let clock = Arc::new(ManualClock { other: world.clock.clone(), wall_ms: start_of(minute).0.into() });
     (node.start_in(World { clock: clock.clone(), ..world }).await.replica, clock)
 }
@@ -280,7 +280,7 @@ async fn a_restored_backup_has_the_usage_and_counts_leases_as_lost() {
     wait_for_calendar(std::slice::from_ref(&replica), JANUARY).await;
     let account = use_three_and_lease_five(&replica).await;
     // when it is backed up, then a second backup has to wait
-    let world = world::world(old.dir.path());
+    let world = loopback::world(old.dir.path());
     let mut chunks = replica.backup(&world, &old.file.name).await.expect("it has a quorum");
     assert_eq!(replica.backup(&world, &old.file.name).await.err(), Some(BackupError::InProgress));
     let mut bytes = Vec::new();
@@ -296,7 +296,7 @@ async fn a_restored_backup_has_the_usage_and_counts_leases_as_lost() {
     assert!(matches!(refused, RestoreError::NotEmpty { .. }), "{refused}");
     // when it is restored on another node
     let new = nodes(&["n2"]).remove(0);
-    let restored = backup::restore(&world::world(new.dir.path()), &new.file, file.path()).await;
+    let restored = backup::restore(&loopback::world(new.dir.path()), &new.file, file.path()).await;
     let (info, recovered) = restored.expect("the directory is empty");
     assert_eq!((info.node.as_str(), Some(info.cluster_id)), ("n1", replica.view().cluster_id));
     assert_ne!(recovered.cluster_id, info.cluster_id);

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
-use quorumgate_cluster::world::{Disk, ReadFile, TempFile, World};
 use redb::StorageBackend;
+use world::{Disk, ReadFile, TempFile, World};
 
 /// Hooks for calls that modify the disk. All other calls pass through.
 pub trait Eye: Send + Sync + 'static {

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::SeqCst};
 
-use quorumgate_cluster::world::{TempFile, World};
+use world::{TempFile, World};
 
 use super::disk_hooks::{Eye, over};
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::{Arc, Condvar, Mutex};
 
-use quorumgate_cluster::world::{TempFile, World};
+use world::{TempFile, World};
 
 use super::disk_hooks::{Eye, over};
 

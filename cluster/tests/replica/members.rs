@@ -11,20 +11,20 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use config::ids::NodeName;
 use config::node::{ClusterFile, NodeFile};
-use quorumgate_cluster::fatal::Fatal;
 use quorumgate_cluster::peer::message::control::{ApplyV1, JoinResponseV1, JoinV1, ProbeV1};
 use quorumgate_cluster::peer::message::kind;
 use quorumgate_cluster::peer::message::members::MembersV1;
-use quorumgate_cluster::peer::{Identity, Lane, Peers, Target, codec};
+use quorumgate_cluster::peer::{Identity, Lane, Peers, Target};
 use quorumgate_cluster::replica::{LeaveState, OperationError, Replica, Report, Started};
-use quorumgate_cluster::state::PROTOCOL_MAX;
-use quorumgate_cluster::state::ids::{RaftId, Revision};
 use quorumgate_cluster::tls::Tls;
-use quorumgate_cluster::view::View;
+use state::ids::{RaftId, Revision};
+use state::view::View;
+use state::{PROTOCOL_MAX, codec};
+use world::fatal::Fatal;
 
-use crate::storage::all_equal;
-use crate::world::world;
-use crate::{LONG, Node, document, file, free_port, name, nodes, session, token, until};
+use crate::loopback::world;
+use crate::replica::storage::all_equal;
+use crate::replica::{LONG, Node, document, file, free_port, name, nodes, session, token, until};
 
 /// The replicas of a test cluster. It drains and stops a leaving replica, as a real node would.
 struct TestCluster {

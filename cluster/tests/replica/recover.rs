@@ -1,8 +1,8 @@
 //! Recovery after quorum loss: the surviving disk becomes a new cluster that keeps its state and rejects the
 //! old nodes.
 
-use quorumgate_cluster::fatal::Fatal;
 use quorumgate_cluster::recover::{FOLDER, IDENTITY, inspect, recover};
+use world::fatal::Fatal;
 
 use super::storage::{Gateway, all_equal};
 use super::*;
@@ -40,32 +40,33 @@ async fn one_disk_of_three_is_enough_to_go_on_and_nothing_is_admitted_twice() {
     assert!(before > 0, "a token was granted");
     // Two of three can commit, so the survivor must catch up before the other disks are lost.
     all_equal(&replicas).await;
-    let running = inspect(&world::world(nodes[2].dir.path()), &nodes[2].file).await;
+    let running = inspect(&loopback::world(nodes[2].dir.path()), &nodes[2].file).await;
     assert!(running.expect_err("it runs").to_string().contains("must be stopped"));
     for replica in &replicas {
         replica.stop().await;
     }
     // when two disks are lost, and the third is inspected
-    let held = inspect(&world::world(nodes[2].dir.path()), &nodes[2].file).await.expect("complete");
+    let held = inspect(&loopback::world(nodes[2].dir.path()), &nodes[2].file).await.expect("complete");
     // then the inspection shows its state
     assert_eq!((held.name.as_str(), held.members.len(), held.revisions.1), ("n3", 3, Revision(2)));
     // It may have voted for the successor of the stopping leader without seeing that node's first entry.
     assert!(held.last.expect("its log has entries").0 <= held.vote.expect("it voted").0);
     // when it is recovered
     let fresh = tempfile::tempdir().expect("a temporary directory");
-    let from = world::world(nodes[2].dir.path());
-    let into = world::world(fresh.path());
+    let from = loopback::world(nodes[2].dir.path());
+    let into = loopback::world(fresh.path());
     let anew = recover(&from, &into, &nodes[2].file, fresh.path()).await.expect("two of three are lost");
     assert_eq!((anew.old_cluster_id, anew.revision), (held.cluster_id, Revision(2)));
     assert_ne!(anew.cluster_id, held.cluster_id);
     assert!(held.members.iter().all(|member| member.raft_id != anew.raft_id), "{anew:?}");
     // and starts on its new disk, and the others on empty ones
     let file = NodeFile { data: fresh.path().to_owned(), ..(*nodes[2].file).clone() };
-    let third = Replica::start(world::world(fresh.path()), Arc::new(file.clone())).await.expect("it starts");
+    let third =
+        Replica::start(loopback::world(fresh.path()), Arc::new(file.clone())).await.expect("it starts");
     until(&third.replica, "leadership", |view| view.is_leader).await;
     let empty = tempfile::tempdir().expect("a temporary directory");
     let first = NodeFile { data: empty.path().to_owned(), ..(*nodes[0].file).clone() };
-    let first = Replica::start(world::world(empty.path()), Arc::new(first)).await.expect("it starts");
+    let first = Replica::start(loopback::world(empty.path()), Arc::new(first)).await.expect("it starts");
     // then they form one cluster with the configuration
     let together = [first.replica, third.replica];
     for replica in &together {
@@ -97,8 +98,8 @@ async fn one_disk_of_three_is_enough_to_go_on_and_nothing_is_admitted_twice() {
     }
     // and there is nothing more to recover
     let spare = tempfile::tempdir().expect("a temporary directory");
-    let from = world::world(empty.path());
-    let into = world::world(spare.path());
+    let from = loopback::world(empty.path());
+    let into = loopback::world(spare.path());
     let again = recover(&from, &into, &nodes[2].file, spare.path()).await.expect_err("it is n1's");
     assert!(matches!(again, Fatal::Setup(_)), "{again:?}");
 }
@@ -113,8 +114,8 @@ async fn a_sole_voter_or_an_empty_disk_is_not_recovered() {
     for (node, why) in [(&nodes[0], "no majority is lost"), (&nodes[1], "belongs to no cluster")] {
         // when it is recovered
         let spare = tempfile::tempdir().expect("a temporary directory");
-        let from = world::world(node.dir.path());
-        let into = world::world(spare.path());
+        let from = loopback::world(node.dir.path());
+        let into = loopback::world(spare.path());
         let refused = recover(&from, &into, &node.file, spare.path()).await.expect_err("there is no need");
         // then the error explains why no recovery is needed
         assert!(refused.to_string().contains(why), "{refused}");
@@ -129,7 +130,7 @@ async fn an_interrupted_recovery_prevents_startup() {
     std::fs::create_dir(&folder).expect("created");
     std::fs::write(folder.join(IDENTITY), "").expect("written");
     // when a node starts on it
-    let world = world::world(nodes[0].dir.path());
+    let world = loopback::world(nodes[0].dir.path());
     let refused = Replica::start(world, nodes[0].file.clone()).await.expect_err("it is unfinished");
     // then it fails with advice
     assert!(refused.to_string().contains("run `quorumgate cluster recover` again"), "{refused}");

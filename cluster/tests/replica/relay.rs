@@ -5,10 +5,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quorumgate_cluster::replica::Replica;
-use quorumgate_cluster::state::ids::Revision;
-use quorumgate_cluster::world::{BoxFuture, Listener, Net, Share, Stream, World};
+use state::ids::Revision;
+use world::{BoxFuture, Listener, Net, Share, Stream, World};
 
-use super::{Node, document, nodes, session, token, until, wait_for, world};
+use super::{Node, document, nodes, session, token, until, wait_for};
+use crate::loopback;
 
 /// A network on which one port cannot be reached.
 struct Cut {
@@ -29,7 +30,7 @@ impl Net for Cut {
 }
 
 async fn start_without(node: &Node, other: &Node) -> Replica {
-    let whole = world::world(node.dir.path());
+    let whole = loopback::world(node.dir.path());
     let cut = Cut { whole: whole.net.clone(), port: other.file.cluster.listen.port() };
     node.start_in(World { net: Arc::new(cut), ..whole }).await.replica
 }

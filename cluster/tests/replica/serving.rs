@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use quorumgate_cluster::replica::Replica;
-use quorumgate_cluster::state::ids::Revision;
-use quorumgate_cluster::view::Serving;
+use state::ids::Revision;
+use state::view::Serving;
 
-use crate::{LONG, document, nodes, until, wait_for, world};
+use crate::loopback;
+use crate::replica::{LONG, document, nodes, until, wait_for};
 
 /// Acts as a gateway that activates every configuration at once.
 pub async fn serve_all(replica: Replica) {
@@ -24,7 +25,7 @@ pub async fn serve_all(replica: Replica) {
 async fn a_change_returns_once_the_gateway_serves_it() {
     // given a single node whose gateway is still activating the first configuration
     let nodes = nodes(&["n1"]);
-    let replica = Replica::start(world::world(nodes[0].dir.path()), nodes[0].file.clone()).await;
+    let replica = Replica::start(loopback::world(nodes[0].dir.path()), nodes[0].file.clone()).await;
     let replica = replica.expect("the node starts").replica;
     replica.bootstrap_default().await.expect("an empty disk can bootstrap");
     wait_for("a view that is known to be fresh", || replica.view_lease().is_some()).await;
@@ -52,7 +53,7 @@ async fn a_change_returns_once_the_gateway_serves_it() {
 async fn a_lagging_gateway_loses_its_view_lease() {
     // given a single node whose gateway never activates the first configuration
     let nodes = nodes(&["n1"]);
-    let world = world::world(nodes[0].dir.path());
+    let world = loopback::world(nodes[0].dir.path());
     let replica = Replica::start(world.clone(), nodes[0].file.clone()).await;
     let replica = replica.expect("the node starts").replica;
     replica.bootstrap_default().await.expect("an empty disk can bootstrap");

@@ -5,14 +5,14 @@ use std::sync::atomic::AtomicU64;
 
 use config::ids::TenantId;
 use config::quota::Tenant;
-use quorumgate_cluster::fatal::{Fatal, FatalSignal};
 use quorumgate_cluster::peer::message::log::VoteV1;
 use quorumgate_cluster::peer::message::raft::SnapshotChunkV1;
 use quorumgate_cluster::raft::incoming::{ChunkResult, SnapshotReceiver, TransferError};
 use quorumgate_cluster::raft::offline;
 use quorumgate_cluster::raft::snapshot::{Content, SnapshotStore, encode};
 use quorumgate_cluster::raft::types::{SnapshotMeta, StoredMembership};
-use quorumgate_cluster::state::blob::Blob;
+use state::blob::Blob;
+use world::fatal::{Fatal, FatalSignal};
 
 use super::gate::Gate;
 use super::storage::{Gateway, all_equal};
@@ -98,7 +98,7 @@ async fn a_node_that_is_far_behind_gets_a_snapshot_while_the_others_go_on() {
     // when it restarts, and the transfer stalls after the first chunk
     let gate = Gate::default();
     gate.close_after(1);
-    let world = gate.over(world::world(nodes[behind].dir.path()));
+    let world = gate.over(loopback::world(nodes[behind].dir.path()));
     let started = nodes[behind].start_in(world).await;
     replicas[behind] = started.replica;
     wait_for("the second piece", || gate.held_up() == 1).await;
@@ -137,7 +137,7 @@ async fn a_snapshot_transfer_restarts_after_a_leader_change() {
     let (mut replicas, [leader, other, behind]) = one_far_behind(&nodes).await;
     let gate = Gate::default();
     gate.close_after(1);
-    let world = gate.over(world::world(nodes[behind].dir.path()));
+    let world = gate.over(loopback::world(nodes[behind].dir.path()));
     let started = nodes[behind].start_in(world).await;
     replicas[behind] = started.replica;
     wait_for("the second piece", || gate.held_up() == 1).await;
@@ -185,7 +185,7 @@ async fn goes_on_after_its_snapshot(node: &Node, replica: &Replica, tokens: u64)
     if after >= tokens / 2 {
         return true;
     }
-    let kept = SnapshotStore::new(world::world(node.dir.path())).load().await.expect("complete");
+    let kept = SnapshotStore::new(loopback::world(node.dir.path())).load().await.expect("complete");
     let Some(last) = kept.and_then(|content| content.meta.last_log_id) else { return false };
     let applied = replica.digest().await.expect("it has a state").0;
     (last.index + 1..last.index + after).contains(&applied)
@@ -206,7 +206,7 @@ async fn a_restart_from_a_snapshot_and_the_log_after_it_gives_the_same_state() {
     // given a node with a snapshot and a purged log that continues after it
     let nodes = nodes_with(&["n1"], 16);
     let before = alone(&nodes[0], 60).await;
-    let world = world::world(nodes[0].dir.path());
+    let world = loopback::world(nodes[0].dir.path());
     let content = SnapshotStore::new(world.clone()).load().await.expect("complete").expect("it is there");
     let snapshot = content.meta.last_log_id.expect("it holds entries").index;
     assert!(snapshot > 16 && snapshot < before.0, "the snapshot holds {snapshot} of {} entries", before.0);
@@ -220,7 +220,7 @@ async fn a_crash_between_a_durable_snapshot_and_the_purge_loses_and_doubles_noth
     // given a node whose log holds everything, and a copy of its disk
     let nodes = nodes_with(&["n1"], 1_000_000);
     let before = alone(&nodes[0], 30).await;
-    let world = world::world(nodes[0].dir.path());
+    let world = loopback::world(nodes[0].dir.path());
     let held = offline::read(&world).await.expect("complete");
     let last = held.last.expect("it holds entries");
     let membership = StoredMembership::new(Some(last), held.membership.clone());
@@ -250,7 +250,7 @@ async fn a_damaged_snapshot_is_rejected_with_a_reason() {
     for damaged in [flipped, good[..good.len() - 1].to_vec(), Vec::new()] {
         std::fs::write(&path, damaged).expect("written");
         // when the node starts
-        let world = world::world(nodes[0].dir.path());
+        let world = loopback::world(nodes[0].dir.path());
         let refused = Replica::start(world, nodes[0].file.clone()).await.expect_err("it is damaged");
         // then the error says what is corrupt, where, and what to do
         assert!(matches!(refused, Fatal::Storage(_)), "{refused:?}");
@@ -294,7 +294,7 @@ async fn a_stalled_transfer_is_aborted_and_a_restarted_one_replaces_it() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let (signal, fatal) = FatalSignal::new(dir.path().to_owned());
     let incoming =
-        SnapshotReceiver::new(world::world(dir.path()), signal.clone(), Duration::from_millis(200));
+        SnapshotReceiver::new(loopback::world(dir.path()), signal.clone(), Duration::from_millis(200));
     // when only the first chunk arrives
     assert!(matches!(incoming.take(old[0].clone()).await, Ok(ChunkResult::Next(n)) if n == old[1].offset));
     assert_eq!(files(dir.path()), 1);
@@ -303,7 +303,7 @@ async fn a_stalled_transfer_is_aborted_and_a_restarted_one_replaces_it() {
     let late = incoming.take(old[1].clone()).await.expect_err("it has ended");
     assert!(matches!(late, TransferError::Aborted), "{late}");
     // when a transfer is running, then an older leader cannot disturb it, and an out-of-order chunk aborts it
-    let incoming = SnapshotReceiver::new(world::world(dir.path()), signal, LONG);
+    let incoming = SnapshotReceiver::new(loopback::world(dir.path()), signal, LONG);
     assert!(matches!(incoming.take(new[0].clone()).await, Ok(ChunkResult::Next(_))));
     let refused = incoming.take(old[0].clone()).await.expect_err("a newer one runs");
     assert!(matches!(refused, TransferError::Superseded { .. }), "{refused}");
@@ -335,7 +335,7 @@ async fn a_cancelled_snapshot_stops_and_leaves_no_file() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let gate = Gate::default();
     gate.close_after(1);
-    let snapshots = SnapshotStore::new(gate.over(world::world(dir.path())));
+    let snapshots = SnapshotStore::new(gate.over(loopback::world(dir.path())));
     let building = tokio::spawn({
         let snapshots = snapshots.clone();
         async move { snapshots.store(Content::default()).await.map(drop) }

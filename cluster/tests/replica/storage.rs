@@ -4,9 +4,9 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use quorumgate_cluster::fatal::Fatal;
-use quorumgate_cluster::state::ids::LeaseId;
-use quorumgate_cluster::world::{BootNs, BoxFuture, Clock, MonoNs, UnixMs};
+use state::ids::LeaseId;
+use world::fatal::Fatal;
+use world::{BootNs, BoxFuture, Clock, MonoNs, UnixMs};
 
 use super::faults::{Fault, Faults};
 use super::*;
@@ -93,7 +93,7 @@ async fn a_disk_fails(fault: Fault, on_the_leader: bool) {
     let mut replicas = Vec::new();
     let mut fatal = Vec::new();
     for (node, faults) in nodes.iter().zip(&faults) {
-        let world = faults.over(world::world(node.dir.path()));
+        let world = faults.over(loopback::world(node.dir.path()));
         let started = node.start_in(world).await;
         replicas.push(started.replica);
         fatal.push(started.fatal);
@@ -214,7 +214,7 @@ async fn a_node_does_not_spin_after_its_raft_core_dies() {
     let nodes = nodes(&["n1"]);
     let faults = Faults::default();
     let reads = Arc::new(AtomicU64::new(0));
-    let mut world = faults.over(world::world(nodes[0].dir.path()));
+    let mut world = faults.over(loopback::world(nodes[0].dir.path()));
     world.clock = Arc::new(Counting { clock: world.clock, reads: reads.clone() });
     let Started { replica, mut fatal, .. } =
         Replica::start(world, nodes[0].file.clone()).await.expect("the node starts");
@@ -243,7 +243,7 @@ async fn a_disk_that_is_full_at_start_is_named_at_start() {
     let faults = Faults::default();
     faults.arm(Fault::Full);
     // when a node starts on it
-    let world = faults.over(world::world(nodes[0].dir.path()));
+    let world = faults.over(loopback::world(nodes[0].dir.path()));
     let refused = Replica::start(world, nodes[0].file.clone()).await.expect_err("there is no room");
     // then it fails at once
     assert!(matches!(refused, Fatal::Storage(_)), "{refused:?}");
@@ -267,7 +267,7 @@ async fn a_damaged_log_is_rejected_with_a_reason() {
     places.drain(..).for_each(|at| bytes[at] ^= 1);
     std::fs::write(&path, bytes).expect("written");
     // when the node starts
-    let world = world::world(nodes[0].dir.path());
+    let world = loopback::world(nodes[0].dir.path());
     let refused = Replica::start(world, nodes[0].file.clone()).await.expect_err("it is damaged");
     // then the error says what is corrupt and what to do
     assert!(matches!(refused, Fatal::Storage(_)), "{refused:?}");
@@ -290,7 +290,7 @@ async fn a_lost_log_is_reported_and_not_recreated() {
         // when its log is lost, and the node starts twice
         lose();
         for _ in 0..2 {
-            let world = world::world(nodes[0].dir.path());
+            let world = loopback::world(nodes[0].dir.path());
             let refused = Replica::start(world, nodes[0].file.clone()).await.expect_err("it may vote twice");
             // then the error says what is lost and what to do
             assert!(matches!(refused, Fatal::Storage(_)), "{refused:?}");
@@ -299,7 +299,7 @@ async fn a_lost_log_is_reported_and_not_recreated() {
             }
         }
         // and the disk cannot be used for a recovery either
-        let world = world::world(nodes[0].dir.path());
+        let world = loopback::world(nodes[0].dir.path());
         let file = &nodes[0].file;
         let refused = quorumgate_cluster::recover::inspect(&world, file).await.expect_err("it has no log");
         assert!(refused.to_string().contains("raft.redb is missing or empty"), "{refused}");

@@ -5,10 +5,10 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-use cluster::state::members::NON_VOTERS_MAX;
 use config::ids::TenantId;
 use config::reader::{Expected, nearest};
 use config::units::{parse_size, show_size};
+use state::members::NON_VOTERS_MAX;
 
 use crate::faults::kind::{
     Fault, FaultKind, MOMENTARY, NAMES, NonVoterFault, ProviderFault, Unsynced, UpstreamFault, WhichNode,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorumgate::api::usage::UsageRow;
+use api::usage::UsageRow;
 
 use crate::history::request::{RequestNumber, Target, Token};
 use crate::history::script::Script;

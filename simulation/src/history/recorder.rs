@@ -8,12 +8,12 @@ use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use cluster::HISTORY;
 use tracing::field::{Field, Visit};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
+use world::HISTORY;
 
 use crate::history::event::{Event, RequestEnd};
 use crate::machine::addresses::{HostNumber, NODES_MAX};

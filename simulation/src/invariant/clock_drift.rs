@@ -1,10 +1,11 @@
 //! The clock drift of a plan, and the slack that it allows. A helper for invariants.
 
+use state::perfect_bucket::CLOCK_ERROR_PPM;
+
 use crate::faults::FaultKind;
 use crate::machine::addresses::NODES_MAX;
 use crate::machine::clock::{MS_NS, TrueNs};
 use crate::plan::Plan;
-use cluster::perfect_bucket::CLOCK_ERROR_PPM;
 
 /// How far a cluster may exceed its configured limits.
 #[derive(Clone, Copy, Debug)]

@@ -14,9 +14,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster::state::allowance::allowance;
 use config::quota::{Limit, OnQuorumLoss};
 use config::route::Access;
+use state::allowance::allowance;
 
 use super::clock_drift::{Slack, exceeds_drift_bound};
 use super::limit_changes::LimitChanges;

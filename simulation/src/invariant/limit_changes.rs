@@ -6,9 +6,9 @@
 //! generous of the two rules holds. Source: `docs/internals/quota-algorithm.md`, limit changes and removed
 //! quotas.
 
-use cluster::perfect_bucket::refill;
-use cluster::state::allowance::allowance;
 use config::quota::Limit;
+use state::allowance::allowance;
+use state::perfect_bucket::refill;
 
 use super::active_revisions::{ActiveRevisions, Window};
 use super::clock_drift::Slack;

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster::leader::lease_cap;
+use state::leader::lease_cap;
 
 use super::{Invariant, Verdict};
 use crate::history::event::{Event, Request, RequestEnd};

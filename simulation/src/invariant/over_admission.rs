@@ -17,7 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use cluster::perfect_bucket::refill;
+use state::perfect_bucket::refill;
 
 use super::limit_changes::LimitChanges;
 use super::payments::Payments;
@@ -206,8 +206,8 @@ pub fn below_zero(levels: &[Level]) -> Option<(TrueNs, String)> {
 
 #[cfg(test)]
 mod tests {
-    use cluster::perfect_bucket::CLOCK_ERROR_PPM;
     use config::quota::{KeyPart, Limit};
+    use state::perfect_bucket::CLOCK_ERROR_PPM;
 
     use super::super::limit_changes::testing::{S, apply, plan_with, upgrading};
     use super::super::testing::{ORDERS, limit_second, paid, sent};

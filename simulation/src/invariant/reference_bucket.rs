@@ -1,7 +1,7 @@
 //! A perfect bucket that follows limit changes, from which [`over_admission`](super::over_admission) takes all admissions. Not an invariant.
 
-use cluster::perfect_bucket::PerfectBucket;
 use config::quota::Limit;
+use state::perfect_bucket::PerfectBucket;
 
 use crate::machine::clock::TrueNs;
 

@@ -9,9 +9,9 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::fatal::{Fatal, panic_message};
 use tokio::runtime::{Builder, RngSeed, Runtime, UnhandledPanic};
 use tokio::task::JoinHandle;
+use world::fatal::{Fatal, panic_message};
 
 use crate::machine::addresses::HostNumber;
 use crate::machine::clock::{MS_NS, MachineClock, TrueNs};

@@ -9,11 +9,11 @@ use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster::world::{
+use futures_util::FutureExt;
+use world::{
     BootNs, BoxFuture, Clock, Domains, Listener, MonoNs, Net, Rng as Chances, Share, Stream, ThreadError,
     UnixMs, World,
 };
-use futures_util::FutureExt;
 
 use crate::machine::addresses::HostNumber;
 use crate::machine::clock::MachineClock;
@@ -167,7 +167,7 @@ mod tests {
         let world = world(1, network.clone(), host.clock().clone(), disk.attach(), Random::new(1, "node"));
         // when the contract test runs against its world, then it passes
         host.start(0, async move {
-            cluster::world::contract(&world, 7000, Path::new("/data")).await;
+            world::contract(&world, 7000, Path::new("/data")).await;
             Ok(())
         });
         let ended = (1..10_000).find_map(|ms| {

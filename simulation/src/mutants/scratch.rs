@@ -11,8 +11,6 @@ use crate::mutants::MutantError;
 use crate::mutants::patch::{FOLDER, Mutant};
 
 const PACKAGE: &str = "quorumgate-simulation";
-/// Rebuilt for each mutant, so build time matters more than run time.
-const OURS: [&str; 4] = ["quorumgate", "quorumgate-cluster", "quorumgate-config", PACKAGE];
 /// How many lines of a failed command's output are shown.
 const LAST: usize = 40;
 
@@ -110,16 +108,14 @@ impl Scratch {
     /// If it does not compile.
     pub fn build(&self, opt_level: u8) -> Result<PathBuf, MutantError> {
         let mut cargo = self.command("cargo");
-        // With the features of the whole workspace, as `cargo build --release --workspace` chooses them.
-        cargo.args(["build", "--quiet", "--release", "--workspace", "--bin", PACKAGE]);
-        for package in OURS {
-            cargo.args(["--config", &format!("profile.release.package.{package}.opt-level={opt_level}")]);
-        }
+        // The level applies only to the workspace's crates, so the libraries are those that `cargo test` has built.
+        cargo.args(["build", "--quiet", "--workspace", "--bin", PACKAGE]);
+        cargo.env("CARGO_PROFILE_DEV_OPT_LEVEL", opt_level.to_string());
         let built = execute(&mut cargo)?;
         if !built.is_success {
             return Err(MutantError::Build { output: last(&built.output) });
         }
-        Ok(self.target.join("release").join(PACKAGE))
+        Ok(self.target.join("debug").join(PACKAGE))
     }
 
     /// Runs a shell command in the clone.

@@ -4,11 +4,11 @@
 
 use std::fmt;
 
-use cluster::state::key::is_per_origin;
 use config::access::IdentityPart;
 use config::cost::Cost;
 use config::quota::{KeyPart, Limit, Quota};
 use config::route::Route;
+use state::key::is_per_origin;
 
 use crate::history::event::Request;
 use crate::history::request::Token;

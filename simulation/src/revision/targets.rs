@@ -15,7 +15,7 @@ use config::path::{Path, Segment};
 use config::reader::Expected;
 use config::route::{Condition, Route};
 use http::HeaderMap;
-use quorumgate::router::MatchInput;
+use router::MatchInput;
 
 use super::Revision;
 use crate::history::request::Target;

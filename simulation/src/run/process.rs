@@ -13,7 +13,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quorumgate::{note, print};
+use gateway_io::{note, print};
 
 use crate::error::SimulatorError;
 use crate::history::recorder::Counts;
@@ -141,7 +141,7 @@ extern "C" fn before_main() {
 /// If the plan cannot be read, or a file cannot be written.
 #[expect(clippy::disallowed_methods, reason = "the simulation is what runs on this thread, not a node")]
 fn run_from_stdin(files: Files) -> Result<Report, SimulatorError> {
-    let text = quorumgate::bounded_read::stdin()?;
+    let text = gateway_io::bounded_read::stdin()?;
     let plan = Plan::parse(&text)?;
     std::thread::spawn(watchdog);
     // A new thread: hash keys and random generators are cached per thread, and must be made after the C library's

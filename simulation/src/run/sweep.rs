@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-use quorumgate::{note, print};
+use gateway_io::{note, print};
 
 use crate::error::PlanError;
 use crate::history::recorder::Counts;

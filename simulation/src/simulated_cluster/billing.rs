@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorumgate::api::usage::{self, GrantRequest, ResetRequest, UsageKey, UsageQuery, UsageRow};
+use api::usage::{self, GrantRequest, ResetRequest, UsageKey, UsageQuery, UsageRow};
 
 use super::http::call_admin_api;
 use super::operator::{Operator, POLL_TIMEOUT, RETRY_INTERVAL};

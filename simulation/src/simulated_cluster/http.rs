@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
+use api::{ApiError, Call, Payload};
+use auth::jwt::mint::{Grant, mint};
 use bytes::Bytes;
-use cluster::world::UnixMs;
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::{http1, http2};
 use hyper::http::uri;
 use hyper::{Request, Response, header};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use jiff::Timestamp;
-use quorumgate::api::{ApiError, Call, Payload};
-use quorumgate::auth::jwt::mint::{Grant, mint};
+use world::UnixMs;
 
 use super::bodies::{self, Body};
 use super::provider;

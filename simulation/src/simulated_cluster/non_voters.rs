@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::fatal::Fatal;
-use quorumgate::api::cluster::{Health, RaftRole, Status};
+use api::cluster::{Health, RaftRole, Status};
+use world::fatal::Fatal;
 
 use super::http::SECRET;
 use super::members::Members;

@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use quorumgate::api::cluster::{
+use api::cluster::{
     self, Health, InitQuery, LeaveRequest, OperationStarted, Readiness, ReplaceRequest, Status,
 };
-use quorumgate::api::config::{self, ChangeOptions, ConfigApplied, ConfigSource, ConfirmQuery};
-use quorumgate::api::revocations::{self, RevokeRequest};
-use quorumgate::api::tenants::{self, TenantsYaml};
-use quorumgate::api::{ApiError, Call, EmptyBody, NoQuery, Operation, Payload};
+use api::config::{self, ChangeOptions, ConfigApplied, ConfigSource, ConfirmQuery};
+use api::revocations::{self, RevokeRequest};
+use api::tenants::{self, TenantsYaml};
+use api::{ApiError, Call, EmptyBody, NoQuery, Operation, Payload};
 use tokio::sync::watch;
 
 use super::http::{AdminError, call_admin_api};

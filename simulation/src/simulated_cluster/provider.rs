@@ -108,7 +108,7 @@ impl Provider {
 
 pub async fn serve(provider: Provider) -> Ended {
     let listener = provider.network.listen(PROVIDER, PROVIDER_PORT);
-    let listener = listener.map_err(|error| cluster::fatal::Fatal::Setup(error.to_string()))?;
+    let listener = listener.map_err(|error| world::fatal::Fatal::Setup(error.to_string()))?;
     loop {
         let (stream, node, _) = listener.accept().await;
         if provider.fault() != Some(ProviderFault::Refuses) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorumgate::api::cluster::{INIT, InitQuery};
+use api::cluster::{INIT, InitQuery};
 
 use super::operator::Operator;
 const ATTEMPTS_MAX: usize = 20;

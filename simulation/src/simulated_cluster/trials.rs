@@ -4,8 +4,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use api::config::ChangeOptions;
 use hyper::Request;
-use quorumgate::api::config::ChangeOptions;
 
 use super::bodies;
 use super::http::{connect, exchange};

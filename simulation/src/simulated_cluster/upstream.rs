@@ -84,7 +84,7 @@ impl Upstream {
 pub async fn serve(upstream: Upstream) -> Ended {
     let listen = |number| upstream.network.listen(upstream.host, UPSTREAM_PORT + number);
     let listeners = (0..upstream.endpoints).map(listen).collect::<Result<Vec<_>, _>>();
-    let mut listeners = listeners.map_err(|error| cluster::fatal::Fatal::Setup(error.to_string()))?;
+    let mut listeners = listeners.map_err(|error| world::fatal::Fatal::Setup(error.to_string()))?;
     let last = listeners.pop();
     for (endpoint, listener) in (1..).zip(listeners) {
         tokio::spawn(accept(Upstream { endpoint, ..upstream.clone() }, listener));

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Alert, RevisionSummary};
-use crate::api::{EmptyBody, Operation};
+use crate::{EmptyBody, Operation};
 
 pub const EVENTS: Operation<EventsQuery, EmptyBody, Events> = Operation::get(
     "listEvents",

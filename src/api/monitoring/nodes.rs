@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::UpstreamStatus;
-use crate::api::cluster::{Health, RaftRole};
+use crate::cluster::{Health, RaftRole};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NodeOverview {
@@ -126,8 +126,8 @@ pub struct OwnerUsage {
     pub limit: u64,
 }
 
-impl From<cluster::capacity::Usage> for ResourceUsage {
-    fn from(usage: cluster::capacity::Usage) -> Self {
+impl From<world::capacity::Usage> for ResourceUsage {
+    fn from(usage: world::capacity::Usage) -> Self {
         let top = usage.top.map(|top| OwnerUsage { owner: top.owner, used: top.used, limit: top.limit });
         Self { used: usage.used, limit: usage.limit, top }
     }

@@ -8,7 +8,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
 use super::{Alert, NodeOverview, Problem, RequestRecord, ShadowRejections, SloStatus};
-use crate::api::{EmptyBody, Operation, schema};
+use crate::{EmptyBody, Operation, schema};
 
 pub const OVERVIEW: Operation<OverviewQuery, EmptyBody, Overview> = Operation::get(
     "getOverview",

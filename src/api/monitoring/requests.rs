@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::QuotaLimit;
-use crate::api::{EmptyBody, NoQuery, Operation, schema};
+use crate::{EmptyBody, NoQuery, Operation, schema};
 
 pub const FAILED_REQUESTS: Operation<RequestsQuery, EmptyBody, FailedRequests> = Operation::get(
     "listFailedRequests",

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::TenantRequests;
-use crate::api::{EmptyBody, Operation, PageSize};
+use crate::{EmptyBody, Operation, PageSize};
 
 pub const SEARCH_TENANTS: Operation<TenantSearchQuery, EmptyBody, TenantMatches> = Operation::get(
     "searchTenants",

@@ -6,8 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::variant_named;
-use crate::api::config::ConfigApplied;
-use crate::api::{EmptyBody, NoQuery, Operation};
+use crate::config::ConfigApplied;
+use crate::{EmptyBody, NoQuery, Operation};
 
 pub const UPSTREAMS: Operation<NoQuery, EmptyBody, Upstreams> = Operation::get(
     "listUpstreams",

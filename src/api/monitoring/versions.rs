@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::api::{EmptyBody, NoQuery, Operation};
+use crate::{EmptyBody, NoQuery, Operation};
 
 pub const VERSIONS: Operation<NoQuery, EmptyBody, Versions> = Operation::get(
     "listVersions",

@@ -1,11 +1,11 @@
 //! Converts an account of the replicated state into its public form.
 
-use cluster::state::accounts::{self, Label, Minute};
-use cluster::world::UnixMs;
 use config::quota::{KeyPart, Mode, Quota};
+use state::accounts::{self, Label, Minute};
+use world::UnixMs;
 
 use super::{UNLIMITED, UsageKey, UsageRow};
-use crate::api::rfc3339;
+use crate::rfc3339;
 
 /// `waiting_for` is left empty.
 impl From<&accounts::UsageRow> for UsageRow {

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Map, Value};
 
 use super::token::Unverified;
-use crate::auth::error::AuthError;
+use crate::error::AuthError;
 
 pub type Claims = Map<String, Value>;
 

@@ -7,16 +7,16 @@ use std::sync::LazyLock;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use cluster::state::ids::Revision;
-use cluster::world::UnixMs;
 use config::identity::{Algorithm, Issuer, Key, KeyMaterial, SecretSource};
 use config::ids::IssuerName;
 use serde_json::{Value, json};
+use state::ids::Revision;
+use world::UnixMs;
 
 use super::token::Unverified;
 use super::verifiers::Verifiers;
 use super::{json, jwks, mint};
-use crate::auth::secrets::Secret;
+use crate::secrets::Secret;
 
 const ISSUER: &str = "https://id.example";
 const NOW_S: u64 = 1_800_000_000;

@@ -7,7 +7,7 @@ use config::identity::{ANY_TENANT, Issuer, TENANT_PLACEHOLDER};
 use serde_json::Value;
 
 use super::claims::Claims;
-use crate::auth::error::AuthError;
+use crate::error::AuthError;
 
 /// Google documents both forms for its ID tokens.
 const GOOGLE: (&str, &str) = ("https://accounts.google.com", "accounts.google.com");

@@ -293,7 +293,7 @@ mod tests {
     }
 
     use super::*;
-    use crate::auth::jwt::testing::{Signer, base64url};
+    use crate::jwt::testing::{Signer, base64url};
 
     /// The members of a generated JWK, without the braces.
     fn members(algorithm: Algorithm) -> String {

@@ -10,7 +10,7 @@ use jsonwebtoken::DecodingKey;
 
 use super::rsa;
 use super::token::Unverified;
-use crate::auth::secrets::Secret;
+use crate::secrets::Secret;
 
 /// Why a public key, in PEM or JWK form, cannot be used. Never contains key material.
 #[derive(Debug, thiserror::Error)]

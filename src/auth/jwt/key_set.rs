@@ -1,11 +1,11 @@
 //! The keys of one issuer, and which of them may have signed a token. Pure.
 
 use config::identity::{Algorithm, Issuer, Key, KeyMaterial, SecretSource};
+use gateway_io::unusable::Unusable;
 
 use super::key::{KeyError, VerifyKey};
 use super::token::Unverified;
-use crate::auth::secrets::{self, Secret, SecretError};
-use crate::unusable::Unusable;
+use crate::secrets::{self, Secret, SecretError};
 
 /// Bounds the signature checks for one token, which has several candidates if it or the keys lack a `kid`.
 const CANDIDATES_MAX: usize = 8;
@@ -170,8 +170,8 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::auth::jwt::jwks;
-    use crate::auth::jwt::testing::{Signer, base64url, hmac_sha256, signing_input};
+    use crate::jwt::jwks;
+    use crate::jwt::testing::{Signer, base64url, hmac_sha256, signing_input};
 
     /// The key set of a provider that publishes these keys, each with further JWK members.
     fn published(keys: &[(&Signer, Value)]) -> KeySet {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::jwks;
 use super::key::VerifyKey;
 use super::testing::{ALGORITHMS, RSA, Signer, accepts, base64url, hmac_sha256, signing_input};
-use crate::auth::secrets::Secret;
+use crate::secrets::Secret;
 
 /// Loads a key set of `jwk` with the members of `changes`.
 fn load(mut jwk: Value, changes: Value) -> Result<Algorithm, String> {

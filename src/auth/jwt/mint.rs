@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use cluster::world::UnixMs;
 use jsonwebtoken::EncodingKey;
+use world::UnixMs;
 
-use crate::auth::secrets::{Secret, SecretError};
+use crate::secrets::{Secret, SecretError};
 
 /// The contents of a token.
 #[derive(Clone, Debug)]
@@ -58,7 +58,7 @@ pub fn mint(secret: &[u8], grant: &Grant<'_>, now: UnixMs) -> Result<String, Sec
 }
 
 /// Signs any header and payload.
-pub(crate) fn sign(secret: &Secret, header: &str, payload: &str) -> Result<String, SecretError> {
+pub fn sign(secret: &Secret, header: &str, payload: &str) -> Result<String, SecretError> {
     let signed = format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(payload));
     let key = EncodingKey::from_secret(secret.expose());
     let signature = jsonwebtoken::crypto::sign(signed.as_bytes(), &key, jsonwebtoken::Algorithm::HS256)

@@ -7,22 +7,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::state::keyring::TokenFacts;
-use cluster::world::UnixMs;
 use config::identity::{Introspection, Issuer};
 use config::ids::TenantId;
 use serde_json::Value;
+use state::keyring::TokenFacts;
+use world::UnixMs;
 
 use super::claims::{Claims, bound_thumbprint, date, find, identifier, scopes, values};
 use super::iss;
 use super::key_set::{KeyMismatch, KeySet};
 use super::token::{Unverified, looks_like_jwt, unverified_iss};
-use crate::auth::error::AuthError;
-use crate::auth::identity::{Identity, IntrospectionLifetime, Validity, Verified};
-use crate::auth::login::Login;
-use crate::auth::secrets::Secret;
-use crate::auth::token_kind::TokenKind;
-use crate::auth::{api_key, caller_id};
+use crate::error::AuthError;
+use crate::identity::{Identity, IntrospectionLifetime, Validity, Verified};
+use crate::login::Login;
+use crate::secrets::Secret;
+use crate::token_kind::TokenKind;
+use crate::{api_key, caller_id};
 
 /// The `typ` headers that an issuer without `types` accepts: those of RFC 7519, RFC 9068 and RFC 7515.
 const DEFAULT_TYPES: [&str; 3] = ["JWT", "at+jwt", "JOSE"];

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::jwks;
 use super::key::VerifyKey;
 use super::token::Unverified;
-use crate::auth::secrets::Secret;
+use crate::secrets::Secret;
 
 pub const ALGORITHMS: [Algorithm; 10] = [
     Algorithm::HS256,

@@ -3,23 +3,23 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::state::ids::Revision;
-use cluster::world::UnixMs;
 use config::identity::{Issuer, LoginEndpoints, SecretSource};
 use config::ids::IssuerName;
+use gateway_io::unusable::Unusable;
 use serde_json::Value;
+use state::ids::Revision;
+use world::UnixMs;
 
 use super::claims::Claims;
 use super::key_set::KeySet;
 use super::policy::{IntrospectionEndpoint, Policy};
 use super::token::{MalformedToken, Unverified, unsupported_feature};
 use super::{iss, json};
-use crate::auth::api_key;
-use crate::auth::error::AuthError;
-use crate::auth::identity::{Identity, Verified};
-use crate::auth::login::{Login, LoginId};
-use crate::auth::secrets::{Secret, SecretError};
-use crate::unusable::Unusable;
+use crate::api_key;
+use crate::error::AuthError;
+use crate::identity::{Identity, Verified};
+use crate::login::{Login, LoginId};
+use crate::secrets::{Secret, SecretError};
 
 const LEEWAY_MS_MAX: u128 = 30_000;
 

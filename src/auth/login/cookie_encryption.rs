@@ -4,10 +4,10 @@ use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKe
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use cluster::secret::SecretKey;
-use cluster::world::Rng;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use state::secret::SecretKey;
+use world::Rng;
 
 use super::compression::{compress, decompress};
 

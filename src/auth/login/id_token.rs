@@ -2,12 +2,12 @@
 //!
 //! An issuer's `audiences`, `audience_claim`, `types` and `lifetime_max` describe its access tokens, and do not apply here.
 
-use cluster::world::UnixMs;
 use serde_json::{Map, Value};
+use world::UnixMs;
 
 use super::Login;
-use crate::auth::jwt::token::Unverified;
-use crate::auth::{AuthError, Verifiers};
+use crate::jwt::token::Unverified;
+use crate::{AuthError, Verifiers};
 
 /// The claims of an ID token that is for the client of a login.
 pub(super) struct IdToken(pub Map<String, Value>);

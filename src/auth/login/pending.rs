@@ -7,9 +7,9 @@
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use cluster::world::{UnixMs, World};
 use http::HeaderValue;
 use serde::{Deserialize, Serialize};
+use world::{UnixMs, World};
 
 use super::{
     COOKIE_PREFIX, COOKIE_VALUE_BYTES_MAX, CookieCipher, Login, RequestedUrl, Session, form, with_query,

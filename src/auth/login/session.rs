@@ -5,14 +5,14 @@
 
 use std::sync::Arc;
 
-use cluster::world::UnixMs;
 use config::access::SessionToken;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use world::UnixMs;
 
 use super::id_token::{IdToken, claims};
 use super::{Login, LoginError, TokenResponse};
-use crate::auth::{AuthError, Authenticator, Identity, TokenRule, Verifiers};
+use crate::{AuthError, Authenticator, Identity, TokenRule, Verifiers};
 
 /// The lifetime of a renewed session for which the provider states none.
 const DEFAULT_LIFETIME_MS: u64 = 5 * 60_000;

@@ -1,6 +1,6 @@
 //! Stores a session in up to three cookies. The first starts with their number.
 
-use cluster::world::Rng;
+use world::Rng;
 
 use super::{
     COOKIE_PREFIX, COOKIE_VALUE_BYTES_MAX, CookieCipher, LoginError, LoginId, RequestedUrl, Session,

@@ -7,16 +7,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use cluster::secret::SecretKey;
-use cluster::world::testing::TestWorld;
-use cluster::world::{Rng, UnixMs, World};
 use config::access::SessionToken;
 use http::HeaderValue;
 use serde_json::{Value, json};
+use state::secret::SecretKey;
+use world::testing::TestWorld;
+use world::{Rng, UnixMs, World};
 
 use super::*;
-use crate::auth::testing::{NOW, Site, token};
-use crate::auth::{AuthError, Identity};
+use crate::testing::{NOW, Site, token};
+use crate::{AuthError, Identity};
 
 const NOW_S: u64 = NOW.0 / 1_000;
 

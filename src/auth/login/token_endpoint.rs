@@ -11,22 +11,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster::capacity::Usage;
-use cluster::world::{BootNs, BoxFuture, World};
 use futures_util::FutureExt;
 use futures_util::future::Shared;
+use gateway_io::fair_semaphore::{FairSemaphore, Permit};
+use gateway_io::stream::client_address::ClientAddress;
 use http::StatusCode;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
+use world::capacity::Usage;
+use world::{BootNs, BoxFuture, World};
 
 use super::token_response::{Failure, Presented};
 use super::{Login, LoginError, LoginId, Session, TokenResponse, form};
-use crate::auth::actor::CallError;
-use crate::auth::{AuthError, Verifiers, caller_id};
-use crate::fair_semaphore::{FairSemaphore, Permit};
-use crate::stream::client_address::ClientAddress;
+use crate::actor::CallError;
+use crate::{AuthError, Verifiers, caller_id};
 
 /// Concurrent calls of each kind.
 const CODE_EXCHANGES_MAX: usize = 16;
@@ -305,12 +305,12 @@ async fn acquire(
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use cluster::world::testing::TestWorld;
     use futures_util::future::join_all;
+    use world::testing::TestWorld;
 
     use super::*;
-    use crate::auth::login::tests::response;
-    use crate::auth::testing::Site;
+    use crate::login::tests::response;
+    use crate::testing::Site;
 
     const TOKENS: Bytes = Bytes::from_static(b"{\"id_token\": \"new\"}");
 

@@ -1,9 +1,9 @@
 //! Parses the responses of a token endpoint (RFC 6749 sections 5.1 and 5.2). Pure.
 
-use cluster::world::UnixMs;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use world::UnixMs;
 
 use super::{ErrorCode, LoginError};
 

@@ -2,11 +2,11 @@
 //!
 //! The cluster records the ID of the content, so a restarted deployment tool does not undo a rollback or a manual change.
 
+use api::Reply;
+use api::config::{ChangeOptions, ConfigApplied, ConfigSource, ROLLOUT, Rollout};
 use aws_lc_rs::digest::{SHA256, digest};
 
 use super::{ApplyError, ApplyOutcome, ChangeArgs};
-use crate::api::config::{ChangeOptions, ConfigApplied, ConfigSource, ROLLOUT, Rollout};
-use crate::api::{self, Reply};
 use crate::command::client::{self, AdminAddress, READ_TIMEOUT};
 use crate::command::error::CommandError;
 

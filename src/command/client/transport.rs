@@ -6,9 +6,11 @@ use std::net::SocketAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
+use api::operators::CALLER_HEADER;
 use bytes::Bytes;
-use cluster::world::Stream;
 use config::upstream::{ClientFiles, Protocol, UpstreamTls};
+use gateway_io::note;
+use gateway_io::stream::tls_client::{TlsClient, TlsClientError};
 use http::{HeaderValue, Request, Response, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
@@ -16,11 +18,9 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
+use world::Stream;
 
-use crate::api::operators::CALLER_HEADER;
 use crate::command::error::TransportError;
-use crate::note;
-use crate::stream::tls_client::{TlsClient, TlsClientError};
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
@@ -121,7 +121,7 @@ impl AdminAddress {
             Self::Remote(host, port) => (host, port),
         };
         let stream = TcpStream::connect((host, port)).await.map_err(Failure::Connect)?;
-        let world = crate::world::real();
+        let world = gateway_io::os::real();
         let ca = std::env::var("QUORUMGATE_CA").ok();
         let client = match std::env::var("QUORUMGATE_CERTIFICATE") {
             Ok(certificate) => {

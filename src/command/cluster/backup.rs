@@ -5,11 +5,11 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use api::backup::CREATE_BACKUP;
 use cluster::backup::{BackupInfo, InvalidBackup, Verifier};
 use serde::Serialize;
 use tempfile::NamedTempFile;
 
-use crate::api::backup::CREATE_BACKUP;
 use crate::command::client::AdminArgs;
 use crate::command::error::{CommandError, CommandFailure};
 use crate::command::print::{self, Format};

@@ -2,7 +2,8 @@
 
 use std::process::ExitCode;
 
-use crate::api::calendar::{CalendarSetBack, CalendarStatus, GET_CALENDAR, SET_CALENDAR_BACK};
+use api::calendar::{CalendarSetBack, CalendarStatus, GET_CALENDAR, SET_CALENDAR_BACK};
+
 use crate::command::client::{AdminArgs, print_reply, report_unconfirmed};
 use crate::command::error::CommandError;
 use crate::command::print::{Format, date};
@@ -58,8 +59,9 @@ fn render(status: &CalendarStatus) -> String {
 
 #[cfg(test)]
 mod tests {
+    use api::calendar::{CalendarJump, VoterClock};
+
     use super::*;
-    use crate::api::calendar::{CalendarJump, VoterClock};
 
     #[test]
     fn a_calendar_that_is_ahead_is_shown_with_its_jump_the_clocks_and_the_remedy() {

@@ -2,10 +2,10 @@
 
 use std::process::ExitCode;
 
+use api::{Call, Payload};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::api::{Call, Payload};
 use crate::command::client::{self, AdminAddress, READ_TIMEOUT};
 use crate::command::error::{CommandError, CommandFailure};
 use crate::command::print::{self, Format};

@@ -3,10 +3,11 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use crate::api::Call;
-use crate::api::cluster::{
+use api::Call;
+use api::cluster::{
     FinishedOperation, MembershipStatus, OperationResult, OperationStarted, RunningOperation, STATUS,
 };
+
 use crate::command::client::{self, AdminAddress, READ_TIMEOUT};
 use crate::command::error::{CommandError, CommandFailure};
 use crate::command::print::{self, Format};

@@ -4,18 +4,18 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use api::cluster::{ClusterCreated, INIT, InitQuery, RaftRole, STATUS};
+use api::config::ConfigApplied;
+use gateway_io::note;
 use hyper::StatusCode;
 use serde::Serialize;
 
 use super::follow::POLL_INTERVAL;
-use crate::api::cluster::{ClusterCreated, INIT, InitQuery, RaftRole, STATUS};
-use crate::api::config::ConfigApplied;
 use crate::command::apply;
 use crate::command::client::{self, AdminAddress, AdminArgs, READ_TIMEOUT};
 use crate::command::error::{CommandError, CommandFailure};
 use crate::command::input::OverlayArgs;
 use crate::command::print::{self, Format};
-use crate::note;
 
 /// Longer than the node takes to probe its peers and to commit the first entries.
 const INIT_TIMEOUT: Duration = Duration::from_secs(35);

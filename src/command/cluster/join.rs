@@ -3,8 +3,9 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use api::cluster::{JoinState, RaftRole, STATUS, Status};
+
 use super::follow::{POLL_INTERVAL, ProgressPrinter, describe};
-use crate::api::cluster::{JoinState, RaftRole, STATUS, Status};
 use crate::command::client::{self, AdminArgs, READ_TIMEOUT};
 use crate::command::duration;
 use crate::command::error::{CommandError, CommandFailure};

@@ -5,16 +5,16 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use api::cluster::NodeIdentity;
 use cluster::recover::{FOLDER, IDENTITY, Inspection, Recovered};
 use config::node::NodeFile;
+use gateway_io::os::real;
 use serde::Serialize;
 
-use crate::api::cluster::NodeIdentity;
 use crate::command::error::{CommandError, CommandFailure};
 use crate::command::input::OverlayArgs;
 use crate::command::print::{self, Format};
 use crate::command::run::read_node_file;
-use crate::world::real;
 
 /// The file in a data directory that the node's process locks.
 const LOCK: &str = "lock";
@@ -239,7 +239,7 @@ fn swap(data: &Path, staging: &Path) -> io::Result<PathBuf> {
 /// Reads the name of the backup directory. Any unexpected name is rejected, because it could name the data directory itself, or a path
 /// outside it.
 fn backup_name(path: &Path) -> io::Result<String> {
-    let name = crate::bounded_read::string(path)?;
+    let name = gateway_io::bounded_read::string(path)?;
     if name.strip_prefix(BACKUP_PREFIX).is_some_and(|number| number.parse::<u32>().is_ok()) {
         return Ok(name);
     }

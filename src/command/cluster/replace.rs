@@ -3,10 +3,10 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use api::cluster::{REPLACE, ReplaceRequest};
 use config::ids::NodeName;
 
 use super::follow;
-use crate::api::cluster::{REPLACE, ReplaceRequest};
 use crate::command::client::AdminArgs;
 use crate::command::error::CommandError;
 use crate::command::print::Format;

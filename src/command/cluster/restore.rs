@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use gateway_io::os::real;
 use serde::Serialize;
 
 use super::backup::BackupSummary;
@@ -10,7 +11,6 @@ use crate::command::error::CommandError;
 use crate::command::input::OverlayArgs;
 use crate::command::print::{self, Format};
 use crate::command::run::read_node_file;
-use crate::world::real;
 
 #[derive(Debug, clap::Args)]
 pub struct Restore {

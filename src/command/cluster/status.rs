@@ -2,13 +2,14 @@
 
 use std::process::ExitCode;
 
+use api::cluster::{self, MemberStatus, RaftRole, STATUS};
+use api::monitoring::{NodeOverview, OVERVIEW, OverviewQuery};
+use api::quorum_margin;
+
 use super::follow::{describe, title};
-use crate::api::cluster::{self, MemberStatus, RaftRole, STATUS};
-use crate::api::monitoring::{NodeOverview, OVERVIEW, OverviewQuery};
 use crate::command::client::{self, AdminArgs, READ_TIMEOUT};
 use crate::command::error::CommandError;
 use crate::command::print::{self, Format};
-use crate::monitor::quorum_margin;
 
 /// A member that the leader has not heard from for this long has missed heartbeats.
 const UNRESPONSIVE_AFTER_MS: u64 = 2_000;
@@ -172,9 +173,10 @@ fn age(ms: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use api::cluster::{LeaderIdentity, NodeIdentity};
+    use api::monitoring::NodeStatus;
+
     use super::*;
-    use crate::api::cluster::{LeaderIdentity, NodeIdentity};
-    use crate::api::monitoring::NodeStatus;
 
     fn member(raft_id: u64, silent_ms: Option<u64>) -> MemberStatus {
         MemberStatus {

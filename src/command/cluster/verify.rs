@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use api::config::{ROLLOUT, Rollout};
 use config::ids::NodeName;
 use futures_util::future::join_all;
 use serde::Serialize;
 
-use crate::api::config::{ROLLOUT, Rollout};
 use crate::command::error::CommandError;
 use crate::command::input::OverlayArgs;
 use crate::command::print::{self, Format};

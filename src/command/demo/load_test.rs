@@ -4,6 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::cluster::RaftRole;
+use gateway_io::say;
 use tokio::time::Instant;
 
 use super::error::DemoError;
@@ -12,10 +14,8 @@ use super::local_cluster::{Condition, LocalCluster};
 use super::upgrade::upgrade;
 use super::verdict::{Failover, Observations, Verdict};
 use super::workloads::Workload;
-use crate::api::cluster::RaftRole;
 use crate::command::error::CommandError;
 use crate::command::probe;
-use crate::say;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Kill {

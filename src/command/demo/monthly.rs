@@ -4,7 +4,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use api::ProblemDetails;
+use api::tenants::{SET_TENANTS, TenantsYaml};
+use api::usage::{LIST_USAGE, UsageQuery, UsageRow};
 use futures_util::future::try_join_all;
+use gateway_io::say;
 use http::StatusCode;
 use tokio::time::{Instant, sleep};
 
@@ -12,12 +16,8 @@ use super::error::DemoError;
 use super::load::{self, Target};
 use super::load_test::{RESTART_TIMEOUT, wait_for_leader};
 use super::local_cluster::{self, Condition, LocalCluster};
-use crate::api::ProblemDetails;
-use crate::api::tenants::{SET_TENANTS, TenantsYaml};
-use crate::api::usage::{LIST_USAGE, UsageQuery, UsageRow};
 use crate::command::client::{self, CHANGE_TIMEOUT, READ_TIMEOUT};
 use crate::command::error::CommandError;
-use crate::say;
 
 const TENANT: &str = "acme";
 const FREE_LIMIT: u64 = 1_000;

@@ -1,8 +1,8 @@
 //! The demo's check for over-admission: all admissions are replayed in time order against one ideal token
 //! bucket, [`PerfectBucket`], which must never go below zero.
 
-use cluster::perfect_bucket::{CLOCK_ERROR_PPM, PerfectBucket, refill};
 use config::quota::Limit;
+use state::perfect_bucket::{CLOCK_ERROR_PPM, PerfectBucket, refill};
 
 /// [`PerfectBucket`] counts in millionths of a token.
 const MILLION: u64 = 1_000_000;

@@ -17,6 +17,8 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use gateway_io::say;
+
 use super::load::{Load, Outcome, RequestResult, Target};
 use super::local_cluster::LocalCluster;
 use super::oracle::check_bound;
@@ -25,7 +27,6 @@ use super::workloads::{CALM, GREEDY, PER_CLIENT, QUOTA, TIMES_OVER, TenantLoad, 
 use crate::command::echo::Recorded;
 use crate::command::error::CommandError;
 use crate::command::probe;
-use crate::say;
 
 /// How many times each phase runs.
 const ROUNDS: u32 = 3;

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use gateway_io::say;
 use tokio::time::Instant;
 
 use super::error::DemoError;
@@ -10,7 +11,6 @@ use super::load::Load;
 use super::load_test::{RESTART_TIMEOUT, clock};
 use super::local_cluster::{Condition, LocalCluster};
 use crate::command::error::CommandError;
-use crate::say;
 
 /// How long a graceful shutdown may take.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,10 +1,10 @@
 //! Converts an incident's timeline into a simulation plan. Events that the simulator cannot reproduce become comments.
 
+use api::monitoring::{Alert, AlertRule, EventKind, Events, TimelineEvent};
 use config::node::Severity;
 use config::printable;
 
 use super::time_of_day;
-use crate::api::monitoring::{Alert, AlertRule, EventKind, Events, TimelineEvent};
 use crate::command::print;
 
 const FAULT_DURATION_MIN_MS: u64 = 100;

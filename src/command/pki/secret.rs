@@ -9,10 +9,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use config::diagnostic::Expected;
 use config::ids::NodeName;
+use gateway_io::note;
 use serde_json::{Value, json};
 
 use super::{NON_VOTER_FILES, check, generation_failed, make_certificate, open_ca};
-use crate::note;
 
 /// Kubernetes requires a DNS subdomain name (RFC 1123).
 pub(super) fn parse_name(name: &str) -> Result<String, Expected> {
@@ -48,7 +48,7 @@ pub(super) fn issue(name: &str, dir: &Path, nodes: &[NodeName]) -> io::Result<Va
         "metadata": {"name": name},
         "type": "kubernetes.io/tls",
         "data": {
-            "ca.crt": STANDARD.encode(crate::bounded_read::bytes(dir.join("ca.pem"))?),
+            "ca.crt": STANDARD.encode(gateway_io::bounded_read::bytes(dir.join("ca.pem"))?),
             "tls.crt": STANDARD.encode(certificate),
             "tls.key": STANDARD.encode(key),
         },
@@ -72,7 +72,7 @@ mod tests {
         };
         let voters = pem(&nodes[..2]);
         let is_usable = |node| {
-            Tls::mutual(crate::world::real().clock, node, &voters).and_then(|tls| tls.check_own()).is_ok()
+            Tls::mutual(gateway_io::os::real().clock, node, &voters).and_then(|tls| tls.check_own()).is_ok()
         };
         assert_eq!(nodes.each_ref().map(is_usable), [true, true, false]);
         assert_eq!(pem(&nodes[2..]).ca, voters.ca);

@@ -13,8 +13,8 @@ use std::io;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
-use crate::stream::tls_client;
-use crate::telemetry::access_log;
+use gateway_io::stream::tls_client;
+use telemetry::access_log;
 
 /// Counts the requests to shut down.
 pub fn shutdowns() -> io::Result<watch::Receiver<u32>> {

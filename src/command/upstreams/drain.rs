@@ -2,7 +2,8 @@
 
 use std::process::ExitCode;
 
-use crate::api::monitoring::{DRAIN, DrainRequest};
+use api::monitoring::{DRAIN, DrainRequest};
+
 use crate::command::apply;
 use crate::command::client::AdminArgs;
 use crate::command::error::CommandError;

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use config::amount::Decimal;
 use csv::Writer;
 
-use crate::api::usage::UsageRow;
+use api::usage::UsageRow;
 
 const KEY_COLUMNS: [&str; 10] = [
     "quota",

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use api::usage::{UsageList, UsageRow};
 use config::printable;
 
-use crate::api::usage::{UsageList, UsageRow};
 use crate::command::top::shadow_rejections;
 
 const HEADINGS: [&str; 11] =

@@ -3,9 +3,9 @@
 use std::future::pending;
 use std::time::Duration;
 
-use cluster::holder::Poll;
-use cluster::lease::LeaseError;
-use cluster::world::{BootNs, BoxFuture};
+use state::holder::Poll;
+use state::lease::LeaseError;
+use world::{BootNs, BoxFuture};
 
 use super::{AccountManager, NS_PER_MS};
 

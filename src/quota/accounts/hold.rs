@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use cluster::holder::{Settlement, Ticket, Tickets};
-use cluster::world::BoxFuture;
 use smallvec::SmallVec;
+use state::holder::{Settlement, Ticket, Tickets};
+use world::BoxFuture;
 
 use super::Shared;
 use super::rule::{AccountCharge, AccountRule, AccountStatus};

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::holder::{Charge, Denial, Status};
-use cluster::state::ids::{Key, LimitId};
-use cluster::state::key::limit_id;
 use config::amount::Unit;
 use config::ids::QuotaName;
 use config::quota::{Mode, Quota, QuotaKind};
+use state::holder::{Charge, Denial, Status};
+use state::ids::{Key, LimitId};
+use state::key::limit_id;
 
 /// When to retry if other requests hold the quota, or the ledger is unreachable.
 const RETRY_SOON: Duration = Duration::from_secs(1);

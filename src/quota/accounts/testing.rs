@@ -3,19 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::holder::Bounds;
-use cluster::lease::LeaseError;
-use cluster::secret::SecretKey;
-use cluster::state::State;
-use cluster::state::accounts::{AccountCommand, Accounts, AccountsChange, CalendarChange, UsageRow};
-use cluster::state::command::{Command, ConfigChange, Member, Stamped};
-use cluster::state::ids::{ClusterTime, Key, RaftId};
-use cluster::world::{BootNs, BoxFuture, World};
 use config::gateway::GatewayConfiguration;
 use config::ids::NodeName;
 use parking_lot::Mutex;
+use state::State;
+use state::accounts::{AccountCommand, Accounts, AccountsChange, CalendarChange, UsageRow};
+use state::command::{Command, ConfigChange, Member, Stamped};
+use state::holder::Bounds;
+use state::ids::{ClusterTime, Key, RaftId};
+use state::lease::LeaseError;
+use state::secret::SecretKey;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use world::{BootNs, BoxFuture, World};
 
 use super::{AccountLedger, AccountManager};
 

@@ -1,9 +1,9 @@
-//! The handle and the actor, with paused time. The protocol itself is tested in `cluster::holder`.
+//! The handle and the actor, with paused time. The protocol itself is tested in `state::holder`.
 
-use cluster::state::key::{KeyValues, key};
-use cluster::world::testing::TestWorld;
 use futures_util::FutureExt;
+use state::key::{KeyValues, key};
 use tokio::time::sleep;
+use world::testing::TestWorld;
 
 use super::testing::TestLedger;
 use super::*;

@@ -11,13 +11,13 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::state::allowance::{FULL_AFTER_NS, allowance};
-use cluster::state::ids::{Key, LimitId, Tokens};
-use cluster::state::limits::{EffectiveLimits, LimitChanges, TenantLimitKey};
-use cluster::state::times::ALLOWANCE_TTL;
-use cluster::world::BootNs;
 use config::quota::Limit;
 use parking_lot::Mutex;
+use state::allowance::{FULL_AFTER_NS, allowance};
+use state::ids::{Key, LimitId, Tokens};
+use state::limits::{EffectiveLimits, LimitChanges, TenantLimitKey};
+use state::times::ALLOWANCE_TTL;
+use world::BootNs;
 
 use super::share::Share;
 

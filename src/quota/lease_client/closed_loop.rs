@@ -7,9 +7,9 @@ mod late_costs;
 mod rig;
 mod voters;
 
-use cluster::perfect_bucket::{CLOCK_ERROR_PPM, PerfectBucket};
-use cluster::state::times::FAILOVER_MAX;
 use config::quota::Limit;
+use state::perfect_bucket::{CLOCK_ERROR_PPM, PerfectBucket};
+use state::times::FAILOVER_MAX;
 
 use rig::{Conditions, Dice, End, MS, Request, Rig, SECOND};
 

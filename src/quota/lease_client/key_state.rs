@@ -5,21 +5,20 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::HISTORY;
-use cluster::leader::lease_cap;
-use cluster::lease::{Granted, LeaseRequestItem};
-use cluster::state::ids::{Key, LeaseId, Tokens};
-use cluster::world::BootNs;
 use config::quota::OnQuorumLoss;
+use state::ids::{Key, LeaseId, Tokens};
+use state::leader::lease_cap;
+use state::lease::{Granted, LeaseRequestItem};
+use world::{BootNs, HISTORY};
 
 use super::pace::{Cycle, Demand};
 use super::share::Share;
 use super::waiter::WaiterId;
-use crate::quota::entry::Entry;
-use crate::quota::lease_cell::Held;
-use crate::quota::rejection::Rejection;
-use crate::quota::reservation::Reservation;
-use crate::quota::rule::{Charge, QuotaRule};
+use crate::entry::Entry;
+use crate::lease_cell::Held;
+use crate::rejection::Rejection;
+use crate::reservation::Reservation;
+use crate::rule::{Charge, QuotaRule};
 
 /// How long a rejection is cached. It is short because the limit may be raised meanwhile.
 const REJECTION_TTL: Duration = Duration::from_secs(1);

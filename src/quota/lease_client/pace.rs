@@ -69,7 +69,7 @@ pub struct Cycle {
 }
 
 impl Cycle {
-    /// The longest failover (`cluster::state::times`).
+    /// The longest failover (`state::times`).
     pub const FAILOVER_MAX: Duration = Duration::from_millis(2500);
 
     /// At this latency the leader counts as distant: whatever just misses a batch waits long for the next

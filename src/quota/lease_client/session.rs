@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster::HISTORY;
-use cluster::lease::{LeaseError, LeaseRequest, LeaseRequestItem, LeaseResponse};
-use cluster::state::ids::{Key, SessionId, Tokens};
-use cluster::state::times::ALLOWANCE_TTL;
-use cluster::world::BootNs;
+use state::ids::{Key, SessionId, Tokens};
+use state::lease::{LeaseError, LeaseRequest, LeaseRequestItem, LeaseResponse};
+use state::times::ALLOWANCE_TTL;
+use world::{BootNs, HISTORY};
 
 use super::pace::Cycle;
 use super::{LeaseClient, Output};

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use cluster::world::BootNs;
 use config::quota::Limit;
+use world::BootNs;
 
 /// One key's local bucket, for allowances too. Counts in token-fractions of `1 / (per_ns · N)`, so nothing is rounded away.
 #[derive(Clone, Copy, Debug)]

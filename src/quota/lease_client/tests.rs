@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::lease::{Granted, LeaseError, LeaseRequest};
-use cluster::perfect_bucket::PerfectBucket;
-use cluster::state::ids::{Key, LimitId, SessionId};
-use cluster::world::BootNs;
 use config::ids::QuotaName;
 use config::quota::{Limit, OnQuorumLoss};
 use proptest::prelude::*;
+use state::ids::{Key, LimitId, SessionId};
+use state::lease::{Granted, LeaseError, LeaseRequest};
+use state::perfect_bucket::PerfectBucket;
+use world::BootNs;
 
 use super::*;
-use crate::quota::rule::{Charge, QuotaRule};
-use crate::quota::testing::Leader;
+use crate::rule::{Charge, QuotaRule};
+use crate::testing::Leader;
 
 mod costs;
 mod flood;
@@ -373,7 +373,7 @@ proptest! {
         let mut bench = Bench::new(limit);
         let mut perfect = PerfectBucket::full(limit, 0);
         let mut costs = std::collections::BTreeMap::new();
-        let mut late: Vec<(LeaseRequest, Option<cluster::lease::LeaseResponse>)> = Vec::new();
+        let mut late: Vec<(LeaseRequest, Option<state::lease::LeaseResponse>)> = Vec::new();
         for (ms, requests, cost, delivery) in steps {
             bench.pass(ms * MS);
             // when requests come, and batches are sent
@@ -435,6 +435,6 @@ fn a_lease_expires_at_four_fifths_of_its_ttl_from_the_send() {
     bench.admit(std::slice::from_ref(&one));
     bench.answer(40 * MS);
     // then the deadline counts from the send
-    let end = sent.plus(Duration::from_nanos(crate::quota::testing::TTL_NS / 5 * 4));
+    let end = sent.plus(Duration::from_nanos(crate::testing::TTL_NS / 5 * 4));
     assert_eq!(bench.entries[&one.key].cell.deadline_ns(), end.0);
 }

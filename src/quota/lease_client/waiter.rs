@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::state::ids::Key;
-use cluster::world::BootNs;
 use smallvec::SmallVec;
+use state::ids::Key;
+use world::BootNs;
 
-use crate::quota::entry::Entry;
-use crate::quota::reservation::Reservation;
-use crate::quota::rule::Charge;
+use crate::entry::Entry;
+use crate::reservation::Reservation;
+use crate::rule::Charge;
 
 /// The id of a waiting request. Later requests have greater ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -8,20 +8,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use cluster::hooks::panic_point;
-use cluster::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
-use cluster::state::ids::{Key, RaftId, SessionId};
-use cluster::view::View;
-use cluster::world::BootNs;
 use config::ids::{QuotaName, TenantId};
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
+use state::ids::{Key, RaftId, SessionId};
+use state::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
+use state::view::View;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
+use world::BootNs;
+use world::hooks::panic_point;
 
 use super::Shared;
-use crate::quota::lease_client::{Charges, LeaseClient, Output, Payment, Verdict, WaiterId};
-use crate::quota::rule::Charge;
-use crate::quota::shares::{KeyShares, WaiterPermit};
+use crate::lease_client::{Charges, LeaseClient, Output, Payment, Verdict, WaiterId};
+use crate::rule::Charge;
+use crate::shares::{KeyShares, WaiterPermit};
 
 /// Maximum number of pushes from the leader in the mailbox.
 const PUSHES_MAX: usize = 64;

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::state::ids::Key;
-use cluster::world::BootNs;
 use config::quota::OnQuorumLoss;
 use smallvec::SmallVec;
+use state::ids::Key;
+use world::BootNs;
 
 use super::{LateCosts, QuotaManager, over, unused};
-use crate::quota::entry::{Counts, Entry};
-use crate::quota::reservation::Reservation;
-use crate::quota::rule::{Admission, Charge, ChargeIndexes, QuotaError, QuotaStatuses, Violation};
+use crate::entry::{Counts, Entry};
+use crate::reservation::Reservation;
+use crate::rule::{Admission, Charge, ChargeIndexes, QuotaError, QuotaStatuses, Violation};
 
 /// How long a request waits for the allowance lock before it falls back to the actor. Its thread is blocked
 /// meanwhile.

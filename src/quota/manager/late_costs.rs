@@ -1,7 +1,7 @@
 //! The guard of an admitted request whose costs are known only after its response.
 
 use super::QuotaManager;
-use crate::quota::late_cost::LateCost;
+use crate::late_cost::LateCost;
 
 /// A request's reservations in token buckets. They stay in their leases until they are settled. Dropping the
 /// guard spends them in full.

@@ -12,8 +12,8 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::{LateCosts, QuotaManager};
-use crate::quota::entry::Counts;
-use crate::quota::rule::{Charge, ChargeIndexes, QuotaError};
+use crate::entry::Counts;
+use crate::rule::{Charge, ChargeIndexes, QuotaError};
 
 /// How long a request waits for the leader, so that even a quick response is logged with its decision.
 const WAIT_MAX: Duration = Duration::from_millis(10);

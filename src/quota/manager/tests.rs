@@ -1,18 +1,18 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
-use cluster::state::ids::LimitId;
-use cluster::world::Clock;
-use cluster::world::testing::TestWorld;
 use config::quota::{Limit, OnQuorumLoss};
 use futures_util::FutureExt;
 use ractor::ActorProcessingErr;
+use state::ids::LimitId;
 use tokio::time::Instant;
+use world::Clock;
+use world::testing::TestWorld;
 
 use super::*;
-use crate::quota::lease_client::Verdict;
-use crate::quota::reservation::Reservation;
-use crate::quota::testing::Leader;
+use crate::lease_client::Verdict;
+use crate::reservation::Reservation;
+use crate::testing::Leader;
 
 mod late_costs;
 mod shadow;

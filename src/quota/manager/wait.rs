@@ -3,18 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::HISTORY;
-use cluster::state::times::FAILOVER_MAX;
 use config::ids::TenantId;
+use state::times::FAILOVER_MAX;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
+use world::HISTORY;
 
 use super::actor::Msg;
 use super::{LateCosts, QuotaManager, over};
-use crate::quota::entry::{Counts, Entry, one_token};
-use crate::quota::lease_client::{Payment, Verdict};
-use crate::quota::reservation::Reservation;
-use crate::quota::rule::{Admission, Charge, QuotaError, Violation};
+use crate::entry::{Counts, Entry, one_token};
+use crate::lease_client::{Payment, Verdict};
+use crate::reservation::Reservation;
+use crate::rule::{Admission, Charge, QuotaError, Violation};
 
 /// Attempts of a request whose lease keeps expiring between the verdict and the commit.
 const ATTEMPTS_MAX: usize = 3;

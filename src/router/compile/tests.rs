@@ -13,8 +13,8 @@ use config::upstream::Endpoint;
 use http::HeaderMap;
 
 use super::*;
-use crate::router::match_input::MatchInput;
-use crate::router::testing;
+use crate::match_input::MatchInput;
+use crate::testing;
 
 pub(in super::super) fn secret() -> Secret {
     Secret::from_bytes(vec![b's'; 32]).expect("long enough")
@@ -66,7 +66,7 @@ fn source(revision: u64, document: GatewayConfiguration) -> Source {
         contracts: Default::default(),
         revision: Revision(revision),
         document: Arc::new(document),
-        secret: cluster::secret::SecretKey::new([7; 16]),
+        secret: state::secret::SecretKey::new([7; 16]),
     }
 }
 
@@ -228,7 +228,7 @@ fn an_unusable_route_fails_closed() {
 fn unusable_keys_are_retried_for_the_same_revision() {
     // given a revision without its secret
     let none = compile(&source(1, document()), None, |_| {
-        Err(crate::auth::secrets::SecretError::FileMissing { path: "dev.secret".into() })
+        Err(auth::secrets::SecretError::FileMissing { path: "dev.secret".into() })
     });
     let problem = none.problem().expect("a problem");
     assert!(problem.contains("issuers.ours.keys[0]") && problem.contains("no such file"), "{problem}");

@@ -1,18 +1,18 @@
 use std::path::Path;
 
-use cluster::state::ids::Revision;
-use cluster::world::testing::TestWorld;
-use cluster::world::{Disk, UnixMs};
+use auth::Authenticator;
 use config::route::Access;
+use state::ids::Revision;
+use world::testing::TestWorld;
+use world::{Disk, UnixMs};
 
 use super::*;
-use crate::auth::Authenticator;
+use crate::compile::tests::{document, find};
 use crate::message::body::ClientBody;
 use crate::message::caller::Caller;
 use crate::message::credential::find as find_credential;
 use crate::message::received::Arrival;
 use crate::message::request_id::RequestId;
-use crate::router::compile::tests::{document, find};
 
 /// A supervisor that outlives its child.
 struct Parent;
@@ -58,7 +58,7 @@ impl Fixture {
         let view = View {
             revision: Revision(revision),
             configuration: document,
-            secret: Some(cluster::secret::SecretKey::new([7; 16])),
+            secret: Some(state::secret::SecretKey::new([7; 16])),
             ..View::default()
         };
         self.views.send_replace(Arc::new(view));
@@ -96,7 +96,7 @@ async fn each_revision_is_published_atomically() {
         let published = fixture.routes.load().expect("active");
         let rule = find(&published);
         assert_eq!(rule.revision.0, revision);
-        let crate::auth::AccessRule::Token(access) = &rule.access else { panic!("the route wants a token") };
+        let auth::AccessRule::Token(access) = &rule.access else { panic!("the route wants a token") };
         assert!(Arc::ptr_eq(&access.verifiers, &published.verifiers));
     }
     assert_eq!(fixture.routes.problem(), None);
@@ -137,7 +137,7 @@ async fn a_revision_with_problems_still_replaces_the_previous_one() {
     let view = View {
         revision: Revision(2),
         configuration,
-        secret: Some(cluster::secret::SecretKey::new([7; 16])),
+        secret: Some(state::secret::SecretKey::new([7; 16])),
         ..View::default()
     };
     put_secret(&fixture.small, &[b'x'; 32]);
@@ -145,7 +145,7 @@ async fn a_revision_with_problems_still_replaces_the_previous_one() {
     // then revision 2 is active, and the problem is reported
     fixture.until(|routes| routes.problem().is_some()).await;
     let published = fixture.routes.load().expect("active");
-    let crate::auth::AccessRule::Token(access) = &find(&published).access else { panic!("it wants a token") };
+    let auth::AccessRule::Token(access) = &find(&published).access else { panic!("it wants a token") };
     assert_eq!((published.revision, access.scopes.join(" ")), (Revision(2), "admin".to_owned()));
     assert!(fixture.reported().problem.is_some_and(|problem| problem.contains("fingerprint")));
 }
@@ -180,7 +180,7 @@ async fn unauthenticated_requests_to_a_claims_route_are_charged_and_rejected() {
     let view = View {
         revision: Revision(1),
         configuration,
-        secret: Some(cluster::secret::SecretKey::new([7; 16])),
+        secret: Some(state::secret::SecretKey::new([7; 16])),
         ..View::default()
     };
     fixture.views.send_replace(Arc::new(view));

@@ -13,9 +13,9 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::*;
-use crate::router::entry::Preference;
-use crate::router::explain::Why;
-use crate::router::testing;
+use crate::entry::Preference;
+use crate::explain::Why;
+use crate::testing;
 
 #[derive(Clone, Debug)]
 struct TestRequest {

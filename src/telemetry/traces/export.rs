@@ -4,17 +4,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use cluster::warnings::WarningLimiter;
-use cluster::world::{BootNs, UnixMs};
 use config::node::TracesFile;
+use gateway_io::outbound::{HttpClient, OutboundError, Service};
 use http::{HeaderMap, Response, StatusCode, header};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tracing::warn;
+use world::warnings::WarningLimiter;
+use world::{BootNs, UnixMs};
 
 use super::spans::attributes;
-use crate::outbound::{HttpClient, OutboundError, Service};
 
 /// The maximum number of spans queued for export.
 const QUEUE_MAX: usize = 8_192;
@@ -252,13 +252,13 @@ fn retry_after(headers: &HeaderMap, now: UnixMs) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
-    use cluster::world::testing::TestWorld;
     use config::units::Percentage;
     use config::web_url::WebUrl;
+    use gateway_io::outbound::testing::{response, scripted};
     use tokio::time::Instant;
+    use world::testing::TestWorld;
 
     use super::*;
-    use crate::outbound::testing::{response, scripted};
 
     /// The collector panics at a request for which it has no response.
     fn exporter(responses: Vec<Vec<u8>>) -> Exporter {

@@ -9,8 +9,8 @@ use http::{Method, Version};
 use serde_json::{Value, json};
 
 use super::trace::{Attempt, StepKind, Trace, truncate};
-use crate::telemetry::exchange::{Exchange, ResponseEnd};
-use crate::telemetry::model_calls::{self, ModelCall};
+use crate::exchange::{Exchange, ResponseEnd};
+use crate::model_calls::{self, ModelCall};
 
 /// Span kinds and the error status code, from OTLP's `trace.proto`.
 const INTERNAL: u8 = 1;

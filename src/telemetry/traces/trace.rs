@@ -10,11 +10,11 @@ use http::uri::Authority;
 use http::{HeaderValue, Method, Request, Version, header};
 use tokio::time::Instant;
 
-use crate::message::caller::Caller;
-use crate::message::received::Arrival;
-use crate::message::request_id::RequestId;
-use crate::message::trace_context::{self, Context};
-use crate::message::{forwarded, head};
+use router::message::caller::Caller;
+use router::message::received::Arrival;
+use router::message::request_id::RequestId;
+use router::message::trace_context::{self, Context};
+use router::message::{forwarded, head};
 
 /// An upper bound on the spans of one request.
 const SPANS_PER_REQUEST_MAX: u64 = 1_000;

@@ -1,3 +1,3 @@
 #![no_main]
 
-quorumgate_fuzz::target!(quorumgate::client::fuzz::path);
+quorumgate_fuzz::target!(proxy::client::fuzz::path);

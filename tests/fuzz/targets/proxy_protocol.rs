@@ -1,3 +1,3 @@
 #![no_main]
 
-quorumgate_fuzz::target!(quorumgate::client::fuzz::proxy_protocol);
+quorumgate_fuzz::target!(gateway_io::proxy_protocol::fuzz);

@@ -1,3 +1,3 @@
 #![no_main]
 
-quorumgate_fuzz::target!(quorumgate::auth::jwt::fuzz);
+quorumgate_fuzz::target!(auth::jwt::fuzz);

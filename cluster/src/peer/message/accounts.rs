@@ -1,11 +1,11 @@
 //! Messages about accounts and the calendar, from protocol 4. Commands are sent in their stored form.
 
 use serde::{Deserialize, Serialize};
+use state::accounts::AccountOutcome;
+use world::UnixMs;
 
 use super::control::ProbeV1;
 use super::quota::LeaseErrorV1;
-use crate::state::accounts::AccountOutcome;
-use crate::world::UnixMs;
 
 /// The response to an account command, or to a request to set the calendar back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -14,8 +14,9 @@ pub(crate) enum BootstrapStateV1 {
 
 #[cfg(test)]
 mod tests {
+    use state::codec::encode;
+
     use super::*;
-    use crate::peer::codec::encode;
 
     #[test]
     fn the_encoding_never_changes() {

@@ -3,24 +3,24 @@
 
 use config::ids::{RouteName, TenantId};
 use config::period::{PeriodKind, TimeZone};
+use state::accounts::{
+    AccountCommand, AccountId, AccountOutcome, AccountsChange, AdjustError, Adjusted, Adjustment,
+    AdjustmentKind, CalendarChange, HolderId, Label, Registration, Report, ReportItem,
+};
+use state::calendar::{MajorityTime, VoterClocks};
+use state::codec::{decode, encode};
+use state::idempotency::{IdempotencyChange, IdempotencyKey, IdempotencyStatus, Origin, Selection};
+use state::ids::{Key, LimitId, RaftId};
+use state::keyring::KeyringChange;
+use state::secret::SecretKey;
+use state::snapshot::PartV1;
+use world::UnixMs;
+use world::capacity::Owner;
 
 use super::accounts::{AccountResponseV1, CommittedV1, ProbeV2};
 use super::control::ProbeV1;
 use super::log::{CommandV1, StampedV1};
 use super::quota::LeaseErrorV1;
-use crate::calendar::{MajorityTime, VoterClocks};
-use crate::capacity::Owner;
-use crate::peer::codec::{decode, encode};
-use crate::secret::SecretKey;
-use crate::state::accounts::{
-    AccountCommand, AccountId, AccountOutcome, AccountsChange, AdjustError, Adjusted, Adjustment,
-    AdjustmentKind, CalendarChange, HolderId, Label, Registration, Report, ReportItem,
-};
-use crate::state::idempotency::{IdempotencyChange, IdempotencyKey, IdempotencyStatus, Origin, Selection};
-use crate::state::ids::{Key, LimitId, RaftId};
-use crate::state::keyring::KeyringChange;
-use crate::state::snapshot::PartV1;
-use crate::world::UnixMs;
 
 pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -126,7 +126,7 @@ fn account_commands_keep_their_bytes() {
 
 #[test]
 fn a_content_id_keeps_its_bytes() {
-    assert_eq!(hex(&encode(&crate::state::revisions::ChangeKind::Tracked(7))), "0407");
+    assert_eq!(hex(&encode(&state::revisions::ChangeKind::Tracked(7))), "0407");
 }
 
 #[test]

@@ -5,18 +5,18 @@ use std::sync::Arc;
 use config::ids::NodeName;
 use serde::{Deserialize, Serialize};
 
-use crate::peer::codec::CodecError;
-use crate::secret::SecretKey;
-use crate::state::accounts::AccountsChange;
-use crate::state::audit::AuditEntry;
-use crate::state::command::{Batch, Command, ConfigChange, Item, Member, Register, Stamped};
-use crate::state::contracts::ContractChunk;
-use crate::state::idempotency::IdempotencyChange;
-use crate::state::ids::{ClusterTime, Key, LeaseId, LimitId, RaftId, Revision, SessionId};
-use crate::state::keyring::KeyringChange;
-use crate::state::members::MemberChange;
-use crate::state::revisions::RevisionNote;
-use crate::state::tenants::TenantsChange;
+use state::accounts::AccountsChange;
+use state::audit::AuditEntry;
+use state::codec::CodecError;
+use state::command::{Batch, Command, ConfigChange, Item, Member, Register, Stamped};
+use state::contracts::ContractChunk;
+use state::idempotency::IdempotencyChange;
+use state::ids::{ClusterTime, Key, LeaseId, LimitId, RaftId, Revision, SessionId};
+use state::keyring::KeyringChange;
+use state::members::MemberChange;
+use state::revisions::RevisionNote;
+use state::secret::SecretKey;
+use state::tenants::TenantsChange;
 
 /// A position in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,11 +2,11 @@
 
 use config::quota::Limit;
 use serde::{Deserialize, Serialize};
+use state::codec::CodecError;
+use state::ids::{LeaseId, LimitId, SessionId};
+use state::lease::{Granted, LeaseError, LeaseRequest, LeaseRequestItem, LeaseResponse, Push};
 
 use super::log::KeyV1;
-use crate::lease::{Granted, LeaseError, LeaseRequest, LeaseRequestItem, LeaseResponse, Push};
-use crate::peer::codec::CodecError;
-use crate::state::ids::{LeaseId, LimitId, SessionId};
 
 /// [`LeaseRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,9 +1,9 @@
 //! Raft RPCs, and the records of a snapshot file.
 
 use serde::{Deserialize, Serialize};
+use state::blob::Blob;
 
 use super::log::{EntryV1, LogIdV1, VoteV1};
-use crate::state::blob::Blob;
 
 /// AppendEntries: new entries, or a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

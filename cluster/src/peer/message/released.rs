@@ -10,6 +10,16 @@ use config::ids::{KeyName, PlanName, QuotaName, TenantId};
 use config::quota::Limit;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use state::audit::AuditEntry;
+use state::blob::Blob;
+use state::codec::{decode, encode};
+use state::idempotency::{IdempotencyChange, IdempotencyKey, IdempotencyStatus, StoredResponse};
+use state::ids::Revision;
+use state::keyring::{ApiKey, KeyHash, KeyringChange, RevocationScope, RevocationTarget};
+use state::revisions::{ChangeKind, RevisionNote};
+use state::secret::SecretKey;
+use state::tenants::{TenantRecord, TenantsChange};
+use world::UnixMs;
 
 use super::control::*;
 use super::golden::hex;
@@ -18,16 +28,6 @@ use super::members::*;
 use super::quota::*;
 use super::raft::*;
 use super::relay::*;
-use crate::peer::codec::{decode, encode};
-use crate::secret::SecretKey;
-use crate::state::audit::AuditEntry;
-use crate::state::blob::Blob;
-use crate::state::idempotency::{IdempotencyChange, IdempotencyKey, IdempotencyStatus, StoredResponse};
-use crate::state::ids::Revision;
-use crate::state::keyring::{ApiKey, KeyHash, KeyringChange, RevocationScope, RevocationTarget};
-use crate::state::revisions::{ChangeKind, RevisionNote};
-use crate::state::tenants::{TenantRecord, TenantsChange};
-use crate::world::UnixMs;
 
 const MESSAGES: &str = include_str!("../../../../tests/data/released/6884261/messages.txt");
 

@@ -6,16 +6,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use state::ids::RaftId;
 use tokio::time::{Instant, sleep};
+use world::{Listener, Share};
 
 use super::fixture::*;
 use crate::peer::frame::{BODY_BYTES_MAX, Frame};
 use crate::peer::handshake::HelloV1;
 use crate::peer::wire::Wire;
 use crate::peer::{CallError, Lane, PAYLOAD_BYTES_MAX, Target};
-use crate::state::ids::RaftId;
 use crate::tls::Tls;
-use crate::world::{Listener, Share};
 
 const SOON: Duration = Duration::from_secs(5);
 

@@ -13,14 +13,14 @@ use bytes::Bytes;
 use config::ids::NodeName;
 use parking_lot::Mutex;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
+use state::PROTOCOL_MAX;
+use state::ids::RaftId;
 use tokio::io::DuplexStream;
 use tokio::sync::{mpsc, watch};
+use world::*;
 
 use super::super::{Caller, Identity, IdentitySource, Lane, PeerListener, Peers, Serve, ServeError, Target};
-use crate::state::PROTOCOL_MAX;
-use crate::state::ids::RaftId;
 use crate::tls::{Pem, Tls, TlsError};
-use crate::world::*;
 
 pub fn name(text: &str) -> NodeName {
     NodeName::parse(text).expect("valid")
@@ -235,7 +235,7 @@ impl Serve for Echo {
 /// Node n2 (Raft ID 2 of cluster 1) behind its listener.
 pub fn n2(tls: Tls) -> (PeerListener, Target) {
     let me = me("n2", Some(1), Some(2));
-    let signal = crate::fatal::FatalSignal::new("/nowhere".into()).0;
+    let signal = world::fatal::FatalSignal::new("/nowhere".into()).0;
     let listener =
         PeerListener::open(&world(), ([127, 0, 0, 1], 0).into(), fixed(tls), me, Arc::new(Echo), &signal);
     let listener = listener.expect("a free port");

@@ -7,15 +7,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use state::ids::RaftId;
 use tokio::time::Instant;
+use world::fatal::FatalSignal;
+use world::{BoxFuture, Listener, Net, Share, Stream, World};
 
 use super::fixture::*;
-use crate::fatal::FatalSignal;
 use crate::peer::wire::CONNECT_TIMEOUT;
 use crate::peer::{CallError, Caller, Lane, PeerListener, Peers, Serve, ServeError, Target};
-use crate::state::ids::RaftId;
 use crate::tls::Tls;
-use crate::world::{BoxFuture, Listener, Net, Share, Stream, World};
 
 const SOON: Duration = Duration::from_secs(5);
 

@@ -8,13 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
+use world::{BootNs, BoxFuture, Clock, MonoNs, UnixMs};
 
 use super::fixture::*;
 use super::unauthorized::meet;
 use crate::peer::trust::{CHECK_INTERVAL, Trust};
 use crate::peer::{Caller, Lane, PeerListener, Peers, Serve, ServeError, Target};
 use crate::tls::{Certified, Pem, Tls};
-use crate::world::{BootNs, BoxFuture, Clock, MonoNs, UnixMs};
 
 const SOON: Duration = Duration::from_secs(20);
 
@@ -42,7 +42,7 @@ impl Serve for WhereFrom {
 
 fn listen(tls: watch::Receiver<Tls>) -> (PeerListener, Target) {
     let me = me("n2", Some(1), Some(2));
-    let signal = crate::fatal::FatalSignal::new("/nowhere".into()).0;
+    let signal = world::fatal::FatalSignal::new("/nowhere".into()).0;
     let listener =
         PeerListener::open(&world(), ([127, 0, 0, 1], 0).into(), tls, me, Arc::new(WhereFrom), &signal);
     let listener = listener.expect("a free port");

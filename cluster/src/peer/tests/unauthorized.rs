@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use config::ids::NodeName;
+use state::PROTOCOL_MAX;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::{Instant, timeout};
+use world::Share;
 
 use super::fixture::*;
 use crate::peer::frame::{Decoder, Frame, MAGIC, VERSION};
@@ -13,9 +15,7 @@ use crate::peer::handshake::HelloV1;
 use crate::peer::listener::HANDSHAKE_TIMEOUT;
 use crate::peer::wire::{FRAME_TIMEOUT, WRITE_STALL_MAX, Wire, WireError};
 use crate::peer::{CallError, Identity, Lane};
-use crate::state::PROTOCOL_MAX;
 use crate::tls::{Certified, Secured, Tls, TlsError};
-use crate::world::Share;
 
 const SOON: Duration = Duration::from_secs(5);
 

@@ -8,11 +8,12 @@
 
 use std::io;
 
-use crate::peer::codec::{self, CodecError, Kind};
+use state::State;
+use state::codec::{self, CodecError, Kind};
+use state::snapshot::{HeadV1, PartV1, StateBuilder, parts};
+
 use crate::peer::message::raft::{SnapshotFileV1, SnapshotPartV1};
 use crate::raft::types::{SnapshotMeta, StoredMembership};
-use crate::state::State;
-use crate::state::snapshot::{HeadV1, PartV1, StateBuilder, parts};
 
 /// The contents of a snapshot.
 #[derive(Clone, Debug, Default)]

@@ -10,23 +10,23 @@ use config::quota::{KeyPart, Limit, Quota, Tenant};
 use config::units::Percentage;
 use openraft::errors::ReplicationClosed;
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use state::command::{Batch, Command, ConfigChange, Item, Member, Outcome, Register, Stamped};
+use state::ids::{ClusterTime, Key, RaftId};
+use state::key::limit_id;
+use state::members::MemberChange;
+use state::revisions::{ChangeKind, RevisionNote};
+use state::{State, codec};
+use world::fatal::FatalSignal;
+use world::{BoxFuture, UnixMs};
 
 use super::*;
-use crate::fatal::FatalSignal;
 use crate::peer::message::log::LogIdV1;
 use crate::peer::message::raft::{SnapshotChunkV1, SnapshotReplyV1};
 use crate::peer::tests::fixture;
-use crate::peer::{Caller, Lane, PeerListener, Peers, Serve, ServeError, codec};
+use crate::peer::{Caller, Lane, PeerListener, Peers, Serve, ServeError};
 use crate::raft::network::{Addresses, LocalNode, Network, Transfers};
 use crate::raft::types::{PeerNode, Vote};
-use crate::state::State;
-use crate::state::command::{Batch, Command, ConfigChange, Item, Member, Outcome, Register, Stamped};
-use crate::state::ids::{ClusterTime, Key, RaftId};
-use crate::state::key::limit_id;
-use crate::state::members::MemberChange;
-use crate::state::revisions::{ChangeKind, RevisionNote};
 use crate::tls::Tls;
-use crate::world::{BoxFuture, UnixMs};
 
 const SECOND: u64 = 1_000_000_000;
 
@@ -46,7 +46,7 @@ fn content(keys: u64) -> Content {
     state.apply(
         1,
         1,
-        &Command::Bootstrap { cluster_id: 1, secret: crate::secret::SecretKey::new([7; 16]), founder },
+        &Command::Bootstrap { cluster_id: 1, secret: state::secret::SecretKey::new([7; 16]), founder },
     );
     state.apply(1, 1, &Command::SetProtocol(3));
     let mut index = 1;
@@ -253,7 +253,7 @@ fn parts_of_two_snapshots_cannot_be_mixed() {
             accounts: None,
             registers: Vec::new(),
             batches: vec![Batch {
-                session: crate::state::ids::SessionId(1),
+                session: state::ids::SessionId(1),
                 seq: 2,
                 items: vec![Item {
                     key: Key { limit: limit_id(&quota()), tenant: 1, value: 7 },

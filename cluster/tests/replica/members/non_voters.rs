@@ -1,8 +1,8 @@
 //! Non-voters: what the voters let them request, and how they come and go.
 
 use config::node::NodeRole;
-use quorumgate_cluster::state::accounts::{AccountCommand, Adjustment, AdjustmentKind, Label};
-use quorumgate_cluster::state::keyring::KeyringChange;
+use state::accounts::{AccountCommand, Adjustment, AdjustmentKind, Label};
+use state::keyring::KeyringChange;
 
 use super::*;
 
@@ -20,7 +20,7 @@ impl TestCluster {
     }
 
     async fn confirmed(&self, index: usize) {
-        crate::wait_for("a view lease", || self.at(index).view_lease().is_some()).await;
+        crate::replica::wait_for("a view lease", || self.at(index).view_lease().is_some()).await;
     }
 }
 
@@ -64,7 +64,7 @@ async fn the_leader_rejects_everything_that_a_non_voter_does_not_need_to_serve_r
     let to = target(&test_cluster, 0);
     let adjustment = Adjustment {
         id: "a".into(),
-        key: crate::bucket(&test_cluster.at(0).view()),
+        key: crate::replica::bucket(&test_cluster.at(0).view()),
         label: Label::of_tenant("acme"),
         kind: AdjustmentKind::Reset,
     };

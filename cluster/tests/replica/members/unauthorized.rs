@@ -4,7 +4,6 @@
 
 use std::sync::atomic::Ordering;
 
-use quorumgate_cluster::fatal::FatalSignal;
 use quorumgate_cluster::peer::message::log::{EntryV1, LogIdV1, PayloadV1, VoteV1};
 use quorumgate_cluster::peer::message::raft::{
     AppendReplyV1, AppendV1, IntroductionV1, SnapshotChunkV1, TransferV1, VoteReplyV1, VoteRequestV1,
@@ -14,13 +13,14 @@ use quorumgate_cluster::peer::{Caller, PAYLOAD_BYTES_MAX, PeerListener, Serve, S
 use quorumgate_cluster::raft::backend::{Backend, MetaKey, Redb, Write};
 use quorumgate_cluster::raft::offline::STORE;
 use quorumgate_cluster::recover::recover;
-use quorumgate_cluster::state::accounts::{AccountCommand, AccountId, PeriodId, Registration};
-use quorumgate_cluster::state::blob::Blob;
-use quorumgate_cluster::state::proposal::ProposeError;
-use quorumgate_cluster::world::BoxFuture;
+use state::accounts::{AccountCommand, AccountId, PeriodId, Registration};
+use state::blob::Blob;
+use state::proposal::ProposeError;
+use world::BoxFuture;
+use world::fatal::FatalSignal;
 
 use super::*;
-use crate::disk_hooks::{Open, over};
+use crate::replica::disk_hooks::{Open, over};
 
 /// Far above any term that a test reaches.
 const TERM_FAR: u64 = 1_000_000;
@@ -413,7 +413,7 @@ async fn a_member_reports_usage_only_for_itself_and_within_the_size_limit() {
     let node = to.raft_id.expect("a member");
     let foreign = AccountCommand::Register(Registration { node, nonce: 1, replaces: None });
     let account =
-        AccountId { key: crate::bucket(&test_cluster.at(leader).view()), period: PeriodId::ENDLESS };
+        AccountId { key: crate::replica::bucket(&test_cluster.at(leader).view()), period: PeriodId::ENDLESS };
     let large = AccountCommand::MarkNotified(vec![(account, 80); AccountCommand::ITEMS_MAX + 1]);
     for (command, expected) in [(foreign, "which is not its own"), (large, "too many items")] {
         let error = refusal(&ghost, &to, Lane::Quota, kind::ACCOUNTS, codec::encode(&command)).await;

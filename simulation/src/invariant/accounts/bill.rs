@@ -7,7 +7,7 @@
 //! * `grants`: each grant and each reset is applied once, although it is sent again.
 //! * `final`: a final row never changes, and a period becomes final once its requests have ended.
 
-use quorumgate::api::usage::UsageRow;
+use api::usage::UsageRow;
 
 use super::account::Account;
 use super::books::{Books, Entry};

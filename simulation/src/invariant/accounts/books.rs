@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use api::usage::UsageRow;
 use config::amount::{Amount, Decimal};
 use config::quota::{KeyPart, Mode, Quota};
 use config::route::Access;
 use jiff::Timestamp;
-use quorumgate::api::usage::UsageRow;
 
 use super::account::Account;
 use super::booking::Booking;

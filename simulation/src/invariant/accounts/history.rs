@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumgate::api::usage::UsageRow;
+use api::usage::UsageRow;
 
 use super::calendar::Calendar;
 use super::disruptions::{Disruptions, NEVER};

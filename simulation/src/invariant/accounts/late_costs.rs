@@ -3,8 +3,8 @@
 //! [`over_admission`](crate::invariant::over_admission) for costs that are settled later. Not checked with
 //! excessive clock drift, nor for local shares.
 
-use cluster::perfect_bucket::CLOCK_ERROR_PPM;
 use config::quota::QuotaKind;
+use state::perfect_bucket::CLOCK_ERROR_PPM;
 
 use super::books::{Books, Entry};
 use super::{Coverage, Finding};

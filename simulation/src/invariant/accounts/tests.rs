@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use api::usage::{UsageKey, UsageRow};
 use config::amount::Decimal;
-use quorumgate::api::usage::{UsageKey, UsageRow};
 
 use super::*;
 use crate::history::event::{Adjustment, Charge, Request, RequestEnd};

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::world::{Disk, ReadFile, TempFile};
 use redb::StorageBackend;
+use world::{Disk, ReadFile, TempFile};
 
 use crate::machine::disk::SimDisk;
 use crate::machine::disk::store::range;

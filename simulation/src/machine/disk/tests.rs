@@ -1,4 +1,4 @@
-use cluster::world::Disk;
+use world::Disk;
 
 use super::*;
 

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use cluster::state::ids::Revision;
 use config::identity::{KeyMaterial, SecretSource};
 use config::ids::IssuerName;
 use proptest::prelude::*;
 use serde_json::json;
+use state::ids::Revision;
 
 use super::*;
-use crate::auth::Verifiers;
-use crate::auth::jwt::mint::sign;
-use crate::auth::jwt::testing::base64url;
-use crate::auth::secrets::SecretError;
-use crate::auth::testing::{NOW, NOW_S, claims, issuer, secret, token, verifiers};
+use crate::Verifiers;
+use crate::jwt::mint::sign;
+use crate::jwt::testing::base64url;
+use crate::secrets::SecretError;
+use crate::testing::{NOW, NOW_S, claims, issuer, secret, token, verifiers};
 
 fn verify(token: &str) -> Result<Verified, AuthError> {
     verifiers(issuer()).verify(token, NOW)
@@ -327,7 +327,7 @@ fn nested_claims_are_found_and_integers_are_read_as_strings() {
     assert_eq!(identity.tenant.as_ref().map(TenantId::as_str), Some("4711"));
     assert_eq!((identity.client.as_deref(), identity.scopes.join(" ")), (Some("app-1"), "read write".into()));
     assert!(identity.has("realm_access.roles", "admin"));
-    let all = crate::auth::jwt::claims::all(&token(&claims));
+    let all = crate::jwt::claims::all(&token(&claims));
     let texts = |name: &str| all.iter().find(|(claim, _)| claim == name).map(|(_, texts)| texts.join(" "));
     assert_eq!(texts("org.id").as_deref(), Some("4711"));
     assert_eq!(texts("resource_access.shop.roles").as_deref(), Some("read write"));

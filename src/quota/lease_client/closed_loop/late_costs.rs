@@ -1,8 +1,8 @@
 //! Streams that reserve their worst case in a token bucket: utilization, and the bound.
 
-use cluster::perfect_bucket::{CLOCK_ERROR_PPM, PerfectBucket};
-use cluster::state::times::FAILOVER_MAX;
 use config::quota::Limit;
+use state::perfect_bucket::{CLOCK_ERROR_PPM, PerfectBucket};
+use state::times::FAILOVER_MAX;
 
 use super::rig::{Conditions, Dice, End, MS, Rig, SECOND, Stream};
 

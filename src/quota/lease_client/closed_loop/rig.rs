@@ -3,22 +3,22 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::leader::Ticket;
-use cluster::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
-use cluster::state::command::Stamped;
-use cluster::state::ids::{Key, SessionId};
-use cluster::state::key::limit_id;
-use cluster::state::limits::EffectiveLimits;
-use cluster::world::BootNs;
 use config::ids::QuotaName;
 use config::quota::{Limit, OnQuorumLoss, Quota};
+use state::command::Stamped;
+use state::ids::{Key, SessionId};
+use state::key::limit_id;
+use state::leader::Ticket;
+use state::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
+use state::limits::EffectiveLimits;
+use world::BootNs;
 
 use super::super::{Allowances, Bounds, LeaseClient, Output, Payment, SharedAllowances, Verdict, WaiterId};
 use super::voters::{Requester, Voter};
-use crate::quota::entry::Entry;
-use crate::quota::late_cost::LateCost;
-use crate::quota::reservation::Reservation;
-use crate::quota::rule::{Charge, QuotaRule};
+use crate::entry::Entry;
+use crate::late_cost::LateCost;
+use crate::reservation::Reservation;
+use crate::rule::{Charge, QuotaRule};
 
 pub const MS: u64 = 1_000_000;
 pub const SECOND: u64 = 1_000 * MS;

@@ -1,16 +1,16 @@
 //! The simulated ledger: voters with real lenders, real cluster clocks and real replicated state, and a log that replaces
 //! Raft.
 
-use cluster::clock::ClusterClock;
-use cluster::leader::{Lender, LenderOutput, NextClose, Reply, Ticket};
-use cluster::lease::{LeaseError, LeaseRequest};
-use cluster::state::State;
-use cluster::state::command::{Command, ConfigChange, Member, Outcome, Register, Stamped, StampedOutcome};
-use cluster::state::ids::{ClusterTime, RaftId, SessionId};
-use cluster::world::MonoNs;
 use config::gateway::GatewayConfiguration;
 use config::ids::NodeName;
 use config::quota::Quota;
+use state::State;
+use state::clock::ClusterClock;
+use state::command::{Command, ConfigChange, Member, Outcome, Register, Stamped, StampedOutcome};
+use state::ids::{ClusterTime, RaftId, SessionId};
+use state::leader::{Lender, LenderOutput, NextClose, Reply, Ticket};
+use state::lease::{LeaseError, LeaseRequest};
+use world::MonoNs;
 
 use super::rig::{Dice, Event, MS, OwnClock, Rig};
 
@@ -36,7 +36,7 @@ impl Voter {
         state.apply(
             1,
             1,
-            &Command::Bootstrap { cluster_id: 1, secret: cluster::secret::SecretKey::new([1; 16]), founder },
+            &Command::Bootstrap { cluster_id: 1, secret: state::secret::SecretKey::new([1; 16]), founder },
         );
         state.apply(1, 1, &Command::SetProtocol(4));
         let document =

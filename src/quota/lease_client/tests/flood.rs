@@ -1,15 +1,15 @@
 //! A flood of new keys through a real lease client, a real leader and a real ledger.
 
-use cluster::clock::ClusterClock;
-use cluster::leader::{Lender, Reply, Ticket};
-use cluster::state::State;
-use cluster::state::command::{Command, ConfigChange, Member, Outcome, Register, Stamped};
-use cluster::state::ids::{ClusterTime, RaftId};
-use cluster::state::key::limit_id;
-use cluster::world::MonoNs;
 use config::gateway::GatewayConfiguration;
 use config::ids::NodeName;
 use config::quota::{KeyPart, Quota};
+use state::State;
+use state::clock::ClusterClock;
+use state::command::{Command, ConfigChange, Member, Outcome, Register, Stamped};
+use state::ids::{ClusterTime, RaftId};
+use state::key::limit_id;
+use state::leader::{Lender, Reply, Ticket};
+use world::MonoNs;
 
 use super::*;
 
@@ -56,7 +56,7 @@ impl Harness {
         state.apply(
             1,
             TERM,
-            &Command::Bootstrap { cluster_id: 1, secret: cluster::secret::SecretKey::new([7; 16]), founder },
+            &Command::Bootstrap { cluster_id: 1, secret: state::secret::SecretKey::new([7; 16]), founder },
         );
         state.apply(1, TERM, &Command::SetProtocol(4));
         let change = ConfigChange { json, expected: None, request_id: 1, note: None };

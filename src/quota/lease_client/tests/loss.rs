@@ -1,7 +1,7 @@
 //! Tests of the local share during quorum loss.
 
-use cluster::state::key::{KeyValues, key};
-use cluster::state::tenants::Tenants;
+use state::key::{KeyValues, key};
+use state::tenants::Tenants;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Quotas in shadow mode, through the handle.
 
 use super::*;
-use crate::quota::QuotaStats;
+use crate::QuotaStats;
 
 fn counters(fixture: &Fixture) -> QuotaStats {
     fixture.quota_manager.stats().quotas[&charge().quota.name]

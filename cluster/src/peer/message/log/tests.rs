@@ -1,15 +1,15 @@
 use std::sync::Arc;
 
 use config::ids::NodeName;
+use state::blob::Blob;
+use state::codec::encode;
+use state::command::{Command, Member};
+use state::contracts::ContractChunk;
+use state::idempotency::{IdempotencyChange, IdempotencyKey, StoredResponse};
+use state::keyring::KeyringChange;
+use state::secret::SecretKey;
 
 use super::CommandV1;
-use crate::peer::codec::encode;
-use crate::secret::SecretKey;
-use crate::state::blob::Blob;
-use crate::state::command::{Command, Member};
-use crate::state::contracts::ContractChunk;
-use crate::state::idempotency::{IdempotencyChange, IdempotencyKey, StoredResponse};
-use crate::state::keyring::KeyringChange;
 
 #[test]
 fn debug_output_of_log_entries_has_no_secret() {

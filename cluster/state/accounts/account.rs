@@ -1,0 +1,155 @@
+//! One stored account. Most accounts have only a label and a usage, so everything else is allocated on demand.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::ids::{AccountId, HolderId, Minute};
+use super::label::Label;
+use super::models::ModelUsage;
+use crate::digest::Digester;
+use crate::ids::ClusterTime;
+
+/// This is also the layout in snapshots.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Account {
+    pub(super) label: Label,
+    /// The effective limit when the account was last updated during its period. It applies once the period has ended.
+    pub(super) limit: u64,
+    pub(super) used: u64,
+    /// The number of crashed holders whose allowance the account has lost. Recorded once the period is final, so that those
+    /// holders can be forgotten.
+    pub(super) crashes: u32,
+    details: Option<Arc<Details>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Details {
+    pub overage: u64,
+    /// The calendar when overage was last booked.
+    pub overage_at: Minute,
+    pub lost: u64,
+    pub granted: u64,
+    /// The part of `granted` that came from resets.
+    pub restored: u64,
+    /// Sorted by holder.
+    pub leases: Vec<Lease>,
+    pub constraint: Option<Constraint>,
+    pub models: ModelUsage,
+    /// The highest share of `notify_at` that the usage has reached, in millionths.
+    pub reached: u32,
+    /// The highest share for which webhooks were sent.
+    pub notified: u32,
+}
+
+static NO_DETAILS: Details = Details {
+    overage: 0,
+    overage_at: 0,
+    lost: 0,
+    granted: 0,
+    restored: 0,
+    leases: Vec::new(),
+    constraint: None,
+    models: ModelUsage::EMPTY,
+    reached: 0,
+    notified: 0,
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Lease {
+    pub holder: HolderId,
+    pub amount: u64,
+    /// For concurrency slots: the version since which the holder has waited without receiving one.
+    pub waiting_since: Option<u64>,
+}
+
+/// Marks an account that is nearly used up. Holders stop drawing from their allowances, and return what they do not need.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Constraint {
+    /// The version of the accounts in which it began.
+    pub version: u64,
+    pub since: ClusterTime,
+}
+
+/// The details of an account that may not exist.
+pub(super) fn details_of(account: Option<&Account>) -> &Details {
+    account.map_or(&NO_DETAILS, Account::details)
+}
+
+impl Details {
+    pub fn lease(&self, holder: HolderId) -> Option<&Lease> {
+        self.leases.iter().find(|lease| lease.holder == holder)
+    }
+}
+
+impl Account {
+    pub(super) fn new(label: Label, limit: u64) -> Self {
+        Self { label, limit, used: 0, crashes: 0, details: None }
+    }
+
+    pub(super) fn details(&self) -> &Details {
+        self.details.as_deref().unwrap_or(&NO_DETAILS)
+    }
+
+    pub(super) fn details_mut(&mut self) -> &mut Details {
+        Arc::make_mut(self.details.get_or_insert_with(|| Arc::new(NO_DETAILS.clone())))
+    }
+
+    /// Frees the details if they are all at their defaults.
+    pub(super) fn compact(&mut self) {
+        self.details.take_if(|details| **details == NO_DETAILS);
+    }
+
+    /// Replaces the lease of `lease.holder`.
+    pub(super) fn set_lease(&mut self, lease: Lease) {
+        let is_empty = lease.amount == 0 && lease.waiting_since.is_none();
+        let found = self.details().leases.binary_search_by_key(&lease.holder, |lease| lease.holder);
+        match found {
+            Ok(position) if is_empty => drop(self.details_mut().leases.remove(position)),
+            Ok(position) => self.details_mut().leases[position] = lease,
+            Err(_) if is_empty => {}
+            Err(position) => self.details_mut().leases.insert(position, lease),
+        }
+    }
+
+    /// Whether the account records anything that a new one would not.
+    pub(super) fn is_blank(&self) -> bool {
+        let Details { overage, lost, granted, leases, constraint, .. } = self.details();
+        [self.used, *overage, *lost, *granted] == [0; 4] && leases.is_empty() && constraint.is_none()
+    }
+
+    pub(super) fn is_notice_pending(&self) -> bool {
+        self.details().reached > self.details().notified
+    }
+
+    pub(super) fn digest(&self, id: AccountId) -> u64 {
+        let mut digester = Digester::new();
+        id.digest(&mut digester);
+        digester
+            .bytes(self.label.as_bytes())
+            .number(self.limit)
+            .number(self.used)
+            .number(self.crashes.into());
+        if let Some(details) = &self.details {
+            digester
+                .number(details.overage)
+                .number(details.lost)
+                .number(details.granted)
+                .number(details.restored);
+            digester
+                .number(details.reached.into())
+                .number(details.notified.into())
+                .number(details.overage_at.into());
+            if let Some(constraint) = details.constraint {
+                digester.number(constraint.version).number(constraint.since.0);
+            }
+            for lease in &details.leases {
+                digester.number(lease.holder.0).number(lease.amount).number(lease.waiting_since.unwrap_or(0));
+            }
+            for (model, amount) in details.models.iter() {
+                digester.bytes(model.as_bytes()).number(amount);
+            }
+        }
+        digester.finish()
+    }
+}

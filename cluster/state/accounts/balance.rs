@@ -1,0 +1,165 @@
+//! How much of an account is free. The ledger leases by these figures, and each node admits and rejects by them.
+
+use config::quota::{OnCrash, Quota};
+
+use super::account::{Account, Details, details_of};
+use super::ids::{AccountId, HolderId, PeriodId};
+use super::quotas::AccountQuota;
+use super::{Accounts, UNLIMITED};
+use crate::ids::{ClusterTime, Key, LimitId};
+
+/// A holder's allowance is the limit divided by this, rounded up.
+const ALLOWANCE_DIVISOR: u64 = 4096;
+/// All allowances together are at most the limit divided by this.
+const SET_ASIDE_DIVISOR: u64 = 100;
+
+/// The figures of one account, which need not exist.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Balance {
+    /// [`UNLIMITED`], or the limit without grants.
+    pub limit: u64,
+    pub granted: u64,
+    /// What can be leased now. Negative after an overrun, or if the limit was lowered.
+    pub free: i128,
+    /// What would be free if every live holder returned its lease and its allowance.
+    pub remaining: i128,
+    /// Reported as lost, and the leases and allowances of crashed holders.
+    pub lost: u64,
+    /// The leases of live holders.
+    pub leased: u64,
+    /// The size of one holder's allowance.
+    pub allowance: u64,
+    /// The crashed holders whose allowance is lost.
+    pub crashes: u32,
+    /// Whether holders that have an allowance may draw from it.
+    pub allows_draws: bool,
+    pub is_constrained: bool,
+}
+
+/// The current account of a key, as one holder sees it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Position<'a> {
+    pub id: AccountId,
+    pub quota: &'a Quota,
+    pub balance: Balance,
+    pub is_slots: bool,
+    pub exists: bool,
+}
+
+impl Accounts {
+    /// The current account of `key`. `None` if its quota or the calendar is unknown.
+    pub(crate) fn position(&self, key: Key) -> Option<Position<'_>> {
+        let quota = self.quotas.get(key.limit)?;
+        let (limit, period) = quota.terms(key);
+        let id = AccountId { key, period: period? };
+        let account = self.store.get(id);
+        let balance = self.balance(quota, id.period, limit, account);
+        Some(Position {
+            id,
+            quota: &quota.definition,
+            balance,
+            is_slots: quota.is_concurrency(),
+            exists: account.is_some(),
+        })
+    }
+
+    /// The limit of an account: the effective one during its period, and the recorded one afterwards.
+    pub(super) fn limit_of(&self, quota: &AccountQuota, id: AccountId, account: Option<&Account>) -> u64 {
+        match account {
+            Some(account) if id.period.has_ended_by(self.calendar.minute) => account.limit,
+            _ => quota.terms(id.key).0,
+        }
+    }
+
+    pub(super) fn balance(
+        &self,
+        quota: &AccountQuota,
+        period: PeriodId,
+        limit: u64,
+        account: Option<&Account>,
+    ) -> Balance {
+        let details = details_of(account);
+        let is_constrained = details.constraint.is_some();
+        if quota.is_concurrency() {
+            let leased = self.slots_leased(details, self.now);
+            let free = i128::from(limit) - i128::from(leased);
+            return Balance {
+                limit,
+                free,
+                remaining: limit.into(),
+                leased,
+                is_constrained,
+                ..Balance::default()
+            };
+        }
+
+        let mut leased = 0_u64;
+        let mut lost = details.lost;
+        for lease in &details.leases {
+            let total = if self.holders.is_live(lease.holder) { &mut leased } else { &mut lost };
+            *total = total.saturating_add(lease.amount);
+        }
+
+        let constrained_in = details.constraint.map(|constraint| constraint.version);
+        let mut live = 0_u32;
+        let mut crashes = 0_u32;
+        for holder in self.holders.all().filter(|holder| holder.may_have_drawn(period, constrained_in)) {
+            *(if holder.has_crashed { &mut crashes } else { &mut live }) += 1;
+        }
+        let crashes = crashes.max(account.map_or(0, |account| account.crashes));
+        let allowance = if limit == UNLIMITED { 0 } else { limit.div_ceil(ALLOWANCE_DIVISOR) };
+        let allowances = |holders: u32| allowance.saturating_mul(holders.into());
+        let set_aside_max = limit / SET_ASIDE_DIVISOR;
+        let set_aside = |holders: u32| i128::from(allowances(holders).min(set_aside_max));
+
+        let is_forgiving = quota.definition.on_crash == OnCrash::Forgive;
+        let counted_crashes = if is_forgiving { 0 } else { crashes };
+        let counted_loss = if is_forgiving { 0 } else { lost };
+        let all = counted_crashes.saturating_add(live);
+        let used = account.map_or(0, |account| account.used);
+        let unspent =
+            i128::from(limit) + i128::from(details.granted) - i128::from(used) - i128::from(counted_loss);
+        let free = unspent - i128::from(leased) - set_aside(all);
+        Balance {
+            limit,
+            granted: details.granted,
+            free,
+            remaining: unspent - set_aside(counted_crashes),
+            lost: lost.saturating_add(allowances(crashes).min(set_aside_max)),
+            leased,
+            allowance,
+            crashes,
+            allows_draws: !is_constrained && allowances(all) <= set_aside_max && free >= 0,
+            is_constrained,
+        }
+    }
+
+    pub(super) fn slots_leased(&self, details: &Details, now: ClusterTime) -> u64 {
+        let valid = details.leases.iter().filter(|lease| self.holders.holds_slots_at(lease.holder, now));
+        valid.fold(0, |sum, lease| sum.saturating_add(lease.amount))
+    }
+
+    /// How much `holder` may have drawn from an account and not yet reported.
+    pub(crate) fn allowance(&self, position: &Position<'_>, holder: HolderId) -> u64 {
+        let is_counted =
+            || self.holders.get(holder).is_some_and(|it| it.may_have_drawn(position.id.period, None));
+        if position.balance.allows_draws && is_counted() { position.balance.allowance } else { 0 }
+    }
+
+    pub(crate) fn lease(&self, id: AccountId, holder: HolderId) -> u64 {
+        details_of(self.store.get(id)).lease(holder).map_or(0, |lease| lease.amount)
+    }
+
+    pub(crate) fn has_account(&self, id: AccountId) -> bool {
+        self.store.get(id).is_some()
+    }
+
+    pub(crate) fn has_quota(&self, id: LimitId) -> bool {
+        self.quotas.get(id).is_some()
+    }
+
+    /// Whether `key` may open another account.
+    pub(crate) fn has_room(&self, key: Key) -> bool {
+        self.store.has_room(key)
+    }
+}

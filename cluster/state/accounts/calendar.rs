@@ -1,0 +1,89 @@
+//! The calendar: the latest minute that the clocks of a majority of the voters have reached. It selects the current periods,
+//! and is never compared with cluster time.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::Accounts;
+use super::change::CalendarChange;
+use super::ids::Minute;
+use crate::ids::ClusterTime;
+use crate::times::ns;
+
+/// A larger step, in minutes, is a [`CalendarJump`].
+const STEP_MAX: Minute = 60;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Calendar {
+    /// 0 until the leader has written it.
+    pub minute: Minute,
+    /// The periods that end by this minute are final. It is never ahead of `minute`.
+    pub final_until: Minute,
+    pub last_jump: Option<CalendarJump>,
+}
+
+/// A step of more than an hour: the cluster was down, or most of its clocks are wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CalendarJump {
+    pub from: Minute,
+    pub to: Minute,
+    pub at: ClusterTime,
+}
+
+impl CalendarJump {
+    /// Nothing expires for this long after a jump, in cluster time, so that an operator can set the calendar back.
+    pub const PROTECTION: Duration = Duration::from_secs(24 * 60 * 60);
+}
+
+impl Accounts {
+    /// The current minute. `None` until a quota has needed it.
+    pub fn calendar(&self) -> Option<Minute> {
+        (self.calendar.minute > 0).then_some(self.calendar.minute)
+    }
+
+    /// Whether the leader must keep the calendar current. That begins with the first quota that has accounts.
+    pub fn needs_calendar(&self) -> bool {
+        self.version > 0
+    }
+
+    /// The last jump of the calendar, while it still keeps accounts from expiring.
+    pub fn last_jump(&self) -> Option<CalendarJump> {
+        self.calendar.last_jump
+    }
+
+    /// Returns whether the calendar has changed.
+    pub(super) fn change_calendar(&mut self, change: CalendarChange) -> bool {
+        let from = self.calendar.minute;
+        match change {
+            CalendarChange::Advance(to) if to > from => {
+                self.calendar.minute = to;
+                let now = self.now;
+                self.calendar
+                    .last_jump
+                    .take_if(|jump| now.0.saturating_sub(jump.at.0) >= ns(CalendarJump::PROTECTION));
+                if from > 0 && to - from > STEP_MAX {
+                    self.calendar.last_jump = Some(CalendarJump { from, to, at: now });
+                }
+                self.quotas.advance(to);
+                true
+            }
+            CalendarChange::SetBack(to) if (1..from).contains(&to) => {
+                let final_until = self.calendar.final_until.min(to);
+                self.calendar = Calendar { minute: to, final_until, last_jump: None };
+                self.sweep.final_until = self.sweep.final_until.min(to);
+                self.holders.set_back(to);
+                self.quotas.set_back(to);
+                true
+            }
+            CalendarChange::Advance(_) | CalendarChange::SetBack(_) => false,
+        }
+    }
+
+    /// Must follow every change of the calendar or of the holders.
+    pub(super) fn finalize_periods(&mut self) {
+        let settled = self.holders.live().map(|holder| holder.settled_until);
+        self.calendar.final_until =
+            self.calendar.final_until.max(settled.fold(self.calendar.minute, Minute::min));
+    }
+}

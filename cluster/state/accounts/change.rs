@@ -1,0 +1,201 @@
+//! Log commands that change accounts, and their outcomes. These types are also the stored form and the wire form, so
+//! variants are only appended.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::ids::{AccountId, HolderId, Minute};
+use super::label::Label;
+use super::models::ModelUsage;
+use crate::ids::{Key, RaftId};
+
+/// The part of a log entry that concerns accounts. The calendar changes first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccountsChange {
+    pub calendar: Option<CalendarChange>,
+    pub commands: Vec<AccountCommand>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CalendarChange {
+    /// A majority of the voters' clocks has reached this minute. Ignored unless it is later than the calendar.
+    Advance(Minute),
+    /// An operator repairs a calendar that ran ahead. Ignored unless it is earlier than the calendar.
+    SetBack(Minute),
+}
+
+/// Applying a command twice has the same effect as applying it once.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccountCommand {
+    Register(Registration),
+    Report(Report),
+    Adjust(Adjustment),
+    /// Records that webhooks were sent for these accounts, up to this share of the limit, in millionths.
+    MarkNotified(Vec<(AccountId, u32)>),
+}
+
+impl AccountCommand {
+    /// Maximum number of accounts per command.
+    pub const ITEMS_MAX: usize = 512;
+
+    /// The only node that may send this command, if it belongs to one.
+    pub fn node(&self) -> Option<RaftId> {
+        match self {
+            Self::Register(registration) => Some(registration.node),
+            Self::Report(report) => Some(report.node),
+            Self::Adjust(_) | Self::MarkNotified(_) => None,
+        }
+    }
+
+    /// The number of accounts that it changes.
+    pub fn items(&self) -> usize {
+        match self {
+            Self::Register(_) => 0,
+            Self::Report(report) => report.items.len(),
+            Self::Adjust(_) => 1,
+            Self::MarkNotified(marks) => marks.len(),
+        }
+    }
+
+    /// Whether all lists and strings are within their bounds.
+    pub fn is_within_limits(&self) -> bool {
+        self.items() <= Self::ITEMS_MAX
+            && match self {
+                Self::Register(_) | Self::MarkNotified(_) => true,
+                Self::Report(report) => report.items.iter().all(ReportItem::is_within_limits),
+                Self::Adjust(adjustment) => {
+                    adjustment.id.len() <= Adjustment::ID_BYTES_MAX && adjustment.label.is_within_limits()
+                }
+            }
+    }
+}
+
+/// Registers a gateway process as its node's holder.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Registration {
+    pub node: RaftId,
+    /// Random. The process finds its holder by it.
+    pub nonce: u128,
+    /// The node's live holder. If it has another one, the registration is stale and is ignored.
+    pub replaces: Option<HolderId>,
+}
+
+/// A holder's usage since its last report, and its requests for leases. It is resent unchanged until it is applied.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    pub node: RaftId,
+    pub holder: HolderId,
+    /// Increases with each report of the holder.
+    pub seq: u64,
+    /// A version of the accounts. The holder has reported everything that it drew from allowances under older versions,
+    /// and will not act on them again.
+    pub synced_version: u64,
+    /// The holder has settled and reported all requests of the periods that end by this minute, and has no lease in them.
+    pub settled_until: Minute,
+    pub items: Vec<ReportItem>,
+    /// The process shuts down, and holds nothing after this report.
+    pub is_last: bool,
+}
+
+/// One account in a report. Amounts are in the ledger's unit of the quota.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportItem {
+    pub account: AccountId,
+    /// Present if the account may not exist yet.
+    pub label: Option<Label>,
+    pub used: u64,
+    /// The cost of requests that a shadow quota would have rejected.
+    pub overage: u64,
+    /// Reserved by requests whose cost remained unknown.
+    pub lost: u64,
+    /// The part of `used` and `overage` that belongs to each model.
+    pub models: ModelUsage,
+    /// The part of its lease that the holder retains: open reservations, and what it has available.
+    pub retained: u64,
+    /// What waiting requests lack in total.
+    pub needed: u64,
+    /// The smallest amount that would admit a waiting request. Less is not leased.
+    pub needed_min: u64,
+    /// What the holder would like in addition, for future requests.
+    pub prefetch: u64,
+}
+
+impl ReportItem {
+    /// An item that returns the whole lease, and reports nothing.
+    pub fn empty(account: AccountId) -> Self {
+        Self {
+            account,
+            label: None,
+            used: 0,
+            overage: 0,
+            lost: 0,
+            models: ModelUsage::default(),
+            retained: 0,
+            needed: 0,
+            needed_min: 0,
+            prefetch: 0,
+        }
+    }
+
+    fn is_within_limits(&self) -> bool {
+        self.label.as_ref().is_none_or(Label::is_within_limits) && self.models.is_within_limits()
+    }
+}
+
+/// An operator's grant or reset, for the current period of a key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Adjustment {
+    /// The idempotency key. It is unique within the quota, and is remembered for 35 days.
+    pub id: Arc<str>,
+    pub key: Key,
+    /// Used if the account does not exist yet.
+    pub label: Label,
+    pub kind: AdjustmentKind,
+}
+
+impl Adjustment {
+    /// Maximum length of `id`.
+    pub const ID_BYTES_MAX: usize = 256;
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AdjustmentKind {
+    /// Adds this amount to the limit.
+    Grant(u64),
+    /// Grants as much as makes the whole limit available again. The billed usage does not change.
+    Reset,
+}
+
+/// The result of one command. A holder reads the results of its own commands from its replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccountOutcome {
+    None,
+    Adjusted(Result<Adjusted, AdjustError>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Adjusted {
+    /// The account that received the amount.
+    pub account: AccountId,
+    pub amount: u64,
+    /// An earlier command with the same ID made the change.
+    pub is_repeat: bool,
+}
+
+/// Why an adjustment was rejected. Nothing has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum AdjustError {
+    #[error("The quota does not exist, or has no `period`.")]
+    UnknownQuota,
+    #[error("The cluster has not agreed on the current date yet. Retry in a few seconds.")]
+    NoCalendar,
+    #[error("This ID was already used for a different grant or reset of the quota. Choose another ID.")]
+    Conflict,
+    #[error("The grants of this period would exceed the largest supported amount.")]
+    Overflow,
+    #[error("Too many grants and resets were made in the last 35 days.")]
+    TooManyIds,
+    #[error("The cluster has no room for another account.")]
+    TooManyAccounts,
+}

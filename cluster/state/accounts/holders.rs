@@ -1,0 +1,162 @@
+//! The registered gateway processes.
+//!
+//! Silence does not end a holder, so a node that was partitioned can still report its usage. A holder counts as crashed when
+//! its node's next process registers, or when its node is removed from the cluster.
+
+use serde::{Deserialize, Serialize};
+
+use super::change::Registration;
+use super::ids::{HolderId, Minute, PeriodId};
+use crate::digest::Digester;
+use crate::ids::{ClusterTime, RaftId};
+use crate::times::{TTL, ns};
+
+/// While this many crashed holders with an allowance are remembered, new holders get none.
+const CRASHED_MAX: usize = 256;
+/// While this many holders have an allowance, crashed ones included, a non-voter gets none. About 40 allowances fit into the part
+/// of a limit that is set aside for them, and no holder may draw beyond that, so crashing non-voters must not fill it.
+const NON_VOTER_ALLOWANCES_MAX: usize = 30;
+
+/// This is also the layout in snapshots.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HolderRecord {
+    pub id: HolderId,
+    pub node: RaftId,
+    pub nonce: u128,
+    /// The last applied report.
+    pub seq: u64,
+    /// From the last report.
+    pub synced_version: u64,
+    /// From the last report.
+    pub settled_until: Minute,
+    /// The calendar at its registration.
+    pub first_minute: Minute,
+    /// The calendar at its last report.
+    pub last_minute: Minute,
+    /// The time of its last report.
+    pub reported_at: ClusterTime,
+    pub has_allowance: bool,
+    pub has_crashed: bool,
+}
+
+impl HolderRecord {
+    /// Whether it may have drawn from its allowance in an account of `period` without reporting it.
+    ///
+    /// - `constrained_in`: the version in which the account became constrained, if it is.
+    pub(super) fn may_have_drawn(&self, period: PeriodId, constrained_in: Option<u64>) -> bool {
+        self.has_allowance
+            && period.end().is_some_and(|end| self.first_minute < end && self.settled_until < end)
+            && self.last_minute >= period.start()
+            && constrained_in.is_none_or(|version| self.synced_version < version)
+    }
+
+    /// Whether its concurrency slots still count. That holds for a crashed holder too: a removed node may still be running.
+    pub(super) fn holds_slots_at(&self, now: ClusterTime) -> bool {
+        now.0 < self.reported_at.0.saturating_add(ns(TTL))
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Holders {
+    /// Sorted by ID.
+    records: Vec<HolderRecord>,
+    last_id: HolderId,
+}
+
+impl Holders {
+    pub fn all(&self) -> impl Iterator<Item = &HolderRecord> {
+        self.records.iter()
+    }
+
+    pub fn live(&self) -> impl Iterator<Item = &HolderRecord> {
+        self.all().filter(|holder| !holder.has_crashed)
+    }
+
+    pub fn get(&self, id: HolderId) -> Option<&HolderRecord> {
+        Some(&self.records[self.position(id)?])
+    }
+
+    pub fn get_mut(&mut self, id: HolderId) -> Option<&mut HolderRecord> {
+        self.position(id).map(|position| &mut self.records[position])
+    }
+
+    fn position(&self, id: HolderId) -> Option<usize> {
+        self.records.binary_search_by_key(&id, |holder| holder.id).ok()
+    }
+
+    pub fn is_live(&self, id: HolderId) -> bool {
+        self.get(id).is_some_and(|holder| !holder.has_crashed)
+    }
+
+    pub fn holds_slots_at(&self, id: HolderId, now: ClusterTime) -> bool {
+        self.get(id).is_some_and(|holder| holder.holds_slots_at(now))
+    }
+
+    pub fn live_on(&self, node: RaftId) -> Option<&HolderRecord> {
+        self.live().find(|holder| holder.node == node)
+    }
+
+    pub fn register(&mut self, registration: &Registration, version: u64, minute: Minute, now: ClusterTime) {
+        let Registration { node, nonce, replaces } = *registration;
+        if self.live_on(node).map(|holder| holder.id) != replaces
+            || self.all().any(|holder| holder.nonce == nonce)
+        {
+            return;
+        }
+        self.mark_crashed(|other| other == node);
+        self.last_id.0 += 1;
+        self.records.push(HolderRecord {
+            id: self.last_id,
+            node,
+            nonce,
+            seq: 0,
+            synced_version: version,
+            settled_until: minute,
+            first_minute: minute,
+            last_minute: minute,
+            reported_at: now,
+            has_allowance: self.has_allowance_for(node),
+            has_crashed: false,
+        });
+    }
+
+    fn has_allowance_for(&self, node: RaftId) -> bool {
+        let with_allowance = self.all().filter(|holder| holder.has_allowance);
+        if node.is_non_voter() {
+            with_allowance.count() < NON_VOTER_ALLOWANCES_MAX
+        } else {
+            with_allowance.filter(|holder| holder.has_crashed).count() < CRASHED_MAX
+        }
+    }
+
+    pub fn mark_crashed(&mut self, is_gone: impl Fn(RaftId) -> bool) {
+        self.records
+            .iter_mut()
+            .filter(|holder| is_gone(holder.node))
+            .for_each(|holder| holder.has_crashed = true);
+    }
+
+    pub fn remove_if(&mut self, is_obsolete: impl Fn(&HolderRecord) -> bool) {
+        self.records.retain(|holder| !is_obsolete(holder));
+    }
+
+    pub fn set_back(&mut self, minute: Minute) {
+        for holder in &mut self.records {
+            holder.settled_until = holder.settled_until.min(minute);
+            holder.first_minute = holder.first_minute.min(minute);
+            holder.last_minute = holder.last_minute.min(minute);
+        }
+    }
+
+    pub fn digest(&self, into: &mut Digester) {
+        into.number(self.last_id.0);
+        for holder in &self.records {
+            into.number(holder.id.0).number(holder.node.0).wide(holder.nonce).number(holder.seq);
+            into.number(holder.synced_version)
+                .number(holder.reported_at.0)
+                .number(holder.settled_until.into());
+            into.number(holder.first_minute.into()).number(holder.last_minute.into());
+            into.number(holder.has_allowance.into()).number(holder.has_crashed.into());
+        }
+    }
+}

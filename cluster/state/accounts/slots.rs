@@ -1,0 +1,49 @@
+//! Fair division of concurrency slots among the nodes that compete for them.
+//!
+//! A node with a queue of its own would reuse each slot forever. So the ledger records which holders wait. A node returns a
+//! released slot if a waiting holder has fewer, and the ledger sets one slot aside for each holder that has precedence.
+
+use super::Accounts;
+use super::account::{Details, Lease, details_of};
+use super::ids::{AccountId, HolderId};
+use crate::ids::ClusterTime;
+
+impl Accounts {
+    fn other_waiting<'a>(
+        &'a self,
+        details: &'a Details,
+        holder: HolderId,
+        now: ClusterTime,
+    ) -> impl Iterator<Item = &'a Lease> {
+        details.leases.iter().filter(move |lease| {
+            lease.holder != holder
+                && lease.waiting_since.is_some()
+                && self.holders.holds_slots_at(lease.holder, now)
+        })
+    }
+
+    /// The additional slots that `holder` can get at `now`. Holders with fewer slots have precedence, then those that have
+    /// waited longer.
+    pub(super) fn slots_for(&self, details: &Details, limit: u64, holder: HolderId, now: ClusterTime) -> u64 {
+        let rank = |lease: &Lease| (lease.amount, lease.waiting_since.unwrap_or(u64::MAX));
+        let own = details.lease(holder).map_or((0, u64::MAX), rank);
+        let ahead = self.other_waiting(details, holder, now).filter(|lease| rank(lease) < own).count();
+        limit.saturating_sub(self.slots_leased(details, now)).saturating_sub(ahead as u64)
+    }
+
+    /// Whether a report would get `holder` another slot, `elapsed_ns` after the last change of the accounts.
+    pub(crate) fn has_slot_for(&self, id: AccountId, limit: u64, holder: HolderId, elapsed_ns: u64) -> bool {
+        let now = ClusterTime(self.now.0.saturating_add(elapsed_ns));
+        self.slots_for(details_of(self.store.get(id)), limit, holder, now) > 0
+    }
+
+    pub(crate) fn is_waiting_for_slots(&self, id: AccountId, holder: HolderId) -> bool {
+        details_of(self.store.get(id)).lease(holder).is_some_and(|lease| lease.waiting_since.is_some())
+    }
+
+    /// Whether `holder` must return a released slot instead of reusing it, while it has `in_use` others.
+    pub(crate) fn must_yield_slot(&self, id: AccountId, holder: HolderId, in_use: u64) -> bool {
+        let mut waiting = self.other_waiting(details_of(self.store.get(id)), holder, self.now);
+        waiting.any(|lease| lease.amount < in_use.max(1))
+    }
+}

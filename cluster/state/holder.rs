@@ -1,0 +1,211 @@
+//! The holder: one gateway process's half of the account protocol (docs/internals/accounts.md). It is synchronous, and takes
+//! time as an argument.
+//!
+//! ```text
+//! request ──▶ try_reserve / enqueue ──▶ tickets ──▶ settle        replica ──▶ observe
+//!                                                                 leader  ◀── poll
+//! ```
+//!
+//! A report has no response. The holder learns from its own replica that the report was applied, and which leases it has, so
+//! it never acts on a result that is newer than the accounts by which it admits.
+//!
+//! | module | content |
+//! | --- | --- |
+//! | `request` | inputs and results |
+//! | `cell`, `cells` | this node's figures for one account; their table, and the queue of the next report |
+//! | `admission` | reserves all charges of a request or none, and settles them |
+//! | `waiters` | requests that wait for a lease |
+//! | `review` | decides when a cell must be reported or dropped |
+//! | `reporting` | registers, builds reports, and applies their results |
+
+mod admission;
+mod cell;
+mod cells;
+mod reporting;
+mod request;
+mod review;
+#[cfg(test)]
+mod tests;
+mod waiters;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use world::BootNs;
+use world::capacity::Usage;
+
+use self::cells::Cells;
+pub use self::reporting::Poll;
+use self::reporting::Reporter;
+pub use self::request::{
+    Bounds, Charge, Denial, Denied, QuotaCounters, Request, Settlement, Status, Ticket, Tickets, Verdict,
+};
+use self::review::Scan;
+pub use self::waiters::WaiterId;
+use self::waiters::Waiters;
+use crate::accounts::{Accounts, HolderId, UsageRow};
+use crate::ids::{Key, LimitId, RaftId};
+
+/// The accounts of one process.
+#[derive(Debug)]
+pub struct Holder {
+    nonce: u128,
+    node: Option<RaftId>,
+    /// `None` until the replica shows the registration.
+    id: Option<HolderId>,
+    /// Increases with each [`Holder::restart`], which voids older tickets.
+    generation: u64,
+    accounts: Arc<Accounts>,
+    /// When `accounts` arrived.
+    observed_at: BootNs,
+    view_until: BootNs,
+    /// When this node's concurrency slots expire.
+    slots_until: Option<BootNs>,
+    /// Increases whenever they do.
+    slot_epoch: u64,
+    is_draining: bool,
+    needs_poll: bool,
+    cells: Cells,
+    waiters: Waiters,
+    reporter: Reporter,
+    scan: Scan,
+    counters: BTreeMap<LimitId, QuotaCounters>,
+}
+
+impl Holder {
+    /// - `nonce`: random.
+    pub fn new(nonce: u128, bounds: Bounds) -> Self {
+        Self {
+            nonce,
+            node: None,
+            id: None,
+            generation: 0,
+            accounts: Arc::default(),
+            observed_at: BootNs(0),
+            view_until: BootNs(0),
+            slots_until: None,
+            slot_epoch: 0,
+            is_draining: false,
+            needs_poll: false,
+            cells: Cells::new(bounds.keys_max),
+            waiters: Waiters::new(bounds.waiters_max),
+            reporter: Reporter::default(),
+            scan: Scan::default(),
+            counters: BTreeMap::new(),
+        }
+    }
+
+    /// Takes a newer version of the replica's accounts. Returns the version that is no longer needed, which can be expensive to
+    /// drop.
+    pub fn observe(&mut self, now: BootNs, node: Option<RaftId>, accounts: Arc<Accounts>) -> Arc<Accounts> {
+        self.node = self.node.or(node);
+        if accounts.version() <= self.accounts.version() {
+            return accounts;
+        }
+        let old = std::mem::replace(&mut self.accounts, accounts);
+        self.observed_at = now;
+        self.needs_poll = true;
+        let is_new_minute = old.calendar() != self.accounts.calendar();
+        if is_new_minute || old.constrained_version() != self.accounts.constrained_version() {
+            self.scan.request();
+        }
+        self.expire_slots(now);
+        self.follow_ledger(now);
+        self.waiters.recheck_all();
+        old
+    }
+
+    /// Sets until when the observed accounts are recent enough to admit by. The caller must read the view lease *before* the
+    /// accounts.
+    pub fn set_view_lease(&mut self, until: BootNs) {
+        if until > self.view_until {
+            self.view_until = until;
+            self.waiters.recheck_unready();
+        }
+    }
+
+    /// Gives up everything, and registers as a new holder. For the ledger, this is a crash.
+    pub fn restart(&mut self) {
+        self.nonce = self.nonce.wrapping_add(1);
+        self.id = None;
+        self.generation += 1;
+        self.slots_until = None;
+        self.slot_epoch += 1;
+        self.cells.clear();
+        self.reporter = Reporter::default();
+        self.deny_waiters();
+    }
+
+    /// Stops admitting, reports everything, returns all leases and deregisters.
+    pub fn drain(&mut self) {
+        self.is_draining = true;
+        self.needs_poll = true;
+        self.scan.request();
+        self.deny_waiters();
+    }
+
+    /// Whether [`Holder::drain`] is complete.
+    pub fn is_drained(&self) -> bool {
+        self.is_draining && self.reporter.has_nothing_registered(self.id)
+    }
+
+    /// Whether [`Holder::poll`] must be called before the time that it last returned.
+    pub fn needs_poll(&self) -> bool {
+        self.needs_poll
+    }
+
+    /// Exchanges whose [`Ticket::slot_epoch`] differs from this must end.
+    pub fn slot_epoch(&self) -> u64 {
+        self.slot_epoch
+    }
+
+    /// The accounts by which this node admits.
+    pub fn accounts(&self) -> &Arc<Accounts> {
+        &self.accounts
+    }
+
+    /// The current usage of a key, including what this node has not reported yet.
+    pub fn usage(&self, key: Key) -> Option<UsageRow> {
+        let mut row = self.accounts.current_usage(key)?;
+        if let Some(cell) = self.cells.get(row.id) {
+            for usage in cell.unbooked() {
+                row.used = row.used.saturating_add(usage.used);
+                row.overage = row.overage.saturating_add(usage.overage);
+                row.lost = row.lost.saturating_add(usage.lost);
+                row.models.add_all(&usage.models);
+            }
+            row.remaining =
+                row.remaining.map(|remaining| remaining.saturating_sub(cell.consumed(&row.quota)));
+        }
+        Some(row)
+    }
+
+    /// Counters since the process started.
+    pub fn counters(&self) -> &BTreeMap<LimitId, QuotaCounters> {
+        &self.counters
+    }
+
+    /// How full [`Bounds::keys_max`] is.
+    pub fn key_usage(&self) -> Usage {
+        self.cells.usage()
+    }
+
+    /// How full [`Bounds::waiters_max`] is.
+    pub fn waiter_usage(&self) -> Usage {
+        self.waiters.usage()
+    }
+
+    /// The ID under which this node may admit at `now`.
+    fn ready_id(&self, now: BootNs) -> Option<HolderId> {
+        self.id.filter(|_| now < self.view_until && !self.is_draining)
+    }
+
+    /// Must precede every use of a slot. The ledger gives them to other nodes soon after they expire here.
+    fn expire_slots(&mut self, now: BootNs) {
+        if self.slots_until.take_if(|until| *until <= now).is_some() {
+            self.slot_epoch += 1;
+            self.cells.drop_available_slots();
+            self.scan.request();
+        }
+    }
+}

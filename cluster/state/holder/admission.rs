@@ -1,0 +1,380 @@
+//! Reserves all charges of a request or none, and settles them.
+
+use std::time::Duration;
+
+use config::quota::OnQuorumLoss;
+use smallvec::SmallVec;
+use world::BootNs;
+
+use super::Holder;
+use super::cell::{Cell, Urgency};
+use super::cells::Cells;
+use super::request::{
+    Charge, Denial, Denied, Funding, Request, Settlement, Status, Ticket, Tickets, Verdict,
+};
+use super::review::Context;
+use crate::accounts::{AccountCommand, Position, UNLIMITED};
+use crate::times::{FAILOVER_MAX, ns};
+
+/// The default of [`Charge::wait`] for a calendar quota. It covers a failover, during which no lease can be returned.
+const BUDGET_WAIT: Duration = FAILOVER_MAX;
+/// The default for a concurrency limit.
+const SLOT_WAIT: Duration = Duration::from_secs(1);
+/// How long other nodes get to return what they do not need, however short the configured wait is.
+const RECALL_TIME: Duration = Duration::from_millis(250);
+/// How often a request is checked again once its wait has passed, while a lease may still arrive.
+const OVERDUE_RECHECK: Duration = Duration::from_millis(50);
+
+/// What can be done about one charge.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Check {
+    /// `draw` comes from the allowance, and the rest from what the cell has available.
+    Fits {
+        draw: u64,
+    },
+    Overage,
+    Uncounted,
+    /// It needs a lease. Check again by the given time.
+    Blocked(BootNs),
+    /// This node cannot admit by its replica yet. Check again by the given time.
+    Unready(BootNs),
+    Denied(Denial),
+}
+
+pub(super) struct Assessment<'a> {
+    pub position: Option<Position<'a>>,
+    pub status: Status,
+    pub check: Check,
+}
+
+pub(super) type Assessments<'a> = SmallVec<[Assessment<'a>; 2]>;
+
+impl<'a> Context<'a> {
+    /// - `since`: when the request began to wait. `None` if it cannot wait.
+    pub(super) fn assess(
+        &self,
+        cells: &Cells,
+        request: &Request<'_>,
+        since: Option<BootNs>,
+    ) -> Assessments<'a> {
+        let mut assessments = Assessments::new();
+        for charge in request.charges {
+            let position = self.accounts.position(charge.key);
+            let cell = position.as_ref().and_then(|position| cells.get(position.id));
+            let has_cell =
+                position.is_some() && (cell.is_some() || cells.has_room(request.tenant, charge.key));
+            let check = match &position {
+                Some(position) if position.is_slots && position.balance.limit == UNLIMITED => {
+                    Check::Uncounted
+                }
+                Some(_) if !has_cell => Check::Denied(Denial::Overloaded),
+                Some(position)
+                    if !position.exists && cell.is_none() && !self.accounts.has_room(charge.key) =>
+                {
+                    Check::Denied(Denial::KeysFull)
+                }
+                Some(position) if self.is_ready => self.check(position, cell, charge, since),
+                _ => self.wait_until_ready(charge, since),
+            };
+            let check = match check {
+                Check::Denied(Denial::KeysFull) if charge.is_shadow => Check::Uncounted,
+                Check::Denied(_) if charge.is_shadow && has_cell && !self.is_draining => Check::Overage,
+                Check::Denied(_) if charge.is_shadow => Check::Uncounted,
+                check => check,
+            };
+            let status = position.as_ref().map_or(Status::UNKNOWN, |position| status(position, cell));
+            assessments.push(Assessment { position, status, check });
+        }
+        assessments
+    }
+
+    fn check(
+        &self,
+        position: &Position<'_>,
+        cell: Option<&Cell>,
+        charge: &Charge,
+        since: Option<BootNs>,
+    ) -> Check {
+        let balance = &position.balance;
+        let lacking = charge.amount.saturating_sub(cell.map_or(0, |cell| usable(position, cell)));
+        if balance.limit == UNLIMITED {
+            return Check::Fits { draw: lacking };
+        }
+        let consumed = cell.map_or(0, |cell| cell.consumed(position.quota));
+        if balance.remaining - i128::from(consumed) < i128::from(charge.amount) {
+            return Check::Denied(if position.is_slots {
+                Denial::ConcurrencyExceeded
+            } else {
+                Denial::Exhausted
+            });
+        }
+        if lacking == 0 || lacking <= self.undrawn_allowance(position, cell) {
+            return Check::Fits { draw: lacking };
+        }
+        if !position.exists && !self.accounts.has_room(charge.key) {
+            return Check::Denied(Denial::KeysFull);
+        }
+        self.wait_for_lease(position, cell, charge, since)
+    }
+
+    fn undrawn_allowance(&self, position: &Position<'_>, cell: Option<&Cell>) -> u64 {
+        let allowance = self.id.map_or(0, |id| self.accounts.allowance(position, id));
+        allowance.saturating_sub(cell.map_or(0, Cell::drawn))
+    }
+
+    fn wait_for_lease(
+        &self,
+        position: &Position<'_>,
+        cell: Option<&Cell>,
+        charge: &Charge,
+        since: Option<BootNs>,
+    ) -> Check {
+        let Some(since) = since else { return Check::Denied(Denial::Overloaded) };
+        let wait = charge.wait.unwrap_or(match (charge.is_shadow, position.is_slots) {
+            // A limit that is only being tried must not queue requests behind each other.
+            (true, _) => Duration::ZERO,
+            (false, true) => SLOT_WAIT,
+            (false, false) => BUDGET_WAIT,
+        });
+        if self.now < since.plus(wait) {
+            return Check::Blocked(since.plus(wait));
+        }
+        let is_obtainable =
+            self.is_obtainable(position, cell.map_or(0, |cell| cell.available), charge.amount);
+        let constrained_since = cell.and_then(|cell| cell.constrained_since);
+        let is_recalled = constrained_since.is_some_and(|since| self.now.since(since) >= ns(RECALL_TIME));
+        if (is_obtainable || !is_recalled) && self.now < since.plus(wait.max(FAILOVER_MAX)) {
+            Check::Blocked(self.now.plus(OVERDUE_RECHECK))
+        } else if is_obtainable && self.is_ledger_silent {
+            Check::Denied(Denial::Undecided)
+        } else {
+            Check::Denied(if position.is_slots { Denial::ConcurrencyExceeded } else { Denial::Reserved })
+        }
+    }
+
+    fn wait_until_ready(&self, charge: &Charge, since: Option<BootNs>) -> Check {
+        let Some(since) = since else { return Check::Denied(Denial::Overloaded) };
+        let deadline = since.plus(charge.wait.unwrap_or_default().max(FAILOVER_MAX));
+        // A shadow quota must not delay all traffic while the cluster has no quorum.
+        if self.now >= deadline || self.is_draining || (charge.is_shadow && !self.has_view_lease) {
+            Check::Denied(Denial::Undecided)
+        } else {
+            Check::Unready(deadline)
+        }
+    }
+
+    /// Takes the amounts of a request whose charges all fit.
+    pub(super) fn reserve(
+        &self,
+        cells: &mut Cells,
+        request: &Request<'_>,
+        assessments: &Assessments<'_>,
+    ) -> Tickets {
+        let mut tickets = Tickets::new();
+        for (index, (charge, assessment)) in request.charges.iter().zip(assessments).enumerate() {
+            tickets.push(Ticket {
+                status: assessment.status,
+                is_slot: assessment.position.is_some_and(|position| position.is_slots),
+                generation: self.generation,
+                slot_epoch: self.slot_epoch,
+                ..Ticket::uncounted(charge)
+            });
+            let ticket = &mut tickets[index];
+            let Some(position) =
+                assessment.position.as_ref().filter(|_| !matches!(assessment.check, Check::Uncounted))
+            else {
+                continue;
+            };
+            let (cell, queue) = cells.open(position, request.tenant, || (request.label)(index));
+            cell.open += 1;
+            cell.last_request_at = self.now;
+            ticket.funding = Funding::Overage;
+            if let Check::Fits { draw } = assessment.check {
+                ticket.funding = Funding::Reserved;
+                ticket.status.remaining = ticket.status.remaining.saturating_sub(charge.amount);
+                ticket.is_revocable = position.is_slots
+                    && !charge.is_shadow
+                    && position.quota.on_quorum_loss == OnQuorumLoss::Deny;
+                let urgency = self.take(position, cell, charge.amount, draw);
+                queue.push(position.id, cell, urgency);
+            }
+        }
+        tickets
+    }
+
+    fn take(&self, position: &Position<'_>, cell: &mut Cell, amount: u64, draw: u64) -> Urgency {
+        cell.available -= amount - draw;
+        cell.reserved = cell.reserved.saturating_add(amount);
+        cell.unreported.drawn = cell.unreported.drawn.saturating_add(draw);
+        if position.is_slots {
+            return Urgency::None;
+        }
+        cell.demand.record(self.now, amount);
+        let low_water = self.prefetch(position, cell) / 2;
+        let is_low = cell.available < low_water
+            && cell.in_flight.is_none()
+            && self.now >= cell.prefetch_at
+            && self.undrawn_allowance(position, Some(cell)) < low_water - cell.available;
+        match (is_low, draw) {
+            (true, _) => Urgency::Immediate,
+            (false, 0) => Urgency::None,
+            (false, _) => Urgency::Routine,
+        }
+    }
+}
+
+/// Idle slots are not used while the nodes hold more than the limit, which happens after it was lowered.
+fn usable(position: &Position<'_>, cell: &Cell) -> u64 {
+    if position.is_slots && position.balance.free < 0 { 0 } else { cell.available }
+}
+
+fn status(position: &Position<'_>, cell: Option<&Cell>) -> Status {
+    let balance = &position.balance;
+    let remaining = match cell {
+        Some(cell) if position.is_slots => balance.free + i128::from(cell.available),
+        Some(cell) => {
+            balance.remaining - i128::from(cell.consumed(position.quota)) - i128::from(cell.reserved)
+        }
+        None if position.is_slots => balance.free,
+        None => balance.remaining,
+    };
+    let limit = (balance.limit != UNLIMITED).then(|| balance.limit.saturating_add(balance.granted));
+    Status {
+        limit,
+        remaining: u64::try_from(remaining.max(0)).unwrap_or(u64::MAX),
+        period: position.id.period,
+    }
+}
+
+/// The most important denial, if there is one.
+pub(super) fn denial(assessments: &Assessments<'_>) -> Option<Denied> {
+    let reason_of = |assessment: &Assessment<'_>| match assessment.check {
+        Check::Denied(reason) => Some(reason),
+        _ => None,
+    };
+    let reason = assessments.iter().filter_map(reason_of).min()?;
+    let denied =
+        assessments.iter().enumerate().filter(|(_, assessment)| reason_of(assessment) == Some(reason));
+    Some(Denied { reason, charges: denied.map(|(index, assessment)| (index, assessment.status)).collect() })
+}
+
+/// When to check a request again. `None` if it need not wait.
+pub(super) fn recheck_at(assessments: &Assessments<'_>) -> Option<BootNs> {
+    let times = assessments.iter().filter_map(|assessment| match assessment.check {
+        Check::Blocked(at) | Check::Unready(at) => Some(at),
+        _ => None,
+    });
+    times.min()
+}
+
+impl Holder {
+    /// Admits or denies a request from what this node has. `None` if it must wait; see [`Holder::enqueue`].
+    pub fn try_reserve(&mut self, now: BootNs, request: &Request<'_>) -> Option<Verdict> {
+        self.serve(now);
+        self.decide(now, request, Some(now), None)
+    }
+
+    /// Admits, denies, or else returns `None`, and lets `waiter` wait.
+    pub(super) fn decide(
+        &mut self,
+        now: BootNs,
+        request: &Request<'_>,
+        since: Option<BootNs>,
+        waiter: Option<super::WaiterId>,
+    ) -> Option<Verdict> {
+        let (context, cells, waiters) = self.split(now);
+        let assessments = context.assess(cells, request, since);
+        let verdict = match (denial(&assessments), recheck_at(&assessments)) {
+            (Some(denied), _) => Err(denied),
+            (None, None) => Ok(context.reserve(cells, request, &assessments)),
+            (None, Some(at)) => {
+                waiters.park(waiter?, at, cells, request, &assessments);
+                return None;
+            }
+        };
+        drop(assessments);
+        self.count(request.charges, &verdict);
+        self.note_queue();
+        Some(verdict)
+    }
+
+    pub(super) fn count(&mut self, charges: &[Charge], verdict: &Verdict) {
+        match verdict {
+            Ok(tickets) => {
+                for ticket in tickets.iter().filter(|ticket| ticket.is_slot) {
+                    self.counters.entry(ticket.key.limit).or_default().slots_in_use += 1;
+                }
+            }
+            Err(denied) => {
+                for (index, _) in &denied.charges {
+                    self.counters.entry(charges[*index].key.limit).or_default().count_denial(denied.reason);
+                }
+            }
+        }
+    }
+
+    /// Requests a poll if a report is due now.
+    pub(super) fn note_queue(&mut self) {
+        let queue = self.cells.queue();
+        let is_due = queue.has_immediate() || queue.len() >= AccountCommand::ITEMS_MAX;
+        self.needs_poll |= is_due && !self.reporter.is_pending();
+    }
+
+    /// Ends a reservation, and books its cost to the period that admitted it. Call [`Holder::serve`] afterwards if
+    /// [`Holder::has_waiters_to_serve`].
+    ///
+    /// - `settlement`: `None` if the request was not admitted after all.
+    pub fn settle(&mut self, ticket: Ticket, settlement: Option<Settlement<'_>>) {
+        let cost = settlement.filter(|_| !ticket.is_slot).unwrap_or_default();
+        let counters = self.counters.entry(ticket.key.limit).or_default();
+        counters.slots_in_use = counters.slots_in_use.saturating_sub(ticket.is_slot.into());
+        if settlement.is_some() {
+            counters.admitted += 1;
+            counters.shadowed += u64::from(ticket.is_overage());
+            counters.used = counters.used.saturating_add(cost.used);
+            counters.lost = counters.lost.saturating_add(cost.lost);
+        }
+        if ticket.funding == Funding::Uncounted || ticket.generation != self.generation {
+            return;
+        }
+        let id = ticket.account();
+        let Some((cell, queue)) = self.cells.get_mut(id) else { return };
+        cell.open -= 1;
+        let usage = &mut cell.unreported;
+        if let Some(model) = cost.model {
+            usage.models.add(model, cost.used);
+        }
+        let mut is_wanted_elsewhere = cell.constrained_since.is_some();
+        if ticket.is_overage() {
+            let amount = if ticket.is_slot { settlement.is_some().into() } else { cost.used };
+            usage.overage = usage.overage.saturating_add(amount);
+            is_wanted_elsewhere = false;
+        } else if ticket.is_slot {
+            cell.reserved = cell.reserved.saturating_sub(ticket.amount);
+            let must_yield =
+                self.id.is_some_and(|holder| self.accounts.must_yield_slot(id, holder, cell.reserved));
+            if ticket.slot_epoch == self.slot_epoch && !must_yield {
+                cell.available += ticket.amount;
+                is_wanted_elsewhere &= cell.blocked.is_empty();
+            } else {
+                is_wanted_elsewhere = true;
+            }
+        } else {
+            usage.used = usage.used.saturating_add(cost.used);
+            usage.lost = usage.lost.saturating_add(cost.lost);
+            cell.reserved = cell.reserved.saturating_sub(ticket.amount);
+            // An overrun is paid from what is available, as far as that goes.
+            let refunded = cell.available.saturating_add(ticket.amount);
+            cell.available = refunded.saturating_sub(cost.used.saturating_add(cost.lost));
+        }
+        if is_wanted_elsewhere || self.is_draining {
+            queue.push(id, cell, Urgency::Immediate);
+        } else if !cell.unreported.is_empty() {
+            queue.push(id, cell, Urgency::Routine);
+        }
+        if !cell.blocked.is_empty() {
+            self.waiters.recheck(id);
+        }
+        self.note_queue();
+    }
+}

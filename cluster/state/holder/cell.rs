@@ -1,0 +1,161 @@
+//! This node's figures for one account.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use config::quota::{OnCrash, Quota};
+use world::BootNs;
+
+use super::request::Owner;
+use super::waiters::WaiterId;
+use crate::accounts::{Label, ModelUsage, UNLIMITED};
+use crate::times::ns;
+
+/// A key prefetches its demand of this long, if it had at least `PREFETCH_REQUESTS_MIN` requests in it.
+pub(super) const DEMAND_WINDOW: Duration = Duration::from_secs(2);
+const PREFETCH_REQUESTS_MIN: u64 = 4;
+/// A node prefetches at most the limit divided by this, which bounds the loss in a crash.
+const PREFETCH_DIVISOR: u64 = 256;
+/// How many waiting requests of one account are examined at once.
+pub(super) const WAITERS_EXAMINED_MAX: usize = 32;
+
+/// How soon a cell must be reported.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Urgency {
+    #[default]
+    None,
+    /// Within a second.
+    Routine,
+    Immediate,
+}
+
+/// What the ledger has not booked yet.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Unbooked {
+    pub used: u64,
+    pub overage: u64,
+    pub lost: u64,
+    pub models: ModelUsage,
+    /// Drawn from the allowance.
+    pub drawn: u64,
+}
+
+impl Unbooked {
+    pub fn is_empty(&self) -> bool {
+        [self.used, self.overage, self.lost, self.drawn] == [0; 4]
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Window {
+    requests: u64,
+    amount: u64,
+}
+
+/// Recent reservations, in two consecutive windows.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Demand {
+    started_at: BootNs,
+    current: Window,
+    previous: Window,
+}
+
+impl Demand {
+    pub fn record(&mut self, now: BootNs, amount: u64) {
+        *self = self.at(now);
+        self.current.requests += 1;
+        self.current.amount = self.current.amount.saturating_add(amount);
+    }
+
+    fn at(self, now: BootNs) -> Self {
+        let elapsed = now.since(self.started_at);
+        if elapsed < ns(DEMAND_WINDOW) {
+            self
+        } else if elapsed < 2 * ns(DEMAND_WINDOW) {
+            Self {
+                started_at: self.started_at.plus(DEMAND_WINDOW),
+                current: Window::default(),
+                previous: self.current,
+            }
+        } else {
+            Self { started_at: now, ..Self::default() }
+        }
+    }
+
+    /// How much the node should have available for future requests.
+    pub fn prefetch(self, now: BootNs, limit: u64) -> u64 {
+        if limit == UNLIMITED {
+            return 0;
+        }
+        let Self { current, previous, .. } = self.at(now);
+        let amount =
+            |window: Window| if window.requests >= PREFETCH_REQUESTS_MIN { window.amount } else { 0 };
+        amount(current).max(amount(previous)).min(limit / PREFETCH_DIVISOR)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Cell {
+    /// Kept while the account may have to be opened.
+    pub label: Option<Label>,
+    /// `None` for a key that needs no share.
+    pub owner: Option<Owner>,
+    pub is_slots: bool,
+    /// Leased or drawn, and not reserved.
+    pub available: u64,
+    /// Held by requests that have not been settled.
+    pub reserved: u64,
+    /// The number of unsettled tickets, including overage.
+    pub open: u64,
+    /// The lease in the ledger, as of the last applied report.
+    pub leased: u64,
+    pub unreported: Unbooked,
+    /// What the pending report says about this cell, if it includes it.
+    pub in_flight: Option<Unbooked>,
+    pub urgency: Urgency,
+    /// The total of all waiting requests that charge this account, even if they wait for another one.
+    pub wanted: u64,
+    /// The waiting requests for which `available` does not suffice, with their amounts.
+    pub blocked: BTreeMap<WaiterId, u64>,
+    pub demand: Demand,
+    pub last_request_at: BootNs,
+    /// Since when this node has seen the account constrained.
+    pub constrained_since: Option<BootNs>,
+    /// After a report that got nothing: when to request a lease again.
+    pub retry_at: BootNs,
+    /// After a report that got less than its prefetch: when to try that again.
+    pub prefetch_at: BootNs,
+}
+
+impl Cell {
+    pub fn unbooked(&self) -> impl Iterator<Item = &Unbooked> {
+        std::iter::once(&self.unreported).chain(&self.in_flight)
+    }
+
+    /// What counts against the limit, and is not in the replica yet.
+    pub fn consumed(&self, quota: &Quota) -> u64 {
+        let lost = |usage: &Unbooked| if quota.on_crash == OnCrash::Forgive { 0 } else { usage.lost };
+        self.unbooked().fold(0, |sum, usage| sum.saturating_add(usage.used).saturating_add(lost(usage)))
+    }
+
+    /// The part of the allowance that is in use. It returns when the replica has applied its report.
+    pub fn drawn(&self) -> u64 {
+        self.unbooked().fold(0, |sum, usage| sum.saturating_add(usage.drawn))
+    }
+
+    /// The smallest amount that a blocked request needs, among the oldest ones.
+    pub fn smallest_blocked(&self) -> Option<u64> {
+        self.blocked.values().take(WAITERS_EXAMINED_MAX).copied().min()
+    }
+
+    /// Whether the ledger's figures differ from this cell's.
+    pub fn has_changes(&self) -> bool {
+        !self.unreported.is_empty() || self.leased != self.available.saturating_add(self.reserved)
+    }
+
+    pub fn is_unused(&self) -> bool {
+        [self.available, self.open, self.leased, self.wanted] == [0; 4]
+            && self.unreported.is_empty()
+            && self.in_flight.is_none()
+    }
+}

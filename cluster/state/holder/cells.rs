@@ -1,0 +1,181 @@
+//! The table of this node's cells, and the queue of those that the next report includes.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
+
+use config::ids::TenantId;
+use world::capacity::{Holdings, Usage, is_within_share};
+
+use super::cell::{Cell, Urgency};
+use super::request::Owner;
+use crate::accounts::{AccountId, Label, Minute, Position};
+use crate::ids::Key;
+
+/// Cells in the order in which they became due. An entry is stale if its cell has another urgency.
+#[derive(Debug, Default)]
+pub(super) struct ReportQueue {
+    immediate: VecDeque<AccountId>,
+    routine: VecDeque<AccountId>,
+}
+
+impl ReportQueue {
+    /// Raises the urgency of a cell.
+    pub fn push(&mut self, id: AccountId, cell: &mut Cell, urgency: Urgency) {
+        if urgency > cell.urgency {
+            cell.urgency = urgency;
+            self.of(urgency).push_back(id);
+        }
+    }
+
+    fn of(&mut self, urgency: Urgency) -> &mut VecDeque<AccountId> {
+        if urgency == Urgency::Immediate { &mut self.immediate } else { &mut self.routine }
+    }
+
+    pub fn has_immediate(&self) -> bool {
+        !self.immediate.is_empty()
+    }
+
+    pub fn len(&self) -> usize {
+        self.immediate.len() + self.routine.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Cells {
+    by_id: BTreeMap<AccountId, Box<Cell>>,
+    queue: ReportQueue,
+    /// The number of cells by the end of their period.
+    period_ends: BTreeMap<Minute, u64>,
+    slot_cells: u64,
+    owners: Holdings<Owner>,
+    keys_max: u64,
+}
+
+/// A tenant has only one key in a quota that is keyed by tenant alone, so that key needs no share.
+fn share_owner(tenant: Option<&TenantId>, key: Key) -> Option<Owner> {
+    (key.tenant == 0 || key.value != key.tenant).then(|| Owner::of(tenant, key))
+}
+
+impl Cells {
+    pub fn new(keys_max: u64) -> Self {
+        Self {
+            by_id: BTreeMap::new(),
+            queue: ReportQueue::default(),
+            period_ends: BTreeMap::new(),
+            slot_cells: 0,
+            owners: Holdings::default(),
+            keys_max,
+        }
+    }
+
+    pub fn clear(&mut self) {
+        *self = Self::new(self.keys_max);
+    }
+
+    pub fn count(&self) -> u64 {
+        self.by_id.len() as u64
+    }
+
+    pub fn is_crowded(&self) -> bool {
+        self.count() > self.keys_max / 4
+    }
+
+    pub fn has_room(&self, tenant: Option<&TenantId>, key: Key) -> bool {
+        let held = share_owner(tenant, key).map_or(0, |owner| self.owners.held(&owner));
+        is_within_share(held, self.count(), self.keys_max)
+    }
+
+    pub fn usage(&self) -> Usage {
+        Usage::new(self.count(), self.keys_max, self.owners.largest())
+    }
+
+    pub fn has_slots(&self) -> bool {
+        self.slot_cells > 0
+    }
+
+    /// The earliest end of a period that has a cell.
+    pub fn first_period_end(&self) -> Option<Minute> {
+        self.period_ends.keys().next().copied()
+    }
+
+    pub fn queue(&self) -> &ReportQueue {
+        &self.queue
+    }
+
+    pub fn get(&self, id: AccountId) -> Option<&Cell> {
+        self.by_id.get(&id).map(|cell| &**cell)
+    }
+
+    pub fn get_mut(&mut self, id: AccountId) -> Option<(&mut Cell, &mut ReportQueue)> {
+        Some((self.by_id.get_mut(&id)?, &mut self.queue))
+    }
+
+    /// The cell of an account. The caller has checked [`Cells::has_room`] for a new one.
+    pub fn open(
+        &mut self,
+        position: &Position<'_>,
+        tenant: Option<&TenantId>,
+        label: impl FnOnce() -> Label,
+    ) -> (&mut Cell, &mut ReportQueue) {
+        let id = position.id;
+        let cell = self.by_id.entry(id).or_insert_with(|| {
+            let is_slots = position.is_slots;
+            let owner = share_owner(tenant, id.key);
+            if let Some(owner) = &owner {
+                self.owners.add(owner, 1);
+            }
+            if let Some(end) = id.period.end() {
+                *self.period_ends.entry(end).or_default() += 1;
+            }
+            self.slot_cells += u64::from(is_slots);
+            // The ledger drops an account of slots whenever none is leased.
+            let label = (is_slots || !position.exists).then(label);
+            Box::new(Cell { label, owner, is_slots, ..Cell::default() })
+        });
+        (cell, &mut self.queue)
+    }
+
+    pub fn remove(&mut self, id: AccountId) {
+        let Some(cell) = self.by_id.remove(&id) else { return };
+        if let Some(owner) = &cell.owner {
+            self.owners.release(owner, 1);
+        }
+        if let Some(Entry::Occupied(mut count)) = id.period.end().map(|end| self.period_ends.entry(end)) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
+        self.slot_cells -= u64::from(cell.is_slots);
+    }
+
+    /// Up to `max_len` IDs that follow `after`.
+    pub fn ids_after(&self, after: Option<AccountId>, max_len: usize) -> Vec<AccountId> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        self.by_id.range((from, Bound::Unbounded)).take(max_len).map(|(id, _)| *id).collect()
+    }
+
+    /// Takes the next cell of this urgency from the queue.
+    pub fn pop_due(&mut self, urgency: Urgency) -> Option<(AccountId, &mut Cell)> {
+        let id = loop {
+            let id = self.queue.of(urgency).pop_front()?;
+            if self.get(id).is_some_and(|cell| cell.urgency == urgency) {
+                break id;
+            }
+        };
+        let cell = self.by_id.get_mut(&id)?;
+        cell.urgency = Urgency::None;
+        Some((id, cell))
+    }
+
+    pub fn drop_available_slots(&mut self) {
+        if self.has_slots() {
+            self.by_id.values_mut().filter(|cell| cell.is_slots).for_each(|cell| cell.available = 0);
+        }
+    }
+}

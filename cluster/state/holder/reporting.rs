@@ -1,0 +1,277 @@
+//! Registers the holder, builds its reports, and applies their results.
+//!
+//! One report is pending at a time. It is resent unchanged until the replica shows it, so its usage is booked exactly once.
+
+use std::time::Duration;
+
+use world::BootNs;
+
+use super::Holder;
+use super::cell::{Cell, Urgency};
+use super::review::Context;
+use crate::accounts::{
+    AccountCommand, AccountId, HolderId, HolderRecord, Minute, Registration, Report, ReportItem,
+};
+use crate::times::{ELECTED_WITHIN, TTL_NODE, ns};
+
+/// Usage is reported, and slots are renewed, this long after the last report.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// When a command is sent again: without a response, after a failure, and if the replica does not show it after its commit.
+const RESEND_AFTER: Duration = Duration::from_millis(500);
+const RESEND_AFTER_FAILURE: Duration = Duration::from_millis(50);
+const RESEND_AFTER_COMMIT: Duration = Duration::from_secs(2);
+/// How long a cell waits after a report that leased nothing.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
+/// How long it waits after a report that leased less than its prefetch.
+const PREFETCH_DELAY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL_WHILE_WAITING: Duration = Duration::from_millis(20);
+/// A report takes no more items once their labels and model names have this size.
+const REPORT_NAME_BYTES: usize = 32 << 10;
+
+/// The result of [`Holder::poll`].
+#[derive(Debug)]
+pub struct Poll {
+    /// To be sent to the leader. It replaces any command that is still being sent.
+    pub command: Option<AccountCommand>,
+    /// When to poll again. `None` while no quota has accounts.
+    pub next_at: Option<BootNs>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Reporter {
+    /// The command that the replica does not show yet.
+    pending: Option<AccountCommand>,
+    /// When the last command was first sent.
+    first_sent_at: BootNs,
+    resend_at: BootNs,
+    /// When contended cells are reviewed next.
+    review_at: BootNs,
+    is_deregistered: bool,
+}
+
+impl Reporter {
+    pub fn is_pending(&self) -> bool {
+        self.pending.is_some()
+    }
+
+    pub fn is_overdue(&self, now: BootNs) -> bool {
+        self.is_pending() && now.since(self.first_sent_at) >= ns(ELECTED_WITHIN)
+    }
+
+    /// Whether the ledger has no holder of this process, and will not get one.
+    pub fn has_nothing_registered(&self, id: Option<HolderId>) -> bool {
+        self.is_deregistered || (id.is_none() && !self.is_pending())
+    }
+
+    fn pending_report(&self) -> Option<&Report> {
+        match &self.pending {
+            Some(AccountCommand::Report(report)) => Some(report),
+            _ => None,
+        }
+    }
+}
+
+impl Holder {
+    /// Does the work that is due: timeouts, cleanup and reports.
+    pub fn poll(&mut self, now: BootNs) -> Poll {
+        self.serve(now);
+        self.serve_timers(now);
+        if now >= self.reporter.review_at {
+            self.reporter.review_at = now.plus(RETRY_DELAY);
+            self.waiters.contended().into_iter().for_each(|id| self.review(now, id));
+        }
+        self.continue_scan(now);
+        let command = self.next_command(now);
+        self.needs_poll = false;
+        Poll { command, next_at: self.next_poll_at(now) }
+    }
+
+    /// Records the result of sending the last command from [`Holder::poll`].
+    pub fn on_sent(&mut self, now: BootNs, is_committed: bool) {
+        self.needs_poll = true;
+        match self.reporter.pending_report() {
+            Some(report) if is_committed && report.is_last => self.deregistered(),
+            Some(_) if is_committed => self.reporter.resend_at = now.plus(RESEND_AFTER_COMMIT),
+            None if is_committed => {}
+            _ => self.reporter.resend_at = self.reporter.resend_at.min(now.plus(RESEND_AFTER_FAILURE)),
+        }
+    }
+
+    fn deregistered(&mut self) {
+        self.id = None;
+        self.reporter = Reporter { is_deregistered: true, ..Reporter::default() };
+    }
+
+    fn next_poll_at(&self, now: BootNs) -> Option<BootNs> {
+        if self.accounts.version() == 0 && self.waiters.is_empty() {
+            return None;
+        }
+        let interval = if self.waiters.is_empty() { POLL_INTERVAL } else { POLL_INTERVAL_WHILE_WAITING };
+        let report_at = match self.reporter.is_pending() {
+            true => self.reporter.resend_at,
+            false => self.reporter.first_sent_at.plus(REPORT_INTERVAL),
+        };
+        let times = [
+            Some(report_at).filter(|at| *at > now),
+            self.slots_until,
+            Some(self.scan.due_at(self.cells.count())),
+        ];
+        Some(times.into_iter().flatten().fold(now.plus(interval), BootNs::min))
+    }
+
+    fn record(&self) -> Option<&HolderRecord> {
+        self.accounts.holder_on(self.node?).filter(|record| record.nonce == self.nonce)
+    }
+
+    fn next_command(&mut self, now: BootNs) -> Option<AccountCommand> {
+        let new = match self.id {
+            _ if self.reporter.is_deregistered => return None,
+            None => self.registration(now).filter(|new| self.reporter.pending.as_ref() != Some(new)),
+            Some(_) if self.reporter.is_pending() => None,
+            Some(_) => self.report_if_due(now).map(AccountCommand::Report),
+        };
+        if new.is_some() {
+            self.reporter.pending = new;
+            self.reporter.first_sent_at = now;
+        } else if now < self.reporter.resend_at || !self.reporter.is_pending() {
+            return None;
+        }
+        self.reporter.resend_at = now.plus(RESEND_AFTER);
+        self.reporter.pending.clone()
+    }
+
+    /// Needs the view lease, so that it names the holder that it really replaces.
+    fn registration(&self, now: BootNs) -> Option<AccountCommand> {
+        let node = self
+            .node
+            .filter(|_| now < self.view_until && self.accounts.calendar().is_some() && !self.is_draining)?;
+        let replaces = self.accounts.holder_on(node).map(|holder| holder.id);
+        Some(AccountCommand::Register(Registration { node, nonce: self.nonce, replaces }))
+    }
+
+    /// A period is settled when it has ended, and none of its cells is left.
+    fn settled_until(&self) -> Minute {
+        let minute = self.accounts.calendar().unwrap_or(0);
+        self.cells.first_period_end().map_or(minute, |end| minute.min(end - 1))
+    }
+
+    fn report_if_due(&mut self, now: BootNs) -> Option<Report> {
+        let record = self.record()?.clone();
+        let queue = self.cells.queue();
+        let is_routine_due = self.is_draining || now >= self.reporter.first_sent_at.plus(REPORT_INTERVAL);
+        let is_last = self.is_draining && self.cells.count() == 0;
+        let is_behind = Some(record.last_minute) != self.accounts.calendar()
+            || record.synced_version < self.accounts.constrained_version()
+            || record.settled_until < self.settled_until();
+        let renews_slots = self.cells.has_slots() && now >= self.reporter.first_sent_at.plus(REPORT_INTERVAL);
+        let has_items = queue.has_immediate()
+            || queue.len() >= AccountCommand::ITEMS_MAX
+            || (is_routine_due && !queue.is_empty());
+        if !(has_items || is_behind || renews_slots || is_last) {
+            return None;
+        }
+        let items = self.take_items(now);
+        // Every draw puts its cell into the queue.
+        let has_reported_all_draws = self.cells.queue().is_empty();
+        Some(Report {
+            node: record.node,
+            holder: record.id,
+            seq: record.seq + 1,
+            synced_version: if has_reported_all_draws {
+                self.accounts.version()
+            } else {
+                record.synced_version
+            },
+            settled_until: self.settled_until(),
+            items,
+            is_last,
+        })
+    }
+
+    fn take_items(&mut self, now: BootNs) -> Vec<ReportItem> {
+        let (context, cells, _) = self.split(now);
+        let mut items = Vec::new();
+        let mut name_bytes = 0;
+        // Routine items get a quarter of the report, so that they are never starved.
+        for (urgency, quarters) in [(Urgency::Immediate, 3), (Urgency::Routine, 4), (Urgency::Immediate, 4)] {
+            while items.len() < AccountCommand::ITEMS_MAX / 4 * quarters
+                && name_bytes < REPORT_NAME_BYTES / 4 * quarters
+                && let Some((id, cell)) = cells.pop_due(urgency)
+            {
+                let item = context.item(id, cell);
+                name_bytes += item.label.as_ref().map_or(0, |label| label.as_bytes().len());
+                name_bytes += item.models.iter().map(|(model, _)| model.len()).sum::<usize>();
+                items.push(item);
+            }
+        }
+        items
+    }
+
+    /// Reacts to what the replica shows about this holder.
+    pub(super) fn follow_ledger(&mut self, now: BootNs) {
+        let pending = self.reporter.pending_report();
+        match (self.id, self.record()) {
+            (None, Some(record)) if !self.reporter.is_deregistered => {
+                self.id = Some(record.id);
+                self.reporter.pending = None;
+            }
+            (Some(_), Some(record)) if pending.is_some_and(|report| report.seq <= record.seq) => {
+                self.complete(now)
+            }
+            (Some(_), None) if pending.is_some_and(|report| report.is_last) => self.deregistered(),
+            (Some(_), None) => self.restart(),
+            _ => {}
+        }
+    }
+
+    /// Takes the leases of the pending report from the replica. No other report can have changed them since.
+    fn complete(&mut self, now: BootNs) {
+        let Some(AccountCommand::Report(report)) = self.reporter.pending.take() else { return };
+        // The ledger counts from when it applied the report, which is after any of its copies was sent.
+        self.slots_until = Some(self.reporter.first_sent_at.plus(TTL_NODE));
+        for item in &report.items {
+            let Some((cell, _)) = self.cells.get_mut(item.account) else { continue };
+            cell.in_flight = None;
+            // The ledger has less than the retained amount only if it no longer keeps the account.
+            cell.leased = self.accounts.lease(item.account, report.holder).max(item.retained);
+            let gained = cell.leased - item.retained;
+            cell.available = cell.available.saturating_add(gained);
+            if gained == 0 && item.needed > 0 {
+                cell.retry_at = now.plus(RETRY_DELAY);
+            }
+            if gained < item.needed.saturating_add(item.prefetch) {
+                cell.prefetch_at = now.plus(PREFETCH_DELAY);
+            }
+            if !cell.is_slots && self.accounts.has_account(item.account) {
+                cell.label = None;
+            }
+            self.waiters.recheck(item.account);
+        }
+    }
+}
+
+impl Context<'_> {
+    /// Moves a cell's unreported usage into an item, and gives up what the cell does not need.
+    fn item(&self, id: AccountId, cell: &mut Cell) -> ReportItem {
+        let position = self.current(id);
+        cell.available = cell.available.min(self.target(position.as_ref(), cell));
+        let blocked = cell.smallest_blocked().filter(|_| position.is_some());
+        let prefetch = position.map_or(0, |position| self.prefetch(&position, cell));
+        let usage = std::mem::take(&mut cell.unreported);
+        let item = ReportItem {
+            account: id,
+            label: cell.label.clone(),
+            used: usage.used,
+            overage: usage.overage,
+            lost: usage.lost,
+            models: usage.models.clone(),
+            retained: cell.available.saturating_add(cell.reserved),
+            needed: blocked.map_or(0, |_| cell.wanted.saturating_sub(cell.available)),
+            needed_min: blocked.map_or(0, |amount| amount.saturating_sub(cell.available)),
+            prefetch: prefetch.saturating_sub(cell.available.saturating_sub(cell.wanted)),
+        };
+        cell.in_flight = Some(usage);
+        item
+    }
+}

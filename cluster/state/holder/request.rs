@@ -1,0 +1,210 @@
+//! Inputs and results of the holder.
+
+use std::time::Duration;
+
+use config::ids::TenantId;
+use smallvec::SmallVec;
+
+use crate::accounts::{AccountId, Label, PeriodId};
+use crate::ids::{Key, LimitId};
+
+#[derive(Clone, Copy, Debug)]
+pub struct Bounds {
+    /// Maximum number of accounts that this node tracks at once.
+    pub keys_max: u64,
+    /// Maximum number of waiting requests.
+    pub waiters_max: u64,
+}
+
+/// What a request reserves in one quota.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Charge {
+    pub key: Key,
+    /// The worst-case cost in the ledger's unit, or 1 for a concurrency slot.
+    pub amount: u64,
+    /// Instead of denying the request, count it as overage.
+    pub is_shadow: bool,
+    /// How long the request waits for an amount that other requests or nodes hold. `None` selects the default.
+    pub wait: Option<Duration>,
+}
+
+#[derive(Clone, Copy)]
+pub struct Request<'a> {
+    /// Whose share of the [`Bounds`] the request counts against. Without a tenant, it is its quota's share.
+    pub tenant: Option<&'a TenantId>,
+    /// Their keys must be distinct.
+    pub charges: &'a [Charge],
+    /// The label of the charge at an index. Called only when an account may have to be opened.
+    pub label: &'a dyn Fn(usize) -> Label,
+}
+
+/// The owner of a share of the [`Bounds`].
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Owner {
+    Tenant(TenantId),
+    Quota(LimitId),
+}
+
+impl Owner {
+    pub fn of(tenant: Option<&TenantId>, key: Key) -> Self {
+        tenant.cloned().map_or(Self::Quota(key.limit), Self::Tenant)
+    }
+}
+
+impl std::fmt::Display for Owner {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Tenant(tenant) => write!(f, "tenant {tenant}"),
+            Self::Quota(_) => f.write_str("callers without a tenant"),
+        }
+    }
+}
+
+/// An account as this node sees it. It is an estimate: only decisions are exact.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Status {
+    /// The limit and the grants. `None` if unlimited or unknown.
+    pub limit: Option<u64>,
+    /// After the request's reservation, if it was admitted.
+    pub remaining: u64,
+    pub period: PeriodId,
+}
+
+impl Status {
+    /// Of a quota that this node has no figures for.
+    pub const UNKNOWN: Self = Self { limit: None, remaining: 0, period: PeriodId::ENDLESS };
+}
+
+/// The reservation of one charge. It must be passed to [`Holder::settle`](super::Holder::settle).
+#[derive(Debug, PartialEq, Eq)]
+#[must_use]
+pub struct Ticket {
+    pub(super) key: Key,
+    pub(super) amount: u64,
+    pub(super) status: Status,
+    pub(super) funding: Funding,
+    pub(super) is_slot: bool,
+    /// The exchange must end when its slot expires.
+    pub(super) is_revocable: bool,
+    pub(super) generation: u64,
+    pub(super) slot_epoch: u64,
+}
+
+/// What pays for a charge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Funding {
+    /// The node's lease or allowance.
+    Reserved,
+    /// Nothing: a shadow quota would have denied it.
+    Overage,
+    /// Nothing, and no account records it.
+    Uncounted,
+}
+
+impl Ticket {
+    pub(super) fn uncounted(charge: &Charge) -> Self {
+        Self {
+            key: charge.key,
+            amount: charge.amount,
+            status: Status::UNKNOWN,
+            funding: Funding::Uncounted,
+            is_slot: false,
+            is_revocable: false,
+            generation: 0,
+            slot_epoch: 0,
+        }
+    }
+
+    pub fn amount(&self) -> u64 {
+        self.amount
+    }
+
+    pub fn status(&self) -> Status {
+        self.status
+    }
+
+    /// The account of the period that admitted the request.
+    pub fn account(&self) -> AccountId {
+        AccountId { key: self.key, period: self.status.period }
+    }
+
+    /// Whether a shadow quota would have denied the request.
+    pub fn is_overage(&self) -> bool {
+        self.funding == Funding::Overage
+    }
+
+    /// Set if the exchange must end once [`Holder::slot_epoch`](super::Holder::slot_epoch) differs from it.
+    pub fn slot_epoch(&self) -> Option<u64> {
+        self.is_revocable.then_some(self.slot_epoch)
+    }
+}
+
+/// One per charge, in their order.
+pub type Tickets = SmallVec<[Ticket; 2]>;
+
+pub type Verdict = Result<Tickets, Denied>;
+
+/// What an admitted request has cost. A concurrency slot ignores it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Settlement<'a> {
+    /// Billed. It may exceed the reservation.
+    pub used: u64,
+    /// Counts against the limit, but is not billed.
+    pub lost: u64,
+    pub model: Option<&'a str>,
+}
+
+/// Why a request was not admitted. If several reasons apply, the first of these is reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Denial {
+    /// It would not fit even if every node returned its lease.
+    Exhausted,
+    /// All slots were still in use after the wait.
+    ConcurrencyExceeded,
+    /// Other requests or nodes still held the rest of the limit after the wait.
+    Reserved,
+    /// The ledger has no room for another account.
+    KeysFull,
+    /// This node has no room for another key or waiting request.
+    Overloaded,
+    /// The ledger was unreachable.
+    Undecided,
+}
+
+/// Nothing was reserved.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Denied {
+    pub reason: Denial,
+    /// The indexes of the charges to which `reason` applies, with their statuses.
+    pub charges: Vec<(usize, Status)>,
+}
+
+/// One quota's counters on this node. Amounts are in the ledger's unit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct QuotaCounters {
+    /// Admitted requests that have been settled.
+    pub admitted: u64,
+    /// Those of `admitted` that a shadow quota would have denied.
+    pub shadowed: u64,
+    pub exhausted: u64,
+    /// Denied after the wait, also by a concurrency limit.
+    pub reserved: u64,
+    /// Denied because the ledger was unreachable or this node was overloaded.
+    pub undecided: u64,
+    pub keys_full: u64,
+    /// The billed amount.
+    pub used: u64,
+    pub lost: u64,
+    pub slots_in_use: u64,
+}
+
+impl QuotaCounters {
+    pub(super) fn count_denial(&mut self, reason: Denial) {
+        *match reason {
+            Denial::Exhausted => &mut self.exhausted,
+            Denial::ConcurrencyExceeded | Denial::Reserved => &mut self.reserved,
+            Denial::KeysFull => &mut self.keys_full,
+            Denial::Overloaded | Denial::Undecided => &mut self.undecided,
+        } += 1;
+    }
+}

@@ -1,0 +1,114 @@
+//! Random traffic with crashes, partitions, lagging replicas, and lost, late and duplicated messages.
+
+use super::rig::{Call, Rig};
+use crate::accounts::AdjustmentKind;
+
+/// `ACCOUNT_SEEDS` overrides it.
+const SEEDS: u64 = 4;
+/// Calendar minutes are shortened, so that a run has several periods.
+const MINUTE_MS: u64 = 15_000;
+
+fn quotas(main_limit: u64) -> String {
+    format!(
+        "tiny: {{key: tenant, limit: 7, period: minute, keep_periods: 50}},
+         main: {{key: tenant, limit: {main_limit}, period: minute, keep_periods: 50}},
+         credit: {{key: tenant, limit: 9000, period: never}},
+         slots: {{key: tenant, concurrent: 3}}"
+    )
+}
+
+fn random_call(rig: &mut Rig) -> Call {
+    let rng = &mut rig.rng;
+    let mut call = Call::new(rng.pick(&["a", "a", "b"]), "main");
+    match rng.below(12) {
+        0 => call.charges.push(("tiny", 1)),
+        // Large reservations take an account from plenty to nothing in one step, while allowances are in use.
+        1 | 2 => {
+            call.charges[0].1 = rng.pick(&[10, 30, 50, 100]) - rng.below(2);
+            call.used_percent = rng.pick(&[0, 50, 100, 100, 100]);
+            call.lasts_ms = rng.pick(&[1, 1, 500, 6_000]);
+        }
+        3 => {
+            call.charges = vec![("credit", 1 + rng.below(400)), ("slots", 1)];
+            call.used_percent = rng.below(120);
+            call.lasts_ms = rng.below(4_000);
+        }
+        4 => {
+            call.charges = vec![("slots", 1)];
+            call.lasts_ms = rng.below(12_000);
+        }
+        _ => {}
+    }
+    call
+}
+
+fn inject_fault(rig: &mut Rig, main_limit: u64) {
+    let node = rig.rng.below(rig.nodes.len() as u64) as usize;
+    let duration_ms = 200 + rig.rng.below(10_000);
+    match rig.rng.below(7) {
+        0 | 1 => rig.crash(node, duration_ms),
+        2 => rig.restart(node),
+        3 => rig.nodes[node].cut_until = rig.now_ms + duration_ms,
+        4 => rig.nodes[node].lags_until = rig.now_ms + duration_ms,
+        5 => rig.ledger.configure(&quotas(rig.rng.pick(&[main_limit / 2, main_limit])), ""),
+        _ => {
+            let kind = rig.rng.pick(&[AdjustmentKind::Grant(20), AdjustmentKind::Reset]);
+            let quota = rig.rng.pick(&["main", "credit"]);
+            rig.ledger.adjust(&rig.now_ms.to_string(), quota, "a", kind).expect("a new ID");
+        }
+    }
+}
+
+fn run(seed: u64) {
+    let nodes = if seed.is_multiple_of(3) { 5 } else { 3 };
+    // The smallest limit with which every node has an allowance, and one more crashed holder does not.
+    let main_limit = 100 * nodes as u64;
+    let mut rig = Rig::new(seed, nodes, &quotas(main_limit));
+    rig.minute_ms = MINUTE_MS;
+    rig.loss_percent = rig.rng.pick(&[0, 2, 20]);
+    rig.late_percent = rig.rng.pick(&[0, 2, 20]);
+    for step in 0..1_000 {
+        let node = rig.rng.below(nodes as u64) as usize;
+        let call = random_call(&mut rig);
+        rig.call(node, call);
+        if rig.rng.below(70) == 0 {
+            inject_fault(&mut rig, main_limit);
+        }
+        let pause_ms = rig.rng.below(90);
+        rig.run(pause_ms);
+        if step % 50 == 0 {
+            rig.check_rows();
+        }
+    }
+
+    // Once all is quiet, the bills are exact but for what crashed processes had not reported, and no node holds anything.
+    (rig.loss_percent, rig.late_percent) = (0, 0);
+    rig.run(3 * MINUTE_MS);
+    rig.check_rows();
+    assert_eq!(rig.cells(), 0);
+    for (id, truth) in &rig.truth {
+        let row = rig.ledger.accounts().usage_of(*id).expect("the quota exists");
+        let unreported = rig.unreported.get(id).copied().unwrap_or(0);
+        assert!(row.used + unreported >= truth.cost, "{row:?} {truth:?}");
+        assert_eq!((row.reserved, row.is_final), (0, id.period.end().is_some()), "{row:?}");
+    }
+    assert_eq!(rig.ledger.row("slots", "a").remaining, Some(3));
+    rig.ledger.through_snapshot();
+
+    // A new period can be used to the last unit.
+    rig.ledger.configure(&quotas(main_limit), "");
+    rig.run(MINUTE_MS - rig.now_ms % MINUTE_MS + 1_000);
+    let before = rig.admitted();
+    (0..main_limit as usize + 5).for_each(|call| rig.call(call % nodes, Call::new("a", "main")));
+    rig.run(3_000);
+    assert_eq!(rig.admitted() - before, main_limit);
+}
+
+#[test]
+fn all_bounds_hold_under_faults() {
+    let seeds = std::env::var("ACCOUNT_SEEDS").map_or(SEEDS, |seeds| seeds.parse().expect("a number"));
+    for seed in 0..seeds {
+        println!("seed {seed}");
+        run(seed);
+    }
+}

@@ -1,0 +1,534 @@
+//! The leader's quota service: queues the gateways' batches, sizes grants, and forms log entries.
+//!
+//! ```text
+//! ask / register / changes   ->  queue                             bounded; a newer batch voids the older
+//! wants_close                ->  Now, At(instant) or Nothing       one entry in flight, at most 500 per second
+//! close                      ->  entry to propose, replies, pushes
+//! applied / failed / end     ->  replies, pushes
+//! ```
+//!
+//! A [`Lender`] serves one term. Its memory may be lost at any time without harm, because the ledger
+//! ([`crate`]) alone makes quotas exact. It performs no I/O and has no clock of its own.
+
+mod accounts;
+mod decide;
+mod demand;
+mod lease_cap;
+mod pending;
+mod sizing;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use world::MonoNs;
+
+use self::accounts::AccountQueue;
+pub use self::accounts::AccountRequest;
+use self::decide::{Decided, Sizing};
+use self::demand::Demands;
+pub use self::lease_cap::lease_cap;
+use self::pending::{PendingBatch, PendingEntry};
+pub use self::sizing::is_scarce;
+use crate::State;
+use crate::accounts::{AccountOutcome, Minute};
+use crate::clock::ClusterClock;
+use crate::command::{Batch, ConfigChange, ConfigChangeError, Register, Stamped, StampedOutcome};
+use crate::ids::{RaftId, Revision, SessionId};
+use crate::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
+use crate::tenants::{TenantsChange, TenantsError};
+use crate::times::{FAILOVER_MAX, ns};
+
+/// Identifies a pending request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Ticket(pub u64);
+
+/// A reply and the request it belongs to. Each ticket gets exactly one.
+pub type TicketReply = (Ticket, Reply);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reply {
+    /// To [`Lender::submit_batch`].
+    Batch(Result<LeaseResponse, LeaseError>),
+    /// To [`Lender::register`].
+    Session(Result<SessionId, LeaseError>),
+    /// To [`Lender::document`].
+    Document(Result<Revision, ChangeError>),
+    /// To [`Lender::tenants`]: the log index of the change.
+    Tenants(Result<u64, ChangeError>),
+    /// To [`Lender::accounts`].
+    Accounts(Result<AccountOutcome, LeaseError>),
+}
+
+/// Why a change did not succeed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ChangeError {
+    #[error(transparent)]
+    Refused(#[from] ConfigChangeError),
+    #[error(transparent)]
+    Tenants(#[from] TenantsError),
+    /// It was never proposed, so it had no effect.
+    #[error("the change was not proposed")]
+    NotProposed,
+    /// It was proposed, but this leader does not know the result.
+    #[error("the change may or may not have been applied")]
+    Unknown,
+}
+
+/// When to call [`Lender::close`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NextClose {
+    Now,
+    /// At this instant, unless an event comes first.
+    At(MonoNs),
+    /// Not before the next event.
+    Idle,
+}
+
+/// Actions for the caller.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LenderOutput {
+    /// Propose this with the lender's term, then call [`Lender::applied`] or [`Lender::failed`].
+    pub entry: Option<Stamped>,
+    pub replies: Vec<TicketReply>,
+    /// Best effort: losing one is harmless.
+    pub pushes: Vec<(RaftId, Push)>,
+}
+
+/// The quota service for one term.
+#[derive(Debug)]
+pub struct Lender {
+    term: u64,
+    asks: VecDeque<QueuedBatch>,
+    queued_items: usize,
+    registers: VecDeque<(Ticket, Register)>,
+    documents: VecDeque<(Ticket, ConfigChange)>,
+    tenants: VecDeque<(Ticket, TenantsChange)>,
+    accounts: AccountQueue,
+    /// The last entry changed the configuration or tenants, so queued batches go before the next tenant
+    /// change.
+    has_changed: bool,
+    pending: Option<PendingEntry>,
+    demands: Demands,
+    /// When the next entry would be due at the sustained pace.
+    due: MonoNs,
+}
+
+#[derive(Debug)]
+struct QueuedBatch {
+    ticket: Ticket,
+    from: RaftId,
+    since: MonoNs,
+    ask: LeaseRequest,
+}
+
+impl Lender {
+    /// Maximum number of queued batches. Each session has at most one.
+    pub const BATCHES_MAX: usize = 64;
+    /// Maximum number of items in all queued batches.
+    pub(crate) const QUEUED_ITEMS_MAX: usize = 8 * LeaseRequest::ITEMS_MAX;
+    pub(crate) const ENTRY_ITEMS_MAX: usize = LeaseRequest::ITEMS_MAX;
+    /// Maximum number of queued registrations, and so of registrations per entry.
+    pub(crate) const REGISTERS_MAX: usize = 64;
+    /// Maximum number of sessions per member. Each process has one, and an idle one expires after a minute,
+    /// so this also limits restarts per minute.
+    pub(crate) const SESSIONS_MAX: usize = 64;
+    /// Maximum number of queued configuration changes, and of queued tenant changes.
+    pub(crate) const CHANGES_MAX: usize = 16;
+    /// Sustained pace of entries.
+    pub const ENTRY_EVERY_NS: u64 = 2_000_000;
+    /// How far entries may run ahead of that pace: 25 of them.
+    pub(crate) const ENTRY_AHEAD_NS: u64 = 25 * Self::ENTRY_EVERY_NS;
+
+    pub fn new(term: u64) -> Self {
+        Self {
+            term,
+            asks: VecDeque::new(),
+            queued_items: 0,
+            registers: VecDeque::new(),
+            documents: VecDeque::new(),
+            tenants: VecDeque::new(),
+            accounts: AccountQueue::default(),
+            has_changed: false,
+            pending: None,
+            demands: Demands::default(),
+            due: MonoNs::default(),
+        }
+    }
+
+    /// The term whose entries it forms.
+    pub fn term(&self) -> u64 {
+        self.term
+    }
+
+    /// Queues a gateway's batch. Returns an immediate reply to this ticket if it cannot be queued, or to the
+    /// session's older batch, which it voids.
+    #[must_use = "every ticket needs a reply"]
+    pub fn submit_batch(
+        &mut self,
+        from: RaftId,
+        ticket: Ticket,
+        ask: LeaseRequest,
+        now: MonoNs,
+    ) -> Option<TicketReply> {
+        let void = |ticket| Some((ticket, Reply::Batch(Err(LeaseError::Overloaded))));
+        if ask.items.len() > LeaseRequest::ITEMS_MAX {
+            return void(ticket);
+        }
+        // The node must match too: a batch for another node's session voids nothing, and is rejected later.
+        let same = |waiting: &&mut QueuedBatch| (waiting.ask.session, waiting.from) == (ask.session, from);
+        let older = self.asks.iter_mut().find(same);
+        if let Some(older) = older {
+            // The network has delayed this batch, and its gateway has already replaced it.
+            if ask.seq <= older.ask.seq {
+                return void(ticket);
+            }
+            self.queued_items = self.queued_items - older.ask.items.len() + ask.items.len();
+            let voided = older.ticket;
+            *older = QueuedBatch { ticket, from, since: now, ask };
+            return void(voided);
+        }
+        if self.asks.len() >= Self::BATCHES_MAX
+            || self.queued_items + ask.items.len() > Self::QUEUED_ITEMS_MAX
+        {
+            return void(ticket);
+        }
+        self.queued_items += ask.items.len();
+        self.asks.push_back(QueuedBatch { ticket, from, since: now, ask });
+        None
+    }
+
+    /// Queues a session registration, which gets its reply after commit. Replies immediately if the queue is
+    /// full.
+    #[must_use = "every ticket needs a reply"]
+    pub fn register(&mut self, ticket: Ticket, register: Register) -> Option<TicketReply> {
+        if self.registers.len() >= Self::REGISTERS_MAX {
+            return Some((ticket, Reply::Session(Err(LeaseError::Overloaded))));
+        }
+        self.registers.push_back((ticket, register));
+        None
+    }
+
+    /// Queues a configuration change, which gets its reply once it is applied here. Replies immediately if
+    /// the queue is full.
+    #[must_use = "every ticket needs a reply"]
+    pub fn document(&mut self, ticket: Ticket, change: ConfigChange) -> Option<TicketReply> {
+        if self.documents.len() >= Self::CHANGES_MAX {
+            return Some((ticket, Reply::Document(Err(ChangeError::NotProposed))));
+        }
+        self.documents.push_back((ticket, change));
+        None
+    }
+
+    /// Queues a tenant change, which gets its reply once it is applied here. Replies immediately if the queue
+    /// is full.
+    #[must_use = "every ticket needs a reply"]
+    pub fn tenants(&mut self, ticket: Ticket, change: TenantsChange) -> Option<TicketReply> {
+        if self.tenants.len() >= Self::CHANGES_MAX {
+            return Some((ticket, Reply::Tenants(Err(ChangeError::NotProposed))));
+        }
+        self.tenants.push_back((ticket, change));
+        None
+    }
+
+    /// Queues a change of the accounts, which gets its reply once it is applied here. Returns an immediate reply to this ticket if
+    /// it cannot be queued, or to an earlier attempt that it replaces.
+    #[must_use = "every ticket needs a reply"]
+    pub fn accounts(&mut self, ticket: Ticket, request: AccountRequest) -> Option<TicketReply> {
+        self.accounts.push(ticket, request)
+    }
+
+    /// Sets the minute that a majority of the voters has reached, if that is known. Call it before [`Lender::next_close`].
+    pub fn observe_clocks(&mut self, state: &State, reached: Option<Minute>) {
+        self.accounts.observe_clocks(state, reached);
+    }
+
+    /// Whether an entry is in flight.
+    pub fn in_flight(&self) -> bool {
+        self.pending.is_some()
+    }
+
+    /// When to call [`Lender::close`].
+    pub fn next_close(&self, now: MonoNs) -> NextClose {
+        let changes_nothing = self.documents.is_empty() && self.tenants.is_empty() && !self.accounts.is_due();
+        let idle = self.asks.is_empty() && self.registers.is_empty() && changes_nothing;
+        if idle || self.pending.is_some() {
+            return NextClose::Idle;
+        }
+        let earliest = MonoNs(self.due.0.saturating_sub(Self::ENTRY_AHEAD_NS));
+        if now >= earliest { NextClose::Now } else { NextClose::At(earliest) }
+    }
+
+    /// Takes queued requests, decides on them, and forms the next entry.
+    ///
+    /// The set of batches is fixed first, and only then does `mono` read the clock
+    /// ([`world::Clock::mono`]), so that no reported spend is later than the stamp (rule C4). While
+    /// `clock` may not stamp for this term (rule C3), this does nothing, and the requests stay queued.
+    ///
+    /// # Panics
+    /// If an entry is in flight.
+    pub fn close(
+        &mut self,
+        state: &State,
+        clock: &mut ClusterClock,
+        mono: impl FnOnce() -> MonoNs,
+    ) -> LenderOutput {
+        assert!(
+            self.pending.is_none(),
+            "one entry is in flight at a time, or stamps could overtake each other"
+        );
+        if !clock.may_stamp(self.term) {
+            return LenderOutput::default();
+        }
+        // A bulk import of tenants must not delay batches.
+        let others_first = self.has_changed && (!self.asks.is_empty() || self.accounts.is_due());
+        let document = self.documents.pop_front();
+        let tenants = if document.is_some() || others_first { None } else { self.tenants.pop_front() };
+        self.has_changed = document.is_some() || tenants.is_some();
+        // Batches and reports wait for the next entry, so that they are sized by the new limits.
+        let asks = if self.has_changed { Vec::new() } else { self.take_asks() };
+        let registers: Vec<(Ticket, Register)> = self.registers.drain(..).collect();
+        let (accounts, account_tickets) =
+            if self.has_changed { Default::default() } else { self.accounts.take() };
+
+        let now = mono();
+        let Some(stamp) = clock.stamp(self.term, state.cluster_time(), now) else {
+            return LenderOutput::default();
+        };
+
+        let mut closed = LenderOutput::default();
+        let (registers, is_any_refused) = cap_sessions(state, registers, &mut closed.replies);
+        let (document_ticket, document) = document.unzip();
+        let (tenants_ticket, tenants) = tenants.unzip();
+        let (register_tickets, registers): (Vec<_>, Vec<_>) = registers.into_iter().unzip();
+        let mut pending = PendingEntry {
+            document: document_ticket,
+            tenants: tenants_ticket,
+            registers: register_tickets,
+            batches: Vec::new(),
+            accounts: account_tickets,
+        };
+        let asks = self.filter_batches(state, asks, now, &mut closed.replies);
+        let mut sizing = Sizing::new(state, &mut self.demands, stamp, now);
+        let reports: Vec<Vec<_>> = asks
+            .iter()
+            .map(|w| w.ask.items.iter().map(|item| sizing.report(w.ask.session, item)).collect())
+            .collect();
+        let mut batches = Vec::new();
+        for (waiting, reported) in asks.into_iter().zip(reports) {
+            let LeaseRequest { session, seq, items } = waiting.ask;
+            let decided: Vec<Decided> = items
+                .iter()
+                .zip(reported)
+                .map(|(item, report)| sizing.decide(session, item, report))
+                .collect();
+            let logged: Vec<_> = decided.iter().filter_map(|decided| decided.item.clone()).collect();
+            let batch = PendingBatch::new(waiting.ticket, session, seq, decided);
+            if logged.is_empty() {
+                closed.replies.push(batch.immediate_reply());
+            } else {
+                pending.batches.push(batch);
+                batches.push(Batch { session, seq, items: logged });
+            }
+        }
+        closed.pushes = sizing.recalls;
+        self.demands.prune(now);
+        // A rejected registration needs an entry too, because only entries expire idle sessions.
+        let has_content =
+            self.has_changed || accounts.is_some() || !registers.is_empty() || !batches.is_empty();
+        if has_content || is_any_refused {
+            self.due = MonoNs(self.due.0.max(now.0) + Self::ENTRY_EVERY_NS);
+            self.pending = Some(pending);
+            closed.entry =
+                Some(Stamped { term: self.term, stamp, document, tenants, accounts, registers, batches });
+        }
+        closed
+    }
+
+    /// Call when the entry in flight has been applied here. `state` is the resulting state.
+    ///
+    /// # Panics
+    /// If no entry is in flight, or the outcome is another entry's.
+    pub fn applied(&mut self, outcome: &StampedOutcome, state: &State) -> LenderOutput {
+        let pending = self.pending.take().expect("only the entry in flight can be applied");
+        let pushes = if matches!(outcome.document, Some(Ok(_))) { changed(state) } else { Vec::new() };
+        LenderOutput { entry: None, replies: pending.applied(outcome), pushes }
+    }
+
+    /// Call when the proposal was rejected or lost, or the entry was fenced. Everything in it is void, and
+    /// the term is about to finish.
+    pub fn failed(&mut self) -> Vec<TicketReply> {
+        self.pending.take().map(PendingEntry::lost).unwrap_or_default()
+    }
+
+    /// Call when leadership is lost. Replies to every pending ticket.
+    pub fn end(mut self) -> Vec<TicketReply> {
+        let mut answers = self.failed();
+        answers.extend(self.asks.into_iter().map(|w| (w.ticket, Reply::Batch(Err(LeaseError::NotLeader)))));
+        answers
+            .extend(self.registers.into_iter().map(|(t, _)| (t, Reply::Session(Err(LeaseError::NotLeader)))));
+        let not_proposed = |(ticket, _)| (ticket, Reply::Document(Err(ChangeError::NotProposed)));
+        answers.extend(self.documents.into_iter().map(not_proposed));
+        let not_proposed = |(ticket, _)| (ticket, Reply::Tenants(Err(ChangeError::NotProposed)));
+        answers.extend(self.tenants.into_iter().map(not_proposed));
+        answers.extend(self.accounts.end());
+        answers
+    }
+
+    /// The oldest batches that fit into one entry. Those without waiters are sorted first, so that the tokens
+    /// they return are available to the others.
+    fn take_asks(&mut self) -> Vec<QueuedBatch> {
+        let mut asks = Vec::new();
+        let mut items = 0;
+        while let Some(next) = self.asks.front().map(|waiting| waiting.ask.items.len()) {
+            if !asks.is_empty() && items + next > Self::ENTRY_ITEMS_MAX {
+                break;
+            }
+            items += next;
+            asks.extend(self.asks.pop_front());
+        }
+        self.queued_items -= items;
+        asks.sort_by_key(|waiting| waiting.ask.items.iter().any(|item| item.need > 0));
+        asks
+    }
+
+    /// Rejects invalid and stale batches, and records the demand of the others.
+    fn filter_batches(
+        &mut self,
+        state: &State,
+        asks: Vec<QueuedBatch>,
+        now: MonoNs,
+        answers: &mut Vec<TicketReply>,
+    ) -> Vec<QueuedBatch> {
+        let mut valid = Vec::with_capacity(asks.len());
+        for waiting in asks {
+            let LeaseRequest { session, seq, ref items } = waiting.ask;
+            let refused = match state.sessions().get(session) {
+                None => Some(LeaseError::UnknownSession),
+                Some(known) if known.node != waiting.from => Some(LeaseError::UnknownSession),
+                Some(known) if seq <= known.last_seq => Some(LeaseError::NotLeader),
+                // Its gateway has timed out, so a grant would go unused.
+                Some(_) if now.since(waiting.since) > ns(FAILOVER_MAX) => Some(LeaseError::Overloaded),
+                Some(_) => None,
+            };
+            if let Some(error) = refused {
+                answers.push((waiting.ticket, Reply::Batch(Err(error))));
+                continue;
+            }
+            for item in items {
+                self.demands.record(item.key, session, item.demand_per_ks, now);
+            }
+            valid.push(waiting);
+        }
+        valid
+    }
+}
+
+/// Rejects registrations that would give a member more than `Lender::SESSIONS_MAX` sessions. Also returns
+/// whether there were any.
+fn cap_sessions(
+    state: &State,
+    mut registers: Vec<(Ticket, Register)>,
+    answers: &mut Vec<TicketReply>,
+) -> (Vec<(Ticket, Register)>, bool) {
+    let asked = registers.len();
+    let mut new: BTreeMap<RaftId, usize> = BTreeMap::new();
+    registers.retain(|(ticket, register)| {
+        if state.sessions().is_registered(register) {
+            return true;
+        }
+        let new = new.entry(register.node).or_default();
+        let has_room = state.sessions().count_of(register.node) + *new < Lender::SESSIONS_MAX;
+        if has_room {
+            *new += 1;
+        } else {
+            answers.push((*ticket, Reply::Session(Err(LeaseError::Overloaded))));
+        }
+        has_room
+    });
+    let is_any_refused = registers.len() < asked;
+    (registers, is_any_refused)
+}
+
+/// A `Push::Changed` for each changed quota, to every node with a session.
+fn changed(state: &State) -> Vec<(RaftId, Push)> {
+    let limits = state.changed_limits();
+    let nodes: BTreeSet<RaftId> = state.sessions().iter().map(|(_, session)| session.node).collect();
+    let to = |node| limits.iter().map(move |limit| (node, Push::Changed(*limit)));
+    nodes.into_iter().flat_map(to).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use config::ids::NodeName;
+
+    use super::*;
+    use crate::command::{Command, Member, Outcome};
+    use crate::ids::ClusterTime;
+
+    const TERM: u64 = 1;
+    const SECOND: u64 = 1_000_000_000;
+
+    /// The leader of a newly bootstrapped cluster.
+    struct Leader {
+        state: State,
+        index: u64,
+        clock: ClusterClock,
+        lender: Lender,
+        now: MonoNs,
+    }
+
+    impl Leader {
+        fn new() -> Self {
+            let mut state = State::default();
+            let founder =
+                Member { name: NodeName::parse("n1").expect("a valid name"), address: "n1:1".into() };
+            state.apply(
+                1,
+                TERM,
+                &Command::Bootstrap {
+                    cluster_id: 1,
+                    secret: crate::secret::SecretKey::new([7; 16]),
+                    founder,
+                },
+            );
+            state.apply(1, TERM, &Command::SetProtocol(4));
+            let mut clock = ClusterClock::restarted(ClusterTime(0), 1, MonoNs(0));
+            clock.lead(TERM, 1);
+            Self { state, index: 1, clock, lender: Lender::new(TERM), now: MonoNs(0) }
+        }
+
+        fn register(&mut self, after_ns: u64, node: u64, nonce: u128) -> Result<SessionId, LeaseError> {
+            self.now.0 += after_ns;
+            assert_eq!(self.lender.register(Ticket(0), Register { node: RaftId(node), nonce }), None);
+            let mut closed = self.lender.close(&self.state, &mut self.clock, || self.now);
+            if let Some(entry) = closed.entry.take() {
+                self.index += 1;
+                let outcome = self.state.apply(self.index, TERM, &Command::Stamped(entry));
+                let Outcome::Stamped(outcome) = outcome else { panic!("unexpected {outcome:?}") };
+                closed.replies.extend(self.lender.applied(&outcome, &self.state).replies);
+            }
+            match closed.replies.as_slice() {
+                [(_, Reply::Session(answer))] => answer.clone(),
+                other => panic!("unexpected {other:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn sessions_per_member_are_capped_until_idle_ones_expire() {
+        // given a member that registers sessions faster than they expire
+        let mut leader = Leader::new();
+        let most = Lender::SESSIONS_MAX as u64;
+        for nonce in 0..u128::from(most) {
+            assert!(leader.register(SECOND / 10, 2, nonce).is_ok());
+        }
+        // when it registers another one, then it is rejected
+        assert_eq!(leader.register(0, 2, 1_000), Err(LeaseError::Overloaded));
+        assert_eq!(leader.state.sessions().count(), most);
+        // but its existing sessions and other members are unaffected
+        assert_eq!(leader.register(0, 2, 3), Ok(SessionId(4)));
+        assert_eq!(leader.register(0, 3, 1_000), Ok(SessionId(most + 1)));
+        // and once idle sessions have expired, it gets a new one, even without other traffic
+        let waited = (0..200).find(|_| leader.register(SECOND, 2, 1_000).is_ok());
+        assert!(waited.is_some_and(|seconds| seconds > 30), "{waited:?}");
+    }
+}

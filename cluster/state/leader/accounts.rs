@@ -1,0 +1,187 @@
+//! The leader's queue of account commands, and the calendar's way into the log.
+//!
+//! The state machine decides what a report is granted, so the leader only batches commands. Holders and operators have separate
+//! bounds, and each member has its own for its holder, so neither a flood of grants nor one node can delay the reports of others.
+
+use std::collections::VecDeque;
+
+use super::{Reply, Ticket, TicketReply};
+use crate::State;
+use crate::accounts::{AccountCommand, AccountOutcome, AccountsChange, CalendarChange, Minute};
+use crate::lease::LeaseError;
+
+/// Queued registrations and reports per member. A holder has one outstanding, but its predecessor's may arrive late.
+const HOLDER_COMMANDS_MAX: usize = 4;
+/// Queued commands that belong to no holder.
+const OTHER_COMMANDS_MAX: usize = 128;
+
+/// A change of the accounts that waits for an entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AccountRequest {
+    Command(AccountCommand),
+    /// Sets the calendar back to this minute.
+    SetBack(Minute),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct AccountQueue {
+    commands: VecDeque<(Ticket, AccountCommand)>,
+    set_back: Option<(Ticket, Minute)>,
+    /// The minute that a majority of the voters has reached, while the calendar is behind it.
+    advance: Option<Minute>,
+}
+
+/// The tickets that wait for the accounts part of the entry in flight.
+#[derive(Debug, Default)]
+pub(crate) struct PendingAccounts {
+    /// In the entry's order.
+    commands: Vec<Ticket>,
+    set_back: Option<Ticket>,
+}
+
+fn failure(ticket: Ticket, error: LeaseError) -> TicketReply {
+    (ticket, Reply::Accounts(Err(error)))
+}
+
+impl AccountQueue {
+    /// Returns an immediate reply to this ticket if there is no room, or to an earlier attempt that it replaces.
+    pub fn push(&mut self, ticket: Ticket, request: AccountRequest) -> Option<TicketReply> {
+        let overloaded = |ticket| Some(failure(ticket, LeaseError::Overloaded));
+        let command = match request {
+            AccountRequest::Command(command) => command,
+            AccountRequest::SetBack(minute) => {
+                return self.set_back.replace((ticket, minute)).and_then(|(older, _)| overloaded(older));
+            }
+        };
+        let node = command.node();
+        let is_resent = |queued: &AccountCommand| node.is_some() && *queued == command;
+        if let Some((older, _)) = self.commands.iter_mut().find(|(_, queued)| is_resent(queued)) {
+            return overloaded(std::mem::replace(older, ticket));
+        }
+        let queued = self.commands.iter().filter(|(_, queued)| queued.node() == node).count();
+        let queued_max = if node.is_some() { HOLDER_COMMANDS_MAX } else { OTHER_COMMANDS_MAX };
+        if queued >= queued_max || !command.is_within_limits() {
+            return overloaded(ticket);
+        }
+        self.commands.push_back((ticket, command));
+        None
+    }
+
+    /// `reached` is `None` while the clocks of a majority are unknown.
+    pub fn observe_clocks(&mut self, state: &State, reached: Option<Minute>) {
+        let accounts = state.accounts();
+        self.advance =
+            reached.filter(|minute| accounts.needs_calendar() && *minute > accounts.calendar().unwrap_or(0));
+    }
+
+    /// Whether there is a reason to write an entry.
+    pub fn is_due(&self) -> bool {
+        self.advance.is_some() || self.set_back.is_some() || !self.commands.is_empty()
+    }
+
+    /// Takes the change of the calendar, and the oldest commands that fit into one entry.
+    pub fn take(&mut self) -> (Option<AccountsChange>, PendingAccounts) {
+        if !self.is_due() {
+            return (None, PendingAccounts::default());
+        }
+        let (set_back, minute) = self.set_back.take().unzip();
+        let calendar =
+            minute.map(CalendarChange::SetBack).or(self.advance.take().map(CalendarChange::Advance));
+        let mut items = 0;
+        let fits = |(_, command): &&(Ticket, AccountCommand)| {
+            items += command.items().max(1);
+            items <= AccountCommand::ITEMS_MAX
+        };
+        let count = self.commands.iter().take_while(fits).count();
+        let (tickets, commands) = self.commands.drain(..count).unzip();
+        (Some(AccountsChange { calendar, commands }), PendingAccounts { commands: tickets, set_back })
+    }
+
+    /// The replies when leadership is lost.
+    pub fn end(self) -> impl Iterator<Item = TicketReply> {
+        let commands = self.commands.into_iter().map(|(ticket, _)| ticket).collect();
+        PendingAccounts { commands, set_back: self.set_back.map(|(ticket, _)| ticket) }.lost()
+    }
+}
+
+impl PendingAccounts {
+    pub fn applied(self, outcomes: &[AccountOutcome]) -> impl Iterator<Item = TicketReply> {
+        assert_eq!(self.commands.len(), outcomes.len(), "one outcome per account command, in order");
+        let commands = self.commands.into_iter().zip(outcomes.iter().cloned());
+        let set_back = self.set_back.map(|ticket| (ticket, AccountOutcome::None));
+        commands.chain(set_back).map(|(ticket, outcome)| (ticket, Reply::Accounts(Ok(outcome))))
+    }
+
+    pub fn lost(self) -> impl Iterator<Item = TicketReply> {
+        self.commands.into_iter().chain(self.set_back).map(|ticket| failure(ticket, LeaseError::NotLeader))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::accounts::{AccountId, HolderId, PeriodId, Report, ReportItem};
+    use crate::ids::{Key, LimitId, RaftId};
+
+    fn report(node: u64, seq: u64, items: usize) -> AccountRequest {
+        let account =
+            AccountId { key: Key { limit: LimitId(1), tenant: 2, value: 3 }, period: PeriodId::ENDLESS };
+        AccountRequest::Command(AccountCommand::Report(Report {
+            node: RaftId(node),
+            holder: HolderId(node),
+            seq,
+            synced_version: 0,
+            settled_until: 0,
+            items: vec![ReportItem::empty(account); items],
+            is_last: false,
+        }))
+    }
+
+    fn overloaded(ticket: u64) -> Option<TicketReply> {
+        Some(failure(Ticket(ticket), LeaseError::Overloaded))
+    }
+
+    #[test]
+    fn reports_of_several_nodes_share_an_entry_up_to_its_size() {
+        let mut queue = AccountQueue::default();
+        for (node, items) in [(1, 200), (2, 200), (3, AccountCommand::ITEMS_MAX), (4, 0)] {
+            assert_eq!(queue.push(Ticket(node), report(node, 1, items)), None);
+        }
+        let mut entries = Vec::new();
+        while let (Some(change), pending) = queue.take() {
+            assert_eq!(change.commands.len(), pending.commands.len());
+            entries.push(pending.commands.iter().map(|ticket| ticket.0).collect::<Vec<_>>());
+        }
+        assert_eq!(entries, [vec![1, 2], vec![3], vec![4]]);
+    }
+
+    #[test]
+    fn a_resent_report_keeps_its_place_and_voids_the_earlier_attempt() {
+        let mut queue = AccountQueue::default();
+        assert_eq!(queue.push(Ticket(1), report(1, 1, 1)), None);
+        assert_eq!(queue.push(Ticket(2), report(2, 1, 1)), None);
+        assert_eq!(queue.push(Ticket(3), report(1, 1, 1)), overloaded(1));
+        assert_eq!(queue.take().1.commands, [Ticket(3), Ticket(2)]);
+    }
+
+    #[test]
+    fn neither_one_node_nor_operators_can_fill_the_queue_for_others() {
+        let mut queue = AccountQueue::default();
+        let mark = || AccountRequest::Command(AccountCommand::MarkNotified(Vec::new()));
+        let marks = (0..1000).filter(|n| queue.push(Ticket(*n), mark()).is_none()).count();
+        let reports = (1000..2000).filter(|n| queue.push(Ticket(*n), report(1, *n, 1)).is_none()).count();
+        assert_eq!((marks, reports), (OTHER_COMMANDS_MAX, HOLDER_COMMANDS_MAX));
+        assert_eq!(queue.push(Ticket(2000), report(2, 1, 1)), None);
+        assert_eq!(queue.push(Ticket(2001), report(3, 1, AccountCommand::ITEMS_MAX + 1)), overloaded(2001));
+        assert_eq!(queue.push(Ticket(2002), AccountRequest::SetBack(5)), None);
+        // and every queued ticket gets a reply when leadership is lost
+        assert_eq!(queue.end().count(), marks + reports + 2);
+    }
+
+    #[test]
+    fn the_calendar_is_not_written_unless_a_quota_needs_it() {
+        let mut queue = AccountQueue::default();
+        queue.observe_clocks(&State::default(), Some(1000));
+        assert!(!queue.is_due());
+    }
+}

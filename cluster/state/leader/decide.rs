@@ -1,0 +1,251 @@
+//! Decides the grants of one log entry, on copies of the buckets, before the entry is proposed.
+
+use std::collections::BTreeMap;
+
+use config::quota::Limit;
+use world::MonoNs;
+
+use super::demand::{Demands, Recalled};
+use super::lease_cap::lease_cap;
+use super::sizing::{self, ItemRequest, Level};
+use crate::State;
+use crate::allowance::allowance;
+use crate::command::Item;
+use crate::ids::{ClusterTime, Key, RaftId, SessionId, Tokens};
+use crate::lease::{Granted, LeaseRequestItem, Push};
+use crate::shadow::BucketView;
+use crate::times::{TTL, ns};
+
+/// When tokens are needed urgently, a gateway that has not reported the key for this long is recalled, even
+/// if it has probably spent its lease.
+const SILENT_NS: u64 = 15_000_000;
+/// A lease is renewed in the log only once a quarter of its TTL has passed.
+const RENEWED_BELOW_NS: u64 = ns(TTL) / 4 * 3;
+const KILOSECOND_NS: u128 = 1_000_000_000_000;
+
+/// The effect of an item's report on its bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Reported {
+    /// The tokens that the gateway holds stay valid.
+    keep: bool,
+    /// It frees tokens, closes a lease, or voids the gateway's lease, so it must be logged.
+    moves: bool,
+    /// The lease is due for renewal.
+    renew: bool,
+}
+
+/// The decision on one item.
+#[derive(Clone, Debug)]
+pub(crate) struct Decided {
+    /// The reply. If the item is logged, the ledger's outcome later overrides parts of it.
+    pub granted: Granted,
+    /// The item to log, if any.
+    pub item: Option<Item>,
+    /// Total cost of the waiting requests.
+    pub need: Tokens,
+    /// Held by the gateway.
+    pub held: Tokens,
+}
+
+/// Grant sizing for one entry.
+pub(crate) struct Sizing<'a> {
+    state: &'a State,
+    demands: &'a mut Demands,
+    stamp: ClusterTime,
+    now: MonoNs,
+    /// Copies of the affected buckets at the stamp. `None` if the quota does not exist, or there is no room
+    /// for the key.
+    shadows: BTreeMap<Key, Option<BucketView>>,
+    /// Recalls to send immediately.
+    pub recalls: Vec<(RaftId, Push)>,
+}
+
+impl<'a> Sizing<'a> {
+    pub fn new(state: &'a State, demands: &'a mut Demands, stamp: ClusterTime, now: MonoNs) -> Self {
+        Self { state, demands, stamp, now, shadows: BTreeMap::new(), recalls: Vec::new() }
+    }
+
+    /// Books an item's report. All reports of an entry come before its first grant. `None` if the key has no
+    /// bucket.
+    pub fn report(&mut self, session: SessionId, item: &LeaseRequestItem) -> Option<Reported> {
+        let state = self.state;
+        let stamp = self.stamp;
+        let shadow =
+            self.shadows.entry(item.key).or_insert_with(|| state.shadow(item.key, stamp)).as_mut()?;
+        let gives = item.lid.is_none() && item.spent > 0;
+        if gives {
+            shadow.add(item.spent);
+        }
+        let before = shadow.lease(session).cloned();
+        let keep = shadow.report(session, item.lid, item.held, item.spent);
+        let (moves, renew) = match before {
+            Some(lease) if Some(lease.lid) == item.lid => {
+                let left_ns = lease.exp.0.saturating_sub(stamp.0);
+                (lease.out != item.held, item.held > 0 && left_ns < RENEWED_BELOW_NS)
+            }
+            Some(_) => (true, false),
+            // This must go through the log, because another leader might still count that lease.
+            None => (item.held > 0 || item.lid.is_some() || gives, false),
+        };
+        Some(Reported { keep, moves, renew })
+    }
+
+    /// Decides on an item whose report is booked.
+    pub fn decide(
+        &mut self,
+        session: SessionId,
+        item: &LeaseRequestItem,
+        reported: Option<Reported>,
+    ) -> Decided {
+        let Some(reported) = reported else { return self.no_bucket(item) };
+        let held = if reported.keep { item.held } else { 0 };
+        let request = ItemRequest {
+            held,
+            need: item.need,
+            min: item.min,
+            want: item.want.max(item.need),
+            demand: item.demand_per_ks,
+            demand_all: self.demands.total_per_ks(item.key, self.now).max(item.demand_per_ks),
+        };
+        let Some(Some(shadow)) = self.shadows.get_mut(&item.key) else { return self.no_bucket(item) };
+        let grant = sizing::grant(&Level::of(shadow), &request);
+        if grant > 0 {
+            shadow.grant(session, grant, grant, ns(TTL));
+        }
+        let level = Level::of(shadow);
+
+        // Recall allowances before tokens run out, so that clients below the limit do not wait for them. A
+        // costly request may need them even if the bucket is more than half full.
+        let wants_allowances = (level.below_half() || grant < item.min) && item.want > item.held;
+        let others: Vec<(SessionId, Tokens)> = if request.is_short(grant) || wants_allowances {
+            shadow.leases().iter().map(|lease| (lease.session, lease.out)).collect()
+        } else {
+            Vec::new()
+        };
+        let expects_allowances =
+            wants_allowances && self.recall_allowances(item.key, session, &level, &others);
+        let refused = request.is_short(grant).then(|| {
+            let urgent = level.tight() || !request.saturates(&level.limit) || sizing::is_scarce(&level.limit);
+            let recalled = self.recall(item.key, session, &others, urgent) || expects_allowances;
+            sizing::refusal(&level, &request, grant, recalled)
+        });
+        let granted = Granted {
+            key: item.key,
+            keep: reported.keep,
+            lid: item.lid,
+            grant: 0,
+            ttl_ns: 0,
+            retry_after_ns: refused.map_or(0, |refusal| refusal.retry_after_ns),
+            hold: refused.is_some_and(|refusal| refusal.hold),
+            tight: level.tight(),
+            plenty: level.plenty(),
+            left: level.central,
+            limit: self.state.limit(item.key).unwrap_or(level.limit),
+            unknown: false,
+            full: false,
+        };
+        let logged = grant > 0 || reported.moves || reported.renew;
+        let item = logged.then(|| Item {
+            key: item.key,
+            lid: item.lid,
+            held: item.held,
+            spent: item.spent,
+            min: if grant > 0 { item.min.min(grant) } else { 0 },
+            max: grant,
+            ttl_ns: ns(TTL),
+        });
+        Decided { granted, item, need: request.need, held }
+    }
+
+    /// Recalls tokens from other gateways that probably have spare ones. Returns whether any is expected to
+    /// respond.
+    fn recall(
+        &mut self,
+        key: Key,
+        requester: SessionId,
+        leases: &[(SessionId, Tokens)],
+        urgent: bool,
+    ) -> bool {
+        // A rejection by a slow bucket lasts long, so it must not be based on a guess of what the others have spent.
+        let is_slow = self.state.limit(key).is_some_and(|limit| lease_cap(&limit).is_some());
+        let mut awaited = false;
+        for &(session, out) in leases.iter().filter(|(session, _)| *session != requester) {
+            let (age_ns, demand) = self.demands.last(key, session, self.now).unwrap_or((u64::MAX, 0));
+            let spent = u128::from(demand).saturating_mul(u128::from(age_ns));
+            let spare =
+                u128::from(out) * KILOSECOND_NS * 2 > spent.saturating_mul(2).saturating_add(KILOSECOND_NS);
+            if !(spare || is_slow || (urgent && age_ns >= SILENT_NS)) {
+                continue;
+            }
+            let Some(info) = self.state.sessions().get(session) else { continue };
+            match self.demands.recall(key, session, self.now) {
+                Recalled::Now => {
+                    self.recalls.push((info.node, Push::Recall(key)));
+                    awaited = true;
+                }
+                Recalled::Before => awaited = true,
+                Recalled::Dead => {}
+            }
+        }
+        awaited
+    }
+
+    /// Recalls the allowances of nodes without a lease, if they are probably half full. Returns whether any
+    /// is expected to respond.
+    fn recall_allowances(
+        &mut self,
+        key: Key,
+        requester: SessionId,
+        level: &Level,
+        leases: &[(SessionId, Tokens)],
+    ) -> bool {
+        let Some(part) = self.state.limit(key).and_then(|limit| allowance(&limit)) else { return false };
+        // Leased tokens count towards the burst, and a full bucket accepts nothing. Allowances are recalled
+        // once there is room.
+        let has_room = level.room() >= part.burst;
+        let mut awaited = false;
+        let half_ns = u128::from(part.burst.div_ceil(2)) * u128::from(part.per_ns) / u128::from(part.tokens);
+        for (node, session) in self.state.sessions().newest() {
+            let has_lease = leases.iter().any(|(holder, _)| *holder == session);
+            let age_ns = self.demands.last(key, session, self.now).map_or(u64::MAX, |(age_ns, _)| age_ns);
+            let is_empty = u128::from(age_ns) < half_ns && !self.demands.is_recalled(key, session);
+            if session == requester || has_lease || is_empty {
+                continue;
+            }
+            if !has_room {
+                return true;
+            }
+            match self.demands.recall(key, session, self.now) {
+                Recalled::Now => {
+                    self.recalls.push((node, Push::Recall(key)));
+                    awaited = true;
+                }
+                Recalled::Before => awaited = true,
+                Recalled::Dead => {}
+            }
+        }
+        awaited
+    }
+
+    /// The decision if the quota does not exist, or the ledger has no room for the key.
+    fn no_bucket(&self, item: &LeaseRequestItem) -> Decided {
+        let limit = self.state.limit(item.key);
+        let granted = Granted {
+            key: item.key,
+            keep: false,
+            lid: item.lid,
+            grant: 0,
+            ttl_ns: 0,
+            retry_after_ns: 0,
+            hold: false,
+            tight: false,
+            plenty: false,
+            left: 0,
+            // A placeholder: the gateway checks `unknown` first.
+            limit: limit.unwrap_or(Limit { tokens: 1, per_ns: 1, burst: 1 }),
+            unknown: limit.is_none(),
+            full: limit.is_some(),
+        };
+        Decided { granted, item: None, need: item.need, held: 0 }
+    }
+}

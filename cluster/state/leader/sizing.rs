@@ -1,0 +1,405 @@
+//! Grant sizes and retry times, as pure functions (docs/internals/quota-algorithm.md).
+//!
+//! Nothing here can break the quota bound, because the ledger clamps every grant to what the bucket holds.
+//! These decisions affect only fairness, utilization and the number of batches.
+
+use config::quota::Limit;
+
+use super::lease_cap::lease_cap;
+use crate::ids::Tokens;
+use crate::shadow::BucketView;
+use crate::times::{HOLD_MAX, HOLD_MIN, ns};
+
+/// Demand is counted in tokens per this many nanoseconds.
+const KILOSECOND_NS: u128 = 1_000_000_000_000;
+const MS: u64 = 1_000_000;
+
+/// Minimum and maximum interval at which a rejected gateway polls a saturated key.
+///
+/// The refill of one interval is what a gateway holds, and loses if it crashes: at most 50 ms of the rate.
+const POLL_NS: (u64, u64) = (4 * MS, 50 * MS);
+/// The polling interval when the rate or the demand is so low that polling is cheap.
+const POLL_FINE_NS: u64 = MS;
+/// Minimum and maximum interval at which a gateway reports spends.
+const REPORT_NS: (u64, u64) = (10 * MS, 500 * MS);
+/// Waiters stay queued at the gateway if tokens arrive within this time: half the default wait of 50 ms.
+const HOLD_WAITERS_NS: u64 = 25 * MS;
+/// The retry delay while a recall is pending.
+const RECALL_RETRY_NS: u64 = 4 * MS;
+
+/// A bucket as the leader predicts it at the stamp of the next entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Level {
+    /// The ledger's part of the effective limit.
+    pub limit: Limit,
+    /// Tokens that are not leased. Negative for debt.
+    pub central: i64,
+    /// Tokens in all leases.
+    pub out: Tokens,
+    /// The fractional token, in units of 1/`limit.per_ns` tokens.
+    pub rem: u64,
+}
+
+impl Level {
+    pub fn of(view: &BucketView) -> Self {
+        Self { limit: *view.limit(), central: view.central(), out: view.out_total(), rem: view.rem() }
+    }
+
+    /// Whether refill is about to stop because spends are not yet reported, so that reports are urgent.
+    pub fn tight(&self) -> bool {
+        let room = i128::from(self.limit.burst) - i128::from(self.central) - i128::from(self.out);
+        let refilled = i128::from(2 * report_interval_ns(&self.limit)) * i128::from(self.limit.tokens);
+        room.saturating_mul(i128::from(self.limit.per_ns)) < refilled && self.is_low()
+    }
+
+    /// Whether the bucket has so many tokens that gateways may hold more and send fewer batches.
+    pub fn plenty(&self) -> bool {
+        !self.is_low() && self.limit.burst >= 8
+    }
+
+    /// Whether less than a quarter is left, or less than half and only a few tokens. Leases take half of the
+    /// bucket even at a modest demand (see [`holdable`]), so half is no sign of a shortage.
+    fn is_low(&self) -> bool {
+        i128::from(self.central) * 4 < i128::from(self.limit.burst) || self.central < 4 && self.below_half()
+    }
+
+    /// Tokens that still fit. Leased tokens count towards the burst.
+    pub fn room(&self) -> Tokens {
+        let held = i128::from(self.central) + i128::from(self.out);
+        u64::try_from(i128::from(self.limit.burst) - held).unwrap_or(0)
+    }
+
+    /// Whether it is less than half full.
+    pub fn below_half(&self) -> bool {
+        i128::from(self.central) * 2 < i128::from(self.limit.burst)
+    }
+
+    /// Time until the bucket holds `tokens`. It includes the fractional token, or retries would always be
+    /// half a token late on average.
+    fn until_holds_ns(&self, tokens: Tokens) -> u64 {
+        let lacking = i128::from(tokens) - i128::from(self.central);
+        let parts = lacking.saturating_mul(i128::from(self.limit.per_ns)) - i128::from(self.rem);
+        if parts <= 0 {
+            return 0;
+        }
+        let rate = i128::from(self.limit.tokens.max(1));
+        u64::try_from((parts + rate - 1) / rate).unwrap_or(u64::MAX)
+    }
+}
+
+/// One gateway's request for one key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ItemRequest {
+    /// Valid tokens that it holds.
+    pub held: Tokens,
+    /// Cost of all its waiters, plus the held tokens that are reserved for late costs.
+    pub need: Tokens,
+    /// Tokens that its first waiter lacks.
+    pub min: Tokens,
+    /// What it would like to hold.
+    pub want: Tokens,
+    /// Its demand, per 1000 s.
+    pub demand: u64,
+    /// Demand of all gateways, its own included, per 1000 s.
+    pub demand_all: u64,
+}
+
+impl ItemRequest {
+    /// Whether waiters are left after `grant`.
+    pub fn is_short(&self, grant: Tokens) -> bool {
+        self.need > 0 && self.held.saturating_add(grant) < self.need
+    }
+
+    /// Whether the total demand is at least 95% of the rate.
+    pub fn saturates(&self, limit: &Limit) -> bool {
+        (u128::from(self.demand_all) * u128::from(limit.per_ns)).saturating_mul(100)
+            >= u128::from(limit.tokens).saturating_mul(95 * KILOSECOND_NS)
+    }
+}
+
+/// The grant for one item.
+///
+/// The base grant serves waiters, up to the gateway's share of the demand; the first waiter is served in full
+/// or not at all. An extra grant lets the gateway serve requests for a while without another batch: its share
+/// of half the remainder, up to `H` of its demand. If tokens are scarce, the extra leaves half the bucket for
+/// other gateways, because they would have to recall every token that sits idle here.
+///
+/// A slow bucket serves all waiters while it has tokens, and its extra stays within the [`lease_cap`].
+pub(crate) fn grant(level: &Level, request: &ItemRequest) -> Tokens {
+    let avail = u64::try_from(level.central).unwrap_or(0);
+    if avail < request.min.max(1) {
+        return 0;
+    }
+    let share_of = |tokens: u64, parts: u64| -> u64 {
+        let all = request.demand_all.max(request.demand).max(1);
+        let scaled = u128::from(tokens) * u128::from(request.demand) / (u128::from(all) * u128::from(parts));
+        u64::try_from(scaled).unwrap_or(u64::MAX)
+    };
+    // Leased tokens count, because other gateways already have their shares. Rounded up, so that every share
+    // is at least one.
+    let share = share_of(avail.saturating_add(level.out), 1).saturating_add(1);
+    let cap = lease_cap(&level.limit);
+    let share = if cap.is_some() { avail } else { share };
+    let base = request.need.saturating_sub(request.held).min(request.min.max(share)).min(avail);
+    let holding = request.held.saturating_add(base);
+    // Tokens that are reserved for late costs serve no other request, so they come on top.
+    let reserved = request.need.min(request.held);
+    let room =
+        holdable(&level.limit, request).saturating_add(reserved).min(request.want).saturating_sub(holding);
+    let rest = avail - base;
+    let spare =
+        if is_scarce(&level.limit) { rest.saturating_sub(level.limit.burst.div_ceil(2)) } else { rest };
+    let below_cap = cap.map_or(Tokens::MAX, |cap| {
+        let of_all = cap.saturating_sub(level.out).saturating_sub(base);
+        of_all.min(share_of(cap, 1).saturating_sub(request.held))
+    });
+    base + room.min(share_of(rest, 2)).min(spare).min(below_cap)
+}
+
+/// The most that a gateway may hold without waiters: its demand over the horizon `H`.
+fn holdable(limit: &Limit, request: &ItemRequest) -> Tokens {
+    let all = u128::from(request.demand_all.max(1));
+    let h_ns = (u128::from(limit.burst) * KILOSECOND_NS / (2 * all))
+        .clamp(u128::from(ns(HOLD_MIN)), u128::from(ns(HOLD_MAX)));
+    u64::try_from(u128::from(request.demand) * h_ns / KILOSECOND_NS).unwrap_or(u64::MAX)
+}
+
+/// The reply to a gateway whose waiters got too few tokens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RetryAdvice {
+    /// Time until tokens may be available. Always positive.
+    pub retry_after_ns: u64,
+    /// Keep the waiters queued.
+    pub hold: bool,
+}
+
+/// `level` is the level after `grant`. `recalled` is whether a recall from another gateway is pending.
+pub(crate) fn refusal(level: &Level, request: &ItemRequest, grant: Tokens, recalled: bool) -> RetryAdvice {
+    let next = if grant >= request.min { 1 } else { request.min };
+    let refill_ns = level.until_holds_ns(next);
+    let saturated = request.saturates(&level.limit);
+    let retry_after_ns = refill_ns.max(poll_ns(&level.limit, saturated));
+    if recalled {
+        return RetryAdvice { retry_after_ns: retry_after_ns.min(RECALL_RETRY_NS), hold: true };
+    }
+    // Only its share kept these tokens from this gateway. With so few, no other gateway is certain to use
+    // them.
+    let is_available = refill_ns == 0 && is_scarce(&level.limit);
+    RetryAdvice { retry_after_ns, hold: is_available || !saturated && refill_ns < HOLD_WAITERS_NS }
+}
+
+/// The reply if the ledger granted less than predicted, because earlier batches of the entry took the tokens.
+pub(crate) const OUTRUN: RetryAdvice = RetryAdvice { retry_after_ns: POLL_FINE_NS, hold: true };
+
+fn poll_ns(limit: &Limit, saturated: bool) -> u64 {
+    if is_scarce(limit) || !saturated { POLL_FINE_NS } else { coarse_poll_ns(limit) }
+}
+
+fn coarse_poll_ns(limit: &Limit) -> u64 {
+    full_in_ns(limit, 4).clamp(POLL_NS.0, POLL_NS.1)
+}
+
+/// Whether tokens are so scarce that each one matters: fewer than two are refilled between polls.
+///
+/// An idle token at another gateway is then worth recalling, and worth waiting for.
+pub fn is_scarce(limit: &Limit) -> bool {
+    u128::from(limit.tokens) * u128::from(coarse_poll_ns(limit)) < 2 * u128::from(limit.per_ns)
+}
+
+fn report_interval_ns(limit: &Limit) -> u64 {
+    full_in_ns(limit, 20).clamp(REPORT_NS.0, REPORT_NS.1)
+}
+
+/// The time in which an empty bucket fills, divided by `parts`.
+fn full_in_ns(limit: &Limit, parts: u64) -> u64 {
+    let full = u128::from(limit.burst) * u128::from(limit.per_ns);
+    u64::try_from(full / (u128::from(parts) * u128::from(limit.tokens.max(1)))).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: u64 = 1_000_000_000;
+
+    fn per_second(tokens: u64, burst: u64) -> Limit {
+        Limit { tokens, per_ns: SECOND, burst }
+    }
+    fn level(limit: Limit, central: i64) -> Level {
+        Level { limit, central, out: 0, rem: 0 }
+    }
+    /// A gateway with waiters of cost 1 and the whole demand of the key.
+    fn waiting(need: Tokens, per_s: u64) -> ItemRequest {
+        let demand = per_s * 1_000;
+        ItemRequest { held: 0, need, min: need.min(1), want: u64::MAX, demand, demand_all: demand }
+    }
+
+    #[test]
+    fn a_lone_gateway_gets_what_its_waiters_need_and_half_of_the_rest() {
+        // given a full bucket of 100 and one gateway with 100 per second of demand
+        let request = waiting(4, 100);
+        // then it gets 4, and of the other 96 half, which is below H of its demand
+        assert_eq!(grant(&level(per_second(100, 100), 100), &request), 4 + 46);
+        // (held in all: B / (2·Σ demand) = 0.5 s of 100 per second)
+    }
+
+    #[test]
+    fn waiters_are_served_up_to_the_share_of_the_demand() {
+        // given 10 tokens and a gateway with a tenth of all demand
+        let request = ItemRequest { demand_all: 10 * 50_000, ..waiting(30, 50) };
+        // then it gets a tenth, rounded up
+        assert_eq!(grant(&level(per_second(100, 100), 10), &request), 2);
+        // including leased tokens
+        assert_eq!(grant(&Level { out: 50, ..level(per_second(100, 100), 10) }, &request), 7);
+    }
+
+    #[test]
+    fn the_first_waiter_gets_all_or_nothing() {
+        // given a waiter of cost 5
+        let request = ItemRequest { need: 5, min: 5, ..waiting(5, 1) };
+        // then it gets nothing from 4 tokens, and all of 5
+        assert_eq!(grant(&level(per_second(10, 10), 4), &request), 0);
+        assert_eq!(grant(&level(per_second(10, 10), 5), &request), 5);
+        assert_eq!(grant(&level(per_second(10, 10), -3), &request), 0);
+    }
+
+    #[test]
+    fn a_prefetch_never_takes_the_last_token_of_a_busy_key() {
+        // given one token, wanted by a gateway whose waiters are all served
+        let request = ItemRequest { need: 0, min: 0, held: 3, ..waiting(0, 1_000) };
+        // then it stays in the bucket
+        assert_eq!(grant(&level(per_second(1_000, 1_000), 1), &request), 0);
+    }
+
+    #[test]
+    fn scarce_tokens_leave_half_of_the_bucket_for_other_gateways() {
+        // given gateways that want all of a bucket of 5 per minute, or of 10 per second
+        let five = Limit { tokens: 5, per_ns: 60 * SECOND, burst: 5 };
+        let request = waiting(1, 5);
+        // then each gets its token, and one more only while that leaves half
+        assert_eq!([5, 4, 3, 1].map(|central| grant(&level(five, central), &request)), [1 + 1, 1, 1, 1]);
+        assert_eq!(
+            [10, 7, 6].map(|central| grant(&level(per_second(10, 10), central), &request)),
+            [1 + 4, 1 + 1, 1]
+        );
+        // and at a high rate it gets half of the rest
+        assert_eq!(grant(&level(per_second(100, 100), 10), &waiting(1, 5)), 1 + 4);
+    }
+
+    #[test]
+    fn the_leases_of_a_slow_bucket_hold_two_percent_of_its_burst_together() {
+        // given 1000 per day, and a gateway with one waiter and 500 per second of demand
+        let daily = Limit { tokens: 1_000, per_ns: 86_400 * SECOND, burst: 1_000 };
+        let request = waiting(1, 500);
+        // then it gets what other leases leave of 20 tokens, and at least the one for its waiter
+        let granted = [0, 15, 20].map(|out| grant(&Level { out, ..level(daily, 900) }, &request));
+        assert_eq!(granted, [20, 5, 1]);
+        // and with a quarter of the demand, a quarter of the cap beyond its waiter
+        let quarter = ItemRequest { demand_all: 4 * request.demand, ..request };
+        assert_eq!(grant(&level(daily, 900), &quarter), 1 + 5);
+    }
+
+    #[test]
+    fn a_slow_bucket_serves_every_waiter_while_it_has_tokens() {
+        // given 100 per day, and 30 waiters at a gateway with little of the demand
+        let daily = Limit { tokens: 100, per_ns: 86_400 * SECOND, burst: 100 };
+        let request = ItemRequest { demand_all: 1_000_000, ..waiting(30, 1) };
+        assert_eq!([50, 12].map(|central| grant(&level(daily, central), &request)), [30, 12]);
+    }
+
+    #[test]
+    fn waiters_beyond_their_share_of_a_trickling_bucket_are_held_while_it_has_tokens() {
+        let request = ItemRequest { demand_all: 1_000_000, ..waiting(3, 1) };
+        let held = [4, 0].map(|central| refusal(&level(per_second(5, 10), central), &request, 1, false).hold);
+        assert_eq!(held, [true, false]);
+    }
+
+    #[test]
+    fn a_gateway_gets_no_more_than_it_wants_to_hold() {
+        let request = ItemRequest { want: 7, ..waiting(2, 1_000) };
+        assert_eq!(grant(&level(per_second(1_000, 1_000), 1_000), &request), 7);
+    }
+
+    #[test]
+    fn tokens_reserved_for_late_costs_do_not_prevent_a_prefetch() {
+        // given a gateway with 10 per second of demand, all of whose 500 tokens are reserved
+        let request = ItemRequest { held: 500, need: 500, min: 0, ..waiting(0, 10) };
+        // then it gets 3 s of its demand, and is not rejected
+        assert_eq!(grant(&Level { out: 500, ..level(per_second(100, 6_000), 5_000) }, &request), 30);
+        assert!(!request.is_short(0));
+    }
+
+    #[test]
+    fn retry_after_includes_the_fractional_token() {
+        // given 5 per minute, an empty bucket and three quarters of the next token
+        let limit = Limit { tokens: 5, per_ns: 60 * SECOND, burst: 5 };
+        let almost = Level { limit, central: 0, out: 0, rem: 45 * SECOND };
+        // then the next token is a quarter of 12 s away
+        let reply = refusal(&almost, &waiting(1, 1), 0, false);
+        assert_eq!(reply, RetryAdvice { retry_after_ns: 3 * SECOND, hold: false });
+    }
+
+    #[test]
+    fn waiters_of_a_saturated_key_are_rejected_and_not_held() {
+        // given an empty bucket of 100 per second
+        let empty = level(per_second(100, 100), 0);
+        // when the demand is 500 per second, they are rejected for one poll of B / 4r, at most 50 ms
+        assert_eq!(
+            refusal(&empty, &waiting(9, 500), 0, false),
+            RetryAdvice { retry_after_ns: 50 * MS, hold: false }
+        );
+        // when it is 50 per second, they are held until the next token
+        assert_eq!(
+            refusal(&empty, &waiting(1, 50), 0, false),
+            RetryAdvice { retry_after_ns: 10 * MS, hold: true }
+        );
+    }
+
+    #[test]
+    fn waiters_are_held_during_a_recall() {
+        let empty = level(per_second(100, 100), 0);
+        assert_eq!(
+            refusal(&empty, &waiting(9, 500), 0, true),
+            RetryAdvice { retry_after_ns: 4 * MS, hold: true }
+        );
+    }
+
+    #[test]
+    fn a_fully_leased_bucket_is_tight_and_a_quarter_of_it_is_plenty() {
+        // given all of 100 tokens in leases
+        let out = Level { out: 100, ..level(per_second(100, 100), 0) };
+        assert!(out.tight() && !out.plenty());
+        // and buckets of which a quarter is left, or a little less
+        let left = |central: u64| Level { out: 100 - central, ..level(per_second(100, 100), central as i64) };
+        assert!(!left(25).tight() && left(25).plenty());
+        assert!(left(24).tight() && !left(24).plenty());
+        // and a small bucket, of which a quarter is only two tokens
+        assert_eq!([3, 4].map(|central| level(per_second(8, 8), central).plenty()), [false, true]);
+        // and a single token that is spent, so there is nothing to report
+        assert!(!level(per_second(1, 1), 0).tight());
+        // and a single token that is leased
+        assert!(Level { out: 1, ..level(per_second(1, 1), 0) }.tight());
+    }
+
+    #[test]
+    fn the_largest_limits_do_not_overflow() {
+        let limit = Limit { tokens: u64::from(u32::MAX), per_ns: 1, burst: Limit::BURST_MAX };
+        let slow = Limit { tokens: 1, per_ns: u64::MAX, burst: Limit::BURST_MAX };
+        for limit in [limit, slow] {
+            for central in [i64::from(i32::MIN), 0, i64::from(u32::MAX)] {
+                let at = Level { limit, central, out: Limit::BURST_MAX, rem: 0 };
+                let request = ItemRequest {
+                    held: 7,
+                    need: u64::MAX,
+                    min: 9,
+                    want: u64::MAX,
+                    demand: u64::MAX,
+                    demand_all: u64::MAX,
+                };
+                assert!(grant(&at, &request) <= Limit::BURST_MAX);
+                assert!(refusal(&at, &request, 0, false).retry_after_ns > 0);
+                let _ = (at.tight(), at.plenty(), request.saturates(&limit));
+            }
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Messages between a gateway and the leader's quota service, in memory. Their wire forms are in
+//! `peer::message`.
+//!
+//! A gateway sends an [`LeaseRequest`] and receives an [`LeaseResponse`]. The leader sends a [`Push`] on its own
+//! initiative. The log stores a different type, [`crate::command::Item`], which includes the leader's
+//! decision.
+
+use config::quota::Limit;
+
+use crate::ids::{Key, LeaseId, LimitId, SessionId, Tokens};
+
+/// One batch of a gateway's session. Only one is outstanding at a time, and a batch that has timed out stays
+/// void.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaseRequest {
+    /// From `Replica::register`.
+    pub session: SessionId,
+    /// Increases with every batch of the session.
+    pub seq: u64,
+    /// At most [`LeaseRequest::ITEMS_MAX`].
+    pub items: Vec<LeaseRequestItem>,
+}
+
+impl LeaseRequest {
+    /// Maximum number of items per batch. Applying one takes about 2 µs, or 7 µs while a snapshot shares its
+    /// page, and no entry may block the Raft core for 5 ms (`cargo bench --bench a_million_keys`).
+    pub const ITEMS_MAX: usize = 512;
+}
+
+/// One key of a batch (docs/internals/quota-algorithm.md).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaseRequestItem {
+    pub key: Key,
+    /// The lease that the gateway holds, if any.
+    pub lid: Option<LeaseId>,
+    /// Tokens and reservations held at the close of the batch.
+    pub held: Tokens,
+    /// Tokens spent under `lid` so far. Without a lease: tokens that the node returns from its allowance.
+    pub spent: Tokens,
+    /// Total cost of all waiting requests and unpaid overruns, plus the held tokens that are reserved for late costs.
+    pub need: Tokens,
+    /// Cost of the first waiter minus the tokens held, or 0. It is granted in full or not at all.
+    pub min: Tokens,
+    /// What the gateway would like to hold.
+    pub want: Tokens,
+    /// Exponentially weighted demand, in tokens per 1000 s.
+    pub demand_per_ks: u64,
+}
+
+/// The reply to a batch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaseResponse {
+    pub session: SessionId,
+    pub seq: u64,
+    /// One per item, in the batch's order.
+    pub items: Vec<Granted>,
+}
+
+/// The reply to one item.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Granted {
+    pub key: Key,
+    /// Whether tokens that the gateway holds stay valid; if not, it drops them before it adds the grant.
+    pub keep: bool,
+    /// The lease after this batch, if any.
+    pub lid: Option<LeaseId>,
+    /// Tokens granted.
+    pub grant: Tokens,
+    /// The lease's time to live in the ledger, from the batch's stamp, or 0 if this reply does not renew it.
+    /// The gateway's deadline is `sent + 0.8 · ttl`, never later.
+    pub ttl_ns: u64,
+    /// After a rejection, the time until tokens may be available. Otherwise 0.
+    pub retry_after_ns: u64,
+    /// Keep waiters queued and retry after `retry_after_ns`, instead of rejecting them.
+    pub hold: bool,
+    /// The bucket is nearly empty: report spends at once.
+    pub tight: bool,
+    /// The bucket is not low: hold more tokens, and send fewer batches.
+    pub plenty: bool,
+    /// Tokens left in the bucket after this grant, for `RateLimit`. May be negative (debt).
+    pub left: i64,
+    /// The key's effective limit at the leader.
+    pub limit: Limit,
+    /// The quota does not exist: drop the lease, and do not admit waiters.
+    pub unknown: bool,
+    /// The ledger has no room for another key of this quota: drop the lease, and reject waiters.
+    pub full: bool,
+}
+
+/// Why a batch or a registration failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LeaseError {
+    /// The ledger does not know the session: drop every lease at its deadline, and register again.
+    #[error("the session is unknown, register again")]
+    UnknownSession,
+    /// The node is not a leader that can respond. The batch is void.
+    #[error("not the leader")]
+    NotLeader,
+    /// No leader is known or its link is down; the batch is void.
+    #[error("no leader can be reached")]
+    Unreachable,
+    /// Too many batches are queued. The batch is void.
+    #[error("the leader is overloaded")]
+    Overloaded,
+}
+
+/// An unsolicited message from the leader. Losing one is harmless.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Push {
+    /// Another gateway needs tokens: report this key, and return spare ones.
+    Recall(Key),
+    /// This quota's limits have changed: drop cached rejections, and report its keys.
+    Changed(LimitId),
+}

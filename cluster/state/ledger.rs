@@ -1,0 +1,462 @@
+//! The ledger: the replicated token buckets and leases behind rate limits and quotas
+//! (docs/internals/quota-algorithm.md).
+//!
+//! | module | content |
+//! | --- | --- |
+//! | [`key`] | maps a request to its bucket |
+//! | [`bucket`] | refill, report and grant for one bucket |
+//! | [`limits`] | effective limits, and their history as tables |
+//! | [`allowance`] | the part of a limit that each node may spend without a lease |
+//! | `limit_change`, `removed_quotas` | what a changed or removed limit does to a bucket |
+//! | `default_buckets` | the starting level of a new key |
+//! | `client_keys` | migration of per-client buckets to protocol 4 |
+//! | `sessions` | registered gateway processes |
+//! | `pages`, `census` | bucket storage, and caps on the number of buckets |
+//! | `shadow` | a copy of a bucket for the leader's dry run |
+//!
+//! Extension points: settlements and refunds belong between report and grant, with their accounts beside a
+//! bucket's leases. A calendar window is another kind of limit, whose window opens in `Bucket::advance` once
+//! no lease is left.
+
+pub mod allowance;
+pub(crate) mod bucket;
+pub(super) mod bucket_counts;
+pub(super) mod client_keys;
+mod default_buckets;
+pub mod key;
+pub(super) mod limit_change;
+pub mod limits;
+pub(super) mod pages;
+pub(super) mod removed_quotas;
+pub(super) mod rules;
+pub(crate) mod sessions;
+pub(crate) mod shadow;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use config::quota::Limit;
+
+use self::bucket::{Bucket, Tally};
+use self::bucket_counts::{BUCKETS_MAX, BucketCounts};
+use self::client_keys::ClientKeys;
+use self::default_buckets::DefaultBuckets;
+use self::limit_change::ChangeRule;
+use self::limits::{EffectiveLimits, Tables};
+use self::pages::{PAGES, Pages};
+use self::rules::{Rule, all_hold, holds};
+use self::sessions::Sessions;
+use self::shadow::BucketView;
+use super::command::{Batch, BatchOutcome, Item, ItemOutcome, Register};
+use super::digest::Digester;
+use super::ids::{ClusterTime, Key, LeaseId, LimitId, Revision, SessionId};
+
+/// Buckets that an entry sweeps in addition to two per item, so that the sweep outruns new keys.
+const SWEEP_BUCKETS: usize = 8;
+/// Pages that an entry may sweep in addition to one per item. Most of them are empty.
+pub(super) const SWEEP_PAGES: usize = PAGES / 128;
+const SWEEP_SESSIONS: usize = 2;
+const SWEEP_DEFAULTS: usize = 2;
+const SWEEP_DEFAULTS_BEHIND: usize = 64;
+
+/// The position of the sweep, which incrementally drops unneeded buckets and tables.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Sweep {
+    pub page: usize,
+    /// The last visited bucket of that page.
+    pub after: Option<Key>,
+    /// The newest table when this pass began. When the pass ends, every bucket has been advanced at least to
+    /// it.
+    pub floor: Revision,
+}
+
+/// Buckets, leases, sessions, limits and cluster time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Ledger {
+    pub(super) cluster_time: ClusterTime,
+    pub(super) next_lid: u64,
+    pub(super) sessions: Sessions,
+    pub(super) tables: Tables,
+    pub(super) default_buckets: DefaultBuckets,
+    pub(super) pages: Pages,
+    pub(super) census: BucketCounts,
+    pub(super) tally: Tally,
+    pub(super) sweep: Sweep,
+    pub(super) client_keys: ClientKeys,
+}
+
+impl Default for Ledger {
+    fn default() -> Self {
+        Self::with_bounds(PAGES, BUCKETS_MAX)
+    }
+}
+
+impl Ledger {
+    /// An empty ledger with `pages` pages and room for `buckets_max` buckets.
+    pub(super) fn with_bounds(pages: usize, buckets_max: u64) -> Self {
+        Self {
+            cluster_time: ClusterTime(0),
+            next_lid: 0,
+            sessions: Sessions::default(),
+            tables: Tables::default(),
+            default_buckets: DefaultBuckets::default(),
+            pages: Pages::new(pages),
+            census: BucketCounts::new(pages, buckets_max),
+            tally: Tally::default(),
+            sweep: Sweep::default(),
+            client_keys: ClientKeys::default(),
+        }
+    }
+
+    /// Cluster time: the newest applied stamp.
+    pub fn cluster_time(&self) -> ClusterTime {
+        self.cluster_time
+    }
+
+    pub fn sessions(&self) -> &Sessions {
+        &self.sessions
+    }
+
+    /// Running totals of all token movements.
+    pub fn tally(&self) -> Tally {
+        self.tally
+    }
+
+    /// Tokens that gateways may have spent: those booked as spent, and those in leases.
+    pub fn spent_or_leased(&self) -> u64 {
+        let booked = self.tally.spent + self.tally.deemed_spent;
+        u64::try_from(booked).expect("tokens are only ever booked as spent") + self.pages.out()
+    }
+
+    /// Number of buckets.
+    pub fn buckets(&self) -> u64 {
+        self.census.all()
+    }
+
+    pub(super) fn advance_time(&mut self, stamp: ClusterTime) {
+        self.cluster_time = self.cluster_time.max(stamp);
+    }
+
+    /// From now on, limits change by [`ChangeRule::KeepSpent`].
+    pub(super) fn keep_spent(&mut self) {
+        let newest = self.tables.newest();
+        if newest.rule != ChangeRule::KeepSpent {
+            self.tables.amend(self.cluster_time, ChangeRule::KeepSpent, newest.removed.clone());
+        }
+    }
+
+    pub(super) fn set_limits(&mut self, amounts: EffectiveLimits) {
+        self.push(amounts.into(), self.tables.newest().nodes);
+    }
+
+    /// Reserves allowances for newly registered nodes, and releases those of nodes whose sessions have
+    /// expired.
+    pub(super) fn count_nodes(&mut self) {
+        self.push(Arc::clone(&self.tables.newest().amounts), self.sessions.nodes());
+    }
+
+    fn push(&mut self, amounts: Arc<EffectiveLimits>, nodes: u64) {
+        let newest = self.tables.newest();
+        if newest.nodes == nodes && Arc::ptr_eq(&newest.amounts, &amounts) {
+            return;
+        }
+        let tenants = amounts.changes(&newest.amounts).tenants;
+        self.default_buckets.prepare(&self.tables, self.cluster_time, &tenants);
+        if self.tables.push(self.cluster_time, amounts, nodes) {
+            self.default_buckets.follow(&self.tables, self.cluster_time, &tenants);
+        }
+    }
+
+    /// Adds the tenants' default buckets that older releases omit from snapshots when they equal the quota's.
+    pub(super) fn add_missing_default_buckets(&mut self) {
+        let tenants: Vec<_> = self.effective_limits().tenants.iter().map(|(tenant, _)| *tenant).collect();
+        self.default_buckets.prepare(&self.tables, self.cluster_time, &tenants);
+    }
+
+    pub(super) fn register(&mut self, register: &Register) -> SessionId {
+        self.sessions.register(register, self.cluster_time)
+    }
+
+    pub(super) fn batch(&mut self, batch: &Batch) -> BatchOutcome {
+        let tau = self.cluster_time;
+        let Some(session) = self.sessions.get_mut(batch.session) else {
+            return BatchOutcome::UnknownSession;
+        };
+        if batch.seq <= session.last_seq && holds(Rule::SeqRises) {
+            return BatchOutcome::Stale;
+        }
+        session.last_seq = batch.seq;
+        session.heard = tau;
+        let mut seen = BTreeSet::new();
+        let outcomes = batch.items.iter().map(|item| self.item(batch.session, item, seen.insert(item.key)));
+        BatchOutcome::Applied(outcomes.collect())
+    }
+
+    /// Applies one item. A key that appears twice in a batch, which no correct gateway sends, voids the
+    /// lease.
+    fn item(&mut self, session: SessionId, item: &Item, first: bool) -> ItemOutcome {
+        let mut tally = Tally::default();
+        let Some((mut bucket, limit)) = self.open(item.key, &mut tally) else {
+            let full = self.limit(item.key).is_some();
+            return ItemOutcome {
+                keep: false,
+                lid: None,
+                grant: 0,
+                ttl_ns: 0,
+                left: 0,
+                unknown: !full,
+                full,
+            };
+        };
+        let keep = if first {
+            if let Some(tokens) = item.returned_allowance() {
+                bucket.add(tokens, self.room(item.key), &mut tally);
+            }
+            self.report(&mut bucket, &limit, session, item, &mut tally)
+        } else {
+            bucket.void(session, &mut tally);
+            false
+        };
+        let left = bucket.central;
+        let mut outcome =
+            ItemOutcome { keep, lid: None, grant: 0, ttl_ns: 0, left, unknown: false, full: false };
+        // A duplicate gets no grant. A gateway whose lease has merely expired does.
+        if first {
+            let next = LeaseId(self.next_lid + 1);
+            let exp = ClusterTime(self.cluster_time.0.saturating_add(item.ttl_ns));
+            let max = if item.min > item.max { 0 } else { item.max };
+            let given = bucket.grant(session, item.min, max, exp, next);
+            outcome.grant = given.grant;
+            outcome.left = bucket.central;
+            if let Some((lid, exp)) = given.lease {
+                self.next_lid += u64::from(lid == next);
+                outcome.lid = Some(lid);
+                outcome.ttl_ns = exp.0 - self.cluster_time.0;
+                let known = self.sessions.get_mut(session).expect("the batch's session was found above");
+                known.leases_end = known.leases_end.max(exp);
+            }
+        }
+        bucket.check(Some(&limit));
+        self.pages.set(item.key, bucket);
+        self.tally.add(&tally);
+        outcome
+    }
+
+    pub fn effective_limits(&self) -> &Arc<EffectiveLimits> {
+        &self.tables.newest().amounts
+    }
+
+    /// The highest level that a key's bucket may have: that of an unused key.
+    fn room(&self, key: Key) -> i64 {
+        self.default_buckets.copy(&self.tables, key, self.cluster_time).map_or(0, |default| default.total())
+    }
+
+    /// The effective limit of a key. `None` if its quota does not exist, or the key is superseded.
+    pub fn limit(&self, key: Key) -> Option<Limit> {
+        self.tables.newest().amounts.limit(key).copied().filter(|_| !self.is_superseded(key))
+    }
+
+    fn is_superseded(&self, key: Key) -> bool {
+        self.client_keys.is_superseded(&self.pages, key)
+    }
+
+    /// A new bucket at `to`: a copy of the key's predecessor, or else of its default bucket. A lease in it
+    /// has the next ID.
+    fn new_bucket(&self, key: Key, to: ClusterTime) -> Option<Bucket> {
+        let Some(mut inherited) = self.client_keys.inherit(&self.pages, key, LeaseId(self.next_lid + 1))
+        else {
+            return self.default_buckets.copy(&self.tables, key, to);
+        };
+        self.tables.advance(key, &mut inherited, to, &mut Tally::default());
+        Some(inherited)
+    }
+
+    /// The bucket of a key, advanced to this entry's time (unless a test has disabled that rule). `None` if
+    /// the quota does not exist, or there is no room for another key.
+    fn open(&mut self, key: Key, tally: &mut Tally) -> Option<(Bucket, Limit)> {
+        let limit = self.tables.newest().limit(key).filter(|_| !self.is_superseded(key))?;
+        if let Some(mut bucket) = self.pages.get(&key).cloned() {
+            if holds(Rule::RefillBeforeReport) {
+                self.tables.advance(key, &mut bucket, self.cluster_time, tally);
+            }
+            return Some((bucket, limit));
+        }
+        if !self.census.has_room(key) {
+            return None;
+        }
+        let bucket = self.new_bucket(key, self.cluster_time)?;
+        self.next_lid += bucket.leases.len() as u64;
+        tally.opened += i128::from(bucket.total());
+        self.census.add(key);
+        Some((bucket, limit))
+    }
+
+    fn report(
+        &self,
+        bucket: &mut Bucket,
+        limit: &Limit,
+        session: SessionId,
+        item: &Item,
+        tally: &mut Tally,
+    ) -> bool {
+        let keep = bucket.report(session, item.lid, item.held, item.spent, tally);
+        if !holds(Rule::RefillBeforeReport) {
+            bucket.advance(Some(limit), self.cluster_time, tally);
+        }
+        keep
+    }
+
+    /// A copy of a bucket, advanced to `stamp` or to the current time, whichever is later. `None` if the
+    /// quota does not exist, or there is no room for another key.
+    pub fn shadow(&self, key: Key, stamp: ClusterTime) -> Option<BucketView> {
+        let to = self.cluster_time.max(stamp);
+        let limit = self.tables.newest().limit(key).filter(|_| !self.is_superseded(key))?;
+        let bucket = match self.pages.get(&key) {
+            Some(bucket) => {
+                let mut bucket = bucket.clone();
+                self.tables.advance(key, &mut bucket, to, &mut Tally::default());
+                bucket
+            }
+            None if !self.census.has_room(key) => return None,
+            None => self.new_bucket(key, to)?,
+        };
+        let most = self.default_buckets.copy(&self.tables, key, to)?.total();
+        Some(BucketView { limit, bucket, at: to, next: LeaseId(self.next_lid + 1), most })
+    }
+
+    /// Quotas affected by the most recent limit change.
+    pub(super) fn changed_last(&self) -> Vec<LimitId> {
+        self.tables.changed_last()
+    }
+
+    /// Runs after every stamped entry: visits a few buckets, default buckets and sessions, and drops those
+    /// that no longer matter. Returns the number of buckets visited, which is at most `2 * items +
+    /// SWEEP_BUCKETS`.
+    pub(super) fn sweep(&mut self, items: usize) -> usize {
+        self.sessions.sweep(self.cluster_time, SWEEP_SESSIONS);
+        self.prune_removed_quotas();
+        // Old tables can be dropped only after every default bucket has passed them, so sweep faster while
+        // they exist.
+        let is_behind = self.default_buckets.oldest() < Some(self.tables.newest().revision);
+        let defaults = if is_behind { SWEEP_DEFAULTS_BEHIND + items } else { SWEEP_DEFAULTS };
+        self.default_buckets.sweep(&self.tables, self.cluster_time, defaults, &self.census);
+        let most = SWEEP_BUCKETS + 2 * items;
+        let mut left = most;
+        // A large entry may cross more pages, so that it reaches its quota of buckets.
+        for _ in 0..(SWEEP_PAGES + items).min(self.pages.count()) {
+            let chunk = self.pages.chunk(self.sweep.page, self.sweep.after, left);
+            left -= chunk.len();
+            for (key, bucket) in &chunk {
+                self.sweep_bucket(*key, bucket);
+            }
+            if left == 0 {
+                self.sweep.after = chunk.last().map(|(key, _)| *key).or(self.sweep.after);
+                break;
+            }
+            self.sweep.after = None;
+            self.sweep.page += 1;
+            if self.sweep.page == self.pages.count() {
+                self.sweep.page = 0;
+                let oldest = self.default_buckets.oldest().unwrap_or(self.sweep.floor);
+                self.tables.drop_before(self.sweep.floor.min(oldest));
+                self.sweep.floor = self.tables.newest().revision;
+            }
+        }
+        self.check();
+        most - left
+    }
+
+    fn prune_removed_quotas(&mut self) {
+        let newest = self.tables.newest();
+        if let Some(removed) =
+            newest.removed.pruned(self.cluster_time, self.census.all(), |id| self.census.has(id))
+        {
+            self.tables.amend(self.cluster_time, newest.rule, removed);
+        }
+    }
+
+    /// Drops a bucket that equals a new one. Otherwise writes it back only if it lagged behind a table or a
+    /// lease expiry.
+    fn sweep_bucket(&mut self, key: Key, before: &Bucket) {
+        let mut bucket = before.clone();
+        let mut tally = Tally::default();
+        let limit = self.tables.advance(key, &mut bucket, self.cluster_time, &mut tally);
+        let same = match limit {
+            None => true,
+            Some(_) => self
+                .default_buckets
+                .advanced(&self.tables, key, self.cluster_time)
+                .is_some_and(|default| (default.central, default.rem) == (bucket.central, bucket.rem)),
+        };
+        if bucket.leases.is_empty() && same {
+            tally.forgotten += i128::from(bucket.total());
+            self.pages.remove(&key);
+            self.census.remove(key);
+        } else if bucket.revision != before.revision || bucket.leases != before.leases {
+            self.pages.set(key, bucket);
+        } else {
+            return;
+        }
+        self.tally.add(&tally);
+    }
+
+    /// The invariants that are cheap enough to assert after every entry.
+    fn check(&self) {
+        debug_assert!(self.sweep.page < self.pages.count(), "the sweep cursor is in range");
+        debug_assert!(
+            self.tables.0.is_sorted_by(|a, b| a.revision < b.revision && a.from <= b.from),
+            "tables are in chronological order"
+        );
+        debug_assert!(self.sessions.last >= self.sessions.by_id.keys().last().map_or(0, |id| id.0));
+    }
+
+    /// Checks invariants I1, I2, I8 and I12 over all buckets, and the running sums and counts.
+    ///
+    /// # Panics
+    /// If an invariant is violated.
+    pub fn check_all(&self) {
+        if !all_hold() {
+            return;
+        }
+        let mut total = 0_i128;
+        let mut lids = BTreeSet::new();
+        for (key, bucket) in self.pages.iter() {
+            total += i128::from(bucket.total());
+            let mut bucket = bucket.clone();
+            let limit = self.tables.advance(*key, &mut bucket, self.cluster_time, &mut Tally::default());
+            bucket.verify(limit.as_ref());
+            for lease in &bucket.leases {
+                assert!(lease.lid.0 <= self.next_lid && lids.insert(lease.lid), "lease IDs are unique");
+            }
+            if let (Some(_), Some(default)) =
+                (limit, self.default_buckets.copy(&self.tables, *key, self.cluster_time))
+            {
+                let level = |bucket: &Bucket| (bucket.total(), bucket.rem);
+                assert!(
+                    level(&bucket) <= level(&default),
+                    "I12: no bucket above its default bucket: {bucket:?} {default:?}"
+                );
+            }
+        }
+        assert_eq!(total, self.tally.expected(), "I8: every token is accounted for: {:?}", self.tally);
+        let keys = self.pages.iter().map(|(key, _)| key);
+        assert_eq!(self.census.of(keys), self.census, "buckets are counted");
+        assert!(self.pages.sums_are_true(), "the running sums match the buckets");
+        self.check();
+    }
+
+    pub(super) fn digest(&self, into: &mut Digester) {
+        into.number(self.cluster_time.0).number(self.next_lid);
+        self.sessions.digest(into);
+        for table in &self.tables.0 {
+            into.number(table.revision.0).number(table.from.0).number(table.nodes);
+            if table.rule == ChangeRule::KeepSpent {
+                into.number(table.removed.ids().count() as u64);
+            }
+        }
+        self.tables.newest().removed.digest(into);
+        self.default_buckets.digest(into);
+        self.pages.digest(into);
+        into.number(self.sweep.page as u64).number(self.sweep.floor.0);
+    }
+}

@@ -1,0 +1,325 @@
+//! One token bucket and its leases, in integer arithmetic (docs/internals/quota-algorithm.md).
+//!
+//! ```text
+//! advance   expires leases in order, and refills up to each expiry with that lease still counted
+//! report    books spent tokens; unspent ones and grants that never arrived return to the bucket
+//! grant     moves tokens into the session's lease, whose expiry never moves earlier
+//! shift     adds or subtracts the difference between two bursts
+//! change    switches to another limit: rescales the fractional token, and caps the level at the burst
+//! ```
+
+use config::quota::Limit;
+use smallvec::SmallVec;
+
+use super::rules::{Rule, all_hold, holds};
+use crate::digest::Digester;
+use crate::ids::{ClusterTime, LeaseId, Revision, SessionId, Tokens};
+
+/// The holder of leases that no report can settle. No session has this number.
+const DETACHED: SessionId = SessionId(u64::MAX);
+
+/// Tokens that a session may spend without contacting the leader.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Lease {
+    pub session: SessionId,
+    pub lid: LeaseId,
+    /// Leased tokens. Always positive.
+    pub out: Tokens,
+    /// When the tokens are booked as spent.
+    pub exp: ClusterTime,
+    /// Spends under `lid` that have been booked.
+    pub booked: Tokens,
+}
+
+/// A token bucket. All changes are deterministic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Bucket {
+    /// Tokens that are not leased. Negative for debt after a limit was lowered.
+    pub(crate) central: i64,
+    /// The fractional token, in units of 1/`per_ns` tokens: 0 ≤ rem < per_ns.
+    pub(crate) rem: u64,
+    /// The time up to which it is refilled.
+    pub(crate) at: ClusterTime,
+    /// The limit table that it was last advanced with.
+    pub(crate) revision: Revision,
+    /// At most one per session.
+    pub(crate) leases: SmallVec<[Lease; 1]>,
+}
+
+/// Token movements summed over all buckets, for the conservation invariant I8.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tally {
+    /// In buckets when they were created.
+    pub opened: i128,
+    /// Refilled, or added by a raised limit.
+    pub refilled: i128,
+    /// Reported as spent.
+    pub spent: i128,
+    /// In leases that expired or were voided, and so booked as spent.
+    pub deemed_spent: i128,
+    /// Removed by a lowered limit.
+    pub cut: i128,
+    /// In buckets when they were dropped.
+    pub forgotten: i128,
+}
+
+impl Tally {
+    /// The number of tokens that all buckets must hold together.
+    pub fn expected(&self) -> i128 {
+        self.opened + self.refilled - self.spent - self.deemed_spent - self.cut - self.forgotten
+    }
+
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.opened += other.opened;
+        self.refilled += other.refilled;
+        self.spent += other.spent;
+        self.deemed_spent += other.deemed_spent;
+        self.cut += other.cut;
+        self.forgotten += other.forgotten;
+    }
+}
+
+/// The result of a grant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GrantResult {
+    /// The resulting lease and its expiry. `None` if it has no tokens.
+    pub lease: Option<(LeaseId, ClusterTime)>,
+    /// Tokens granted.
+    pub grant: Tokens,
+}
+
+impl Bucket {
+    pub(crate) fn full(limit: &Limit, at: ClusterTime, revision: Revision) -> Self {
+        let central = i64::try_from(limit.burst).expect("a burst fits 32 bits");
+        Self { central, rem: 0, at, revision, leases: SmallVec::new() }
+    }
+
+    /// Tokens that are not leased. Negative for debt.
+    pub fn central(&self) -> i64 {
+        self.central
+    }
+
+    /// The fractional token, in units of 1/`per_ns` tokens.
+    pub(crate) fn rem(&self) -> u64 {
+        self.rem
+    }
+
+    /// Tokens in leases.
+    pub(crate) fn out_total(&self) -> Tokens {
+        self.leases.iter().map(|lease| lease.out).sum()
+    }
+
+    /// All leases, in no particular order.
+    pub fn leases(&self) -> &[Lease] {
+        &self.leases
+    }
+
+    pub fn lease(&self, session: SessionId) -> Option<&Lease> {
+        self.leases.iter().find(|lease| lease.session == session)
+    }
+
+    /// All tokens, leased or not.
+    pub(super) fn total(&self) -> i64 {
+        self.central + signed(self.out_total())
+    }
+
+    /// Advances the bucket to `to`: expires leases in order, and refills up to each expiry. Without a limit
+    /// (the quota was removed), leases expire and nothing is refilled.
+    pub(super) fn advance(&mut self, limit: Option<&Limit>, to: ClusterTime, tally: &mut Tally) {
+        while let Some(end) = self.leases.iter().map(|lease| lease.exp).filter(|exp| *exp <= to).min() {
+            self.refill(limit, end, tally);
+            let expired: Tokens =
+                self.leases.iter().filter(|lease| lease.exp <= end).map(|lease| lease.out).sum();
+            self.leases.retain(|lease| lease.exp > end);
+            if holds(Rule::ExpiredIsSpent) {
+                tally.deemed_spent += i128::from(expired);
+            } else {
+                self.central += signed(expired);
+            }
+        }
+        self.refill(limit, to, tally);
+        self.check(limit);
+    }
+
+    fn refill(&mut self, limit: Option<&Limit>, to: ClusterTime, tally: &mut Tally) {
+        let Some(dt_ns) = to.0.checked_sub(self.at.0).filter(|dt_ns| *dt_ns > 0) else { return };
+        self.at = to;
+        let Some(limit) = limit else { return };
+        let out = if holds(Rule::CapCountsOut) { signed(self.out_total()) } else { 0 };
+        let room = signed(limit.burst) - self.central - out;
+        if room <= 0 {
+            self.rem = 0;
+            return;
+        }
+        // (2^64 − 1)² + 2^64 − 1 < 2^128.
+        let x = u128::from(dt_ns) * u128::from(limit.tokens) + u128::from(self.rem);
+        let per = u128::from(limit.per_ns);
+        let add = if x / per >= room.unsigned_abs().into() {
+            self.rem = 0;
+            room
+        } else {
+            self.rem = u64::try_from(x % per).expect("less than per_ns");
+            i64::try_from(x / per).expect("less than room")
+        };
+        self.central += add;
+        tally.refilled += i128::from(add);
+    }
+
+    /// Adds tokens, or removes them down to an empty bucket. Leased tokens that are no longer covered become
+    /// debt, and existing debt stays. [`Bucket::change`] must follow, to cap the level at the burst.
+    pub(super) fn shift(&mut self, tokens: i64, tally: &mut Tally) {
+        let shifted = tokens.max(-self.total().max(0));
+        if shifted != tokens {
+            self.rem = 0;
+        }
+        self.central += shifted;
+        tally.refilled += i128::from(shifted.max(0));
+        tally.cut -= i128::from(shifted.min(0));
+    }
+
+    /// Lets all leases expire as spent, whatever their nodes report.
+    ///
+    /// Reports are not booked while a quota is removed, and a node may forget its lease meanwhile. Its next request would look
+    /// as if it had never taken the lease, and tokens that it has spent would come back.
+    pub(super) fn detach_leases(&mut self) {
+        self.leases.iter_mut().for_each(|lease| lease.session = DETACHED);
+    }
+
+    /// Switches to another limit. The bucket must already be advanced to the present with the old one. The
+    /// level is capped at the new burst, and leased tokens above it become debt.
+    pub(crate) fn change(&mut self, old: Option<&Limit>, new: Option<&Limit>, tally: &mut Tally) {
+        self.rem = match (old, new) {
+            (Some(old), Some(new)) if holds(Rule::RemRescaled) => {
+                let rem = u128::from(self.rem) * u128::from(new.per_ns) / u128::from(old.per_ns);
+                u64::try_from(rem).expect("less than the new per_ns")
+            }
+            (Some(_), Some(_)) => self.rem,
+            _ => 0,
+        };
+        if let Some(new) = new {
+            let cap = signed(new.burst) - signed(self.out_total());
+            if self.central >= cap {
+                tally.cut += i128::from(self.central - cap);
+                self.central = cap;
+                self.rem = 0;
+            }
+        }
+        self.check(new);
+    }
+
+    /// Books what a session holds and has spent. Returns whether the tokens that it holds stay valid.
+    ///
+    /// A report that no correct gateway sends (it holds more than was leased, or its spent count decreases)
+    /// voids the lease, whose tokens are booked as spent. Spends are booked only up to the number of tokens
+    /// that have left the lease. The rest is booked when those tokens leave it, so that no token is returned
+    /// twice.
+    pub fn report(
+        &mut self,
+        session: SessionId,
+        lid: Option<LeaseId>,
+        held: Tokens,
+        spent: Tokens,
+        tally: &mut Tally,
+    ) -> bool {
+        let Some(position) = self.leases.iter().position(|lease| lease.session == session) else {
+            return held == 0;
+        };
+        let lease = &mut self.leases[position];
+        if Some(lease.lid) != lid {
+            // The gateway never received this lease, so all its tokens return.
+            self.central += signed(lease.out);
+            self.leases.swap_remove(position);
+            return held == 0;
+        }
+        if held > lease.out || spent < lease.booked {
+            self.void(session, tally);
+            return false;
+        }
+        let left = lease.out - held;
+        let booked = left.min(spent - lease.booked);
+        lease.out = held;
+        lease.booked += booked;
+        self.central += signed(left - booked);
+        tally.spent += i128::from(booked);
+        true
+    }
+
+    /// Adds tokens from a node's allowance, up to a total level (including leases) of `level_max`.
+    pub(crate) fn add(&mut self, tokens: Tokens, level_max: i64, tally: &mut Tally) {
+        let room = u64::try_from(level_max - self.total()).unwrap_or(0);
+        let added = tokens.min(room);
+        if added == room {
+            // The fractional token would exceed that level.
+            self.rem = 0;
+        }
+        self.central += signed(added);
+        tally.refilled += i128::from(added);
+    }
+
+    /// Voids a session's lease. Its tokens are booked as spent.
+    pub(super) fn void(&mut self, session: SessionId, tally: &mut Tally) {
+        tally.deemed_spent += i128::from(self.lease(session).map_or(0, |lease| lease.out));
+        self.leases.retain(|lease| lease.session != session);
+    }
+
+    /// Moves between `min` and `max` tokens into the session's lease, or none, and extends the lease to at
+    /// least `exp`. A new lease gets the ID `next`. The bucket must be advanced, and the session's report
+    /// booked.
+    pub fn grant(
+        &mut self,
+        session: SessionId,
+        min: Tokens,
+        max: Tokens,
+        exp: ClusterTime,
+        next: LeaseId,
+    ) -> GrantResult {
+        let grant = max.min(u64::try_from(self.central).unwrap_or(0));
+        let grant = if grant >= min.max(1) { grant } else { 0 };
+        self.central -= signed(grant);
+        let position = self.leases.iter().position(|lease| lease.session == session).unwrap_or_else(|| {
+            self.leases.push(Lease { session, lid: next, out: 0, exp, booked: 0 });
+            self.leases.len() - 1
+        });
+        let lease = &mut self.leases[position];
+        lease.out += grant;
+        lease.exp = lease.exp.max(exp);
+        if lease.out == 0 {
+            self.leases.swap_remove(position);
+            return GrantResult { lease: None, grant };
+        }
+        GrantResult { lease: Some((lease.lid, lease.exp)), grant }
+    }
+
+    /// Checks I1 and I2 in debug builds.
+    pub(crate) fn check(&self, limit: Option<&Limit>) {
+        if cfg!(debug_assertions) && all_hold() {
+            self.verify(limit);
+        }
+    }
+
+    /// Checks I1 and I2.
+    ///
+    /// # Panics
+    /// If one is violated.
+    pub(super) fn verify(&self, limit: Option<&Limit>) {
+        assert!(self.leases.iter().all(|lease| lease.out > 0), "I2: a lease is never empty: {self:?}");
+        if let Some(limit) = limit {
+            assert!(self.total() <= signed(limit.burst), "I1: no more than the burst: {self:?} {limit:?}");
+            assert!(self.rem < limit.per_ns, "I2: the fractional token is less than one: {self:?} {limit:?}");
+        }
+    }
+
+    pub(crate) fn digest(&self, into: &mut Digester) {
+        into.number(self.central.cast_unsigned()).number(self.rem).number(self.at.0).number(self.revision.0);
+        into.number(self.leases.len() as u64);
+        for lease in &self.leases {
+            into.number(lease.session.0).number(lease.lid.0).number(lease.out);
+            into.number(lease.exp.0).number(lease.booked);
+        }
+    }
+}
+
+/// Counts of tokens are bounded by the burst, which fits 32 bits.
+pub(crate) fn signed(tokens: Tokens) -> i64 {
+    i64::try_from(tokens).expect("tokens are bounded by a burst of 32 bits")
+}

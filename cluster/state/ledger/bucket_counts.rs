@@ -1,0 +1,123 @@
+//! Caps on the number of buckets, so that no quota or tenant can exhaust memory or crowd out the others.
+//!
+//! ```text
+//! in total      4 Mi, about 120 B each
+//! per quota     a quarter of the total
+//! per tenant    a quarter of its quota's cap, if the quota is keyed by tenant
+//! ```
+//! At a cap, no *new* key gets a bucket. Existing buckets keep working, and each one that refills completely
+//! frees a slot. The caps are part of the replicated state machine: every node must reach the same decision.
+
+use std::collections::BTreeMap;
+
+use world::capacity::{ShareUsage, Usage};
+
+use super::key::limit_id;
+use crate::ids::{Key, LimitId};
+use crate::paged::{PageKey, Paged};
+
+/// Maximum number of buckets of all quotas together.
+pub(crate) const BUCKETS_MAX: u64 = 1 << 22;
+/// A quota may have 1/`PART` of all buckets, and a tenant 1/`PART` of its quota's.
+const PART: u64 = 4;
+
+/// A quota and a tenant hash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Tenant(LimitId, u64);
+
+impl Tenant {
+    /// `None` if the quota is not keyed by tenant, or by tenant alone, in which case a tenant has only one
+    /// bucket.
+    fn of(key: Key) -> Option<Self> {
+        (key.tenant != 0 && key.value != key.tenant).then_some(Self(key.limit, key.tenant))
+    }
+}
+
+impl PageKey for Tenant {
+    fn number(&self) -> u64 {
+        self.0.0 ^ self.1
+    }
+}
+
+/// Bucket counts. Counts of zero are not stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct BucketCounts {
+    buckets_max: u64,
+    all: u64,
+    by_limit: BTreeMap<LimitId, u64>,
+    by_tenant: Paged<Tenant, u64>,
+}
+
+impl BucketCounts {
+    pub fn new(pages: usize, buckets_max: u64) -> Self {
+        Self { buckets_max, all: 0, by_limit: BTreeMap::new(), by_tenant: Paged::new(pages) }
+    }
+
+    pub fn all(&self) -> u64 {
+        self.all
+    }
+
+    /// Buckets in use, and the quota that has most.
+    ///
+    /// - `name_of`: describes a quota for display.
+    fn usage(&self, name_of: impl Fn(LimitId) -> String) -> Usage {
+        let fullest = self.by_limit.iter().max_by_key(|(_, count)| **count);
+        let limit = (self.buckets_max / PART).max(1);
+        let top = fullest.map(|(id, used)| ShareUsage { owner: name_of(*id), used: *used, limit });
+        Usage { used: self.all, limit: self.buckets_max, top }
+    }
+
+    pub fn has(&self, limit: LimitId) -> bool {
+        self.by_limit.contains_key(&limit)
+    }
+
+    /// Whether a key that has no bucket may get one.
+    pub fn has_room(&self, key: Key) -> bool {
+        let of_limit = self.by_limit.get(&key.limit).copied().unwrap_or(0);
+        let of_tenant = self.by_tenant.get(&Tenant(key.limit, key.tenant)).copied().unwrap_or(0);
+        self.all < self.buckets_max
+            && of_limit < (self.buckets_max / PART).max(1)
+            && of_tenant < (self.buckets_max / PART / PART).max(1)
+    }
+
+    pub fn add(&mut self, key: Key) {
+        self.all += 1;
+        *self.by_limit.entry(key.limit).or_default() += 1;
+        if let Some(tenant) = Tenant::of(key) {
+            let before = self.by_tenant.get(&tenant).copied().unwrap_or(0);
+            self.by_tenant.set(tenant, before + 1);
+        }
+    }
+
+    pub fn remove(&mut self, key: Key) {
+        self.all -= 1;
+        match self.by_limit.get(&key.limit).expect("a removed bucket was counted") {
+            1 => drop(self.by_limit.remove(&key.limit)),
+            count => drop(self.by_limit.insert(key.limit, count - 1)),
+        }
+        if let Some(tenant) = Tenant::of(key) {
+            match self.by_tenant.get(&tenant).expect("a removed bucket was counted") {
+                1 => drop(self.by_tenant.remove(&tenant)),
+                count => drop(self.by_tenant.set(tenant, count - 1)),
+            }
+        }
+    }
+
+    /// Counts `keys` from scratch, with the same caps.
+    pub fn of<'a>(&self, keys: impl Iterator<Item = &'a Key>) -> Self {
+        let mut census = Self::new(self.by_tenant.count(), self.buckets_max);
+        keys.for_each(|key| census.add(*key));
+        census
+    }
+}
+
+impl crate::State {
+    /// How full the ledger is.
+    pub fn bucket_usage(&self) -> Usage {
+        self.ledger.census.usage(|id| {
+            let mut quotas = self.configuration().into_iter().flat_map(|document| &document.quotas);
+            let quota = quotas.find(|quota| limit_id(quota) == id);
+            quota.map_or_else(|| "a removed quota".to_owned(), |quota| format!("quota {}", quota.name))
+        })
+    }
+}

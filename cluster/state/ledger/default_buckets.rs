@@ -1,0 +1,173 @@
+//! Default buckets: a new key starts with a copy of one. They are never spent from, but go through every
+//! limit change.
+//!
+//! Without them, a dropped bucket would come back full after a change that raises the cap without adding
+//! tokens: a node that leaves, or a raised limit before protocol 4.
+//!
+//! A quota has one default bucket, and another for each tenant with its own limit. They are advanced lazily,
+//! so the cost of changing one tenant does not depend on the number of tenants.
+
+use std::collections::BTreeMap;
+
+use super::bucket::{Bucket, Tally};
+use super::bucket_counts::BucketCounts;
+use super::limits::{Class, Tables, TenantLimitKey};
+use crate::digest::Digester;
+use crate::ids::{ClusterTime, Key, LimitId, Revision};
+use crate::paged::{PageKey, Paged};
+
+const PAGES: usize = 1 << 10;
+
+pub(crate) type ClassKey = (LimitId, Class);
+
+impl PageKey for ClassKey {
+    fn number(&self) -> u64 {
+        self.0.0 ^ self.1.key(self.0).tenant
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DefaultBuckets {
+    by_class: Paged<ClassKey, Bucket>,
+    /// The number of buckets at each table.
+    revisions: BTreeMap<Revision, usize>,
+    pub cursor: Option<ClassKey>,
+}
+
+impl Default for DefaultBuckets {
+    fn default() -> Self {
+        Self { by_class: Paged::new(PAGES), revisions: BTreeMap::new(), cursor: None }
+    }
+}
+
+impl DefaultBuckets {
+    /// Sorted by key.
+    pub fn all(&self) -> Vec<&(ClassKey, Bucket)> {
+        let mut all: Vec<_> = self.by_class.iter().collect();
+        all.sort_unstable_by_key(|(class_key, _)| *class_key);
+        all
+    }
+
+    pub fn put(&mut self, class_key: ClassKey, bucket: Bucket) {
+        *self.revisions.entry(bucket.revision).or_default() += 1;
+        let before = self.by_class.set(class_key, bucket);
+        self.uncount(before);
+    }
+
+    fn remove(&mut self, class_key: &ClassKey) {
+        let before = self.by_class.remove(class_key);
+        self.uncount(before);
+    }
+
+    fn uncount(&mut self, bucket: Option<Bucket>) {
+        let Some(Bucket { revision, .. }) = bucket else { return };
+        let count = self.revisions.get_mut(&revision).expect("every stored bucket is counted");
+        *count -= 1;
+        if *count == 0 {
+            self.revisions.remove(&revision);
+        }
+    }
+
+    /// The oldest table that some bucket still needs. `None` if there is no bucket.
+    pub fn oldest(&self) -> Option<Revision> {
+        self.revisions.keys().next().copied()
+    }
+
+    /// Call before the limits of `tenants` change. Each one without a default bucket gets a copy of its
+    /// quota's.
+    pub fn prepare(&mut self, tables: &Tables, tau: ClusterTime, tenants: &[TenantLimitKey]) {
+        for (limit, tenant) in tenants {
+            let class_key = (*limit, Class::Tenant(*tenant));
+            if self.by_class.get(&class_key).is_none()
+                && let Some(before) = self.advance((*limit, Class::Default), tables, tau)
+            {
+                self.put(class_key, before);
+            }
+        }
+    }
+
+    /// Call after a table was added at `tau`. Creates full default buckets for new quotas, and for those of
+    /// `tenants` that have none.
+    pub fn follow(&mut self, tables: &Tables, tau: ClusterTime, tenants: &[TenantLimitKey]) {
+        let newest = tables.newest();
+        let quotas = newest.amounts.defaults.keys().map(|limit| (*limit, Class::Default));
+        let tenants = tenants.iter().map(|(limit, tenant)| (*limit, Class::Tenant(*tenant)));
+        for class_key in quotas.chain(tenants) {
+            if self.by_class.get(&class_key).is_some() {
+                continue;
+            }
+            // A tenant limit may belong to a quota that no longer exists.
+            if let Some(limit) = newest.limit(class_key.1.key(class_key.0)) {
+                self.put(class_key, Bucket::full(&limit, tau, newest.revision));
+            }
+        }
+    }
+
+    /// Advances a stored bucket through all tables, up to `tau`.
+    fn advance(&mut self, class_key: ClassKey, tables: &Tables, tau: ClusterTime) -> Option<Bucket> {
+        let mut bucket = self.by_class.get(&class_key)?.clone();
+        tables.advance(class_key.1.key(class_key.0), &mut bucket, tau, &mut Tally::default());
+        self.put(class_key, bucket.clone());
+        Some(bucket)
+    }
+
+    fn class_of(&self, key: Key) -> Class {
+        let class = Class::Tenant(key.tenant);
+        if self.by_class.get(&(key.limit, class)).is_some() { class } else { Class::Default }
+    }
+
+    /// The bucket of a new key at `tau`. `None` if its quota has no default bucket.
+    pub fn copy(&self, tables: &Tables, key: Key, tau: ClusterTime) -> Option<Bucket> {
+        let class = self.class_of(key);
+        let mut default = self.by_class.get(&(key.limit, class))?.clone();
+        tables.advance(class.key(key.limit), &mut default, tau, &mut Tally::default());
+        Some(default)
+    }
+
+    /// The default bucket of a key, advanced in place.
+    pub fn advanced(&mut self, tables: &Tables, key: Key, tau: ClusterTime) -> Option<Bucket> {
+        self.advance((key.limit, self.class_of(key)), tables, tau)
+    }
+
+    /// Visits a few default buckets and advances them to the newest table. Drops those that no longer matter:
+    /// of a removed quota that has no buckets left, and of a tenant whose limit and level equal the default
+    /// again.
+    pub fn sweep(&mut self, tables: &Tables, tau: ClusterTime, visits_max: usize, census: &BucketCounts) {
+        let seen = self.by_class.after(self.cursor, visits_max);
+        self.cursor = if seen.len() < visits_max { None } else { seen.last().copied() };
+        let newest = tables.newest();
+        for class_key in seen {
+            let (limit, class) = class_key;
+            let is_dropped = match class {
+                _ if newest.removed.get(limit).is_some() => false,
+                _ if !newest.amounts.has(limit) => !census.has(limit),
+                Class::Default => false,
+                Class::Tenant(tenant) => {
+                    newest.amounts.tenant_limit(&(limit, tenant)).is_none()
+                        && self.is_like_default(tables, class_key, tau)
+                }
+            };
+            if is_dropped {
+                self.remove(&class_key);
+            } else if self.by_class.get(&class_key).is_some_and(|bucket| bucket.revision < newest.revision) {
+                self.advance(class_key, tables, tau);
+            }
+        }
+    }
+
+    fn is_like_default(&self, tables: &Tables, (limit, class): ClassKey, tau: ClusterTime) -> bool {
+        let at = |class: Class| {
+            let mut default = self.by_class.get(&(limit, class))?.clone();
+            let amount = tables.advance(class.key(limit), &mut default, tau, &mut Tally::default());
+            Some((amount, default.central, default.rem))
+        };
+        at(class) == at(Class::Default)
+    }
+
+    pub fn digest(&self, into: &mut Digester) {
+        for ((limit, class), default) in self.all() {
+            into.number(limit.0).number(class.key(*limit).tenant);
+            default.digest(into);
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! What a bucket gains or loses when its limit changes (docs/internals/quota-algorithm.md).
+//!
+//! Buckets pass through the limit tables lazily, and old logs are replayed. So each table names the rule
+//! under which it was added, and a bucket gets the same result whenever it catches up.
+
+use config::quota::Limit;
+
+use super::bucket::{Bucket, Tally, signed};
+use super::limits::Table;
+use super::rules::{Rule, holds};
+use crate::ids::Key;
+
+/// How buckets follow a change of their configured limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ChangeRule {
+    /// Protocols 1 to 3: the level stays, up to the new burst. The buckets of a removed quota are dropped.
+    KeepLevel,
+    /// From protocol 4: the spent tokens stay spent, up to the new burst. The buckets of a removed quota are kept.
+    KeepSpent,
+}
+
+/// Takes the bucket of `key` from one table to the next.
+pub(crate) fn apply(key: Key, bucket: &mut Bucket, before: &Table, after: &Table, tally: &mut Tally) {
+    let old = before.refill_limit(key);
+    let new = after.refill_limit(key);
+    let is_restored = !before.amounts.has(key.limit) && after.amounts.has(key.limit);
+    let keeps_spent = after.rule == ChangeRule::KeepSpent;
+    // Two limits may differ in their allowances alone.
+    if old == new && !(keeps_spent && (is_restored || before.configured(key) != after.configured(key))) {
+        return;
+    }
+    bucket.advance(old.as_ref(), after.from, tally);
+    if keeps_spent {
+        if is_restored && holds(Rule::RestoredLeasesExpire) {
+            bucket.detach_leases();
+        }
+        bucket.shift(level_difference(key, bucket, before, after), tally);
+    }
+    bucket.change(old.as_ref(), new.as_ref(), tally);
+}
+
+/// Tokens that the bucket gains (positive) or loses (negative) under [`ChangeRule::KeepSpent`].
+///
+/// It follows the configured bursts, so a change in the number of nodes or in the rate alone adds nothing.
+fn level_difference(key: Key, bucket: &Bucket, before: &Table, after: &Table) -> i64 {
+    let burst = |limit: Option<Limit>| limit.map(|limit| signed(limit.burst));
+    let Some(new) = burst(after.configured(key)) else { return 0 };
+    let to_full = new - bucket.total();
+    // The quota is new to the ledger, and this bucket has not been swept yet.
+    let Some(old) = burst(before.configured(key)) else { return to_full };
+    if new > old {
+        return if holds(Rule::RaiseAddsDifference) { new - old } else { to_full };
+    }
+    if !holds(Rule::LoweringKeepsSpent) {
+        return 0;
+    }
+    // Allowances are not in this bucket. Taking their part of the difference from it would charge a key that has spent nothing.
+    let in_ledger = |table: &Table| burst(table.refill_limit(key)).unwrap_or(0);
+    (in_ledger(after) - in_ledger(before)).clamp(new - old, 0)
+}

@@ -1,0 +1,95 @@
+//! Bucket storage, with running sums of the buckets' digests and leased tokens.
+
+use super::bucket::Bucket;
+use crate::digest::Digester;
+use crate::ids::{Key, Tokens};
+use crate::paged::{PageKey, Paged};
+
+/// With a million buckets, a page has about 60. Copying a page that a snapshot shares then takes about as
+/// long as the change itself.
+pub(crate) const PAGES: usize = 1 << 14;
+
+impl PageKey for Key {
+    fn number(&self) -> u64 {
+        self.limit.0 ^ self.tenant.rotate_left(32) ^ self.value
+    }
+}
+
+/// All buckets. Cheap to clone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Pages {
+    buckets: Paged<Key, Bucket>,
+    /// Wrapping sum of the buckets' digests.
+    digest: u64,
+    /// Tokens in leases.
+    out: Tokens,
+}
+
+impl Pages {
+    pub fn new(count: usize) -> Self {
+        Self { buckets: Paged::new(count), digest: 0, out: 0 }
+    }
+
+    pub fn count(&self) -> usize {
+        self.buckets.count()
+    }
+
+    pub fn get(&self, key: &Key) -> Option<&Bucket> {
+        self.buckets.get(key)
+    }
+
+    /// Stores a bucket. Returns whether the key is new.
+    pub fn set(&mut self, key: Key, bucket: Bucket) -> bool {
+        self.digest = self.digest.wrapping_add(digest(&key, &bucket));
+        self.out += bucket.out_total();
+        let before = self.buckets.set(key, bucket);
+        if let Some(bucket) = &before {
+            self.subtract(&key, bucket);
+        }
+        before.is_none()
+    }
+
+    pub fn remove(&mut self, key: &Key) {
+        if let Some(bucket) = self.buckets.remove(key) {
+            self.subtract(key, &bucket);
+        }
+    }
+
+    fn subtract(&mut self, key: &Key, bucket: &Bucket) {
+        self.digest = self.digest.wrapping_sub(digest(key, bucket));
+        self.out -= bucket.out_total();
+    }
+
+    /// Tokens in the leases of all buckets, including expired leases whose bucket has not been advanced yet.
+    pub fn out(&self) -> Tokens {
+        self.out
+    }
+
+    /// Up to `max_len` buckets of one page that follow `after`.
+    pub fn chunk(&self, page: usize, after: Option<Key>, max_len: usize) -> Vec<(Key, Bucket)> {
+        self.buckets.chunk(page, after, max_len).to_vec()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &(Key, Bucket)> {
+        self.buckets.iter()
+    }
+
+    /// Uses the running sum, without visiting any bucket.
+    pub fn digest(&self, into: &mut Digester) {
+        into.number(self.digest);
+    }
+
+    /// Whether the running sums match the buckets.
+    pub fn sums_are_true(&self) -> bool {
+        let sum = self.iter().fold(0_u64, |sum, (key, bucket)| sum.wrapping_add(digest(key, bucket)));
+        let out: Tokens = self.iter().map(|(_, bucket)| bucket.out_total()).sum();
+        (sum, out) == (self.digest, self.out)
+    }
+}
+
+fn digest(key: &Key, bucket: &Bucket) -> u64 {
+    let mut digester = Digester::new();
+    digester.number(key.limit.0).number(key.tenant).number(key.value);
+    bucket.digest(&mut digester);
+    digester.finish()
+}

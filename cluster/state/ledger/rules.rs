@@ -1,0 +1,60 @@
+//! Named ledger rules. Tests disable one at a time, to show that it is needed.
+//!
+//! Outside this crate's tests every rule holds, and the check compiles to nothing.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rule {
+    /// A bucket is refilled with the old leases before a report is booked.
+    RefillBeforeReport,
+    /// Leased tokens count towards the burst.
+    CapCountsOut,
+    /// Tokens of an expired lease count as spent and are not returned.
+    ExpiredIsSpent,
+    /// A session's batches are applied in increasing order.
+    SeqRises,
+    /// A limit change rescales the fractional token.
+    RemRescaled,
+    /// A raised burst adds the difference, and does not fill the bucket.
+    RaiseAddsDifference,
+    /// A lowered burst subtracts the difference, so that spent tokens stay spent.
+    LoweringKeepsSpent,
+    /// Leases that were outstanding while their quota was removed expire as spent.
+    RestoredLeasesExpire,
+}
+
+#[cfg(not(test))]
+#[inline(always)]
+pub(crate) const fn holds(_rule: Rule) -> bool {
+    true
+}
+
+#[cfg(test)]
+thread_local! {
+    static DISABLED: std::cell::Cell<Option<Rule>> = const { std::cell::Cell::new(None) };
+}
+
+#[cfg(test)]
+pub(crate) fn holds(rule: Rule) -> bool {
+    DISABLED.get() != Some(rule)
+}
+
+/// Runs `test` on this thread without `rule`; invariants that need the rule are not asserted meanwhile.
+#[cfg(test)]
+pub(crate) fn without<T>(rule: Rule, test: impl FnOnce() -> T) -> T {
+    DISABLED.set(Some(rule));
+    let result = test();
+    DISABLED.set(None);
+    result
+}
+
+/// Whether no rule is disabled.
+#[cfg(test)]
+pub(super) fn all_hold() -> bool {
+    DISABLED.get().is_none()
+}
+
+#[cfg(not(test))]
+#[inline(always)]
+pub(super) const fn all_hold() -> bool {
+    true
+}

@@ -1,0 +1,464 @@
+//! The replicated state machine. It is synchronous and deterministic: no clock, no randomness, no floating
+//! point.
+//!
+//! | module | content |
+//! | --- | --- |
+//! | [`command`] | log entries and their outcomes |
+//! | [`revisions`] | configuration revisions, trials and rollback |
+//! | [`members`] | Raft IDs, and the membership change in progress |
+//! | `ledger` | token buckets and leases for rate limits |
+//! | [`accounts`] | usage of calendar quotas, and concurrency slots |
+//! | `records` | API keys, revocations, operators, tenants, idempotency keys, audit trail, contracts; how to add a record type |
+//! | [`snapshot`] | the whole state as plain data, in parts of bounded size |
+//! | `digest` | a fingerprint for detecting divergence between replicas |
+//! | `paged` | the copy-on-write map that makes cloning the state cheap |
+
+pub mod accounts;
+pub mod blob;
+pub mod calendar;
+pub mod clock;
+pub mod codec;
+pub mod command;
+mod digest;
+pub mod holder;
+pub mod ids;
+pub mod leader;
+pub mod lease;
+pub(crate) mod ledger;
+pub mod members;
+mod paged;
+pub mod perfect_bucket;
+pub mod proposal;
+mod records;
+pub mod revisions;
+pub mod secret;
+pub mod snapshot;
+#[cfg(test)]
+mod tests;
+pub mod times;
+pub mod view;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use config::gateway::GatewayConfiguration;
+use config::ids::{PlanName, TenantId};
+use config::quota::{Limit, Plan, Tenant};
+
+use self::command::{Command, ConfigChange, ConfigChangeError, Member, Outcome, Stamped, StampedOutcome};
+use self::digest::Digester;
+use self::ids::{ClusterTime, Key, LimitId, RaftId, Revision};
+use self::ledger::Ledger;
+use self::ledger::client_keys::ClientKeys;
+use self::ledger::key::limit_id;
+use self::ledger::limits::{EffectiveLimits, InvalidLimit};
+use self::ledger::sessions::Sessions;
+pub(crate) use self::ledger::shadow;
+use self::ledger::shadow::BucketView;
+pub use self::ledger::{allowance, key, limits};
+use self::members::Members;
+use self::records::audit::AuditTrail;
+use self::records::contracts::ContractStore;
+use self::records::keyring::Keyring;
+use self::records::tenants::{Tenants, TenantsChange, TenantsError};
+use self::records::{EntryContext, Record, Records};
+pub use self::records::{audit, contracts, idempotency, keyring, tenants};
+use self::revisions::RevisionHistory;
+use crate::secret::SecretKey;
+
+/// The newest protocol version that this build supports. A cluster enables a version once all its members
+/// support it:
+///
+/// - 2: idempotency keys; author and reason of configuration changes; trial and canary rollouts.
+/// - 3: tenant records.
+/// - 4: limit changes that keep what was spent; per-tenant shares of replicated stores.
+pub const PROTOCOL_MAX: u16 = 4;
+
+/// Extra items that a tenant change adds to the sweep's budget, on top of one per tenant.
+const TENANT_CHANGE_SWEEP_ITEMS: usize = 256;
+
+/// The state that all nodes agree on. A clone shares almost all memory with the original.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct State {
+    identity: Option<ClusterIdentity>,
+    members: Members,
+    revisions: RevisionHistory,
+    ledger: Ledger,
+    records: Records,
+    /// The cluster protocol. `None` stands for protocol 1.
+    protocol: Option<u16>,
+}
+
+/// The identity that `Command::Bootstrap` gave the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct ClusterIdentity {
+    cluster_id: u128,
+    secret: SecretKey,
+}
+
+impl State {
+    /// Applies a log entry. The same entries in the same order give the same state and outcomes on every node.
+    ///
+    /// - `index`: the entry's log index. `Admit` uses it as the new Raft ID, so no ID is assigned twice. The
+    ///   bootstrap node has ID 1, which is safe because entries 0 and 1 are never an `Admit`.
+    /// - `term`: the entry's term. An entry that was stamped in another term has no effect.
+    ///
+    /// All commands before `Found` are ignored.
+    pub fn apply(&mut self, index: u64, term: u64, command: &Command) -> Outcome {
+        let entry = self.entry_context(index);
+        match command {
+            Command::Bootstrap { cluster_id, secret, founder } => {
+                if self.identity.is_some() {
+                    return Outcome::Bootstrapped(false);
+                }
+                self.identity = Some(ClusterIdentity { cluster_id: *cluster_id, secret: *secret });
+                self.members.insert(RaftId::BOOTSTRAP, founder.clone());
+                Outcome::Bootstrapped(true)
+            }
+            _ if self.identity.is_none() => Outcome::None,
+            Command::Admit(member) => {
+                self.members.admit(RaftId(index), member.clone());
+                Outcome::Admitted(RaftId(index))
+            }
+            Command::BeginMemberChange(change) => {
+                Outcome::MemberChangeStarted(self.members.begin(index, change))
+            }
+            Command::FinishMemberChange { operation, failed } => {
+                self.members.end(*operation, failed.as_deref());
+                let members = self.members.clone();
+                self.end_holders(|node| members.get(node).is_none());
+                Outcome::None
+            }
+            Command::AdmitNonVoter(member) => {
+                self.members.admit_non_voter(index, member).map_or(Outcome::None, Outcome::Admitted)
+            }
+            Command::RemoveNonVoters(ids) => {
+                ids.iter().for_each(|id| self.remove_non_voter(*id));
+                Outcome::None
+            }
+            Command::Keyring(change) => {
+                Outcome::Keyring(Arc::make_mut(&mut self.records.keyring).apply(change, entry))
+            }
+            Command::Idempotency(change) => {
+                Outcome::Idempotency(Arc::make_mut(&mut self.records.idempotency).apply(change, entry))
+            }
+            Command::SetProtocol(protocol) => {
+                self.set_protocol(*protocol);
+                Outcome::None
+            }
+            Command::Audit(act) => {
+                Arc::make_mut(&mut self.records.audit).apply(act, entry);
+                Outcome::None
+            }
+            Command::Contract(chunk) => {
+                Arc::make_mut(&mut self.records.contracts).apply(chunk, entry);
+                Outcome::None
+            }
+            Command::Confirm(since) => Outcome::Confirmed(self.revisions.confirm(*since).map(|()| index)),
+            Command::Stamped(stamped) if stamped.term != term => Outcome::Fenced,
+            Command::Stamped(stamped) => Outcome::Stamped(self.stamped(index, stamped)),
+        }
+    }
+
+    /// The ledger gets its allowance back with the next stamped entry, which counts the nodes again.
+    fn remove_non_voter(&mut self, id: RaftId) {
+        if self.members.remove_non_voter(id) {
+            self.ledger.sessions.remove_node(id);
+            self.end_holders(|node| node == id);
+        }
+    }
+
+    fn entry_context(&self, index: u64) -> EntryContext {
+        EntryContext { index, protocol: self.protocol(), now: self.ledger.cluster_time() }
+    }
+
+    fn set_protocol(&mut self, protocol: u16) {
+        let was_first = self.protocol() == 1;
+        self.protocol = self.protocol.max(Some(protocol));
+        if was_first {
+            self.count_nodes();
+        }
+        if self.protocol() >= 4 {
+            self.ledger.keep_spent();
+        }
+        self.records.upgrade(self.protocol());
+        self.derive_client_keys();
+    }
+
+    /// Must follow every change of the configuration or the protocol.
+    fn derive_client_keys(&mut self) {
+        self.ledger.client_keys = ClientKeys::new(self.configuration().map(Arc::as_ref), self.protocol());
+    }
+
+    /// Protocol 1 has no allowances, so its entries are applied with whole limits.
+    fn count_nodes(&mut self) {
+        if self.protocol() > 1 {
+            self.ledger.count_nodes();
+        }
+    }
+
+    fn stamped(&mut self, index: u64, stamped: &Stamped) -> StampedOutcome {
+        self.ledger.advance_time(stamped.stamp);
+        self.count_nodes();
+        let document = stamped.document.as_ref().map(|change| self.change_configuration(change));
+        let tenants =
+            stamped.tenants.as_ref().map(|change| self.change_tenants(index, change).map(|()| index));
+        let accounts =
+            stamped.accounts.as_ref().map_or_else(Vec::new, |change| self.change_accounts(index, change));
+        let sessions = stamped.registers.iter().map(|register| self.ledger.register(register)).collect();
+        self.count_nodes();
+        let batches = stamped.batches.iter().map(|batch| self.ledger.batch(batch)).collect();
+        // Each tenant change leaves an old table behind, which only a complete sweep removes.
+        let changed =
+            stamped.tenants.as_ref().map_or(0, |change| TENANT_CHANGE_SWEEP_ITEMS + change.ids().len());
+        self.ledger.sweep(changed + stamped.batches.iter().map(|batch| batch.items.len()).sum::<usize>());
+        StampedOutcome { document, tenants, accounts, sessions, batches }
+    }
+
+    fn change_tenants(&mut self, index: u64, change: &TenantsChange) -> Result<(), TenantsError> {
+        let entry = self.entry_context(index);
+        Arc::make_mut(&mut self.records.tenants).apply(change, entry)?;
+        let (Some(founded), Some(document)) = (self.identity, self.revisions.configuration()) else {
+            return Ok(());
+        };
+        let mut amounts = EffectiveLimits::clone(self.ledger.effective_limits());
+        for id in change.ids() {
+            amounts.set_tenant(document, &self.records.tenants, &founded.secret, id);
+        }
+        self.ledger.set_limits(amounts);
+        self.configure_tenant_accounts(change.ids());
+        Ok(())
+    }
+
+    fn change_configuration(&mut self, change: &ConfigChange) -> Result<Revision, ConfigChangeError> {
+        if let Some(revision) = self.revisions.revision_of_request(change.request_id) {
+            return Ok(revision);
+        }
+        let founded = self.identity.expect("nothing stamped is applied before Found");
+        let found = self.revisions.revision();
+        if let Some(expected) = change.expected.filter(|expected| *expected != found) {
+            return Err(ConfigChangeError::Stale { found, expected });
+        }
+        if let Some(note) = change.note.as_deref() {
+            self.revisions.check_allowed(note)?;
+            // The same JSON means something different in format 1, so it needs a revision of its own.
+            let ends_migration = self.protocol() >= 4 && self.revisions.is_migrated();
+            if self.revisions.is_active(&change.json) && !ends_migration {
+                self.revisions.replace_source(note);
+                self.revisions.update_trial(Some(note), None);
+                return Ok(found);
+            }
+        }
+        let document = revisions::read(&change.json)
+            .map_err(|error| ConfigChangeError::Unreadable(error.to_string()))?;
+        if let Some(name) = self.contracts().missing(&document) {
+            return Err(ConfigChangeError::ContractMissing(name.clone()));
+        }
+        let amounts =
+            self.limits_under(&document, &founded.secret).map_err(ConfigChangeError::InvalidLimit)?;
+        let protocol = self.protocol();
+        let previous = self.configuration().cloned();
+        let revision = self.revisions.push(change, document, self.ledger.cluster_time(), protocol);
+        Arc::make_mut(&mut self.records.contracts).retain(&self.revisions);
+        self.derive_client_keys();
+        if let Some(amounts) = amounts {
+            self.ledger.set_limits(amounts);
+        }
+        self.configure_accounts(previous.as_deref());
+        Ok(revision)
+    }
+
+    /// The limits under `document`, or `None` if they are unchanged. There may be many tenants, so only the
+    /// affected ones are recomputed.
+    fn limits_under(
+        &self,
+        document: &GatewayConfiguration,
+        secret: &[u8; 16],
+    ) -> Result<Option<EffectiveLimits>, InvalidLimit> {
+        let names = |it: &GatewayConfiguration| it.quotas.iter().map(limit_id).collect::<Vec<_>>();
+        let Some(active) = self.configuration().filter(|active| names(active) == names(document)) else {
+            return EffectiveLimits::compile(document, &self.records.tenants, secret).map(Some);
+        };
+        let is_same = (&active.quotas, &active.plans, &active.tenants)
+            == (&document.quotas, &document.plans, &document.tenants);
+        if is_same {
+            return Ok(None);
+        }
+        let mut amounts = self.ledger.effective_limits().with_limits_of(document)?;
+        for id in self.tenants_affected(active, document) {
+            amounts.set_tenant(document, &self.records.tenants, secret, &id);
+        }
+        Ok(Some(amounts))
+    }
+
+    /// The tenants whose entry or plan differs between two configurations.
+    fn tenants_affected(
+        &self,
+        active: &GatewayConfiguration,
+        document: &GatewayConfiguration,
+    ) -> Vec<TenantId> {
+        if (&active.plans, &active.tenants) == (&document.plans, &document.tenants) {
+            return Vec::new();
+        }
+        let differs = |plan: &&Plan| !active.plans.contains(plan) || !document.plans.contains(plan);
+        let plans = active.plans.iter().chain(&document.plans).filter(differs).map(|plan| &plan.name);
+        let plans: BTreeSet<&PlanName> = plans.collect();
+        let is_on = |plan: &Option<PlanName>| plan.as_ref().is_some_and(|plan| plans.contains(plan));
+        let named = |tenants: &'_ [Tenant], others: &'_ [Tenant]| {
+            let has_changed = |tenant: &Tenant| {
+                let position = others.binary_search_by(|other| other.id.cmp(&tenant.id));
+                position.map_or(true, |position| others[position] != *tenant) || is_on(&tenant.plan)
+            };
+            let changed = tenants.iter().filter(|tenant| has_changed(tenant));
+            changed.map(|tenant| tenant.id.clone()).collect::<Vec<_>>()
+        };
+        let recorded =
+            self.records.tenants.all().filter(|record| is_on(&record.plan)).map(|record| record.id.clone());
+        let changed = named(&active.tenants, &document.tenants)
+            .into_iter()
+            .chain(named(&document.tenants, &active.tenants));
+        changed.chain(recorded).collect()
+    }
+
+    /// Turns this into the state of a new single-member cluster, for recovery. Only the cluster ID and the
+    /// members change: the secret, the configuration, and all spent and leased tokens are kept.
+    pub fn reset_membership(&mut self, cluster_id: u128, id: RaftId, member: Member) {
+        if let Some(founded) = &mut self.identity {
+            founded.cluster_id = cluster_id;
+        }
+        self.members = Members::default();
+        self.members.insert(id, member);
+        self.end_holders(|_| true);
+    }
+
+    /// `None` until the cluster is bootstrapped.
+    pub fn cluster_id(&self) -> Option<u128> {
+        self.identity.map(|founded| founded.cluster_id)
+    }
+
+    /// The key for hashing quota keys. `None` until the cluster is bootstrapped.
+    pub fn secret(&self) -> Option<SecretKey> {
+        self.identity.map(|founded| founded.secret)
+    }
+
+    pub fn members(&self) -> &Members {
+        &self.members
+    }
+
+    /// The active configuration, if one was applied.
+    pub fn configuration(&self) -> Option<&Arc<GatewayConfiguration>> {
+        self.revisions.configuration()
+    }
+
+    /// The active revision, or 0 before the first.
+    pub fn revision(&self) -> Revision {
+        self.revisions.revision()
+    }
+
+    /// Recent revisions, and the current trial.
+    pub fn revisions(&self) -> &RevisionHistory {
+        &self.revisions
+    }
+
+    /// The protocol that all members support.
+    pub fn protocol(&self) -> u16 {
+        self.protocol.unwrap_or(1)
+    }
+
+    /// The audit trail, oldest entry first.
+    pub fn audit_trail(&self) -> &Arc<AuditTrail> {
+        &self.records.audit
+    }
+
+    /// The documents of OpenAPI contracts.
+    pub fn contracts(&self) -> &Arc<ContractStore> {
+        &self.records.contracts
+    }
+
+    /// API keys, revocations and operators.
+    pub fn keyring(&self) -> &Arc<Keyring> {
+        &self.records.keyring
+    }
+
+    /// Tenant records.
+    pub fn tenants(&self) -> &Arc<Tenants> {
+        &self.records.tenants
+    }
+
+    /// Cluster time.
+    pub fn cluster_time(&self) -> ClusterTime {
+        self.ledger.cluster_time()
+    }
+
+    pub fn sessions(&self) -> &Sessions {
+        self.ledger.sessions()
+    }
+
+    pub fn ledger(&self) -> &Ledger {
+        &self.ledger
+    }
+
+    /// The effective limit of a key. `None` if its quota does not exist.
+    pub fn limit(&self, key: Key) -> Option<Limit> {
+        self.ledger.limit(key)
+    }
+
+    /// A copy of a key's bucket (or of a new one), advanced to `stamp`. `None` if the quota does not exist,
+    /// or the ledger has no room for another of its keys.
+    pub fn shadow(&self, key: Key, stamp: ClusterTime) -> Option<BucketView> {
+        self.ledger.shadow(key, stamp)
+    }
+
+    /// Quotas whose limits changed with the active configuration. Valid only directly after it was applied.
+    pub(crate) fn changed_limits(&self) -> Vec<LimitId> {
+        if self.revisions.history().back().is_some_and(|it| it.tau == self.ledger.tables.limits_since()) {
+            self.ledger.changed_last()
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// A fingerprint that is equal for equal states. It does not iterate over buckets.
+    pub fn digest(&self) -> u64 {
+        let mut digester = Digester::new();
+        if let Some(founded) = &self.identity {
+            digester.wide(founded.cluster_id).bytes(&*founded.secret);
+        }
+        self.members.digest(&mut digester);
+        self.revisions.digest(&mut digester);
+        self.ledger.digest(&mut digester);
+        self.records.digest(self.protocol, &mut digester);
+        digester.finish()
+    }
+
+    /// Checks all invariants; the simulator calls it after every entry. With many buckets or accounts, it checks only
+    /// after every 16th.
+    ///
+    /// # Panics
+    /// If an invariant is violated.
+    pub fn check_after(&self, index: u64) {
+        const FEW: u64 = 64;
+        let size = self.ledger.buckets() + self.accounts().account_capacity().used;
+        if size <= FEW || index.is_multiple_of(16) {
+            self.check_all();
+        }
+    }
+
+    /// Checks all invariants over all buckets, for the simulator and tests.
+    ///
+    /// # Panics
+    /// If an invariant is violated.
+    pub fn check_all(&self) {
+        self.ledger.check_all();
+        self.accounts().check_all();
+        if let Some((founded, document)) = self.identity.zip(self.configuration()) {
+            assert_eq!(self.contracts().missing(document), None, "the active contracts are stored");
+            let amounts = EffectiveLimits::compile(document, &self.records.tenants, &founded.secret);
+            let amounts = amounts.expect("the active configuration has valid limits");
+            assert!(
+                amounts == **self.ledger.effective_limits(),
+                "the ledger's limits match the configuration and the tenant records"
+            );
+        }
+    }
+}

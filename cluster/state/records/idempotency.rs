@@ -1,0 +1,699 @@
+//! The replicated store behind the `IdempotencyRecords-Key` header: a request runs at most once, however often it is
+//! retried.
+//!
+//! ```text
+//! Begin     claims the key before the request is sent upstream, so that no other attempt is sent
+//! Answered  stores the response, which is replayed to every retry
+//! Forget    releases the key, because the request was never sent
+//! Purge     deletes stored responses, at an operator's request
+//! ```
+//! If nothing follows a `Begin` in time, the upstream may or may not have processed the request, and it is
+//! not sent again.
+//!
+//! A record is never evicted before it expires, because its request could then run twice. Instead, the store
+//! rejects new keys: those of an owner that has used up its share ([`world::capacity`]), or all of them when
+//! it is full.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use config::ids::RouteName;
+use serde::{Deserialize, Serialize};
+use world::capacity::{Holdings, Owner, SHARES_SINCE, Usage, is_within_share};
+
+use super::{EntryContext, Parts, Record};
+use crate::blob::Blob;
+use crate::digest::Digester;
+use crate::ids::ClusterTime;
+use crate::snapshot::{PART_MAX, PartV1, in_parts};
+
+/// A hash of the route, the caller and the key that the caller chose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct IdempotencyKey(pub [u8; 32]);
+
+/// A change to the store. Applying it twice has the same effect as applying it once.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum IdempotencyChange {
+    /// Claims a key.
+    Begin {
+        key: IdempotencyKey,
+        /// SHA-256 of the request's method, target and body.
+        payload: [u8; 32],
+        /// Random, identifies this attempt.
+        attempt: u128,
+        /// How long the response may take.
+        within_ns: u64,
+        /// How long the response is stored.
+        keep_ns: u64,
+    },
+    /// Stores the upstream's response.
+    Complete {
+        key: IdempotencyKey,
+        /// The attempt that claimed the key.
+        attempt: u128,
+        answer: StoredResponse,
+    },
+    /// Releases the key of a request that was not sent.
+    Release {
+        key: IdempotencyKey,
+        /// The attempt that claimed the key.
+        attempt: u128,
+    },
+    /// `Begin` for a request that counts against a share.
+    BeginOwned {
+        key: IdempotencyKey,
+        /// SHA-256 of its method, target and body.
+        payload: [u8; 32],
+        /// Random, identifies this attempt.
+        attempt: u128,
+        /// How long its response may take.
+        within_ns: u64,
+        /// How long the response is stored.
+        keep_ns: u64,
+        /// Its route and owner.
+        origin: Origin,
+    },
+    /// Deletes records, except those of requests in flight.
+    Purge(Selection),
+    /// `Begin` under the key that nodes of protocol 3 use. It reports an existing record and creates none, because every node
+    /// of protocol 4 claims the caller's own key. Without a record the result is [`IdempotencyStatus::Accepted`].
+    BeginLegacy {
+        /// The request's key, as protocol 3 derives it.
+        key: IdempotencyKey,
+        /// SHA-256 of its method, target and body.
+        payload: [u8; 32],
+        /// Random, identifies this attempt.
+        attempt: u128,
+        /// How long its response may take.
+        within_ns: u64,
+        /// How long the response is stored.
+        keep_ns: u64,
+    },
+}
+
+impl IdempotencyChange {
+    /// The protocol that introduced this change.
+    pub fn protocol(&self) -> u16 {
+        match self {
+            Self::Begin { .. } | Self::Complete { .. } | Self::Release { .. } => 2,
+            Self::BeginOwned { .. } | Self::BeginLegacy { .. } | Self::Purge(_) => SHARES_SINCE,
+        }
+    }
+
+    /// The form of this change for a cluster that uses `protocol`, if that protocol can express it.
+    pub fn for_protocol(self, protocol: u16) -> Option<Self> {
+        let change = match self {
+            Self::BeginOwned { key, payload, attempt, within_ns, keep_ns, .. }
+            | Self::BeginLegacy { key, payload, attempt, within_ns, keep_ns }
+                if protocol < SHARES_SINCE =>
+            {
+                Self::Begin { key, payload, attempt, within_ns, keep_ns }
+            }
+            change => change,
+        };
+        (change.protocol() <= protocol).then_some(change)
+    }
+}
+
+/// Where a record comes from.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The request's route.
+    pub route: RouteName,
+    /// The owner whose share the record counts against.
+    pub owner: Owner,
+}
+
+/// Which records to purge. With neither field, all of them, including those without an [`Origin`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Selection {
+    /// Only those of this route.
+    pub route: Option<RouteName>,
+    /// Only those of this owner.
+    pub owner: Option<Owner>,
+}
+
+impl Selection {
+    fn matches(&self, origin: Option<&Origin>) -> bool {
+        let Some(origin) = origin else { return *self == Self::default() };
+        self.route.as_ref().is_none_or(|route| *route == origin.route)
+            && self.owner.as_ref().is_none_or(|owner| *owner == origin.owner)
+    }
+}
+
+/// A stored upstream response.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredResponse {
+    pub status: u16,
+    pub headers: Vec<(String, Blob)>,
+    /// `None` if the body was too large to store.
+    pub body: Option<Blob>,
+}
+
+/// The outcome of a change. For a `Begin`, it determines how the request is handled.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum IdempotencyStatus {
+    /// This attempt has claimed the key, and may send the request.
+    Claimed,
+    /// Another attempt is in flight.
+    InFlight,
+    /// The request has completed with this response.
+    Completed(StoredResponse),
+    /// The key was used for a different request.
+    PayloadMismatch,
+    /// The request was sent, and its result is unknown.
+    Unknown,
+    /// The store is full.
+    Full,
+    /// The change was accepted, and has no other result.
+    Accepted,
+    /// The owner has used up its share of the store.
+    ShareFull,
+    /// The number of records that were purged.
+    Purged(u64),
+}
+
+/// The record of one key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IdempotencyRecord {
+    payload: [u8; 32],
+    attempt: u128,
+    /// Deadline for the response.
+    until: ClusterTime,
+    /// When the record expires.
+    kept_until: ClusterTime,
+    answer: Option<StoredResponse>,
+    /// The attempt was abandoned. Its `Begin` may still be in transit, and must not claim the key.
+    is_void: bool,
+    /// None: it counts against no share. Snapshots hold it in a part of its own.
+    #[serde(skip)]
+    origin: Option<Origin>,
+}
+
+impl IdempotencyRecord {
+    fn bytes(&self) -> usize {
+        let answer = self.answer.as_ref().map_or(0, |answer| {
+            let headers: usize = answer.headers.iter().map(|(name, value)| name.len() + value.0.len()).sum();
+            headers + answer.body.as_ref().map_or(0, |body| body.0.len())
+        });
+        let origin = self.origin.as_ref().map_or(0, |origin| match &origin.owner {
+            Owner::Tenant(tenant) => tenant.as_str().len(),
+            Owner::Client(client) => client.len(),
+            Owner::Route(_) => 0,
+        });
+        answer + origin + 128
+    }
+
+    fn digest(&self, key: &IdempotencyKey) -> u64 {
+        let mut digester = Digester::new();
+        digester.bytes(&key.0).bytes(&self.payload).wide(self.attempt);
+        digester.number(self.until.0).number(self.kept_until.0).number(self.is_void.into());
+        if let Some(StoredResponse { status, headers, body }) = &self.answer {
+            digester.number(u64::from(*status) + 1);
+            for (name, value) in headers {
+                digester.bytes(name.as_bytes()).bytes(&value.0);
+            }
+            digester.bytes(body.as_ref().map_or(b"-", |body| &body.0));
+        }
+        if let Some(Origin { route, owner }) = &self.origin {
+            let (kind, name) = match owner {
+                Owner::Tenant(tenant) => (0, tenant.as_str()),
+                Owner::Client(client) => (1, &**client),
+                Owner::Route(route) => (2, route.as_str()),
+            };
+            digester.bytes(route.as_str().as_bytes()).number(kind).bytes(name.as_bytes());
+        }
+        digester.finish()
+    }
+}
+
+/// Records per snapshot part. Each may hold a response body of 64 KiB.
+const RECORDS_PER_PART: usize = 8;
+/// How long a record outlives its retention, and an abandoned attempt is remembered: one minute.
+const MARGIN_NS: u64 = 60_000_000_000;
+
+/// All idempotency records. A clone shares their responses.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct IdempotencyRecords {
+    records: BTreeMap<IdempotencyKey, Arc<IdempotencyRecord>>,
+    by_expiry: BTreeSet<(ClusterTime, IdempotencyKey)>,
+    bytes: usize,
+    /// Bytes by owner.
+    holdings: Holdings<Owner>,
+    /// Wrapping sum of the digests.
+    digest: u64,
+}
+
+impl IdempotencyRecords {
+    /// Maximum size of all records together. One owner can use half of it.
+    pub const BYTES_MAX: usize = 128 << 20;
+    /// The maximum before the protocol has shares.
+    const UNSHARED_BYTES_MAX: usize = 64 << 20;
+    /// Maximum size of a stored response body.
+    pub const BODY_BYTES_MAX: usize = 64 << 10;
+
+    fn apply_at(&mut self, change: &IdempotencyChange, now: ClusterTime) -> IdempotencyStatus {
+        while let Some((end, key)) = self.by_expiry.first().copied().filter(|(end, _)| *end <= now) {
+            debug_assert!(end <= now, "only expired records are dropped");
+            self.take(&key);
+        }
+        match change {
+            IdempotencyChange::Begin { key, payload, attempt, within_ns, keep_ns }
+            | IdempotencyChange::BeginLegacy { key, payload, attempt, within_ns, keep_ns }
+            | IdempotencyChange::BeginOwned { key, payload, attempt, within_ns, keep_ns, .. } => {
+                let origin = match change {
+                    IdempotencyChange::BeginOwned { origin, .. } => Some(origin),
+                    _ => None,
+                };
+                let known = self.records.get(key);
+                if known.is_some_and(|known| known.is_void && known.attempt == *attempt) {
+                    return IdempotencyStatus::Unknown;
+                }
+                let Some(known) = known.filter(|known| !known.is_void) else {
+                    if matches!(change, IdempotencyChange::BeginLegacy { .. }) {
+                        return IdempotencyStatus::Accepted;
+                    }
+                    if let Some(rejection) = self.rejection(origin) {
+                        return rejection;
+                    }
+                    let origin = origin.cloned();
+                    let later = |ns: u64| ClusterTime(now.0.saturating_add(ns));
+                    // Cluster time stops while the log is idle, so it may be behind now and jump ahead later.
+                    let kept_until = later((*keep_ns).max(*within_ns).saturating_add(MARGIN_NS));
+                    let payload = *payload;
+                    let attempt = *attempt;
+                    let until = later(*within_ns);
+                    self.put(
+                        *key,
+                        IdempotencyRecord {
+                            payload,
+                            attempt,
+                            until,
+                            kept_until,
+                            answer: None,
+                            is_void: false,
+                            origin,
+                        },
+                    );
+                    return IdempotencyStatus::Claimed;
+                };
+                match &known.answer {
+                    _ if known.payload != *payload => IdempotencyStatus::PayloadMismatch,
+                    Some(answer) => IdempotencyStatus::Completed(answer.clone()),
+                    None if known.attempt == *attempt => IdempotencyStatus::Claimed,
+                    None if now < known.until => IdempotencyStatus::InFlight,
+                    None => IdempotencyStatus::Unknown,
+                }
+            }
+            IdempotencyChange::Complete { key, attempt, answer } => {
+                let open = self.records.get(key).filter(|it| it.attempt == *attempt && it.answer.is_none());
+                if let Some(known) = open.map(|known| IdempotencyRecord::clone(known)) {
+                    let answer = if self.is_overdrawn(known.origin.as_ref()) {
+                        StoredResponse { status: answer.status, headers: Vec::new(), body: None }
+                    } else {
+                        answer.clone()
+                    };
+                    self.put(*key, IdempotencyRecord { answer: Some(answer), ..known });
+                }
+                IdempotencyStatus::Accepted
+            }
+            IdempotencyChange::Release { key, attempt } => {
+                // The attempt's `Begin` may still arrive.
+                let is_same_attempt =
+                    |it: &Arc<IdempotencyRecord>| it.attempt == *attempt && it.answer.is_none();
+                if self.records.get(key).is_none_or(is_same_attempt) {
+                    let payload = [0; 32];
+                    let attempt = *attempt;
+                    let kept_until = ClusterTime(now.0.saturating_add(MARGIN_NS));
+                    self.put(
+                        *key,
+                        IdempotencyRecord {
+                            payload,
+                            attempt,
+                            until: now,
+                            kept_until,
+                            answer: None,
+                            is_void: true,
+                            origin: None,
+                        },
+                    );
+                }
+                IdempotencyStatus::Accepted
+            }
+            IdempotencyChange::Purge(selection) => IdempotencyStatus::Purged(self.purge(selection, now)),
+        }
+    }
+
+    /// The reason to reject a new record, if there is one.
+    fn rejection(&self, origin: Option<&Origin>) -> Option<IdempotencyStatus> {
+        let Some(origin) = origin else {
+            return (self.bytes >= Self::UNSHARED_BYTES_MAX).then_some(IdempotencyStatus::Full);
+        };
+        if self.bytes >= Self::BYTES_MAX {
+            return Some(IdempotencyStatus::Full);
+        }
+        let held = self.holdings.held(&origin.owner);
+        (!is_within_share(held, self.bytes as u64, Self::BYTES_MAX as u64))
+            .then_some(IdempotencyStatus::ShareFull)
+    }
+
+    /// Whether an owner holds twice what is free. Requests are admitted before their responses have a size, so many
+    /// concurrent ones can exceed a share. Their responses are then not stored, but the keys still are.
+    fn is_overdrawn(&self, origin: Option<&Origin>) -> bool {
+        origin.is_some_and(|origin| {
+            let held = self.holdings.held(&origin.owner);
+            !is_within_share(held / 2, self.bytes as u64, Self::BYTES_MAX as u64)
+        })
+    }
+
+    fn purge(&mut self, selection: &Selection, now: ClusterTime) -> u64 {
+        // A void record still guards against its own late `Begin`.
+        let is_settled =
+            |known: &IdempotencyRecord| !known.is_void && (known.answer.is_some() || known.until <= now);
+        let selected = self
+            .records
+            .iter()
+            .filter(|(_, known)| is_settled(known) && selection.matches(known.origin.as_ref()));
+        let keys: Vec<IdempotencyKey> = selected.map(|(key, _)| *key).collect();
+        keys.iter().for_each(|key| self.take(key));
+        keys.len() as u64
+    }
+
+    /// Bytes in use, in a cluster that uses `protocol`.
+    pub fn usage(&self, protocol: u16) -> Usage {
+        let limit = if protocol < SHARES_SINCE { Self::UNSHARED_BYTES_MAX } else { Self::BYTES_MAX };
+        Usage::new(self.bytes as u64, limit as u64, self.holdings.largest())
+    }
+
+    /// Restores a record's origin from a snapshot. An origin without a record is ignored; the digest then differs.
+    fn restore_origin(&mut self, key: IdempotencyKey, origin: Origin) {
+        if let Some(known) = self.records.get(&key).map(|known| IdempotencyRecord::clone(known)) {
+            self.put(key, IdempotencyRecord { origin: Some(origin), ..known });
+        }
+    }
+
+    fn put(&mut self, key: IdempotencyKey, known: IdempotencyRecord) {
+        self.take(&key);
+        self.bytes += known.bytes();
+        if let Some(origin) = &known.origin {
+            self.holdings.add(&origin.owner, known.bytes() as u64);
+        }
+        self.digest = self.digest.wrapping_add(known.digest(&key));
+        self.by_expiry.insert((known.kept_until, key));
+        self.records.insert(key, Arc::new(known));
+    }
+
+    fn take(&mut self, key: &IdempotencyKey) {
+        if let Some(known) = self.records.remove(key) {
+            self.bytes -= known.bytes();
+            if let Some(origin) = &known.origin {
+                self.holdings.release(&origin.owner, known.bytes() as u64);
+            }
+            self.digest = self.digest.wrapping_sub(known.digest(key));
+            self.by_expiry.remove(&(known.kept_until, *key));
+        }
+    }
+}
+
+impl Record for IdempotencyRecords {
+    type Change = IdempotencyChange;
+    type Outcome = IdempotencyStatus;
+
+    fn apply(&mut self, change: &IdempotencyChange, entry: EntryContext) -> IdempotencyStatus {
+        self.apply_at(change, entry.now)
+    }
+
+    fn digest(&self, into: &mut Digester) {
+        if !self.records.is_empty() {
+            into.number(self.digest);
+        }
+    }
+
+    fn parts(&self) -> Parts<'_> {
+        let records = self.records.iter().map(|(key, known)| (*key, IdempotencyRecord::clone(known)));
+        let origins = self.records.iter().filter_map(|(key, known)| Some((*key, known.origin.clone()?)));
+        let records = in_parts(records, RECORDS_PER_PART).map(PartV1::Idempotency);
+        Box::new(records.chain(in_parts(origins, PART_MAX).map(PartV1::IdempotencyOrigins)))
+    }
+
+    fn restore(&mut self, part: PartV1) -> Option<PartV1> {
+        match part {
+            PartV1::Idempotency(records) => records.into_iter().for_each(|(key, known)| self.put(key, known)),
+            PartV1::IdempotencyOrigins(origins) => {
+                origins.into_iter().for_each(|(key, origin)| self.restore_origin(key, origin));
+            }
+            other => return Some(other),
+        }
+        None
+    }
+}
+
+impl crate::State {
+    /// Whether `change` is a `BeginLegacy` for which there is no record, so that it need not be proposed. A record that only
+    /// a node of protocol 3 has written precedes the switch to protocol 4 in the log.
+    pub fn has_no_legacy_record(&self, change: &IdempotencyChange) -> bool {
+        let IdempotencyChange::BeginLegacy { key, .. } = change else { return false };
+        self.protocol() >= change.protocol()
+            && self.records.idempotency.records.get(key).is_none_or(|known| known.is_void)
+    }
+
+    /// How full the idempotency store is.
+    pub fn idempotency_usage(&self) -> Usage {
+        self.records.idempotency.usage(self.protocol())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use config::ids::TenantId;
+
+    use super::*;
+
+    const S: u64 = 1_000_000_000;
+
+    fn begin(key: u8, payload: u8, attempt: u128) -> IdempotencyChange {
+        let key = IdempotencyKey([key; 32]);
+        let payload = [payload; 32];
+        IdempotencyChange::Begin { key, payload, attempt, within_ns: 10 * S, keep_ns: 100 * S }
+    }
+
+    fn answer(text: &str) -> StoredResponse {
+        StoredResponse {
+            status: 201,
+            headers: vec![("a".into(), Blob(b"b".to_vec()))],
+            body: Some(Blob(text.into())),
+        }
+    }
+
+    #[test]
+    fn one_attempt_is_sent_and_the_others_get_its_response() {
+        let mut all = IdempotencyRecords::default();
+        let key = IdempotencyKey([1; 32]);
+        assert_eq!(all.apply_at(&begin(1, 1, 7), ClusterTime(0)), IdempotencyStatus::Claimed);
+        assert_eq!(
+            all.apply_at(&begin(1, 1, 7), ClusterTime(0)),
+            IdempotencyStatus::Claimed,
+            "the same attempt, proposed again"
+        );
+        assert_eq!(all.apply_at(&begin(1, 1, 8), ClusterTime(S)), IdempotencyStatus::InFlight);
+        assert_eq!(all.apply_at(&begin(1, 2, 9), ClusterTime(S)), IdempotencyStatus::PayloadMismatch);
+        // A response from another attempt is ignored.
+        all.apply_at(&IdempotencyChange::Complete { key, attempt: 8, answer: answer("no") }, ClusterTime(S));
+        all.apply_at(
+            &IdempotencyChange::Complete { key, attempt: 7, answer: answer("yes") },
+            ClusterTime(2 * S),
+        );
+        for (attempt, at) in [(7, 3), (8, 50), (9, 99)] {
+            assert_eq!(
+                all.apply_at(&begin(1, 1, attempt), ClusterTime(at * S)),
+                IdempotencyStatus::Completed(answer("yes"))
+            );
+        }
+        // The key is free again after it expires.
+        assert_eq!(all.apply_at(&begin(1, 2, 10), ClusterTime(160 * S)), IdempotencyStatus::Claimed);
+    }
+
+    #[test]
+    fn a_request_is_sent_again_only_if_it_was_never_sent() {
+        let mut all = IdempotencyRecords::default();
+        let key = IdempotencyKey([1; 32]);
+        all.apply_at(&begin(1, 1, 7), ClusterTime(0));
+        assert_eq!(all.apply_at(&begin(1, 1, 8), ClusterTime(10 * S)), IdempotencyStatus::Unknown);
+        all.apply_at(&IdempotencyChange::Release { key, attempt: 8 }, ClusterTime(10 * S));
+        assert_eq!(
+            all.apply_at(&begin(1, 1, 8), ClusterTime(10 * S)),
+            IdempotencyStatus::Unknown,
+            "another attempt holds the key"
+        );
+        all.apply_at(&IdempotencyChange::Release { key, attempt: 7 }, ClusterTime(10 * S));
+        assert_eq!(all.apply_at(&begin(1, 1, 8), ClusterTime(10 * S)), IdempotencyStatus::Claimed);
+        // A `Begin` that arrives after its own `Forget` does not claim the key.
+        let other = IdempotencyKey([2; 32]);
+        all.apply_at(&IdempotencyChange::Release { key: other, attempt: 9 }, ClusterTime(10 * S));
+        assert_eq!(all.apply_at(&begin(2, 1, 9), ClusterTime(11 * S)), IdempotencyStatus::Unknown);
+        assert_eq!(all.apply_at(&begin(2, 1, 10), ClusterTime(12 * S)), IdempotencyStatus::Claimed);
+    }
+
+    #[test]
+    fn the_store_is_bounded() {
+        let mut all = IdempotencyRecords::default();
+        let long = "x".repeat(IdempotencyRecords::BODY_BYTES_MAX);
+        let mut count = 0_u32;
+        loop {
+            let mut key = [0; 32];
+            key[..4].copy_from_slice(&count.to_le_bytes());
+            let key = IdempotencyKey(key);
+            let IdempotencyChange::Begin { payload, attempt, within_ns, keep_ns, .. } = begin(0, 0, 1) else {
+                return;
+            };
+            let begun = IdempotencyChange::Begin { key, payload, attempt, within_ns, keep_ns };
+            if all.apply_at(&begun, ClusterTime(0)) == IdempotencyStatus::Full {
+                break;
+            }
+            all.apply_at(
+                &IdempotencyChange::Complete { key, attempt: 1, answer: answer(&long) },
+                ClusterTime(0),
+            );
+            count += 1;
+        }
+        assert!((1_000..1_025).contains(&count), "{count}");
+        // Expired records make room.
+        assert_eq!(all.apply_at(&begin(200, 1, 1), ClusterTime(160 * S)), IdempotencyStatus::Claimed);
+    }
+
+    fn numbered(number: u32) -> IdempotencyKey {
+        let mut key = [0; 32];
+        key[..4].copy_from_slice(&number.to_le_bytes());
+        IdempotencyKey(key)
+    }
+
+    fn tenant(name: &str) -> Owner {
+        Owner::Tenant(TenantId::parse(name).expect("a tenant"))
+    }
+
+    fn route(name: &str) -> RouteName {
+        RouteName::parse(name).expect("a route")
+    }
+
+    fn begin_owned(number: u32, on_route: &str, of_tenant: &str) -> IdempotencyChange {
+        IdempotencyChange::BeginOwned {
+            key: numbered(number),
+            payload: [0; 32],
+            attempt: 1,
+            within_ns: 10 * S,
+            keep_ns: 100 * S,
+            origin: Origin { route: route(on_route), owner: tenant(of_tenant) },
+        }
+    }
+
+    fn respond(store: &mut IdempotencyRecords, number: u32, body: &str) {
+        let change = IdempotencyChange::Complete { key: numbered(number), attempt: 1, answer: answer(body) };
+        store.apply_at(&change, ClusterTime(0));
+    }
+
+    #[test]
+    fn a_tenant_that_fills_its_share_leaves_room_for_others_and_keeps_its_replays() {
+        let mut store = IdempotencyRecords::default();
+        let long = "x".repeat(IdempotencyRecords::BODY_BYTES_MAX);
+        let mut count = 0;
+        while store.apply_at(&begin_owned(count, "pay", "greedy"), ClusterTime(0))
+            == IdempotencyStatus::Claimed
+        {
+            respond(&mut store, count, &long);
+            count += 1;
+        }
+        assert!((1_000..1_025).contains(&count), "{count}");
+        assert_eq!(
+            store.apply_at(&begin_owned(count, "other", "greedy"), ClusterTime(0)),
+            IdempotencyStatus::ShareFull
+        );
+        assert_eq!(
+            store.apply_at(&begin_owned(0, "pay", "greedy"), ClusterTime(0)),
+            IdempotencyStatus::Completed(answer(&long))
+        );
+        assert_eq!(
+            store.apply_at(&begin_owned(count, "pay", "acme"), ClusterTime(0)),
+            IdempotencyStatus::Claimed
+        );
+        let top = store.usage(SHARES_SINCE).top.expect("there are owners");
+        assert!(top.owner == "tenant greedy" && top.used >= top.limit, "{top:?}");
+    }
+
+    #[test]
+    fn concurrent_requests_cannot_overdraw_a_share_without_bound() {
+        let mut store = IdempotencyRecords::default();
+        let long = "x".repeat(IdempotencyRecords::BODY_BYTES_MAX);
+        for number in 0..2_100 {
+            assert_eq!(
+                store.apply_at(&begin_owned(number, "pay", "greedy"), ClusterTime(0)),
+                IdempotencyStatus::Claimed
+            );
+        }
+        (0..2_100).for_each(|number| respond(&mut store, number, &long));
+        assert!(store.bytes < IdempotencyRecords::BYTES_MAX * 7 / 10, "{}", store.bytes);
+        let without_body = StoredResponse { status: 201, headers: Vec::new(), body: None };
+        assert_eq!(
+            store.apply_at(&begin_owned(2_099, "pay", "greedy"), ClusterTime(0)),
+            IdempotencyStatus::Completed(without_body)
+        );
+        assert_eq!(
+            store.apply_at(&begin_owned(5_000, "pay", "acme"), ClusterTime(0)),
+            IdempotencyStatus::Claimed
+        );
+    }
+
+    #[test]
+    fn a_purge_deletes_the_selected_records_except_those_in_flight() {
+        let mut store = IdempotencyRecords::default();
+        for (number, (on_route, of_tenant)) in (1..).zip([("a", "x"), ("b", "x"), ("a", "y"), ("b", "y")]) {
+            store.apply_at(&begin_owned(number, on_route, of_tenant), ClusterTime(0));
+            respond(&mut store, number, "ok");
+        }
+        store.apply_at(&begin_owned(5, "a", "x"), ClusterTime(0));
+        store.apply_at(&begin(9, 1, 1), ClusterTime(0));
+        let mut purge =
+            |route, owner, now| store.apply_at(&IdempotencyChange::Purge(Selection { route, owner }), now);
+        assert_eq!(purge(Some(route("a")), Some(tenant("x")), ClusterTime(0)), IdempotencyStatus::Purged(1));
+        assert_eq!(purge(None, Some(tenant("x")), ClusterTime(0)), IdempotencyStatus::Purged(1));
+        assert_eq!(purge(Some(route("a")), None, ClusterTime(0)), IdempotencyStatus::Purged(1));
+        assert_eq!(purge(None, None, ClusterTime(0)), IdempotencyStatus::Purged(1));
+        // The last two are no longer in flight once their responses are overdue.
+        assert_eq!(purge(None, None, ClusterTime(10 * S)), IdempotencyStatus::Purged(2));
+        assert_eq!(store, IdempotencyRecords::default());
+    }
+
+    #[test]
+    fn an_older_protocol_gets_a_plain_begin_and_no_purge() {
+        let owned = begin_owned(1, "a", "x");
+        assert_eq!(owned.clone().for_protocol(SHARES_SINCE), Some(owned.clone()));
+        assert!(matches!(owned.for_protocol(3), Some(IdempotencyChange::Begin { .. })));
+        assert_eq!(IdempotencyChange::Purge(Selection::default()).for_protocol(3), None);
+    }
+
+    #[test]
+    fn a_legacy_begin_reports_an_existing_record_and_creates_none() {
+        let mut store = IdempotencyRecords::default();
+        let key = IdempotencyKey([1; 32]);
+        let legacy =
+            IdempotencyChange::BeginLegacy { key, payload: [1; 32], attempt: 8, within_ns: S, keep_ns: S };
+        assert_eq!(store.apply_at(&legacy, ClusterTime(0)), IdempotencyStatus::Accepted);
+        assert_eq!(store, IdempotencyRecords::default());
+        store.apply_at(&begin(1, 1, 7), ClusterTime(0));
+        assert_eq!(store.apply_at(&legacy, ClusterTime(0)), IdempotencyStatus::InFlight);
+        assert!(matches!(legacy.for_protocol(3), Some(IdempotencyChange::Begin { .. })));
+    }
+
+    #[test]
+    fn owners_survive_a_snapshot() {
+        use crate::command::Command;
+        use crate::tests::fixture::{Cluster, through_snapshot};
+
+        let mut state = Cluster::with(10, 10).state;
+        state.apply(50, 1, &Command::SetProtocol(SHARES_SINCE));
+        state.apply(51, 1, &Command::Idempotency(begin_owned(1, "pay", "acme")));
+        state.apply(52, 1, &Command::Idempotency(begin(2, 1, 1)));
+        let restored = through_snapshot(&state);
+        assert_eq!(restored.records.idempotency, state.records.idempotency);
+        assert_eq!(restored.idempotency_usage().top.map(|top| top.owner).as_deref(), Some("tenant acme"));
+    }
+}

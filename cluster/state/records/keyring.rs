@@ -1,0 +1,258 @@
+//! Replicated credentials: API keys, revocations, operators and the cookie key.
+//!
+//! They are not part of the gateway configuration. A change is one small log entry, and takes effect on a node as soon as
+//! the node has applied it. Nothing here reads a clock: the proposing node puts the time into the change.
+
+mod api_keys;
+mod cookie_key;
+pub mod operators;
+mod revocations;
+#[cfg(test)]
+mod tests;
+
+use config::ids::{KeyName, TenantId};
+use serde::{Deserialize, Serialize};
+use world::UnixMs;
+
+use self::api_keys::ApiKeys;
+pub use self::api_keys::{ApiKey, KeyHash};
+use self::cookie_key::CookieKey;
+use self::operators::{Operator, OperatorChange, OperatorName, Operators};
+use self::revocations::Revocations;
+pub use self::revocations::{RevocationKind, RevocationScope, RevocationTarget, TokenFacts};
+use super::{EntryContext, Parts, Record};
+use crate::digest::Digester;
+use crate::secret::SecretKey;
+use crate::snapshot::{PART_MAX, PartV1, in_parts};
+
+const PAGES: usize = 1 << 10;
+
+/// A change to the keyring. Applying it twice has the same effect as applying it once.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeyringChange {
+    /// Creates an API key.
+    Create(ApiKey),
+    /// Gives an API key a new secret.
+    Rotate {
+        name: KeyName,
+        /// Hash of the new secret.
+        hash: KeyHash,
+        /// End of the current secret's grace period.
+        replaced_until: UnixMs,
+        now: UnixMs,
+        /// During a grace period, replaces the newest secret and keeps the one before. Without it, such a rotation is rejected.
+        again: bool,
+    },
+    /// Deletes an API key, if it exists.
+    Delete(KeyName),
+    /// Records when API keys were last used.
+    Used(Vec<(KeyName, UnixMs)>),
+    /// Revokes tokens. Revoking a tenant without naming an issuer also revokes its API keys.
+    Revoke {
+        revoked: RevocationTarget,
+        /// Covers tokens issued at or before this time, and tokens without `iat`.
+        issued_until: UnixMs,
+        /// When all covered tokens have expired, so that the revocation may be dropped.
+        kept_until: UnixMs,
+        now: UnixMs,
+    },
+    /// Removes a revocation. API keys stay revoked.
+    Restore(RevocationTarget),
+    /// Replaces the key that encrypts login session cookies.
+    RotateCookieKey(SecretKey),
+    /// Build it with [`OperatorChange::for_protocol`].
+    Operator(OperatorChange),
+}
+
+impl KeyringChange {
+    /// The tenant that this change names.
+    pub fn tenant(&self) -> Option<&TenantId> {
+        match self {
+            Self::Create(key) => key.tenant.as_ref(),
+            Self::Revoke { revoked, .. } | Self::Restore(revoked) => match &revoked.scope {
+                RevocationScope::Tenant(tenant) => Some(tenant),
+                RevocationScope::All | RevocationScope::Subject(_) | RevocationScope::Token(_) => None,
+            },
+            Self::Rotate { .. }
+            | Self::Delete(_)
+            | Self::Used(_)
+            | Self::RotateCookieKey(_)
+            | Self::Operator(_) => None,
+        }
+    }
+
+    /// The protocol that introduced this change.
+    pub fn protocol(&self) -> u16 {
+        match self {
+            Self::Create(_)
+            | Self::Rotate { .. }
+            | Self::Delete(_)
+            | Self::Used(_)
+            | Self::Revoke { .. }
+            | Self::Restore(_) => 1,
+            Self::RotateCookieKey(_) => 4,
+            Self::Operator(_) => operators::RECORDS_SINCE,
+        }
+    }
+}
+
+/// Why a change was rejected.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum KeyringError {
+    #[error(
+        "There is already another API key called {0}. Choose a different name, or give that key a new secret with \
+         `quorumgate key rotate`."
+    )]
+    NameTaken(KeyName),
+    #[error("This secret is already in use by API key {0}.")]
+    KeyTaken(KeyName),
+    #[error(
+        "API key {0} is in the middle of a rotation, and a third secret would invalidate one that is in use. Wait for the \
+         previous secret to expire, or replace the newest one with `--again`."
+    )]
+    Rotating(KeyName),
+    #[error(
+        "API key {0} has expired or was revoked, so it cannot be rotated. Delete it and create a new one."
+    )]
+    Expired(KeyName),
+    #[error("There is no API key called {0}. List the keys with `quorumgate key list`.")]
+    Unknown(KeyName),
+    #[error(
+        "The limit of {} API keys is reached. Delete unused ones with `quorumgate key delete`.",
+        Keyring::KEYS_MAX
+    )]
+    KeysFull,
+    #[error(
+        "Tenant {0} has used up its share of the cluster's API keys. Delete unused ones with `quorumgate key delete`."
+    )]
+    KeyShareFull(TenantId),
+    #[error(
+        "The limit of {} revocations is reached. Single tokens, subjects and tenants are counted separately, so revoke more \
+         broadly, or remove a revocation with `quorumgate revoke --undo`.",
+        Keyring::REVOCATIONS_MAX
+    )]
+    RevocationsFull,
+    #[error("Operator {0} already exists. Remove it first with `quorumgate operator remove {0}`.")]
+    OperatorExists(OperatorName),
+    #[error("This credential is already in use by operator {0}.")]
+    CredentialTaken(OperatorName),
+    #[error(
+        "The limit of {} operators is reached. Remove unused ones with `quorumgate operator remove`.",
+        Keyring::OPERATORS_MAX
+    )]
+    OperatorsFull,
+}
+
+/// All replicated credentials. Cheap to clone.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Keyring {
+    api_keys: ApiKeys,
+    revocations: Revocations,
+    operators: Operators,
+    cookie_key: CookieKey,
+    changed_at: u64,
+}
+
+impl Keyring {
+    /// The log index of the last change that can affect requests, or 0 if there was none.
+    pub fn changed_at(&self) -> u64 {
+        self.changed_at
+    }
+
+    fn check_hash_is_unused(&self, hash: &KeyHash) -> Result<(), KeyringError> {
+        if let Some((key, _)) = self.find(hash) {
+            return Err(KeyringError::KeyTaken(key.name.clone()));
+        }
+        if let Some(operator) = self.operators.find(hash) {
+            return Err(KeyringError::CredentialTaken(operator.name.clone()));
+        }
+        Ok(())
+    }
+
+    /// Deletes the API key or the operator that has this key name.
+    fn delete(&mut self, name: &KeyName) {
+        self.api_keys.remove(name);
+        self.operators.remove(name);
+    }
+}
+
+impl Record for Keyring {
+    type Change = KeyringChange;
+    /// The log index at which the change took effect.
+    type Outcome = Result<u64, KeyringError>;
+
+    fn apply(&mut self, change: &KeyringChange, entry: EntryContext) -> Result<u64, KeyringError> {
+        match change {
+            KeyringChange::Create(key) => match Self::late_legacy_operator(key, entry.protocol) {
+                Some(operator) => self.add_operator(&operator)?,
+                None => self.create_key(key, entry.protocol)?,
+            },
+            KeyringChange::Rotate { name, hash, replaced_until, now, again } => {
+                self.rotate_key(name, *hash, *replaced_until, *now, *again)?;
+            }
+            KeyringChange::Delete(name) => self.delete(name),
+            KeyringChange::Used(uses) => {
+                uses.iter().for_each(|(name, at)| self.api_keys.record_use(name, *at));
+                return Ok(entry.index);
+            }
+            KeyringChange::Revoke { revoked, issued_until, kept_until, now } => {
+                self.revocations.add(revoked, (*issued_until, *kept_until), *now, entry.protocol)?;
+                if let RevocationTarget { issuer: None, scope: RevocationScope::Tenant(tenant) } = revoked {
+                    self.api_keys.revoke_tenant(tenant, *issued_until);
+                }
+            }
+            KeyringChange::Restore(revoked) => self.revocations.remove(revoked),
+            KeyringChange::RotateCookieKey(key) => self.cookie_key = CookieKey(Some(*key)),
+            KeyringChange::Operator(change) => self.change_operators(change)?,
+        }
+        self.changed_at = entry.index;
+        Ok(entry.index)
+    }
+
+    fn upgrade(&mut self, protocol: u16) {
+        if protocol >= operators::RECORDS_SINCE {
+            self.migrate_operators();
+        }
+    }
+
+    fn digest(&self, into: &mut Digester) {
+        self.cookie_key.digest(into);
+        into.number(self.changed_at);
+        self.api_keys.digest(into);
+        self.revocations.digest(into);
+        self.operators.digest(into);
+    }
+
+    fn parts(&self) -> Parts<'_> {
+        let at = self.changed_at;
+        // Stores the index even if the keyring is empty again.
+        let changed = (at > 0).then(|| PartV1::ApiKeys(at, Vec::new()));
+        let keys = self.keys().map(|key| ApiKey::clone(key));
+        let revocations = self.revocations().map(|(revoked, issued, kept)| (revoked.clone(), (issued, kept)));
+        let operators = self.operators.iter().map(|operator| Operator::clone(operator));
+        let parts = changed
+            .into_iter()
+            .chain(in_parts(keys, PART_MAX).map(move |keys| PartV1::ApiKeys(at, keys)))
+            .chain(in_parts(revocations, PART_MAX).map(move |part| PartV1::Revocations(at, part)))
+            .chain(in_parts(operators, PART_MAX).map(PartV1::Operators))
+            .chain(self.cookie_key().map(PartV1::CookieKey));
+        Box::new(parts)
+    }
+
+    fn restore(&mut self, part: PartV1) -> Option<PartV1> {
+        match part {
+            PartV1::ApiKeys(at, keys) => {
+                self.changed_at = at;
+                keys.into_iter().for_each(|key| self.api_keys.insert(key));
+            }
+            PartV1::Revocations(at, revocations) => {
+                self.changed_at = at;
+                self.revocations.restore(revocations);
+            }
+            PartV1::Operators(all) => all.into_iter().for_each(|operator| self.operators.insert(operator)),
+            PartV1::CookieKey(key) => self.cookie_key = CookieKey(Some(key)),
+            other => return Some(other),
+        }
+        None
+    }
+}

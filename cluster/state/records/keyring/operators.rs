@@ -1,0 +1,301 @@
+//! Operators of the admin API: role, team and credential, for role-based access control (RBAC).
+//!
+//! Protocol 3 stores an operator as an API key (see `legacy`). The switch to protocol 4 converts these keys into records,
+//! at the same log index on every node. [`Keyring`]'s look-ups read both forms, so callers only ever see an [`Operator`].
+
+mod legacy;
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Ordering;
+use std::fmt;
+use std::sync::Arc;
+
+use config::ids::{IssuerName, KeyName, TeamName};
+use serde::{Deserialize, Serialize};
+use world::UnixMs;
+
+use super::{ApiKey, KeyHash, Keyring, KeyringChange, KeyringError, PAGES};
+use crate::digest::Digester;
+use crate::paged::Paged;
+
+/// The protocol from which operators are stored as records.
+pub(crate) const RECORDS_SINCE: u16 = 4;
+
+/// What an operator may do. Each role includes the lower ones, in the order of [`Role::ALL`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    /// Read-only access.
+    #[default]
+    Viewer,
+    /// May change tenants, quotas, the configuration, API keys and revocations.
+    Operator,
+    /// May also change cluster membership and operators.
+    Owner,
+    /// May read, change tenant records, and grant and reset quota. Declared last, because positions are stored.
+    Billing,
+}
+
+impl Role {
+    /// Lowest first.
+    pub const ALL: [Self; 4] = [Self::Viewer, Self::Billing, Self::Operator, Self::Owner];
+
+    /// Whether the nodes of a cluster with this protocol know the role.
+    pub fn exists_in(self, protocol: u16) -> bool {
+        self != Self::Billing || protocol >= RECORDS_SINCE
+    }
+
+    fn rank(self) -> Option<usize> {
+        Self::ALL.iter().position(|role| *role == self)
+    }
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Viewer => "viewer",
+            Self::Operator => "operator",
+            Self::Owner => "owner",
+            Self::Billing => "billing",
+        }
+    }
+}
+
+impl Ord for Role {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.rank().cmp(&other.rank())
+    }
+}
+
+impl PartialOrd for Role {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+/// An operator's name: at most 55 bytes of `a-z`, `0-9`, `-`, `_` and `.`.
+///
+/// It holds the name of the API key that stands for the operator in protocol 3, so every operator has that form too.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct OperatorName(KeyName);
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("Invalid operator name {name:?}. Use at most 55 of the characters a-z, 0-9, '-', '_' and '.'.")]
+pub struct InvalidOperatorName {
+    pub name: String,
+}
+
+impl OperatorName {
+    pub fn parse(name: &str) -> Result<Self, InvalidOperatorName> {
+        let key_name = KeyName::parse(&format!("{}{name}", ApiKey::OPERATOR_PREFIX));
+        key_name.map(Self).map_err(|_| InvalidOperatorName { name: name.to_owned() })
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0.as_str()[ApiKey::OPERATOR_PREFIX.len()..]
+    }
+}
+
+impl TryFrom<String> for OperatorName {
+    type Error = InvalidOperatorName;
+
+    fn try_from(name: String) -> Result<Self, Self::Error> {
+        Self::parse(&name)
+    }
+}
+
+impl From<OperatorName> for String {
+    fn from(name: OperatorName) -> Self {
+        name.as_str().to_owned()
+    }
+}
+
+impl fmt::Display for OperatorName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+/// A credential that the gateway did not issue.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ExternalCredential {
+    /// An mTLS client certificate with this name.
+    Certificate(String),
+    /// An OIDC token of `issuer` in which `claim` has `value`. The claim's name contains no `=`.
+    Claim { issuer: IssuerName, claim: String, value: String },
+}
+
+/// The admin API shows this form and protocol 3 stores it, so it must not change.
+impl fmt::Display for ExternalCredential {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Certificate(name) => write!(f, "certificate {name}"),
+            Self::Claim { issuer, claim, value } => write!(f, "issuer {issuer} {claim}={value}"),
+        }
+    }
+}
+
+/// A user or group that may log in to the admin API.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Operator {
+    pub name: OperatorName,
+    pub role: Role,
+    /// If set, the operator may change only this team's upstreams and routes.
+    pub team: Option<TeamName>,
+    /// `None`: the operator logs in with a token that the gateway issued.
+    pub external: Option<ExternalCredential>,
+    /// Hash of the token or of the external credential. Unique among operators and API keys.
+    pub hash: KeyHash,
+    pub created: UnixMs,
+    pub expires: Option<UnixMs>,
+}
+
+impl Operator {
+    pub fn is_valid_at(&self, now: UnixMs) -> bool {
+        self.expires.is_none_or(|expires| now < expires)
+    }
+
+    fn digest(&self) -> u64 {
+        let external = self.external.as_ref().map(ToString::to_string).unwrap_or_default();
+        let mut digester = Digester::new();
+        digester.bytes(self.name.as_str().as_bytes()).bytes(self.role.as_str().as_bytes());
+        digester.bytes(self.team.as_ref().map_or("", TeamName::as_str).as_bytes());
+        digester.bytes(external.as_bytes()).bytes(&self.hash.0).number(self.created.0);
+        digester.number(self.expires.map_or(0, |expires| expires.0.wrapping_add(1))).finish()
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OperatorChange {
+    Add(Operator),
+    /// Does nothing if there is no such operator.
+    Remove(OperatorName),
+}
+
+impl OperatorChange {
+    /// The change to propose in a cluster that uses `protocol`. The result stays valid if the protocol is raised meanwhile.
+    pub fn for_protocol(self, protocol: u16) -> KeyringChange {
+        match self {
+            change if protocol >= RECORDS_SINCE => KeyringChange::Operator(change),
+            Self::Add(operator) => KeyringChange::Create(legacy::encode(&operator)),
+            Self::Remove(name) => KeyringChange::Delete(name.0),
+        }
+    }
+}
+
+/// The operators that are stored as records. Empty before protocol 4.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Operators {
+    by_name: Paged<KeyName, Arc<Operator>>,
+    by_hash: Paged<KeyHash, Arc<Operator>>,
+    count: usize,
+    /// Wrapping sum of the operators' digests.
+    digest: u64,
+}
+
+impl Default for Operators {
+    fn default() -> Self {
+        Self { by_name: Paged::new(PAGES), by_hash: Paged::new(PAGES), count: 0, digest: 0 }
+    }
+}
+
+impl Operators {
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<Operator>> {
+        self.by_name.iter().map(|(_, operator)| operator)
+    }
+
+    pub fn find(&self, hash: &KeyHash) -> Option<&Arc<Operator>> {
+        self.by_hash.get(hash)
+    }
+
+    pub fn insert(&mut self, operator: Operator) {
+        self.remove(&operator.name.0);
+        self.digest = self.digest.wrapping_add(operator.digest());
+        self.count += 1;
+        let operator = Arc::new(operator);
+        self.by_hash.set(operator.hash, Arc::clone(&operator));
+        self.by_name.set(operator.name.0.clone(), operator);
+    }
+
+    pub fn remove(&mut self, key_name: &KeyName) {
+        let Some(operator) = self.by_name.remove(key_name) else { return };
+        self.by_hash.remove(&operator.hash);
+        self.digest = self.digest.wrapping_sub(operator.digest());
+        self.count -= 1;
+    }
+
+    pub fn digest(&self, into: &mut Digester) {
+        if self.count > 0 {
+            into.number(self.digest);
+        }
+    }
+}
+
+impl Keyring {
+    /// Maximum number of operators. It is not below [`Self::KEYS_MAX`], so all operators of protocol 3 fit.
+    pub const OPERATORS_MAX: usize = Self::KEYS_MAX;
+
+    /// All operators, including expired ones, sorted by name. Linear in the number of API keys.
+    pub fn operators(&self) -> Vec<Arc<Operator>> {
+        let legacy = self.keys().filter_map(|key| legacy::decode(key).map(Arc::new));
+        let mut all: Vec<_> = self.operators.iter().cloned().chain(legacy).collect();
+        all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        all
+    }
+
+    pub fn operator(&self, name: &OperatorName) -> Option<Arc<Operator>> {
+        let legacy = || legacy::decode(self.key(&name.0)?).map(Arc::new);
+        self.operators.by_name.get(&name.0).cloned().or_else(legacy)
+    }
+
+    /// The operator whose credential has this hash. The caller checks [`Operator::is_valid_at`].
+    pub fn find_operator(&self, hash: &KeyHash) -> Option<Arc<Operator>> {
+        let legacy = || legacy::decode(self.find(hash)?.0).map(Arc::new);
+        self.operators.find(hash).cloned().or_else(legacy)
+    }
+
+    pub(super) fn change_operators(&mut self, change: &OperatorChange) -> Result<(), KeyringError> {
+        match change {
+            OperatorChange::Add(operator) => self.add_operator(operator)?,
+            OperatorChange::Remove(name) => self.delete(&name.0),
+        }
+        Ok(())
+    }
+
+    pub(super) fn add_operator(&mut self, operator: &Operator) -> Result<(), KeyringError> {
+        let existing = self.operators.by_name.get(&operator.name.0);
+        if existing.is_some_and(|existing| **existing == *operator) {
+            return Ok(());
+        }
+        if existing.is_some() || self.key(&operator.name.0).is_some() {
+            return Err(KeyringError::OperatorExists(operator.name.clone()));
+        }
+        self.check_hash_is_unused(&operator.hash)?;
+        if self.operators.count >= Self::OPERATORS_MAX {
+            return Err(KeyringError::OperatorsFull);
+        }
+        self.operators.insert(operator.clone());
+        Ok(())
+    }
+
+    /// The operator that `key` stands for, if `protocol` stores it as a record. A node that has not yet seen the switch
+    /// still proposes the old form.
+    pub(super) fn late_legacy_operator(key: &ApiKey, protocol: u16) -> Option<Operator> {
+        (protocol >= RECORDS_SINCE).then(|| legacy::decode(key)).flatten()
+    }
+
+    /// Converts the API keys that stand for operators into records.
+    pub(super) fn migrate_operators(&mut self) {
+        let operators: Vec<Operator> = self.keys().filter_map(|key| legacy::decode(key)).collect();
+        for operator in operators {
+            self.api_keys.remove(&operator.name.0);
+            self.operators.insert(operator);
+        }
+    }
+}

@@ -1,0 +1,260 @@
+use config::ids::IssuerName;
+use world::capacity::SHARES_SINCE;
+
+use super::*;
+use crate::ids::ClusterTime;
+
+const DAY: u64 = 86_400_000;
+
+fn entry(index: u64, protocol: u16) -> EntryContext {
+    EntryContext { index, protocol, now: ClusterTime(0) }
+}
+
+impl Keyring {
+    fn change(&mut self, index: u64, change: &KeyringChange) -> Result<u64, KeyringError> {
+        self.apply(change, entry(index, SHARES_SINCE))
+    }
+}
+
+fn name(text: &str) -> KeyName {
+    KeyName::parse(text).expect("a valid name")
+}
+
+fn key(text: &str, hash: u8) -> ApiKey {
+    ApiKey {
+        name: name(text),
+        tenant: TenantId::parse("acme").ok(),
+        scopes: vec!["read".to_owned()],
+        created: UnixMs(DAY),
+        expires: None,
+        hash: KeyHash([hash; 32]),
+        replaced: None,
+        last_used: None,
+    }
+}
+
+fn with(keys: &[ApiKey]) -> Keyring {
+    let mut keyring = Keyring::default();
+    for (index, key) in (1..).zip(keys) {
+        assert_eq!(keyring.change(index, &KeyringChange::Create(key.clone())), Ok(index));
+    }
+    keyring
+}
+
+fn expiry(keyring: &Keyring, hash: u8) -> Option<Option<u64>> {
+    keyring.find(&KeyHash([hash; 32])).map(|(_, expiry)| expiry.map(|expiry| expiry.0))
+}
+
+#[test]
+fn a_key_is_found_until_it_is_deleted() {
+    let mut keyring = with(&[key("ci", 1), key("app", 2)]);
+    assert_eq!((expiry(&keyring, 1), expiry(&keyring, 3)), (Some(None), None));
+    // Repeating a change has no effect.
+    assert_eq!(keyring.change(3, &KeyringChange::Create(key("ci", 1))), Ok(3));
+    assert_eq!(keyring.change(4, &KeyringChange::Delete(name("ci"))), Ok(4));
+    assert_eq!(keyring.change(5, &KeyringChange::Delete(name("ci"))), Ok(5));
+    assert_eq!((expiry(&keyring, 1), expiry(&keyring, 2)), (None, Some(None)));
+    assert_eq!((keyring.keys().count(), keyring.changed_at()), (1, 5));
+}
+
+#[test]
+fn names_and_secrets_are_unique() {
+    let mut keyring = with(&[key("ci", 1)]);
+    let mut make = |key| keyring.change(2, &KeyringChange::Create(key));
+    assert_eq!(make(key("ci", 2)), Err(KeyringError::NameTaken(name("ci"))));
+    assert_eq!(make(key("app", 1)), Err(KeyringError::KeyTaken(name("ci"))));
+}
+
+#[test]
+fn a_rotated_key_accepts_both_secrets_during_the_grace_period() {
+    let mut keyring = with(&[key("ci", 1)]);
+    let rotate = |hash, until, now, again| KeyringChange::Rotate {
+        name: name("ci"),
+        hash: KeyHash([hash; 32]),
+        replaced_until: UnixMs(until * DAY),
+        now: UnixMs(now * DAY),
+        again,
+    };
+    assert!(keyring.change(2, &rotate(2, 3, 1, false)).is_ok());
+    assert!(keyring.change(3, &rotate(2, 9, 1, false)).is_ok(), "the same change does nothing");
+    assert_eq!((expiry(&keyring, 1), expiry(&keyring, 2)), (Some(Some(3 * DAY)), Some(None)));
+    // A third secret does not invalidate the first one.
+    assert_eq!(keyring.change(4, &rotate(3, 5, 2, false)), Err(KeyringError::Rotating(name("ci"))));
+    assert!(keyring.change(4, &rotate(3, 5, 2, true)).is_ok());
+    let ends = [1, 2, 3].map(|hash| expiry(&keyring, hash));
+    assert_eq!(ends, [Some(Some(3 * DAY)), None, Some(None)]);
+    // After the grace period, a plain rotation works again.
+    assert!(keyring.change(5, &rotate(4, 9, 3, false)).is_ok());
+    let ends = [1, 3, 4].map(|hash| expiry(&keyring, hash));
+    assert_eq!(ends, [None, Some(Some(9 * DAY)), Some(None)]);
+}
+
+#[test]
+fn a_missing_or_expired_key_cannot_be_rotated() {
+    let mut keyring = with(&[ApiKey { expires: Some(UnixMs(DAY)), ..key("old", 1) }]);
+    let rotate = |text| KeyringChange::Rotate {
+        name: name(text),
+        hash: KeyHash([9; 32]),
+        replaced_until: UnixMs(0),
+        now: UnixMs(DAY),
+        again: false,
+    };
+    assert_eq!(keyring.change(2, &rotate("x")), Err(KeyringError::Unknown(name("x"))));
+    assert_eq!(keyring.change(2, &rotate("old")), Err(KeyringError::Expired(name("old"))));
+}
+
+fn token(issued: Option<u64>) -> TokenFacts {
+    TokenFacts {
+        issuer: IssuerName::parse("main").expect("a valid name"),
+        tenant: TenantId::parse("acme").ok(),
+        subject: Some("ann".into()),
+        id: Some("7".into()),
+        issued: issued.map(UnixMs),
+    }
+}
+
+fn revoke(issuer: Option<&str>, whose: RevocationScope, until: u64, kept: u64, now: u64) -> KeyringChange {
+    KeyringChange::Revoke {
+        revoked: RevocationTarget {
+            issuer: issuer.and_then(|name| IssuerName::parse(name).ok()),
+            scope: whose,
+        },
+        issued_until: UnixMs(until),
+        kept_until: UnixMs(kept),
+        now: UnixMs(now),
+    }
+}
+
+#[test]
+fn revocations_match_by_claims_and_issue_time() {
+    let acme = || RevocationScope::Tenant(TenantId::parse("acme").expect("a tenant"));
+    let subject = |text: &str| RevocationScope::Subject(text.into());
+    let id = |text: &str| RevocationScope::Token(text.into());
+    for (issuer, whose, is_covered) in [
+        (None, RevocationScope::All, true),
+        (Some("main"), RevocationScope::All, true),
+        (Some("other"), RevocationScope::All, false),
+        (None, acme(), true),
+        (None, subject("ann"), true),
+        (Some("main"), subject("ann"), true),
+        (Some("other"), subject("ann"), false),
+        (None, subject("bob"), false),
+        (None, id("7"), true),
+        (None, id("ann"), false),
+    ] {
+        let mut keyring = Keyring::default();
+        assert!(keyring.change(1, &revoke(issuer, whose.clone(), 5 * DAY, 9 * DAY, 5 * DAY)).is_ok());
+        let revokes = [Some(5 * DAY), None, Some(5 * DAY + 1)].map(|issued| keyring.revokes(&token(issued)));
+        assert_eq!(revokes, [is_covered, is_covered, false], "{issuer:?} {whose:?}");
+    }
+}
+
+#[test]
+fn a_revocation_is_never_shortened_and_is_dropped_only_to_make_room() {
+    let mut keyring = Keyring::default();
+    let ann = || RevocationScope::Subject("ann".into());
+    assert!(keyring.change(1, &revoke(None, ann(), 5 * DAY, 9 * DAY, 5 * DAY)).is_ok());
+    assert!(keyring.change(2, &revoke(None, ann(), 3 * DAY, 4 * DAY, 6 * DAY)).is_ok());
+    let other =
+        |number: usize, now| revoke(None, RevocationScope::Subject(format!("u{number}")), now, 99 * DAY, now);
+    for number in 1..Keyring::REVOCATIONS_MAX {
+        assert!(keyring.change(3, &other(number, 20 * DAY)).is_ok());
+    }
+    assert!(keyring.revokes(&token(Some(4 * DAY))));
+    // When the store is full, only expired revocations make room.
+    assert_eq!(keyring.change(4, &other(0, 8 * DAY)), Err(KeyringError::RevocationsFull));
+    assert!(keyring.change(4, &other(0, 9 * DAY)).is_ok());
+    assert!(!keyring.revokes(&token(Some(4 * DAY))));
+}
+
+#[test]
+fn a_revocation_can_be_undone() {
+    let mut keyring = Keyring::default();
+    let ann = RevocationScope::Subject("ann".into());
+    assert!(keyring.change(1, &revoke(None, ann.clone(), 5 * DAY, 9 * DAY, 5 * DAY)).is_ok());
+    let restored = KeyringChange::Restore(RevocationTarget { issuer: None, scope: ann });
+    assert_eq!(keyring.change(2, &restored), Ok(2));
+    assert!(!keyring.revokes(&token(None)));
+}
+
+#[test]
+fn revoking_a_tenant_revokes_its_api_keys() {
+    let other = ApiKey { tenant: None, ..key("other", 2) };
+    let later = ApiKey { created: UnixMs(8 * DAY), ..key("later", 3) };
+    let mut keyring = with(&[key("ci", 1), other, later]);
+    let acme = RevocationScope::Tenant(TenantId::parse("acme").expect("a tenant"));
+    assert!(keyring.change(4, &revoke(Some("main"), acme.clone(), 5 * DAY, 9 * DAY, 5 * DAY)).is_ok());
+    assert_eq!(expiry(&keyring, 1), Some(None), "only tokens of an issuer");
+    assert!(keyring.change(5, &revoke(None, acme, 5 * DAY, 9 * DAY, 5 * DAY)).is_ok());
+    assert_eq!(
+        (expiry(&keyring, 1), expiry(&keyring, 2), expiry(&keyring, 3)),
+        (Some(Some(0)), Some(None), Some(None))
+    );
+}
+
+#[test]
+fn token_revocations_do_not_block_those_of_a_subject_or_a_tenant() {
+    let mut keyring = Keyring::default();
+    let of = |whose| revoke(None, whose, DAY, 9 * DAY, DAY);
+    for number in 0..Keyring::REVOCATIONS_MAX {
+        assert!(keyring.change(1, &of(RevocationScope::Token(number.to_string()))).is_ok());
+    }
+    assert_eq!(
+        keyring.change(2, &of(RevocationScope::Token("more".into()))),
+        Err(KeyringError::RevocationsFull)
+    );
+    let acme = of(RevocationScope::Tenant(TenantId::parse("acme").expect("a tenant")));
+    assert_eq!(
+        keyring.apply(&acme, entry(2, 3)),
+        Err(KeyringError::RevocationsFull),
+        "old logs replay unchanged"
+    );
+    assert_eq!(keyring.change(2, &acme), Ok(2));
+    assert_eq!(keyring.change(3, &of(RevocationScope::Subject("ann".into()))), Ok(3));
+    let used = |kind, day| keyring.revocation_usage(kind, UnixMs(day * DAY)).used;
+    assert_eq!([used(RevocationKind::Token, 1), used(RevocationKind::Tenant, 1)], [10_000, 1]);
+    assert_eq!(used(RevocationKind::Token, 9), 0, "expired ones make room");
+}
+
+fn numbered_key(number: usize, tenant: Option<&str>) -> ApiKey {
+    let mut hash = [0; 32];
+    hash[..8].copy_from_slice(&(number as u64).to_le_bytes());
+    let tenant = tenant.and_then(|tenant| TenantId::parse(tenant).ok());
+    ApiKey { tenant, hash: KeyHash(hash), ..key(&format!("k{number}"), 0) }
+}
+
+#[test]
+fn one_tenant_cannot_take_all_api_keys_and_api_keys_cannot_block_a_new_operator() {
+    let mut keyring = Keyring::default();
+    let make = |number, tenant| KeyringChange::Create(numbered_key(number, tenant));
+    let half = Keyring::KEYS_MAX / 2;
+    (0..half).for_each(|number| assert!(keyring.change(1, &make(number, Some("greedy"))).is_ok()));
+    let one_more = make(half, Some("greedy"));
+    assert!(matches!(keyring.change(2, &one_more), Err(KeyringError::KeyShareFull(_))));
+    assert!(keyring.clone().apply(&one_more, entry(2, 3)).is_ok(), "old logs replay unchanged");
+    assert!(keyring.change(2, &make(half, Some("acme"))).is_ok());
+    assert_eq!(keyring.key_usage().top.map(|top| top.owner).as_deref(), Some("tenant greedy"));
+    // Keys without a tenant may use the rest.
+    (half + 1..Keyring::KEYS_MAX).for_each(|number| assert!(keyring.change(3, &make(number, None)).is_ok()));
+    assert_eq!(keyring.change(4, &make(Keyring::KEYS_MAX, None)), Err(KeyringError::KeysFull));
+    let operator = ApiKey { tenant: None, scopes: vec!["role owner".to_owned()], ..key("operator.ann", 255) };
+    assert!(keyring.change(4, &KeyringChange::Create(operator)).is_ok());
+}
+
+#[test]
+fn certificates_are_revoked_by_tenant_or_name_unless_an_issuer_is_named() {
+    let acme = TenantId::parse("acme").expect("a tenant");
+    for (issuer, whose, is_revoked) in [
+        (None, RevocationScope::Tenant(acme.clone()), true),
+        (None, RevocationScope::Subject("billing".into()), true),
+        (None, RevocationScope::Subject("shipping".into()), false),
+        (Some("main"), RevocationScope::Tenant(acme.clone()), false),
+        (Some("main"), RevocationScope::All, false),
+    ] {
+        let mut keyring = Keyring::default();
+        assert!(keyring.change(1, &revoke(issuer, whose.clone(), DAY, 9 * DAY, DAY)).is_ok());
+        let revokes = [DAY, DAY + 1]
+            .map(|issued| keyring.revokes_certificate(Some(&acme), Some("billing"), UnixMs(issued)));
+        assert_eq!(revokes, [is_revoked, false], "{issuer:?} {whose:?}");
+    }
+}

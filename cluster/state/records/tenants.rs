@@ -1,0 +1,348 @@
+//! Tenant records: a tenant's plan, its own limits and its billing anchor. They are not part of the gateway configuration, so
+//! adding one is a single small log entry, however many exist.
+//!
+//! A record overrides the configuration's entry for the same tenant.
+
+mod effective;
+pub(crate) mod v1;
+
+use std::sync::Arc;
+
+use config::amount::Amount;
+use config::ids::{PlanName, QuotaName, TenantId};
+use config::period::BillingAnchor;
+use config::quota::{Limit, LimitValue, Tenant};
+use serde::{Deserialize, Serialize};
+
+pub use self::effective::EffectiveTenant;
+use super::{EntryContext, Parts, Record};
+use crate::digest::Digester;
+use crate::ledger::key::tenant_hash;
+use crate::paged::{PageKey, Paged, mixed};
+use crate::snapshot::{PART_MAX, PartV1, in_parts};
+
+const PAGES: usize = 1 << 10;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TenantRecord {
+    /// The tenant, as its tokens name it.
+    pub id: TenantId,
+    pub plan: Option<PlanName>,
+    /// Its rate limits, sorted by quota. They override the plan's limits.
+    pub limits: Vec<(QuotaName, Limit)>,
+    /// Likewise, its limits in calendar quotas and concurrency limits.
+    pub amounts: Vec<(QuotaName, Amount)>,
+    pub billing_anchor: Option<BillingAnchor>,
+}
+
+impl TenantRecord {
+    /// A record without amounts and without a billing anchor.
+    pub fn new(id: TenantId, plan: Option<PlanName>, limits: Vec<(QuotaName, Limit)>) -> Self {
+        Self { id, plan, limits, amounts: Vec::new(), billing_anchor: None }
+    }
+
+    /// Its own limit for a quota.
+    pub fn limit(&self, quota: &QuotaName) -> Option<LimitValue> {
+        fn find<T: Copy + Into<LimitValue>>(
+            limits: &[(QuotaName, T)],
+            quota: &QuotaName,
+        ) -> Option<LimitValue> {
+            limits.binary_search_by(|(name, _)| name.cmp(quota)).ok().map(|index| limits[index].1.into())
+        }
+        find(&self.limits, quota).or_else(|| find(&self.amounts, quota))
+    }
+
+    /// Its own limits of both kinds.
+    pub fn all_limits(&self) -> impl Iterator<Item = (&QuotaName, LimitValue)> {
+        let rates = self.limits.iter().map(|(quota, limit)| (quota, LimitValue::Rate(*limit)));
+        rates.chain(self.amounts.iter().map(|(quota, amount)| (quota, LimitValue::Amount(*amount))))
+    }
+
+    /// Whether it has settings that only the encoding of protocol 4 can hold.
+    fn needs_v2(&self) -> bool {
+        !self.amounts.is_empty() || self.billing_anchor.is_some()
+    }
+
+    fn digest(&self) -> u64 {
+        let mut digester = Digester::new();
+        digester.bytes(self.id.as_str().as_bytes());
+        digester.bytes(self.plan.as_ref().map_or("", PlanName::as_str).as_bytes());
+        for (quota, limit) in &self.limits {
+            digester.bytes(quota.as_str().as_bytes());
+            digester.number(limit.tokens).number(limit.per_ns).number(limit.burst);
+        }
+        for (quota, amount) in &self.amounts {
+            digester.bytes(quota.as_str().as_bytes()).bytes(amount.to_string().as_bytes());
+        }
+        if let Some(anchor) = self.billing_anchor {
+            digester.bytes(anchor.to_string().as_bytes());
+        }
+        digester.finish()
+    }
+}
+
+impl From<Tenant> for TenantRecord {
+    fn from(Tenant { id, plan, limits, billing_anchor }: Tenant) -> Self {
+        let mut record = Self { billing_anchor, ..Self::new(id, plan, Vec::new()) };
+        for (quota, limit) in limits {
+            match limit {
+                LimitValue::Rate(limit) => record.limits.push((quota, limit)),
+                LimitValue::Amount(amount) => record.amounts.push((quota, amount)),
+            }
+        }
+        record
+    }
+}
+
+impl PageKey for TenantId {
+    fn number(&self) -> u64 {
+        Digester::new().bytes(self.as_str().as_bytes()).finish()
+    }
+}
+
+/// A change to the records. Applying it twice has the same effect as applying it once.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TenantsChange {
+    /// Adds or replaces records, atomically. They have no amounts and no billing anchors; see [`TenantsChange::set`].
+    Set(#[serde(with = "v1")] Vec<TenantRecord>),
+    /// Removes records, if they exist.
+    Remove(Vec<TenantId>),
+    /// From protocol 4: like `Set`, for any records.
+    SetV2(Vec<TenantRecord>),
+}
+
+impl TenantsChange {
+    /// Maximum number of tenants per change, which is one log entry.
+    pub const TENANTS_MAX: usize = 250;
+
+    /// The protocol that introduced [`TenantsChange::SetV2`].
+    pub const V2_SINCE: u16 = 4;
+
+    /// Adds or replaces records, in the oldest encoding that can hold them.
+    pub fn set(records: Vec<TenantRecord>) -> Self {
+        if records.iter().any(TenantRecord::needs_v2) { Self::SetV2(records) } else { Self::Set(records) }
+    }
+
+    /// Splits records into changes of at most [`Self::TENANTS_MAX`]. They are sorted so that each change
+    /// touches few pages of the limit table, because the old pages stay in memory until the sweep has passed.
+    pub fn in_parts(mut records: Vec<TenantRecord>, secret: &[u8; 16]) -> Vec<Self> {
+        records.sort_by_cached_key(|record| mixed(tenant_hash(secret, record.id.as_str())));
+        records.chunks(Self::TENANTS_MAX).map(|part| Self::set(part.to_vec())).collect()
+    }
+
+    pub fn ids(&self) -> Vec<&TenantId> {
+        match self {
+            Self::Set(records) | Self::SetV2(records) => records.iter().map(|record| &record.id).collect(),
+            Self::Remove(ids) => ids.iter().collect(),
+        }
+    }
+}
+
+/// Why a change was rejected.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TenantsError {
+    #[error(
+        "The change has {found} tenants, but at most {} are allowed at once.",
+        TenantsChange::TENANTS_MAX
+    )]
+    TooManyAtOnce { found: usize },
+    #[error(
+        "The limit of {} tenant records is reached. Remove the records of tenants that use the default limits.",
+        Tenants::RECORDS_MAX
+    )]
+    Full,
+    #[error("Tenant {0} has a limit whose rate or burst is out of range.")]
+    BadLimit(TenantId),
+}
+
+/// All records. Cheap to clone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Tenants {
+    records: Paged<TenantId, Arc<TenantRecord>>,
+    count: usize,
+    /// Wrapping sum of the records' digests.
+    digest: u64,
+    changed_at: u64,
+}
+
+impl Default for Tenants {
+    fn default() -> Self {
+        Self { records: Paged::new(PAGES), count: 0, digest: 0, changed_at: 0 }
+    }
+}
+
+impl Tenants {
+    /// Maximum number of records in a cluster.
+    pub const RECORDS_MAX: usize = 250_000;
+
+    /// The log index of the last change, or 0 if there was none.
+    pub fn changed_at(&self) -> u64 {
+        self.changed_at
+    }
+
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    pub fn get(&self, id: &TenantId) -> Option<&Arc<TenantRecord>> {
+        self.records.get(id)
+    }
+
+    /// All records, in no particular order.
+    pub fn all(&self) -> impl Iterator<Item = &Arc<TenantRecord>> {
+        self.records.iter().map(|(_, record)| record)
+    }
+
+    fn put(&mut self, record: TenantRecord) {
+        self.take(&record.id);
+        self.digest = self.digest.wrapping_add(record.digest());
+        self.count += 1;
+        self.records.set(record.id.clone(), Arc::new(record));
+    }
+
+    fn take(&mut self, id: &TenantId) {
+        if let Some(record) = self.records.remove(id) {
+            self.digest = self.digest.wrapping_sub(record.digest());
+            self.count -= 1;
+        }
+    }
+}
+
+impl Record for Tenants {
+    type Change = TenantsChange;
+    type Outcome = Result<(), TenantsError>;
+
+    fn apply(&mut self, change: &TenantsChange, entry: EntryContext) -> Result<(), TenantsError> {
+        match change {
+            TenantsChange::Set(records) | TenantsChange::SetV2(records) => {
+                if records.len() > TenantsChange::TENANTS_MAX {
+                    return Err(TenantsError::TooManyAtOnce { found: records.len() });
+                }
+                let is_bad =
+                    |record: &&TenantRecord| !record.limits.iter().all(|(_, limit)| limit.is_valid());
+                if let Some(bad) = records.iter().find(is_bad) {
+                    return Err(TenantsError::BadLimit(bad.id.clone()));
+                }
+                let new = records.iter().filter(|record| self.records.get(&record.id).is_none()).count();
+                if self.count + new > Self::RECORDS_MAX {
+                    return Err(TenantsError::Full);
+                }
+                records.iter().for_each(|record| self.put(record.clone()));
+            }
+            TenantsChange::Remove(ids) => ids.iter().for_each(|id| self.take(id)),
+        }
+        self.changed_at = entry.index;
+        Ok(())
+    }
+
+    fn digest(&self, into: &mut Digester) {
+        if self.changed_at > 0 {
+            into.number(self.changed_at).number(self.count as u64).number(self.digest);
+        }
+    }
+
+    fn parts(&self) -> Parts<'_> {
+        let at = self.changed_at;
+        // Stores the index even if no record is left.
+        let changed = (at > 0).then(Vec::new);
+        let records = in_parts(self.all().map(|record| TenantRecord::clone(record)), PART_MAX);
+        Box::new(changed.into_iter().chain(records).map(move |records| {
+            if records.iter().any(TenantRecord::needs_v2) {
+                PartV1::TenantRecordsV2(at, records)
+            } else {
+                PartV1::TenantRecords(at, records)
+            }
+        }))
+    }
+
+    fn restore(&mut self, part: PartV1) -> Option<PartV1> {
+        let (PartV1::TenantRecords(at, records) | PartV1::TenantRecordsV2(at, records)) = part else {
+            return Some(part);
+        };
+        records.into_iter().for_each(|record| self.put(record));
+        self.changed_at = at;
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use config::gateway::GatewayConfiguration;
+    use config::ids::ModelName;
+
+    use super::*;
+    use crate::codec::{decode, encode};
+
+    fn document() -> GatewayConfiguration {
+        let text = "
+upstreams: {}
+routes: []
+models: {small: {max_input_tokens: 9}, large: {max_input_tokens: 9}}
+quotas: {monthly: {key: tenant, limit: 10, period: month}}
+plans: {gold: {limits: {monthly: 20}, models: small}}
+tenants: {acme: {plan: gold, limits: {monthly: 30}, billing_anchor: 2026-01-31}}";
+        config::gateway::parse(text).expect("it is valid").value
+    }
+
+    /// The record that equals the entry of `acme`.
+    fn extended() -> TenantRecord {
+        document().tenants.remove(0).into()
+    }
+
+    fn plain() -> TenantRecord {
+        TenantRecord::new(extended().id, extended().plan, Vec::new())
+    }
+
+    fn with_record(record: TenantRecord) -> Tenants {
+        let mut tenants = Tenants { changed_at: 1, ..Tenants::default() };
+        tenants.put(record);
+        tenants
+    }
+
+    #[test]
+    fn only_records_with_amounts_or_an_anchor_use_the_new_encodings() {
+        for (record, is_new) in [(plain(), false), (extended(), true)] {
+            let change = TenantsChange::set(vec![record.clone()]);
+            assert_eq!(matches!(change, TenantsChange::SetV2(_)), is_new);
+            let bytes = encode(&change);
+            assert_eq!(decode(&bytes).ok(), Some(change));
+            let tenants = with_record(record);
+            assert_eq!(tenants.parts().any(|part| matches!(part, PartV1::TenantRecordsV2(..))), is_new);
+            let mut restored = Tenants::default();
+            for part in tenants.parts() {
+                let bytes = encode(&part);
+                assert_eq!(restored.restore(decode(&bytes).expect("it is decodable")), None);
+            }
+            assert_eq!(restored, tenants);
+        }
+        assert!(serde_json::to_vec(&TenantsChange::Set(vec![extended()])).is_err(), "it would lose settings");
+    }
+
+    #[test]
+    fn the_digest_covers_amounts_and_the_anchor() {
+        let records = [
+            plain(),
+            extended(),
+            TenantRecord { billing_anchor: None, ..extended() },
+            TenantRecord { amounts: Vec::new(), ..extended() },
+        ];
+        assert_eq!(std::collections::BTreeSet::from(records.map(|record| record.digest())).len(), 4);
+    }
+
+    #[test]
+    fn a_record_replaces_the_entry_but_a_limit_of_another_kind_is_ignored() {
+        let document = document();
+        let quota = &document.quotas[0];
+        let resolve = |tenants: Tenants| {
+            let tenant = tenants.effective(&document, &plain().id);
+            let allows = |model| tenant.allows_model(&ModelName::parse(model).expect("a valid name"));
+            assert!(allows("small") && !allows("large"));
+            (tenant.limit(quota).to_string(), tenant.billing_anchor().map(BillingAnchor::day))
+        };
+        assert_eq!(resolve(Tenants::default()), ("30".to_owned(), Some(31)));
+        assert_eq!(resolve(with_record(extended())), ("30".to_owned(), Some(31)));
+        assert_eq!(resolve(with_record(plain())), ("20".to_owned(), None));
+        let limits = vec![(quota.name.clone(), Limit { tokens: 1, per_ns: 1, burst: 1 })];
+        assert_eq!(resolve(with_record(TenantRecord { limits, ..plain() })), ("20".to_owned(), None));
+    }
+}

@@ -1,0 +1,108 @@
+//! Snapshot parts for what protocol 4 adds to limit tables: their change rule and their removed quotas.
+//!
+//! A state of an older protocol has none of these parts. Removed quotas are written as differences from the
+//! previous table.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{LimitV1, PART_MAX, amount, in_parts, limit};
+use crate::ids::{ClusterTime, LimitId, Revision};
+use crate::ledger::limit_change::ChangeRule;
+use crate::ledger::limits::{Table, Tables};
+use crate::ledger::removed_quotas::{RemovedQuota, RemovedQuotas};
+
+/// A change that applies from one table on.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TablePartV1 {
+    /// The rule is [`ChangeRule::KeepSpent`].
+    KeepSpent,
+    /// A removed quota is kept: its last limit, and until when.
+    Removed(LimitId, LimitV1, ClusterTime),
+    /// At most `PART_MAX` tenant limits of that quota, by tenant hash.
+    RemovedTenants(LimitId, Vec<(u64, LimitV1)>),
+    /// A removed quota is no longer kept.
+    Dropped(LimitId),
+}
+
+/// The parts of all tables, each with the number of its table.
+pub(super) fn parts(tables: &Tables) -> impl Iterator<Item = (Revision, TablePartV1)> {
+    tables.0.iter().enumerate().flat_map(|(position, table)| {
+        let before = position.checked_sub(1).map(|before| &tables.0[before]);
+        let rule_before = before.map_or(ChangeRule::KeepLevel, |before| before.rule);
+        let rule = (table.rule != rule_before).then_some(TablePartV1::KeepSpent);
+        let removed = changed_quotas(before, table).into_iter().flat_map(|id| quota_parts(id, table));
+        rule.into_iter().chain(removed).map(|part| (table.revision, part))
+    })
+}
+
+fn changed_quotas(before: Option<&Table>, table: &Table) -> BTreeSet<LimitId> {
+    let Some(before) = before else { return table.removed.ids().collect() };
+    if before.removed.is_shared_with(&table.removed) {
+        return BTreeSet::new();
+    }
+    let all = before.removed.ids().chain(table.removed.ids());
+    all.filter(|id| before.removed.get(*id) != table.removed.get(*id)).collect()
+}
+
+fn quota_parts(id: LimitId, table: &Table) -> impl Iterator<Item = TablePartV1> {
+    let quota = table.removed.get(id);
+    let first = match quota {
+        Some(quota) => TablePartV1::Removed(id, amount(&quota.limit), quota.until),
+        None => TablePartV1::Dropped(id),
+    };
+    let tenants = quota.into_iter().flat_map(|quota| &quota.tenants);
+    let tenants = in_parts(tenants.map(|(tenant, limit)| (*tenant, amount(limit))), PART_MAX);
+    std::iter::once(first).chain(tenants.map(move |tenants| TablePartV1::RemovedTenants(id, tenants)))
+}
+
+/// Applies the parts to tables that were rebuilt without them. The caller's digest check detects a part that
+/// matches no table.
+pub(super) fn restore(tables: &mut Tables, parts: Vec<(Revision, TablePartV1)>) {
+    let mut parts = parts.into_iter().peekable();
+    let mut rule = ChangeRule::KeepLevel;
+    let mut removed = RemovedQuotas::default();
+    for table in &mut tables.0 {
+        while let Some((_, part)) = parts.next_if(|(revision, _)| *revision == table.revision) {
+            match part {
+                TablePartV1::KeepSpent => rule = ChangeRule::KeepSpent,
+                TablePartV1::Removed(id, amount, until) => {
+                    removed.set(
+                        id,
+                        Some(RemovedQuota { limit: limit(amount), tenants: BTreeMap::new(), until }),
+                    );
+                }
+                TablePartV1::RemovedTenants(id, tenants) => {
+                    if let Some(quota) = removed.get_mut(id) {
+                        quota
+                            .tenants
+                            .extend(tenants.into_iter().map(|(tenant, amount)| (tenant, limit(amount))));
+                    }
+                }
+                TablePartV1::Dropped(id) => removed.set(id, None),
+            }
+        }
+        table.rule = rule;
+        table.removed = removed.clone();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec;
+
+    #[test]
+    fn table_parts_keep_their_bytes() {
+        let golden: [(TablePartV1, &[u8]); 4] = [
+            (TablePartV1::KeepSpent, &[0]),
+            (TablePartV1::Removed(LimitId(1), (2, 3, 4), ClusterTime(5)), &[1, 1, 2, 3, 4, 5]),
+            (TablePartV1::RemovedTenants(LimitId(1), vec![(2, (3, 4, 5))]), &[2, 1, 1, 2, 3, 4, 5]),
+            (TablePartV1::Dropped(LimitId(1)), &[3, 1]),
+        ];
+        for (part, bytes) in golden {
+            assert_eq!(codec::encode(&part), bytes, "{part:?}");
+        }
+    }
+}

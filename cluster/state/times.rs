@@ -1,0 +1,65 @@
+//! Timeouts of leases and failover. The compiler checks that they are consistent
+//! (docs/internals/decisions.md).
+//!
+//! A gateway's leases must last through a failover, and it renews each at half its TTL. So half a TTL is at
+//! least the longest failover. A failover takes the old leader's Raft lease (one `ELECTION_MAX`), one more
+//! random election timeout, and a short period of rejections.
+
+use std::time::Duration;
+
+/// The Raft heartbeat interval. A slower response is ignored, so this is also the longest supported round
+/// trip between idle nodes.
+pub const HEARTBEAT: Duration = Duration::from_millis(300);
+/// The minimum time that a follower waits after the leader's lease has expired, before it starts an election.
+pub const ELECTION_MIN: Duration = Duration::from_millis(500);
+/// The maximum of that time, and the length of the leader's lease.
+pub const ELECTION_MAX: Duration = Duration::from_millis(1_000);
+
+/// The longest time without a leader while a majority of the voters is up.
+pub const FAILOVER_MAX: Duration = Duration::from_millis(2_500);
+/// A lost leader has a successor within this time, unless nodes are far apart. No request fails as undecided
+/// any sooner.
+pub const ELECTED_WITHIN: Duration = Duration::from_millis(1_000);
+/// How long a gateway may spend a lease, by its own clock, from when it sent the batch that granted it.
+pub(crate) const TTL_NODE: Duration = Duration::from_millis(5_000);
+/// How long the ledger counts a lease as outstanding, in cluster time from the stamp. The margin exceeds the
+/// rate difference of any working clocks.
+pub(crate) const TTL: Duration = Duration::from_millis(6_250);
+
+/// How long the ledger keeps an idle session, in cluster time.
+pub(crate) const SESSION_TTL: Duration = Duration::from_secs(60);
+/// How long a gateway may spend allowances after it sent the last message that the ledger has applied, by its own clock.
+pub const ALLOWANCE_TTL: Duration = Duration::from_secs(48);
+
+/// Minimum of the horizon `H`: the span of demand that a gateway may hold in tokens
+/// (docs/internals/quota-algorithm.md).
+pub(crate) const HOLD_MIN: Duration = Duration::from_millis(250);
+/// Maximum of `H`.
+pub(crate) const HOLD_MAX: Duration = Duration::from_millis(3_000);
+
+/// A duration in nanoseconds.
+pub const fn ns(duration: Duration) -> u64 {
+    let ns = duration.as_nanos();
+    assert!(ns <= u64::MAX as u128, "a duration here is far below 584 years");
+    ns as u64
+}
+
+const _: () = assert!(
+    SESSION_TTL.as_millis() * 8 == ALLOWANCE_TTL.as_millis() * 10,
+    "allowances expire before their session"
+);
+const _: () =
+    assert!(HEARTBEAT.as_millis() < ELECTION_MIN.as_millis(), "a heartbeat comes before an election");
+const _: () = assert!(HEARTBEAT.as_millis() * 3 < ELECTION_MAX.as_millis(), "two heartbeats may be lost");
+const _: () = assert!(
+    FAILOVER_MAX.as_millis() >= 2 * ELECTION_MAX.as_millis() + 500,
+    "a failover covers lease and election"
+);
+const _: () =
+    assert!(TTL_NODE.as_millis() / 2 >= FAILOVER_MAX.as_millis(), "half a lease outlives a failover");
+const _: () =
+    assert!(TTL.as_millis() * 8 == TTL_NODE.as_millis() * 10, "a gateway's deadline is 0.8 of the ttl");
+const _: () = assert!(
+    HOLD_MAX.as_millis() <= FAILOVER_MAX.as_millis() + 500,
+    "a gateway holds about one failover of demand"
+);

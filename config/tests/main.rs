@@ -1,0 +1,13 @@
+//! Tests of the parser through its public interface. They are one program, so that it is compiled and linked once.
+
+mod aliases;
+mod canonical;
+mod diagnostics;
+mod examples;
+mod forms;
+mod forward_auth;
+mod large_files;
+mod never_panics;
+mod quotas;
+mod schema;
+mod yaml_features;

@@ -1,0 +1,510 @@
+//! Authentication and authorization: who sent a request, and whether they may use its route.
+//!
+//! ```text
+//! actor          writes the token cache; owns introspection and JWKS refresh
+//! cache          verified credentials, read without a lock
+//! identity       (pure) the result of verifying a credential
+//! jwt            (pure) JWT parsing, keys, JWKS, and each issuer's policy
+//! api_key        (pure) generates API keys, and looks them up in the cluster's keyring
+//! introspection  (pure) negative caching and stale results for opaque tokens
+//! login          browser login and session cookies
+//! token_kind     (pure) access, ID or refresh token
+//! certificate    client certificates (mTLS) as credentials
+//! caller_id      (pure) the identity of a caller, for caches and replays
+//! api_key_usage  when API keys were last used
+//! quota_keys     the cached quota keys of an identity
+//! secrets        reads the secrets and keys that a gateway configuration names
+//! service_tokens the tokens of the quota service's callers
+//! ```
+pub mod actor;
+pub mod api_key;
+pub mod api_key_usage;
+pub mod cache;
+pub mod caller_id;
+pub mod certificate;
+pub mod error;
+mod identity;
+mod introspection;
+pub mod jwt;
+pub mod login;
+mod quota_keys;
+pub mod secrets;
+pub mod service_tokens;
+pub mod testing;
+pub mod tls;
+mod token_kind;
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use config::access::CredentialLocation;
+use config::ids::IssuerName;
+use gateway_io::stream::client_address::ClientAddress;
+use ractor::{ActorCell, SpawnErr};
+use state::ids::Revision;
+use state::keyring::Keyring;
+use world::capacity::Usage;
+use world::{BoxFuture, Clock, UnixMs};
+
+use self::actor::{AuthHandle, IdentityProviders};
+use self::login::CookieCipher;
+pub use api_key_usage::ApiKeyUsage;
+pub use cache::{Cache, CacheStats};
+pub use caller_id::CallerId;
+pub use certificate::PeerCertificate;
+pub use error::AuthError;
+pub use identity::{Identity, Verified};
+pub use jwt::verifiers::Verifiers;
+pub use login::TokenEndpoint;
+
+/// The compiled access rule of a route. It holds the keys of the route's own revision, so that no request
+/// mixes two revisions.
+#[derive(Clone, Debug)]
+pub enum AccessRule {
+    /// Credentials are ignored.
+    Public,
+    /// A valid credential is required.
+    Token(TokenRule),
+    /// Every request is rejected, because this node cannot use the route as it is configured.
+    Closed,
+}
+
+/// Which tokens and API keys a route accepts.
+#[derive(Clone, Debug)]
+pub struct TokenRule {
+    /// All issuers of the revision.
+    pub verifiers: Arc<Verifiers>,
+    /// The issuers that the route accepts.
+    pub issuers: Box<[IssuerName]>,
+    /// Whether it accepts API keys.
+    pub api_keys: bool,
+    /// Whether a client certificate alone is sufficient.
+    pub client_certificates: bool,
+    /// Browser login.
+    pub login: Option<LoginRule>,
+    /// Where to look for the credential. The first location that is present is used.
+    pub locations: Arc<[CredentialLocation]>,
+    /// All of them are required; sorted.
+    pub scopes: Arc<[Box<str>]>,
+    /// One of them is required, unless there are none; sorted.
+    pub any_scope: Arc<[Box<str>]>,
+    /// Each claim must have one of the listed values.
+    pub claims: BTreeMap<Box<str>, Arc<[Box<str>]>>,
+    /// A quota of the route is keyed by tenant.
+    pub needs_tenant: bool,
+    /// A quota of the route is keyed by client.
+    pub needs_client: bool,
+}
+
+/// The browser login of a route.
+#[derive(Clone, Debug)]
+pub struct LoginRule {
+    pub issuer: IssuerName,
+    /// Decrypts session cookies.
+    pub cookie_cipher: CookieCipher,
+}
+
+/// A token or an API key, as a request presents it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Credential<'r> {
+    pub text: Cow<'r, str>,
+    /// The user name of Basic authentication, which must be the API key's name.
+    pub user: Option<String>,
+}
+
+impl std::fmt::Debug for Credential<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Credential(..)")
+    }
+}
+
+/// Access to the cluster's current keyring.
+#[derive(Clone)]
+pub struct KeyringSource {
+    /// The keyring's version. It changes after `load` returns the new keyring.
+    pub changed_at: Arc<AtomicU64>,
+    pub load: Arc<dyn Fn() -> Arc<Keyring> + Send + Sync>,
+}
+
+/// Authenticates requests, and is the handle to the [auth actor](actor). Cheap to clone; shared by all
+/// data-plane threads.
+#[derive(Clone)]
+pub struct Authenticator {
+    auth: Arc<AuthHandle>,
+    api_key_usage: Arc<ApiKeyUsage>,
+}
+
+impl std::fmt::Debug for Authenticator {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Authenticator")
+    }
+}
+
+impl Authenticator {
+    /// Caches up to `tokens_cached_max` verified credentials, once the actor is running.
+    pub fn new(tokens_cached_max: u32, keyring: KeyringSource) -> Self {
+        Self { auth: Arc::new(AuthHandle::new(tokens_cached_max, keyring)), api_key_usage: Arc::default() }
+    }
+
+    /// For a cluster without API keys and revocations.
+    pub fn without_keyring(tokens_cached_max: u32) -> Self {
+        let load = Arc::new(Arc::<Keyring>::default);
+        Self::new(tokens_cached_max, KeyringSource { changed_at: Arc::default(), load })
+    }
+
+    /// Starts the auth actor under `supervisor`. Call it again only after the previous actor has exited.
+    ///
+    /// # Errors
+    /// If the actor cannot be spawned.
+    pub fn start(
+        &self,
+        clock: Arc<dyn Clock>,
+        providers: Arc<dyn IdentityProviders>,
+        supervisor: ActorCell,
+    ) -> BoxFuture<'_, Result<ActorCell, SpawnErr>> {
+        Box::pin(async move { self.auth.clone().start(clock, providers, supervisor).await })
+    }
+
+    /// Authenticates and authorizes a request. Returns `None` on a public route. Does not allocate if the
+    /// credential is cached.
+    ///
+    /// - `credential`: extracts the credential from the given locations of the request.
+    /// - `looked`: the result of verifying it, if routing has already done so.
+    /// - `certificate`: the connection's client certificate.
+    ///
+    /// # Errors
+    /// If the credential is missing or invalid, or does not meet the route's requirements.
+    pub fn authenticate<'r>(
+        &self,
+        access: &AccessRule,
+        credential: impl FnOnce(&[CredentialLocation]) -> Result<Credential<'r>, AuthError>,
+        looked: Option<Verification>,
+        certificate: Option<&PeerCertificate>,
+        now: UnixMs,
+    ) -> Result<Option<Arc<Identity>>, AuthError> {
+        let rule = match access {
+            AccessRule::Public => return Ok(None),
+            AccessRule::Closed => return Err(AuthError::Unusable { what: "the route" }),
+            AccessRule::Token(rule) => rule,
+        };
+        let certificate = certificate.filter(|presented| now < presented.expires);
+        // The earlier result is obsolete if a revocation has arrived since.
+        let keyring_version = self.auth.keyring.changed_at.load(Ordering::Acquire);
+        let looked = looked.filter(|looked| {
+            (looked.since, looked.keyring_version) == (rule.verifiers.since(), keyring_version)
+                && looked.places == rule.locations
+        });
+        let look =
+            || self.verify_for_routing(&rule.verifiers, &rule.locations, credential(&rule.locations), now);
+        let identity = match looked.unwrap_or_else(look).verified {
+            Err(AuthError::Missing) if rule.client_certificates => {
+                let identity =
+                    certificate.and_then(|presented| presented.identity.clone()).ok_or(AuthError::Missing)?;
+                if !self.is_still_valid(&identity, now) {
+                    return Err(AuthError::Revoked);
+                }
+                identity
+            }
+            verified => {
+                let verified = verified?;
+                verified.times.check(now)?;
+                verified.identity
+            }
+        };
+        identity.check_binding(certificate)?;
+        rule.allows(&identity)?;
+        Ok(Some(identity))
+    }
+
+    /// Whose credential [`Self::authenticate`] has rejected with `error`, for logs and metrics. It grants nothing. `None`: the
+    /// credential is unknown, or its signature is not valid.
+    pub fn holder_of_rejected(
+        &self,
+        rule: &TokenRule,
+        credential: Result<Credential<'_>, AuthError>,
+        certificate: Option<&PeerCertificate>,
+        error: &AuthError,
+        now: UnixMs,
+    ) -> Option<Arc<Identity>> {
+        let text = match credential {
+            Ok(credential) => credential.text,
+            Err(AuthError::Missing) if rule.client_certificates => return certificate?.identity.clone(),
+            Err(_) => return None,
+        };
+        // A forged token is not verified a second time.
+        let may_be_genuine = error.is_forbidden() || matches!(error, AuthError::Expired | AuthError::Revoked);
+        let cached =
+            self.auth.cache.get_uncounted(&text, rule.verifiers.since()).map(|(verified, _)| verified);
+        let verified = cached
+            .or_else(|| api_key::find(&(self.auth.keyring.load)(), &text))
+            .or_else(|| may_be_genuine.then(|| rule.verifiers.verify_at_any_time(&text, now).ok())?)?;
+        Some(verified.identity)
+    }
+
+    /// Verifies a token without reference to a route.
+    ///
+    /// - `certificate`: the connection's client certificate.
+    ///
+    /// # Errors
+    /// If the token is invalid, or bound to another certificate.
+    pub fn verify_token(
+        &self,
+        verifiers: &Verifiers,
+        token: &str,
+        certificate: Option<&PeerCertificate>,
+        now: UnixMs,
+    ) -> Result<Arc<Identity>, AuthError> {
+        let identity = self.verify(verifiers, &Credential { text: token.into(), user: None }, now)?.identity;
+        identity.check_binding(certificate)?;
+        Ok(identity)
+    }
+
+    /// Verifies a request's credential before its route is known.
+    ///
+    /// - `places`: the locations from which it was extracted.
+    pub fn verify_for_routing(
+        &self,
+        verifiers: &Verifiers,
+        places: &Arc<[CredentialLocation]>,
+        credential: Result<Credential<'_>, AuthError>,
+        now: UnixMs,
+    ) -> Verification {
+        let keyring_version = self.auth.keyring.changed_at.load(Ordering::Acquire);
+        let verified = credential.and_then(|credential| self.verify(verifiers, &credential, now));
+        Verification { since: verifiers.since(), places: places.clone(), keyring_version, verified }
+    }
+
+    /// Verifies a token, without the requirements of any route.
+    ///
+    /// # Errors
+    /// If the token is invalid.
+    #[cfg(test)]
+    pub fn check(&self, verifiers: &Verifiers, token: &str, now: UnixMs) -> Result<(), AuthError> {
+        self.verify(verifiers, &Credential { text: token.into(), user: None }, now).map(drop)
+    }
+
+    fn verify(
+        &self,
+        verifiers: &Verifiers,
+        credential: &Credential<'_>,
+        now: UnixMs,
+    ) -> Result<Verified, AuthError> {
+        let text = &*credential.text;
+        let since = verifiers.since();
+        let changed_at = self.auth.keyring.changed_at.load(Ordering::Acquire);
+        let cached = self.auth.cache.get(text, since).filter(|(verified, _)| verified.is_fresh(now));
+        let verified = match cached {
+            Some((verified, keyring_version)) if keyring_version == changed_at => verified,
+            cached => {
+                let keyring = (self.auth.keyring.load)();
+                let verified = match cached {
+                    // The signature is still valid. Only revocation must be checked again.
+                    Some((verified, _)) if verified.identity.token.is_some() => verified,
+                    _ => match api_key::find(&keyring, text) {
+                        Some(verified) => verified,
+                        None => verifiers.verify(text, now)?,
+                    },
+                };
+                if verified.identity.token.as_ref().is_some_and(|token| keyring.revokes(token)) {
+                    return Err(AuthError::Revoked);
+                }
+                self.auth.store(text, since, &verified, keyring.changed_at());
+                verified
+            }
+        };
+        verified.times.check(now)?;
+        if verified.identity.token.is_none() {
+            let name = verified
+                .identity
+                .client
+                .as_ref()
+                .filter(|name| credential.user.as_ref().is_none_or(|user| **user == ***name));
+            self.api_key_usage.record(
+                name.ok_or(AuthError::Invalid { reason: "the API key does not belong to this user name" })?,
+                now,
+            );
+        } else if credential.user.is_some() {
+            return Err(TOKEN_AS_PASSWORD);
+        }
+        Ok(verified)
+    }
+
+    /// Introspects a token for which verification returned [`AuthError::NeedsIntrospection`].
+    ///
+    /// - `places`: the locations from which the credential was extracted.
+    pub async fn introspect(
+        &self,
+        verifiers: &Arc<Verifiers>,
+        places: &Arc<[CredentialLocation]>,
+        credential: Result<Credential<'_>, AuthError>,
+        client: ClientAddress,
+    ) -> Verification {
+        let keyring_version = self.auth.keyring.changed_at.load(Ordering::Acquire);
+        let verified = match credential {
+            Ok(Credential { text, user: None }) => self.auth.introspect(verifiers, &text, client).await,
+            Ok(_) => Err(TOKEN_AS_PASSWORD),
+            Err(refusal) => Err(refusal),
+        };
+        Verification { since: verifiers.since(), places: places.clone(), keyring_version, verified }
+    }
+
+    /// Whether a credential has been neither revoked nor deleted since it was accepted. A token's expiry is
+    /// ignored.
+    pub fn is_still_valid(&self, identity: &Identity, now: UnixMs) -> bool {
+        let keyring = (self.auth.keyring.load)();
+        if let Some(issued) = identity.certificate_issued {
+            return !keyring.revokes_certificate(
+                identity.tenant.as_ref(),
+                identity.client.as_deref(),
+                issued,
+            );
+        }
+        match &identity.token {
+            Some(token) => !keyring.revokes(token),
+            None => identity.key.as_ref().is_none_or(|hash| {
+                keyring.find(hash).is_some_and(|(_, end)| end.is_none_or(|end| now < end))
+            }),
+        }
+    }
+
+    /// Changes whenever API keys or revocations do.
+    pub fn keyring_changed_at(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.auth.keyring.changed_at)
+    }
+
+    pub fn cache_usage(&self) -> Usage {
+        self.auth.cache.usage()
+    }
+
+    /// Introspection calls in flight.
+    pub fn introspection_usage(&self) -> Usage {
+        self.auth.call_usage()
+    }
+
+    /// Requests that are waiting for an introspection result.
+    pub fn introspection_waiter_usage(&self) -> Usage {
+        self.auth.waiter_usage()
+    }
+
+    /// The current cipher for session cookies.
+    ///
+    /// - `initial`: applies until the cookie key is first rotated.
+    pub fn cookie_cipher(&self, initial: CookieCipher) -> CookieCipher {
+        (self.auth.keyring.load)().cookie_key().map_or(initial, CookieCipher::new)
+    }
+
+    /// When API keys were last used.
+    pub fn api_key_usage(&self) -> &Arc<ApiKeyUsage> {
+        &self.api_key_usage
+    }
+
+    pub fn stats(&self) -> CacheStats {
+        self.auth.cache.stats()
+    }
+}
+
+const TOKEN_AS_PASSWORD: AuthError =
+    AuthError::Malformed { reason: "Basic authentication requires an API key, not a token" };
+
+/// The result of verifying a request's credential before its route was known. It does not grant access to any route.
+#[derive(Debug)]
+pub struct Verification {
+    /// The revision of the verifiers.
+    since: Revision,
+    /// The locations from which the credential was extracted.
+    places: Arc<[CredentialLocation]>,
+    /// The keyring's version before the verification.
+    keyring_version: u64,
+    verified: Result<Verified, AuthError>,
+}
+
+impl Verification {
+    /// The client's identity.
+    ///
+    /// # Errors
+    /// If the credential was not accepted.
+    pub fn identity(&self) -> Result<&Identity, &AuthError> {
+        self.verified.as_ref().map(|verified| &*verified.identity)
+    }
+
+    /// Whether these verifiers produced the result.
+    pub fn is_from(&self, verifiers: &Verifiers) -> bool {
+        self.since == verifiers.since()
+    }
+
+    /// Whether the token's key is unknown, and may just have been published.
+    pub fn has_unknown_key(&self) -> bool {
+        matches!(self.verified, Err(AuthError::UnknownKey))
+    }
+
+    /// Replaces the result with a rejection.
+    pub fn with_error(self, refusal: AuthError) -> Self {
+        Self { verified: Err(refusal), ..self }
+    }
+
+    /// Whether the token must be introspected first.
+    pub fn needs_introspection(&self) -> bool {
+        matches!(self.verified, Err(AuthError::NeedsIntrospection))
+    }
+
+    /// The error, if the token could not be verified either way. With a result, the request might match
+    /// another route.
+    pub fn unavailable(&self) -> Option<&AuthError> {
+        self.verified
+            .as_ref()
+            .err()
+            .filter(|why| matches!(why, AuthError::Unusable { .. } | AuthError::ProviderUnavailable))
+    }
+}
+
+impl TokenRule {
+    /// Whether the route accepts this identity's kind: tokens of its issuer, API keys, or client certificates.
+    pub fn accepts_kind_of(&self, identity: &Identity) -> bool {
+        match (&identity.token, &identity.key) {
+            (Some(token), _) => self.issuers.contains(&token.issuer),
+            (None, Some(_)) => self.api_keys,
+            (None, None) => self.client_certificates,
+        }
+    }
+
+    /// Whether this identity may use the route.
+    fn allows(&self, identity: &Identity) -> Result<(), AuthError> {
+        if !self.accepts_kind_of(identity) {
+            let reason = match &identity.token {
+                Some(_) => "the route does not accept tokens of this issuer",
+                None => "the route does not accept API keys",
+            };
+            return Err(AuthError::Invalid { reason });
+        }
+        if !self.scopes.iter().all(|scope| identity.grants(scope)) {
+            return Err(AuthError::InsufficientScope {
+                needed: Arc::clone(&self.scopes),
+                is_one_enough: false,
+            });
+        }
+        if !self.any_scope.is_empty() && !self.any_scope.iter().any(|scope| identity.grants(scope)) {
+            return Err(AuthError::InsufficientScope {
+                needed: Arc::clone(&self.any_scope),
+                is_one_enough: true,
+            });
+        }
+        let unmet =
+            self.claims.iter().find(|(claim, values)| !values.iter().any(|text| identity.has(claim, text)));
+        if let Some((claim, values)) = unmet {
+            return Err(AuthError::WrongClaim { claim: claim.clone(), wanted: Arc::clone(values) });
+        }
+        let without_tenant = self.needs_tenant && identity.tenant.is_none();
+        if without_tenant || (self.needs_client && identity.client.is_none()) {
+            let claims = identity.token.as_ref().and_then(|token| self.verifiers.claims_of(&token.issuer));
+            let claim =
+                claims.map(|(tenant, client)| Arc::clone(if without_tenant { tenant } else { client }));
+            return Err(AuthError::MissingClaim { claim });
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,87 @@
+//! The admin API server: the listeners and router (`server`), access control (`access`), and one module per resource.
+//!
+//! `routes` binds each handler to an operation of [`api`], which has the request and response types.
+
+mod access;
+mod audit;
+mod backup;
+mod bootstrap;
+mod calendar;
+mod configuration;
+mod connection;
+mod console;
+mod contracts;
+mod cookie_key;
+mod drain;
+mod events;
+mod extract;
+mod health;
+mod idempotency;
+mod keys;
+mod members;
+mod metrics;
+mod monitoring;
+mod offload;
+mod operators;
+mod overview;
+mod quotas;
+mod rejection;
+mod requests;
+mod revocations;
+mod route;
+mod routes;
+mod server;
+mod status;
+mod tenants;
+mod traffic;
+mod upstreams;
+mod usage;
+mod versions;
+
+use std::sync::Arc;
+
+use auth::Authenticator;
+use cluster::replica::{Quorum, Replica};
+use config::ids::NodeName;
+use quota::QuotaManager;
+use router::Routes;
+use router::jwks_refresh::JwksRefresh;
+use telemetry::Telemetry;
+use world::World;
+
+use crate::monitor::Monitor;
+use crate::monitor::health::Probe;
+use crate::provider::Providers;
+pub use offload::Offload;
+pub use server::{serve, serve_health, serve_remote};
+
+/// The state shared by all handlers of the admin API.
+pub struct AdminState {
+    pub name: NodeName,
+    pub replica: Replica,
+    pub quota_manager: QuotaManager,
+    /// The active routing table.
+    pub routes: Routes,
+    /// Fetches the JWKS of identity providers.
+    pub providers: Providers,
+    pub telemetry: Telemetry,
+    /// Cluster-wide status, alerts and metrics.
+    pub monitor: Arc<Monitor>,
+    /// Verifies tokens, and tracks when API keys were last used on this node.
+    pub tokens: Authenticator,
+    /// Waits for keys that a provider has just published.
+    pub new_keys: Arc<JwksRefresh>,
+    /// Runs heavy work on blocking threads.
+    pub offload: Offload,
+    pub probe: Probe,
+    /// The base directory for relative paths in the gateway configuration.
+    pub folder: std::path::PathBuf,
+    pub world: World,
+}
+
+impl AdminState {
+    /// When a majority last confirmed this node's view, which bounds the staleness of everything that it reports.
+    fn quorum(&self) -> Quorum {
+        self.replica.quorum(self.world.clock.boot())
+    }
+}

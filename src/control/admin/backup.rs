@@ -1,0 +1,36 @@
+//! `/v1/cluster/backup`: streams a backup of the replicated state.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use api::backup::BackupFile;
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use cluster::backup::BackupError;
+use futures_util::{StreamExt, stream};
+use gateway_io::stream::connection_limit::Activity;
+
+use super::AdminState;
+use super::rejection::Rejection;
+
+pub async fn create(
+    State(admin): State<Arc<AdminState>>,
+    Extension(connection): Extension<Arc<Activity>>,
+) -> Result<Response, Rejection> {
+    let mut chunks = admin.replica.backup(&admin.world, &admin.name).await.map_err(|error| match error {
+        BackupError::InProgress => Rejection::conflict(error),
+        BackupError::NoQuorum => Rejection::new(StatusCode::SERVICE_UNAVAILABLE, error),
+    })?;
+    // A large backup can take longer than a response may, so the connection's deadline applies to each chunk. The replica
+    // limits the total time.
+    let body = stream::poll_fn(move |cx| chunks.poll_recv(cx)).map(move |chunk| {
+        connection.set_busy();
+        connection.set_waiting();
+        Ok::<_, Infallible>(chunk)
+    });
+    let headers = [(header::CONTENT_TYPE, BackupFile::MEDIA_TYPE), (header::CACHE_CONTROL, "no-store")];
+    Ok((headers, Body::from_stream(body)).into_response())
+}

@@ -1,0 +1,192 @@
+//! `/v1/config` and `/v1/revisions`: shows, applies, confirms and rolls back the gateway configuration.
+
+mod change;
+mod contracts;
+mod plan;
+pub mod source;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use api::config::{
+    ChangeOptions, ChangeResponse, ConfigConfirmed, ConfigSource, ConfigTrial, ConfirmQuery, RevisionList,
+    RevisionQuery, Rollout,
+};
+use api::monitoring::RevisionSummary;
+use axum::Json;
+use axum::extract::{Query, State};
+use axum::http::{HeaderMap, HeaderValue, header};
+use axum::response::{IntoResponse, Response};
+use config::alias::spell_for_protocol;
+use state::ids::Revision;
+use state::revisions::{StoredRevision, last_tracked};
+use state::view::View;
+
+pub use self::change::Change;
+use self::source::VerifiedSource;
+use super::AdminState;
+use super::access::{Principal, authorization};
+use super::offload::Lane;
+use super::rejection::Rejection;
+use crate::revisions;
+
+/// The largest configuration or tenant import in a request body.
+pub const BODY_BYTES_MAX: usize = 4 << 20;
+/// The largest [`ConfigSource`]. Its contracts are JSON within JSON strings.
+pub const SOURCE_BYTES_MAX: usize = BODY_BYTES_MAX + config::contract::Contract::TOTAL_BYTES_MAX * 3 / 2;
+
+/// Whether the request body is a [`ConfigSource`], and not YAML.
+pub fn is_parsed(headers: &HeaderMap) -> bool {
+    headers.get(header::CONTENT_TYPE).is_some_and(|value| value == ConfigSource::MEDIA_TYPE)
+}
+
+/// A revision as YAML, or as a [`CanonicalConfig`](api::config::CanonicalConfig) for `Accept: application/json`.
+pub async fn get(
+    State(admin): State<Arc<AdminState>>,
+    Query(query): Query<RevisionQuery>,
+    headers: HeaderMap,
+) -> Result<Response, Rejection> {
+    let view = admin.replica.view();
+    let quorum = admin.quorum();
+    let revision = stored(&view, query.revision)?;
+    let number = revision.revision.0;
+    let (content_type, body) = if prefers_json(&headers) {
+        // Embeds the stored JSON as it is, because parsing megabytes would stall this thread.
+        ("application/json", format!(r#"{{"revision":{number},"document":{}}}"#, revision.json))
+    } else {
+        let to_yaml = move || {
+            let yaml = VerifiedSource::of_revision(&revision)?.into_yaml();
+            Ok(spell_for_protocol(&yaml, view.protocol).map(Cow::into_owned).unwrap_or(yaml))
+        };
+        ("application/yaml", admin.offload.run(Lane::Configuration, to_yaml).await?)
+    };
+    let mut response = body.into_response();
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    headers.insert(header::VARY, HeaderValue::from_static("accept"));
+    headers.insert(header::ETAG, format!("\"{number}\"").try_into().expect("digits in quotes"));
+    if let Some(age) = quorum.confirmed {
+        headers.insert("quorumgate-view-age-ms", (age.as_millis() as u64).into());
+    }
+    Ok(response)
+}
+
+fn stored(view: &View, revision: Option<u64>) -> Result<StoredRevision, Rejection> {
+    revisions::find(view, revision).cloned().map_err(Rejection::not_found)
+}
+
+/// Whether `Accept` gives JSON a higher weight than YAML. Wildcards do not count.
+fn prefers_json(headers: &HeaderMap) -> bool {
+    let weight = |media_type: &str| {
+        let values = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
+        let found = values.flat_map(|value| value.split(',')).find_map(|range| {
+            let mut parts = range.split(';').map(str::trim);
+            parts.next().filter(|name| name.eq_ignore_ascii_case(media_type))?;
+            Some(parts.find_map(|part| part.strip_prefix("q=")?.parse::<f32>().ok()).unwrap_or(1.0))
+        });
+        found.unwrap_or(0.0)
+    };
+    weight("application/json") > weight("application/yaml")
+}
+
+pub async fn list_revisions(State(admin): State<Arc<AdminState>>) -> Json<RevisionList> {
+    let view = admin.replica.view();
+    let quorum = admin.quorum();
+    let trial = view.trial.map(|trial| {
+        let first = revisions::find(&view, Some(trial.since.0)).ok().and_then(|first| first.note.as_ref());
+        let ends_ms = first.map(|note| note.at.0 + trial.within_ms);
+        ConfigTrial { since: trial.since.0, back_to: trial.back_to.0, ends_ms }
+    });
+    Json(RevisionList {
+        revision: view.revision.0,
+        trial,
+        quorum: quorum.is_held(),
+        view_age_ms: quorum.confirmed.map(|age| age.as_millis() as u64),
+        revisions: view.history.iter().rev().map(RevisionSummary::from).collect(),
+    })
+}
+
+pub async fn rollout(State(admin): State<Arc<AdminState>>) -> Json<Rollout> {
+    // Read first, so that the view is at least as new as its confirmation.
+    let quorum = admin.quorum().is_held();
+    let view = admin.replica.view();
+    Json(Rollout {
+        quorum,
+        revision: view.revision.0,
+        content_id: last_tracked(&view.history).map(|(_, content_id)| format!("{content_id:032x}")),
+        voters: view
+            .members
+            .iter()
+            .filter(|member| member.voter)
+            .map(|member| member.name.to_string())
+            .collect(),
+    })
+}
+
+pub async fn apply(
+    State(admin): State<Arc<AdminState>>,
+    Query(options): Query<ChangeOptions>,
+    principal: Principal,
+    headers: HeaderMap,
+    body: String,
+) -> Result<Json<ChangeResponse>, Rejection> {
+    let is_parsed = is_parsed(&headers);
+    let source =
+        admin.offload.run(Lane::Configuration, move || VerifiedSource::from_request(body, is_parsed)).await?;
+    plan_or_apply(&admin, principal, source, options).await
+}
+
+pub async fn roll_back(
+    State(admin): State<Arc<AdminState>>,
+    principal: Principal,
+    Query(mut options): Query<ChangeOptions>,
+) -> Result<Json<ChangeResponse>, Rejection> {
+    let number = options
+        .revision
+        .ok_or_else(|| Rejection::bad_request("The query parameter `revision` is required."))?;
+    let revision = stored(&admin.replica.view(), Some(number))?;
+    // A rollback is how a bad change is undone, so nothing may delay it.
+    options.allow_breaking = true;
+    if options.message.is_empty() {
+        options.message = format!("rollback to revision {number}");
+    }
+    let source =
+        admin.offload.run(Lane::Configuration, move || VerifiedSource::of_revision(&revision)).await?;
+    plan_or_apply(&admin, principal, source, options).await
+}
+
+async fn plan_or_apply(
+    admin: &AdminState,
+    principal: Principal,
+    source: VerifiedSource,
+    options: ChangeOptions,
+) -> Result<Json<ChangeResponse>, Rejection> {
+    let is_dry_run = options.dry_run;
+    let change = Change::new(principal, source, options)?;
+    Ok(Json(if is_dry_run {
+        ChangeResponse::Plan(change.plan(admin).await?)
+    } else {
+        ChangeResponse::Applied(change.apply(admin).await?)
+    }))
+}
+
+pub async fn confirm(
+    State(admin): State<Arc<AdminState>>,
+    principal: Principal,
+    Query(query): Query<ConfirmQuery>,
+) -> Result<Json<ConfigConfirmed>, Rejection> {
+    let view = admin.replica.view();
+    let requested = view.trial.filter(|trial| query.revision.is_none_or(|since| since == trial.since.0));
+    authorization::check_confirmation(&principal, &view, requested)?;
+    // The leader may know a trial that this node does not know yet.
+    let Some(since) = query.revision.map(Revision).or(view.trial.map(|trial| trial.since)) else {
+        return Err(Rejection::conflict(
+            "No configuration is on trial. If the trial timed out, it was rolled back: check `quorumgate history`, and apply the \
+             change again.",
+        ));
+    };
+    let applied = admin.replica.confirm(since).await;
+    let applied = applied
+        .map_err(|error| Rejection::proposal(&error, "Check the result with `quorumgate history`."))?;
+    Ok(Json(ConfigConfirmed { revision: applied.revision.0, unconfirmed: applied.unconfirmed }))
+}

@@ -1,0 +1,141 @@
+//! What a change of the configuration would do: its differences, and warnings about their effects.
+
+use std::collections::BTreeSet;
+
+use config::diff::{Difference, contract_differences, differences};
+use config::export::to_yaml;
+use config::gateway::GatewayConfiguration;
+use config::identity::Issuer;
+use config::period::TimeZone;
+use config::quota::Quota;
+use config::route::Route;
+use state::key::limit_id;
+use state::view::View;
+
+use super::source::VerifiedSource;
+
+/// Routes that warnings name. The rest are counted.
+const NAMED_ROUTES_MAX: usize = 20;
+
+/// How `document`, whose keys are resolved, differs from the active configuration.
+pub fn changes(view: &View, document: &GatewayConfiguration, text: Option<&str>) -> Vec<Difference> {
+    let active = VerifiedSource::active(view);
+    let found = match (active.text(), text) {
+        (_, Some(text)) if view.configuration.is_none() => differences("{}", text),
+        (Some(before), Some(text)) => differences(before, text),
+        _ => differences(&to_yaml(active.document()), &to_yaml(document)),
+    };
+    let mut changes = found.unwrap_or_default();
+    changes.extend(key_changes(active.document(), document));
+    changes.extend(contract_differences(&active.document().contract_hashes(), &document.contract_hashes()));
+    changes.extend(time_zone_changes(active.document(), document));
+    changes
+}
+
+/// A zone's rule comes from the program's time zone database, so it can change while the YAML does not.
+fn time_zone_changes(before: &GatewayConfiguration, after: &GatewayConfiguration) -> Vec<Difference> {
+    let show = |zone: &TimeZone| Some(format!("{zone} with the rule {}", zone.rule()));
+    let change = |quota: &Quota| {
+        let old = &before.quota(quota.name.as_str())?.time_zone;
+        (old.name() == quota.time_zone.name() && *old != quota.time_zone).then(|| Difference {
+            path: format!("quotas.{}.time_zone", quota.name),
+            before: show(old),
+            after: show(&quota.time_zone),
+        })
+    };
+    after.quotas.iter().filter_map(change).collect()
+}
+
+/// Keys come from files and identity providers, so they can change while the YAML does not.
+fn key_changes(before: &GatewayConfiguration, after: &GatewayConfiguration) -> Vec<Difference> {
+    let change = |issuer: &Issuer| {
+        let old = before.issuers.iter().find(|old| old.name == issuer.name)?;
+        (old.active_keys() != issuer.active_keys()).then(|| Difference {
+            path: format!("issuers.{}.keys", issuer.name),
+            before: Some(fingerprint(old)),
+            after: Some(fingerprint(issuer)),
+        })
+    };
+    after.issuers.iter().filter_map(change).collect()
+}
+
+fn fingerprint(issuer: &Issuer) -> String {
+    let keys = serde_json::to_value(issuer.active_keys()).unwrap_or_default().to_string();
+    let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, keys.as_bytes());
+    let hex: String = digest.as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("key material {hex}")
+}
+
+/// Warns about effects that the differences do not reveal.
+pub fn warnings(before: &GatewayConfiguration, after: &GatewayConfiguration) -> Vec<String> {
+    let mut warnings = credential_warnings(before, after);
+    warnings.extend(
+        after.quotas.iter().filter_map(|quota| quota_warning(before.quota(quota.name.as_str())?, quota)),
+    );
+    warnings
+}
+
+/// Warns if a quota keeps its name, but not its usage.
+fn quota_warning(before: &Quota, after: &Quota) -> Option<String> {
+    let name = &after.name;
+    if std::mem::discriminant(&before.limit) != std::mem::discriminant(&after.limit) {
+        return Some(format!(
+            "Quota \"{name}\" changes between a rate and an amount. Its usage starts at 0, and the limits that tenant records set \
+             for it are ignored until they are set again."
+        ));
+    }
+    (before.period.is_some() && limit_id(before) != limit_id(after)).then(|| {
+        format!("Quota \"{name}\" changes its key, period or unit. Its usage starts at 0, and its grants do not carry over.")
+    })
+}
+
+/// Warns about routes whose upstream would stop receiving the client's credential.
+fn credential_warnings(before: &GatewayConfiguration, after: &GatewayConfiguration) -> Vec<String> {
+    let forwards = |route: &Route| route.access.token().map(|access| access.forward_credential);
+    let forwarding: BTreeSet<_> =
+        before.routes.iter().filter(|route| forwards(route) == Some(true)).map(|route| &route.name).collect();
+    let mut stopping = after
+        .routes
+        .iter()
+        .filter(|route| forwards(route) == Some(false) && forwarding.contains(&route.name));
+    let warning = |route: &Route| {
+        format!(
+            "Route \"{}\" stops forwarding the Authorization header to its upstream. Set access.forward_credential: true to keep it.",
+            route.name
+        )
+    };
+    let mut warnings: Vec<String> = stopping.by_ref().take(NAMED_ROUTES_MAX).map(warning).collect();
+    match stopping.count() {
+        0 => {}
+        more => warnings.push(format!("{more} more routes stop forwarding the Authorization header.")),
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with_quota(keys: &str) -> GatewayConfiguration {
+        let text = format!("{{upstreams: {{}}, routes: [], quotas: {{q: {{key: tenant, {keys}}}}}}}");
+        config::gateway::parse(&text).expect("it is valid").value
+    }
+
+    #[test]
+    fn a_change_that_restarts_usage_gets_a_warning() {
+        let warned = |after| warnings(&with_quota("limit: 5, period: month"), &with_quota(after)).concat();
+        assert_eq!(warned("limit: 9, period: month, mode: shadow"), "");
+        assert!(warned("limit: 5, period: day").contains("Its usage starts at 0"));
+        assert!(warned("limit: 5/d").contains("tenant records"));
+    }
+
+    #[test]
+    fn a_new_rule_of_the_same_time_zone_is_a_difference() {
+        let after = with_quota("limit: 5, period: day, time_zone: Asia/Tokyo");
+        let mut before = after.clone();
+        assert_eq!(time_zone_changes(&before, &after), []);
+        before.quotas[0].time_zone = TimeZone::with_rule("Asia/Tokyo", "JST-8").expect("a valid rule");
+        let changes = time_zone_changes(&before, &after);
+        assert_eq!(changes[0].after.as_deref(), Some("Asia/Tokyo with the rule JST-9"));
+    }
+}

@@ -1,0 +1,31 @@
+//! `/v1/cluster/cookie-key`: the key that encrypts the cookies of OIDC login sessions.
+
+use std::sync::Arc;
+
+use api::keys::CookieKeyRotated;
+use axum::Json;
+use axum::extract::State;
+use state::command::Command;
+use state::keyring::KeyringChange;
+use state::secret::SecretKey;
+use state::view::UPGRADE_ALL;
+
+use super::AdminState;
+use super::rejection::Rejection;
+
+/// Replaces the key with a random one, which invalidates every session. The key is never returned.
+pub async fn rotate(State(admin): State<Arc<AdminState>>) -> Result<Json<CookieKeyRotated>, Rejection> {
+    let mut bytes = [0; 16];
+    admin.world.rng.fill(&mut bytes);
+    let change = KeyringChange::RotateCookieKey(SecretKey::new(bytes));
+    let required = Command::Keyring(change.clone()).protocol();
+    if admin.replica.view().protocol < required {
+        return Err(Rejection::conflict(format!(
+            "Rotating the cookie key requires protocol {required} on every node: {UPGRADE_ALL}"
+        )));
+    }
+    let applied = admin.replica.change_keyring(change).await;
+    let applied =
+        applied.map_err(|error| Rejection::proposal(&error, "It is safe to rotate the key again."))?;
+    Ok(Json(CookieKeyRotated { unconfirmed: applied.unconfirmed }))
+}

@@ -1,0 +1,189 @@
+//! `/v1/keys`: creates, imports, rotates, lists and deletes API keys. A secret is returned only once.
+
+use std::sync::Arc;
+
+use api::keys::{CreateKeyRequest, KeyChanged, KeyInfo, KeyList, KeyQuery, KeySecret, RotateKeyRequest};
+use auth::api_key;
+use axum::Json;
+use axum::extract::{Path, Query, State};
+use config::access::parse_scope;
+use config::ids::{BadName, KeyName, PlanName, TenantId};
+use state::keyring::{ApiKey, KeyringChange};
+use state::view::View;
+use world::UnixMs;
+
+use super::AdminState;
+use super::extract::{JsonBody, later, optional_duration};
+use super::rejection::Rejection;
+
+const IF_UNKNOWN: &str = "Check the result with `quorumgate key list`.";
+/// A shorter secret could be guessed.
+const IMPORTED_BYTES_MIN: usize = 20;
+const IMPORTED_BYTES_MAX: usize = 1_024;
+/// These two keep a key's Raft log entry small.
+const SCOPES_MAX: usize = 64;
+const SCOPES_BYTES_MAX: usize = 4 << 10;
+
+#[derive(Debug, thiserror::Error)]
+enum InvalidKey {
+    #[error(transparent)]
+    Name(#[from] BadName),
+    #[error("The name {0:?} is reserved: the name of an API key must not begin with {prefix:?}.", prefix = ApiKey::OPERATOR_PREFIX)]
+    ReservedName(String),
+    /// Omits the text, which may be a real secret.
+    #[error(
+        "An imported key must have {IMPORTED_BYTES_MIN} to {IMPORTED_BYTES_MAX} visible ASCII characters and must not look like a token (three parts joined by dots). \
+         This one has {len} bytes."
+    )]
+    Secret { len: usize },
+    #[error(
+        "A key may have at most {SCOPES_MAX} scopes with {SCOPES_BYTES_MAX} bytes in total. This one has {count} with {bytes} bytes."
+    )]
+    TooManyScopes { count: usize, bytes: usize },
+    #[error("The scope {scope:?} is not valid: expected {expected}.")]
+    Scope { scope: String, expected: String },
+}
+
+impl From<InvalidKey> for Rejection {
+    fn from(error: InvalidKey) -> Self {
+        Self::invalid(error)
+    }
+}
+
+pub async fn create(
+    State(admin): State<Arc<AdminState>>,
+    JsonBody(request): JsonBody<CreateKeyRequest>,
+) -> Result<Json<KeySecret>, Rejection> {
+    let secret = match request.key {
+        Some(imported) => validate_imported(imported)?,
+        None => api_key::generate(admin.world.rng.as_ref()),
+    };
+    let now = admin.world.clock.wall();
+    let key = ApiKey {
+        scopes: normalize_scopes(request.scopes)?,
+        name: parse_name(&request.name)?,
+        tenant: request.tenant.as_deref().map(TenantId::parse).transpose()?,
+        created: now,
+        expires: optional_duration(request.valid_for.as_deref())?.map(|valid_for| later(now, valid_for)),
+        hash: api_key::hash(&secret),
+        replaced: None,
+        last_used: None,
+    };
+    let unconfirmed = commit(&admin, KeyringChange::Create(key)).await?;
+    Ok(Json(KeySecret { name: request.name, key: secret, unconfirmed }))
+}
+
+fn validate_imported(secret: String) -> Result<String, InvalidKey> {
+    let is_valid = (IMPORTED_BYTES_MIN..=IMPORTED_BYTES_MAX).contains(&secret.len())
+        && secret.bytes().all(|byte| byte.is_ascii_graphic())
+        && api_key::may_be_api_key(&secret);
+    if is_valid { Ok(secret) } else { Err(InvalidKey::Secret { len: secret.len() }) }
+}
+
+/// Validates, sorts and deduplicates.
+fn normalize_scopes(mut scopes: Vec<String>) -> Result<Vec<String>, InvalidKey> {
+    let bytes: usize = scopes.iter().map(String::len).sum();
+    if scopes.len() > SCOPES_MAX || bytes > SCOPES_BYTES_MAX {
+        return Err(InvalidKey::TooManyScopes { count: scopes.len(), bytes });
+    }
+    for scope in &scopes {
+        parse_scope(scope).map_err(|error| InvalidKey::Scope {
+            scope: scope.clone(),
+            expected: error.expected.to_string(),
+        })?;
+    }
+    scopes.sort_unstable();
+    scopes.dedup();
+    Ok(scopes)
+}
+
+pub async fn rotate(
+    State(admin): State<Arc<AdminState>>,
+    Path(name): Path<String>,
+    JsonBody(request): JsonBody<RotateKeyRequest>,
+) -> Result<Json<KeySecret>, Rejection> {
+    let key_name = parse_name(&name)?;
+    let overlap = optional_duration(request.overlap.as_deref())?.unwrap_or_default();
+    let now = admin.world.clock.wall();
+    let secret = api_key::generate(admin.world.rng.as_ref());
+    let change = KeyringChange::Rotate {
+        name: key_name,
+        hash: api_key::hash(&secret),
+        replaced_until: later(now, overlap),
+        now,
+        again: request.again,
+    };
+    let unconfirmed = commit(&admin, change).await?;
+    Ok(Json(KeySecret { name, key: secret, unconfirmed }))
+}
+
+pub async fn delete(
+    State(admin): State<Arc<AdminState>>,
+    Path(name): Path<String>,
+) -> Result<Json<KeyChanged>, Rejection> {
+    let key_name = parse_name(&name)?;
+    // The deletion is proposed regardless, because this node's view may lag.
+    let existed = admin.replica.view().keyring.key(&key_name).is_some();
+    let unconfirmed = commit(&admin, KeyringChange::Delete(key_name)).await?;
+    if !existed {
+        return Err(Rejection::not_found(format!(
+            "API key \"{name}\" does not exist, and no node accepts a key with this name. `quorumgate key list` shows all keys."
+        )));
+    }
+    Ok(Json(KeyChanged { name, unconfirmed }))
+}
+
+/// Returns the nodes that did not acknowledge the change.
+async fn commit(admin: &AdminState, change: KeyringChange) -> Result<Vec<String>, Rejection> {
+    let applied = admin.replica.change_keyring(change).await;
+    Ok(applied.map_err(|error| Rejection::proposal(&error, IF_UNKNOWN))?.unconfirmed)
+}
+
+pub async fn list(State(admin): State<Arc<AdminState>>, Query(query): Query<KeyQuery>) -> Json<KeyList> {
+    let view = admin.replica.view();
+    let matches = |key: &&Arc<ApiKey>| {
+        // Below protocol 4, operators are stored as keys.
+        key.operator().is_none()
+            && query.tenant.as_ref().is_none_or(|tenant| key.tenant.as_ref() == Some(tenant))
+            && query.after.as_ref().is_none_or(|after| key.name > *after)
+    };
+    let mut keys: Vec<&Arc<ApiKey>> = view.keyring.keys().filter(matches).collect();
+    keys.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    let page_size = query.limit.unwrap_or_default().get();
+    let now = admin.world.clock.wall();
+    Json(KeyList {
+        is_more: keys.len() > page_size,
+        keys: keys.into_iter().take(page_size).map(|key| key_info(&admin, &view, key, now)).collect(),
+    })
+}
+
+fn key_info(admin: &AdminState, view: &View, key: &ApiKey, now: UnixMs) -> KeyInfo {
+    let ms = |time: Option<UnixMs>| time.map(|time| time.0);
+    KeyInfo {
+        name: key.name.to_string(),
+        tenant: key.tenant.as_ref().map(ToString::to_string),
+        plan: key.tenant.as_ref().and_then(|tenant| plan_of(view, tenant)).map(ToString::to_string),
+        scopes: key.scopes.clone(),
+        made_ms: key.created.0,
+        ends_ms: ms(key.expires),
+        replaced_until_ms: ms(key.replaced.map(|(_, until)| until).filter(|until| *until > now)),
+        used_ms: ms(key.last_used.max(admin.tokens.api_key_usage().last_used(key.name.as_str()))),
+    }
+}
+
+/// A tenant record takes precedence over the gateway configuration.
+fn plan_of<'v>(view: &'v View, tenant: &TenantId) -> Option<&'v PlanName> {
+    if let Some(record) = view.tenants.get(tenant) {
+        return record.plan.as_ref();
+    }
+    let tenants = &view.configuration.as_ref()?.tenants;
+    let index = tenants.binary_search_by(|configured| configured.id.cmp(tenant)).ok()?;
+    tenants[index].plan.as_ref()
+}
+
+fn parse_name(text: &str) -> Result<KeyName, InvalidKey> {
+    if text.starts_with(ApiKey::OPERATOR_PREFIX) {
+        return Err(InvalidKey::ReservedName(text.to_owned()));
+    }
+    Ok(KeyName::parse(text)?)
+}

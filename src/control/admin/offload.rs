@@ -1,0 +1,148 @@
+//! Runs the CPU-heavy work of the admin API on blocking threads.
+//!
+//! The admin API shares its thread with health checks and quota decisions, and the blocking threads with the disk. Work whose cost
+//! grows with the configuration or the cluster's state therefore leaves that thread, and only a few pieces of it run at once.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::config::GET_CONFIG;
+use axum::extract::{Request, State};
+use axum::http::{Method, StatusCode};
+use axum::middleware::Next;
+use axum::response::Response;
+use futures_util::FutureExt;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use world::Domains;
+
+use super::AdminState;
+use super::rejection::Rejection;
+
+const SLOTS_PER_LANE: usize = 2;
+/// How long a request waits for a slot. The listeners' connection limits bound the number of waiting requests.
+const WAIT_MAX: Duration = Duration::from_secs(20);
+
+/// Each lane has its own slots, so that a metrics scrape never waits for a large plan.
+#[derive(Clone, Copy, Debug)]
+pub enum Lane {
+    /// Parsing, checking and comparing configurations.
+    Configuration,
+    /// Metrics and lists.
+    Reports,
+}
+
+/// The slots of all lanes.
+pub struct Offload {
+    domains: Arc<dyn Domains>,
+    lanes: [Arc<Semaphore>; 2],
+}
+
+/// The right to occupy one blocking thread.
+pub struct Slot {
+    domains: Arc<dyn Domains>,
+    permit: Arc<OwnedSemaphorePermit>,
+}
+
+impl Offload {
+    pub fn new(domains: Arc<dyn Domains>) -> Self {
+        Self { domains, lanes: [(); 2].map(|()| Arc::new(Semaphore::new(SLOTS_PER_LANE))) }
+    }
+
+    /// Waits for a free slot. Fails with 503 after [`WAIT_MAX`].
+    pub(super) async fn slot(&self, lane: Lane) -> Result<Slot, Rejection> {
+        let acquire = Arc::clone(&self.lanes[lane as usize]).acquire_owned();
+        let Ok(Ok(permit)) = tokio::time::timeout(WAIT_MAX, acquire).await else {
+            let detail = "This node is busy with other admin requests. Nothing was changed. Try again.";
+            return Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, detail));
+        };
+        Ok(Slot { domains: Arc::clone(&self.domains), permit: Arc::new(permit) })
+    }
+
+    /// Runs one piece of work in a slot of its own.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        lane: Lane,
+        work: impl FnOnce() -> Result<T, Rejection> + Send + 'static,
+    ) -> Result<T, Rejection> {
+        self.slot(lane).await?.run(work).await
+    }
+}
+
+impl Slot {
+    /// Runs `work` on a blocking thread. The slot stays occupied until the work completes, even if the client disconnects.
+    pub async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        let (sender, result) = oneshot::channel();
+        let permit = Arc::clone(&self.permit);
+        let task = move || {
+            drop(sender.send(work()));
+            drop(permit);
+        };
+        self.domains.blocking(Box::new(task)).await;
+        match result.await {
+            Ok(result) => result,
+            // The runtime is shutting down.
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    /// Runs `future` on a blocking thread until it first has to wait. Then frees the slot, and awaits the rest here.
+    pub async fn start<T: Send + 'static>(self, future: impl Future<Output = T> + Send + 'static) -> T {
+        let mut future = future.boxed();
+        let polled = self.run(move || (&mut future).now_or_never().ok_or(future)).await;
+        drop(self);
+        match polled {
+            Ok(output) => output,
+            Err(rest) => rest.await,
+        }
+    }
+}
+
+/// Middleware that builds and serializes metrics and lists on a blocking thread.
+pub async fn reports(
+    State(admin): State<Arc<AdminState>>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Rejection> {
+    let path = request.uri().path();
+    // The status is small and must stay available. The configuration has its own lane.
+    let is_report = path == "/metrics"
+        || (path.starts_with("/v1/") && path != "/v1/status" && !GET_CONFIG.has_path(path));
+    if !is_report || !matches!(*request.method(), Method::GET | Method::HEAD) {
+        return Ok(next.run(request).await);
+    }
+    Ok(admin.offload.slot(Lane::Reports).await?.start(next.run(request)).await)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_lane_is_bounded_even_if_clients_disconnect_and_other_work_continues() {
+        let offload = Offload::new(gateway_io::os::real().domains);
+        let mut releases = Vec::new();
+        for _ in 0..SLOTS_PER_LANE {
+            let (release, released) = std::sync::mpsc::channel::<()>();
+            let slot = offload.slot(Lane::Configuration).await.expect("a free slot");
+            // Starts the work, then drops the future as a disconnect does.
+            assert_eq!(slot.run(move || released.recv()).now_or_never(), None);
+            releases.push(release);
+        }
+        assert!(offload.slot(Lane::Configuration).now_or_never().is_none());
+        assert_eq!(offload.run(Lane::Reports, || Ok(7)).await, Ok(7));
+        releases.clear();
+        assert_eq!(offload.run(Lane::Configuration, || Ok(8)).await, Ok(8));
+    }
+
+    #[tokio::test]
+    async fn a_future_starts_on_another_thread_and_completes() {
+        let offload = Offload::new(gateway_io::os::real().domains);
+        let slot = offload.slot(Lane::Reports).await.expect("a free slot");
+        let started_on = slot.start(async {
+            let thread = std::thread::current().id();
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            thread
+        });
+        assert_ne!(started_on.await, std::thread::current().id());
+    }
+}

@@ -1,0 +1,129 @@
+//! `/v1/operators`: adds, lists and removes the operators who may use the admin API remotely.
+
+use std::sync::Arc;
+
+use api::operators::{AddOperatorRequest, OperatorAdded, OperatorInfo, OperatorList, OperatorRemoved, Role};
+use auth::api_key;
+use axum::Json;
+use axum::extract::{Path, State};
+use config::ids::{IssuerName, TeamName};
+use state::keyring::operators::{ExternalCredential, Operator, OperatorChange, OperatorName};
+use state::view::{UPGRADE_ALL, View};
+
+use super::AdminState;
+use super::access::{authentication, credentials};
+use super::extract::{JsonBody, later, optional_duration};
+use super::rejection::Rejection;
+
+const IF_UNKNOWN: &str = "Check the result with `quorumgate operator list`.";
+
+#[derive(Debug, thiserror::Error)]
+enum OperatorError {
+    #[error("A team can only be combined with the role operator.")]
+    TeamWithOtherRole,
+    #[error(
+        "A configuration is on trial, and its rollback could restore other keys for the issuer. Confirm it or roll it back first."
+    )]
+    TrialInProgress,
+    #[error("Nodes of an older version would accept the operator's token as an API key: {UPGRADE_ALL}")]
+    OldProtocol,
+    #[error("Nodes of an older version do not know the role {0}: {UPGRADE_ALL}")]
+    UnknownRole(Role),
+    #[error("Operator \"{0}\" already exists. To replace it, run `quorumgate operator remove {0}` first.")]
+    NameTaken(String),
+    #[error(
+        "Operator \"{holder}\" already authenticates with {credential}. Run `quorumgate operator remove {holder}` first."
+    )]
+    CredentialTaken { holder: String, credential: ExternalCredential },
+    #[error("Operator \"{0}\" does not exist. `quorumgate operator list` shows all operators.")]
+    NotFound(String),
+}
+
+/// Generates a bearer token unless the operator has an external credential.
+pub async fn add(
+    State(admin): State<Arc<AdminState>>,
+    JsonBody(request): JsonBody<AddOperatorRequest>,
+) -> Result<Json<OperatorAdded>, Rejection> {
+    let team = request.team.as_deref().map(TeamName::parse).transpose()?;
+    if team.is_some() && request.role != Role::Operator {
+        return Err(Rejection::invalid(OperatorError::TeamWithOtherRole));
+    }
+    let valid_for = optional_duration(request.valid_for.as_deref())?;
+    let issuer = request.issuer.as_deref().map(IssuerName::parse).transpose()?;
+    if let Some(issuer) = &issuer {
+        authentication::check_issuer(&admin, issuer).map_err(Rejection::invalid)?;
+    }
+    let external = credentials::parse(&request.name, request.certificate, issuer, request.claim)
+        .map_err(Rejection::invalid)?;
+    let name = OperatorName::parse(&request.name).map_err(Rejection::invalid)?;
+    let (token, hash) = match &external {
+        Some(credential) => (None, credentials::hash(credential)),
+        None => {
+            let token = api_key::generate(admin.world.rng.as_ref());
+            let hash = api_key::hash(&token);
+            (Some(token), hash)
+        }
+    };
+    let with = external.as_ref().map(ToString::to_string);
+    let created = admin.world.clock.wall();
+    let expires = valid_for.map(|valid_for| later(created, valid_for));
+    let operator = Operator { name, role: request.role, team, external, hash, created, expires };
+    check_conflicts(&admin.replica.view(), &operator).map_err(Rejection::conflict)?;
+    let unconfirmed = commit(&admin, OperatorChange::Add(operator)).await?;
+    Ok(Json(OperatorAdded { name: request.name, token, with, unconfirmed }))
+}
+
+fn check_conflicts(view: &View, operator: &Operator) -> Result<(), OperatorError> {
+    if matches!(operator.external, Some(ExternalCredential::Claim { .. })) && view.trial.is_some() {
+        return Err(OperatorError::TrialInProgress);
+    }
+    if view.protocol < 2 {
+        return Err(OperatorError::OldProtocol);
+    }
+    if !operator.role.exists_in(view.protocol) {
+        return Err(OperatorError::UnknownRole(operator.role));
+    }
+    if view.keyring.operator(&operator.name).is_some() {
+        return Err(OperatorError::NameTaken(operator.name.as_str().to_owned()));
+    }
+    match (&operator.external, view.keyring.find_operator(&operator.hash)) {
+        (Some(credential), Some(holder)) => Err(OperatorError::CredentialTaken {
+            holder: holder.name.as_str().to_owned(),
+            credential: credential.clone(),
+        }),
+        _ => Ok(()),
+    }
+}
+
+pub async fn remove(
+    State(admin): State<Arc<AdminState>>,
+    Path(name): Path<String>,
+) -> Result<Json<OperatorRemoved>, Rejection> {
+    let operator = OperatorName::parse(&name).map_err(Rejection::invalid)?;
+    // The removal is proposed regardless, because this node's view may lag.
+    let existed = admin.replica.view().keyring.operator(&operator).is_some();
+    let unconfirmed = commit(&admin, OperatorChange::Remove(operator)).await?;
+    if !existed {
+        return Err(Rejection::not_found(OperatorError::NotFound(name)));
+    }
+    Ok(Json(OperatorRemoved { name, unconfirmed }))
+}
+
+/// Returns the nodes that did not acknowledge the change.
+async fn commit(admin: &AdminState, change: OperatorChange) -> Result<Vec<String>, Rejection> {
+    let change = change.for_protocol(admin.replica.view().protocol);
+    let applied = admin.replica.change_keyring(change).await;
+    Ok(applied.map_err(|error| Rejection::proposal(&error, IF_UNKNOWN))?.unconfirmed)
+}
+
+pub async fn list(State(admin): State<Arc<AdminState>>) -> Json<OperatorList> {
+    let info = |operator: Arc<Operator>| OperatorInfo {
+        name: operator.name.as_str().to_owned(),
+        role: operator.role,
+        team: operator.team.as_ref().map(ToString::to_string),
+        with: operator.external.as_ref().map(ToString::to_string),
+        made_ms: operator.created.0,
+        ends_ms: operator.expires.map(|time| time.0),
+    };
+    Json(OperatorList { operators: admin.replica.view().keyring.operators().into_iter().map(info).collect() })
+}

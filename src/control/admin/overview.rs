@@ -1,0 +1,60 @@
+//! `/v1/overview`, and its stream of server-sent events for the console.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::monitoring::{Overview, OverviewQuery};
+use axum::Json;
+use axum::extract::{Query, State};
+use axum::response::sse::{Event, Sse};
+use futures_util::{Stream, stream};
+use state::ids::{RaftId, Revision};
+use state::view::View;
+
+use super::AdminState;
+
+const STREAM_INTERVAL: Duration = Duration::from_secs(2);
+/// A stream closes after this time and the client reconnects. That authenticates the operator again, and happens before the
+/// listener closes the connection as idle.
+const STREAM_LIFETIME: Duration = Duration::from_secs(50);
+
+pub async fn show(
+    State(state): State<Arc<AdminState>>,
+    Query(query): Query<OverviewQuery>,
+) -> Json<Overview> {
+    Json(state.monitor.overview(&query).await)
+}
+
+/// Sends the overview every two seconds, and immediately when the leader, the revision or the number of members changes.
+pub async fn live(
+    State(state): State<Arc<AdminState>>,
+    Query(query): Query<OverviewQuery>,
+) -> Sse<impl Stream<Item = Result<Event, axum::Error>>> {
+    let views = state.replica.views();
+    let deadline = state.world.clock.boot().plus(STREAM_LIFETIME);
+    let events =
+        stream::unfold((state, views, None, query), move |(state, mut views, sent, query)| async move {
+            if state.world.clock.boot() >= deadline {
+                return None;
+            }
+            if sent.is_some() {
+                let mut tick = Box::pin(state.world.clock.sleep(STREAM_INTERVAL));
+                while sent == Some(urgent_state(&views.borrow_and_update())) {
+                    // The sender lives as long as the replica.
+                    tokio::select! {
+                        () = &mut tick => break,
+                        Ok(()) = views.changed() => {}
+                    }
+                }
+            }
+            let sent = Some(urgent_state(&views.borrow_and_update()));
+            let event = Event::default().json_data(state.monitor.overview(&query).await);
+            Some((event, (state, views, sent, query)))
+        });
+    Sse::new(events)
+}
+
+/// The parts of the view whose change is sent immediately.
+fn urgent_state(view: &View) -> (Option<RaftId>, Revision, usize) {
+    (view.leader, view.revision, view.members.len())
+}

@@ -1,0 +1,62 @@
+//! All operations of the admin API in one table. The router, the OpenAPI document and the reference page are generated from it.
+
+#[cfg(test)]
+mod reference;
+
+use api::openapi::OpenApi;
+use axum::Json;
+
+use super::access::required_role;
+use super::route::{Route, route, unchecked_route};
+use super::{
+    audit, backup, calendar, configuration, contracts, cookie_key, idempotency, keys, metrics, monitoring,
+    operators, quotas, revocations, tenants, usage,
+};
+
+/// Every operation, except the health checks for load balancers.
+pub fn all() -> Vec<Route> {
+    let mut routes = vec![
+        unchecked_route(&api::config::GET_CONFIG, configuration::get),
+        route(&api::config::APPLY_CONFIG, configuration::apply),
+        route(&api::config::CONFIRM_CONFIG, configuration::confirm),
+        route(&api::config::ROLL_BACK_CONFIG, configuration::roll_back),
+        route(&api::config::LIST_REVISIONS, configuration::list_revisions),
+        route(&api::config::ROLLOUT, configuration::rollout),
+        route(&api::contracts::LIST_CONTRACTS, contracts::list),
+        unchecked_route(&api::contracts::GET_CONTRACT, contracts::get),
+        route(&api::tenants::LIST_TENANTS, tenants::list),
+        route(&api::tenants::SET_TENANTS, tenants::set),
+        route(&api::tenants::GET_TENANT, tenants::get),
+        route(&api::tenants::DELETE_TENANT, tenants::delete),
+        route(&api::usage::LIST_USAGE, usage::list),
+        route(&api::usage::USAGE_HISTORY, usage::history),
+        route(&api::usage::GRANT, quotas::grant),
+        route(&api::usage::RESET, quotas::reset),
+        route(&api::keys::LIST_KEYS, keys::list),
+        route(&api::keys::CREATE_KEY, keys::create),
+        route(&api::keys::DELETE_KEY, keys::delete),
+        route(&api::keys::ROTATE_KEY, keys::rotate),
+        route(&api::keys::ROTATE_COOKIE_KEY, cookie_key::rotate),
+        route(&api::revocations::LIST_REVOCATIONS, revocations::list),
+        route(&api::revocations::REVOKE, revocations::revoke),
+        route(&api::idempotency::PURGE_IDEMPOTENCY, idempotency::purge),
+        route(&api::operators::LIST_OPERATORS, operators::list),
+        route(&api::operators::ADD_OPERATOR, operators::add),
+        route(&api::operators::REMOVE_OPERATOR, operators::remove),
+        route(&api::operators::LIST_AUDIT_ENTRIES, audit::list),
+        unchecked_route(&api::backup::CREATE_BACKUP, backup::create),
+        route(&api::calendar::GET_CALENDAR, calendar::show),
+        route(&api::calendar::SET_CALENDAR_BACK, calendar::set_back),
+    ];
+    routes.extend(monitoring::routes());
+    routes.extend([
+        unchecked_route(&api::meta::GET_METRICS, metrics::metrics),
+        unchecked_route(&api::meta::GET_OPENAPI, || async { Json(openapi()) }),
+    ]);
+    routes
+}
+
+fn openapi() -> OpenApi {
+    let descriptions = all().into_iter().map(|route| route.description);
+    OpenApi::new(descriptions.map(|operation| (operation, required_role(operation.method, operation.path))))
+}

@@ -1,0 +1,15 @@
+//! The control plane: the admin API, monitoring, and the jobs that change the configuration.
+//!
+//! ```text
+//! provider   calls identity providers: discovery, JWKS, introspection
+//! revisions  rolls back trials and canaries
+//! metrics    the Prometheus exposition
+//! monitor    health, reports on the cluster, alerts
+//! admin      the admin API and the console
+//! ```
+
+pub mod admin;
+pub mod metrics;
+pub mod monitor;
+pub mod provider;
+pub mod revisions;

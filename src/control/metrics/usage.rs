@@ -1,0 +1,61 @@
+//! Metrics for the usage of calendar quotas in the whole cluster. No label identifies a tenant.
+
+use config::amount::Unit;
+use config::ids::QuotaName;
+use config::quota::Quota;
+use state::accounts::UsageRow;
+
+use super::catalog;
+use super::registry::Scrape;
+
+/// The sums over all keys of one quota in their current periods.
+#[derive(Clone, Debug)]
+pub struct PeriodTotals {
+    quota: QuotaName,
+    unit: Unit,
+    /// Scaled, in the order of [`PARTS`].
+    amounts: [u128; PARTS.len()],
+    keys: u64,
+    exhausted_keys: u64,
+}
+
+const PARTS: [&str; 4] = ["used", "overage", "lost", "granted"];
+
+impl PeriodTotals {
+    pub fn new(quota: &Quota) -> Self {
+        Self {
+            quota: quota.name.clone(),
+            unit: quota.unit,
+            amounts: [0; PARTS.len()],
+            keys: 0,
+            exhausted_keys: 0,
+        }
+    }
+
+    pub fn add(&mut self, row: &UsageRow) {
+        for (sum, amount) in self.amounts.iter_mut().zip([row.used, row.overage, row.lost, row.granted]) {
+            *sum += u128::from(amount);
+        }
+        self.keys += 1;
+        self.exhausted_keys += u64::from(row.remaining == Some(0));
+    }
+}
+
+/// An amount in its unit. Sums can exceed the range of [`Unit::unscale`].
+pub(super) fn unscaled(unit: Unit, scaled: u128) -> f64 {
+    scaled as f64 / if unit.is_money() { 1e9 } else { 1.0 }
+}
+
+pub(super) fn collect(scrape: &mut Scrape, totals: &[PeriodTotals]) {
+    let amounts = scrape.family(&catalog::QUOTA_PERIOD_AMOUNT);
+    for PeriodTotals { quota, unit, amounts: scaled, .. } in totals {
+        for (part, scaled) in PARTS.into_iter().zip(scaled) {
+            amounts.add(&[quota.as_str(), unit.as_str(), part], unscaled(*unit, *scaled));
+        }
+    }
+    let keys = scrape.family(&catalog::QUOTA_PERIOD_KEYS);
+    for total in totals {
+        keys.add(&[total.quota.as_str(), "available"], total.keys - total.exhausted_keys);
+        keys.add(&[total.quota.as_str(), "exhausted"], total.exhausted_keys);
+    }
+}

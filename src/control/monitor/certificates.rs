@@ -1,0 +1,103 @@
+//! The expiry of a node's certificates, and the alerts about it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api::monitoring::{Alert, AlertRule, ListenerCertificate, NodeOverview};
+use auth::tls::ActiveTls;
+use config::node::Severity;
+use tokio::sync::watch;
+
+use super::Monitor;
+
+const DAY_S: u64 = 86_400;
+/// A certificate that expires sooner gets an alert.
+const REMAINING_S_MIN: u64 = 14 * DAY_S;
+
+/// A listener that terminates TLS.
+#[derive(Clone)]
+pub struct TlsListener {
+    pub name: &'static str,
+    pub active: watch::Receiver<Arc<ActiveTls>>,
+}
+
+impl Monitor {
+    pub(super) fn listener_certificates(&self) -> Vec<ListenerCertificate> {
+        let now = self.node.world.clock.wall();
+        let mut certificates = Vec::new();
+        for listener in &self.node.tls_listeners {
+            let active = listener.active.borrow();
+            certificates.extend(active.expiries.iter().map(|(file, expires)| ListenerCertificate {
+                listener: listener.name.to_owned(),
+                file: file.display().to_string(),
+                expires_in_s: expires.0.saturating_sub(now.0).div_ceil(1_000),
+            }));
+        }
+        certificates
+    }
+}
+
+/// One alert for the cluster certificate, and one for each listener.
+pub fn alerts(node: &NodeOverview) -> Vec<Alert> {
+    let name = &node.name;
+    let mut alerts = Vec::new();
+    if let Some(seconds) = node.state.certificate_s.filter(|seconds| *seconds < REMAINING_S_MIN) {
+        let summary = format!("The certificate of {name} {}", expiry(seconds));
+        let alert = Alert::new(AlertRule::CertificateExpiry, name, Severity::Warning, &summary);
+        alerts.push(alert.with_detail("Renew it with `quorumgate pki --renew`"));
+    }
+    let mut expiring = BTreeMap::<&str, Vec<&ListenerCertificate>>::new();
+    for certificate in node.state.listener_certificates.iter().filter(|it| it.expires_in_s < REMAINING_S_MIN)
+    {
+        expiring.entry(&certificate.listener).or_default().push(certificate);
+    }
+    for (listener, certificates) in expiring {
+        let seconds = certificates.iter().map(|it| it.expires_in_s).min().unwrap_or_default();
+        let severity = if seconds == 0 { Severity::Critical } else { Severity::Warning };
+        let summary = format!("A certificate of the {listener} listener of {name} {}", expiry(seconds));
+        let mut alert =
+            Alert::new(AlertRule::CertificateExpiry, &format!("{name}/{listener}"), severity, &summary);
+        alert
+            .details
+            .extend(certificates.iter().map(|it| format!("{} {}", it.file, expiry(it.expires_in_s))));
+        alerts.push(alert.with_detail("Replace the certificate and its key; the node reloads them"));
+    }
+    alerts
+}
+
+fn expiry(seconds: u64) -> String {
+    match seconds / DAY_S {
+        0 if seconds == 0 => "has expired".to_owned(),
+        0 => "expires within a day".to_owned(),
+        1 => "expires in 1 day".to_owned(),
+        days => format!("expires in {days} days"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn alerts_for(days: &[u64]) -> Vec<Alert> {
+        let mut node = NodeOverview { name: "node-1".to_owned(), ..NodeOverview::default() };
+        let certificate = |days: &u64| ListenerCertificate {
+            listener: "https".to_owned(),
+            file: format!("{days}.pem"),
+            expires_in_s: days * DAY_S,
+        };
+        node.state.listener_certificates = days.iter().map(certificate).collect();
+        alerts(&node)
+    }
+
+    #[test]
+    fn a_listener_gets_one_alert_that_names_its_expiring_certificates() {
+        assert!(alerts_for(&[14, 90]).is_empty());
+        let alerts = alerts_for(&[13, 90, 3]);
+        assert_eq!(alerts.len(), 1);
+        assert_eq!(alerts[0].key, "certificate/node-1/https");
+        assert_eq!(alerts[0].severity, Severity::Warning);
+        assert_eq!(alerts[0].summary, "A certificate of the https listener of node-1 expires in 3 days");
+        assert_eq!(alerts[0].details[..2], ["13.pem expires in 13 days", "3.pem expires in 3 days"]);
+        assert_eq!(alerts_for(&[0, 3])[0].severity, Severity::Critical);
+    }
+}

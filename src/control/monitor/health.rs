@@ -1,0 +1,285 @@
+//! Health checks: the readiness of this node by component, as `/readyz` reports it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::cluster::{ComponentHealth, Health, Readiness};
+use cluster::replica::{LeaveState, Replica};
+use parking_lot::Mutex;
+use quota::QuotaManager;
+use router::Routes;
+use router::freshness::{Age, Freshness};
+use state::ids::Revision;
+use state::times::{ELECTED_WITHIN, FAILOVER_MAX};
+use state::view::View;
+use world::World;
+
+use crate::provider::Providers;
+
+/// Poll interval while the client listeners are about to open.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Longest wait for the client listeners to open after the first configuration.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Reads the health of the node's components. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Probe {
+    world: World,
+    replica: Replica,
+    routes: Routes,
+    quota_manager: QuotaManager,
+    freshness: Arc<Freshness>,
+    providers: Providers,
+    data_plane: Arc<Mutex<DataPlane>>,
+}
+
+/// State of the client listeners. It only ever advances.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DataPlane {
+    /// Not open yet: the node is not ready.
+    #[default]
+    Closed,
+    /// Clients can connect.
+    Open,
+    /// Clients can still connect; the node is about to stop.
+    Draining,
+    /// A worker thread has exited.
+    Broken,
+}
+
+impl Probe {
+    pub fn new(
+        world: World,
+        replica: Replica,
+        routes: Routes,
+        quota_manager: QuotaManager,
+        freshness: Arc<Freshness>,
+        providers: Providers,
+    ) -> Self {
+        Self { world, replica, routes, quota_manager, freshness, providers, data_plane: Arc::default() }
+    }
+
+    /// Records that the client listeners have reached this state.
+    pub fn data_plane(&self, reached: DataPlane) {
+        let mut state = self.data_plane.lock();
+        *state = reached.max(*state);
+    }
+
+    /// Waits until this node can serve requests as well as it will be able to: it has a configuration; a leader has confirmed
+    /// it, or [`Freshness::CONTACT_WITHIN`] has passed; and the leader, if there is one, responds to lease requests.
+    pub async fn wait_until_serviceable(&self) {
+        while !self.is_serviceable() {
+            self.world.clock.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits until the client listeners are open, for at most three seconds.
+    pub async fn wait_until_open(&self) {
+        let open = async {
+            while self.is_closed() {
+                self.world.clock.sleep(POLL_INTERVAL).await;
+            }
+        };
+        let _ = tokio::time::timeout(OPEN_TIMEOUT, open).await;
+    }
+
+    fn is_closed(&self) -> bool {
+        *self.data_plane.lock() == DataPlane::Closed
+    }
+
+    fn is_serviceable(&self) -> bool {
+        let revision = self.replica.view().revision;
+        let has_newest = match self.routes.load() {
+            Some(served) => served.revision == revision || self.routes.problem().is_some(),
+            None => false,
+        };
+        // Without a session in the ledger, this node cannot decide on quotas.
+        let has_session = || self.quota_manager.silent().is_none_or(|silent| silent >= FAILOVER_MAX);
+        // A non-voter starts from an empty log, so until a leader confirms it, its state may be of any age.
+        let is_confirmed = !self.replica.is_non_voter() || self.replica.view_lease().is_some();
+        has_newest && self.freshness.serves() && is_confirmed && has_session()
+    }
+
+    /// The current health.
+    ///
+    /// A lost quorum does not make a node unready, because a load balancer would then remove all nodes at once. See
+    /// `docs/operate/quorum-loss.md`.
+    pub fn read(&self) -> Readiness {
+        let view = self.replica.view();
+        let components = [
+            ("cluster", Some(self.cluster(&view))),
+            (Readiness::VIEW, Some(self.view_lease(&view))),
+            ("quotas", Some(self.quotas())),
+            ("configuration", Some(self.configuration(&view))),
+            ("providers", self.identity_providers()),
+            ("certificate", Some(self.certificate())),
+            ("data-plane", Some(self.listeners())),
+        ];
+        let components: BTreeMap<_, _> =
+            components.into_iter().filter_map(|(name, health)| Some((name.to_owned(), health?))).collect();
+        let status = components.values().map(|component| component.status).max().unwrap_or(Health::Ready);
+        Readiness { status, components }
+    }
+
+    fn cluster(&self, view: &View) -> ComponentHealth {
+        let now = self.world.clock.boot();
+        let leave_state = *self.replica.leave_states().borrow();
+        if leave_state == LeaveState::Removed {
+            return unready("removed", "removed from the cluster; the node is exiting");
+        }
+        if leave_state == LeaveState::Draining {
+            return planned("leaving", "leaving the cluster: finishing requests and returning leases");
+        }
+        let foreign_nodes = self.replica.foreign_nodes(now);
+        if !foreign_nodes.is_empty() {
+            // Not unready: both clusters see each other, and a load balancer would remove both.
+            let names: Vec<&str> = foreign_nodes.iter().map(|node| node.name.as_str()).collect();
+            return degraded(
+                "split-brain",
+                format!("split brain: another cluster runs on {}", names.join(", ")),
+            );
+        }
+        let joining =
+            self.replica.join_status().map(|state| format!(" (join request: {state})")).unwrap_or_default();
+        if view.raft_id.is_none() && self.replica.is_non_voter() {
+            unready("not-a-member", format!("waiting for the voters to admit this non-voter{joining}"))
+        } else if view.raft_id.is_none() {
+            unready(
+                "not-a-member",
+                format!(
+                    "not a member of a cluster; create one with `quorumgate cluster init`, or list its nodes as peers{joining}"
+                ),
+            )
+        } else if view.leader.is_none() {
+            degraded(
+                "no-leader",
+                format!("no leader; check that a majority of the nodes is running{joining}"),
+            )
+        } else if !self.replica.quorum(now).is_held() {
+            degraded("no-quorum", "no quorum; check that the leader can reach a majority of the nodes")
+        } else {
+            ready()
+        }
+    }
+
+    fn view_lease(&self, view: &View) -> ComponentHealth {
+        match self.freshness.age() {
+            Age::Fresh => ready(),
+            Age::Stale(ago) => degraded(
+                "view-lease-expired",
+                format!(
+                    "the view lease expired {} s ago; routes that require a token return 503 unless `serve_stale_for` covers them",
+                    ago.as_secs()
+                ),
+            ),
+            Age::Expected(left) => unready(
+                "view-unconfirmed",
+                format!(
+                    "not confirmed by a leader since startup; client listeners open on confirmation, or in {} s",
+                    left.as_secs()
+                ),
+            ),
+            Age::Unconfirmed => degraded(
+                "view-unconfirmed",
+                format!(
+                    "not confirmed by a leader since startup; serving revision {} from disk, and routes that require a token \
+                 return 503",
+                    view.revision.0
+                ),
+            ),
+        }
+    }
+
+    fn quotas(&self) -> ComponentHealth {
+        match self.quota_manager.silent() {
+            // From this point, requests without a lease are rejected, although the quorum may still count as held.
+            Some(silent) if silent >= ELECTED_WITHIN => degraded(
+                "leader-unresponsive",
+                format!(
+                    "no leader has responded for {} s; when its leases run out, a quota rejects requests, or uses its local share \
+                 if it has one",
+                    silent.as_secs()
+                ),
+            ),
+            _ => ready(),
+        }
+    }
+
+    fn configuration(&self, view: &View) -> ComponentHealth {
+        if view.revision == Revision(0) {
+            return unready("no-configuration", "no gateway configuration yet; run `quorumgate apply FILE`");
+        }
+        match (self.routes.problem(), self.routes.load().is_some()) {
+            (Some(problem), false) => unready("configuration-unusable", problem.to_string()),
+            (Some(problem), true) => degraded(
+                "configuration-incomplete",
+                format!("this node cannot use these parts, and requests that need them get 503:\n{problem}"),
+            ),
+            (None, false) => unready("configuration-compiling", "compiling the configuration"),
+            (None, true) => ready(),
+        }
+    }
+
+    /// `None` if no issuer publishes its keys.
+    fn identity_providers(&self) -> Option<ComponentHealth> {
+        let now = self.world.clock.boot();
+        let issuers = self.providers.refresh_statuses().filter(|issuers| !issuers.is_empty())?;
+        let mut status = Health::Ready;
+        let mut lines = Vec::new();
+        for (name, issuer) in issuers.iter() {
+            let fetched = match issuer.last_success {
+                Some(at) => format!("{} s ago", Duration::from_nanos(now.since(at)).as_secs()),
+                None => "before startup".to_owned(),
+            };
+            let mut line = format!("{name}: keys last fetched {fetched}");
+            if let Some(error) = &issuer.last_error {
+                status = Health::Degraded;
+                line += &format!("; refresh failed, so they are unchanged: {error}");
+            }
+            lines.push(line);
+        }
+        let kind = (status != Health::Ready).then(|| "jwks-refresh-failed".to_owned());
+        Some(ComponentHealth { status, kind, detail: Some(lines.join("\n")), planned: false })
+    }
+
+    fn certificate(&self) -> ComponentHealth {
+        let problem = self.replica.certificate().problem(self.world.clock.wall());
+        problem.map_or_else(ready, |problem| degraded("certificate", problem))
+    }
+
+    fn listeners(&self) -> ComponentHealth {
+        match *self.data_plane.lock() {
+            DataPlane::Closed => {
+                unready("listeners-closed", "client listeners open when no other component is unready")
+            }
+            DataPlane::Open => ready(),
+            DataPlane::Draining => planned("draining", "draining"),
+            DataPlane::Broken => unready("worker-exited", "a worker thread has exited; see the log"),
+        }
+    }
+}
+
+fn ready() -> ComponentHealth {
+    ComponentHealth::default()
+}
+
+/// `kind` is released: dashboards group and route by it.
+fn degraded(kind: &str, detail: impl Into<String>) -> ComponentHealth {
+    ComponentHealth {
+        status: Health::Degraded,
+        kind: Some(kind.to_owned()),
+        detail: Some(detail.into()),
+        planned: false,
+    }
+}
+
+fn unready(kind: &str, detail: impl Into<String>) -> ComponentHealth {
+    ComponentHealth { status: Health::Unready, ..degraded(kind, detail) }
+}
+
+/// Unready because an operator has stopped or removed the node.
+fn planned(kind: &str, detail: &str) -> ComponentHealth {
+    ComponentHealth { planned: true, ..unready(kind, detail) }
+}

@@ -1,0 +1,204 @@
+//! Cluster-wide lookup of request records, and the advice that `quorumgate explain` prints.
+
+use std::cmp::Reverse;
+use std::fmt;
+
+use api::monitoring::{FailedRequests, RequestRecord, RequestsQuery};
+use config::gateway::GatewayConfiguration;
+use config::ids::TenantId;
+use config::quota::KeyPart;
+use router::message::request_id::RequestId;
+use serde::{Deserialize, Serialize};
+
+use super::Monitor;
+use super::fan_out::{FanOutError, MonitorQuery};
+
+/// Records in one response.
+const RECORDS_MAX: usize = 50;
+
+/// One node's result of searching for a record.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct RecordLookup {
+    record: Option<RequestRecord>,
+    /// Records that the node holds.
+    #[serde(rename = "held")]
+    stored: usize,
+    /// Requests that it did not record, for lack of room.
+    #[serde(rename = "left_out")]
+    skipped: u64,
+}
+
+/// No node has a record of the request.
+#[derive(Debug)]
+pub struct RecordNotFound {
+    searched: Vec<(String, Result<RecordLookup, FanOutError>)>,
+}
+
+impl fmt::Display for RecordNotFound {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(
+            "No record of this request was found. Records are kept for one hour, and sampled under load.",
+        )?;
+        for (node, result) in &self.searched {
+            match result {
+                Ok(it) => write!(f, " {node} has {} records and skipped {}.", it.stored, it.skipped)?,
+                Err(error) => write!(f, " {node} did not respond: {error}.")?,
+            }
+        }
+        Ok(())
+    }
+}
+
+impl std::error::Error for RecordNotFound {}
+
+impl Monitor {
+    /// Finds the record of a request on any node, and adds advice to it.
+    ///
+    /// # Errors
+    /// If no reachable node has it.
+    pub async fn explain(&self, id: u128) -> Result<RequestRecord, RecordNotFound> {
+        let local = self.local_request(id);
+        let mut searched = if local.record.is_some() {
+            vec![(self.node.name.to_string(), Ok(local))]
+        } else {
+            self.fan_out(&MonitorQuery::Request(id), local).await
+        };
+        let found = searched.iter_mut().find_map(|(node, result)| {
+            let record = result.as_mut().ok()?.record.take()?;
+            Some(RequestRecord { node: node.clone(), ..record })
+        });
+        let mut record = found.ok_or(RecordNotFound { searched })?;
+        record.advice = advice(&record, &self.node.replica.view().configuration.clone().unwrap_or_default());
+        Ok(record)
+    }
+
+    /// The most recent failed and rejected requests of all nodes.
+    pub async fn failed_requests(&self, RequestsQuery { tenant, reason }: RequestsQuery) -> FailedRequests {
+        let local = self.local_failed_requests(tenant.as_ref(), reason.as_deref());
+        let has_advice = tenant.is_some();
+        let mut by_node = Vec::new();
+        let mut unreachable = Vec::new();
+        for (node, response) in self.fan_out(&MonitorQuery::FailedRequests { tenant, reason }, local).await {
+            match response {
+                Ok(records) => by_node.push((node, records)),
+                Err(_) => unreachable.push(node),
+            }
+        }
+        let mut requests = newest(by_node);
+        if has_advice {
+            let configuration = self.node.replica.view().configuration.clone().unwrap_or_default();
+            requests.iter_mut().for_each(|record| record.advice = advice(record, &configuration));
+        }
+        FailedRequests { requests, unreachable }
+    }
+
+    pub(super) fn local_request(&self, id: u128) -> RecordLookup {
+        let (stored, skipped) = self.node.telemetry.record_counts();
+        RecordLookup { record: self.node.telemetry.find_request(RequestId(id)), stored, skipped }
+    }
+
+    pub(super) fn local_failed_requests(
+        &self,
+        tenant: Option<&TenantId>,
+        reason: Option<&str>,
+    ) -> Vec<RequestRecord> {
+        let matches = |its_tenant: Option<&TenantId>, its_reason: &str| {
+            tenant.is_none_or(|tenant| its_tenant == Some(tenant))
+                && reason.is_none_or(|reason| its_reason == reason)
+        };
+        self.node.telemetry.failed_requests(&matches, RECORDS_MAX)
+    }
+}
+
+/// Merges the records of several nodes, newest first, and sets their `node`.
+pub(super) fn newest(by_node: Vec<(String, Vec<RequestRecord>)>) -> Vec<RequestRecord> {
+    let mut all = Vec::new();
+    for (node, records) in by_node {
+        all.extend(records.into_iter().map(|record| RequestRecord { node: node.clone(), ..record }));
+    }
+    all.sort_by_key(|record| Reverse(record.ended_ms));
+    all.truncate(RECORDS_MAX);
+    all
+}
+
+/// A remedy for the record's reason, which is the last part of a problem type.
+fn advice(record: &RequestRecord, config: &GatewayConfiguration) -> Option<String> {
+    let Some(reason) = record.reason.as_deref() else {
+        return (record.status >= 500).then(|| "The upstream returned this error. Check its log.".to_owned());
+    };
+    let advice = match reason {
+        "over-quota" => return Some(quota_advice(record, config, "RATE")),
+        "concurrency-exceeded" => return Some(quota_advice(record, config, "NUMBER")),
+        "quota-exhausted" => return Some(credit_advice(record, config)),
+        "quota-reserved" => {
+            "Requests in progress had reserved what is left. The client can retry, or request fewer output tokens."
+        }
+        "upstream-unreachable" | "upstream-broken" | "upstream-slow" | "upstream-cut" => {
+            return Some(format!(
+                "Run `quorumgate upstreams` against {} to see each endpoint's health.",
+                record.node
+            ));
+        }
+        "stale-view" => {
+            "The node had no quorum. Run `quorumgate cluster status` to see which nodes are missing."
+        }
+        "quota-undecided" => {
+            "No leader responded in time. Check the quorum with `quorumgate cluster status`."
+        }
+        "too-many-keys" | "overloaded" => {
+            "The node was at capacity. Check `limits` in the node configuration."
+        }
+        "no-route" | "method-not-allowed" => "Test route matching with `quorumgate route explain`.",
+        "address-denied" => {
+            "Check `ip_restriction`. If the address is a load balancer's, set `trusted_proxies` or `proxy_protocol`."
+        }
+        "body-too-large" => "To accept larger bodies, raise the route's `body_bytes_max`.",
+        "no-token" => "The client must send a credential where the route's `access` expects one.",
+        "invalid-token" => {
+            "The client needs a new token or API key. This one has expired, or is not valid for the route."
+        }
+        "client-left" => "The client disconnected. Compare its timeout with the upstream's latency.",
+        "insufficient-scope" | "wrong-claim" | "missing-claim" => {
+            "The token is valid, but lacks a scope or claim that the route's `access` requires."
+        }
+        "incomplete-configuration" => {
+            "Run `quorumgate cluster status` to see which part of the configuration the node cannot use."
+        }
+        "provider-down" => {
+            "Check the identity provider or auth service. `/readyz` shows the state of each issuer."
+        }
+        _ => return None,
+    };
+    Some(advice.to_owned())
+}
+
+/// The first quota that rejected the request, and the tenant if that quota counts by tenant.
+fn exceeded_quota<'a>(
+    record: &'a RequestRecord,
+    config: &GatewayConfiguration,
+) -> (&'a str, Option<&'a str>) {
+    let name = record.limits.first().map(|exhausted| &exhausted.quota).or(record.rejected_by.first());
+    let name = name.map_or("", String::as_str);
+    let is_per_tenant =
+        config.quotas.iter().any(|it| it.name.as_str() == name && it.key.contains(&KeyPart::Tenant));
+    (name, record.tenant.as_deref().filter(|_| is_per_tenant))
+}
+
+/// `placeholder` stands for the new limit.
+fn quota_advice(record: &RequestRecord, config: &GatewayConfiguration, placeholder: &str) -> String {
+    match exceeded_quota(record, config) {
+        (name, Some(tenant)) => {
+            format!(
+                "Raise this tenant's limit with `quorumgate tenant set '{tenant}' --limit {name}={placeholder}`."
+            )
+        }
+        (name, None) => format!("Raise the limit of quota \"{name}\" in the gateway configuration."),
+    }
+}
+
+fn credit_advice(record: &RequestRecord, config: &GatewayConfiguration) -> String {
+    let (name, tenant) = exceeded_quota(record, config);
+    let tenant = tenant.map(|tenant| format!(" --tenant '{tenant}'")).unwrap_or_default();
+    let raise = quota_advice(record, config, "AMOUNT");
+    format!("{raise} Or add credit with `quorumgate quota grant {name}{tenant} AMOUNT --id ID`.")
+}

@@ -1,0 +1,97 @@
+//! The recent traffic of each route, over all nodes.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use api::monitoring::{RouteList, RouteTraffic};
+use config::ids::RouteName;
+use config::route::Route;
+use telemetry::top_tenants::Window;
+
+use super::Monitor;
+
+const LISTED_MAX: usize = 1_000;
+
+impl Monitor {
+    pub async fn routes(&self) -> RouteList {
+        let (window, unreachable) = self.cluster_window().await;
+        let configuration = self.node.replica.view().configuration.clone().unwrap_or_default();
+        RouteList {
+            from_ms: window.from.0,
+            at_ms: self.node.world.clock.wall().0,
+            count: configuration.routes.len(),
+            routes: list(&configuration.routes, &window),
+            unreachable,
+        }
+    }
+}
+
+/// Configured routes without traffic are listed, and so are removed routes with traffic.
+fn list(configured: &[Route], window: &Window) -> Vec<RouteTraffic> {
+    let with_traffic = window.routes.keys().chain(window.errors.keys());
+    let mut routes: BTreeMap<Option<RouteName>, Option<&Route>> =
+        with_traffic.map(|name| (name.clone(), None)).collect();
+    routes.extend(configured.iter().map(|route| (Some(route.name.clone()), Some(route))));
+    let mut routes = Vec::from_iter(routes);
+    routes.sort_by_cached_key(|(name, _)| Reverse(window.requests(name)));
+    routes.into_iter().take(LISTED_MAX).map(|(name, route)| traffic(&name, route, window)).collect()
+}
+
+fn traffic(name: &Option<RouteName>, route: Option<&Route>, window: &Window) -> RouteTraffic {
+    let errors = window.errors.get(name).copied().unwrap_or_default();
+    let percentile = |quantile| window.routes.get(name).map_or(0, |latency| latency.quantile_us(quantile));
+    RouteTraffic {
+        route: name.as_ref().map(ToString::to_string),
+        path: route.map(|route| route.matches.path.to_string()),
+        upstreams: route.into_iter().flat_map(Route::upstreams).map(ToString::to_string).collect(),
+        quotas: route
+            .into_iter()
+            .flat_map(|route| &route.charges)
+            .map(|charge| charge.quota.to_string())
+            .collect(),
+        requests: window.requests(name),
+        rate_limited: errors.rate_limited,
+        rejected: errors.rejected,
+        failed: errors.failed,
+        p50_us: percentile(0.5),
+        p90_us: percentile(0.9),
+        p99_us: percentile(0.99),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use telemetry::top_tenants::RollingWindows;
+    use world::UnixMs;
+
+    use super::*;
+
+    #[test]
+    fn routes_are_listed_busiest_first_with_and_without_traffic() {
+        let yaml = "
+upstreams: {shop: {endpoints: ['http://127.0.0.1:1']}}
+routes:
+  - {name: idle, match: {path: /idle}, upstream: shop, access: public}
+  - {name: orders, match: {path: /orders}, upstream: shop, access: public}";
+        let configuration = config::gateway::parse(yaml).expect("a valid configuration").value;
+        let orders = RouteName::parse("orders").expect("a name");
+        let now = UnixMs(1_000_000);
+        let latency = Some(Duration::from_micros(50));
+        let mut windows = RollingWindows::default();
+        for (status, latency) in [(200, latency), (404, latency), (502, latency), (429, None), (429, None)] {
+            windows.record(now, Some(&orders), None, status, latency);
+        }
+        windows.record(now, None, None, 404, None);
+
+        let routes = list(&configuration.routes, &windows.read(now).0);
+
+        let counts: Vec<_> = routes
+            .iter()
+            .map(|it| (it.path.as_deref(), [it.requests, it.rate_limited, it.rejected, it.failed]))
+            .collect();
+        assert_eq!(counts, [(Some("/orders"), [5, 2, 1, 1]), (None, [1, 0, 1, 0]), (Some("/idle"), [0; 4])]);
+        assert_eq!(routes[0].p99_us, 50);
+    }
+}

@@ -1,0 +1,150 @@
+//! Samples of the usage in the current periods: curves for the console, and totals for metrics.
+//!
+//! The replicated state has only the current amounts. Every node samples its own copy into memory, for a bounded number of
+//! keys, so a curve survives for as long as any node runs.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::usage::{UsageHistory, UsagePoint, UsageSeries};
+use parking_lot::Mutex;
+use state::accounts::{AccountId, Accounts, UsageRow};
+use state::ids::LimitId;
+use world::UnixMs;
+
+use super::Monitor;
+use super::fan_out::MonitorQuery;
+use crate::metrics::PeriodTotals;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
+/// A sample visits all accounts, so it is taken less often beyond [`MANY_ACCOUNTS`].
+const LONG_SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
+const MANY_ACCOUNTS: u64 = 50_000;
+/// Keys with a curve, divided evenly among the calendar quotas.
+const CURVES_MAX: usize = 10_000;
+const POINTS_MAX: usize = 64;
+
+/// Billed amounts with their times in Unix milliseconds, oldest first.
+pub(super) type Curve = Vec<(u64, u64)>;
+
+#[derive(Debug, Default)]
+pub(super) struct UsageSamples {
+    curves: Mutex<BTreeMap<AccountId, Curve>>,
+    totals: Mutex<Vec<PeriodTotals>>,
+}
+
+impl UsageSamples {
+    pub(super) fn curves(&self, ids: &[AccountId]) -> Vec<Curve> {
+        let curves = self.curves.lock();
+        ids.iter().map(|id| curves.get(id).cloned().unwrap_or_default()).collect()
+    }
+
+    pub(super) fn totals(&self) -> Vec<PeriodTotals> {
+        self.totals.lock().clone()
+    }
+
+    /// Visits all accounts. `active` are the calendar quotas of the configuration.
+    fn sample(&self, accounts: &Accounts, active: &[LimitId], now: UnixMs) {
+        let minute = accounts.calendar().unwrap_or(0);
+        let curves_max = CURVES_MAX / active.len().max(1);
+        let quotas = accounts.quotas().filter(|(id, _)| active.contains(id));
+        let mut quotas: BTreeMap<_, _> =
+            quotas.map(|(id, quota)| (id, (PeriodTotals::new(quota), BinaryHeap::new()))).collect();
+        for row in accounts.usage_where(None, |id| !id.period.has_ended_by(minute)) {
+            let Some((totals, highest)) = quotas.get_mut(&row.id.key.limit) else { continue };
+            totals.add(&row);
+            highest.push(Reverse((billed(&row), row.id)));
+            if highest.len() > curves_max {
+                highest.pop();
+            }
+        }
+        let (totals, highest): (Vec<_>, Vec<_>) = quotas.into_values().unzip();
+        *self.totals.lock() = totals;
+        let mut curves = self.curves.lock();
+        let mut before = std::mem::take(&mut *curves);
+        for Reverse((billed, id)) in highest.into_iter().flatten() {
+            let mut curve = before.remove(&id).unwrap_or_default();
+            append(&mut curve, now, billed);
+            curves.insert(id, curve);
+        }
+    }
+}
+
+fn billed(row: &UsageRow) -> u64 {
+    row.used.saturating_add(row.overage)
+}
+
+/// A full curve loses the point whose neighbors are closest, which keeps the points evenly spaced.
+fn append(curve: &mut Curve, now: UnixMs, billed: u64) {
+    // The clock may have been set back.
+    curve.retain(|(at_ms, _)| *at_ms < now.0);
+    if curve.len() == POINTS_MAX {
+        let closest = (1..POINTS_MAX - 1).min_by_key(|index| curve[index + 1].0 - curve[index - 1].0);
+        curve.remove(closest.unwrap_or(1));
+    }
+    curve.push((now.0, billed));
+}
+
+impl Monitor {
+    /// Never returns.
+    pub async fn sample_usage_periodically(self: &Arc<Self>) {
+        let world = &self.node.world;
+        loop {
+            let has_many = self.accounts().account_capacity().used > MANY_ACCOUNTS;
+            world.clock.sleep(if has_many { LONG_SAMPLE_INTERVAL } else { SAMPLE_INTERVAL }).await;
+            let accounts = self.accounts();
+            if accounts.calendar().is_none() {
+                continue;
+            }
+            let configuration = self.node.replica.view().configuration.clone().unwrap_or_default();
+            let calendar_quotas = configuration.quotas.iter().filter(|quota| quota.period.is_some());
+            let active: Vec<_> = calendar_quotas.map(state::key::limit_id).collect();
+            let monitor = Arc::clone(self);
+            let now = world.clock.wall();
+            world
+                .domains
+                .blocking(Box::new(move || monitor.usage_samples.sample(&accounts, &active, now)))
+                .await;
+        }
+    }
+
+    /// For each row, the curve of the node that has sampled it for the longest time.
+    pub async fn usage_history(&self, rows: &[UsageRow]) -> UsageHistory {
+        let ids: Vec<AccountId> = rows.iter().map(|row| row.id).collect();
+        let local = self.usage_samples.curves(&ids);
+        let responses = self.fan_out(&MonitorQuery::UsageCurves(ids), local).await;
+        let now = self.node.world.clock.wall();
+        let series = rows.iter().enumerate().map(|(index, row)| {
+            let curves = responses.iter().filter_map(|(_, curves)| curves.as_ref().ok()?.get(index));
+            let longest = curves.filter(|curve| !curve.is_empty()).min_by_key(|curve| curve[0].0);
+            series(row, longest.map_or(&[], Vec::as_slice), now)
+        });
+        UsageHistory { series: series.collect() }
+    }
+}
+
+fn series(row: &UsageRow, samples: &[(u64, u64)], now: UnixMs) -> UsageSeries {
+    let period = row.id.period;
+    let start = period.end().map(|_| (u64::from(period.start()) * 60_000, 0));
+    let earlier = start.into_iter().chain(samples.iter().copied()).filter(|(at_ms, _)| *at_ms < now.0);
+    let points = earlier.chain([(now.0, billed(row))]);
+    let point = |(at_ms, billed)| UsagePoint { at_ms, billed: row.quota.unit.unscale(billed).to_string() };
+    UsageSeries { usage: row.into(), points: points.map(point).collect() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_curve_of_a_month_is_bounded_and_evenly_spaced() {
+        let minutes = 31 * 24 * 60;
+        let mut curve = Curve::new();
+        (1..=minutes).for_each(|minute| append(&mut curve, UnixMs(minute), minute));
+        assert_eq!((curve.len(), curve[0], curve[POINTS_MAX - 1]), (POINTS_MAX, (1, 1), (minutes, minutes)));
+        let widest = curve.windows(2).map(|pair| pair[1].0 - pair[0].0).max();
+        assert!(widest <= Some(3 * minutes / POINTS_MAX as u64), "{curve:?}");
+    }
+}

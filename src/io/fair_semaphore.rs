@@ -1,0 +1,359 @@
+//! A semaphore with per-tenant fairness, for concurrency limits that all tenants share.
+//!
+//! Every permit belongs to an owner, usually a [`world::capacity::Owner`]. There are two ways to get one:
+//!
+//! - [`FairSemaphore::acquire`] waits in a bounded queue. A lone owner can use every permit and the whole queue.
+//!   Under contention, a released permit goes to the waiting owner that holds the fewest, and a full queue makes
+//!   room by dropping the newest waiter of the owner with the most waiters. Permits are never preempted.
+//! - [`FairSemaphore::try_acquire_share`] is for limits without a queue. It applies the share rule of
+//!   [`world::capacity`], which keeps permits free for other owners.
+//!
+//! Without contention, acquiring and releasing take one lock each, and do not allocate for a recently seen owner.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt::{self, Display};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use world::capacity::{ShareUsage, Usage, is_within_share};
+
+/// The slot of the permits that have no owner.
+const UNOWNED: usize = 0;
+/// Idle owners are not forgotten while there are fewer owners than this.
+const OWNERS_MIN: usize = 8;
+
+/// The wait queue is full, and no other owner has a larger part of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the wait queue is full")]
+pub struct QueueFull;
+
+/// A fixed number of permits, divided fairly among owners of type `O`. Clones share the permits.
+pub struct FairSemaphore<O>(Arc<Mutex<State<O>>>);
+
+/// Returns to its semaphore when dropped.
+pub struct Permit<O> {
+    state: Arc<Mutex<State<O>>>,
+    slot: usize,
+}
+
+struct State<O> {
+    permits: usize,
+    /// Zero while anything waits, so a new arrival cannot overtake the queue.
+    free: usize,
+    queue_max: usize,
+    queued: usize,
+    next_ticket: u64,
+    /// Each owner's index in `shares`. Idle owners stay until there are `prune_at` entries.
+    slots: BTreeMap<O, usize>,
+    prune_at: usize,
+    shares: Vec<Share<O>>,
+    vacant: Vec<usize>,
+    /// Waiting owners as (permits held, oldest ticket, slot). The first is served next.
+    by_turn: BTreeSet<(usize, u64, usize)>,
+    /// Waiting owners as (waiters, slot).
+    by_queue_length: BTreeSet<(usize, usize)>,
+}
+
+struct Share<O> {
+    held: usize,
+    /// In ticket order.
+    waiters: VecDeque<(u64, oneshot::Sender<Permit<O>>)>,
+}
+
+impl<O: Clone + Ord> FairSemaphore<O> {
+    /// At most `queue_max` callers wait in [`Self::acquire`].
+    pub fn new(permits: usize, queue_max: usize) -> Self {
+        Self(Arc::new(Mutex::new(State {
+            permits,
+            free: permits,
+            queue_max,
+            queued: 0,
+            next_ticket: 0,
+            slots: BTreeMap::new(),
+            prune_at: OWNERS_MIN,
+            shares: vec![Share { held: 0, waiters: VecDeque::new() }],
+            vacant: Vec::new(),
+            by_turn: BTreeSet::new(),
+            by_queue_length: BTreeSet::new(),
+        })))
+    }
+
+    /// Waits for a permit. Cancel-safe; the caller bounds the wait with a timeout.
+    ///
+    /// # Errors
+    /// [`QueueFull`] at once, or later if the caller's place in the queue goes to another owner.
+    pub async fn acquire(&self, owner: &O) -> Result<Permit<O>, QueueFull> {
+        let (sender, receiver) = oneshot::channel();
+        let _waiter = {
+            let mut state = self.0.lock();
+            let slot = state.slot_of(owner);
+            if let Some(permit) = self.take(&mut state, slot) {
+                return Ok(permit);
+            }
+            Waiter { state: &self.0, slot, ticket: state.enqueue(slot, sender)? }
+        };
+        receiver.await.map_err(|_| QueueFull)
+    }
+
+    /// Takes any free permit, like [`Self::acquire`] without the wait.
+    pub fn try_acquire(&self, owner: &O) -> Option<Permit<O>> {
+        let mut state = self.0.lock();
+        let slot = state.slot_of(owner);
+        self.take(&mut state, slot)
+    }
+
+    /// Takes a permit only while `owner` holds fewer than are free, so one owner gets at most half (rounded up).
+    pub fn try_acquire_share(&self, owner: &O) -> Option<Permit<O>> {
+        let mut state = self.0.lock();
+        let slot = state.slot_of(owner);
+        let used = state.permits - state.free;
+        if !is_within_share(state.shares[slot].held as u64, used as u64, state.permits as u64) {
+            return None;
+        }
+        self.take(&mut state, slot)
+    }
+
+    /// Takes any free permit for the gateway's own work, such as a health check.
+    pub fn try_acquire_unowned(&self) -> Option<Permit<O>> {
+        self.take(&mut self.0.lock(), UNOWNED)
+    }
+
+    pub fn available_permits(&self) -> usize {
+        self.0.lock().free
+    }
+
+    fn take(&self, state: &mut State<O>, slot: usize) -> Option<Permit<O>> {
+        state.free = state.free.checked_sub(1)?;
+        // A permit was free, so nothing waits and the indexes need no update.
+        state.shares[slot].held += 1;
+        Some(Permit { state: Arc::clone(&self.0), slot })
+    }
+}
+
+impl<O: Display> FairSemaphore<O> {
+    /// Permits in use, and the owner that holds the most.
+    pub fn usage(&self) -> Usage {
+        let state = self.0.lock();
+        let limit = state.permits as u64;
+        let used = limit - state.free as u64;
+        let holders = state.slots.iter().map(|(owner, slot)| (owner, state.shares[*slot].held as u64));
+        let largest = holders.filter(|(_, held)| *held > 0).max_by_key(|(_, held)| *held);
+        if state.queue_max == 0 {
+            return Usage::new(used, limit, largest);
+        }
+        // With a queue, an owner may take every permit that the others leave.
+        let top = largest.map(|(owner, held)| ShareUsage {
+            owner: owner.to_string(),
+            used: held,
+            limit: limit - (used - held),
+        });
+        Usage { used, limit, top }
+    }
+}
+
+impl<O: Clone + Ord> State<O> {
+    fn slot_of(&mut self, owner: &O) -> usize {
+        if let Some(slot) = self.slots.get(owner) {
+            return *slot;
+        }
+        if self.slots.len() >= self.prune_at {
+            self.forget_idle_owners();
+        }
+        let slot = self.vacant.pop().unwrap_or_else(|| {
+            self.shares.push(Share { held: 0, waiters: VecDeque::new() });
+            self.shares.len() - 1
+        });
+        self.slots.insert(owner.clone(), slot);
+        slot
+    }
+
+    fn forget_idle_owners(&mut self) {
+        self.slots.retain(|_, slot| {
+            let share = &self.shares[*slot];
+            let is_active = share.held > 0 || !share.waiters.is_empty();
+            if !is_active {
+                self.vacant.push(*slot);
+            }
+            is_active
+        });
+        self.prune_at = (2 * self.slots.len()).max(OWNERS_MIN);
+    }
+}
+
+impl<O> State<O> {
+    /// Queues a waiter and returns its ticket.
+    fn enqueue(&mut self, slot: usize, sender: oneshot::Sender<Permit<O>>) -> Result<u64, QueueFull> {
+        if self.queued >= self.queue_max {
+            let &(longest, victim) = self.by_queue_length.last().ok_or(QueueFull)?;
+            if longest <= self.shares[slot].waiters.len() + 1 {
+                return Err(QueueFull);
+            }
+            self.update(victim, |share| share.waiters.pop_back());
+        }
+        let ticket = self.next_ticket;
+        self.next_ticket += 1;
+        self.update(slot, |share| share.waiters.push_back((ticket, sender)));
+        Ok(ticket)
+    }
+
+    /// Releases a permit of `slot`. Returns the waiter that now holds it, with its slot.
+    fn release(&mut self, slot: usize) -> Option<(usize, oneshot::Sender<Permit<O>>)> {
+        self.update(slot, |share| share.held -= 1);
+        let Some(&(_, _, next)) = self.by_turn.first() else {
+            self.free += 1;
+            return None;
+        };
+        let (_, sender) = self.update(next, |share| {
+            share.held += 1;
+            share.waiters.pop_front()
+        })?;
+        Some((next, sender))
+    }
+
+    /// Changes a share and keeps the indexes in step.
+    fn update<T>(&mut self, slot: usize, change: impl FnOnce(&mut Share<O>) -> T) -> T {
+        let share = &mut self.shares[slot];
+        if let Some((oldest, _)) = share.waiters.front() {
+            self.by_turn.remove(&(share.held, *oldest, slot));
+            self.by_queue_length.remove(&(share.waiters.len(), slot));
+            self.queued -= share.waiters.len();
+        }
+        let result = change(share);
+        if let Some((oldest, _)) = share.waiters.front() {
+            self.by_turn.insert((share.held, *oldest, slot));
+            self.by_queue_length.insert((share.waiters.len(), slot));
+            self.queued += share.waiters.len();
+        }
+        result
+    }
+}
+
+impl<O> Drop for Permit<O> {
+    fn drop(&mut self) {
+        let next = self.state.lock().release(self.slot);
+        // Sent without the lock: if the waiter was cancelled in the meantime, the permit is dropped here again.
+        if let Some((slot, sender)) = next {
+            drop(sender.send(Self { state: Arc::clone(&self.state), slot }));
+        }
+    }
+}
+
+/// Removes a cancelled caller from the queue.
+struct Waiter<'s, O> {
+    state: &'s Mutex<State<O>>,
+    slot: usize,
+    ticket: u64,
+}
+
+impl<O> Drop for Waiter<'_, O> {
+    fn drop(&mut self) {
+        self.state.lock().update(self.slot, |share| {
+            if let Ok(index) = share.waiters.binary_search_by_key(&self.ticket, |(ticket, _)| *ticket) {
+                share.waiters.remove(index);
+            }
+        });
+    }
+}
+
+impl<O> Clone for FairSemaphore<O> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<O> fmt::Debug for FairSemaphore<O> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("FairSemaphore")
+    }
+}
+
+impl<O> fmt::Debug for Permit<O> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Permit")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use futures_util::future::BoxFuture;
+
+    use super::*;
+
+    type Semaphore = FairSemaphore<&'static str>;
+    type Acquire<'s> = BoxFuture<'s, Result<Permit<&'static str>, QueueFull>>;
+
+    fn hold(semaphore: &Semaphore, owner: &'static str, count: usize) -> Vec<Permit<&'static str>> {
+        (0..count).map(|_| semaphore.try_acquire(&owner).expect("a permit is free")).collect()
+    }
+
+    fn enqueue<'s>(semaphore: &'s Semaphore, owner: &'static str) -> Acquire<'s> {
+        let mut waiter = async move { semaphore.acquire(&owner).await }.boxed();
+        assert!((&mut waiter).now_or_never().is_none(), "{owner} must wait");
+        waiter
+    }
+
+    #[test]
+    fn a_released_permit_goes_to_the_owner_that_holds_the_fewest() {
+        // given an owner that holds every permit and queued first
+        let semaphore = Semaphore::new(2, 8);
+        let mut held = hold(&semaphore, "greedy", 2);
+        let mut greedy = enqueue(&semaphore, "greedy");
+        let quiet = enqueue(&semaphore, "quiet");
+        // when one permit is released
+        held.pop();
+        // then the other owner gets it, and the first owner gets the next
+        assert!((&mut greedy).now_or_never().is_none());
+        assert!(matches!(quiet.now_or_never(), Some(Ok(_))));
+        assert!(matches!(greedy.now_or_never(), Some(Ok(_))));
+    }
+
+    #[test]
+    fn a_full_queue_drops_the_newest_waiter_of_the_owner_with_the_most() {
+        let semaphore = Semaphore::new(1, 2);
+        let held = hold(&semaphore, "greedy", 1);
+        let oldest = enqueue(&semaphore, "greedy");
+        let newest = enqueue(&semaphore, "greedy");
+        assert!(matches!(semaphore.acquire(&"greedy").now_or_never(), Some(Err(QueueFull))));
+        let quiet = enqueue(&semaphore, "quiet");
+        assert!(matches!(newest.now_or_never(), Some(Err(QueueFull))));
+        // Neither owner has more waiters than the other now, so neither can displace the other.
+        assert!(matches!(semaphore.acquire(&"greedy").now_or_never(), Some(Err(QueueFull))));
+        drop(held);
+        assert!(matches!(oldest.now_or_never(), Some(Ok(_))));
+        assert!(matches!(quiet.now_or_never(), Some(Ok(_))));
+    }
+
+    #[test]
+    fn a_cancelled_waiter_leaks_neither_its_place_nor_a_permit() {
+        let semaphore = Semaphore::new(1, 1);
+        let held = hold(&semaphore, "a", 1);
+        drop(enqueue(&semaphore, "b"));
+        let granted = enqueue(&semaphore, "b");
+        drop(held);
+        assert_eq!(semaphore.available_permits(), 0);
+        drop(granted);
+        assert_eq!(semaphore.usage(), Usage::undivided(0, 1));
+    }
+
+    #[test]
+    fn without_a_queue_one_owner_gets_half() {
+        let semaphore = Semaphore::new(8, 0);
+        let held: Vec<_> = (0..8).filter_map(|_| semaphore.try_acquire_share(&"greedy")).collect();
+        assert_eq!(held.len(), 4);
+        assert_eq!(semaphore.usage(), Usage::new(4, 8, Some(("greedy", 4))));
+        assert!(semaphore.try_acquire_share(&"quiet").is_some());
+    }
+
+    #[test]
+    fn idle_owners_are_forgotten_and_active_ones_are_not() {
+        let semaphore = FairSemaphore::new(2, 1);
+        let _held = semaphore.try_acquire(&0).expect("a permit is free");
+        for owner in 1..1_000 {
+            assert!(semaphore.try_acquire(&owner).is_some());
+        }
+        assert!(semaphore.0.lock().shares.len() <= OWNERS_MIN + 1);
+        assert_eq!(semaphore.usage().top, Some(ShareUsage { owner: "0".to_owned(), used: 1, limit: 2 }));
+    }
+}

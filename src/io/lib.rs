@@ -1,0 +1,12 @@
+//! The operating system's implementation of `World`, and the I/O building blocks that the proxy, the control plane and
+//! the CLI share.
+
+pub mod bounded_read;
+pub mod fair_semaphore;
+pub mod os;
+pub mod outbound;
+pub mod print;
+pub mod proxy_protocol;
+pub mod restart_budget;
+pub mod stream;
+pub mod unusable;

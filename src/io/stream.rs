@@ -1,0 +1,10 @@
+//! Byte streams of clients, upstreams and the admin API: timeouts, minimum rates, connection limits and the TLS client.
+
+pub mod client_address;
+pub mod connection_limit;
+mod forward;
+pub mod rate;
+pub mod read_ahead;
+pub mod stall;
+pub mod tls_client;
+pub mod wall_clock;

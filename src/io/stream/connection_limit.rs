@@ -1,0 +1,308 @@
+//! Limits the open connections of a listener without letting idle or slow clients lock others out.
+//!
+//! When the limit is reached, a new connection evicts one that has been waiting for its client for a long time: for a PROXY header, a
+//! TLS handshake, a request head, or the next request.
+//!
+//! A single address may use every slot, as a load balancer does. But if there is no such connection to evict and one address
+//! holds more than half of the slots, a connection from another address evicts one of that address, even with a request in
+//! progress. Connections without an owner, such as those of trusted proxies, are never evicted during a request.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
+use world::capacity::{Holdings, Usage};
+
+use super::client_address::ClientAddress;
+
+/// No connection is evicted before it has waited this long, so that a burst of new clients does not evict itself.
+pub const EVICTABLE_AFTER: Duration = Duration::from_millis(250);
+/// How long a new connection waits for a slot to be released. The evicted connection may run on another thread.
+const RELEASE_TIMEOUT: Duration = Duration::from_millis(50);
+/// Connections that one eviction compares. The next one continues behind them.
+const SAMPLE_SIZE: usize = 64;
+
+/// Cheap to clone; shared by all threads of a listener.
+#[derive(Clone, Debug)]
+pub struct ConnectionLimit {
+    permits: Arc<Semaphore>,
+    open: Arc<Mutex<OpenConnections>>,
+    connections_max: usize,
+}
+
+#[derive(Debug, Default)]
+struct OpenConnections {
+    by_id: BTreeMap<u64, (Arc<Activity>, Option<ClientAddress>)>,
+    by_owner: Holdings<ClientAddress>,
+    next_id: u64,
+    /// Where the next sample begins.
+    cursor: u64,
+}
+
+/// Counts one connection until it is dropped.
+#[derive(Debug)]
+pub struct Slot {
+    open: Arc<Mutex<OpenConnections>>,
+    id: u64,
+    activity: Arc<Activity>,
+    _permit: OwnedSemaphorePermit,
+}
+
+/// Whether a connection is processing a request or waiting for its client.
+#[derive(Debug, Default)]
+pub struct Activity(Mutex<ActivityState>);
+
+#[derive(Debug, Default)]
+struct ActivityState {
+    /// `None`: a request is in progress.
+    waiting_since: Option<Instant>,
+    is_evicted: bool,
+    /// A new request does not cancel the eviction.
+    is_forced: bool,
+    task: Option<Waker>,
+}
+
+impl ConnectionLimit {
+    /// A limit of `connections_max` open connections.
+    pub fn new(connections_max: usize) -> Self {
+        Self { permits: Arc::new(Semaphore::new(connections_max)), open: Arc::default(), connections_max }
+    }
+
+    /// A slot for a new connection. `None`: the limit is reached, and no connection could be evicted.
+    ///
+    /// - `owner`: `None` if the peer stands for many clients.
+    pub async fn try_admit(&self, owner: Option<ClientAddress>) -> Option<Slot> {
+        if let Ok(permit) = self.permits.clone().try_acquire_owned() {
+            return Some(self.slot(permit, owner));
+        }
+        if self.evict(Instant::now()) || self.evict_from_majority(owner) {
+            self.released_slot(owner).await
+        } else {
+            None
+        }
+    }
+
+    /// Open connections. There is no share to report, because one address may use them all.
+    pub fn usage(&self) -> Usage {
+        let used = self.connections_max - self.permits.available_permits();
+        Usage::undivided(used as u64, self.connections_max as u64)
+    }
+
+    /// Waits until a slot is released, or a connection can be evicted. The connection has no owner.
+    pub async fn admit(&self) -> Slot {
+        loop {
+            if let Some(slot) = self.try_admit(None).await {
+                return slot;
+            }
+            if let Some(slot) = self.released_slot(None).await {
+                return slot;
+            }
+        }
+    }
+
+    async fn released_slot(&self, owner: Option<ClientAddress>) -> Option<Slot> {
+        let permit = timeout(RELEASE_TIMEOUT, self.permits.clone().acquire_owned()).await;
+        Some(self.slot(permit.ok()?.ok()?, owner))
+    }
+
+    fn slot(&self, permit: OwnedSemaphorePermit, owner: Option<ClientAddress>) -> Slot {
+        let activity = Arc::<Activity>::default();
+        activity.set_waiting();
+        let mut open = self.open.lock();
+        let id = open.next_id;
+        open.next_id += 1;
+        open.by_id.insert(id, (activity.clone(), owner));
+        if let Some(owner) = owner {
+            open.by_owner.add(&owner, 1);
+        }
+        Slot { open: self.open.clone(), id, activity, _permit: permit }
+    }
+
+    /// Evicts the connection of the next sample that has waited longest. Returns whether there was one.
+    fn evict(&self, now: Instant) -> bool {
+        let mut open = self.open.lock();
+        let OpenConnections { by_id, cursor, .. } = &mut *open;
+        let sample = by_id.range(*cursor..).chain(by_id.range(..*cursor)).take(SAMPLE_SIZE);
+        let candidates = sample.filter_map(|(id, (activity, _))| {
+            *cursor = id + 1;
+            let state = activity.0.lock();
+            let since = state.waiting_since.filter(|_| !state.is_evicted)?;
+            (since + EVICTABLE_AFTER <= now).then_some((since, activity))
+        });
+        candidates.min_by_key(|(since, _)| *since).is_some_and(|(since, activity)| activity.evict(since))
+    }
+
+    /// Evicts a connection of the address that holds more than half of the slots, if `newcomer` holds at least two fewer.
+    /// Prefers a connection without a request in progress, then the newest. Returns whether there was one.
+    fn evict_from_majority(&self, newcomer: Option<ClientAddress>) -> bool {
+        let open = self.open.lock();
+        let Some((majority, held)) = open.by_owner.largest() else { return false };
+        let held_by_newcomer = newcomer.map_or(0, |newcomer| open.by_owner.held(&newcomer));
+        if held * 2 <= self.connections_max as u64 || held < held_by_newcomer + 2 {
+            return false;
+        }
+        let of_majority = open.by_id.values().rev().filter(|(_, owner)| owner.as_ref() == Some(majority));
+        let candidates =
+            of_majority.map(|(activity, _)| activity).filter(|activity| !activity.0.lock().is_evicted);
+        let victim = candidates.take(SAMPLE_SIZE).min_by_key(|activity| activity.waiting_since().is_none());
+        victim.inspect(|activity| activity.force_eviction()).is_some()
+    }
+}
+
+impl Slot {
+    /// The connection's task keeps this up to date, and closes the connection when [`Activity::evicted`] returns.
+    pub fn activity(&self) -> &Arc<Activity> {
+        &self.activity
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let mut open = self.open.lock();
+        if let Some((_, Some(owner))) = open.by_id.remove(&self.id) {
+            open.by_owner.release(&owner, 1);
+        }
+    }
+}
+
+impl Activity {
+    /// A request is in progress. Cancels an eviction for idleness that the connection's task has not acted on yet.
+    pub fn set_busy(&self) {
+        let mut state = self.0.lock();
+        state.waiting_since = None;
+        state.is_evicted = state.is_forced;
+    }
+
+    /// The connection is waiting for its client. Does not restart a wait that has already begun.
+    pub fn set_waiting(&self) {
+        self.0.lock().waiting_since.get_or_insert_with(Instant::now);
+    }
+
+    /// `None`: a request is in progress.
+    pub fn waiting_since(&self) -> Option<Instant> {
+        self.0.lock().waiting_since
+    }
+
+    /// Returns when the connection must close. Poll the connection first, so that a request that has just arrived is served.
+    pub fn evicted(&self) -> impl Future<Output = ()> + Send + '_ {
+        poll_fn(|cx| {
+            let mut state = self.0.lock();
+            if state.is_evicted {
+                return Poll::Ready(());
+            }
+            if !state.task.as_ref().is_some_and(|task| task.will_wake(cx.waker())) {
+                state.task = Some(cx.waker().clone());
+            }
+            Poll::Pending
+        })
+    }
+
+    fn force_eviction(&self) {
+        let mut state = self.0.lock();
+        state.is_forced = true;
+        state.is_evicted = true;
+        if let Some(task) = state.task.take() {
+            task.wake();
+        }
+    }
+
+    /// Returns false if the wait that began at `since` is already over.
+    fn evict(&self, since: Instant) -> bool {
+        let mut state = self.0.lock();
+        if state.waiting_since != Some(since) {
+            return false;
+        }
+        state.is_evicted = true;
+        if let Some(task) = state.task.take() {
+            task.wake();
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::task::JoinHandle;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    /// A connection that closes only when it is evicted.
+    async fn connect(limit: &ConnectionLimit) -> (Arc<Activity>, JoinHandle<()>) {
+        let slot = limit.try_admit(None).await.expect("a slot");
+        let activity = slot.activity().clone();
+        (activity, tokio::spawn(async move { slot.activity().evicted().await }))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_connection_evicts_the_one_that_has_waited_longest() {
+        // given a full listener with a busy connection and two waiting ones
+        let limit = ConnectionLimit::new(3);
+        let (activity, busy) = connect(&limit).await;
+        activity.set_busy();
+        let (_, older) = connect(&limit).await;
+        sleep(Duration::from_millis(1)).await;
+        let (_, newer) = connect(&limit).await;
+        // then none is evicted at once
+        assert!(limit.try_admit(None).await.is_none());
+        // and later the older waiting one is
+        sleep(EVICTABLE_AFTER).await;
+        let _slot = limit.try_admit(None).await.expect("the slot of the evicted connection");
+        assert!(older.is_finished() && !newer.is_finished() && !busy.is_finished());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_waiting_connection_is_found_among_many_busy_ones() {
+        let limit = ConnectionLimit::new(4 * SAMPLE_SIZE);
+        for _ in 1..4 * SAMPLE_SIZE {
+            connect(&limit).await.0.set_busy();
+        }
+        let (_, waiting) = connect(&limit).await;
+        let _slot = timeout(Duration::from_secs(5), limit.admit()).await.expect("a slot");
+        assert!(waiting.is_finished());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn busy_connections_of_one_address_do_not_lock_out_another() {
+        let limit = ConnectionLimit::new(8);
+        let admit_busy = async |host: u8| {
+            let slot = limit.try_admit(Some(std::net::IpAddr::from([192, 0, 2, host]).into())).await?;
+            slot.activity().set_busy();
+            Some(tokio::spawn(async move { slot.activity().evicted().await }))
+        };
+        // given one address that uses every slot
+        for _ in 0..8 {
+            admit_busy(1).await.expect("a slot");
+        }
+        assert!(admit_busy(1).await.is_none());
+        assert_eq!(limit.usage(), Usage::undivided(8, 8));
+        // then another address gets slots until the first holds half
+        for _ in 0..4 {
+            admit_busy(2).await.expect("the slot of an evicted connection");
+        }
+        assert!(admit_busy(2).await.is_none() && admit_busy(1).await.is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn busy_connections_of_a_trusted_proxy_are_not_evicted() {
+        let limit = ConnectionLimit::new(4);
+        for _ in 0..4 {
+            connect(&limit).await.0.set_busy();
+        }
+        assert!(limit.try_admit(Some(std::net::IpAddr::from([192, 0, 2, 2]).into())).await.is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_that_arrives_first_cancels_the_eviction() {
+        let limit = ConnectionLimit::new(1);
+        let slot = limit.admit().await;
+        assert!(limit.evict(Instant::now() + EVICTABLE_AFTER));
+        slot.activity().set_busy();
+        assert!(timeout(Duration::from_secs(1), slot.activity().evicted()).await.is_err());
+    }
+}

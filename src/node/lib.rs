@@ -1,0 +1,228 @@
+//! One gateway node: startup, the supervision tree, and graceful shutdown.
+//!
+//! ```text
+//! run ─┬─ replica                  Raft and peer connections, on threads of their own
+//!      ├─ supervisor               on the calling thread
+//!      │    ├─ quota manager
+//!      │    ├─ accounts           calendar quotas and concurrency limits
+//!      │    ├─ route manager
+//!      │    ├─ auth actor          token cache, introspection, JWKS refresh
+//!      │    └─ background jobs     admin API, certificate reload, alerts, ...
+//!      └─ worker 0 … n             one thread each
+//!           └─ listener ─ connection handlers
+//! ```
+
+mod background_job;
+mod bootstrap;
+mod descriptors;
+mod jobs;
+mod limited_net;
+mod renewal_leader;
+mod replicated;
+mod services;
+mod shutdown;
+mod sockets;
+mod supervisor;
+mod worker;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use cluster::replica::{LeaveState, Replica, Started};
+use config::node::NodeFile;
+use control::monitor::health::DataPlane;
+use control::monitor::notify;
+use futures_util::FutureExt;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
+use tracing::info;
+use world::fatal::Fatal;
+use world::{BoxFuture, World};
+
+use self::descriptors::DescriptorBudget;
+use self::services::Services;
+use self::sockets::{AdminSockets, Certificates, ClientPorts};
+use self::supervisor::Supervisor;
+use self::worker::WorkerError;
+
+/// Runs one node until it is stopped or removed from its cluster. It then finishes the requests in flight, returns its leases
+/// and transfers leadership. The client ports open when the node is ready; until then, connections are refused.
+///
+/// A non-voter that was removed for its silence starts over, and joins as a new member.
+///
+/// - `stop`: the number of stop signals received. After the first, the node reports that it is not ready and keeps serving
+///   for `limits.drain_delay`. The second ends that delay.
+/// - `reloads`: changes when the certificate files must be reloaded immediately.
+///
+/// # Errors
+/// If the node cannot start or continue. The process must then exit; it can be restarted with the same data directory.
+pub fn run(
+    world: World,
+    file: NodeFile,
+    stop: watch::Receiver<u32>,
+    reloads: watch::Receiver<()>,
+) -> BoxFuture<'static, Result<(), Fatal>> {
+    Box::pin(run_with_rejoin(world, file, stop, reloads))
+}
+
+async fn run_with_rejoin(
+    world: World,
+    file: NodeFile,
+    stop: watch::Receiver<u32>,
+    reloads: watch::Receiver<()>,
+) -> Result<(), Fatal> {
+    let file = Arc::new(file);
+    if !file.is_non_voter() {
+        return run_once(world, file, stop, reloads).await.map(drop);
+    }
+    loop {
+        let member = run_once(world.clone(), file.clone(), stop.clone(), reloads.clone());
+        let (sender, exit) = oneshot::channel();
+        // On a thread of its own, so that no task outlives it and keeps a port open.
+        let thread = world.domains.spawn("node", Box::pin(async move { drop(sender.send(member.await)) }));
+        thread.await.map_err(|error| Fatal::Internal(format!("the node's thread failed: {error}")))?;
+        if exit.await.unwrap_or(Ok(Exit::Stopped))? == Exit::Stopped || *stop.borrow() > 0 {
+            return Ok(());
+        }
+        info!(node = %file.name, "joining the cluster again, as a new member");
+    }
+}
+
+/// Why a node has shut down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    /// It received a stop signal, or drained for `cluster leave`.
+    Stopped,
+    /// It found that it was no longer a member.
+    Removed,
+}
+
+/// [`run`], except that a removed non-voter does not start over.
+///
+/// # Errors
+/// As [`run`].
+pub fn run_once(
+    world: World,
+    file: Arc<NodeFile>,
+    stop: watch::Receiver<u32>,
+    reloads: watch::Receiver<()>,
+) -> BoxFuture<'static, Result<Exit, Fatal>> {
+    Box::pin(run_as_member(world, file, stop, reloads))
+}
+
+async fn run_as_member(
+    world: World,
+    file: Arc<NodeFile>,
+    stop: watch::Receiver<u32>,
+    reloads: watch::Receiver<()>,
+) -> Result<Exit, Fatal> {
+    let descriptors = DescriptorBudget::of_node(&world, &file)?;
+    // Ports and files come first, so that a setup error is reported before the replica starts.
+    let admin_sockets = AdminSockets::bind(&world, &file)?;
+    let certificates = Certificates::read(&world, &file)?;
+    let receivers = notify::receivers(&world, &file).map_err(|error| Fatal::Setup(error.to_string()))?;
+    let stopping = Arc::<AtomicBool>::default();
+    let ports = ClientPorts::reserve(&world, &file, &certificates, &stopping)?;
+
+    let Started { replica, pushes, peer_queries: looks, fatal } =
+        Replica::start(world.clone(), file.clone()).await?;
+    let services = Services::new(world, file, descriptors, replica, pushes, certificates.listeners());
+    let mut children = jobs::actors(&services);
+    children.extend(jobs::admin_listeners(&services, admin_sockets, &certificates));
+    children.extend(jobs::certificate_reload(&services, certificates, &reloads));
+    children.extend(jobs::monitoring(&services, receivers, looks));
+    children.extend(jobs::housekeeping(&services));
+    children.extend(bootstrap::job(&services));
+    let supervisor = Supervisor::start(services.world.clock.clone(), children).await;
+    let supervisor = supervisor.map_err(|error| Fatal::Internal(error.to_string()))?;
+
+    let mut node = Node {
+        leave_states: services.replica.leave_states(),
+        services,
+        supervisor,
+        workers: JoinSet::new(),
+        drain: watch::Sender::new(None),
+        stopping,
+        stop,
+        fatal,
+    };
+    let served = node.serve(&ports).await;
+    let exit = if *node.leave_states.borrow() == LeaveState::Removed { Exit::Removed } else { Exit::Stopped };
+    node.shut_down(served).await.map(|()| exit)
+}
+
+/// A node whose replica and supervisor are running.
+struct Node {
+    services: Services,
+    supervisor: Supervisor,
+    /// Empty until the node is ready.
+    workers: JoinSet<Result<(), WorkerError>>,
+    /// Set to the drain timeout to make the workers drain.
+    drain: watch::Sender<Option<Duration>>,
+    /// Makes each client connection close after its next response.
+    stopping: Arc<AtomicBool>,
+    /// The number of stop signals received.
+    stop: watch::Receiver<u32>,
+    /// The replica's fatal error.
+    fatal: watch::Receiver<Option<Fatal>>,
+    leave_states: watch::Receiver<LeaveState>,
+}
+
+impl Node {
+    /// Opens the client ports once the node is ready, and returns when the node must shut down.
+    async fn serve(&mut self, ports: &ClientPorts) -> Result<(), Fatal> {
+        let probe = self.services.probe.clone();
+        let mut ready = pin!(probe.wait_until_serviceable().fuse());
+        loop {
+            tokio::select! {
+                biased;
+                () = stop_signals(&self.stop, 1) => return Ok(()),
+                // The sender lives as long as the replica.
+                _ = self.leave_states.wait_for(|state| *state != LeaveState::No) => return Ok(()),
+                error = replica_failure(&mut self.fatal) => return Err(error),
+                error = self.supervisor.failure() => return Err(Fatal::Internal(error.to_string())),
+                Some(exit) = self.workers.join_next() => {
+                    probe.data_plane(DataPlane::Broken);
+                    let error = match exit {
+                        Ok(result) => result.err().unwrap_or(WorkerError::Exited),
+                        Err(error) => WorkerError::Panicked { message: error.to_string() },
+                    };
+                    return Err(Fatal::Internal(format!("a worker thread failed: {error}")));
+                }
+                () = &mut ready => {}
+            }
+            self.start_workers(ports)?;
+            probe.data_plane(DataPlane::Open);
+        }
+    }
+
+    fn start_workers(&mut self, ports: &ClientPorts) -> Result<(), Fatal> {
+        let Services { world, file, .. } = &self.services;
+        for (number, sockets) in ports.open(world, worker_count(world, file))?.into_iter().enumerate() {
+            for socket in &sockets {
+                info!(node = %file.name, worker = number, address = %socket.address(), tls = socket.is_tls(), "listening");
+            }
+            self.workers.spawn(worker::spawn(&self.services, number, sockets, self.drain.subscribe()));
+        }
+        Ok(())
+    }
+}
+
+/// The number of data-plane threads.
+fn worker_count(world: &World, file: &NodeFile) -> u16 {
+    file.http.workers.unwrap_or_else(|| world.domains.parallelism()).max(1)
+}
+
+/// Waits until `count` stop signals have been received. Waits forever if the sender is dropped.
+async fn stop_signals(stop: &watch::Receiver<u32>, count: u32) {
+    if stop.clone().wait_for(|received| *received >= count).await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}
+
+async fn replica_failure(fatal: &mut watch::Receiver<Option<Fatal>>) -> Fatal {
+    let error = fatal.wait_for(Option::is_some).await.ok().and_then(|error| error.clone());
+    error.unwrap_or_else(|| Fatal::Internal("the replica thread exited unexpectedly".to_owned()))
+}

@@ -1,0 +1,17 @@
+//! Accepts client connections and reads requests from them.
+//!
+//! ```text
+//! listener (actor)  accepts connections within the node's limit; supervises its handlers
+//! handler (actor)   owns one connection at a time
+//! connection        PROXY protocol, TLS, then HTTP/1.1 or HTTP/2; passes each request to the pipeline
+//! ```
+
+pub mod connection;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
+pub(crate) mod handler;
+mod http1;
+mod http2;
+pub mod listener;
+mod protocol_detection;
+pub mod timeouts;

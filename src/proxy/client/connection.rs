@@ -1,0 +1,392 @@
+//! One client connection: PROXY protocol, TLS, then requests. The client's first bytes decide between HTTP/1.1 and HTTP/2.
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::ops::ControlFlow;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use auth::service_tokens::ServiceTokens;
+use auth::tls::{HandshakeError, TlsAcceptor};
+use bytes::Bytes;
+use config::action::Scheme;
+use config::node::Limits;
+use futures_util::FutureExt;
+use futures_util::task::AtomicWaker;
+use gateway_io::proxy_protocol;
+use gateway_io::stream::connection_limit::Activity;
+use gateway_io::stream::read_ahead::ReadAhead;
+use gateway_io::stream::stall::WriteTimeout;
+use http::header::{self, HeaderValue};
+use http::{StatusCode, Version};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use router::message::HYPER_HEADERS_MAX;
+use router::message::body::Incoming;
+use router::message::caller::{Caller, Proxies};
+use router::message::interim::Interim;
+use tokio::io::AsyncWriteExt;
+use tokio::time::{Instant, timeout};
+use world::Stream;
+use world::hooks::panic_point;
+
+use super::http1::interim::{InterimQueue, InterimWriter};
+use super::http1::linger::Linger;
+use super::http1::scan::Progress;
+use super::http1::strict::{ScanControl, Strict};
+use super::protocol_detection::{Detection, ExpectedProtocol, ProtocolDetector};
+use super::timeouts::{TimeoutKind, Timeouts, TrackedBody, TrackedStream};
+use crate::pipeline::{self, Gateway, quota_service};
+use crate::upstream::tunnel::Tunnel;
+
+/// An accepted connection, within the limit on open connections.
+pub struct Accepted {
+    pub stream: Box<dyn Stream>,
+    pub peer: SocketAddr,
+    /// Settings of the port that accepted it.
+    pub entrance: PortSettings,
+}
+
+/// Settings of one port that apply before HTTP begins. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct PortSettings {
+    /// `None`: plaintext.
+    pub tls: Option<TlsAcceptor>,
+    /// Trusted proxies and PROXY protocol sources.
+    pub proxies: Arc<Proxies>,
+    pub port: u16,
+    /// The node is about to stop: each connection closes after its next response, so that clients move to other nodes.
+    pub stopping: Arc<AtomicBool>,
+    /// Set on the port of the quota service.
+    pub quota_service: Option<Arc<ServiceTokens>>,
+}
+
+/// Why a connection closed.
+#[derive(Debug)]
+pub enum CloseReason {
+    /// Closed normally by either side.
+    Closed,
+    /// No request arrived in time, or its head was not complete in time.
+    TimedOut(TimeoutKind),
+    /// An HTTP/1.1 or socket error.
+    Http1Error(hyper::Error),
+    /// An HTTP/2 or socket error.
+    Http2Error(h2::Error),
+    /// A socket error before HTTP began.
+    IoError(io::Error),
+    /// The client does not speak the expected protocol.
+    WrongProtocol(&'static str),
+    /// The TLS handshake failed.
+    TlsFailed(HandshakeError),
+    /// It had no request in progress, and a new connection needed its slot.
+    Evicted,
+}
+
+/// Signals a connection to finish the current request and close.
+#[derive(Debug, Default)]
+pub(super) struct Drain {
+    pub(super) requested: AtomicBool,
+    task: AtomicWaker,
+    /// See [`PortSettings::stopping`].
+    stopping: Arc<AtomicBool>,
+    /// Whether the connection may be closed without a drain, to make room for another.
+    pub(super) activity: Arc<Activity>,
+}
+
+impl Drain {
+    pub(super) fn new(entrance: &PortSettings, activity: Arc<Activity>) -> Self {
+        let stopping = entrance.stopping.clone();
+        Self { requested: AtomicBool::new(false), task: AtomicWaker::new(), stopping, activity }
+    }
+
+    /// Requests the drain. Called by the listener, or by an HTTP/2 connection on a node that stops.
+    pub(super) fn request(&self) {
+        self.requested.store(true, Ordering::Release);
+        self.task.wake();
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Relaxed)
+    }
+
+    /// Whether a drain was requested. If not, the task is woken when it is.
+    pub(super) fn is_requested(&self, cx: &Context<'_>) -> bool {
+        self.task.register(cx.waker());
+        self.requested.load(Ordering::Acquire)
+    }
+}
+
+/// A connection that needs a handler.
+pub(super) enum Connection {
+    Accepted(Accepted),
+    /// Its next request began at that time.
+    Woken(Idle, Instant),
+}
+
+impl Connection {
+    /// Serves it until it closes or becomes idle.
+    pub(super) async fn serve(
+        self,
+        gateway: &Arc<Gateway>,
+        drain: &Arc<Drain>,
+    ) -> ControlFlow<CloseReason, Idle> {
+        let (idle, begun) = match self {
+            Self::Accepted(accepted) => open(accepted, gateway, drain).await?,
+            Self::Woken(idle, begun) => (idle, begun),
+        };
+        // Boxed, so that a client that has sent nothing needs only the memory of this future.
+        match idle.caller.quota_service {
+            None => Box::pin(http1::<false>(idle, begun, gateway, drain)).await,
+            Some(_) => Box::pin(http1::<true>(idle, begun, gateway, drain)).await,
+        }
+    }
+}
+
+/// An HTTP/1.1 connection without hyper and its buffers.
+pub(super) struct Idle {
+    stream: ReadAhead<Box<dyn Stream>>,
+    caller: Arc<Caller>,
+}
+
+impl Idle {
+    /// Waits until the next request begins, or the connection closes.
+    pub(super) async fn wait(self, limits: &Limits, drain: &Drain) -> Result<Connection, CloseReason> {
+        let Self { stream, caller } = self;
+        let idle_timeout = limits.idle_timeout.saturating_sub(PARK_AFTER);
+        match ProtocolDetector::new(stream, ExpectedProtocol::Http1, limits.head_timeout, idle_timeout)
+            .detect(drain)
+            .await
+        {
+            Detection::Http1(stream, begun) => Ok(Connection::Woken(Self { stream, caller }, begun)),
+            Detection::Http2(_) => unreachable!("only HTTP/1.1 is expected"),
+            Detection::TimedOut(_, late) => Err(CloseReason::TimedOut(late)),
+            Detection::Closed(end) => Err(end),
+        }
+    }
+}
+
+/// Serves a new connection until an HTTP/1.1 request begins, and returns when it began. Serves any other connection until it closes.
+async fn open(
+    accepted: Accepted,
+    gateway: &Arc<Gateway>,
+    drain: &Arc<Drain>,
+) -> ControlFlow<CloseReason, (Idle, Instant)> {
+    let Accepted { mut stream, mut peer, entrance } = accepted;
+    let limits = &gateway.limits;
+    if entrance.proxies.sends_proxy_protocol(peer.ip()) {
+        match Box::pin(proxy_protocol::read_header(&mut stream, limits.head_timeout)).await {
+            Ok(source) => peer = source.unwrap_or(peer),
+            Err(reason) => {
+                gateway.recorder.connection_failed(reason);
+                return ControlFlow::Break(CloseReason::WrongProtocol(reason));
+            }
+        }
+    }
+    // Below TLS, because TLS buffers writes.
+    let stalls = WriteTimeout::new(stream, limits.body_idle_timeout).with_min_rate(limits.body_rate_min);
+    stream = Box::new(stalls);
+    let scheme = if entrance.tls.is_some() { Scheme::Https } else { Scheme::Http };
+    let mut caller = Caller::new(peer, scheme, entrance.port, entrance.proxies);
+    if entrance.quota_service.is_some() {
+        // Its calls are authenticated before their forwarding headers decide anything.
+        caller.is_trusted = true;
+        caller.quota_service = entrance.quota_service;
+    }
+    let mut protocol = ExpectedProtocol::Either;
+    if let Some(tls) = &entrance.tls {
+        // Boxed, like everything that runs once per connection: otherwise this future would stay that large until the end.
+        let secured = match Box::pin(tls.handshake(stream)).await {
+            Ok(secured) => secured,
+            Err(failed) => {
+                gateway.recorder.connection_failed(failed.slug());
+                return ControlFlow::Break(CloseReason::TlsFailed(failed));
+            }
+        };
+        // Over TLS, only ALPN selects HTTP/2 (RFC 9113 section 3.2).
+        protocol = if secured.is_http2 { ExpectedProtocol::Http2 } else { ExpectedProtocol::Http1 };
+        caller.certificate = secured.certificate;
+        stream = secured.stream;
+    }
+    let caller = Arc::new(caller);
+    let opening = ProtocolDetector::new(
+        ReadAhead::new(stream, Bytes::new()),
+        protocol,
+        limits.head_timeout,
+        limits.idle_timeout,
+    );
+    ControlFlow::Break(match opening.detect(drain).await {
+        Detection::Http1(stream, begun) => return ControlFlow::Continue((Idle { stream, caller }, begun)),
+        // Boxed: otherwise the more common HTTP/1.1 connections would carry its size.
+        Detection::Http2(stream) if caller.quota_service.is_none() => {
+            Box::pin(super::http2::serve::<false>(stream, caller, gateway.clone(), drain.clone())).await
+        }
+        Detection::Http2(stream) => {
+            Box::pin(super::http2::serve::<true>(stream, caller, gateway.clone(), drain.clone())).await
+        }
+        Detection::TimedOut(mut stream, late) => {
+            if late == TimeoutKind::Head {
+                send_request_timeout(&mut stream, limits.body_idle_timeout).await;
+                Box::pin(Linger::new(stream, None).discard_rest(limits)).await;
+            }
+            CloseReason::TimedOut(late)
+        }
+        Detection::Closed(end) => {
+            if let CloseReason::WrongProtocol(reason) = end {
+                gateway.recorder.connection_failed(reason);
+            }
+            end
+        }
+    })
+}
+
+/// How long an idle HTTP/1.1 connection keeps its handler and hyper's buffers.
+pub(super) const PARK_AFTER: Duration = Duration::from_secs(2);
+
+/// Serves HTTP/1.1 until the connection closes, or has been idle for [`PARK_AFTER`]. `begun`: when the first request head began.
+///
+/// The kind of port is a constant, so that requests do not test it.
+async fn http1<const IS_QUOTA_SERVICE: bool>(
+    idle: Idle,
+    begun: Instant,
+    gateway: &Arc<Gateway>,
+    drain: &Drain,
+) -> ControlFlow<CloseReason, Idle> {
+    let Idle { stream, caller } = idle;
+    let limits = &gateway.limits;
+    let idle_timeout = limits.idle_timeout.min(PARK_AFTER);
+    let pace = Arc::new(Timeouts::begun(begun, limits.head_timeout, idle_timeout));
+    let control = ScanControl::default();
+    let stream = Strict::new(stream, caller.peer, limits.head_bytes_max, control.clone());
+    let interim_queue = InterimQueue::default();
+    let stream = InterimWriter::new(TrackedStream::new(stream, pace.clone()), interim_queue.clone());
+    let upgrade = Mutex::new(None::<Box<Tunnel>>);
+    let service = {
+        let caller = &caller;
+        let pace = &pace;
+        let upgrade = &upgrade;
+        let control = &control;
+        let interim_queue = &interim_queue;
+        let requests = AtomicUsize::new(0);
+        service_fn(move |request: http::Request<hyper::body::Incoming>| {
+            pace.request();
+            drain.activity.set_busy();
+            let number = requests.fetch_add(1, Ordering::Relaxed) + 1;
+            let is_chunked = request.headers().contains_key(header::TRANSFER_ENCODING);
+            // HTTP/1.0 has no interim responses.
+            let interim = (request.version() == Version::HTTP_11).then(Arc::<Interim>::default);
+            async move {
+                panic_point("connection");
+                // Not before the first poll: until then, hyper reads the part of a rejected body that has arrived.
+                let request = request.map(|body| Some(Incoming::Http1(body)));
+                let mut response = if IS_QUOTA_SERVICE {
+                    // Boxed, because the futures of both kinds of port have the same layout.
+                    Box::pin(quota_service::handle(gateway, caller, request)).await
+                } else {
+                    let begun = pipeline::begin(gateway, caller, request);
+                    let mut responding = pin!(pipeline::handle(gateway, begun, interim.clone()));
+                    match interim {
+                        Some(interim) => {
+                            poll_fn(|cx| {
+                                interim.poll_response(responding.as_mut(), cx, |it| interim_queue.push(&it))
+                            })
+                            .await
+                        }
+                        None => responding.await,
+                    }
+                };
+                // hyper reads at most one more piece of an unread body. The end of a chunked body counts as one.
+                let Progress { complete, pieces } = control.progress();
+                let must_close =
+                    complete < number || (is_chunked && pieces > 1 && response.body().is_local());
+                if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+                    control.disable();
+                } else if must_close || drain.is_stopping() {
+                    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+                }
+                if let Some(tunnel) = response.body_mut().take_tunnel() {
+                    *upgrade.lock() = Some(tunnel);
+                }
+                Ok::<_, Infallible>(response.map(|body| TrackedBody::new(body, pace.clone())))
+            }
+        })
+    };
+    let mut builder = http1::Builder::new();
+    builder
+        .header_read_timeout(None)
+        .half_close(false)
+        .max_buf_size(limits.head_bytes_max.max(BUFFER_BYTES_MIN))
+        .max_header_size(limits.head_bytes_max);
+    if limits.headers_max != HYPER_HEADERS_MAX {
+        builder.max_headers(limits.headers_max);
+    }
+    let mut connection = builder.serve_connection(TokioIo::new(stream), service);
+    let mut timer = std::pin::pin!(tokio::time::sleep(limits.head_timeout));
+    let mut draining = false;
+    let end = poll_fn(|cx| {
+        loop {
+            if let Poll::Ready(done) = connection.poll_unpin(cx) {
+                return Poll::Ready(done.map_or_else(CloseReason::Http1Error, |()| CloseReason::Closed));
+            }
+            if pace.is_waiting() {
+                drain.activity.set_waiting();
+            }
+            if draining || !drain.is_requested(cx) {
+                return pace.poll_timeout(timer.as_mut(), cx).map(CloseReason::TimedOut);
+            }
+            // Only after a poll, so that a request that has already arrived gets its response.
+            draining = true;
+            Pin::new(&mut connection).graceful_shutdown();
+        }
+    })
+    .await;
+    // Not closed cleanly: a truncated response must not look complete.
+    if matches!(&end, CloseReason::Http1Error(error) if !error.is_parse()) {
+        return ControlFlow::Break(end);
+    }
+    // hyper has written its last response and releases the stream.
+    let parts = connection.into_parts();
+    let mut stream = parts.io.into_inner();
+    if let CloseReason::TimedOut(TimeoutKind::Idle) = end {
+        let stream = stream.into_inner().into_inner().into_inner().into_inner();
+        return ControlFlow::Continue(Idle {
+            stream: ReadAhead::new(stream, parts.read_buf),
+            caller: caller.clone(),
+        });
+    }
+    let tunnel = upgrade.lock().take();
+    if let (CloseReason::Closed, Some(tunnel)) = (&end, tunnel) {
+        if control.has_rejected() {
+            return ControlFlow::Break(CloseReason::WrongProtocol("unclear-before-its-upgrade"));
+        }
+        drain.activity.set_busy();
+        Box::pin(tunnel.run(&gateway.recorder, stream, parts.read_buf)).await;
+        return ControlFlow::Break(end);
+    }
+    drain.activity.set_waiting();
+    if let CloseReason::TimedOut(TimeoutKind::Head) = end {
+        send_request_timeout(&mut stream, limits.body_idle_timeout).await;
+    }
+    Box::pin(stream.into_inner().into_inner().into_linger().discard_rest(limits)).await;
+    ControlFlow::Break(end)
+}
+
+/// hyper does not accept a smaller buffer.
+const BUFFER_BYTES_MIN: usize = 16 << 10;
+
+/// Writes the 408 by hand: hyper cannot respond before it has a request.
+async fn send_request_timeout(mut stream: impl tokio::io::AsyncWrite + Unpin, write_timeout: Duration) {
+    const RESPONSE: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+    let sent = async {
+        stream.write_all(RESPONSE).await?;
+        stream.shutdown().await
+    };
+    // If the client does not read it, the connection is closed anyway.
+    let _ = timeout(write_timeout, sent).await;
+}

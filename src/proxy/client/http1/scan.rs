@@ -1,0 +1,506 @@
+//! Parses the same bytes as hyper, to find requests that hyper accepts but another parser could read differently (RFC 9112).
+//! This prevents request smuggling. Pure.
+//!
+//! hyper itself rejects bare CR, control characters, folded headers, a space before a colon, versions other than 1.0 and
+//! 1.1, and heads and trailers that are too large. This checks only the rest, so it costs one search per line end and the
+//! parsing of body lengths.
+
+use std::ops::Range;
+
+use router::message::received::plain_length;
+
+/// Where the bytes become ambiguous, and why.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Ambiguity {
+    /// How many of the bytes may be passed on. They do not complete the ambiguous line.
+    pub(crate) clear_bytes: usize,
+    /// For the log.
+    pub(crate) why: &'static str,
+}
+
+/// No legitimate sender writes chunk extensions this long.
+const CHUNK_LINE_BYTES_MAX: usize = 1024;
+/// The hexadecimal digits of a `u64`.
+const CHUNK_DIGITS_MAX: usize = 16;
+
+/// Not allowed in trailers: they would change the meaning of the head if merged into it (RFC 9110 section 6.5.1).
+const NEVER_TRAILERS: [&str; 16] = [
+    "authorization",
+    "connection",
+    "content-encoding",
+    "content-length",
+    "content-range",
+    "content-type",
+    "cookie",
+    "expect",
+    "host",
+    "keep-alive",
+    "proxy-authorization",
+    "te",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+    "x-request-id",
+];
+
+/// What the next byte is part of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    /// The request line, or the one empty line that is allowed before it.
+    Start { after_empty_line: bool },
+    /// Headers.
+    Fields(Framing),
+    /// The remaining bytes of a body or a chunk.
+    Data { left: u64, then: After },
+    /// The line with a chunk's size.
+    ChunkSize,
+    /// The line end after a chunk's data.
+    ChunkEnd,
+    /// Headers after the last chunk.
+    Trailers,
+    /// The head is too large. hyper rejects it.
+    Beyond,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum After {
+    Request,
+    ChunkEnd,
+}
+
+/// What the headers so far declare about the body's length.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Framing {
+    length: Option<u64>,
+    is_chunked: bool,
+}
+
+/// Follows one connection from its first byte.
+#[derive(Debug)]
+pub(crate) struct Scan {
+    state: State,
+    /// The beginning of an incomplete line, at most `head_bytes_max` long.
+    line: Vec<u8>,
+    /// The size of the current head or trailers.
+    bytes: usize,
+    head_bytes_max: usize,
+    /// Positions in the most recent bytes.
+    unencoded: Vec<usize>,
+    progress: Progress,
+}
+
+/// How much of the requests has been received.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Progress {
+    /// Number of complete requests.
+    pub(crate) complete: usize,
+    /// Number of reads that the last request's body came in. hyper passes each on separately.
+    pub(crate) pieces: usize,
+}
+
+impl Scan {
+    /// - `head_bytes_max`: hyper rejects larger heads.
+    pub(crate) fn new(head_bytes_max: usize) -> Self {
+        let state = State::Start { after_empty_line: false };
+        Self {
+            state,
+            line: Vec::new(),
+            bytes: 0,
+            head_bytes_max,
+            unencoded: Vec::new(),
+            progress: Progress::default(),
+        }
+    }
+
+    pub(crate) fn is_between_requests(&self) -> bool {
+        matches!(self.state, State::Start { .. }) && self.line.is_empty()
+    }
+
+    pub(crate) fn progress(&self) -> Progress {
+        self.progress
+    }
+
+    /// Positions of `"`, `<` and `>` in the query of a target, within the most recent bytes. They are unambiguous but must
+    /// be percent-encoded (RFC 3986 section 3.4), which some clients do not do.
+    pub(crate) fn take_unencoded(&mut self) -> Vec<usize> {
+        std::mem::take(&mut self.unencoded)
+    }
+
+    /// Checks the next bytes.
+    ///
+    /// # Errors
+    /// [`Ambiguity`]. Do not call this again after an error.
+    pub(crate) fn feed(&mut self, bytes: &[u8]) -> Result<(), Ambiguity> {
+        let mut at = 0;
+        while let Some(rest) = bytes.get(at..).filter(|rest| !rest.is_empty()) {
+            at += match self.state {
+                State::Beyond => return Ok(()),
+                State::Data { left, then } => self.pass(rest.len(), left, then),
+                _ => self.scan_line(at, rest).map_err(|Ambiguity { clear_bytes, why }| Ambiguity {
+                    clear_bytes: at + clear_bytes,
+                    why,
+                })?,
+            };
+        }
+        Ok(())
+    }
+
+    /// Skips body data. Returns how many bytes were skipped.
+    fn pass(&mut self, available: usize, left: u64, then: After) -> usize {
+        self.progress.pieces += 1;
+        let passed = usize::try_from(left).unwrap_or(usize::MAX).min(available);
+        self.state = match (left - passed as u64, then) {
+            (0, After::Request) => {
+                self.progress.complete += 1;
+                State::Start { after_empty_line: false }
+            }
+            (0, After::ChunkEnd) => State::ChunkEnd,
+            (left, then) => State::Data { left, then },
+        };
+        passed
+    }
+
+    /// Checks a line, or stores its beginning. Returns how many bytes were used.
+    ///
+    /// - `at`: the position of `rest` in the most recent bytes.
+    fn scan_line(&mut self, at: usize, rest: &[u8]) -> Result<usize, Ambiguity> {
+        let end = memchr::memchr(b'\n', rest);
+        let count = end.map_or(rest.len(), |end| end + 1);
+        if matches!(self.state, State::Start { .. })
+            && memchr::memchr3(b'"', b'<', b'>', &rest[..count]).is_some()
+        {
+            let query = query_in(&self.line, &rest[..count]);
+            let found = memchr::memchr3_iter(b'"', b'<', b'>', &rest[query.clone()]);
+            self.unencoded.extend(found.map(|found| at + query.start + found));
+        }
+        self.bytes += count;
+        if self.bytes > self.bytes_max() {
+            return match self.state {
+                State::Start { .. } | State::Fields(_) => {
+                    self.state = State::Beyond;
+                    Ok(count)
+                }
+                _ => Err(Ambiguity { clear_bytes: 0, why: "a chunk's line or the trailers are too long" }),
+            };
+        }
+        let Some(end) = end else {
+            self.line.extend_from_slice(rest);
+            return Ok(count);
+        };
+        let ambiguity = |why| Ambiguity { clear_bytes: end, why };
+        let was_start = matches!(self.state, State::Start { .. });
+        if self.line.is_empty() {
+            self.state = self.after(&rest[..count]).map_err(ambiguity)?;
+        } else {
+            let mut line = std::mem::take(&mut self.line);
+            line.extend_from_slice(&rest[..count]);
+            self.state = self.after(&line).map_err(ambiguity)?;
+            line.clear();
+            self.line = line;
+        }
+        match (was_start, self.state) {
+            (false, State::Start { .. }) => self.progress.complete += 1,
+            (true, State::Fields(_)) => self.progress.pieces = 0,
+            _ => {}
+        }
+        if !matches!(self.state, State::Fields(_) | State::Trailers | State::Start { after_empty_line: true })
+        {
+            self.bytes = 0;
+        }
+        Ok(count)
+    }
+
+    fn bytes_max(&self) -> usize {
+        match self.state {
+            State::ChunkSize | State::ChunkEnd => CHUNK_LINE_BYTES_MAX,
+            _ => self.head_bytes_max,
+        }
+    }
+
+    /// What follows a complete line.
+    fn after(&self, line: &[u8]) -> Result<State, &'static str> {
+        let line = line.strip_suffix(b"\r\n").ok_or("a line does not end in CR LF")?;
+        match self.state {
+            State::Start { after_empty_line: true } if line.is_empty() => {
+                Err("more than one empty line before a request")
+            }
+            State::Start { .. } if line.is_empty() => Ok(State::Start { after_empty_line: true }),
+            State::Start { .. } => check_request_line(line).map(|()| State::Fields(Framing::default())),
+            State::Fields(framing) if line.is_empty() => framing.body(),
+            State::Fields(framing) => framing.with(line).map(State::Fields),
+            State::ChunkSize => Ok(match chunk_size(line)? {
+                0 => State::Trailers,
+                left => State::Data { left, then: After::ChunkEnd },
+            }),
+            State::ChunkEnd if line.is_empty() => Ok(State::ChunkSize),
+            State::ChunkEnd => Err("a chunk is longer than its size"),
+            State::Trailers if line.is_empty() => Ok(State::Start { after_empty_line: false }),
+            State::Trailers => check_trailer(line).map(|()| State::Trailers),
+            State::Data { .. } | State::Beyond => Ok(self.state),
+        }
+    }
+}
+
+impl Framing {
+    /// Adds one header. An invalid one is left for hyper to reject.
+    fn with(mut self, line: &[u8]) -> Result<Self, &'static str> {
+        let Some(colon) = memchr::memchr(b':', line) else { return Ok(self) };
+        let name = &line[..colon];
+        let value = trim(&line[colon + 1..]);
+        if name.eq_ignore_ascii_case(b"content-length") {
+            if self.length.is_some() {
+                return Err("more than one Content-Length");
+            }
+            self.length = Some(plain_length(value).ok_or("the Content-Length is not a plain number")?);
+        } else if name.eq_ignore_ascii_case(b"transfer-encoding") {
+            if self.is_chunked {
+                return Err("more than one Transfer-Encoding");
+            }
+            check_codings(value)?;
+            self.is_chunked = true;
+        }
+        Ok(self)
+    }
+
+    /// What follows the head.
+    fn body(self) -> Result<State, &'static str> {
+        match self {
+            Self { length: Some(_), is_chunked: true } => {
+                Err("the request has both Content-Length and Transfer-Encoding")
+            }
+            Self { is_chunked: true, .. } => Ok(State::ChunkSize),
+            Self { length: None | Some(0), .. } => Ok(State::Start { after_empty_line: false }),
+            Self { length: Some(left), .. } => Ok(State::Data { left, then: After::Request }),
+        }
+    }
+}
+
+/// Which bytes of `more` are part of the target's query.
+///
+/// - `line`: the request line before `more`.
+fn query_in(line: &[u8], more: &[u8]) -> Range<usize> {
+    let all = line.len() + more.len();
+    let next = |expected: u8, from: usize| {
+        let mut bytes = line.iter().chain(more).skip(from);
+        bytes.position(|b| *b == expected).map_or(all, |at| from + at)
+    };
+    let target = next(b' ', 0) + 1;
+    let end = next(b' ', target);
+    let query = (next(b'?', target) + 1).min(end);
+    query.saturating_sub(line.len())..end.saturating_sub(line.len())
+}
+
+/// Rejects fragments, which hyper would drop, and bytes that must be percent-encoded, which hyper would pass on.
+///
+/// Also rejects a line without a version. An HTTP/0.9 client sends nothing after it, and hyper parses a head that arrives
+/// in several reads only once it is complete.
+fn check_request_line(line: &[u8]) -> Result<(), &'static str> {
+    let mut parts = line.splitn(3, |b| *b == b' ').skip(1);
+    let (Some(target), Some(_version)) = (parts.next(), parts.next()) else {
+        return Err("the request line has no HTTP version");
+    };
+    if target.iter().all(|b| b.is_ascii_graphic() && *b != b'#') {
+        Ok(())
+    } else {
+        Err("the target contains a fragment or a byte that must be percent-encoded")
+    }
+}
+
+/// `chunked` must be applied once, and last. Other codings are checked later.
+fn check_codings(value: &[u8]) -> Result<(), &'static str> {
+    let mut codings = value.split(|b| *b == b',').rev().map(trim);
+    let is_chunked = |coding: &[u8]| coding.eq_ignore_ascii_case(b"chunked");
+    if !codings.next().is_some_and(is_chunked) {
+        return Err("the last transfer coding is not chunked");
+    }
+    if codings.any(|coding| coding.is_empty() || is_chunked(coding)) {
+        return Err("chunked is not applied exactly once");
+    }
+    Ok(())
+}
+
+/// Parses a chunk size. Extensions must follow the grammar of RFC 9112 section 7.1.1, and are ignored.
+fn chunk_size(line: &[u8]) -> Result<u64, &'static str> {
+    let digits = line.iter().take_while(|b| b.is_ascii_hexdigit()).count();
+    let (size, mut rest) = line.split_at(digits);
+    let size = std::str::from_utf8(size).ok().filter(|size| (1..=CHUNK_DIGITS_MAX).contains(&size.len()));
+    let size =
+        size.and_then(|size| u64::from_str_radix(size, 16).ok()).ok_or("a chunk's size is not a number")?;
+    while !rest.is_empty() {
+        rest = after_extension(rest).ok_or("a chunk's extension is malformed")?;
+    }
+    Ok(size)
+}
+
+/// The text after one chunk extension.
+fn after_extension(text: &[u8]) -> Option<&[u8]> {
+    let rest = after_token(trim_start(trim_start(text).strip_prefix(b";")?))?;
+    match trim_start(rest).strip_prefix(b"=").map(trim_start) {
+        None => Some(rest),
+        Some([b'"', quoted @ ..]) => after_quoted(quoted),
+        Some(value) => after_token(value),
+    }
+}
+
+fn after_token(text: &[u8]) -> Option<&[u8]> {
+    let length = text.iter().take_while(|b| is_token(**b)).count();
+    (length > 0).then(|| &text[length..])
+}
+
+fn after_quoted(mut text: &[u8]) -> Option<&[u8]> {
+    loop {
+        text = match text {
+            [b'"', rest @ ..] => return Some(rest),
+            [b'\\', b, rest @ ..] | [b, rest @ ..] if is_text(*b) => rest,
+            _ => return None,
+        };
+    }
+}
+
+fn check_trailer(line: &[u8]) -> Result<(), &'static str> {
+    let Some(colon) = memchr::memchr(b':', line) else { return Err("a trailer is not a valid header") };
+    let name = &line[..colon];
+    let value = &line[colon + 1..];
+    if after_token(name) != Some(b"") || !value.iter().copied().all(is_text) {
+        return Err("a trailer is not a valid header");
+    }
+    let begins = |prefix: &str| name.get(..prefix.len()).is_some_and(|it| is_taken_for(it, prefix));
+    let is_never = NEVER_TRAILERS.iter().any(|never| is_taken_for(name, never));
+    if is_never || begins("x-forwarded-") || begins("quorumgate-") {
+        return Err("a trailer is only allowed as a header");
+    }
+    Ok(())
+}
+
+/// Whether a service that reads every special character as `-` would take `name` for `other`.
+fn is_taken_for(name: &[u8], other: &str) -> bool {
+    let same = |(a, b): (&u8, u8)| a.eq_ignore_ascii_case(&b) || (b == b'-' && !a.is_ascii_alphanumeric());
+    name.len() == other.len() && name.iter().zip(other.bytes()).all(same)
+}
+
+fn is_token(b: u8) -> bool {
+    b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b)
+}
+
+fn is_text(b: u8) -> bool {
+    matches!(b, b'\t' | b' '..=b'~' | 0x80..)
+}
+
+/// Removes spaces and tabs only, as RFC 9110 defines whitespace.
+fn trim(text: &[u8]) -> &[u8] {
+    let text = trim_start(text);
+    let end = text.iter().rposition(|b| !matches!(b, b' ' | b'\t')).map_or(0, |last| last + 1);
+    &text[..end]
+}
+
+fn trim_start(text: &[u8]) -> &[u8] {
+    let start = text.iter().position(|b| !matches!(b, b' ' | b'\t')).unwrap_or(text.len());
+    &text[start..]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The result for `bytes` that arrive in pieces of `piece`.
+    fn verdict(bytes: &[u8], piece: usize) -> Result<(), (usize, &'static str)> {
+        let mut scan = Scan::new(200);
+        for (number, part) in bytes.chunks(piece).enumerate() {
+            scan.feed(part).map_err(|ambiguity| (number * piece + ambiguity.clear_bytes, ambiguity.why))?;
+        }
+        Ok(())
+    }
+
+    /// How many bytes may be passed on, which must not depend on the size of the pieces.
+    fn clear_bytes(bytes: &[u8]) -> Option<usize> {
+        let whole = verdict(bytes, bytes.len()).err();
+        for piece in 1..20 {
+            assert_eq!(verdict(bytes, piece).err(), whole, "in pieces of {piece}");
+        }
+        whole.map(|(clear_bytes, _)| clear_bytes)
+    }
+
+    #[test]
+    fn unambiguous_requests_pass_at_any_read_size() {
+        let clear: [&[u8]; 7] = [
+            b"GET / HTTP/1.1\r\nhost: a\r\n\r\n",
+            b"\r\nGET / HTTP/1.1\r\n\r\n\r\nGET / HTTP/1.1\r\n\r\n",
+            b"POST / HTTP/1.1\r\ncontent-length: 12\r\n\r\n\n\n\nnot a headGET / HTTP/1.1\r\n\r\n",
+            b"POST / HTTP/1.1\r\nTransfer-Encoding:\tChunked \r\n\r\n5;a=b;c=\"d;\\\"e\"\r\n\nello\r\n0\r\nx: y\r\n\r\n\r\n",
+            b"POST / HTTP/1.1\r\ntransfer-encoding: gzip, chunked\r\n\r\n0A\r\n0123456789\r\n000\r\n\r\n",
+            b"POST / HTTP/1.1\r\ncontent-length: 0\r\n\r\nGET / HTTP/1.1\r\n\r\n",
+            b"POST / HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n1 ; a = b\r\n.\r\n0\r\n\r\n",
+        ];
+        for bytes in clear {
+            assert_eq!(clear_bytes(bytes), None, "{}", bytes.escape_ascii());
+        }
+    }
+
+    #[test]
+    fn ambiguous_requests_are_detected_before_they_are_complete() {
+        let chunked = "POST / HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n";
+        let ambiguity = [
+            "GET / HTTP/1.1\n".to_owned(),
+            "GET / HTTP/1.1\r\nhost: a\n".to_owned(),
+            "GET / HTTP/1.1\r\nhost: a\r\n\n".to_owned(),
+            "\r\n\r\n".to_owned(),
+            "\n".to_owned(),
+            "GET /\r\n".to_owned(),
+            "GET\r\n".to_owned(),
+            "GET /#a HTTP/1.1\r\n".to_owned(),
+            "GET /?\u{e4} HTTP/1.1\r\n".to_owned(),
+            "POST / HTTP/1.1\r\ncontent-length: 5\r\ncontent-length: 5\r\n".to_owned(),
+            "POST / HTTP/1.1\r\ncontent-length: 05\r\n".to_owned(),
+            "POST / HTTP/1.1\r\ncontent-length: 9223372036854775808\r\n".to_owned(),
+            "POST / HTTP/1.1\r\ncontent-length: 5\r\ntransfer-encoding: chunked\r\n\r\n".to_owned(),
+            "POST / HTTP/1.1\r\ntransfer-encoding: chunked\r\ncontent-length: 5\r\n\r\n".to_owned(),
+            "POST / HTTP/1.1\r\ntransfer-encoding: chunked, chunked\r\n".to_owned(),
+            "POST / HTTP/1.1\r\ntransfer-encoding: chunked, gzip\r\n".to_owned(),
+            format!("{chunked}5 \r\n"),
+            format!("{chunked}5\n"),
+            format!("{chunked}5;a=\"b\r\n"),
+            format!("{chunked}5;\r\n"),
+            format!("{chunked}00000000000000005\r\n"),
+            format!("{chunked}1\r\nab\r\n"),
+            format!("{chunked}0\r\ncontent-length: 1\r\n"),
+            format!("{chunked}0\r\nContent_Length: 1\r\n"),
+            format!("{chunked}0\r\nx_forwarded_for: 1\r\n"),
+            format!("{chunked}0\r\nx: y\n"),
+            format!("{chunked}0\r\nx : y\r\n"),
+        ];
+        for text in ambiguity {
+            // Everything passes except the last line feed, which would complete the line.
+            assert_eq!(clear_bytes(text.as_bytes()), Some(text.len() - 1), "{}", text.escape_debug());
+        }
+    }
+
+    #[test]
+    fn unencoded_characters_are_reported_only_in_the_query() {
+        let text = b"GET /\"<?a=<\">&b=?\" HTTP/1.1\"\r\nx: ?\"\r\n\r\n\r\nGET /?> \r\n";
+        let expected = [10, 11, 12, 17, 47];
+        for piece in 1..=text.len() {
+            let mut scan = Scan::new(200);
+            let found = text.chunks(piece).enumerate().flat_map(|(number, part)| {
+                scan.feed(part).expect("it is clear");
+                scan.take_unencoded().into_iter().map(move |at| number * piece + at)
+            });
+            assert_eq!(found.collect::<Vec<_>>(), expected, "in pieces of {piece}");
+        }
+    }
+
+    #[test]
+    fn oversized_lines_are_not_buffered() {
+        // given a head without an end, which hyper rejects, and a chunk line and trailers without an end
+        let chunked = b"POST / HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n";
+        let ends = |begin: &[u8], piece: &[u8]| {
+            let mut scan = Scan::new(200);
+            scan.feed(begin).expect("clear so far");
+            let end = (0..100).find(|_| scan.feed(piece).is_err());
+            assert!(scan.line.len() <= CHUNK_LINE_BYTES_MAX, "{}", scan.line.len());
+            end.is_some()
+        };
+        assert!(!ends(b"GET / HTTP/1.1\r\nx: ", &[b'x'; 100]));
+        assert!(ends(chunked, &[b'1'; 100]));
+        assert!(ends(&[chunked, &b"0\r\n"[..]].concat(), b"x: y\r\n"));
+    }
+}

@@ -1,0 +1,197 @@
+//! A client's HTTP/2 connection. Each stream is handled like any other request.
+//!
+//! Limits per connection: concurrent streams, window sizes, header list size, frame size, reset streams, unanswered pings,
+//! and time without a stream.
+
+mod extended;
+
+mod frames;
+
+mod streams;
+#[cfg(test)]
+mod tests;
+
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use config::node::{Http2Limits, Limits};
+use gateway_io::stream::read_ahead::ReadAhead;
+use h2::server::Builder;
+use h2::{Ping, PingPong, Reason};
+use router::message::caller::Caller;
+use tokio::time::{Instant, Sleep};
+use world::Stream;
+
+use self::frames::Frames;
+use self::streams::Running;
+use super::connection::{CloseReason, Drain};
+use super::timeouts::TimeoutKind;
+use crate::pipeline::Gateway;
+use crate::pipeline::quota_service::envoy;
+
+pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
+    stream: ReadAhead<Box<dyn Stream>>,
+    caller: Arc<Caller>,
+    gateway: Arc<Gateway>,
+    drain: Arc<Drain>,
+) -> CloseReason {
+    let limits = &gateway.limits;
+    let frames = Frames::new(stream, limits.http2.frame_bytes_max);
+    let has_received = frames.has_received();
+    let mut connection = match builder(limits).handshake(frames).await {
+        Ok(connection) => connection,
+        Err(error) => return CloseReason::Http2Error(error),
+    };
+    let mut pings = connection.ping_pong().map(|pings| Pings::new(pings, has_received, &limits.http2));
+    let mut running = Running::default();
+    let mut timer = std::pin::pin!(tokio::time::sleep(limits.idle_timeout));
+    let mut idle = Idle { since: None, closing: false };
+    poll_fn(|cx| {
+        if drain.is_requested(cx) && idle.close() {
+            connection.graceful_shutdown();
+        }
+        loop {
+            while let Poll::Ready(next) = connection.poll_accept(cx) {
+                match next {
+                    Some(Ok((request, respond))) => {
+                        if drain.is_stopping() {
+                            drain.request();
+                        }
+                        drain.activity.set_busy();
+                        let gateway = gateway.clone();
+                        let caller = caller.clone();
+                        if IS_QUOTA_SERVICE && envoy::is_call(&request) {
+                            running.add(envoy::serve(gateway, caller, request, respond));
+                        } else {
+                            running
+                                .add(streams::answer::<IS_QUOTA_SERVICE>(gateway, caller, request, respond));
+                        }
+                    }
+                    Some(Err(error)) => return Poll::Ready(CloseReason::Http2Error(error)),
+                    None => return Poll::Ready(CloseReason::Closed),
+                }
+            }
+            running.poll(cx);
+            if running.is_empty() {
+                drain.activity.set_waiting();
+            }
+            if pings.as_mut().is_some_and(|pings| pings.poll_lost(cx).is_ready()) {
+                pings = None;
+                connection.abrupt_shutdown(Reason::NO_ERROR);
+                continue;
+            }
+            ready!(idle.poll_late(running.is_empty(), limits, timer.as_mut(), cx));
+            if !idle.close() {
+                return Poll::Ready(CloseReason::TimedOut(TimeoutKind::Idle));
+            }
+            connection.graceful_shutdown();
+        }
+    })
+    .await
+}
+
+/// Applies the limits of the node configuration.
+fn builder(limits: &Limits) -> Builder {
+    let own = &limits.http2;
+    let mut builder = Builder::new();
+    builder
+        .max_concurrent_streams(own.streams_max)
+        .initial_window_size(own.stream_window_bytes)
+        .initial_connection_window_size(own.connection_window_bytes)
+        .max_frame_size(own.frame_bytes_max)
+        .max_send_buffer_size(own.send_buffer_bytes_max as usize)
+        .max_header_list_size(u32::try_from(limits.head_bytes_max).unwrap_or(u32::MAX))
+        .max_pending_accept_reset_streams(own.resets_pending_max as usize)
+        .max_local_error_reset_streams(Some(own.resets_local_max as usize))
+        .enable_connect_protocol();
+    builder
+}
+
+/// Pings a client that has been silent for a while.
+struct Pings {
+    pings: PingPong,
+    has_received: Arc<AtomicBool>,
+    last_heard: Instant,
+    is_asked: bool,
+    timer: Pin<Box<Sleep>>,
+    interval: Duration,
+    timeout: Duration,
+}
+
+impl Pings {
+    fn new(pings: PingPong, has_received: Arc<AtomicBool>, limits: &Http2Limits) -> Self {
+        let interval = limits.ping_interval;
+        let timeout = limits.ping_timeout;
+        let timer = Box::pin(tokio::time::sleep(interval));
+        Self { pings, has_received, last_heard: Instant::now(), is_asked: false, timer, interval, timeout }
+    }
+
+    /// Ready if the client is silent for too long. Any received byte counts, because a pong may be queued behind other data.
+    fn poll_lost(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.is_asked && self.pings.poll_pong(cx).is_ready() {
+            self.is_asked = false;
+        }
+        if self.has_received.swap(false, Ordering::Relaxed) {
+            self.last_heard = Instant::now();
+        }
+        loop {
+            ready!(self.timer.as_mut().poll(cx));
+            let now = Instant::now();
+            let silent = self.last_heard + self.interval;
+            if now < silent {
+                self.timer.as_mut().reset(silent);
+            } else if now < silent + self.timeout {
+                // Fails if a ping is already in flight, which is enough.
+                self.is_asked |= self.pings.send_ping(Ping::opaque()).is_ok();
+                self.timer.as_mut().reset(silent + self.timeout);
+            } else {
+                return Poll::Ready(());
+            }
+        }
+    }
+}
+
+/// Closes a connection without streams: first with GOAWAY, then by force.
+struct Idle {
+    since: Option<Instant>,
+    closing: bool,
+}
+
+impl Idle {
+    /// Returns false if closing had already begun.
+    fn close(&mut self) -> bool {
+        self.since = None;
+        !std::mem::replace(&mut self.closing, true)
+    }
+
+    /// Ready if there was no stream for too long.
+    fn poll_late(
+        &mut self,
+        is_empty: bool,
+        limits: &Limits,
+        mut timer: Pin<&mut Sleep>,
+        cx: &mut Context<'_>,
+    ) -> Poll<()> {
+        if !is_empty {
+            self.since = None;
+            return Poll::Pending;
+        }
+        let timeout = if self.closing { limits.head_timeout } else { limits.idle_timeout };
+        let deadline = *self.since.get_or_insert_with(Instant::now) + timeout;
+        if timer.deadline() > deadline {
+            timer.as_mut().reset(deadline);
+        }
+        // The timer may fire early, because it was set before the last stream ended.
+        loop {
+            ready!(timer.as_mut().poll(cx));
+            if Instant::now() >= deadline {
+                return Poll::Ready(());
+            }
+            timer.as_mut().reset(deadline);
+        }
+    }
+}

@@ -1,0 +1,263 @@
+//! Works around two gaps in the h2 library's frame parsing:
+//!
+//! - It ignores pseudo-headers at the start of request trailers, although they make the request malformed (RFC 9113 section
+//!   8.1). It does reject them after a regular header, so `age` is inserted at the start of all trailers. `age` is not
+//!   allowed in trailers and is removed later.
+//! - It does not report when the client last sent something.
+//!
+//! Not fixable here: a `"`, `<` or `>` in the query of `:path` resets the stream, and an invalid header name or value closes
+//! the connection, before the gateway sees the request.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
+
+use tokio::io::{AsyncRead, ReadBuf};
+
+use gateway_io::forward_writes;
+
+/// Length, type, flags and stream id.
+const HEAD_BYTES: usize = 9;
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
+const END_STREAM: u8 = 0x1;
+const PADDED: u8 = 0x8;
+const PRIORITY: u8 = 0x20;
+/// The preface comes before the first frame.
+const PREFACE_BYTES: usize = 24;
+/// At most two table size updates of a few bytes may come first (RFC 7541 section 4.2); h2 rejects any after `age`.
+const SIZES_BYTES_MAX: usize = 16;
+/// Streams to remember. After an early response, a client may never end its request.
+const OPEN_MAX: usize = 1024;
+/// `age` with an empty value: index 21 of the static table (RFC 7541 appendix A).
+const AGE: u8 = 0x80 | 21;
+
+/// Wraps the client's stream and follows its frames.
+pub(crate) struct Frames<S> {
+    stream: S,
+    frame_bytes_max: usize,
+    has_received: Arc<AtomicBool>,
+    /// Of the current frame, or of the preface.
+    left_bytes: usize,
+    /// Streams whose requests are incomplete, oldest first. HEADERS on one of them are trailers.
+    open: Vec<u32>,
+    /// The beginning of a frame that cannot be interpreted yet.
+    held: Vec<u8>,
+    /// Bytes that are ready for h2 to read.
+    known: Vec<u8>,
+}
+
+impl<S> Frames<S> {
+    /// - `frame_bytes_max`: the same as h2's.
+    pub(crate) fn new(stream: S, frame_bytes_max: u32) -> Self {
+        Self {
+            stream,
+            frame_bytes_max: frame_bytes_max as usize,
+            has_received: Arc::default(),
+            left_bytes: PREFACE_BYTES,
+            open: Vec::new(),
+            held: Vec::new(),
+            known: Vec::new(),
+        }
+    }
+
+    /// Set whenever bytes are received.
+    pub(crate) fn has_received(&self) -> Arc<AtomicBool> {
+        self.has_received.clone()
+    }
+
+    /// How many bytes can be passed on unchanged. `None`: these are trailers, or the frame header is incomplete.
+    fn pass(&mut self, bytes: &[u8]) -> Option<usize> {
+        if self.left_bytes > 0 {
+            let count = self.left_bytes.min(bytes.len());
+            self.left_bytes -= count;
+            return Some(count);
+        }
+        let head = bytes.first_chunk::<HEAD_BYTES>()?;
+        let ends = head[4] & END_STREAM != 0;
+        let open = self.position(head);
+        match (head[3], open) {
+            // A frame of the maximum size has no room for another header, and is too long for trailers anyway.
+            (HEADERS, Some(_)) if length(head) < self.frame_bytes_max => return None,
+            (HEADERS, None) if !ends => {
+                if self.open.len() == OPEN_MAX {
+                    self.open.remove(0);
+                }
+                self.open.push(stream(head));
+            }
+            (kind, Some(position)) if kind == RST_STREAM || (kind == DATA && ends) => {
+                self.open.remove(position);
+            }
+            _ => {}
+        }
+        self.left_bytes = length(head);
+        Some(HEAD_BYTES)
+    }
+
+    /// The position in `open` of the frame's stream.
+    fn position(&self, head: &[u8; HEAD_BYTES]) -> Option<usize> {
+        self.open.iter().rposition(|open| *open == stream(head))
+    }
+
+    /// Moves bytes from `held` to `known` as far as they can be interpreted.
+    fn parse_held(&mut self) {
+        let held = std::mem::take(&mut self.held);
+        let mut rest = held.as_slice();
+        while !rest.is_empty() {
+            if let Some(count) = self.pass(rest) {
+                self.known.extend_from_slice(&rest[..count]);
+                rest = &rest[count..];
+                continue;
+            }
+            let Some((head, payload)) = rest.split_first_chunk::<HEAD_BYTES>() else { break };
+            let Some(fields) = fields_at(head[4], payload, length(head)) else { break };
+            let longer = u32::try_from(length(head) + 1).unwrap_or_default().to_be_bytes();
+            self.known.extend_from_slice(&longer[1..]);
+            self.known.extend_from_slice(&head[3..]);
+            self.known.extend_from_slice(&payload[..fields]);
+            self.known.push(AGE);
+            self.left_bytes = length(head) - fields;
+            if let Some(position) = self.position(head) {
+                self.open.remove(position);
+            }
+            rest = &payload[fields..];
+        }
+        self.held = rest.to_vec();
+    }
+}
+
+/// The length of a frame's payload.
+fn length(head: &[u8; HEAD_BYTES]) -> usize {
+    usize::from(head[0]) << 16 | usize::from(head[1]) << 8 | usize::from(head[2])
+}
+
+fn stream(head: &[u8; HEAD_BYTES]) -> u32 {
+    u32::from_be_bytes([head[5] & 0x7f, head[6], head[7], head[8]])
+}
+
+/// The position of the first header in the payload of a HEADERS frame: after padding length, priority and table size
+/// updates. `None`: more bytes are needed.
+fn fields_at(flags: u8, payload: &[u8], length: usize) -> Option<usize> {
+    let announced = usize::from(flags & PADDED != 0) + if flags & PRIORITY != 0 { 5 } else { 0 };
+    let mut at = announced.min(length);
+    while at < length.min(announced + SIZES_BYTES_MAX) {
+        let first = payload.get(at)?;
+        if first >> 5 != 0b001 {
+            break;
+        }
+        at += 1;
+        // The size is an integer with a 5-bit prefix (RFC 7541 section 5.1).
+        let mut goes_on = first & 0x1f == 0x1f;
+        while goes_on && at < length {
+            goes_on = payload.get(at)? & 0x80 != 0;
+            at += 1;
+        }
+    }
+    Some(at)
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Frames<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        loop {
+            if !self.known.is_empty() {
+                let count = self.known.len().min(buf.remaining());
+                buf.put_slice(&self.known[..count]);
+                self.known.drain(..count);
+                return Poll::Ready(Ok(()));
+            }
+            let before = buf.filled().len();
+            ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+            let bytes = &buf.filled()[before..];
+            if bytes.is_empty() {
+                // Lets h2 detect the truncated frame.
+                self.known = std::mem::take(&mut self.held);
+                if self.known.is_empty() {
+                    return Poll::Ready(Ok(()));
+                }
+                continue;
+            }
+            self.has_received.store(true, Ordering::Relaxed);
+            let mut passed = 0;
+            while self.held.is_empty() && passed < bytes.len() {
+                match self.pass(&bytes[passed..]) {
+                    Some(count) => passed += count,
+                    None => break,
+                }
+            }
+            if passed == bytes.len() {
+                return Poll::Ready(Ok(()));
+            }
+            self.held.extend_from_slice(&bytes[passed..]);
+            self.parse_held();
+            buf.set_filled(before + passed);
+            if passed > 0 {
+                return Poll::Ready(Ok(()));
+            }
+        }
+    }
+}
+
+forward_writes!(Frames);
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncReadExt;
+
+    use super::*;
+
+    fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
+        let length = u8::try_from(payload.len()).expect("short");
+        [&[0, 0, length, kind, flags, 0, 0, 0, stream], payload].concat()
+    }
+
+    #[tokio::test]
+    async fn trailers_begin_with_a_regular_header_at_any_read_size() {
+        let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+        // given requests, and trailers: plain, padded with a priority, after table size updates, and empty
+        let heads = [1, 3, 5, 7, 9, 11].map(|stream| frame(HEADERS, 4, stream, &[0x82])).concat();
+        let ends = [frame(DATA, END_STREAM, 9, b"hi"), frame(RST_STREAM, 0, 11, &[0, 0, 0, 8])].concat();
+        let passes = [preface, heads, frame(DATA, 0, 1, b"hi"), ends];
+        let trailers = [
+            (frame(HEADERS, 5, 1, &[0x84]), frame(HEADERS, 5, 1, &[AGE, 0x84])),
+            (
+                frame(HEADERS, 5 | PADDED | PRIORITY, 3, &[1, 0, 0, 0, 0, 9, 0x84, 0]),
+                frame(HEADERS, 5 | PADDED | PRIORITY, 3, &[1, 0, 0, 0, 0, 9, AGE, 0x84, 0]),
+            ),
+            (
+                frame(HEADERS, 5, 5, &[0x20, 0x3f, 0xe1, 0x1f, 0x84]),
+                frame(HEADERS, 5, 5, &[0x20, 0x3f, 0xe1, 0x1f, AGE, 0x84]),
+            ),
+            (frame(HEADERS, 5, 7, &[]), frame(HEADERS, 5, 7, &[AGE])),
+        ];
+        let mut sent = passes.concat();
+        let mut expected = sent.clone();
+        for (given, made) in trailers {
+            sent.extend(given);
+            expected.extend(made);
+        }
+        // and HEADERS that are not trailers: of a new stream, and of ended streams, which h2 rejects
+        let last = [13, 1, 9, 11].map(|stream| frame(HEADERS, 5, stream, &[0x82])).concat();
+        (sent, expected) = ([sent, last.clone()].concat(), [expected, last].concat());
+        for piece in 1..=sent.len() {
+            // when they arrive in pieces, and the last frame is truncated
+            let (client, theirs) = tokio::io::duplex(piece);
+            let mut frames = Frames::new(theirs, 16 << 10);
+            let text = [sent.as_slice(), &[0, 0]].concat();
+            let write = tokio::spawn(async move {
+                let mut client = client;
+                tokio::io::AsyncWriteExt::write_all(&mut client, &text).await
+            });
+            let mut got = Vec::new();
+            frames.read_to_end(&mut got).await.expect("no error");
+            write.await.expect("no panic").expect("it is read");
+            assert_eq!(got, [expected.as_slice(), &[0, 0]].concat(), "in pieces of {piece}");
+        }
+    }
+}

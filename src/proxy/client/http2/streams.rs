@@ -1,0 +1,249 @@
+//! The streams of one HTTP/2 connection. They run inside the connection's task and end with it.
+//!
+//! A stream that panics is reset, and the others continue. A stream is also reset if the client does not read the response
+//! in time: it may keep its flow-control window closed, and writes then wait without an error.
+
+use std::future::{Future, poll_fn};
+use std::panic::AssertUnwindSafe;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use gateway_io::stream::stall::WriteTimeout;
+use h2::server::SendResponse;
+use h2::{Reason, RecvStream, SendStream};
+use http::header::{self, HeaderMap, HeaderValue};
+use http::{Method, Request, Response};
+use http_body::Body;
+use router::message::body::Incoming;
+use router::message::caller::Caller;
+use router::message::head;
+use router::message::interim::Interim;
+use tokio::time::timeout;
+use tracing::{debug, error};
+use world::fatal::panic_message;
+use world::hooks::panic_point;
+
+use super::extended::Extended;
+use crate::pipeline::{self, Gateway, quota_service};
+use crate::response::ResponseBody;
+
+/// The active streams.
+#[derive(Default)]
+pub(crate) struct Running(FuturesUnordered<Pin<Box<dyn Future<Output = ()> + Send>>>);
+
+impl Running {
+    /// h2 resets a stream that is dropped before it has ended.
+    pub(crate) fn add(&mut self, stream: impl Future<Output = ()> + Send + 'static) {
+        let stream = AssertUnwindSafe(stream).catch_unwind().map(|ended| {
+            if let Err(panic) = ended {
+                error!(panic = panic_message(&*panic), "stream panicked and was reset");
+            }
+        });
+        self.0.push(Box::pin(stream));
+    }
+
+    /// Polls all streams that are ready.
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) {
+        while let Poll::Ready(Some(())) = self.0.poll_next_unpin(cx) {}
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+/// Handles one stream, up to the end of its response or tunnel.
+pub(crate) async fn answer<const IS_QUOTA_SERVICE: bool>(
+    gateway: Arc<Gateway>,
+    caller: Arc<Caller>,
+    request: Request<RecvStream>,
+    mut respond: SendResponse<Bytes>,
+) {
+    panic_point("stream");
+    let (mut parts, stream) = request.into_parts();
+    join_cookies(&mut parts.headers);
+    if let Some(protocol) = parts.extensions.remove::<h2::ext::Protocol>() {
+        parts.extensions.insert(hyper::ext::Protocol::from(protocol.as_str()));
+    }
+    let interim = Arc::new(Interim::default());
+    // After the head of a CONNECT comes the tunnel, not a body.
+    let (body, from_client) = if parts.method == Method::CONNECT {
+        (None, Some(stream))
+    } else {
+        (Some(Incoming::of_stream(stream, &parts.headers, &interim)), None)
+    };
+    let request = Request::from_parts(parts, body);
+    let response = if IS_QUOTA_SERVICE {
+        let mut answer = Box::pin(quota_service::handle(&gateway, &caller, request));
+        poll_fn(|cx| poll_response(answer.as_mut(), &interim, &mut respond, cx)).await
+    } else {
+        let begun = pipeline::begin(&gateway, &caller, request);
+        let mut answer = pin!(pipeline::handle(&gateway, begun, Some(interim.clone())));
+        poll_fn(|cx| poll_response(answer.as_mut(), &interim, &mut respond, cx)).await
+    };
+    let Some(mut response) = response else { return };
+    let tunnel = response.body_mut().take_tunnel();
+    let (mut parts, body) = response.into_parts();
+    finish_head(&gateway, &mut parts.headers);
+    let has_ended = tunnel.is_none() && body.is_end_stream();
+    if let Some(length) = body.size_hint().exact().filter(|_| !has_ended && tunnel.is_none()) {
+        parts.headers.entry(header::CONTENT_LENGTH).or_insert_with(|| HeaderValue::from(length));
+    }
+    let to_client = match respond.send_response(Response::from_parts(parts, ()), has_ended) {
+        Ok(to_client) => to_client,
+        Err(error) => {
+            debug!(%error, "stream was reset before its response");
+            return respond.send_reset(Reason::INTERNAL_ERROR);
+        }
+    };
+    let limits = &gateway.limits;
+    match (tunnel, from_client) {
+        (Some(tunnel), Some(from_client)) => {
+            let client = WriteTimeout::new(Extended::new(to_client, from_client), limits.body_idle_timeout);
+            tunnel.run(&gateway.recorder, client.with_min_rate(limits.body_rate_min), Bytes::new()).await;
+        }
+        _ if has_ended => {}
+        _ => ResponseSender { to_client, write_timeout: limits.body_idle_timeout }.send(body).await,
+    }
+}
+
+/// Sends interim responses meanwhile. `None`: the client has reset the stream and expects no response.
+#[inline]
+fn poll_response<F: Future>(
+    answer: Pin<&mut F>,
+    interim: &Interim,
+    respond: &mut SendResponse<Bytes>,
+    cx: &mut Context<'_>,
+) -> Poll<Option<F::Output>> {
+    let response = interim.poll_response(answer, cx, |response| {
+        // The client does not depend on interim responses.
+        let _ = respond.send_informational(response);
+    });
+    if let Poll::Ready(response) = response {
+        return Poll::Ready(Some(response));
+    }
+    respond.poll_reset(cx).map(|_| None)
+}
+
+/// Turns response headers into those of HTTP/2.
+fn finish_head(gateway: &Gateway, headers: &mut HeaderMap) {
+    // `connection: close` of an early response is not needed: the stream ends anyway.
+    head::strip_hop_by_hop(headers);
+    headers.entry(header::DATE).or_insert_with(|| {
+        let now = SystemTime::UNIX_EPOCH + Duration::from_millis(gateway.services.world.clock.wall().0);
+        HeaderValue::try_from(httpdate::fmt_http_date(now)).expect("a date is a valid header value")
+    });
+}
+
+/// HTTP/2 may split `Cookie` into several headers. HTTP/1.1 allows only one (RFC 9113 section 8.2.3).
+fn join_cookies(headers: &mut HeaderMap) {
+    let mut with_cookies = headers.get_all(header::COOKIE).iter();
+    if with_cookies.next().is_none() || with_cookies.next().is_none() {
+        return;
+    }
+    let with_cookies: Vec<&[u8]> =
+        headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
+    // Joined valid values are always valid.
+    if let Ok(joined) = HeaderValue::from_bytes(&with_cookies.join(b"; ".as_slice())) {
+        headers.insert(header::COOKIE, joined);
+    }
+}
+
+/// A client must read this much within `write_timeout`. Small pieces let a slow client show progress.
+const PIECE_BYTES: usize = 16 << 10;
+
+/// A response whose head was sent.
+struct ResponseSender {
+    to_client: SendStream<Bytes>,
+    /// The time limit for each [`PIECE_BYTES`].
+    write_timeout: Duration,
+}
+
+/// The stream was reset by either side.
+struct Reset;
+
+impl From<h2::Error> for Reset {
+    fn from(_: h2::Error) -> Self {
+        Self
+    }
+}
+
+impl ResponseSender {
+    async fn send(mut self, body: ResponseBody) {
+        // On an error the stream is already reset.
+        let _ = self.send_all(body).await;
+    }
+
+    async fn send_all(&mut self, mut body: ResponseBody) -> Result<(), Reset> {
+        loop {
+            let next = poll_fn(|cx| {
+                if self.to_client.poll_reset(cx).is_ready() {
+                    return Poll::Ready(Err(Reset));
+                }
+                Pin::new(&mut body).poll_frame(cx).map(Ok)
+            });
+            let frame = match next.await? {
+                Some(Ok(frame)) => frame,
+                Some(Err(_)) => {
+                    self.to_client.send_reset(Reason::INTERNAL_ERROR);
+                    return Err(Reset);
+                }
+                None => return Ok(self.to_client.send_data(Bytes::new(), true)?),
+            };
+            match frame.into_data() {
+                Ok(data) => {
+                    let is_last = body.is_end_stream();
+                    self.send_data(data, is_last).await?;
+                    if is_last {
+                        return Ok(());
+                    }
+                }
+                Err(frame) => {
+                    let trailers = frame.into_trailers().unwrap_or_default();
+                    return Ok(self.to_client.send_trailers(trailers)?);
+                }
+            }
+        }
+    }
+
+    /// Sends only as much as the client's window allows, so that a slow client is noticed here.
+    async fn send_data(&mut self, mut data: Bytes, is_last: bool) -> Result<(), Reset> {
+        if data.is_empty() {
+            return Ok(self.to_client.send_data(data, is_last)?);
+        }
+        while !data.is_empty() {
+            let piece = data.split_to(PIECE_BYTES.min(data.len()));
+            let is_last = is_last && data.is_empty();
+            let Ok(sent) = timeout(self.write_timeout, self.send_piece(piece, is_last)).await else {
+                debug!("stream reset: the client did not read the response in time");
+                self.to_client.send_reset(Reason::CANCEL);
+                return Err(Reset);
+            };
+            sent?;
+        }
+        Ok(())
+    }
+
+    async fn send_piece(&mut self, mut piece: Bytes, is_last: bool) -> Result<(), Reset> {
+        let mut is_own = false;
+        while !piece.is_empty() {
+            self.to_client.reserve_capacity(piece.len());
+            while self.to_client.capacity() == 0 {
+                if !std::mem::replace(&mut is_own, true) {
+                    // The piece may be a slice of a large read buffer, which it would keep in memory while it waits.
+                    piece = Bytes::copy_from_slice(&piece);
+                }
+                poll_fn(|cx| self.to_client.poll_capacity(cx)).await.ok_or(Reset)??;
+            }
+            let room = self.to_client.capacity().min(piece.len());
+            let now = piece.split_to(room);
+            self.to_client.send_data(now, is_last && piece.is_empty())?;
+        }
+        Ok(())
+    }
+}

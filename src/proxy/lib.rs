@@ -1,0 +1,15 @@
+//! The data plane: accepts connections, runs each request through the pipeline, and forwards it upstream.
+//!
+//! ```text
+//! steps     the typed result of each step
+//! upstream  connection pools, load balancing, retries
+//! response  the response to the client
+//! pipeline  the steps in order
+//! client    listeners, HTTP/1.1 and HTTP/2
+//! ```
+
+pub mod client;
+pub mod pipeline;
+pub mod response;
+pub mod steps;
+pub mod upstream;

@@ -1,0 +1,116 @@
+//! The steps that decide whether a routed request may proceed: rate limits, authentication and quotas.
+
+use std::sync::Arc;
+
+use auth::Identity;
+use config::ids::TenantId;
+use http::header;
+use quota::QuotaStatuses;
+use router::rejection::Refusal;
+use telemetry::exchange::Exchange;
+
+use super::{Gateway, login};
+use crate::steps::{Admitted, Authenticated, PreAuthLimited, Receipt, Routed};
+
+/// Applies the IP lists and the body limit, and charges the quotas that need no identity.
+pub(super) async fn limit(
+    gateway: &Gateway,
+    routed: Routed,
+    exchange: &mut Exchange,
+    quotas: &mut QuotaStatuses,
+) -> Result<PreAuthLimited, Refusal> {
+    let mut receipt = receipt(gateway, exchange, quotas);
+    let limited =
+        PreAuthLimited::check(&gateway.services, routed, gateway.limits.body_bytes_max, &mut receipt).await?;
+    exchange.step("limit");
+    Ok(limited)
+}
+
+/// Verifies the credential and calls forward auth. A browser without a valid session is redirected to its login.
+pub(super) async fn authenticate(
+    gateway: &Gateway,
+    limited: PreAuthLimited,
+    exchange: &mut Exchange,
+) -> Result<Authenticated, Refusal> {
+    let login = login::LoginRedirect::of(limited.routed());
+    let mut holder = None;
+    let result =
+        Authenticated::authenticate(&gateway.services, limited, &mut exchange.cookies, &mut holder).await;
+    exchange.is_identity_rejected = result.is_err();
+    exchange.identity = holder.map(|identity| for_monitoring(gateway, identity));
+    let authenticated = result.map_err(|refusal| match login {
+        Some(login) => login.replace(refusal, &gateway.services),
+        None => refusal,
+    })?;
+    exchange.step("authenticate");
+    if let Some(forward_auth) = authenticated.forward_auth_headers() {
+        exchange.cookies.extend(forward_auth.get_all(header::SET_COOKIE).iter().cloned());
+    }
+    Ok(authenticated)
+}
+
+/// Monitoring reports go to the other nodes, which before protocol 4 cannot decode an extended tenant ID. Quota keys get their
+/// origin with the same protocol.
+pub(super) fn for_monitoring(gateway: &Gateway, identity: Arc<Identity>) -> Arc<Identity> {
+    if identity.tenant.as_ref().is_some_and(TenantId::is_extended)
+        && !gateway.services.quotas.keys_have_origin()
+    {
+        return Arc::new(Identity { tenant: None, ..Identity::clone(&identity) });
+    }
+    identity
+}
+
+/// Validates a request against the contract of its route.
+pub(super) async fn validate(
+    gateway: &Gateway,
+    authenticated: &mut Authenticated,
+    exchange: &mut Exchange,
+) -> Result<(), Refusal> {
+    authenticated.validate(&gateway.metered_bodies, &mut exchange.validation).await?;
+    exchange.step("validate");
+    Ok(())
+}
+
+/// Computes the worst-case cost of a request to a metered route.
+pub(super) async fn meter(
+    gateway: &Gateway,
+    authenticated: &mut Authenticated,
+    exchange: &mut Exchange,
+) -> Result<(), Refusal> {
+    authenticated.meter(&gateway.services, &gateway.metered_bodies).await?;
+    exchange.step("meter");
+    Ok(())
+}
+
+/// Selects the upstream and charges the remaining quotas.
+pub(super) async fn admit(
+    gateway: &Gateway,
+    authenticated: Authenticated,
+    exchange: &mut Exchange,
+    quotas: &mut QuotaStatuses,
+) -> Result<Admitted, Refusal> {
+    let mut receipt = receipt(gateway, exchange, quotas);
+    let admitted = Admitted::admit(&gateway.services, authenticated, &mut receipt).await?;
+    exchange.step("quotas");
+    // A request that waited for a JWKS refresh may have been routed again, by a newer revision.
+    if !exchange.rule.as_ref().is_some_and(|rule| Arc::ptr_eq(rule, admitted.rule())) {
+        exchange.rule = Some(admitted.rule().clone());
+    }
+    exchange.admitted_after = Some(exchange.arrival.at.elapsed());
+    // Counted now, not when the response ends, so that a long response does not hide its admission.
+    gateway.recorder.admitted();
+    let rule = admitted.rule();
+    if let Some(lifecycle) = &rule.lifecycle {
+        let now = gateway.services.world.clock.wall();
+        gateway.recorder.version_called(&rule.route.name, &lifecycle.version, exchange.tenant(), now);
+    }
+    Ok(admitted)
+}
+
+fn receipt<'r>(
+    gateway: &Gateway,
+    exchange: &'r mut Exchange,
+    statuses: &'r mut QuotaStatuses,
+) -> Receipt<'r> {
+    Receipt { statuses, settlement: &mut exchange.settlement, is_stamped: gateway.stamp_admissions }
+}

@@ -1,0 +1,49 @@
+//! Selects the CORS policy of a response.
+
+use std::sync::Arc;
+
+use config::{host, path_normalization};
+use http::uri::Authority;
+use http::{HeaderMap, Method};
+use router::RouteRule;
+use router::rejection::Refusal;
+use telemetry::exchange::Exchange;
+
+use super::Gateway;
+
+/// Applies the route's policy. A request that was rejected before it had a route gets the policy of the route for its host and
+/// path, or else the top-level one.
+pub(super) fn add_headers(
+    gateway: &Gateway,
+    exchange: &Exchange,
+    refusal: Option<&Refusal>,
+    headers: &mut HeaderMap,
+) {
+    // A 404 must not reveal a route whose conditions the request does not meet, and no page can read a rejected preflight.
+    let needs_lookup = exchange.rule.is_none()
+        && exchange.method != Method::OPTIONS
+        && refusal.is_some_and(|refusal| !matches!(refusal, Refusal::NoRoute { .. }));
+    let nearest = needs_lookup.then(|| nearest_route(gateway, exchange)).flatten();
+    let rule = exchange.rule.as_ref().or(nearest.as_ref());
+    let common = if rule.is_none() { gateway.services.routes.common(exchange.cohort.as_ref()) } else { None };
+    let policy = match rule {
+        Some(rule) => rule.cors.as_ref(),
+        None => common.as_ref().and_then(|common| common.cors.as_ref()),
+    };
+    if let Some(policy) = policy {
+        policy.mark(headers, exchange.origin.as_ref());
+    }
+}
+
+/// The request may be malformed. A path that cannot be normalized is compared as it was sent.
+fn nearest_route(gateway: &Gateway, exchange: &Exchange) -> Option<Arc<RouteRule>> {
+    let (uri, host_header) = exchange.cors_target.as_ref()?;
+    let authority = match uri.authority() {
+        Some(authority) => authority.clone(),
+        None => Authority::try_from(host_header.as_ref()?.as_bytes()).ok()?,
+    };
+    let host = host::normalize(authority.host())?;
+    let normalized = path_normalization::read(uri.path()).ok().flatten();
+    let path = normalized.as_ref().map_or(uri.path(), |path| path.normalized.as_str());
+    gateway.services.routes.nearest(exchange.cohort.as_ref(), exchange.method.as_str(), &host, path)
+}

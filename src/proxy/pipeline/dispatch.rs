@@ -1,0 +1,87 @@
+//! The last step: produces the response to an admitted request, from the route itself or from an upstream.
+//!
+//! Idempotency keys, mirroring, stale responses and the route's fallback wrap the upstream call here.
+
+use std::sync::Arc;
+
+use router::direct;
+use router::message::content_coding::AcceptsGzip;
+use router::message::interim::Interim;
+use router::message::max_forwards;
+use router::rejection::Refusal;
+use telemetry::exchange::Exchange;
+
+use super::{Dispatched, Gateway};
+use crate::steps::{Admitted, Destination};
+use crate::upstream::idempotency::{IdempotentRequest, IdempotentResponse};
+use crate::upstream::stale_cache::Audience;
+use crate::upstream::{self, Outgoing};
+
+pub(super) async fn dispatch(
+    gateway: &Gateway,
+    admitted: Admitted,
+    exchange: &mut Exchange,
+    interim: Option<Arc<Interim>>,
+) -> Result<Dispatched, Refusal> {
+    if admitted.rule().responses.compression.is_some() {
+        exchange.accepts_gzip = AcceptsGzip::of(admitted.received().headers());
+    }
+    // The block drops its locals before the wait for the response, which keeps them out of this future.
+    let (mut outgoing, idempotent, stale) = {
+        let options =
+            max_forwards::is_exhausted(admitted.received()).then(|| direct::options(admitted.rule()));
+        let bound = match (admitted.destination(), options) {
+            (Destination::Direct(admitted), _) => {
+                let response = match &admitted.rule().usage {
+                    Some(usage) => super::usage::respond(&gateway.services, usage, &admitted),
+                    None => direct::respond_directly(admitted.rule(), admitted.received()),
+                };
+                return response.map(Dispatched::Direct);
+            }
+            (Destination::Upstream(_), Some(options)) => return Ok(Dispatched::Direct(options)),
+            (Destination::Upstream(bound), None) => bound,
+        };
+        exchange.upstream_index = Some(bound.upstream_index());
+        let world = &gateway.services.world;
+        let idempotent = IdempotentRequest::of(bound.admitted())?;
+        let audience = Audience::of(&bound);
+        let outgoing = Outgoing::new(world, gateway.stamp_admissions, bound, interim)?;
+        let stale = audience
+            .and_then(|audience| gateway.stale_cache.access(&outgoing, audience, || world.clock.boot()));
+        (outgoing, idempotent, stale)
+    };
+    let result = match idempotent {
+        None => {
+            gateway.mirrors.copy(&mut outgoing);
+            let reply = upstream::forward(&gateway.pool, outgoing, &mut exchange.attempts).await;
+            let reply = match stale {
+                Some(stale) => stale.store_or_serve_stale(reply),
+                None => reply,
+            };
+            reply.map(Dispatched::Upstream)
+        }
+        Some(idempotent) => {
+            let forward =
+                idempotent.forward(&gateway.pool, &gateway.services, outgoing, &mut exchange.attempts);
+            Box::pin(forward).await.map(|response| match response {
+                IdempotentResponse::First(response) => {
+                    stale.into_iter().for_each(|stale| stale.invalidate_by(&response));
+                    Dispatched::Recorded(response)
+                }
+                IdempotentResponse::Replayed(response) => {
+                    stale.into_iter().for_each(|stale| stale.invalidate_by(&response));
+                    Dispatched::Direct(response)
+                }
+            })
+        }
+    };
+    result.map_err(|refusal| fall_back(exchange, refusal))
+}
+
+/// Replaces an upstream failure with the route's `fallback` response, if it has one.
+fn fall_back(exchange: &Exchange, refusal: Refusal) -> Refusal {
+    match exchange.rule.as_ref().and_then(|rule| rule.fallback.as_ref()) {
+        Some(fallback) => fallback.instead_of(refusal),
+        None => refusal,
+    }
+}

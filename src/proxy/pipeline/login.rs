@@ -1,0 +1,150 @@
+//! Browser login (OIDC authorization code flow): the callback and logout endpoints, and the redirect to the
+//! provider.
+
+use std::sync::Arc;
+
+use auth::Verifiers;
+use auth::login::{self, CookieCipher, Login, LoginError, RequestedUrl, Session};
+use bytes::Bytes;
+use http::header::{self, HeaderValue};
+use http::{Response, StatusCode};
+use router::message::named_values::parameters;
+use router::message::received::Received;
+use router::rejection::Refusal;
+use router::{Cohort, Common};
+
+use crate::steps::{Routed, StepServices};
+
+/// The path prefix of the gateway's own endpoints.
+const ENDPOINT_PREFIX: &str = "/.quorumgate/";
+/// How much of a provider's error description is logged.
+const DESCRIPTION_CHARS_MAX: usize = 300;
+
+/// A cheap test that keeps [`handle_endpoint`] off the path of ordinary requests.
+pub fn may_be_endpoint(received: &Received) -> bool {
+    received.path().starts_with(ENDPOINT_PREFIX)
+}
+
+/// Handles the callback or logout endpoint. `None`: the request is for neither, and is routed as usual.
+pub async fn handle_endpoint(
+    checks: &StepServices,
+    received: &Received,
+    tried: Option<&Cohort>,
+) -> Option<Result<Response<Bytes>, Refusal>> {
+    let common = checks.routes.common(tried)?;
+    common.verifiers.logins().next()?;
+    if received.path() == login::LOGOUT_PATH {
+        return Some(Ok(log_out(&common, checks.tokens.cookie_cipher(common.seal), received)));
+    }
+    let name = received.path().strip_prefix(login::CALLBACK_PATH)?;
+    Some(callback(checks, &common, received, name).await)
+}
+
+/// Exchanges the authorization code for tokens, and starts the session.
+///
+/// - `name`: the login, as the redirect URI names it.
+async fn callback(
+    checks: &StepServices,
+    common: &Common,
+    received: &Received,
+    name: &str,
+) -> Result<Response<Bytes>, Refusal> {
+    let parameter = |name| parameters(received.query(), name).next().flatten();
+    let cipher = checks.tokens.cookie_cipher(common.seal);
+    let find = || {
+        let login = common.verifiers.logins().find(|login| login.id.to_string() == name)?;
+        let now = checks.world.clock.wall();
+        Some((login, login.pending(cipher, &parameter("state")?, |name| received.cookie(name), now)?))
+    };
+    let (login, pending) = find().ok_or(Refusal::Malformed {
+        why: "the login attempt has expired or was not started here; reload the page to log in again",
+    })?;
+    let visit = received.visit();
+    let sent = cookie_headers(received);
+    let Some(code) = parameter("code").filter(|code| !code.is_empty()) else {
+        let code = parameter("error").unwrap_or_default();
+        let description = parameter("error_description").unwrap_or_default();
+        // Keycloak's signal that the user has logged in from another tab, and that this one should start again.
+        if code == "temporarily_unavailable" && description == "authentication_expired" {
+            return Ok(redirect(
+                StatusCode::SEE_OTHER,
+                &pending.target,
+                pending.finish(Vec::new(), &visit, &sent),
+            ));
+        }
+        let error = LoginError::of_callback(&code);
+        let description: String =
+            format!("{code} {description}").chars().take(DESCRIPTION_CHARS_MAX).collect();
+        tracing::info!(login = %login.id, ?description, "{error}");
+        return Err(error.into());
+    };
+    let form = pending.code_exchange_form(login, &visit, &code);
+    let tokens = checks.logins.exchange_code(login, form, &code, received.address().into()).await?;
+    let begin = |verifiers: &Verifiers| Session::begin(verifiers, login, &tokens, &pending.nonce());
+    let mut session = checks.validate_session(&common.verifiers, login, received, begin).await?;
+    let cookies = session.cookies(cipher, &login.id, &visit, checks.world.rng.as_ref())?;
+    Ok(redirect(StatusCode::SEE_OTHER, &pending.target, pending.finish(cookies, &visit, &sent)))
+}
+
+fn cookie_headers(received: &Received) -> Vec<HeaderValue> {
+    received.headers().get_all(header::COOKIE).iter().cloned().collect()
+}
+
+/// Clears the browser's sessions, and redirects to the provider's logout endpoint if it has one.
+fn log_out(common: &Common, seal: CookieCipher, received: &Received) -> Response<Bytes> {
+    let visit = received.visit();
+    let logins: Vec<&Arc<Login>> = common.verifiers.logins().collect();
+    let session = |login: &Login| Session::find(seal, &login.id, |name| received.cookie(name));
+    let provider_logout = logins.iter().find_map(|login| login.logout_url(&session(login)?, &visit));
+    // With many clients, deleting the cookies of all would exceed the header limits of proxies.
+    let ended = logins.iter().filter(|login| login.id.client.is_none() || session(login).is_some());
+    let cookies = ended.flat_map(|login| Session::delete_cookies(&login.id, &visit)).collect();
+    redirect(StatusCode::SEE_OTHER, provider_logout.as_deref().unwrap_or("/"), cookies)
+}
+
+/// What is needed to redirect a browser navigation to its route's login.
+pub struct LoginRedirect {
+    login: Arc<Login>,
+    seal: CookieCipher,
+    visit: RequestedUrl,
+    /// The request's `Cookie` headers.
+    cookies: Vec<HeaderValue>,
+}
+
+impl LoginRedirect {
+    /// `None`: the route has no login, or the request is not a navigation.
+    pub fn of(routed: &Routed) -> Option<Box<Self>> {
+        let route = routed.login().filter(|_| routed.received().is_navigation())?;
+        let login = Arc::clone(route.login);
+        Some(Box::new(Self {
+            login,
+            seal: route.initial_cipher,
+            visit: routed.received().visit(),
+            cookies: cookie_headers(routed.received()),
+        }))
+    }
+
+    /// Replaces a rejection for a missing or invalid credential with the redirect.
+    pub fn replace(&self, refusal: Refusal, checks: &StepServices) -> Refusal {
+        if !matches!(&refusal, Refusal::Auth(refusal) if !refusal.is_forbidden()) {
+            return refusal;
+        }
+        let cipher = checks.tokens.cookie_cipher(self.seal);
+        let (address, cookies) = self.login.begin(cipher, &self.visit, &self.cookies, &checks.world);
+        Refusal::LoginRequired { answer: Box::new(redirect(StatusCode::FOUND, &address, cookies)) }
+    }
+}
+
+fn redirect(status: StatusCode, address: &str, cookies: Vec<String>) -> Response<Bytes> {
+    let mut response = Response::new(Bytes::new());
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    if let Ok(address) = HeaderValue::try_from(address) {
+        headers.insert(header::LOCATION, address);
+    }
+    for cookie in cookies.into_iter().filter_map(|cookie| HeaderValue::try_from(cookie).ok()) {
+        headers.append(header::SET_COOKIE, cookie);
+    }
+    response
+}

@@ -1,0 +1,69 @@
+//! The quota service: decides for other proxies and for applications, on a listener of its own.
+//!
+//! ```text
+//! envoy         Envoy's rate limit service (gRPC)  ┐ the caller names the quotas and their keys
+//! json          POST /v1/check                     ┘ (`check`)
+//! forward_auth  the caller describes a request, which passes the pipeline up to its admission
+//! ```
+//!
+//! Every call is an exchange, so it appears in the metrics, the access log, traces and `explain`. Nothing is reported after
+//! the decision, so costs are settled at once.
+
+mod check;
+pub mod envoy;
+mod forward_auth;
+mod json;
+
+use std::sync::Arc;
+
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::{Request, Response, StatusCode};
+use router::message::body::Incoming;
+use router::message::caller::Caller;
+use router::rejection::{CallError, Refusal};
+use router::settlement::Delivery;
+use telemetry::exchange::Exchange;
+
+use super::Gateway;
+use crate::response::ResponseBody;
+
+const TOKEN: HeaderName = HeaderName::from_static("quorumgate-token");
+
+/// Produces the response to any call except those that [`envoy::is_call`] selects.
+pub async fn handle(
+    gateway: &Gateway,
+    caller: &Arc<Caller>,
+    request: Request<Option<Incoming>>,
+) -> Response<ResponseBody> {
+    match forward_auth::Convention::of(request.uri().path()) {
+        Some(convention) => forward_auth::handle(gateway, caller, request, convention).await,
+        None => json::handle(gateway, caller, request).await,
+    }
+}
+
+/// Verifies the caller's token. The TLS handshake has verified its certificate.
+fn authenticate_caller(caller: &Caller, token: Option<&[u8]>) -> Result<(), CallError> {
+    let is_accepted = caller.quota_service.as_ref().is_some_and(|tokens| tokens.accepts(token));
+    if is_accepted { Ok(()) } else { Err(CallError::CallerDenied) }
+}
+
+/// The caller's token in a call whose `Authorization` is not a client's.
+fn own_token(headers: &HeaderMap) -> Option<&[u8]> {
+    let bearer = || {
+        let (scheme, token) =
+            headers.get(header::AUTHORIZATION)?.as_bytes().split_at_checked("bearer ".len())?;
+        scheme.eq_ignore_ascii_case(b"bearer ").then_some(token)
+    };
+    headers.get(TOKEN).map(HeaderValue::as_bytes).or_else(bearer)
+}
+
+/// Bills the fixed costs of an admitted call. The outcome of the request is never known, so nothing is refunded.
+fn bill(exchange: &mut Exchange) {
+    if let Some(settlement) = &mut exchange.settlement {
+        settlement.on_head(Delivery::Responded { status: StatusCode::OK, headers: &HeaderMap::new() }, &[]);
+    }
+}
+
+fn invalid(sentence: &'static str) -> Refusal {
+    CallError::Invalid(sentence).into()
+}

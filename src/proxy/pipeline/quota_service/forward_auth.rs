@@ -1,0 +1,183 @@
+//! Forward auth for other proxies: rebuilds their client's request, and runs it through the pipeline up to its admission.
+//!
+//! A proxy forwards the request on any 2xx response, so no rejection may have such a status.
+
+use std::ops::ControlFlow::{Break, Continue};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::request::Parts;
+use http::{Method, Request, Response, Uri};
+use quota::QuotaStatuses;
+use router::message::body::Incoming;
+use router::message::caller::Caller;
+use router::message::head;
+use router::message::received::Received;
+use router::rejection::{CallError, Refusal};
+use router::{RouteRule, direct};
+use telemetry::exchange::Exchange;
+
+use super::{TOKEN, authenticate_caller, bill};
+use crate::pipeline::admission::{admit, authenticate, limit};
+use crate::pipeline::receive::begin_with;
+use crate::pipeline::respond::{ResponseContext, respond};
+use crate::pipeline::routing::route;
+use crate::pipeline::{Dispatched, Gateway, PendingRequest};
+use crate::response::ResponseBody;
+use crate::steps::Admitted;
+
+const FORWARD_AUTH_PATH: &str = "/v1/forward-auth";
+const EXT_AUTHZ_PREFIX: &str = "/v1/ext-authz";
+
+const METHOD: HeaderName = HeaderName::from_static("x-forwarded-method");
+const URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
+const HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+const FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+
+/// How a proxy describes the request. The path selects it, because a client could add the other convention's headers.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Convention {
+    /// Traefik, Caddy and nginx: in `X-Forwarded-Method`, `-Host` and `-Uri`.
+    Headers,
+    /// Envoy: with the request's own method and host, and its target after a prefix.
+    Prefix,
+}
+
+impl Convention {
+    pub(super) fn of(path: &str) -> Option<Self> {
+        match path {
+            FORWARD_AUTH_PATH => Some(Self::Headers),
+            _ => path.starts_with(EXT_AUTHZ_PREFIX).then_some(Self::Prefix),
+        }
+    }
+
+    /// Turns the head of the call into that of the client's request.
+    fn restore(self, parts: &mut Parts) -> Result<(), CallError> {
+        // Without it, IP lists and quotas would see the proxy's address.
+        if !parts.headers.contains_key(FOR) {
+            return Err(CallError::ForwardedHeader(FOR));
+        }
+        let host = match self {
+            Self::Headers => {
+                let host = forwarded(&parts.headers, HOST, |value| Some(value.clone()))?;
+                let method =
+                    forwarded(&parts.headers, METHOD, |value| Method::from_bytes(value.as_bytes()).ok())?;
+                parts.uri = forwarded(&parts.headers, URI, |value| origin_form(value.as_bytes()))?;
+                parts.method = method;
+                host
+            }
+            Self::Prefix => {
+                let host = head::requested_host(&parts.uri, &parts.headers);
+                let target =
+                    parts.uri.path_and_query().and_then(|it| it.as_str().strip_prefix(EXT_AUTHZ_PREFIX));
+                let uri = target.and_then(|target| origin_form(target.as_bytes()));
+                parts.uri = uri.ok_or(CallError::Invalid("The request's path must follow /v1/ext-authz."))?;
+                host.ok_or(CallError::ForwardedHeader(header::HOST))?
+            }
+        };
+        parts.headers.insert(header::HOST, host);
+        // Proxies pass the first three on from the client, and the others describe the body of the call.
+        let real_ip = HeaderName::from_static("x-real-ip");
+        for name in [HOST, real_ip, header::FORWARDED, header::CONTENT_LENGTH, header::TRANSFER_ENCODING] {
+            parts.headers.remove(name);
+        }
+        Ok(())
+    }
+}
+
+fn forwarded<T>(
+    headers: &HeaderMap,
+    name: HeaderName,
+    parse: impl FnOnce(&HeaderValue) -> Option<T>,
+) -> Result<T, CallError> {
+    let mut values = headers.get_all(&name).iter();
+    let only = values.next().filter(|_| values.next().is_none());
+    only.and_then(parse).ok_or(CallError::ForwardedHeader(name))
+}
+
+/// The parser would drop a fragment, which the proxy may forward as a part of the path.
+fn origin_form(target: &[u8]) -> Option<Uri> {
+    Uri::try_from(target).ok().filter(|_| target.starts_with(b"/") && !target.contains(&b'#'))
+}
+
+pub(super) async fn handle(
+    gateway: &Gateway,
+    caller: &Arc<Caller>,
+    request: Request<Option<Incoming>>,
+    convention: Convention,
+) -> Response<ResponseBody> {
+    let (mut parts, _) = request.into_parts();
+    let is_head_call = parts.method == Method::HEAD;
+    let restored = authenticate_caller(caller, parts.headers.get(TOKEN).map(HeaderValue::as_bytes))
+        .and_then(|()| convention.restore(&mut parts));
+    let request = Request::from_parts(parts, None);
+    let PendingRequest { received, mut exchange, .. } =
+        begin_with(gateway, caller, request, |parts, body, arrival| {
+            restored?;
+            Received::check(parts, body, arrival)
+        });
+    // Even for a gRPC request, whose errors would have status 200.
+    let mut context = ResponseContext { quotas: QuotaStatuses::new(), grpc: None };
+    let outcome = decide(gateway, received, &mut exchange, &mut context.quotas).await;
+    let lacks_body = exchange.method == Method::HEAD && !is_head_call;
+    let mut response = respond(gateway, exchange, &mut context, outcome.map(Dispatched::Direct));
+    if lacks_body {
+        response.headers_mut().remove(header::CONTENT_LENGTH);
+    }
+    response
+}
+
+async fn decide(
+    gateway: &Gateway,
+    received: Result<Received, Refusal>,
+    exchange: &mut Exchange,
+    quotas: &mut QuotaStatuses,
+) -> Result<Response<Bytes>, Refusal> {
+    let routed = match route(gateway, received?, exchange).await? {
+        Continue(routed) => routed,
+        Break(response) if response.status().is_success() && exchange.rule.is_none() => {
+            return Err(Refusal::NotSupported { what: "a CORS preflight that matches no route" });
+        }
+        Break(response) => return Ok(*response),
+    };
+    check_route(routed.rule())?;
+    let limited = limit(gateway, routed, exchange, quotas).await?;
+    let authenticated = authenticate(gateway, limited, exchange).await?;
+    let admitted = admit(gateway, authenticated, exchange, quotas).await?;
+    if admitted.rule().direct.is_some() {
+        let response = direct::respond_directly(admitted.rule(), admitted.received())?;
+        if !response.status().is_success() {
+            return Ok(response);
+        }
+    }
+    bill(exchange);
+    Ok(approval(&admitted))
+}
+
+/// Rejects a route whose limits cannot be enforced from a request head.
+fn check_route(rule: &RouteRule) -> Result<(), CallError> {
+    if rule.meter.is_some() {
+        return Err(CallError::NeedsProxying("a `meter`"));
+    }
+    if rule.contract.is_some() {
+        return Err(CallError::NeedsProxying("a `contract`"));
+    }
+    if rule.usage.is_some() {
+        return Err(CallError::NeedsProxying("`usage`"));
+    }
+    rule.charges.needing_completion().map_or(Ok(()), |quota| Err(CallError::NeedsCompletion(quota.clone())))
+}
+
+/// Has the headers that the gateway would add for an upstream.
+fn approval(admitted: &Admitted) -> Response<Bytes> {
+    let rule = admitted.rule();
+    let mut response = Response::new(Bytes::new());
+    let headers = response.headers_mut();
+    rule.identity_headers.apply(headers, admitted.identity().map(AsRef::as_ref));
+    if let Some((forward_auth, result)) = rule.forward_auth.as_ref().zip(admitted.forward_auth_headers()) {
+        forward_auth.apply(headers, result);
+    }
+    head::add_flags(headers, admitted.flags());
+    response
+}

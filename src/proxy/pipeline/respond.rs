@@ -1,0 +1,97 @@
+//! After the pipeline: builds the client's response, compresses it, and adds the rate limit headers, the route's headers,
+//! cookies, CORS and deprecation headers.
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, Response, header};
+use quota::QuotaStatuses;
+use router::rejection::Refusal;
+use telemetry::exchange::Exchange;
+
+use super::settle::settle;
+use super::{Dispatched, Gateway};
+use crate::response::problem::ErrorFormat;
+use crate::response::{self, ResponseBody, problem, rate_limit};
+
+/// What the response needs to know about its request, besides the exchange.
+pub(super) struct ResponseContext {
+    /// The state of the charged token buckets.
+    pub(super) quotas: QuotaStatuses,
+    /// The content type, if the request is a gRPC call.
+    pub(super) grpc: Option<HeaderValue>,
+}
+
+/// Builds the response, whose body owns the exchange until it ends.
+pub(super) fn respond(
+    gateway: &Gateway,
+    mut exchange: Box<Exchange>,
+    context: &mut ResponseContext,
+    outcome: Result<Dispatched, Refusal>,
+) -> Response<ResponseBody> {
+    let id = exchange.arrival.id;
+    let (mut response, refusal) = match outcome {
+        Ok(Dispatched::Upstream(reply)) => (response::reply(id, reply), None),
+        Ok(Dispatched::Recorded(recorded)) => (response::recorded(id, recorded), None),
+        Ok(Dispatched::Direct(direct)) => (response::direct(id, &exchange.method, direct), None),
+        Err(refusal) => {
+            let response = match context.grpc.take() {
+                Some(content_type) => problem::grpc_response(id, content_type, &refusal),
+                None => response::direct(id, &exchange.method, rejection(gateway, &exchange, &refusal)),
+            };
+            (response, Some(refusal))
+        }
+    };
+    if exchange.settlement.is_some() {
+        settle(gateway, &mut exchange, &mut response, refusal.as_ref());
+    }
+    if let Some(rule) = &exchange.rule {
+        let now = || gateway.services.world.clock.wall();
+        let mut limits = rate_limit::Limits::default();
+        limits.add_all(rule, &context.quotas, exchange.settlement.as_deref(), refusal.as_ref());
+        limits.write(response.headers_mut(), rule.responses.rate_limit_headers, now);
+        if refusal.is_none() {
+            rule.edits.response.apply(response.headers_mut());
+        }
+        // Rejections stay cheap. A stale or fallback response stands in for the upstream's.
+        if let Some(settings) = &rule.responses.compression
+            && matches!(refusal, None | Some(Refusal::Fallback { .. }))
+        {
+            gateway.compressors.compress(settings, &exchange, &mut response);
+        }
+    }
+    set_cookies(response.headers_mut(), &mut exchange.cookies);
+    super::cors::add_headers(gateway, &exchange, refusal.as_ref(), response.headers_mut());
+    if let Some(lifecycle) = exchange.rule.as_ref().and_then(|rule| rule.lifecycle.as_ref()) {
+        lifecycle.mark(response.headers_mut());
+    }
+    exchange.status = refusal.as_ref().map_or(response.status(), Refusal::status).as_u16();
+    exchange.head_after = exchange.arrival.at.elapsed();
+    exchange.refusal = refusal;
+    response.body_mut().carry(exchange);
+    response
+}
+
+/// The response to a rejected HTTP request, with the custom body of its route, or the top-level one if no route matched.
+fn rejection(gateway: &Gateway, exchange: &Exchange, refusal: &Refusal) -> Response<Bytes> {
+    let common =
+        if exchange.rule.is_none() { gateway.services.routes.common(exchange.cohort.as_ref()) } else { None };
+    let rules = exchange.rule.as_ref().map(|rule| &rule.responses);
+    let rules = rules.or(common.as_ref().map(|common| &common.responses));
+    let custom = rules.and_then(|rules| rules.error_body(refusal.problem_type()));
+    let is_metered = exchange.rule.as_ref().is_some_and(|rule| rule.route.meter.is_some());
+    let standard = if is_metered { ErrorFormat::ProblemWithErrorObject } else { ErrorFormat::Problem };
+    problem::http_response(exchange.arrival.id, refusal, custom.map_or(standard, ErrorFormat::Custom))
+}
+
+fn set_cookies(headers: &mut HeaderMap, cookies: &mut Vec<HeaderValue>) {
+    if cookies.is_empty() {
+        return;
+    }
+    // The cookies belong to this client, so no cache may store the response, whatever the upstream allowed.
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("private, no-store"));
+    for name in ["expires", "surrogate-control", "cdn-cache-control"] {
+        headers.remove(name);
+    }
+    for cookie in cookies.drain(..) {
+        headers.append(header::SET_COOKIE, cookie);
+    }
+}

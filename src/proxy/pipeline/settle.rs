@@ -1,0 +1,49 @@
+//! Settles what the response head decides, and prepares the body to settle the rest.
+
+use config::cost::OnDisconnect;
+use http::Response;
+use router::rejection::{Fault, Refusal};
+use router::settlement::Delivery;
+use telemetry::exchange::Exchange;
+
+use super::Gateway;
+use crate::response::ResponseBody;
+
+/// Runs before the route's header edits and compression, so the cost is read from the response as the upstream sent it.
+pub(super) fn settle(
+    gateway: &Gateway,
+    exchange: &mut Exchange,
+    response: &mut Response<ResponseBody>,
+    refusal: Option<&Refusal>,
+) {
+    let (Some(settlement), Some(rule)) = (&mut exchange.settlement, &exchange.rule) else { return };
+    let is_local = response.body().is_local();
+    let delivery = match refusal {
+        Some(_) if exchange.attempts.count == 0 => Delivery::NotSent,
+        Some(refusal) if refusal.fault() == Fault::Client => Delivery::Incomplete,
+        // Not the status of a stale or fallback response.
+        Some(refusal) => Delivery::Failed(refusal.problem_type().status()),
+        // A replay for an `Idempotency-Key`, or the response to `Max-Forwards: 0`.
+        None if is_local && !rule.upstreams.is_empty() => Delivery::NotSent,
+        None => Delivery::Responded { status: response.status(), headers: response.headers() },
+    };
+    settlement.on_head(delivery, rule.route.refunded_statuses());
+    if is_local || response.body().is_tunnel() {
+        return;
+    }
+    // The recording of an idempotent request continues without its client in any case.
+    let is_recorded = response.body().is_recorded();
+    let mut outlives_client =
+        settlement.has_pending_cost() && (is_recorded || rule.route.on_disconnect == OnDisconnect::Finish);
+    if let Some(expiry) = settlement.slot_expiry() {
+        response.body_mut().bind_to_slot(expiry);
+        outlives_client |= is_recorded;
+    }
+    let meter = settlement.take_meter();
+    if meter.is_some() || settlement.has_pending_cost() {
+        ResponseBody::read_cost(response, meter);
+    }
+    if outlives_client {
+        response.body_mut().detach_on_disconnect(&gateway.detached);
+    }
+}

@@ -1,0 +1,45 @@
+//! The `error` member of a problem document on a metered route. Pure.
+//!
+//! The SDKs of OpenAI, Anthropic and Google all show `error.message`. OpenAI's also reads `type` and `code`, Anthropic's
+//! `type`, and Google's `status`.
+
+use http::StatusCode;
+use serde_json::{Value, json};
+
+use router::rejection::{ProblemType, Refusal};
+
+pub(super) fn of(refusal: &Refusal) -> Value {
+    let problem = refusal.problem_type();
+    json!({
+        "message": message(refusal),
+        "type": error_type(problem),
+        "code": problem.slug(),
+        "status": problem.grpc_code().name(),
+    })
+}
+
+fn message(refusal: &Refusal) -> String {
+    let title = refusal.problem_type().title();
+    let quotas: Vec<String> = refusal.quotas().iter().map(|quota| format!("quota \"{quota}\"")).collect();
+    match refusal.detail() {
+        // It is made of whole sentences that name the quotas.
+        Some(detail) if !quotas.is_empty() => detail.into_owned(),
+        Some(detail) => format!("{title}: {detail}"),
+        None if !quotas.is_empty() => format!("{title}: {}", quotas.join(", ")),
+        None => title.to_owned(),
+    }
+}
+
+/// Anthropic's error types, and OpenAI's for an exhausted budget.
+fn error_type(problem: ProblemType) -> &'static str {
+    match problem.status() {
+        _ if problem == ProblemType::QuotaExhausted => "insufficient_quota",
+        StatusCode::UNAUTHORIZED => "authentication_error",
+        StatusCode::FORBIDDEN => "permission_error",
+        StatusCode::NOT_FOUND => "not_found_error",
+        StatusCode::PAYLOAD_TOO_LARGE => "request_too_large",
+        StatusCode::TOO_MANY_REQUESTS => "rate_limit_error",
+        status if status.is_server_error() => "api_error",
+        _ => "invalid_request_error",
+    }
+}

@@ -1,0 +1,314 @@
+//! Error responses: problem details (RFC 9457) for HTTP clients, and `grpc-status` for gRPC clients.
+//!
+//! The `violated-policies` member follows draft-ietf-httpapi-ratelimit-headers-10.
+
+use std::borrow::Cow;
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use auth::AuthError;
+use bytes::Bytes;
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::{Response, StatusCode};
+use router::message::grpc;
+use router::message::request_id::{RequestId, X_REQUEST_ID};
+use router::rejection::{ContractViolation, GrpcCode, IdempotencyConflict, ProblemType, Refusal};
+use router::responses::ErrorBody;
+use serde_json::json;
+
+use super::body::BodySource;
+use super::{ResponseBody, error_body, error_object};
+
+const PROXY_STATUS: HeaderName = HeaderName::from_static("proxy-status");
+/// The SDKs of OpenAI and Anthropic obey it. Without it, they may sleep for the whole `Retry-After`.
+const X_SHOULD_RETRY: HeaderName = HeaderName::from_static("x-should-retry");
+const PROBLEM_JSON: HeaderValue = HeaderValue::from_static("application/problem+json");
+/// The realm in `WWW-Authenticate`.
+const REALM: &str = "quorumgate";
+
+/// The body of an error response.
+#[derive(Clone, Copy, Debug)]
+pub enum ErrorFormat<'e> {
+    Problem,
+    /// Also has the `error` member that the SDKs of LLM providers read.
+    ProblemWithErrorObject,
+    Custom(&'e ErrorBody),
+}
+
+/// The response to a rejected HTTP request.
+pub fn http_response(id: RequestId, refusal: &Refusal, format: ErrorFormat<'_>) -> Response<Bytes> {
+    if let Some(prepared) = refusal.prepared_response() {
+        return prepared.clone();
+    }
+    let mut response = Response::new(());
+    *response.status_mut() = refusal.problem_type().status();
+    let headers = response.headers_mut();
+    let content_type = match format {
+        ErrorFormat::Custom(custom) => custom.content_type.clone(),
+        ErrorFormat::Problem | ErrorFormat::ProblemWithErrorObject => PROBLEM_JSON,
+    };
+    headers.insert(header::CONTENT_TYPE, content_type);
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    add_status_headers(headers, refusal);
+    let body = match format {
+        ErrorFormat::Custom(custom) => error_body::render(custom, id, refusal, headers),
+        ErrorFormat::Problem => problem_document(id, refusal).to_string(),
+        ErrorFormat::ProblemWithErrorObject => {
+            let mut problem = problem_document(id, refusal);
+            problem["error"] = error_object::of(refusal);
+            problem.to_string()
+        }
+    };
+    response.map(|()| body.into())
+}
+
+fn problem_document(id: RequestId, refusal: &Refusal) -> serde_json::Value {
+    let problem_type = refusal.problem_type();
+    let mut problem = json!({
+        "type": format!("urn:quorumgate:problem:{}", problem_type.slug()),
+        "title": problem_type.title(),
+        "status": problem_type.status().as_u16(),
+        "request_id": id.to_string(),
+    });
+    if let Some(detail) = refusal.detail() {
+        problem["detail"] = detail.into();
+    }
+    if let Refusal::Contract(violation) = refusal
+        && let ContractViolation::Invalid(errors) = &**violation
+    {
+        problem["errors"] = json!(errors);
+    }
+    let quotas: Vec<&str> = refusal.quotas().into_iter().map(|quota| quota.as_str()).collect();
+    if !quotas.is_empty() {
+        let is_undecided = problem_type.status().is_server_error();
+        problem[if is_undecided { "undecided-policies" } else { "violated-policies" }] = quotas.into();
+    }
+    problem
+}
+
+/// The response to a rejected gRPC call: Trailers-Only, which HTTP/2 sends as a single HEADERS frame.
+pub fn grpc_response(id: RequestId, content_type: HeaderValue, refusal: &Refusal) -> Response<ResponseBody> {
+    let problem_type = refusal.problem_type();
+    let code = grpc_code(refusal);
+    let message = match refusal.detail() {
+        Some(detail) => Cow::from(format!("{}: {detail}", problem_type.title())),
+        None => problem_type.title().into(),
+    };
+    let mut response = Response::new(BodySource::Local(None).into());
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, content_type);
+    headers.insert(grpc::GRPC_STATUS, HeaderValue::from(code as u16));
+    if let Some(message) = grpc::message(&message) {
+        headers.insert(grpc::GRPC_MESSAGE, message);
+    }
+    add_status_headers(headers, refusal);
+    headers.insert(X_REQUEST_ID, id.header_value());
+    response
+}
+
+fn grpc_code(refusal: &Refusal) -> GrpcCode {
+    match refusal {
+        // A gRPC client cannot use a fallback response, and is told to retry whatever the cause.
+        Refusal::Fallback { .. } => GrpcCode::Unavailable,
+        Refusal::ForwardAuthDenied { answer } => match answer.status() {
+            // A redirect leads to a login.
+            status if status == StatusCode::UNAUTHORIZED || status.is_redirection() => {
+                GrpcCode::Unauthenticated
+            }
+            StatusCode::TOO_MANY_REQUESTS => GrpcCode::ResourceExhausted,
+            _ => GrpcCode::PermissionDenied,
+        },
+        _ => refusal.problem_type().grpc_code(),
+    }
+}
+
+/// Adds the headers that go with the status: `WWW-Authenticate`, `Allow`, `Retry-After`, `x-should-retry` and `Proxy-Status`.
+fn add_status_headers(headers: &mut HeaderMap, refusal: &Refusal) {
+    let mut put = |name: HeaderName, value: String| {
+        if let Ok(value) = HeaderValue::try_from(value) {
+            headers.insert(name, value);
+        }
+    };
+    match refusal {
+        Refusal::Auth(refusal) => {
+            let mut challenge = format!("Bearer realm=\"{REALM}\"");
+            if let Some(error) = refusal.oauth_error() {
+                write!(challenge, ", error=\"{error}\"").expect("writing to a String cannot fail");
+            }
+            if let AuthError::InsufficientScope { needed, .. } = refusal {
+                write!(challenge, ", scope=\"{}\"", needed.join(" "))
+                    .expect("writing to a String cannot fail");
+            }
+            put(header::WWW_AUTHENTICATE, challenge);
+        }
+        Refusal::MethodNotAllowed { allowed, .. } => put(header::ALLOW, allowed.join(", ")),
+        Refusal::OverQuota { retry_after, .. }
+        | Refusal::QuotaUndecided { retry_after, .. }
+        | Refusal::TooManyKeys { retry_after, .. } => {
+            put(header::RETRY_AFTER, whole_seconds(*retry_after).to_string())
+        }
+        Refusal::Account(account) => {
+            if let Some(retry_after) = account.retry_after {
+                put(header::RETRY_AFTER, whole_seconds(retry_after).to_string());
+            }
+            if refusal.problem_type() == ProblemType::QuotaExhausted {
+                put(X_SHOULD_RETRY, "false".to_owned());
+            }
+        }
+        Refusal::NoConfiguration
+        | Refusal::SlotExpired
+        | Refusal::IncompleteConfiguration { .. }
+        | Refusal::UpstreamCredential { .. }
+        | Refusal::StaleView
+        | Refusal::ProviderDown
+        | Refusal::Idempotency(IdempotencyConflict::InProgress | IdempotencyConflict::Undecided)
+        | Refusal::Overloaded { .. } => put(header::RETRY_AFTER, "1".to_owned()),
+        // The rest of the request is never read, so the connection cannot be reused.
+        Refusal::BodyTooLarge { .. } | Refusal::BodyTooSlow | Refusal::ClientGone => {
+            put(header::CONNECTION, "close".to_owned());
+        }
+        _ => {}
+    }
+    if let Some(error) = proxy_error(refusal) {
+        put(PROXY_STATUS, format!("quorumgate; error={error}"));
+    }
+}
+
+/// The `Proxy-Status` error type (RFC 9209 section 2.3).
+fn proxy_error(refusal: &Refusal) -> Option<&'static str> {
+    match refusal {
+        Refusal::UpstreamUnreachable { .. } => Some("destination_unavailable"),
+        Refusal::UpstreamBroken { .. } => Some("http_response_incomplete"),
+        Refusal::UpstreamSlow { .. } => Some("http_response_timeout"),
+        Refusal::Overloaded { .. } => Some("connection_limit_reached"),
+        _ => None,
+    }
+}
+
+/// Rounds up to at least 1, so that a client that waits this long does not retry too early.
+fn whole_seconds(wait: Duration) -> u64 {
+    wait.as_secs().saturating_add(u64::from(wait.subsec_nanos() > 0)).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use config::quota::Limit;
+    use futures_util::FutureExt;
+    use http::Method;
+    use http_body::Body;
+    use http_body_util::BodyExt;
+    use quota::Violation;
+
+    use super::*;
+    use crate::response::rate_limit::tests::standing;
+
+    fn rejected(method: &Method, refusal: &Refusal) -> (Response<()>, String) {
+        let response = http_response(RequestId(7), refusal, ErrorFormat::Problem);
+        let (parts, body) = crate::response::direct(RequestId(7), method, response).into_parts();
+        let body = body.collect().now_or_never().expect("the body is in memory").expect("a complete body");
+        (Response::from_parts(parts, ()), String::from_utf8(body.to_bytes().to_vec()).expect("UTF-8"))
+    }
+
+    #[test]
+    fn an_over_quota_response_names_the_violated_policies() {
+        let retry_after = Duration::from_millis(1_200);
+        let limit = Limit { tokens: 1, per_ns: 1, burst: 1 };
+        let violated = vec![Violation { status: standing("per-tenant", limit, 0, 2), retry_after }];
+        let refusal = Refusal::OverQuota { violated, retry_after };
+        let (head, text) = rejected(&Method::GET, &refusal);
+        assert_eq!((head.status().as_u16(), head.headers()["retry-after"].to_str().ok()), (429, Some("2")));
+        assert_eq!(head.headers()["content-type"], "application/problem+json");
+        let problem: serde_json::Value = serde_json::from_str(&text).expect("JSON");
+        assert_eq!(problem["type"], "urn:quorumgate:problem:over-quota");
+        assert_eq!(problem["violated-policies"], json!(["per-tenant"]));
+        assert_eq!(problem["status"], 429);
+    }
+
+    #[test]
+    fn a_forward_auth_denial_keeps_its_meaning_in_grpc() {
+        for (status, code) in [(401, 16), (302, 16), (429, 8), (403, 7), (404, 7)] {
+            let answer = Response::builder().status(status).body(Bytes::new()).expect("a response");
+            let refusal = Refusal::ForwardAuthDenied { answer: Box::new(answer) };
+            assert_eq!(grpc_code(&refusal) as u16, code, "{status}");
+        }
+    }
+
+    #[test]
+    fn a_rejected_grpc_call_gets_a_trailers_only_response() {
+        let kind = HeaderValue::from_static("application/grpc+proto");
+        let call = |refusal: &Refusal| {
+            let response = grpc_response(RequestId(7), kind.clone(), refusal);
+            assert_eq!((response.status().as_u16(), response.body().is_end_stream()), (200, true));
+            assert_eq!(response.headers()["content-type"], "application/grpc+proto");
+            response.into_parts().0.headers
+        };
+        let retry_after = Duration::from_millis(1_200);
+        let limit = Limit { tokens: 1, per_ns: 1, burst: 1 };
+        let standing = standing("per-tenant", limit, 0, 2);
+        let violated = vec![Violation { status: standing, retry_after }];
+        let headers = call(&Refusal::OverQuota { violated, retry_after });
+        assert!(headers["grpc-status"] == "8" && headers["retry-after"] == "2");
+        assert_eq!(headers["grpc-message"], "Rate limit exceeded");
+        let upstream = || config::ids::UpstreamName::parse("u").expect("a name");
+        for (refusal, code) in [
+            (Refusal::Auth(AuthError::Missing), "16"),
+            (Refusal::Auth(AuthError::InsufficientScope { needed: Arc::new([]), is_one_enough: false }), "7"),
+            (Refusal::NoRoute { method: Method::POST, path: "/".into() }, "12"),
+            (Refusal::QuotaUndecided { quotas: vec![], retry_after }, "14"),
+            (Refusal::UpstreamUnreachable { upstream: upstream(), why: "10.0.0.1".into() }, "14"),
+            (Refusal::UpstreamSlow { upstream: upstream(), waited: retry_after }, "4"),
+            (Refusal::Internal { why: "a bug" }, "13"),
+        ] {
+            let headers = call(&refusal);
+            assert_eq!(headers["grpc-status"], code, "{refusal}");
+            let message = headers["grpc-message"].to_str().expect("text");
+            assert!(!message.contains("10.0.0.1") && !message.contains("bug"), "{message}");
+        }
+    }
+
+    #[test]
+    fn head_gets_the_headers_and_no_body() {
+        let refusal = Refusal::NoRoute { method: Method::HEAD, path: "/".into() };
+        let (get, text) = rejected(&Method::GET, &refusal);
+        let (head, nothing) = rejected(&Method::HEAD, &refusal);
+        assert_eq!(nothing, "");
+        assert_eq!(head.headers()["content-length"], get.headers()["content-length"]);
+        assert_eq!(head.headers()["content-length"], text.len().to_string().as_str());
+    }
+
+    #[test]
+    fn www_authenticate_has_an_error_code_only_if_a_token_was_sent() {
+        let (none, _) = rejected(&Method::GET, &AuthError::Missing.into());
+        assert_eq!(none.headers()["www-authenticate"], "Bearer realm=\"quorumgate\"");
+        let (bad, text) =
+            rejected(&Method::GET, &AuthError::Invalid { reason: "the signature does not match" }.into());
+        assert_eq!(bad.status(), 401);
+        assert_eq!(bad.headers()["www-authenticate"], "Bearer realm=\"quorumgate\", error=\"invalid_token\"");
+        assert!(!text.contains("signature"), "{text}");
+        let needed: Arc<[Box<str>]> = Arc::from(["a".into(), "b".into()]);
+        let (scope, _) =
+            rejected(&Method::GET, &AuthError::InsufficientScope { needed, is_one_enough: false }.into());
+        assert_eq!(scope.status(), 403);
+        let expected = "Bearer realm=\"quorumgate\", error=\"insufficient_scope\", scope=\"a b\"";
+        assert_eq!(scope.headers()["www-authenticate"], expected);
+    }
+
+    #[test]
+    fn upstream_names_and_addresses_are_not_disclosed() {
+        let upstream = config::ids::UpstreamName::parse("secret-name").expect("a valid name");
+        let refusal = Refusal::UpstreamUnreachable { upstream, why: "10.0.0.7:80: refused".into() };
+        let (head, text) = rejected(&Method::GET, &refusal);
+        assert_eq!(head.status(), 502);
+        assert_eq!(head.headers()["proxy-status"], "quorumgate; error=destination_unavailable");
+        assert!(!text.contains("10.0.0.7") && !text.contains("secret-name"), "{text}");
+    }
+
+    #[test]
+    fn a_405_lists_the_allowed_methods() {
+        let allowed = vec!["GET".to_owned(), "POST".to_owned()];
+        let (head, _) = rejected(&Method::PUT, &Refusal::MethodNotAllowed { method: Method::PUT, allowed });
+        assert_eq!((head.status().as_u16(), head.headers()["allow"].to_str().ok()), (405, Some("GET, POST")));
+    }
+}

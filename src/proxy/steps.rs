@@ -1,0 +1,390 @@
+//! The typed results of the pipeline's steps: [`Routed`], [`PreAuthLimited`], [`Authenticated`] and [`Admitted`].
+//!
+//! Their fields are private, and each can only be built from the previous one. A request therefore reaches an upstream
+//! through every step in order, or not at all.
+
+mod authentication;
+mod charging;
+mod contract;
+mod meter;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use auth::{AccessRule, AuthError, Authenticator, CallerId, Identity, TokenEndpoint, Verification, login};
+use bytes::Bytes;
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Response};
+use quota::QuotaManager;
+use quota::accounts::AccountManager;
+use quota::cost::Metered;
+use router::decision_headers::AuthResult;
+use router::forward_auth::ForwardAuthClient;
+use router::freshness::Freshness;
+use router::jwks_refresh::JwksRefresh;
+use router::message::body::ClientBody;
+use router::message::received::{Arrival, Received};
+use router::message::{credential, upgrade};
+use router::rejection::Refusal;
+use router::{FindRoute, Found, MatchInput, PreRoutingAuth, RouteRule};
+use state::idempotency::{IdempotencyChange, IdempotencyStatus};
+use state::proposal::ProposeError;
+use world::capacity::Owner;
+use world::{BoxFuture, World};
+
+pub use self::authentication::RouteLogin;
+use self::charging::Charging;
+pub use self::charging::{Charges, PaidCharges, Receipt};
+
+/// The services that the steps consult.
+pub struct StepServices {
+    pub world: World,
+    pub routes: Arc<dyn FindRoute>,
+    /// Whether this node's view of the cluster is recent enough to serve from.
+    pub freshness: Arc<Freshness>,
+    /// Verifies tokens and API keys, and caches them.
+    pub tokens: Authenticator,
+    /// Starts and renews browser login sessions.
+    pub logins: Arc<TokenEndpoint>,
+    /// Refreshes the JWKS when a token has an unknown key id.
+    pub new_keys: Arc<JwksRefresh>,
+    /// The forward-auth client.
+    pub forward_auth: Arc<dyn ForwardAuthClient>,
+    /// Token buckets.
+    pub quotas: QuotaManager,
+    /// Calendar quotas and concurrency limits.
+    pub accounts: AccountManager,
+    pub idempotency: IdempotencyStore,
+}
+
+/// The cluster's replicated idempotency records.
+pub trait ProposeIdempotency: Send + Sync {
+    /// Replicates a change on behalf of `owner`, and returns the state of its record.
+    fn propose(
+        &self,
+        owner: &Owner,
+        change: IdempotencyChange,
+    ) -> BoxFuture<'static, Result<IdempotencyStatus, ProposeError>>;
+}
+
+pub type IdempotencyStore = Arc<dyn ProposeIdempotency>;
+
+/// The rejection of an opaque token on a route without token introspection.
+const UNACCEPTED_CREDENTIAL: AuthError =
+    AuthError::Invalid { reason: "not a token or an API key that the route accepts" };
+
+/// A request with its route.
+#[derive(Debug)]
+pub struct Routed {
+    received: Received,
+    rule: Arc<RouteRule>,
+    /// The result of verifying the token, if routing needed its claims. Authentication reuses it.
+    verification: Option<Box<Verification>>,
+    /// The browser login session, if the request has no valid credential of its own.
+    session: Option<Box<login::Session>>,
+}
+
+impl Routed {
+    /// Finds the route.
+    ///
+    /// # Errors
+    /// There is no configuration, no route for the path, method or protocol, or no leader has confirmed the
+    /// configuration yet.
+    pub async fn find(checks: &StepServices, mut received: Received) -> Result<Self, Refusal> {
+        let mut looked = None;
+        let mut waited_with = None;
+        let found = loop {
+            let found = checks.routes.find(&received, looked.as_ref());
+            let has_cors = matches!(&found, Ok(Found::Route(rule)) if rule.cors.is_some());
+            if received.preflight().is_some() && !has_cors && !matches!(found, Ok(Found::NeedsToken(_))) {
+                received.forward_preflight();
+                continue;
+            }
+            match found {
+                Ok(Found::Route(rule)) => break Ok(rule),
+                Ok(Found::NeedsToken(who)) => {
+                    let PreRoutingAuth { verifiers, places, may_introspect: may_ask } = &*who;
+                    let now = checks.world.clock.wall();
+                    let credential = credential::find(places, received.headers(), received.query());
+                    let seen = checks.tokens.verify_for_routing(verifiers, places, credential, now);
+                    let seen = if seen.needs_introspection() && !may_ask {
+                        seen.with_error(UNACCEPTED_CREDENTIAL)
+                    } else if seen.needs_introspection() {
+                        let credential = credential::find(places, received.headers(), received.query());
+                        Box::pin(checks.tokens.introspect(
+                            verifiers,
+                            places,
+                            credential,
+                            received.address().into(),
+                        ))
+                        .await
+                    } else {
+                        seen
+                    };
+                    // With refreshed keys the token may be valid and match another route. Wait only once per
+                    // key set: during a canary rollout, the active keys may never become those of this
+                    // request's revision.
+                    let known = Some(verifiers.since());
+                    if seen.has_unknown_key()
+                        && waited_with != known
+                        && Box::pin(
+                            checks.new_keys.wait_for_new_keys(verifiers.since(), received.address().into()),
+                        )
+                        .await
+                    {
+                        waited_with = known;
+                        continue;
+                    }
+                    looked = Some(seen);
+                }
+                Err(refusal) => break Err(refusal),
+            }
+        };
+        if !matches!(found, Err(Refusal::NoConfiguration)) && !checks.freshness.serves() {
+            return Err(Refusal::StaleView);
+        }
+        let rule = found?;
+        if received.protocol().is_some_and(|protocol| !upgrade::permits(&rule.route.upgrades, protocol)) {
+            return Err(Refusal::NotSupported {
+                what: "the route does not allow an upgrade to this protocol",
+            });
+        }
+        Ok(Self { rule, verification: looked.map(Box::new), received, session: None })
+    }
+
+    pub fn rule(&self) -> &Arc<RouteRule> {
+        &self.rule
+    }
+
+    pub fn received(&self) -> &Received {
+        &self.received
+    }
+
+    /// The response to a CORS preflight, if the route has a CORS policy.
+    pub fn preflight(&self) -> Option<Response<Bytes>> {
+        let cors = self.rule.cors.as_ref().filter(|_| self.received.preflight().is_some())?;
+        Some(cors.preflight(self.received.headers()))
+    }
+
+    /// The index of the route's credential source that holds the verified credential. `None`: none of them
+    /// was used.
+    fn verified_source(&self) -> Option<usize> {
+        let AccessRule::Token(rule) = &self.rule.access else { return None };
+        let place = credential::position(&rule.locations, self.received.headers(), self.received.query());
+        // Beside a session, a request may carry a credential that was rejected.
+        place.filter(|_| self.session.is_none())
+    }
+}
+
+/// A request that passes its IP lists, its body limit and its rate limits by address or route. A flood of invalid tokens stops here.
+#[derive(Debug)]
+pub struct PreAuthLimited {
+    routed: Routed,
+    charged: Option<Box<PaidCharges>>,
+}
+
+impl PreAuthLimited {
+    /// Applies the limits that need no identity, and charges such quotas. `body_bytes_max` is the node's body limit.
+    ///
+    /// # Errors
+    /// The client's address is denied, the body is too large, the API version is retired, a quota is exhausted or
+    /// undecided, or the node is overloaded.
+    pub async fn check(
+        checks: &StepServices,
+        mut routed: Routed,
+        body_bytes_max: u64,
+        receipt: &mut Receipt<'_>,
+    ) -> Result<Self, Refusal> {
+        for lists in &routed.rule.ip_restrictions {
+            lists.check(routed.received.address())?;
+        }
+        routed.received.limit_body(routed.rule.route.body_bytes_max.unwrap_or(body_bytes_max))?;
+        let rule = &routed.rule;
+        let received = &routed.received;
+        if let Some(lifecycle) = &rule.lifecycle
+            && lifecycle.is_past_sunset(checks.world.clock.wall())
+        {
+            return Err(Refusal::VersionGone { version: lifecycle.version.clone() });
+        }
+        let phase = &rule.pre_auth_charges;
+        let charging =
+            Charging { services: checks, rule, phase, received, auth: AuthResult::default(), metered: None };
+        let charged = charging.charge(receipt).await?;
+        Ok(Self { routed, charged })
+    }
+
+    pub fn routed(&self) -> &Routed {
+        &self.routed
+    }
+}
+
+/// A request that may use its route.
+#[derive(Debug)]
+pub struct Authenticated {
+    limited: PreAuthLimited,
+    /// `None`: the route is public.
+    identity: Option<Arc<Identity>>,
+    /// The headers of the forward-auth response. `None`: the route has no forward auth.
+    forward_auth_headers: Option<Box<HeaderMap>>,
+    /// `None`: the route has no meter.
+    metered: Option<Box<Metered>>,
+}
+
+impl Authenticated {
+    /// Makes admission reserve the meter's worst case, and the response pass through the meter.
+    pub fn set_metered(&mut self, metered: Metered) {
+        self.metered = Some(Box::new(metered));
+    }
+
+    /// `None`: the route is public.
+    pub fn identity(&self) -> Option<&Arc<Identity>> {
+        self.identity.as_ref()
+    }
+
+    /// The headers of the forward-auth response. `None`: the route has no forward auth.
+    pub fn forward_auth_headers(&self) -> Option<&HeaderMap> {
+        self.forward_auth_headers.as_deref()
+    }
+
+    fn result(&self) -> AuthResult<'_> {
+        AuthResult { identity: self.identity.as_deref(), forward_auth: self.forward_auth_headers() }
+    }
+}
+
+fn owner_of(identity: Option<&Identity>, rule: &RouteRule) -> Owner {
+    let tenant = identity.and_then(|identity| identity.tenant.as_ref());
+    let client = identity.and_then(|identity| identity.client.as_ref());
+    Owner::of(tenant, client, &rule.route.name)
+}
+
+/// A request that has paid or reserved all its charges. Its [`Settlement`](router::settlement::Settlement) holds the reservations.
+#[derive(Debug)]
+pub struct Admitted {
+    authenticated: Authenticated,
+    charged: Option<Box<PaidCharges>>,
+    /// The index of its upstream in the route. `None`: the route responds directly.
+    place: Option<usize>,
+}
+
+impl Admitted {
+    /// Chooses the upstream, and charges the remaining quotas.
+    ///
+    /// # Errors
+    /// No upstream serves the request's partition, a quota is exhausted or undecided, or the node is
+    /// overloaded.
+    pub async fn admit(
+        checks: &StepServices,
+        mut authenticated: Authenticated,
+        receipt: &mut Receipt<'_>,
+    ) -> Result<Self, Refusal> {
+        let metered = authenticated.metered.take();
+        let Routed { received, rule, .. } = &authenticated.limited.routed;
+        let auth = authenticated.result();
+        let place = rule.upstream_index(received, auth)?;
+        let worst_case = metered.as_ref().map(|metered| &metered.reservation);
+        let charging =
+            Charging { services: checks, rule, phase: &rule.charges, received, auth, metered: worst_case };
+        let charged = charging.charge(receipt).await?;
+        if let Some(metered) = metered {
+            receipt.settlement_of(received).set_meter(*metered);
+        }
+        Ok(Self { authenticated, charged, place })
+    }
+
+    pub fn rule(&self) -> &Arc<RouteRule> {
+        &self.authenticated.limited.routed.rule
+    }
+
+    /// The enabled feature flags, as a header value. `None`: none is enabled.
+    pub fn flags(&self) -> Option<HeaderValue> {
+        let flags = self.rule().flags.as_ref()?;
+        let headers = self.headers_for_decisions();
+        let request = MatchInput { headers: &headers, ..MatchInput::of(self.received()) };
+        flags.on(&request, self.authenticated.identity.as_deref())
+    }
+
+    /// See [`RouteRule::headers_for_decisions`].
+    pub fn headers_for_decisions(&self) -> Cow<'_, HeaderMap> {
+        self.rule().headers_for_decisions(self.received(), self.authenticated.result())
+    }
+
+    /// `None`: the route is public.
+    pub fn identity(&self) -> Option<&Arc<Identity>> {
+        self.authenticated.identity()
+    }
+
+    /// The headers of the forward-auth response. `None`: the route has no forward auth.
+    pub fn forward_auth_headers(&self) -> Option<&HeaderMap> {
+        self.authenticated.forward_auth_headers()
+    }
+
+    /// Whose share of shared resources the request counts against.
+    pub fn owner(&self) -> Owner {
+        owner_of(self.authenticated.identity.as_deref(), self.rule())
+    }
+    pub fn received(&self) -> &Received {
+        &self.authenticated.limited.routed.received
+    }
+
+    /// Identifies the caller in cache and idempotency keys.
+    pub fn caller(&self) -> CallerId {
+        let forward_auth = self.rule().forward_auth.as_ref().zip(self.forward_auth_headers());
+        let result = forward_auth.map(|(rule, answer)| rule.result(answer)).unwrap_or_default();
+        CallerId::new(self.authenticated.identity.as_deref(), result, self.received().host())
+    }
+
+    /// The index of the route's credential source that holds the verified credential. `None`: none of them
+    /// was used.
+    pub fn verified_source(&self) -> Option<usize> {
+        self.authenticated.limited.routed.verified_source()
+    }
+
+    /// The token of the browser login session. `None`: the request carried its own credential.
+    pub fn session_token(&self) -> Option<&str> {
+        self.authenticated.limited.routed.session_token()
+    }
+
+    pub fn destination(self) -> Destination {
+        match self.place {
+            Some(place) => Destination::Upstream(UpstreamBound { admitted: self, upstream_index: place }),
+            None => Destination::Direct(self),
+        }
+    }
+
+    /// The request, and for the admission stamp its charges before and after authentication.
+    pub(crate) fn into_parts(self) -> (Parts, ClientBody, Arrival, [Option<Box<PaidCharges>>; 2]) {
+        let PreAuthLimited { routed, charged: spent } = self.authenticated.limited;
+        let (parts, body, arrival) = routed.received.into_parts();
+        (parts, body, arrival, [spent, self.charged])
+    }
+}
+
+/// Where an admitted request goes.
+#[derive(Debug)]
+pub enum Destination {
+    Upstream(UpstreamBound),
+    /// The gateway responds itself.
+    Direct(Admitted),
+}
+
+/// An admitted request and its upstream.
+#[derive(Debug)]
+pub struct UpstreamBound {
+    admitted: Admitted,
+    upstream_index: usize,
+}
+
+impl UpstreamBound {
+    /// The index of the upstream in the route.
+    pub fn upstream_index(&self) -> usize {
+        self.upstream_index
+    }
+
+    pub fn admitted(&self) -> &Admitted {
+        &self.admitted
+    }
+
+    pub(crate) fn into_parts(self) -> (Admitted, usize) {
+        (self.admitted, self.upstream_index)
+    }
+}

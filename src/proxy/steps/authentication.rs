@@ -1,0 +1,161 @@
+//! The authentication step: tokens, API keys, client certificates, browser login sessions and forward auth.
+
+mod session;
+
+use std::sync::Arc;
+
+use auth::{AccessRule, AuthError, Credential, Identity};
+use config::access::CredentialLocation;
+use http::HeaderValue;
+use router::message::credential;
+use router::rejection::Refusal;
+
+pub use self::session::RouteLogin;
+use super::{Authenticated, PreAuthLimited, Routed, StepServices, UNACCEPTED_CREDENTIAL, owner_of};
+
+impl Authenticated {
+    /// Verifies the credential if the route requires one, then calls the route's forward-auth service. The
+    /// node's view of the cluster must be recent enough to include revocations.
+    ///
+    /// The cookies of a renewed session are added to `cookies`, even if the request is then rejected. Likewise, `holder` is
+    /// set to the identity of a known credential.
+    ///
+    /// # Errors
+    /// The view is stale, the credential is rejected, or forward auth denies the request.
+    pub async fn authenticate(
+        checks: &StepServices,
+        mut limited: PreAuthLimited,
+        cookies: &mut Vec<HeaderValue>,
+        holder: &mut Option<Arc<Identity>>,
+    ) -> Result<Self, Refusal> {
+        let mut who = limited.routed.identify(checks);
+        // A browser may keep sending an outdated token that the user cannot remove, so fall back to its
+        // session.
+        let is_unauthenticated = matches!(&who, Err(Refusal::Auth(why)) if why.oauth_error() == Some("invalid_token") && !why.is_forbidden()
+            || *why == AuthError::Missing);
+        if is_unauthenticated && limited.routed.find_session(checks) {
+            who = limited.routed.identify(checks);
+        }
+        if matches!(who, Err(Refusal::Auth(AuthError::Expired))) && limited.routed.session.is_some() {
+            Box::pin(limited.routed.renew_session(checks, cookies)).await?;
+            who = limited.routed.identify(checks);
+        }
+        let who = match who {
+            Err(Refusal::Auth(AuthError::NeedsIntrospection)) => {
+                Box::pin(limited.routed.introspect(checks)).await?;
+                limited.routed.identify(checks)
+            }
+            Err(Refusal::Auth(AuthError::UnknownKey)) => {
+                limited.routed = Box::pin(limited.routed.find_key(checks)).await?;
+                limited.routed.identify(checks)
+            }
+            who => who,
+        };
+        *holder = match &who {
+            Ok(identity) => identity.clone(),
+            Err(refusal) => limited.routed.holder_of_rejected(checks, refusal),
+        };
+        let identity = who?;
+        let Routed { rule, received, .. } = &limited.routed;
+        let permitted = match &rule.forward_auth {
+            None => None,
+            Some(permission) => {
+                let verified = limited.routed.verified_source();
+                let mut question = permission.request(rule, received, identity.as_deref(), verified);
+                question.extensions.insert(owner_of(identity.as_deref(), rule));
+                let arrival = received.arrival().clone();
+                Some(Box::new(checks.forward_auth.authorize(Arc::clone(rule), question, arrival).await?))
+            }
+        };
+        Ok(Self { limited, identity, forward_auth_headers: permitted, metered: None })
+    }
+}
+
+impl Routed {
+    /// Handles a token with an unknown key id, which the provider may have just published.
+    async fn find_key(mut self, checks: &StepServices) -> Result<Self, Refusal> {
+        let AccessRule::Token(token) = &self.rule.access else { return Ok(self) };
+        if checks.new_keys.wait_for_new_keys(token.verifiers.since(), self.received.address().into()).await {
+            let name = self.rule.route.name.clone();
+            self = Self::find(checks, self.received).await?;
+            // The pre-auth quotas were charged for the original route.
+            if self.rule.route.name != name {
+                return Err(AuthError::UnknownKey.into());
+            }
+            if !matches!(self.identify(checks), Err(Refusal::Auth(AuthError::UnknownKey))) {
+                return Ok(self);
+            }
+        }
+        let issuers = self.rule.route.access.token().map(|access| access.issuers.as_slice());
+        Err(checks.new_keys.rejection(issuers.unwrap_or_default()).into())
+    }
+
+    /// The request's token or API key.
+    fn credential(&self, places: &[CredentialLocation]) -> Result<Credential<'_>, AuthError> {
+        credential::find(places, self.received.headers(), self.received.query())
+    }
+
+    /// Sends the token to its provider's introspection endpoint.
+    async fn introspect(&mut self, checks: &StepServices) -> Result<(), Refusal> {
+        if let AccessRule::Token(rule) = &self.rule.access {
+            if !rule.verifiers.introspection_issuer().is_some_and(|issuer| rule.issuers.contains(issuer)) {
+                return Err(UNACCEPTED_CREDENTIAL.into());
+            }
+            let credential = self.credential(&rule.locations);
+            let client = self.received.address().into();
+            let introspected =
+                checks.tokens.introspect(&rule.verifiers, &rule.locations, credential, client).await;
+            self.verification = Some(Box::new(introspected));
+        }
+        Ok(())
+    }
+
+    /// Whose credential was rejected, if the gateway knows it.
+    fn holder_of_rejected(&self, checks: &StepServices, refusal: &Refusal) -> Option<Arc<Identity>> {
+        let (AccessRule::Token(rule), Refusal::Auth(error)) = (&self.rule.access, refusal) else {
+            return None;
+        };
+        if let Some(session) = &self.session {
+            let login = self.login()?.login;
+            let (identity, _) = session.identity(&rule.verifiers, login, checks.world.clock.wall()).ok()?;
+            return Some(Arc::new(identity));
+        }
+        let caller = &self.received.arrival().caller;
+        let certificate = caller.certificate.as_ref().filter(|_| !caller.is_trusted);
+        let credential = self.credential(&rule.locations);
+        checks.tokens.holder_of_rejected(rule, credential, certificate, error, checks.world.clock.wall())
+    }
+
+    /// Authenticates the request. `None`: the route is public.
+    fn identify(&mut self, checks: &StepServices) -> Result<Option<Arc<Identity>>, Refusal> {
+        if matches!(self.rule.access, AccessRule::Public) {
+            return Ok(None);
+        }
+        if !checks.freshness.trusts(self.rule.route.access.serve_stale_for()) {
+            return Err(Refusal::StaleView);
+        }
+        let looked = self.verification.take().map(|verification| *verification);
+        let now = checks.world.clock.wall();
+        if let Some(session) = &self.session {
+            let RouteLogin { access, login, forwarded, .. } = self.login().ok_or(AuthError::Missing)?;
+            return Ok(Some(checks.tokens.authenticate_session(access, login, session, forwarded, now)?));
+        }
+        // A trusted proxy's certificate does not identify the clients behind it.
+        let caller = &self.received.arrival().caller;
+        let certificate = caller.certificate.as_ref().filter(|_| !caller.is_trusted);
+        let credential = |places: &[CredentialLocation]| self.credential(places);
+        let who = checks.tokens.authenticate(&self.rule.access, credential, looked, certificate, now)?;
+        if who.as_ref().is_some_and(|who| who.is_id_token) {
+            return Err(AuthError::Unsupported { reason: "an ID token is not an access token" }.into());
+        }
+        // The route may have matched on the claims of another credential in the request.
+        let unmet = who.as_ref().and_then(|who| who.unmet(&self.rule.route.matches.claims));
+        match unmet {
+            Some((claim, texts)) => {
+                let wanted = texts.iter().map(|text| text.as_str().into()).collect();
+                Err(AuthError::WrongClaim { claim: claim.as_str().into(), wanted }.into())
+            }
+            None => Ok(who),
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Authentication by a browser login session, and its renewal.
+
+use std::sync::Arc;
+
+use auth::login::{CookieCipher, Login, LoginError, Session};
+use auth::{AccessRule, AuthError, TokenRule, Verifiers};
+use config::access::SessionToken;
+use http::HeaderValue;
+use router::message::received::Received;
+use router::rejection::Refusal;
+
+use crate::steps::{Routed, StepServices};
+
+impl StepServices {
+    /// Builds a session from a provider's tokens with `build`. If the provider has just rotated its keys, waits for them.
+    ///
+    /// # Errors
+    /// If the ID token is invalid. The reason is logged.
+    pub async fn validate_session(
+        &self,
+        verifiers: &Verifiers,
+        login: &Login,
+        received: &Received,
+        build: impl Fn(&Verifiers) -> Result<Session, AuthError>,
+    ) -> Result<Session, Refusal> {
+        let mut session = build(verifiers);
+        if session == Err(AuthError::UnknownKey)
+            && self.new_keys.wait_for_new_keys(verifiers.since(), received.address().into()).await
+        {
+            let cohort = self.routes.cohort(received);
+            session = build(&self.routes.common(cohort.as_ref()).ok_or(Refusal::NoConfiguration)?.verifiers);
+        }
+        session.map_err(|error| match error {
+            AuthError::Unusable { .. } | AuthError::Login(_) => error.into(),
+            error => {
+                tracing::warn!(login = %login.id, %error, "the provider's ID token failed validation");
+                LoginError::InvalidIdToken.into()
+            }
+        })
+    }
+}
+
+/// A route's browser login.
+pub struct RouteLogin<'r> {
+    pub access: &'r TokenRule,
+    pub login: &'r Arc<Login>,
+    /// Applies until the cookie key is first rotated.
+    pub initial_cipher: CookieCipher,
+    /// The token that the upstream may receive.
+    pub forwarded: SessionToken,
+}
+
+impl Routed {
+    /// `None`: the route has no login, or this node cannot use it.
+    pub fn login(&self) -> Option<RouteLogin<'_>> {
+        let AccessRule::Token(access) = &self.rule.access else { return None };
+        let rule = access.login.as_ref()?;
+        let settings = self.rule.route.access.token()?;
+        let mut logins = access.verifiers.logins();
+        let login = logins.find(|it| it.id.issuer == rule.issuer && it.id.client == settings.login_client)?;
+        Some(RouteLogin {
+            access,
+            login,
+            initial_cipher: rule.cookie_cipher,
+            forwarded: settings.session_token,
+        })
+    }
+
+    /// Looks for a login session in the cookies, and returns whether there is one.
+    pub(super) fn find_session(&mut self, checks: &StepServices) -> bool {
+        let Some(RouteLogin { login, initial_cipher, .. }) = self.login() else { return false };
+        let cipher = checks.tokens.cookie_cipher(initial_cipher);
+        self.session = Session::find(cipher, &login.id, |name| self.received.cookie(name)).map(Box::new);
+        self.session.is_some()
+    }
+
+    /// Renews the session at its provider, and adds the new session cookies to `cookies`.
+    pub(super) async fn renew_session(
+        &mut self,
+        checks: &StepServices,
+        cookies: &mut Vec<HeaderValue>,
+    ) -> Result<(), Refusal> {
+        let Some((RouteLogin { access, login, initial_cipher, .. }, session)) =
+            self.login().zip(self.session.as_deref())
+        else {
+            return Ok(());
+        };
+        // Read before the wait: a session must not outlive a rotation by being renewed during it.
+        let cipher = checks.tokens.cookie_cipher(initial_cipher);
+        let tokens = checks.logins.renew_session(login, session, self.received.address()).await?;
+        let renew = |verifiers: &Verifiers| session.renewed(verifiers, login, &tokens);
+        let mut renewed = checks.validate_session(&access.verifiers, login, &self.received, renew).await?;
+        let new = renewed.cookies(cipher, &login.id, &self.received.visit(), checks.world.rng.as_ref())?;
+        cookies.extend(new.into_iter().filter_map(|cookie| HeaderValue::try_from(cookie).ok()));
+        self.session = Some(Box::new(renewed));
+        Ok(())
+    }
+
+    /// The session's token for the upstream. `None`: the request carried its own credential.
+    pub(in crate::steps) fn session_token(&self) -> Option<&str> {
+        self.session.as_ref()?.token(self.login()?.forwarded)
+    }
+}

@@ -1,0 +1,287 @@
+//! Charges one phase of a route's quotas: token buckets and accounts together, or none of them.
+//!
+//! Accounts are reserved first, because dropping a reservation returns it, whereas a bucket's tokens are spent at once.
+//! The common case is synchronous. A request that has to wait computes its charges again in a boxed future, so the future
+//! of every other request does not have to hold them.
+
+use auth::Identity;
+use config::ids::TenantId;
+use quota::accounts::{AccountCharge, AccountError, AccountReservation};
+use quota::cost::Cost;
+use quota::{Admission, Charge, QuotaError, QuotaRule, QuotaStatuses};
+use router::RouteRule;
+use router::charges::{ChargePhase, ChargeRule};
+use router::decision_headers::AuthResult;
+use router::message::received::Received;
+use router::named_quotas::Check;
+use router::quota_key::KeySource;
+use router::rejection::{AccountRefusal, Refusal};
+use router::settlement::Settlement;
+use smallvec::SmallVec;
+
+use super::StepServices;
+
+/// The charges of one request in token buckets.
+pub type Charges = SmallVec<[Charge; 3]>;
+type AccountCharges = SmallVec<[AccountCharge; 2]>;
+
+/// Token buckets that were charged atomically. Kept only for the admission stamp.
+#[derive(Debug)]
+pub struct PaidCharges {
+    /// In configuration order.
+    pub charges: Charges,
+    pub admission: Admission,
+}
+
+/// Where the steps record what a request has been charged.
+#[derive(Debug)]
+pub struct Receipt<'r> {
+    /// The state of the enforced token buckets, for the `RateLimit` headers.
+    pub statuses: &'r mut QuotaStatuses,
+    /// Stays `None` if the route has only enforced token buckets with fixed costs.
+    pub settlement: &'r mut Option<Box<Settlement>>,
+    /// Whether the upstream gets the admission stamp.
+    pub is_stamped: bool,
+}
+
+impl Receipt<'_> {
+    pub(super) fn settlement_of(&mut self, received: &Received) -> &mut Settlement {
+        self.settlement.get_or_insert_with(|| Settlement::new(received.arrival().id))
+    }
+}
+
+/// One request in one phase.
+#[derive(Clone, Copy)]
+pub(super) struct Charging<'c> {
+    pub(super) services: &'c StepServices,
+    pub(super) rule: &'c RouteRule,
+    pub(super) phase: &'c ChargePhase,
+    pub(super) received: &'c Received,
+    pub(super) auth: AuthResult<'c>,
+    /// The worst case according to the route's meter.
+    pub(super) metered: Option<&'c Cost>,
+}
+
+/// The stamp, if one was requested and a token bucket was charged.
+type Charged = Result<Option<Box<PaidCharges>>, Refusal>;
+
+/// What this node lacks to decide without the leader.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Lacking {
+    Accounts,
+    Tokens,
+}
+
+impl Charging<'_> {
+    /// # Errors
+    /// A quota is exhausted or undecided, or the node is overloaded. Nothing was charged.
+    pub(super) async fn charge(&self, receipt: &mut Receipt<'_>) -> Charged {
+        if self.phase.is_empty() {
+            return Ok(None);
+        }
+        let paid = match self.try_charge(receipt) {
+            Ok(charged) => charged?,
+            Err(lacking) => Box::pin(self.wait(lacking, receipt)).await?,
+        };
+        if !self.phase.shadow_buckets.is_empty() {
+            Box::pin(self.charge_shadow_buckets(receipt)).await;
+        }
+        Ok(paid)
+    }
+
+    /// Decides from what this node holds.
+    fn try_charge(&self, receipt: &mut Receipt<'_>) -> Result<Charged, Lacking> {
+        let headers = self.rule.headers_for_decisions(self.received, self.auth);
+        let source = self.key_source(&headers);
+        let reservation = match self.try_reserve_accounts(&source).ok_or(Lacking::Accounts)? {
+            Ok(reservation) => reservation,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        if self.phase.buckets.is_empty() {
+            self.admit_accounts(reservation, receipt);
+            return Ok(Ok(None));
+        }
+        let charges = self.bucket_charges(&self.phase.buckets, &source);
+        Ok(match self.services.quotas.try_admit(&charges).ok_or(Lacking::Tokens)? {
+            Ok(admission) => Ok(self.admit(reservation, &charges, admission, receipt)),
+            Err(error) => Err(self.bucket_refusal(error, &charges)),
+        })
+    }
+
+    /// Waits for the buckets without holding the accounts, or the reverse. Only a request that has to wait for both holds
+    /// its accounts while it waits for tokens.
+    async fn wait(&self, lacking: Lacking, receipt: &mut Receipt<'_>) -> Charged {
+        let headers = self.rule.headers_for_decisions(self.received, self.auth);
+        let source = self.key_source(&headers);
+        let quotas = &self.services.quotas;
+        let charges = self.bucket_charges(&self.phase.buckets, &source);
+        let refusal = |error| self.bucket_refusal(error, &charges);
+        if lacking == Lacking::Accounts {
+            // A rate-limited request must not cost a log entry for its accounts.
+            if let Some(error) = quotas.cached_rejection(&charges) {
+                return Err(refusal(error));
+            }
+        } else if !self.phase.accounts.is_empty() {
+            let pending = quotas.reserve_for(self.tenant(), &charges).await.map_err(refusal)?;
+            if let Some(reservation) = self.try_reserve_accounts(&source).transpose()?
+                && let Some(admission) = pending.commit()
+            {
+                return Ok(self.admit(reservation, &charges, admission, receipt));
+            }
+        }
+        let reservation = self.reserve_accounts(&source).await?;
+        if charges.is_empty() {
+            self.admit_accounts(reservation, receipt);
+            return Ok(None);
+        }
+        let admission = quotas.admit_for(self.tenant(), &charges).await.map_err(refusal)?;
+        Ok(self.admit(reservation, &charges, admission, receipt))
+    }
+
+    async fn charge_shadow_buckets(&self, receipt: &mut Receipt<'_>) {
+        let rules = &self.phase.shadow_buckets;
+        let headers = self.rule.headers_for_decisions(self.received, self.auth);
+        let charges = self.bucket_charges(rules, &self.key_source(&headers));
+        let admission = self.services.quotas.admit_shadow(&charges).await;
+        receipt.settlement_of(self.received).add_shadow_buckets(rules, amounts(&charges), admission);
+    }
+
+    /// `None`: the request must wait. `Ok(None)`: the phase has no accounts.
+    fn try_reserve_accounts(
+        &self,
+        source: &KeySource<'_>,
+    ) -> Option<Result<Option<AccountReservation>, Refusal>> {
+        if self.phase.accounts.is_empty() {
+            return Some(Ok(None));
+        }
+        let charges = self.account_charges(source);
+        let label = |index: usize| self.phase.accounts[index].key.label(source);
+        let reserved = self.services.accounts.try_reserve(self.tenant(), &charges, &label)?;
+        Some(reserved.map(Some).map_err(|error| account_refusal(error, &charges)))
+    }
+
+    /// `None`: the phase has no accounts.
+    async fn reserve_accounts(&self, source: &KeySource<'_>) -> Result<Option<AccountReservation>, Refusal> {
+        if self.phase.accounts.is_empty() {
+            return Ok(None);
+        }
+        let charges = self.account_charges(source);
+        let label = |index: usize| self.phase.accounts[index].key.label(source);
+        let reserved = self.services.accounts.reserve(self.tenant(), &charges, &label).await;
+        reserved.map(Some).map_err(|error| account_refusal(error, &charges))
+    }
+
+    /// Completes the admission after the buckets were charged.
+    fn admit(
+        &self,
+        reservation: Option<AccountReservation>,
+        charges: &[Charge],
+        mut admission: Admission,
+        receipt: &mut Receipt<'_>,
+    ) -> Option<Box<PaidCharges>> {
+        self.admit_accounts(reservation, receipt);
+        if let Some(late) = admission.late.take() {
+            receipt.settlement_of(self.received).add_late_buckets(
+                &self.phase.buckets,
+                amounts(charges),
+                late,
+            );
+        }
+        receipt.statuses.append(&mut admission.statuses);
+        receipt
+            .is_stamped
+            .then(|| Box::new(PaidCharges { charges: charges.iter().cloned().collect(), admission }))
+    }
+
+    fn admit_accounts(&self, reservation: Option<AccountReservation>, receipt: &mut Receipt<'_>) {
+        let Some(reservation) = reservation else { return };
+        let settlement = receipt.settlement_of(self.received);
+        for (rule, hold) in self.phase.accounts.iter().zip(reservation.admit()) {
+            settlement.add_account(rule, hold);
+        }
+    }
+
+    fn tenant(&self) -> Option<&TenantId> {
+        self.auth.identity?.tenant.as_ref()
+    }
+
+    fn key_source<'s>(&'s self, headers: &'s http::HeaderMap) -> KeySource<'s> {
+        let identity = self.auth.identity;
+        let with_origin = identity.is_some() && self.services.quotas.keys_have_origin();
+        KeySource { headers, address: self.received.address(), identity, with_origin }
+    }
+
+    fn bucket_charges(&self, rules: &[ChargeRule<QuotaRule>], source: &KeySource<'_>) -> Charges {
+        let charge = |rule: &ChargeRule<QuotaRule>| Charge {
+            quota: rule.quota.clone(),
+            key: rule.key.of(source),
+            // Even a free request reserves a token, because no lease is granted for none.
+            cost: u32::try_from(rule.cost.reservation(self.metered).max(1)).unwrap_or(u32::MAX),
+            is_late: rule.cost.is_late(),
+        };
+        rules.iter().map(charge).collect()
+    }
+
+    fn account_charges(&self, source: &KeySource<'_>) -> AccountCharges {
+        let charges = self.phase.accounts.iter().map(|rule| AccountCharge {
+            rule: rule.quota.clone(),
+            key: rule.key.of(source),
+            amount: rule.cost.reservation(self.metered),
+        });
+        charges.collect()
+    }
+
+    /// A reservation that can never fit its bucket gets an error that clients do not retry.
+    fn bucket_refusal(&self, error: QuotaError, charges: &[Charge]) -> Refusal {
+        let late =
+            charges.iter().filter(|charge| charge.is_late && matches!(error, QuotaError::Exceeded { .. }));
+        for charge in late {
+            if let Some(refusal) = self.services.reject_oversized(charge) {
+                return refusal;
+            }
+        }
+        error.into()
+    }
+}
+
+impl StepServices {
+    /// Charges the quotas that a call to the quota service names.
+    ///
+    /// # Errors
+    /// A quota is exhausted or undecided, or the node is overloaded. Nothing was charged.
+    pub async fn charge(
+        &self,
+        check: &Check<'_>,
+        received: &Received,
+        identity: &Identity,
+        receipt: &mut Receipt<'_>,
+    ) -> Result<(), Refusal> {
+        let auth = AuthResult { identity: Some(identity), forward_auth: None };
+        let charging = Charging {
+            services: self,
+            rule: check.rule(),
+            phase: &check.phase,
+            received,
+            auth,
+            metered: None,
+        };
+        charging.charge(receipt).await.map(drop)
+    }
+
+    /// The rejection of a charge that its bucket can never admit.
+    pub fn reject_oversized(&self, charge: &Charge) -> Option<Refusal> {
+        let reservation = u64::from(charge.cost);
+        let reservation_max = self.quotas.cost_max(charge);
+        let refusal =
+            || Refusal::ReservationTooLarge { quota: charge.quota.clone(), reservation, reservation_max };
+        (1..reservation).contains(&reservation_max).then(refusal)
+    }
+}
+
+fn amounts(charges: &[Charge]) -> impl Iterator<Item = u64> {
+    charges.iter().map(|charge| u64::from(charge.cost))
+}
+
+fn account_refusal(error: AccountError, charges: &[AccountCharge]) -> Refusal {
+    Refusal::Account(Box::new(AccountRefusal::new(error, charges)))
+}

@@ -1,0 +1,176 @@
+//! The validation step: checks a request against the OpenAPI contract of its route. Also serves the published contract.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use config::contract::Mode;
+use http::{HeaderValue, Method, Response, header};
+use http_body_util::BodyExt;
+use quota::meter::buffer::BufferBudget;
+use router::contract::Call;
+use router::contract_rule::ContractRule;
+use router::message::body::{BodyError, ClientBody};
+use router::rejection::{Fault, Refusal};
+use telemetry::operations::{Validation, Violation};
+use world::capacity::Owner;
+
+use super::{Authenticated, PreAuthLimited, Routed, owner_of};
+
+/// A body of this size that arrives in one piece needs no buffer.
+const UNBUFFERED_BYTES_MAX: usize = 16 << 10;
+/// A parsed value takes more memory than its text, so the body limit also bounds the number of values.
+const BYTES_PER_VALUE: u64 = 8;
+const OVERLOADED: Refusal = Refusal::Overloaded { what: "too many buffered bodies are in memory" };
+
+/// Whether a request conforms to its contract.
+type Verdict<T = ()> = Result<T, Refusal>;
+
+impl PreAuthLimited {
+    pub fn has_contract(&self) -> bool {
+        self.routed.rule.contract.is_some()
+    }
+
+    /// The published contract, if the request is for it. It names the origin of the request as its server.
+    ///
+    /// # Errors
+    /// The copies that are being sent have used up their share of `buffers`.
+    pub fn published_contract(
+        &self,
+        buffers: &BufferBudget,
+    ) -> Result<Option<Box<Response<Bytes>>>, Refusal> {
+        let Routed { received, rule, .. } = &self.routed;
+        let Some(served) = rule.contract.as_ref().map(|contract| &contract.served) else { return Ok(None) };
+        let publication =
+            served.publication.as_ref().filter(|publication| publication.path == received.path());
+        let Some(publication) =
+            publication.filter(|_| matches!(*received.method(), Method::GET | Method::HEAD))
+        else {
+            return Ok(None);
+        };
+        let servers = serde_json::json!([{"url": format!("{}{}", received.visit().origin, served.base)}]);
+        let start = format!("{{\"servers\":{servers},");
+        let owner = Owner::client(&Arc::from("(published contracts)"));
+        let mut buffer = buffers.buffer(owner, start.len() + publication.json.len());
+        for part in [start.as_str(), &publication.json[1..]] {
+            buffer.push(part.as_bytes()).map_err(|_| OVERLOADED)?;
+        }
+        let mut response = Response::new(buffer.finish(Vec::new()));
+        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+        Ok(Some(Box::new(response)))
+    }
+}
+
+impl Authenticated {
+    pub fn has_contract(&self) -> bool {
+        self.limited.has_contract()
+    }
+
+    /// Validates the request, and selects the costs of its operation. Records the operation and any violation in `validation`.
+    ///
+    /// # Errors
+    /// The body cannot be read, or the route enforces its contract and the request cannot be shown to conform.
+    pub async fn validate(
+        &mut self,
+        buffers: &BufferBudget,
+        validation: &mut Option<Box<Validation>>,
+    ) -> Result<(), Refusal> {
+        let rule = Arc::clone(&self.limited.routed.rule);
+        let Some(contract) = rule.contract.as_deref() else { return Ok(()) };
+        let name = contract.settings.name.clone();
+        let validation =
+            validation.insert(Box::new(Validation { contract: name, operation: None, violation: None }));
+        let verdict =
+            match contract.served.compiled.find(&contract.served.base, &self.limited.routed.received) {
+                Ok(Some(call)) => {
+                    validation.operation = Some(Arc::clone(&call.operation.id));
+                    if let Some(rule) = contract.with_cost.get(&*call.operation.id) {
+                        self.limited.routed.rule = Arc::clone(rule);
+                    }
+                    self.check(&call, contract, buffers).await?
+                }
+                found => found.map(drop),
+            };
+        let Err(refusal) = verdict else { return Ok(()) };
+        let mode = contract.settings.mode;
+        if refusal.fault() == Fault::Client {
+            validation.violation =
+                Some(Violation { reason: refusal.slug(), detail: refusal.to_string(), mode });
+        }
+        if mode == Mode::Enforce { Err(refusal) } else { Ok(()) }
+    }
+
+    async fn check(
+        &mut self,
+        call: &Call<'_>,
+        contract: &ContractRule,
+        buffers: &BufferBudget,
+    ) -> Result<Verdict, BodyError> {
+        let received = &mut self.limited.routed.received;
+        if let Some(Err(refusal)) = self.identity.as_ref().map(|caller| call.operation.check_scopes(caller)) {
+            return Ok(Err(refusal));
+        }
+        // The stream of an extended CONNECT is not a body.
+        let mut has_body = !received.body_mut().is_empty() && received.protocol().is_none();
+        let schema = match has_body.then(|| call.operation.body_schema(received)) {
+            Some(Ok(schema)) => schema,
+            // A body of unknown length may turn out to be empty.
+            Some(Err(refusal)) if self.read_whole(0, buffers).await?.is_err() => return Ok(Err(refusal)),
+            _ => {
+                has_body = false;
+                None
+            }
+        };
+        let parameters =
+            call.check_parameters(&self.limited.routed.received, |name| contract.is_supplied(name));
+        let Some(schema) = schema.filter(|_| parameters.is_ok()) else {
+            return Ok(parameters.and_then(|()| if has_body { Ok(()) } else { call.check_absent_body() }));
+        };
+        let bytes_max = contract.settings.body_bytes_max;
+        Ok(self.read_whole(bytes_max, buffers).await?.and_then(|body| match body.is_empty() {
+            true => call.check_absent_body(),
+            false => call.check_body(schema, &body, (bytes_max / BYTES_PER_VALUE) as usize),
+        }))
+    }
+
+    /// Reads the body unless it is too large. Either way, the request can still be forwarded with all of it.
+    async fn read_whole(
+        &mut self,
+        bytes_max: u64,
+        buffers: &BufferBudget,
+    ) -> Result<Verdict<Bytes>, BodyError> {
+        let Routed { received, rule, .. } = &mut self.limited.routed;
+        let declared_bytes = received.declared_bytes();
+        if declared_bytes > bytes_max {
+            return Ok(Err(Refusal::BodyTooLarge { bytes_max }));
+        }
+        let mut body = received.take_body();
+        let mut buffer = None;
+        while let Some(frame) = body.frame().await {
+            let Ok(data) = frame?.into_data() else { continue };
+            if data.len() as u64 == declared_bytes
+                && (1..=UNBUFFERED_BYTES_MAX).contains(&data.len())
+                && body.is_empty()
+            {
+                *received.body_mut() = ClientBody::from_bytes(data.clone());
+                return Ok(Ok(data));
+            }
+            let expected_bytes = if declared_bytes > 0 { declared_bytes } else { bytes_max };
+            let mut read = buffer.unwrap_or_else(|| {
+                buffers.buffer(owner_of(self.identity.as_deref(), rule), expected_bytes as usize)
+            });
+            let pushed = match (read.as_ref().len() + data.len()) as u64 > bytes_max {
+                true => Err(Refusal::BodyTooLarge { bytes_max }),
+                false => read.push(&data).map_err(|_| OVERLOADED),
+            };
+            if let Err(refusal) = pushed {
+                *received.body_mut() = body.preceded_by(vec![read.finish(Vec::new()), data]);
+                return Ok(Err(refusal));
+            }
+            buffer = Some(read);
+        }
+        let whole = buffer.map(|buffer| buffer.finish(Vec::new())).unwrap_or_default();
+        received.replace_body(whole.clone());
+        Ok(Ok(whole))
+    }
+}

@@ -1,0 +1,142 @@
+//! Adaptive concurrency limit: finds from an upstream's latency how many requests it can handle at once.
+//! Pure.
+//!
+//! Requests beyond a service's capacity only queue there. So the limit shrinks while latency is well above
+//! the no-load latency, and grows slowly otherwise. Because services change, the no-load latency is measured
+//! again periodically, by briefly lowering the limit so far that nothing queues.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use config::route::Importance;
+use parking_lot::Mutex;
+use world::BootNs;
+
+/// The minimum duration of a sampling window.
+const WINDOW_NS: u64 = 100_000_000;
+const SAMPLES_MIN: u32 = 10;
+const LIMIT_MIN: u32 = 4;
+/// Windows between two measurements of the no-load latency.
+const WINDOWS_BETWEEN: u32 = 100;
+const LIMIT_FIRST: u32 = 32;
+
+/// The limit of one upstream.
+#[derive(Debug)]
+pub struct ConcurrencyLimiter {
+    limit: AtomicU32,
+    window: Mutex<Window>,
+}
+
+#[derive(Debug, Default)]
+struct Window {
+    begun: BootNs,
+    sum_us: u64,
+    count: u32,
+    /// Whether concurrency reached at least half of the limit.
+    was_full: bool,
+    /// The no-load latency.
+    best_us: f64,
+    /// Windows since the no-load latency was measured.
+    age: u32,
+    /// The limit to restore after a measurement.
+    resumes_at: u32,
+}
+
+impl Default for ConcurrencyLimiter {
+    fn default() -> Self {
+        Self { limit: AtomicU32::new(LIMIT_FIRST), window: Mutex::default() }
+    }
+}
+
+impl ConcurrencyLimiter {
+    /// Whether another request may be sent.
+    pub fn admits(&self, in_flight: u32, importance: Importance) -> bool {
+        let limit = self.limit.load(Ordering::Relaxed);
+        // Load shedding: the last part of the limit is reserved for more important routes.
+        let own = match importance {
+            Importance::High => limit,
+            Importance::Normal => limit - limit / 8,
+            Importance::Low => limit - limit / 4,
+        };
+        in_flight < own
+    }
+
+    /// Records a response's latency and the concurrency at that time.
+    pub fn record(&self, waited_us: u32, in_flight: u32, now: BootNs) {
+        let Some(mut window) = self.window.try_lock() else { return };
+        window.sum_us += u64::from(waited_us.max(1));
+        window.count += 1;
+        let limit = self.limit.load(Ordering::Relaxed);
+        window.was_full |= in_flight >= limit / 2;
+        if now.since(window.begun) < WINDOW_NS || window.count < SAMPLES_MIN {
+            return;
+        }
+        let mean_us = window.sum_us as f64 / f64::from(window.count);
+        let Window { mut best_us, mut age, mut resumes_at, was_full, .. } = *window;
+        age += 1;
+        let next = if age == WINDOWS_BETWEEN && was_full {
+            resumes_at = limit;
+            (limit / 4).max(LIMIT_MIN)
+        } else if age == WINDOWS_BETWEEN + 1 && resumes_at > 0 {
+            // This window still has the requests that queued before the limit was lowered, so ignore it.
+            limit
+        } else if age >= WINDOWS_BETWEEN {
+            best_us = mean_us;
+            age = 0;
+            std::mem::take(&mut resumes_at).max(limit)
+        } else {
+            best_us = if best_us == 0.0 { mean_us } else { best_us.min(mean_us) };
+            next(limit, best_us / mean_us, was_full)
+        };
+        self.limit.store(next, Ordering::Relaxed);
+        *window = Window { begun: now, best_us, age, resumes_at, ..Window::default() };
+    }
+}
+
+/// `gradient` is the no-load latency divided by the current latency.
+fn next(limit: u32, gradient: f64, was_full: bool) -> u32 {
+    let limit = f64::from(limit);
+    let room = if was_full { limit.sqrt() } else { 0.0 };
+    ((limit * (gradient * 2.0).clamp(0.5, 1.0) + room) as u32).clamp(LIMIT_MIN, 10_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Saturates a service that handles `at_once` requests in parallel, 10 ms each, and queues the rest.
+    /// Returns the limit after 35 s and the responses in the last second.
+    fn served(at_once: u32) -> (u32, u32) {
+        let limiter = ConcurrencyLimiter::default();
+        let mut last_second = 0;
+        for ms in 0..35_000_u64 {
+            let in_flight = (0..).find(|count| !limiter.admits(*count, Importance::High)).unwrap_or(0);
+            let waited_us = 10_000 * in_flight.max(at_once) / at_once;
+            // A tenth of the active requests finish each millisecond.
+            let done =
+                in_flight.min(at_once) / 10 + u32::from(ms % 10 < u64::from(in_flight.min(at_once) % 10));
+            (0..done).for_each(|_| limiter.record(waited_us, in_flight, BootNs(ms * 1_000_000)));
+            last_second += if ms >= 34_000 { done } else { 0 };
+        }
+        (limiter.limit.load(Ordering::Relaxed), last_second)
+    }
+
+    #[test]
+    fn the_limit_settles_near_the_capacity_of_the_service() {
+        for at_once in [8, 50, 400] {
+            let (limit, responses) = served(at_once);
+            assert!((at_once..at_once * 4).contains(&limit), "{limit} for {at_once}");
+            assert!(responses >= at_once * 95, "{responses} per second for {at_once}");
+        }
+    }
+
+    #[test]
+    fn low_importance_is_shed_first_and_an_unused_limit_does_not_grow() {
+        let limiter = ConcurrencyLimiter::default();
+        let admits = |importance| (0..).take_while(|count| limiter.admits(*count, importance)).count();
+        assert_eq!([Importance::High, Importance::Normal, Importance::Low].map(admits), [32, 28, 24]);
+        for ms in 0..10_000 {
+            limiter.record(1_000, 1, BootNs(ms * 1_000_000));
+        }
+        assert_eq!(admits(Importance::High), 32);
+    }
+}

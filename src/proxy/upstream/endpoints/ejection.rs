@@ -1,0 +1,216 @@
+//! Decides which endpoints to eject, by comparing the endpoints of an upstream. `outlier` has the state of each.
+//!
+//! An ejection must be the endpoint's fault. A URL that fails everywhere, or a client that abandons a long poll,
+//! would otherwise take healthy endpoints out of service.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use config::units::Percentage;
+use config::upstream::Upstream;
+use world::BootNs;
+
+use super::outlier::{EjectionReason, EndpointHealth, Gate, Outcome, outliers};
+use super::{Address, EndpointConstraints, Endpoints, PathHash};
+
+/// How long the outcome of a path at one endpoint serves for comparison with another.
+const COMPARABLE_FOR: Duration = Duration::from_secs(60);
+/// How long a successful response shows that an endpoint works.
+const WORKING_FOR: Duration = Duration::from_secs(10);
+/// A client that disconnects sooner than this does not count against the endpoint.
+const ABANDONED_AFTER: Duration = Duration::from_millis(500);
+
+fn ago(duration: Duration, now: BootNs) -> BootNs {
+    BootNs(now.0.saturating_sub(BootNs(0).plus(duration).0))
+}
+
+impl Endpoints {
+    /// Records an outcome that does not depend on a path. `waited_us` is the time until the response head.
+    pub fn record(&self, address: &Address, outcome: Outcome, waited_us: Option<NonZeroU32>, now: BootNs) {
+        self.record_request(address, None, outcome, waited_us, now);
+    }
+
+    /// Records the outcome of a request. `waited_us` is the time until the response head.
+    pub fn record_request(
+        &self,
+        address: &Address,
+        path: Option<PathHash>,
+        outcome: Outcome,
+        waited_us: Option<NonZeroU32>,
+        now: BootNs,
+    ) {
+        address.state.requests.fetch_add(1, Ordering::Relaxed);
+        if outcome != Outcome::Good {
+            address.state.failures.fetch_add(1, Ordering::Relaxed);
+        } else if let Some(waited_us) = waited_us {
+            self.record_latency(address, waited_us.get(), now);
+        }
+        let may_eject = outcome != Outcome::Failed || {
+            let sole_path = path.and_then(|path| address.state.health.lock().record_failed_path(path, now));
+            self.may_eject(address, sole_path, now)
+        };
+        let Upstream { eject_after, eject_for, .. } = *self.upstream;
+        self.update_health(address, |health| {
+            if let (Outcome::Good, Some(path)) = (outcome, path) {
+                health.paths.record_success(path, now);
+            }
+            health.record(outcome, eject_after, eject_for, may_eject, now)
+        });
+    }
+
+    /// Records a client that disconnected after waiting in vain for a response. That is a failure only if the
+    /// endpoint hangs, which would go unnoticed if every client gave up before `response_timeout`.
+    pub fn record_abandoned(&self, address: &Address, path: PathHash, waited: Duration, now: BootNs) {
+        let is_overdue = waited >= ABANDONED_AFTER.max(address.typical_latency() * 10);
+        // With affinity, the endpoints serve different sessions, so a quiet one is no cause for suspicion.
+        if is_overdue && !self.upstream.has_affinity() && self.hangs(address, path, waited, waited, now) {
+            self.record_request(address, Some(path), Outcome::Failed, None, now);
+        }
+    }
+
+    /// Whether a response timeout is due to the endpoint rather than to the request, so that a retry can help.
+    pub fn is_hanging(&self, address: &Address, path: PathHash, waited: Duration, now: BootNs) -> bool {
+        self.hangs(address, path, waited, COMPARABLE_FOR, now)
+    }
+
+    /// Whether `address` completed no request in the second half of the wait, although another endpoint has
+    /// served such a path in the last `served_within`.
+    fn hangs(
+        &self,
+        address: &Address,
+        path: PathHash,
+        waited: Duration,
+        served_within: Duration,
+        now: BootNs,
+    ) -> bool {
+        let is_silent = !address.state.health.lock().paths.has_served_any(ago(waited / 2, now));
+        let since = ago(served_within, now);
+        let has_served = |it: &Arc<Address>| {
+            it.id != address.id && it.state.health.lock().paths.has_served_like(path, since)
+        };
+        is_silent && self.addresses.load().iter().any(has_served)
+    }
+
+    /// Counts a failure for the addresses in `wish.tried`, which lost against a hedged request.
+    pub fn record_hedge_loss(&self, wish: &EndpointConstraints, now: BootNs) {
+        let addresses = self.addresses.load();
+        let silent = addresses.iter().filter(|it| wish.tried.contains(&it.id));
+        silent.for_each(|address| self.record(address, Outcome::Failed, None, now));
+    }
+
+    /// Outlier detection by failure rate: ejects the addresses that fail much more often than the others.
+    pub(super) fn compare(&self, addresses: &[Arc<Address>], now: BootNs) {
+        if self.upstream.eject_after == 0 || addresses.len() < 2 {
+            return;
+        }
+        let failures: Vec<_> = addresses.iter().map(|it| it.state.health.lock().failures(now)).collect();
+        for index in outliers(&failures) {
+            let address = &addresses[index];
+            let (failed, _) = failures[index];
+            let sole_path = address.state.health.lock().paths.sole_failing_path(failed);
+            if address.lets_pass(|| now, 9) && self.may_eject(address, sole_path, now) {
+                self.update_health(address, |health| health.eject_as_outlier(self.upstream.eject_for, now));
+            }
+        }
+    }
+
+    /// Whether `address` may be ejected for its failures. `sole_path` is set if they all had that path.
+    fn may_eject(&self, address: &Address, sole_path: Option<PathHash>, now: BootNs) -> bool {
+        let addresses = self.addresses.load();
+        let others = addresses.iter().map(Arc::as_ref).filter(|it| it.id != address.id && !it.is_drained);
+        let has_backup = others.clone().any(|it| it.tier() > address.tier() && it.lets_pass(|| now, 0));
+        let peers = others.clone().filter(|it| it.tier() == address.tier());
+        self.can_spare_one(peers, has_backup, now)
+            && sole_path.is_none_or(|path| is_at_fault(address, path, others, has_backup, now))
+    }
+
+    /// Whether one more endpoint of a tier may be ejected. `peers` are the others in that tier. `eject_share`
+    /// applies and the last one stays, unless all of them fail and a backup can take over.
+    fn can_spare_one<'a>(
+        &self,
+        peers: impl Iterator<Item = &'a Address> + Clone,
+        has_backup: bool,
+        now: BootNs,
+    ) -> bool {
+        let is_ejected = |it: &Address| !it.lets_pass(|| now, 0);
+        let is_failing = |it: &Address| it.state.health.lock().failed_in_a_row() >= self.upstream.eject_after;
+        let count = peers.clone().count() as u64;
+        let share = u64::from(u32::from(self.upstream.eject_share));
+        let ejected_max = ((count + 1) * share).div_ceil(u64::from(Percentage::WHOLE)).min(count);
+        (peers.clone().filter(|it| is_ejected(it)).count() as u64) < ejected_max
+            || (has_backup && peers.clone().all(|it| is_ejected(it) || is_failing(it)))
+    }
+
+    /// Records a successful connection, which restores an unreachable address.
+    pub fn reached(&self, address: &Address, now: impl FnOnce() -> BootNs) {
+        if address.state.gate.load(Ordering::Relaxed) != 0 {
+            self.update_health(address, |health| health.record_connection(now()));
+        }
+    }
+
+    /// The reconnection probe could not start; schedule another.
+    pub fn reschedule_probe(&self, address: &Address, now: BootNs) {
+        address.state.health.lock().reschedule_probe(now);
+    }
+
+    /// The health check could not start; allow the next one.
+    pub fn not_checked(&self, address: &Address) {
+        address.state.is_checked.store(false, Ordering::Relaxed);
+    }
+
+    /// Records the result of an active health check.
+    pub fn checked(&self, address: &Address, passed: bool, now: BootNs) {
+        let Some(check) = &self.upstream.health_check else { return };
+        if !passed && address.awaits_first_check() {
+            let upstream = &self.upstream.name;
+            tracing::info!(%upstream, endpoint = &*address.text, "endpoint failed its first health check");
+        }
+        self.update_health(address, |health| {
+            health.checked(passed, check.unhealthy_after, check.healthy_after, now)
+        });
+        address.state.is_checked.store(false, Ordering::Relaxed);
+    }
+
+    /// Updates an address's health and publishes whether it may get requests.
+    fn update_health(&self, address: &Address, change: impl FnOnce(&mut EndpointHealth) -> Gate) {
+        let mut health = address.state.health.lock();
+        let Gate(gate) = change(&mut health);
+        // Published under the lock, so that an older state cannot overwrite a newer one.
+        let before = address.state.gate.swap(gate, Ordering::Relaxed);
+        let why = health.why().map(EjectionReason::as_str);
+        drop(health);
+        if (before == 0) != (gate == 0) {
+            let message = if gate == 0 { "endpoint is healthy" } else { "endpoint ejected" };
+            tracing::info!(upstream = %self.upstream.name, endpoint = &*address.text, why, "{message}");
+        }
+    }
+}
+
+/// Whether failures that all had the same `path` are due to the endpoint. They are if another endpoint serves
+/// the path. They are not if this one serves other paths, or if the path fails elsewhere too.
+fn is_at_fault<'a>(
+    address: &Address,
+    path: PathHash,
+    others: impl Iterator<Item = &'a Address>,
+    has_backup: bool,
+    now: BootNs,
+) -> bool {
+    let mut fails_elsewhere = false;
+    for other in others {
+        match other.succeeded(path, ago(COMPARABLE_FOR, now)) {
+            Some(true) => return true,
+            // If a whole tier fails, only the backup can show that the path is the cause.
+            Some(false) => fails_elsewhere |= !has_backup || other.tier() > address.tier(),
+            None => {}
+        }
+    }
+    !fails_elsewhere && !address.state.health.lock().paths.has_served_other_than(path, ago(WORKING_FOR, now))
+}
+
+impl Address {
+    fn succeeded(&self, path: PathHash, since: BootNs) -> Option<bool> {
+        self.state.health.lock().paths.succeeded(path, since)
+    }
+}

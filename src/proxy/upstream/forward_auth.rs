@@ -1,0 +1,99 @@
+//! The forward-auth client: calls a route's authorization service over the shared connection pool, and caches its approvals.
+
+mod cache;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::request::Parts;
+use http::{HeaderMap, Request, Response};
+use http_body_util::{BodyExt, Limited};
+use parking_lot::Mutex;
+use router::RouteRule;
+use router::forward_auth::{ForwardAuthClient, denial};
+use router::message::body::{BodyError, ClientBody};
+use router::message::received::Arrival;
+use router::rejection::Refusal;
+use tokio::time::{Instant, timeout};
+use tracing::debug;
+use world::BoxFuture;
+use world::capacity::Owner;
+
+pub(super) use self::cache::ApprovalCache;
+use super::Outgoing;
+use super::pool::{Pool, Traffic};
+use super::subrequest::{self, SubrequestError};
+
+/// The largest response body that is accepted from the service.
+const BODY_BYTES_MAX: usize = 64 << 10;
+
+/// Cached approvals per worker thread.
+const CACHED_MAX: usize = 10_000;
+
+/// The forward-auth client of one worker thread.
+pub struct CachingForwardAuth {
+    pool: Arc<Pool>,
+    pub(super) cache: Arc<Mutex<ApprovalCache>>,
+}
+
+impl CachingForwardAuth {
+    pub fn new(pool: Arc<Pool>) -> Self {
+        Self { pool, cache: Arc::new(Mutex::new(ApprovalCache::new(CACHED_MAX))) }
+    }
+}
+
+impl ForwardAuthClient for CachingForwardAuth {
+    /// The request counts against the [`Owner`] in its extensions, or else against its route.
+    fn authorize(
+        &self,
+        rule: Arc<RouteRule>,
+        mut head: Parts,
+        arrival: Arrival,
+    ) -> BoxFuture<'static, Result<HeaderMap, Refusal>> {
+        let pool = Arc::clone(&self.pool);
+        let cache = Arc::clone(&self.cache);
+        Box::pin(async move {
+            let Some(forward_auth) = &rule.forward_auth else { return Ok(HeaderMap::new()) };
+            let key = forward_auth.cache_key(&rule, &head);
+            if let Some(headers) = key.and_then(|key| cache.lock().get(&key, Instant::now())) {
+                return Ok(headers);
+            }
+            let owner = head.extensions.remove().unwrap_or_else(|| Owner::Route(rule.route.name.clone()));
+            let login = head.extensions.remove();
+            let outgoing = Outgoing::subrequest(
+                Arc::clone(&rule),
+                Arc::clone(&forward_auth.upstream),
+                Traffic::Requests,
+                owner.clone(),
+                arrival,
+                Request::from_parts(head, ClientBody::empty()),
+            );
+            let response = timeout(forward_auth.settings.timeout, call(&pool, outgoing)).await;
+            let response = response.unwrap_or(Err(SubrequestError::Timeout)).map_err(|why| {
+debug!(route = %rule.route.name, upstream = %forward_auth.upstream.name, %why, "forward auth failed");
+Refusal::ProviderDown
+})?;
+            if !response.status().is_success() {
+                return Err(denial(response, login));
+            }
+            let headers = response.into_parts().0.headers;
+            if let Some(key) = key {
+                cache.lock().insert(key, owner, &headers, forward_auth.settings.cache_for, Instant::now());
+            }
+            Ok(headers)
+        })
+    }
+}
+
+/// Returns the service's decision. A 5xx response is an error, not a denial.
+async fn call(pool: &Pool, outgoing: Outgoing) -> Result<Response<Bytes>, SubrequestError> {
+    let (mut parts, body) = subrequest::send(pool, outgoing).await?.into_parts();
+    if parts.status.is_server_error() {
+        return Err(SubrequestError::Status(parts.status));
+    }
+    let too_large = BodyError::TooLarge { bytes_max: BODY_BYTES_MAX as u64 };
+    let body = Limited::new(body, BODY_BYTES_MAX).collect().await;
+    let body = body.map_err(|error| error.downcast::<BodyError>().map_or(too_large, |fault| *fault))?;
+    parts.headers.remove(http::header::CONTENT_LENGTH);
+    Ok(Response::from_parts(parts, body.to_bytes()))
+}

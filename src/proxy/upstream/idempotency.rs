@@ -1,0 +1,299 @@
+//! Idempotency keys: at-most-once execution of requests with an `Idempotency-Key`, on routes with `idempotency_keys`.
+//!
+//! The cluster records the key before the request is sent, and the response before the client gets its end. A retry
+//! through any node therefore gets the stored response. If the outcome is unknown, the request is never sent again.
+//! Reusing a key for a different request is rejected with 422.
+
+mod recording;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use auth::caller_id::hash;
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
+use router::message::replay::ReplayableBody;
+use router::message::{grpc, head};
+use router::rejection::{IdempotencyConflict, Refusal};
+use state::blob::Blob;
+use state::idempotency::{IdempotencyChange, IdempotencyKey, IdempotencyStatus, Origin, StoredResponse};
+use state::proposal::ProposeError;
+use telemetry::exchange::Attempts;
+
+pub use self::recording::RecordedBody;
+use super::idempotency_key::{RecordKeys, unquoted};
+use super::pool::Pool;
+use super::{Content, Outgoing, forward};
+use crate::steps::{Admitted, IdempotencyStore, StepServices};
+
+const KEY: HeaderName = HeaderName::from_static("idempotency-key");
+/// Marks a response that was stored for an earlier request.
+const REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");
+/// The largest body of such a request.
+const BODY_BYTES_MAX: usize = 1 << 20;
+/// How long after the upstream's timeouts a request still counts as in progress.
+const MARGIN: Duration = Duration::from_secs(10);
+
+/// The response to a request with an `Idempotency-Key`.
+#[derive(Debug)]
+pub enum IdempotentResponse {
+    /// The request was executed now.
+    First(Response<RecordedBody>),
+    /// It was executed earlier.
+    Replayed(Response<Bytes>),
+}
+
+/// A request that must be executed at most once.
+pub struct IdempotentRequest {
+    keys: RecordKeys,
+    keep: Duration,
+    origin: Origin,
+}
+
+impl IdempotentRequest {
+    /// `None`: the route has no `idempotency_keys`, the request has no key, or its method is safe.
+    ///
+    /// # Errors
+    /// There are several keys, the key is empty or too long, or the request is a gRPC call.
+    pub fn of(admitted: &Admitted) -> Result<Option<Box<Self>>, Refusal> {
+        let Some(rule) = &admitted.rule().route.idempotency_keys else { return Ok(None) };
+        let request = admitted.received();
+        let mut keys = request.headers().get_all(KEY).iter();
+        let Some(key) = keys.next().filter(|_| !head::is_safe(request.method())) else { return Ok(None) };
+        if keys.next().is_some() || !(1..=255).contains(&unquoted(key.as_bytes()).len()) {
+            return Err(Refusal::Malformed {
+                why: "Idempotency-Key must be a single value of 1 to 255 bytes",
+            });
+        }
+        if grpc::content_type(request.headers()).is_some() {
+            return Err(Refusal::NotSupported { what: "Idempotency-Key is not supported on gRPC calls" });
+        }
+        let origin = Origin { owner: admitted.owner(), route: admitted.rule().route.name.clone() };
+        Ok(Some(Box::new(Self {
+            keys: RecordKeys::of(admitted, key.as_bytes()),
+            keep: rule.keep_for,
+            origin,
+        })))
+    }
+
+    /// Sends the request, or replays its stored response. Once the body has arrived, the request continues
+    /// even if the client disconnects, so that a retry can get the response.
+    ///
+    /// # Errors
+    /// The key conflicts with an earlier request, the cluster cannot record it, or the body or the upstream
+    /// fails.
+    pub async fn forward(
+        self,
+        pool: &Arc<Pool>,
+        checks: &StepServices,
+        mut outgoing: Outgoing,
+        attempts: &mut Attempts,
+    ) -> Result<IdempotentResponse, Refusal> {
+        let body = ReplayableBody::buffer(outgoing.request.body_mut(), BODY_BYTES_MAX as u64).await?;
+        let pool = Arc::clone(pool);
+        let store = Arc::clone(&checks.idempotency);
+        let mut attempt = [0; 16];
+        checks.world.rng.fill(&mut attempt);
+        let mut own = attempts.clone();
+        // If the client disconnects, this is the count that gets logged.
+        attempts.count = 1;
+        let task = tokio::spawn(async move {
+            let attempts = &mut own;
+            let answer = self.execute(&pool, store, attempt, outgoing, body, attempts).await;
+            (answer, own)
+        });
+        let ended =
+            task.await.map_err(|_| Refusal::Internal { why: "the task of an idempotent request failed" });
+        let answer;
+        (answer, *attempts) = ended?;
+        answer
+    }
+
+    async fn execute(
+        self,
+        pool: &Pool,
+        store: IdempotencyStore,
+        attempt: [u8; 16],
+        outgoing: Outgoing,
+        body: ReplayableBody,
+        attempts: &mut Attempts,
+    ) -> Result<IdempotentResponse, Refusal> {
+        let request = &outgoing.request;
+        let parts = [request.method().as_str().as_bytes(), request.uri().path().as_bytes()];
+        let query = request.uri().query().unwrap_or_default();
+        let payload = hash(&[parts[0], parts[1], query.as_bytes(), body.as_bytes()]);
+        let timeout = outgoing.rule.route.timeout.unwrap_or(outgoing.upstream.response_timeout);
+        let mut records = Records {
+            store,
+            attempt: u128::from_le_bytes(attempt),
+            within: timeout + outgoing.upstream.body_idle_timeout + MARGIN,
+            keep: self.keep,
+            origin: self.origin,
+            held: Vec::new(),
+        };
+        match records.claim(&self.keys, payload).await {
+            Ok(IdempotencyStatus::Claimed) => {}
+            Ok(standing) => {
+                // Before the response, so that a retry does not find this attempt in progress.
+                records.release().await;
+                return instead_of_sending(standing).map(IdempotentResponse::Replayed);
+            }
+            Err(_) => {
+                // The claim may have been committed, although the request will not be sent.
+                drop(tokio::spawn(records.release()));
+                return Err(IdempotencyConflict::Undecided.into());
+            }
+        }
+        let reply = match forward(pool, Outgoing { is_at_most_once: true, ..outgoing }, attempts).await {
+            Ok(reply) => reply,
+            Err(refusal) => {
+                if attempts.count == 0 {
+                    drop(tokio::spawn(records.release()));
+                }
+                return Err(refusal);
+            }
+        };
+        let (parts, Content::Body(body)) = reply.response.into_parts() else {
+            return Err(Refusal::Internal { why: "an idempotent request switched protocols" });
+        };
+        if is_not_processed(parts.status, &parts.headers) {
+            // Before the response, so that a retry does not find this attempt in progress.
+            records.release().await;
+            return Ok(IdempotentResponse::First(Response::from_parts(
+                parts,
+                RecordedBody::unrecorded(body),
+            )));
+        }
+        let status = parts.status.as_u16();
+        let headers = parts.headers.iter();
+        let headers =
+            headers.map(|(name, value)| (name.to_string(), Blob(value.as_bytes().to_vec()))).collect();
+        let store = move |body: Option<Vec<u8>>| async move {
+            records.store(StoredResponse { status, headers, body: body.map(Blob) }).await;
+        };
+        Ok(IdempotentResponse::First(Response::from_parts(parts, RecordedBody::start(body, store).await)))
+    }
+}
+
+/// Whether the upstream declined to process the request, and expects it again. Other errors, including a 503 without
+/// `Retry-After`, may come from a proxy or a handler that failed after the request took effect.
+fn is_not_processed(status: StatusCode, headers: &HeaderMap) -> bool {
+    match status {
+        StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_EARLY | StatusCode::TOO_MANY_REQUESTS => true,
+        StatusCode::SERVICE_UNAVAILABLE => headers.contains_key(header::RETRY_AFTER),
+        _ => false,
+    }
+}
+
+/// The records that one attempt to send a request holds in the cluster.
+struct Records {
+    store: IdempotencyStore,
+    attempt: u128,
+    /// How long the response may take.
+    within: Duration,
+    keep: Duration,
+    origin: Origin,
+    /// The keys that are or may be claimed, each with whether its record may contain the response.
+    held: Vec<(IdempotencyKey, bool)>,
+}
+
+impl Records {
+    /// Claims the request's keys. [`IdempotencyStatus::Claimed`]: it may be sent.
+    ///
+    /// - `payload`: a digest of its method, target and body.
+    async fn claim(
+        &mut self,
+        keys: &RecordKeys,
+        payload: [u8; 32],
+    ) -> Result<IdempotencyStatus, ProposeError> {
+        let legacy = keys.legacy;
+        let attempt = self.attempt;
+        let ns = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
+        let within_ns = ns(self.within);
+        let keep_ns = ns(self.keep);
+        let begin = IdempotencyChange::BeginLegacy { key: legacy.key, payload, attempt, within_ns, keep_ns };
+        let conflict = match self.begin(legacy.key, begin, legacy.allows_replay).await? {
+            IdempotencyStatus::Claimed | IdempotencyStatus::Accepted => None,
+            standing if legacy.allows_replay => return Ok(standing),
+            // The record may be another caller's. With another payload, this request is not a retry of it.
+            IdempotencyStatus::PayloadMismatch => None,
+            IdempotencyStatus::Completed(_) => Some(IdempotencyStatus::Unknown),
+            standing => Some(standing),
+        };
+        let payload = hash(&[&payload, &keys.cookies]);
+        let origin = self.origin.clone();
+        let begin =
+            IdempotencyChange::BeginOwned { key: keys.key, payload, attempt, within_ns, keep_ns, origin };
+        let standing = self.begin(keys.key, begin, true).await?;
+        Ok(conflict.filter(|_| standing == IdempotencyStatus::Claimed).unwrap_or(standing))
+    }
+
+    async fn begin(
+        &mut self,
+        key: IdempotencyKey,
+        begin: IdempotencyChange,
+        stores_response: bool,
+    ) -> Result<IdempotencyStatus, ProposeError> {
+        let standing = self.store.propose(&self.origin.owner, begin).await;
+        if matches!(standing, Ok(IdempotencyStatus::Claimed) | Err(_)) {
+            self.held.push((key, stores_response));
+        }
+        standing
+    }
+
+    /// Frees the keys of a request that was not executed. If that fails, retries are rejected until the records expire.
+    fn release(&self) -> impl Future<Output = ()> + Send + use<> {
+        let attempt = self.attempt;
+        let forget = |&(key, _): &(IdempotencyKey, bool)| {
+            self.store.propose(&self.origin.owner, IdempotencyChange::Release { key, attempt })
+        };
+        join_all(self.held.iter().map(forget).collect::<Vec<_>>()).map(drop)
+    }
+
+    async fn store(&self, answer: StoredResponse) {
+        let attempt = self.attempt;
+        let withheld = StoredResponse { status: answer.status, headers: Vec::new(), body: None };
+        let mut proposals = Vec::new();
+        for &(key, stores_response) in &self.held {
+            let answer = if stores_response { answer.clone() } else { withheld.clone() };
+            proposals.push(
+                self.store.propose(&self.origin.owner, IdempotencyChange::Complete { key, attempt, answer }),
+            );
+        }
+        if let Some(why) = join_all(proposals).await.into_iter().find_map(Result::err) {
+            // This client still gets the response. A retry is told that the outcome is unknown.
+            tracing::debug!(%why, "could not store the response of an idempotent request");
+        }
+    }
+}
+
+/// The response to a request that must not be sent.
+fn instead_of_sending(standing: IdempotencyStatus) -> Result<Response<Bytes>, Refusal> {
+    match standing {
+        IdempotencyStatus::Completed(answer) => replayed(answer),
+        IdempotencyStatus::PayloadMismatch => Err(IdempotencyConflict::KeyReused.into()),
+        IdempotencyStatus::InFlight => Err(IdempotencyConflict::InProgress.into()),
+        IdempotencyStatus::Unknown => Err(IdempotencyConflict::OutcomeUnknown.into()),
+        IdempotencyStatus::ShareFull => Err(IdempotencyConflict::TooManyKeys.into()),
+        IdempotencyStatus::Claimed
+        | IdempotencyStatus::Full
+        | IdempotencyStatus::Accepted
+        | IdempotencyStatus::Purged(_) => Err(Refusal::Overloaded { what: "the idempotency store is full" }),
+    }
+}
+
+fn replayed(answer: StoredResponse) -> Result<Response<Bytes>, Refusal> {
+    let body = answer.body.ok_or(IdempotencyConflict::ResponseNotStored)?;
+    let mut response = Response::new(Bytes::from(body.0));
+    *response.status_mut() = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::OK);
+    for (name, value) in answer.headers {
+        let name = name.parse::<HeaderName>().ok();
+        if let Some((name, value)) = name.zip(HeaderValue::from_bytes(&value.0).ok()) {
+            response.headers_mut().append(name, value);
+        }
+    }
+    response.headers_mut().insert(REPLAYED, HeaderValue::from_static("true"));
+    Ok(response)
+}

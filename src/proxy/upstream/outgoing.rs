@@ -1,0 +1,209 @@
+//! Turns an admitted request into the request that its upstream receives.
+
+use std::borrow::Cow;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use auth::{AccessRule, Identity};
+use config::action::Scheme;
+use config::upstream::{Balance, HashBy, Protocol, Upstream};
+use http::header::{self, HeaderMap, HeaderValue};
+use http::{Method, Request};
+use http_body::Body;
+use router::RouteRule;
+use router::message::body::ClientBody;
+use router::message::interim::Interim;
+use router::message::named_values::cookies;
+use router::message::received::Arrival;
+use router::message::upgrade::{self, Upgrade};
+use router::message::{credential, grpc, head, paths};
+use router::rejection::Refusal;
+use tokio::time::Instant;
+use world::World;
+use world::capacity::Owner;
+
+use super::pool::Traffic;
+use super::{endpoints, stamp};
+use crate::steps::UpstreamBound;
+
+/// A request that is ready to be sent to an upstream.
+pub struct Outgoing {
+    pub(super) rule: Arc<RouteRule>,
+    /// One of the route's upstreams, its mirror or its forward-auth service.
+    pub(super) upstream: Arc<Upstream>,
+    pub(super) traffic: Traffic,
+    /// Whose share of the upstream's connections it counts against.
+    pub(super) owner: Owner,
+    pub(super) request: Box<Request<ClientBody>>,
+    /// From the route's `timeout` or a shorter `grpc-timeout`: the instant, and its distance from the arrival.
+    pub(super) deadline: Option<(Instant, Duration)>,
+    pub(super) arrival: Arrival,
+    /// The scheme of the client's request, as in `X-Forwarded-Proto`.
+    pub(super) client_scheme: Scheme,
+    pub(super) upgrade: Option<Box<Upgrade>>,
+    /// Whether the client sent `TE: trailers`.
+    pub(super) takes_trailers: bool,
+    /// Receives the upstream's 1xx responses.
+    pub(super) interim: Option<Arc<Interim>>,
+    /// A forward-auth request, to which the route's host rewrite does not apply.
+    pub(super) is_forward_auth: bool,
+    /// The key for consistent hashing.
+    pub(super) key: Option<u64>,
+    /// The request must be sent at most once, whatever its method.
+    pub(super) is_at_most_once: bool,
+}
+
+impl Outgoing {
+    /// Removes hop-by-hop headers and credentials, applies the route's rewrites, and adds the forwarding and
+    /// identity headers. With `stamp`, it also adds the admission stamp.
+    ///
+    /// # Errors
+    /// [`Refusal::Malformed`] if the rewritten target is too long. [`Refusal::NotSupported`] for an extended
+    /// CONNECT to an HTTP/2 upstream.
+    pub fn new(
+        world: &World,
+        stamp: bool,
+        aimed: UpstreamBound,
+        interim: Option<Arc<Interim>>,
+    ) -> Result<Self, Refusal> {
+        let (admitted, place) = aimed.into_parts();
+        let rule = admitted.rule().clone();
+        let flags = admitted.flags();
+        let identity = admitted.identity().cloned();
+        let owner = admitted.owner();
+        let client_scheme = admitted.received().scheme();
+        let permitted = admitted.forward_auth_headers().cloned();
+        let session_token = admitted.session_token().map(str::to_owned);
+        let forwards_credential = rule.route.access.token().is_some_and(|access| access.forward_credential);
+        let forwarded_place = if forwards_credential { admitted.verified_source() } else { None };
+        let upstream = &rule.upstreams[place];
+        let key = match &upstream.balance {
+            Balance::Hash(by) => hash_key(
+                by,
+                &admitted.headers_for_decisions(),
+                admitted.received().address(),
+                identity.as_deref(),
+            ),
+            _ => None,
+        };
+        let (mut parts, mut body, arrival, spent) = admitted.into_parts();
+        let takes_trailers = head::accepts_trailers(&parts.headers);
+        let route_timeout = rule.route.timeout.unwrap_or(upstream.response_timeout);
+        let grpc_timeout = grpc::timeout(&parts.headers).filter(|timeout| *timeout < route_timeout);
+        let nonce = || {
+            let mut nonce = [0; router::message::websocket::NONCE_BYTES];
+            world.rng.fill(&mut nonce);
+            nonce
+        };
+        let upgrade =
+            upgrade::negotiate(&mut parts, !body.is_empty(), &rule.route.upgrades, nonce).map(Box::new);
+        let is_of_stream = upgrade.as_deref().is_some_and(Upgrade::is_extended_connect);
+        if is_of_stream && upstream.protocol == Protocol::Http2 {
+            return Err(Refusal::NotSupported { what: "the upstream does not support protocol upgrades" });
+        }
+        head::prepare(&mut parts, &arrival, rule.route.prefix_to_strip(), &rule.lookalikes);
+        if let (AccessRule::Token(access), Some(asked)) = (&rule.access, rule.route.access.token()) {
+            credential::remove(&access.locations, forwarded_place, &mut parts);
+            let token = session_token.filter(|_| asked.forward_credential);
+            if let Some(token) = token.and_then(|token| HeaderValue::try_from(format!("Bearer {token}")).ok())
+            {
+                parts.headers.insert(header::AUTHORIZATION, token);
+            }
+        }
+        let new_path = rule.route.rewrite.as_ref().and_then(|rewrite| rewrite.path.as_ref());
+        if let Some(new) = new_path {
+            head::replace_path(&mut parts.uri, |path| paths::rewrite(new, &rule.route.matches.path, path))?;
+        }
+        rule.edits.request.apply(&mut parts.headers);
+        rule.identity_headers.apply(&mut parts.headers, identity.as_deref());
+        if let Some((rule, answer)) = rule.forward_auth.as_ref().zip(permitted) {
+            rule.apply(&mut parts.headers, &answer);
+        }
+        if takes_trailers && upstream.protocol == Protocol::Http2 {
+            head::set_te_trailers(&mut parts.headers);
+        }
+        if let Some(upgrade) = &upgrade {
+            upgrade.write_request(&mut parts.headers);
+        }
+        head::add_flags(&mut parts.headers, flags);
+        if stamp {
+            stamp::stamp(&mut parts.headers, world.clock.boot(), spent.each_ref().map(Option::as_deref));
+        }
+        let deadline = grpc_timeout.or(rule.route.timeout).map(|timeout| (arrival.at + timeout, timeout));
+        if body.size_hint().exact().is_some() {
+            // A body of known length has no trailers.
+            parts.headers.remove(header::TRAILER);
+            if body.is_empty() && matches!(parts.method, Method::POST | Method::PUT | Method::PATCH) {
+                // An HTTP/2 client may omit the length, but some HTTP/1.1 servers require it.
+                parts.headers.entry(header::CONTENT_LENGTH).or_insert(HeaderValue::from_static("0"));
+            }
+        } else if upstream.protocol == Protocol::Http1 {
+            // Without this header, hyper would drop a GET or HEAD body of unknown length.
+            parts.headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+        }
+        if upstream.protocol == Protocol::Http2 && grpc::content_type(&parts.headers).is_some() {
+            body.set_grpc(rule.route.stream_idle_timeout);
+        }
+        body.set_trailer_edits(&rule.edits);
+        Ok(Self {
+            upstream: Arc::clone(upstream),
+            // A second attempt would cost what no quota has reserved.
+            is_at_most_once: rule.meter.is_some(),
+            rule,
+            traffic: Traffic::Requests,
+            owner,
+            request: Box::new(Request::from_parts(parts, body)),
+            deadline,
+            arrival,
+            client_scheme,
+            upgrade,
+            takes_trailers,
+            interim,
+            is_forward_auth: false,
+            key,
+        })
+    }
+
+    /// A mirror or forward-auth request. The caller applies the timeout.
+    pub(super) fn subrequest(
+        rule: Arc<RouteRule>,
+        upstream: Arc<Upstream>,
+        traffic: Traffic,
+        owner: Owner,
+        arrival: Arrival,
+        request: Request<ClientBody>,
+    ) -> Self {
+        Self {
+            rule,
+            upstream,
+            traffic,
+            owner,
+            request: Box::new(request),
+            deadline: None,
+            client_scheme: arrival.caller.scheme,
+            arrival,
+            upgrade: None,
+            takes_trailers: false,
+            interim: None,
+            is_forward_auth: traffic == Traffic::Requests,
+            key: None,
+            is_at_most_once: false,
+        }
+    }
+}
+
+/// The key for consistent hashing. `None`: the request lacks the header or cookie.
+fn hash_key(by: &HashBy, headers: &HeaderMap, address: IpAddr, identity: Option<&Identity>) -> Option<u64> {
+    let address = || address.to_string();
+    let text: Cow<'_, [u8]> = match by {
+        HashBy::Address => address().into_bytes().into(),
+        HashBy::Client => match identity.and_then(|identity| identity.client.as_deref()) {
+            Some(client) => client.as_bytes().into(),
+            None => address().into_bytes().into(),
+        },
+        HashBy::Header(name) => headers.get(name.as_str())?.as_bytes().into(),
+        HashBy::Cookie(name) => cookies(headers, name).next()??.into_owned().into_bytes().into(),
+    };
+    Some(endpoints::hash(&text))
+}

@@ -1,0 +1,136 @@
+//! Opens connections to endpoints: TCP, TLS, and the HTTP/1.1 or HTTP/2 handshake.
+
+use std::io;
+use std::time::Duration;
+
+use config::upstream::Protocol;
+use gateway_io::stream::stall::WriteTimeout;
+use gateway_io::stream::tls_client::TlsClientError;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use router::message::HYPER_HEADERS_MAX;
+use tokio::time::{Instant, timeout};
+use world::Stream;
+
+use super::early_close::EarlyCloseStream;
+use super::http2::{self, Http2Stream};
+use super::{Group, Http1Connection, Pool, Transport, http2_transport};
+use crate::upstream::endpoints::Address;
+use crate::upstream::endpoints::outlier::Outcome;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ConnectError {
+    /// A limit of this node or of `connections_max`, which does not count against the endpoint.
+    #[error("the connection limit is reached and every connection is busy")]
+    AtCapacity,
+    #[error("no connection within {0:?}")]
+    Timeout(Duration),
+    #[error(transparent)]
+    Io(io::Error),
+    #[error(transparent)]
+    Tls(TlsClientError),
+    #[error(transparent)]
+    Handshake(#[from] hyper::Error),
+    #[error("a new HTTP/2 connection has no free stream")]
+    NoStream,
+}
+
+impl Pool {
+    /// Opens a connection to `address`, and reports the result to outlier detection. Unless `fresh` is set, it may
+    /// return a stream of an HTTP/2 connection that another request has just opened.
+    pub(super) async fn open(
+        &self,
+        group: &Group,
+        address: &Address,
+        fresh: bool,
+    ) -> Result<(Transport, bool), ConnectError> {
+        let opening = async {
+            match group.upstream.protocol {
+                Protocol::Http1 => {
+                    self.open_http1(group, address).await.map(|link| (Transport::Http1(link), false))
+                }
+                Protocol::Http2 => self.open_http2(group, address, fresh).await.map(http2_transport),
+            }
+        };
+        let connect_timeout = group.upstream.connect_timeout;
+        let opened =
+            timeout(connect_timeout, opening).await.unwrap_or(Err(ConnectError::Timeout(connect_timeout)));
+        match &opened {
+            Ok(_) => group.endpoints.reached(address, || self.now()),
+            Err(ConnectError::AtCapacity) => {}
+            Err(_) => group.endpoints.record(address, Outcome::Unreachable, None, self.now()),
+        }
+        opened
+    }
+
+    async fn open_http1(&self, group: &Group, address: &Address) -> Result<Http1Connection, ConnectError> {
+        group.make_room(&mut group.idle.lock());
+        let stream = self.connect(group, address).await?;
+        let stream = EarlyCloseStream::new(WriteTimeout::new(stream, group.upstream.body_idle_timeout));
+        let mut builder = http1::Builder::new();
+        let headers_max = group.upstream.response_headers_max as usize;
+        if headers_max != HYPER_HEADERS_MAX {
+            builder.max_headers(headers_max);
+        }
+        let (sender, connection) = builder.handshake(TokioIo::new(stream)).await?;
+        // A request sees a connection error through the sender. The close of an idle connection needs no
+        // handling.
+        let task = tokio::spawn(async move { drop(connection.with_upgrades().await) }).abort_handle();
+        Ok(Http1Connection { sender, opened: Instant::now(), task })
+    }
+
+    async fn open_http2(
+        &self,
+        group: &Group,
+        address: &Address,
+        fresh: bool,
+    ) -> Result<Http2Stream, ConnectError> {
+        let shared = group.shared(address);
+        let _making = shared.connecting.lock().await;
+        if let Some(place) = (!fresh).then(|| shared.stream()).flatten() {
+            return Ok(place);
+        }
+        if group.shared_count() >= group.connections_max() {
+            // A connection that refused the request unprocessed may accept it the second time.
+            let place = shared.stream_on_any();
+            return place.ok_or(ConnectError::AtCapacity);
+        }
+        let stream = self.connect(group, address).await?;
+        let fresh = http2::handshake(&group.upstream, stream).await?;
+        shared.add(fresh).ok_or(ConnectError::NoStream)
+    }
+
+    /// Frees the file descriptors of all idle connections, to any upstream.
+    fn close_idle(&self) {
+        for groups in [&self.requests, &self.copies] {
+            for group in groups.lock().values().flatten() {
+                group.idle.lock().clear();
+                group.shared.lock().values().for_each(|shared| shared.sweep(Duration::ZERO));
+            }
+        }
+    }
+
+    async fn connect(&self, group: &Group, address: &Address) -> Result<Box<dyn Stream>, ConnectError> {
+        let connect = || self.world.net.connect(&address.location.host, address.location.port);
+        let is_at_limit = |error: &io::Error| error.kind() == io::ErrorKind::QuotaExceeded;
+        let mut stream = connect().await;
+        if stream.as_ref().is_err_and(is_at_limit) {
+            self.close_idle();
+            // A connection closes when its task has run.
+            tokio::task::yield_now().await;
+            stream = connect().await;
+        }
+        // This node's own limit is not a failure of the endpoint.
+        let stream = stream.map_err(|error| {
+            if is_at_limit(&error) { ConnectError::AtCapacity } else { ConnectError::Io(error) }
+        })?;
+        match &group.tls_client {
+            Some(tls) => {
+                // The certificate is verified against the configured name, not the address that it resolves to.
+                let name = &group.upstream.endpoints[address.endpoint].host;
+                tls.connect(stream, name).await.map_err(ConnectError::Tls)
+            }
+            None => Ok(stream),
+        }
+    }
+}

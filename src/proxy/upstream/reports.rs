@@ -1,0 +1,54 @@
+//! Reports the endpoints and the shared limits of the upstream side to monitoring.
+
+use std::sync::Arc;
+
+use config::upstream::Upstream;
+use telemetry::upstreams::{ReportedEndpoint, UpstreamReports, UpstreamResource};
+use world::BootNs;
+use world::capacity::Usage;
+
+use super::capacity::SharedCapacity;
+use super::endpoints::{AllEndpoints, Endpoints};
+use super::stale_cache::StaleCache;
+
+/// The parts of the upstream side that all worker threads share.
+pub struct Reports {
+    pub endpoints: AllEndpoints,
+    pub stale_cache: StaleCache,
+    pub capacity: SharedCapacity,
+}
+
+impl UpstreamReports for Reports {
+    fn endpoints_of(&self, upstream: &Upstream, now: BootNs) -> Vec<ReportedEndpoint> {
+        report(&self.endpoints.of(&Arc::new(upstream.clone())), now)
+    }
+
+    fn endpoints(&self, count_max: usize, now: BootNs) -> Vec<ReportedEndpoint> {
+        self.endpoints.all().iter().flat_map(|endpoints| report(endpoints, now)).take(count_max).collect()
+    }
+
+    fn usage(&self, resource: UpstreamResource) -> Usage {
+        match resource {
+            UpstreamResource::UpstreamRequests => self.capacity.upstream_requests(),
+            UpstreamResource::LongLivedConnections => self.capacity.long_lived_connections(),
+            UpstreamResource::MirroredRequests => self.capacity.mirrored_requests(),
+            UpstreamResource::DetachedRequests => self.capacity.detached_requests(),
+            UpstreamResource::BufferedBodies => self.capacity.metered_bodies.usage(),
+            UpstreamResource::IdempotencyProposals => self.capacity.idempotency_proposals(),
+            UpstreamResource::StaleCache => self.stale_cache.usage(),
+            UpstreamResource::ForwardAuthResults => self.capacity.forward_auth_results(),
+        }
+    }
+}
+
+fn report(endpoints: &Endpoints, now: BootNs) -> Vec<ReportedEndpoint> {
+    let addresses = endpoints.addresses();
+    let reports = addresses.iter().map(|address| ReportedEndpoint {
+        upstream: endpoints.upstream().name.clone(),
+        host: address.location.host.to_string(),
+        port: address.location.port,
+        address: address.to_string(),
+        report: address.report(now),
+    });
+    reports.collect()
+}

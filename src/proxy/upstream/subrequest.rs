@@ -1,0 +1,32 @@
+//! Requests that the gateway sends on its own behalf: mirrored requests and forward auth.
+
+use http::{Response, StatusCode};
+use router::message::body::BodyError;
+use router::rejection::Refusal;
+use telemetry::exchange::Attempts;
+
+use super::pool::Pool;
+use super::response_body::UpstreamBody;
+use super::{Content, Outgoing, forward};
+
+/// Why a subrequest produced no usable response. Only the log shows it.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SubrequestError {
+    #[error(transparent)]
+    Upstream(#[from] Refusal),
+    #[error("the upstream switched protocols without an upgrade request")]
+    SwitchedProtocols,
+    #[error("the upstream responded with status {0}")]
+    Status(StatusCode),
+    #[error("response body: {0}")]
+    Body(#[from] BodyError),
+    #[error("timed out")]
+    Timeout,
+}
+
+pub(super) async fn send(pool: &Pool, outgoing: Outgoing) -> Result<Response<UpstreamBody>, SubrequestError> {
+    match forward(pool, outgoing, &mut Attempts::default()).await?.response.into_parts() {
+        (parts, Content::Body(body)) => Ok(Response::from_parts(parts, body)),
+        (_, Content::Tunnel(_)) => Err(SubrequestError::SwitchedProtocols),
+    }
+}

@@ -1,0 +1,40 @@
+//! Rate limits and quotas on this node: spends tokens from local leases, and contacts the leader only when
+//! they run low.
+//!
+//! ```text
+//! accounts      (actor)    calendar quotas and concurrency limits; the other modules are for token buckets
+//! cost                     what a meter reserves and measures
+//! named_key     (pure)     a key that an operator or the quota service gives by name
+//! lease_cell    (atomics)  one lease: its tokens and its deadline          reserve -> commit | return
+//! open_costs    (pure)     a lease's reservations for late costs          settle -> refund | debt
+//! entry         (atomics)  one key: its cell, and what the manager publishes
+//! rejection     (pure)     a rejection by the leader                       cost -> Retry-After | not rejected
+//! late_cost                one request's reservation on one key, until its cost is known
+//! reservation              one request's tokens, on all its keys or none   -> admitted at one instant
+//! shares                   per-tenant shares of this node's keys and waiting requests
+//! lease_client  (sans-IO)  the session with the ledger                     events -> outputs
+//! manager       (actor)    runs the lease client; requests need it only if leases and allowances lack tokens
+//! ```
+
+pub mod accounts;
+pub mod cost;
+mod entry;
+mod late_cost;
+mod lease_cell;
+mod lease_client;
+pub mod manager;
+pub mod meter;
+pub mod named_key;
+mod open_costs;
+mod rejection;
+mod reservation;
+pub mod rule;
+mod shares;
+mod sync;
+pub mod testing;
+
+pub use manager::{LateCosts, Ledger, PendingAdmission, QuotaManager, ShadowAdmission};
+pub use rule::{
+    Admission, Charge, ChargeIndexes, QuotaError, QuotaRule, QuotaStats, QuotaStatus, QuotaStatuses, Stats,
+    Usage, Violation,
+};

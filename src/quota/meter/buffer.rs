@@ -1,0 +1,122 @@
+//! Buffers for the bodies that meters and contracts need in full, within a memory budget for the whole node.
+//!
+//! A buffer is charged as its data arrives, so a client cannot occupy the budget by announcing a large body. Tenants share
+//! the budget by the rule of [`world::capacity`].
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use world::capacity::{Holdings, Owner, Usage, is_within_share};
+
+use super::request::Edit;
+
+/// One tenant gets less than half of it, which is more than the highest `meter.body_bytes_max`.
+const BUDGET_BYTES: u64 = 512 << 20;
+/// Spare capacity, so that edits need no second allocation.
+const EDIT_BYTES: usize = 128;
+
+/// The tenant's share of the budget is used up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BudgetExhausted;
+
+/// One per node. Clones share the budget.
+#[derive(Clone, Debug)]
+pub struct BufferBudget {
+    bytes_max: u64,
+    holdings: Arc<Mutex<Holdings<Owner>>>,
+}
+
+impl Default for BufferBudget {
+    fn default() -> Self {
+        Self { bytes_max: BUDGET_BYTES, holdings: Arc::default() }
+    }
+}
+
+impl BufferBudget {
+    /// An empty buffer. `expected_bytes` is the length of the body, or an upper bound.
+    pub fn buffer(&self, owner: Owner, expected_bytes: usize) -> BodyBuffer {
+        BodyBuffer { bytes: Vec::new(), expected_bytes, charged: 0, owner, budget: self.clone() }
+    }
+
+    pub fn usage(&self) -> Usage {
+        let holdings = self.holdings.lock();
+        Usage::new(holdings.total(), self.bytes_max, holdings.largest())
+    }
+
+    fn charge(&self, owner: &Owner, bytes: u64) -> Result<(), BudgetExhausted> {
+        let mut holdings = self.holdings.lock();
+        if !is_within_share(holdings.held(owner) + bytes, holdings.total() + bytes, self.bytes_max) {
+            return Err(BudgetExhausted);
+        }
+        holdings.add(owner, bytes);
+        Ok(())
+    }
+}
+
+/// A request body in memory. Its charge is returned when it is dropped.
+pub struct BodyBuffer {
+    bytes: Vec<u8>,
+    expected_bytes: usize,
+    charged: usize,
+    owner: Owner,
+    budget: BufferBudget,
+}
+
+impl BodyBuffer {
+    /// # Errors
+    /// If the buffer would have to grow beyond its owner's share.
+    pub fn push(&mut self, data: &[u8]) -> Result<(), BudgetExhausted> {
+        let needed = self.bytes.len() + data.len() + EDIT_BYTES;
+        if needed > self.charged {
+            let capacity = (2 * self.charged).min(self.expected_bytes + EDIT_BYTES).max(needed);
+            self.budget.charge(&self.owner, (capacity - self.charged) as u64)?;
+            self.charged = capacity;
+            self.bytes.reserve_exact(capacity - self.bytes.len());
+        }
+        self.bytes.extend_from_slice(data);
+        Ok(())
+    }
+
+    /// The edited body. It stays charged until the upstream connection has written and dropped it.
+    pub fn finish(mut self, edits: Vec<Edit>) -> Bytes {
+        Edit::apply_all(edits, &mut self.bytes);
+        Bytes::from_owner(self)
+    }
+}
+
+impl AsRef<[u8]> for BodyBuffer {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for BodyBuffer {
+    fn drop(&mut self) {
+        self.budget.holdings.lock().release(&self.owner, self.charged as u64);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn owner(name: &str) -> Owner {
+        Owner::Client(name.into())
+    }
+
+    #[test]
+    fn one_tenant_cannot_use_up_the_budget_and_sent_bodies_are_released() {
+        let budget = BufferBudget { bytes_max: 10_000, holdings: Arc::default() };
+        let mut large = budget.buffer(owner("a"), 4_000);
+        assert_eq!(budget.usage().used, 0, "an announced length costs nothing");
+        (0..4).for_each(|_| large.push(&[b' '; 1_000]).expect("within half of the budget"));
+        assert_eq!(budget.buffer(owner("a"), 1_000).push(&[b' '; 1_000]), Err(BudgetExhausted));
+        assert_eq!(budget.buffer(owner("b"), 1_000).push(&[b' '; 1_000]), Ok(()));
+
+        let body = large.finish(Vec::new());
+        assert_eq!(budget.usage().used, 4_000 + EDIT_BYTES as u64);
+        drop(body);
+        assert_eq!(budget.usage().used, 0);
+    }
+}

@@ -1,0 +1,80 @@
+//! Fuzz target for the response scanner. The input is a response body.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use config::meter::Api;
+use http::{HeaderMap, HeaderValue, StatusCode, header};
+
+use crate::cost::{Measurement, ResponseMeter};
+use crate::meter::response::{Paths, ResponseScanner};
+
+pub(in crate::meter) const EVENTS: &str = "text/event-stream";
+pub(in crate::meter) const JSON: &str = "application/json";
+
+/// Passes a complete body through `scanner`. Returns what the client receives, and the usage.
+pub(in crate::meter) fn scan<'c>(
+    mut scanner: ResponseScanner,
+    content_type: &'static str,
+    chunks: impl IntoIterator<Item = &'c [u8]>,
+) -> (Vec<u8>, Measurement) {
+    let mut headers = HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static(content_type))]);
+    scanner.on_head(StatusCode::OK, &mut headers);
+    let mut output = Vec::new();
+    for chunk in chunks {
+        output.extend_from_slice(&scanner.on_data(Bytes::copy_from_slice(chunk)));
+    }
+    output.extend_from_slice(&scanner.on_end());
+    (output, scanner.measurement())
+}
+
+/// Checks that the result does not depend on how the body is split, and that the body passes unchanged unless a usage event
+/// is removed.
+///
+/// # Panics
+/// If a property does not hold.
+pub fn check(input: &[u8]) {
+    let check = |scanner: &dyn Fn() -> ResponseScanner, may_remove: bool| {
+        for content_type in [EVENTS, JSON] {
+            let whole = scan(scanner(), content_type, [input]);
+            for chunk_bytes in [1, 7] {
+                assert_eq!(scan(scanner(), content_type, input.chunks(chunk_bytes)), whole);
+            }
+            let mut remaining = input.iter();
+            let is_subsequence = whole.0.iter().all(|byte| remaining.any(|it| it == byte));
+            assert!(whole.0 == input || (may_remove && is_subsequence));
+        }
+    };
+    for (_, api) in Api::WORDS {
+        check(&|| ResponseScanner::for_api(api, None, false), false);
+    }
+    check(&|| ResponseScanner::for_api(Api::OpenaiChat, None, true), true);
+    check(&|| ResponseScanner::for_pointer(Arc::new(Paths::new(["/usage/0/cost"]))), false);
+}
+
+/// A response of each API.
+pub fn seeds() -> Vec<Vec<u8>> {
+    [
+        ": ping\r\ndata: {\"choices\":[{}],\"usage\":null}\r\n\r\n\
+         data: {\"choices\":[],\"usage\":{\"prompt_tokens\":3,\"completion_tokens\":2}}\r\n\r\ndata: [DONE]\n\n",
+        "event: a\ndata: {\"type\":\"response.completed\",\ndata: \"response\":{\"usage\":{\"input_tokens\":1}}}\n\n",
+        r#"{"content":"\"\\","usage":{"input_tokens":1,"cache_read_input_tokens":2,"output_tokens":3}}"#,
+        r#"[{"candidates":[{"finishReason":"STOP"}],"usageMetadata":{"promptTokenCount":4}},{}]"#,
+        r#"{"usage":[{"c\u006fst":1.5e-3}]}"#,
+    ]
+    .map(Vec::from)
+    .into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_properties_hold_for_the_seeds_with_any_one_byte_removed() {
+        for seed in seeds() {
+            check(&seed);
+            (0..seed.len()).for_each(|at| check(&[&seed[..at], &seed[at + 1..]].concat()));
+        }
+    }
+}

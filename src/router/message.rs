@@ -1,0 +1,28 @@
+//! HTTP messages: validation, header rewriting and body streaming, independent of routing and upstreams.
+
+pub mod body;
+pub mod caller;
+pub mod content_coding;
+pub mod credential;
+pub mod edits;
+pub mod forwarded;
+pub mod grpc;
+pub mod head;
+pub mod header_names;
+pub mod header_values;
+pub mod identity_headers;
+pub mod interim;
+pub mod max_forwards;
+pub mod named_values;
+pub mod paths;
+pub mod received;
+pub mod redaction;
+pub mod replay;
+pub mod request_id;
+pub mod trace_context;
+pub mod upgrade;
+pub mod upload;
+pub mod websocket;
+
+/// hyper parses up to this many headers without an allocation.
+pub const HYPER_HEADERS_MAX: usize = 100;

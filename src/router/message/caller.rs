@@ -1,0 +1,83 @@
+//! The client side of a connection. The same for all its requests.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use config::action::Scheme;
+use config::node::HttpFile;
+use http::HeaderValue;
+use ipnet::IpNet;
+
+use auth::PeerCertificate;
+use auth::service_tokens::ServiceTokens;
+
+/// Which peers are proxies, as configured in the node file.
+#[derive(Debug, Default)]
+pub struct Proxies {
+    trusted: Vec<IpNet>,
+    announcing: Vec<IpNet>,
+}
+
+impl Proxies {
+    pub fn new(file: &HttpFile) -> Self {
+        Self { trusted: file.trusted_proxies.clone(), announcing: file.proxy_protocol_from.clone() }
+    }
+
+    /// Whether forwarding headers of this peer are trusted.
+    pub fn is_trusted(&self, address: IpAddr) -> bool {
+        is_in(&self.trusted, address)
+    }
+
+    /// Whether connections of this peer begin with a PROXY header.
+    pub fn sends_proxy_protocol(&self, address: IpAddr) -> bool {
+        is_in(&self.announcing, address)
+    }
+}
+
+fn is_in(networks: &[IpNet], address: IpAddr) -> bool {
+    let address = address.to_canonical();
+    networks.iter().any(|network| network.contains(&address))
+}
+
+/// The client side of one connection.
+#[derive(Debug)]
+pub struct Caller {
+    /// The socket's peer address, or the one from a PROXY header.
+    pub peer: SocketAddr,
+    pub scheme: Scheme,
+    /// The verified client certificate.
+    pub certificate: Option<PeerCertificate>,
+    /// Which other hops are trusted.
+    pub proxies: Arc<Proxies>,
+    /// Whether the peer's forwarding headers are trusted.
+    pub is_trusted: bool,
+    /// The peer's IP address as a header value.
+    pub address_field: HeaderValue,
+    /// The port that it connected to, as a header value.
+    pub port_field: HeaderValue,
+    /// Set if it connected to the quota service: the tokens that its calls need.
+    pub quota_service: Option<Arc<ServiceTokens>>,
+}
+
+impl Caller {
+    /// A peer that connected to `port`.
+    pub fn new(peer: SocketAddr, scheme: Scheme, port: u16, proxies: Arc<Proxies>) -> Self {
+        let address = peer.ip().to_canonical();
+        let field = HeaderValue::try_from(address.to_string());
+        Self {
+            peer,
+            scheme,
+            certificate: None,
+            is_trusted: proxies.is_trusted(address),
+            proxies,
+            address_field: field.expect("an address is a field value"),
+            port_field: HeaderValue::from(port),
+            quota_service: None,
+        }
+    }
+
+    /// A plaintext peer of which only the address is known.
+    pub fn plain(peer: SocketAddr) -> Self {
+        Self::new(peer, Scheme::Http, Scheme::Http.port(), Arc::default())
+    }
+}

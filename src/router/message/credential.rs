@@ -1,0 +1,249 @@
+//! Extracts the token or API key from a request, and removes it before the request goes upstream. Pure.
+
+use std::borrow::Cow;
+
+use auth::{AuthError, Credential};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use config::access::CredentialLocation;
+use http::header::{self, HeaderMap, HeaderValue};
+use http::request::Parts;
+
+use super::head::replace_query;
+use super::named_values::{cookies, parameters, remove_cookie, without_parameter};
+
+/// The longest credential that is accepted.
+const LEN_BYTES_MAX: usize = auth::jwt::token::TOKEN_LEN_BYTES_MAX;
+
+/// The credential from the first source that has one.
+///
+/// # Errors
+/// [`AuthError::Missing`], or [`AuthError::Malformed`] if that source has several or an invalid one.
+pub fn find<'r>(
+    places: &[CredentialLocation],
+    headers: &'r HeaderMap,
+    query: Option<&'r str>,
+) -> Result<Credential<'r>, AuthError> {
+    for place in places {
+        if let Some(credential) = at(place, headers, query)? {
+            if credential.text.len() > LEN_BYTES_MAX {
+                return Err(AuthError::Malformed { reason: "longer than 64 KiB" });
+            }
+            return Ok(credential);
+        }
+    }
+    Err(AuthError::Missing)
+}
+
+fn at<'r>(
+    place: &CredentialLocation,
+    headers: &'r HeaderMap,
+    query: Option<&'r str>,
+) -> Result<Option<Credential<'r>>, AuthError> {
+    let text = match place {
+        CredentialLocation::Authorization => return authorization(headers),
+        CredentialLocation::Header(name) => {
+            let values = headers.get_all(name.as_str()).iter();
+            only(values.map(|value| std::str::from_utf8(value.as_bytes()).ok().map(Cow::Borrowed)))?
+        }
+        // Owned, because the iterators also borrow the route's name, which has a shorter lifetime.
+        CredentialLocation::Cookie(name) => only(cookies(headers, name).map(owned))?,
+        CredentialLocation::Query(name) => only(parameters(query, name).map(owned))?,
+        CredentialLocation::WebsocketProtocol(name) => {
+            let tokens = offers(headers).zip(offers(headers).skip(1)).filter(|(before, _)| before == name);
+            only(tokens.map(|(_, token)| Some(Cow::Owned(token.to_owned()))))?
+        }
+    };
+    Ok(text.map(|text| Credential { text, user: None }))
+}
+
+fn owned(value: Option<Cow<'_, str>>) -> Option<Cow<'static, str>> {
+    value.map(|value| Cow::Owned(value.into_owned()))
+}
+
+/// The single value of a source. `None`: it has none.
+fn only<'v>(
+    mut values: impl Iterator<Item = Option<Cow<'v, str>>>,
+) -> Result<Option<Cow<'v, str>>, AuthError> {
+    match (values.next(), values.next()) {
+        (None, _) => Ok(None),
+        (Some(Some(value)), None) if !value.is_empty() => Ok(Some(value)),
+        (Some(_), None) => Err(AuthError::Malformed { reason: "the credential is empty or not valid UTF-8" }),
+        (Some(_), Some(_)) => Err(AuthError::Malformed {
+            reason: "more than one credential in the same header, cookie or parameter",
+        }),
+    }
+}
+
+/// `Bearer` (RFC 6750 section 2.1) or `Basic` (RFC 7617). Other schemes are ignored.
+fn authorization(headers: &HeaderMap) -> Result<Option<Credential<'_>>, AuthError> {
+    let mut fields = headers.get_all(header::AUTHORIZATION).iter();
+    let field = match (fields.next(), fields.next()) {
+        (None, _) => return Ok(None),
+        (Some(field), None) => field,
+        (Some(_), Some(_)) => {
+            return Err(AuthError::Malformed { reason: "more than one Authorization header" });
+        }
+    };
+    // Tokens are long, and `to_str` checks one byte at a time. A header value never has control characters.
+    let text = std::str::from_utf8(field.as_bytes()).ok().filter(|text| text.is_ascii());
+    let text = text.ok_or(AuthError::Malformed { reason: "not visible ASCII" })?;
+    let (scheme, rest) = text.split_once(' ').unwrap_or((text, ""));
+    let value = rest.trim_matches(' ');
+    if scheme.eq_ignore_ascii_case("basic") {
+        return basic(value).map(Some);
+    }
+    if !scheme.eq_ignore_ascii_case("bearer") {
+        return Ok(None);
+    }
+    if value.is_empty() || memchr::memchr3(b' ', b'\t', b',', value.as_bytes()).is_some() {
+        return Err(AuthError::Malformed { reason: "Bearer must be followed by exactly one token" });
+    }
+    Ok(Some(Credential { text: value.into(), user: None }))
+}
+
+fn basic(value: &str) -> Result<Credential<'static>, AuthError> {
+    let text = STANDARD.decode(value).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    let pair = text.as_deref().and_then(|text| text.split_once(':'));
+    let (user, key) =
+        pair.ok_or(AuthError::Malformed { reason: "Basic must be followed by name:key in base64" })?;
+    Ok(Credential { text: Cow::Owned(key.to_owned()), user: Some(user.to_owned()) })
+}
+
+/// The subprotocols that a WebSocket client offers.
+fn offers(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+    let fields =
+        headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|field| field.to_str().ok());
+    fields.flat_map(|field| field.split(',')).map(str::trim)
+}
+
+/// The index of the source from which [`find`] reads the credential.
+pub fn position(places: &[CredentialLocation], headers: &HeaderMap, query: Option<&str>) -> Option<usize> {
+    places.iter().position(|place| !matches!(at(place, headers, query), Ok(None)))
+}
+
+/// Removes credentials from a request, so that its upstream does not get them.
+///
+/// - `kept`: the index of the source to keep. Take the [`position`] in the request as it was received: once headers are
+///   removed, the first credential may be one that was never verified.
+pub fn remove(places: &[CredentialLocation], kept: Option<usize>, parts: &mut Parts) {
+    let headers = &mut parts.headers;
+    for (_, place) in places.iter().enumerate().filter(|(index, _)| Some(*index) != kept) {
+        match place {
+            CredentialLocation::Authorization => drop(headers.remove(header::AUTHORIZATION)),
+            CredentialLocation::Header(name) => drop(headers.remove(name.as_str())),
+            CredentialLocation::Cookie(name) => remove_cookie(headers, name),
+            CredentialLocation::Query(name) => {
+                if let Some(query) = parts.uri.query().and_then(|query| without_parameter(query, name)) {
+                    replace_query(&mut parts.uri, &query);
+                }
+            }
+            CredentialLocation::WebsocketProtocol(name) => {
+                // Keep the name: a browser requires the server to select one of its subprotocols.
+                let mut last = "";
+                let kept = offers(headers).filter(|offer| std::mem::replace(&mut last, offer) != name);
+                let kept = kept.collect::<Vec<_>>().join(", ");
+                if let Some(kept) = HeaderValue::from_str(&kept).ok().filter(|kept| !kept.is_empty()) {
+                    headers.insert(header::SEC_WEBSOCKET_PROTOCOL, kept);
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn request(target: &str, fields: &[(&str, &str)]) -> Parts {
+        let mut request = http::Request::get(target);
+        for (name, value) in fields {
+            request = request.header(*name, *value);
+        }
+        request.body(()).expect("a good request").into_parts().0
+    }
+
+    fn places() -> Vec<CredentialLocation> {
+        vec![
+            CredentialLocation::Authorization,
+            CredentialLocation::Header("x-api-key".into()),
+            CredentialLocation::Cookie("sid".into()),
+            CredentialLocation::Query("key".into()),
+            CredentialLocation::WebsocketProtocol("bearer".into()),
+        ]
+    }
+
+    fn found(target: &str, fields: &[(&str, &str)]) -> Result<String, AuthError> {
+        let parts = request(target, fields);
+        find(&places(), &parts.headers, parts.uri.query()).map(|found| match found.user {
+            Some(user) => format!("{user}/{}", found.text),
+            None => found.text.into_owned(),
+        })
+    }
+
+    #[test]
+    fn the_first_source_with_a_credential_wins() {
+        let all = [
+            ("sec-websocket-protocol", "chat, bearer, e"),
+            ("cookie", "a=1; sid=c"),
+            ("x-api-key", "b"),
+            ("authorization", "bearer a"),
+        ];
+        for (count, expected) in [(1, "d"), (2, "c"), (3, "b"), (4, "a")] {
+            assert_eq!(found("/?key=d", &all[..count]).as_deref(), Ok(expected));
+        }
+        assert_eq!(found("/", &all[..1]).as_deref(), Ok("e"));
+        assert_eq!(found("/", &[("authorization", "Basic Y2k6cWdfeA==")]).as_deref(), Ok("ci/qg_x"));
+        // other schemes are ignored
+        assert_eq!(found("/?key=d", &[("authorization", "Digest x")]).as_deref(), Ok("d"));
+        assert_eq!(found("/", &[("authorization", "Digest x")]), Err(AuthError::Missing));
+    }
+
+    #[test]
+    fn a_malformed_credential_is_rejected_without_trying_the_next_source() {
+        for fields in [
+            &[("authorization", "Bearer a"), ("authorization", "Bearer b")][..],
+            &[("authorization", "Bearer")],
+            &[("authorization", "Bearer a b")],
+            &[("authorization", "Bearer a,b")],
+            &[("authorization", "Basic !")],
+            &[("authorization", "Basic YQ==")],
+            &[("x-api-key", "a"), ("x-api-key", "b")],
+            &[("x-api-key", "")],
+            &[("cookie", "sid=a; sid=b")],
+        ] {
+            assert!(matches!(found("/?key=d", fields), Err(AuthError::Malformed { .. })), "{fields:?}");
+        }
+        assert!(found("/", &[("sec-websocket-protocol", "bearer, a, bearer, b")]).is_err());
+        assert!(found("/?key=%ff", &[]).is_err());
+        assert!(found("/", &[("x-api-key", &"x".repeat(65 << 10))]).is_err());
+    }
+
+    #[test]
+    fn credentials_are_removed_from_every_source() {
+        let fields = [
+            ("authorization", "Bearer a"),
+            ("x-api-key", "b"),
+            ("cookie", "a=1; sid=c"),
+            ("sec-websocket-protocol", "chat, bearer, e"),
+        ];
+        let mut parts = request("/a?b=1&key=d&c=2", &fields);
+        remove(&places(), None, &mut parts);
+        assert_eq!(parts.uri, "/a?b=1&c=2");
+        assert_eq!(parts.headers.len(), 2);
+        assert_eq!(parts.headers["cookie"], "a=1");
+        assert_eq!(parts.headers["sec-websocket-protocol"], "chat, bearer");
+        let mut parts = request("/a?key=d", &[]);
+        remove(&places(), None, &mut parts);
+        assert_eq!(parts.uri, "/a");
+    }
+
+    #[test]
+    fn forwarding_the_credential_removes_unverified_ones() {
+        let mut parts = request("/a?key=d", &[("cookie", "sid=c"), ("x-api-key", "b")]);
+        let kept = position(&places(), &parts.headers, parts.uri.query());
+        remove(&places(), kept, &mut parts);
+        assert_eq!((parts.uri.to_string(), parts.headers.len()), ("/a".to_owned(), 1));
+        assert_eq!(parts.headers["x-api-key"], "b");
+    }
+}

@@ -1,0 +1,83 @@
+//! Forwards interim responses (1xx), such as `103 Early Hints`, to the client.
+//!
+//! Only those of HTTP/1.1 upstreams: hyper's HTTP/2 client drops them.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures_util::task::AtomicWaker;
+use http::header::{self, HeaderMap};
+use http::{Request, Response, StatusCode};
+use parking_lot::Mutex;
+
+use super::body::ClientBody;
+use super::edits::RouteEdits;
+use super::head;
+
+/// Interim responses of one request that are waiting to be sent.
+#[derive(Debug, Default)]
+pub struct Interim {
+    waiting: Mutex<Vec<Response<()>>>,
+    task: AtomicWaker,
+}
+
+impl Interim {
+    /// Further ones are dropped.
+    const WAITING_MAX: usize = 8;
+
+    /// Collects the upstream's interim responses to `request`.
+    pub fn subscribe(self: &Arc<Self>, request: &mut Request<ClientBody>, edits: &Arc<RouteEdits>) {
+        let interim = Arc::clone(self);
+        let edits = Arc::clone(edits);
+        hyper::ext::on_informational(request, move |response| {
+            interim.forward(response.status(), response.headers().clone(), &edits);
+        });
+    }
+
+    fn forward(&self, status: StatusCode, mut headers: HeaderMap, edits: &RouteEdits) {
+        // The gateway itself sends `100 Continue` to the client.
+        if status == StatusCode::CONTINUE {
+            return;
+        }
+        head::strip_hop_by_hop(&mut headers);
+        head::remove_forged_sessions(&mut headers);
+        headers.remove(header::CONTENT_LENGTH);
+        edits.response.remove(&mut headers);
+        self.enqueue(status, headers);
+    }
+
+    /// Sends `100 Continue` to an HTTP/2 client. For HTTP/1.1, hyper does it.
+    pub(crate) fn send_continue(&self) {
+        self.enqueue(StatusCode::CONTINUE, HeaderMap::new());
+    }
+
+    fn enqueue(&self, status: StatusCode, headers: HeaderMap) {
+        let mut response = Response::new(());
+        *response.status_mut() = status;
+        *response.headers_mut() = headers;
+        let mut waiting = self.waiting.lock();
+        if waiting.len() < Self::WAITING_MAX {
+            waiting.push(response);
+            self.task.wake();
+        }
+    }
+
+    /// Polls the response, and first passes waiting interim responses to `send`.
+    pub fn poll_response<F: Future>(
+        &self,
+        response: Pin<&mut F>,
+        cx: &mut Context<'_>,
+        send: impl FnMut(Response<()>),
+    ) -> Poll<F::Output> {
+        self.task.register(cx.waker());
+        let polled = response.poll(cx);
+        let mut waiting = self.waiting.lock();
+        if !waiting.is_empty() {
+            let waiting = std::mem::take(&mut *waiting);
+            waiting.into_iter().for_each(send);
+        }
+        polled
+    }
+}

@@ -1,0 +1,127 @@
+//! Rejections by calendar quotas and concurrency limits, and their explanation for the client.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quota::accounts::{AccountCharge, AccountError, AccountRule, AccountStatus, Denial};
+
+use super::{Fault, ProblemType};
+
+/// Why a calendar quota or a concurrency limit did not admit a request.
+#[derive(Debug)]
+pub struct AccountRefusal {
+    pub reason: Denial,
+    pub violations: Vec<AccountViolation>,
+    /// `None`: waiting does not help, as with prepaid credit.
+    pub retry_after: Option<Duration>,
+}
+
+#[derive(Clone, Debug)]
+pub struct AccountViolation {
+    pub rule: Arc<AccountRule>,
+    pub status: AccountStatus,
+    /// What the request would have reserved.
+    pub amount: u64,
+}
+
+impl AccountRefusal {
+    pub fn new(error: AccountError, charges: &[AccountCharge]) -> Self {
+        let violation = |(rule, status): (Arc<AccountRule>, AccountStatus)| {
+            let charge = charges.iter().find(|charge| charge.rule.limit_id == rule.limit_id);
+            AccountViolation { rule, status, amount: charge.map_or(0, |charge| charge.amount) }
+        };
+        let violations = error.violated.into_iter().map(violation).collect();
+        Self { reason: error.reason, violations, retry_after: error.retry_after }
+    }
+
+    pub(super) fn problem_type(&self) -> ProblemType {
+        match self.reason {
+            Denial::Exhausted => ProblemType::QuotaExhausted,
+            Denial::Reserved => ProblemType::QuotaReserved,
+            Denial::ConcurrencyExceeded => ProblemType::ConcurrencyExceeded,
+            Denial::Undecided => ProblemType::QuotaUndecided,
+            Denial::KeysFull => ProblemType::TooManyKeys,
+            Denial::Overloaded => ProblemType::Overloaded,
+        }
+    }
+
+    pub(super) fn fault(&self) -> Fault {
+        if self.problem_type().status().is_client_error() { Fault::Client } else { Fault::Gateway }
+    }
+
+    /// Whether the client has reached a limit. Otherwise the gateway could not check it.
+    pub fn is_over_limit(&self) -> bool {
+        matches!(self.reason, Denial::Exhausted | Denial::Reserved | Denial::ConcurrencyExceeded)
+    }
+}
+
+/// For logs and for the client: one sentence or more per quota.
+impl fmt::Display for AccountRefusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.reason == Denial::Overloaded {
+            return f.write_str("Too many requests are waiting for quotas.");
+        }
+        for (index, violation) in self.violations.iter().enumerate() {
+            let separator = if index == 0 { "" } else { " " };
+            write!(f, "{separator}Quota \"{}\" ", violation.rule.name)?;
+            match self.reason {
+                Denial::Exhausted => violation.write_exhausted(f)?,
+                Denial::Reserved => f.write_str("is reserved by requests in progress.")?,
+                Denial::ConcurrencyExceeded => {
+                    write!(
+                        f,
+                        "limits concurrent requests to {}.",
+                        violation.status.limit.unwrap_or_default()
+                    )?;
+                }
+                Denial::KeysFull => f.write_str("has reached its maximum number of keys.")?,
+                Denial::Undecided | Denial::Overloaded => f.write_str("could not be checked in time.")?,
+            }
+        }
+        Ok(())
+    }
+}
+
+impl AccountViolation {
+    fn write_exhausted(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let unit = self.rule.unit;
+        if (1..self.amount).contains(&self.status.remaining) {
+            let remaining = unit.unscale(self.status.remaining);
+            write!(
+                f,
+                "has {remaining} {unit} left, but the request may cost {}.",
+                unit.unscale(self.amount)
+            )?;
+        } else {
+            f.write_str("is exhausted.")?;
+        }
+        match self.status.reset_s {
+            Some(seconds) => write!(f, " It resets in {}.", approximate(seconds)),
+            None => f.write_str(" It does not reset."),
+        }
+    }
+}
+
+/// The two largest units of a duration, such as `1 h 23 min`.
+fn approximate(seconds: u64) -> String {
+    match seconds {
+        0..60 => format!("{} s", seconds.max(1)),
+        60..3_600 => format!("{} min {} s", seconds / 60, seconds % 60),
+        3_600..86_400 => format!("{} h {} min", seconds / 3_600, seconds % 3_600 / 60),
+        _ => format!("{} d {} h", seconds / 86_400, seconds % 86_400 / 3_600),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_duration_shows_its_two_largest_units() {
+        assert_eq!(
+            [0, 59, 61, 4_979, 270_000].map(approximate),
+            ["1 s", "59 s", "1 min 1 s", "1 h 22 min", "3 d 3 h"]
+        );
+    }
+}

@@ -1,0 +1,65 @@
+//! Errors in calls to the quota service.
+
+use config::amount::BadAmount;
+use config::ids::QuotaName;
+use http::HeaderName;
+use quota::named_key::KeyError;
+
+use super::{ProblemType, Refusal};
+
+/// The longest `detail`. A message may quote the caller's input, and gRPC sends it in a header.
+const DETAIL_CHARS_MAX: usize = 300;
+
+/// Why the quota service could not decide on a call. Nothing was charged.
+#[derive(Debug, thiserror::Error)]
+pub enum CallError {
+    #[error("The call has no valid token in the quorumgate-token header.")]
+    CallerDenied,
+    #[error("Quota {0:?} is not in the gateway configuration.")]
+    UnknownQuota(String),
+    #[error("Invalid key for quota \"{quota}\": {error}")]
+    Key { quota: QuotaName, error: KeyError },
+    #[error("Invalid cost for quota \"{quota}\": {error}.")]
+    Cost { quota: QuotaName, error: BadAmount },
+    #[error("The cost for quota \"{0}\" must be greater than 0.")]
+    ZeroCost(QuotaName),
+    #[error("Quota \"{0}\" is named more than once.")]
+    RepeatedQuota(QuotaName),
+    #[error("A call must name 1 to {0} quotas.")]
+    QuotaCount(usize),
+    #[error("Invalid JSON body: {0}.")]
+    Json(#[from] serde_json::Error),
+    #[error("Invalid RateLimitRequest: {0}.")]
+    Protobuf(#[from] prost::DecodeError),
+    #[error("The proxy must send exactly one valid {0} header.")]
+    ForwardedHeader(HeaderName),
+    /// A complete sentence.
+    #[error("{0}")]
+    Invalid(&'static str),
+    #[error("Quota \"{0}\" needs the end of the request, which the quota service never sees.")]
+    NeedsCompletion(QuotaName),
+    #[error("The route has {0}, which works only if the gateway proxies the request.")]
+    NeedsProxying(&'static str),
+}
+
+impl CallError {
+    pub(super) fn problem_type(&self) -> ProblemType {
+        match self {
+            Self::CallerDenied => ProblemType::CallerDenied,
+            Self::UnknownQuota(_) => ProblemType::UnknownQuota,
+            Self::Key { .. } => ProblemType::InvalidQuotaKey,
+            Self::NeedsCompletion(_) | Self::NeedsProxying(_) => ProblemType::NeedsProxying,
+            _ => ProblemType::InvalidCheck,
+        }
+    }
+
+    pub(super) fn detail(&self) -> String {
+        self.to_string().chars().take(DETAIL_CHARS_MAX).collect()
+    }
+}
+
+impl From<CallError> for Refusal {
+    fn from(error: CallError) -> Self {
+        Self::QuotaService(Box::new(error))
+    }
+}

@@ -1,0 +1,224 @@
+//! Observes completed exchanges: counters, top tenants, request records, access logs and traces.
+//!
+//! Each data-plane thread has its own recorder, and readers merge them. The thread locks its recorder for each response and readers
+//! do so rarely, so the lock is almost never contended. [`control::metrics`] exports the counters to Prometheus.
+
+pub mod access_log;
+pub mod canary;
+pub mod debug_log;
+pub mod exchange;
+pub mod histogram;
+pub mod history;
+pub mod model_calls;
+pub mod operations;
+mod pairs;
+mod recent;
+pub mod recorder;
+pub mod records;
+pub mod slo;
+pub mod tenant_counts;
+pub mod top_tenants;
+pub mod traces;
+pub mod upstreams;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::cluster::RequestTotals;
+use api::monitoring::RequestRecord;
+use auth::Authenticator;
+use config::ids::{ContractName, RouteName, TenantId, VersionName};
+use hdrhistogram::Histogram;
+use parking_lot::Mutex;
+use router::message::request_id::RequestId;
+use state::ids::Revision;
+use world::capacity::Usage;
+use world::{UnixMs, World};
+
+use access_log::AccessLog;
+use canary::CohortCounts;
+use debug_log::DebugLog;
+use exchange::{ExchangeObserver, Observers};
+use history::TrafficHistory;
+use operations::{Calls, OperationCounts};
+pub use recent::RecentActivity;
+use recorder::Tally;
+pub use recorder::{Recorder, ResponseSample};
+use slo::{SloCounters, SloSnapshots, SloWindows};
+use tenant_counts::TenantCounts;
+use top_tenants::Window;
+use traces::Tracer;
+
+/// All recorders of this process. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct Telemetry {
+    recorders: Arc<Mutex<Vec<Arc<Recorder>>>>,
+    recents: Arc<Mutex<Vec<Arc<RecentActivity>>>>,
+    history: Arc<TrafficHistory>,
+    minutes: Arc<Mutex<SloSnapshots>>,
+}
+
+/// Assembles the observers of one data-plane thread's exchanges.
+pub fn observers(
+    world: &World,
+    recorder: &Arc<Recorder>,
+    recent: Option<Arc<RecentActivity>>,
+    tokens: &Authenticator,
+    traces: Option<Arc<Tracer>>,
+) -> Arc<Observers> {
+    let tokens = tokens.clone();
+    let clock = world.clock.clone();
+    let mut listeners: Vec<Arc<dyn ExchangeObserver>> =
+        vec![recorder.clone(), Arc::new(DebugLog::new(world.clone())), Arc::new(AccessLog(world.clone()))];
+    listeners.extend(recent.map(|recent| recent as Arc<dyn ExchangeObserver>));
+    listeners.extend(traces.clone().map(|traces| traces as Arc<dyn ExchangeObserver>));
+    Arc::new(Observers {
+        listeners,
+        traces,
+        keyring_changed_at: tokens.keyring_changed_at(),
+        is_credential_valid: Box::new(move |identity| tokens.is_still_valid(identity, clock.wall())),
+    })
+}
+
+impl Telemetry {
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Registers a recorder for one data-plane thread, which keeps it across restarts of its actors.
+    pub fn recorder(&self) -> Arc<Recorder> {
+        let recorder = Arc::new(Recorder::new());
+        self.recorders.lock().push(recorder.clone());
+        recorder
+    }
+
+    /// Registers a store of recent activity for one data-plane thread, with at limit `records_max` request records.
+    pub fn recent(&self, world: &World, records_max: usize) -> Arc<RecentActivity> {
+        let recent = Arc::new(RecentActivity::new(world.clone(), records_max));
+        self.recents.lock().push(recent.clone());
+        recent
+    }
+
+    /// Top tenants and route latencies of the last 5 to 10 minutes.
+    pub fn recent_window(&self, now: UnixMs) -> Window {
+        let mut sum = Window::default();
+        for recent in self.recents.lock().clone() {
+            let (present, before) = recent.held.lock().0.read(now);
+            sum.merge(&present);
+            sum.merge(&before);
+        }
+        // Bound the size, since the result is sent to other nodes.
+        sum.busiest.truncate();
+        sum.refused.truncate();
+        sum.shadow.values_mut().for_each(TenantCounts::truncate);
+        sum
+    }
+
+    /// The record of a request. `None` if another node handled it, or it was not sampled or has been evicted.
+    pub fn find_request(&self, id: RequestId) -> Option<RequestRecord> {
+        self.recents.lock().iter().find_map(|recent| recent.held.lock().1.find(id))
+    }
+
+    /// Up to `limit` recent failed or rejected requests that match a tenant and reason filter, newest first.
+    pub fn failed_requests(
+        &self,
+        filter: &dyn Fn(Option<&TenantId>, &str) -> bool,
+        limit: usize,
+    ) -> Vec<RequestRecord> {
+        let recents = self.recents.lock().clone();
+        let mut all: Vec<RequestRecord> = recents
+            .iter()
+            .flat_map(|recent| recent.held.lock().1.failed_or_rejected(filter, limit))
+            .collect();
+        all.sort_by_key(|record| std::cmp::Reverse(record.ended_ms));
+        all.truncate(limit);
+        all
+    }
+
+    /// The number of stored records, and of requests that sampling skipped.
+    pub fn record_counts(&self) -> (usize, u64) {
+        let recents = self.recents.lock();
+        let counts = recents.iter().map(|recent| recent.held.lock().1.count());
+        counts.fold((0, 0), |(held, out), (more, more_out)| (held + more, out + more_out))
+    }
+
+    /// The usage and capacity of request records, over all threads.
+    pub fn record_usage(&self) -> Usage {
+        let mut sum = Usage::default();
+        self.recents.lock().iter().for_each(|recent| sum.add(&recent.held.lock().1.usage()));
+        sum
+    }
+
+    /// This node's traffic over the last hours.
+    pub fn history(&self) -> &TrafficHistory {
+        &self.history
+    }
+
+    /// Takes a snapshot of the SLO counters every minute. Never returns.
+    pub async fn snapshot_slos_periodically(&self, world: &World) {
+        loop {
+            world.clock.sleep(Duration::from_secs(60)).await;
+            let counted = self.slo_counters();
+            self.minutes.lock().snapshot(&counted);
+        }
+    }
+
+    /// The SLO counts of each route over the burn-rate windows.
+    pub fn slo_windows(&self) -> SloWindows {
+        let minutes = self.minutes.lock();
+        minutes.read(&self.slo_counters())
+    }
+
+    fn slo_counters(&self) -> SloCounters {
+        let mut sum = SloCounters::default();
+        self.recorders.lock().iter().for_each(|recorder| recorder.add_objectives_to(&mut sum));
+        sum
+    }
+
+    /// The cumulative counters and latency histogram that the history samples.
+    fn totals(&self) -> (RequestTotals, Histogram<u64>) {
+        let tally = self.tally();
+        (tally.summary(), tally.total.histogram)
+    }
+
+    /// Open client connections.
+    pub fn connections(&self) -> u64 {
+        self.recorders.lock().iter().map(|recorder| recorder.connections()).sum()
+    }
+
+    /// The sum over all recorders.
+    pub fn summary(&self) -> RequestTotals {
+        self.tally().summary()
+    }
+
+    /// The canary and baseline counts of the canary that started with revision `since`.
+    pub fn canary_cohorts(&self, since: Revision) -> [CohortCounts; 2] {
+        let mut sum = [CohortCounts::default(); 2];
+        for recorder in self.recorders.lock().iter() {
+            let fared = recorder.canary_cohorts(since);
+            sum.iter_mut().zip(fared).for_each(|(sum, fared)| *sum += fared);
+        }
+        sum
+    }
+
+    /// The top callers of each API version of each route.
+    pub fn callers(&self) -> BTreeMap<(RouteName, VersionName), TenantCounts> {
+        self.tally().callers
+    }
+
+    /// The counts of OpenAPI operations, with the callers that `is_wanted` selects by contract, `operationId` and calls.
+    pub fn operations(&self, is_wanted: &dyn Fn(&ContractName, &str, &Calls) -> bool) -> OperationCounts {
+        let mut sum = OperationCounts::default();
+        self.recents.lock().iter().for_each(|recent| sum.add(&recent.operations.lock(), is_wanted));
+        sum
+    }
+
+    pub fn tally(&self) -> Tally {
+        let mut sum = Tally::default();
+        for recorder in self.recorders.lock().iter() {
+            recorder.add_to(&mut sum);
+        }
+        sum
+    }
+}
