@@ -390,7 +390,7 @@ impl Replica {
         expected: Option<Revision>,
         note: Option<RevisionNote>,
     ) -> Result<Applied, ProposeError> {
-        let json = serde_json::to_string(&*document).map_err(|e| ProposeError::Refused(e.to_string()))?;
+        let json = serde_json::to_string(&*document).map_err(|e| ProposeError::Rejected(e.to_string()))?;
         let json = json.into();
         let note = note.map(Arc::new);
         self.propose(|reply| Request::Apply { json, expected, note, reply }).await

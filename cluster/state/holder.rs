@@ -38,7 +38,8 @@ use self::cells::Cells;
 pub use self::reporting::Poll;
 use self::reporting::Reporter;
 pub use self::request::{
-    Bounds, Charge, Denial, Denied, QuotaCounters, Request, Settlement, Status, Ticket, Tickets, Verdict,
+    Bounds, Charge, Decision, HolderRejection, QuotaCounters, RejectionReason, Request, Settlement, Status,
+    Ticket, Tickets,
 };
 use self::review::Scan;
 pub use self::waiters::WaiterId;

@@ -62,7 +62,7 @@ pub enum Reply {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     #[error(transparent)]
-    Refused(#[from] ConfigChangeError),
+    Rejected(#[from] ConfigChangeError),
     #[error(transparent)]
     Tenants(#[from] TenantsError),
     /// It was never proposed, so it had no effect.

@@ -16,5 +16,5 @@ pub enum ProposeError {
     Unknown,
     /// The change was rejected, with this message.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
 }

@@ -247,7 +247,7 @@ impl State {
             .and_then(|()| query.verifiers.introspection_endpoint())
         {
             Ok(provider) => provider.clone(),
-            Err(refusal) => return self.respond(&query, Err(refusal), vec![waiter]),
+            Err(rejection) => return self.respond(&query, Err(rejection), vec![waiter]),
         };
         self.in_progress.insert(query.key(), vec![waiter]);
         let calls = self.handle.calls.clone();
@@ -272,9 +272,9 @@ impl State {
                 match query.verifiers.validate_introspection(&query.token, &body, now) {
                     Ok(verified) => Ok(verified),
                     Err(AuthError::ProviderUnavailable) => stale_result(self.cached(query), now),
-                    Err(refusal) => {
+                    Err(rejection) => {
                         self.rejected.insert(query.hash, now);
-                        Err(refusal)
+                        Err(rejection)
                     }
                 }
             }

@@ -136,9 +136,9 @@ mod tests {
 
     #[test]
     fn a_client_does_not_learn_which_check_failed() {
-        let refusal = AuthError::Invalid { reason: "the signature does not match" };
-        assert!(refusal.to_string().contains("signature"));
-        assert!(!refusal.client_detail().contains("signature"));
+        let rejection = AuthError::Invalid { reason: "the signature does not match" };
+        assert!(rejection.to_string().contains("signature"));
+        assert!(!rejection.client_detail().contains("signature"));
     }
 
     #[test]

@@ -345,7 +345,7 @@ impl Authenticator {
         let verified = match credential {
             Ok(Credential { text, user: None }) => self.auth.introspect(verifiers, &text, client).await,
             Ok(_) => Err(TOKEN_AS_PASSWORD),
-            Err(refusal) => Err(refusal),
+            Err(rejection) => Err(rejection),
         };
         Verification { since: verifiers.since(), places: places.clone(), keyring_version, verified }
     }
@@ -440,8 +440,8 @@ impl Verification {
     }
 
     /// Replaces the result with a rejection.
-    pub fn with_error(self, refusal: AuthError) -> Self {
-        Self { verified: Err(refusal), ..self }
+    pub fn with_error(self, rejection: AuthError) -> Self {
+        Self { verified: Err(rejection), ..self }
     }
 
     /// Whether the token must be introspected first.

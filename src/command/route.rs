@@ -22,7 +22,7 @@ use router::message::body::ClientBody;
 use router::message::caller::Caller;
 use router::message::received::{Arrival, Received};
 use router::message::request_id::RequestId;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use router::{MatchInput, Table};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -99,7 +99,7 @@ enum RequestError {
     #[error("Invalid request: {0}")]
     Malformed(#[from] http::Error),
     #[error("A node would reject this request: {0}")]
-    Rejected(Box<Refusal>),
+    Rejected(Box<Rejection>),
 }
 
 impl CommandFailure for RequestError {}
@@ -160,7 +160,7 @@ impl Request {
         let caller = Arc::new(Caller::new((self.source, 0).into(), scheme, scheme.port(), Arc::default()));
         let arrival = Arrival { id: RequestId(0), caller, at: Instant::now() };
         Received::check(parts, ClientBody::empty(), arrival)
-            .map_err(|refusal| RequestError::Rejected(Box::new(refusal)))
+            .map_err(|rejection| RequestError::Rejected(Box::new(rejection)))
     }
 }
 
@@ -192,9 +192,9 @@ fn explain(
             let name = entry.name().as_str();
             let path = &entry.matches().path;
             let mut summary = format!("{name} matches, by {} {}", path.kind(), path.text());
-            if let Err(refusal) = check_limits(document, entry.value(), received) {
+            if let Err(rejection) = check_limits(document, entry.value(), received) {
                 summary +=
-                    &format!(", but rejects the request with {}: {refusal}", refusal.status().as_u16());
+                    &format!(", but rejects the request with {}: {rejection}", rejection.status().as_u16());
             }
             (Some(name), summary)
         }
@@ -255,13 +255,13 @@ fn check_limits(
     document: &GatewayConfiguration,
     route: &config::route::Route,
     received: &Received,
-) -> Result<(), Refusal> {
+) -> Result<(), Rejection> {
     let top_level = document.ip_restriction.iter().map(IpRule::top_level);
     for rule in top_level.chain(route.ip_restriction.iter().map(IpRule::of_route)) {
         rule.check(received.address())?;
     }
     let exceeded = route.body_bytes_max.filter(|bytes_max| received.declared_bytes() > *bytes_max);
-    exceeded.map_or(Ok(()), |bytes_max| Err(Refusal::BodyTooLarge { bytes_max }))
+    exceeded.map_or(Ok(()), |bytes_max| Err(Rejection::BodyTooLarge { bytes_max }))
 }
 
 fn render(explanation: &Explanation) -> String {

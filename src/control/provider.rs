@@ -193,7 +193,7 @@ impl Providers {
                     return true;
                 }
                 // The configuration was changed concurrently.
-                Err(ProposeError::Refused(_)) => self.caller.world.clock.sleep(RETRY_DELAY).await,
+                Err(ProposeError::Rejected(_)) => self.caller.world.clock.sleep(RETRY_DELAY).await,
                 Err(error) => {
                     warn!(issuer = %name, %error, "the provider's new keys could not be activated yet");
                     return false;

@@ -176,7 +176,7 @@ async fn roll_back(
     match replica.apply_configuration(Arc::new(document), Some(view.revision), Some(note)).await {
         Ok(_) => Ok(()),
         // The trial was confirmed at the last moment, or another node rolled it back first.
-        Err(ProposeError::Refused(_)) if replica.view().trial != Some(trial) => Ok(()),
+        Err(ProposeError::Rejected(_)) if replica.view().trial != Some(trial) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }

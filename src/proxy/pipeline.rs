@@ -31,7 +31,7 @@ use quota::meter::buffer::BufferBudget;
 use router::message::interim::Interim;
 use router::message::received::Received;
 use router::message::request_id::RequestIds;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use telemetry::Recorder;
 use telemetry::exchange::{Exchange, Observers};
 
@@ -97,7 +97,7 @@ async fn pipeline(
     received: Received,
     exchange: &mut Exchange,
     quotas: &mut QuotaStatuses,
-) -> Result<ControlFlow<Box<Response<Bytes>>, Admitted>, Refusal> {
+) -> Result<ControlFlow<Box<Response<Bytes>>, Admitted>, Rejection> {
     let routed = match route(gateway, received, exchange).await? {
         Continue(routed) => routed,
         Break(response) => return Ok(Break(response)),
@@ -131,7 +131,7 @@ pub async fn handle(
     let mut context = ResponseContext { quotas: QuotaStatuses::new(), grpc };
     let admission = match received {
         Ok(received) => pipeline(gateway, received, &mut exchange, &mut context.quotas).await,
-        Err(refusal) => Err(refusal),
+        Err(rejection) => Err(rejection),
     };
     let outcome = match admission {
         Ok(Continue(admitted)) => {
@@ -141,7 +141,7 @@ pub async fn handle(
             dispatch(gateway, admitted, &mut exchange, interim).await
         }
         Ok(Break(response)) => Ok(Dispatched::Direct(*response)),
-        Err(refusal) => Err(refusal),
+        Err(rejection) => Err(rejection),
     };
     respond(gateway, exchange, &mut context, outcome)
 }

@@ -25,7 +25,7 @@ use router::jwks_refresh::JwksRefresh;
 use router::message::body::ClientBody;
 use router::message::received::{Arrival, Received};
 use router::message::{credential, upgrade};
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use router::{FindRoute, Found, MatchInput, PreRoutingAuth, RouteRule};
 use state::idempotency::{IdempotencyChange, IdempotencyStatus};
 use state::proposal::ProposeError;
@@ -90,7 +90,7 @@ impl Routed {
     /// # Errors
     /// There is no configuration, no route for the path, method or protocol, or no leader has confirmed the
     /// configuration yet.
-    pub async fn find(checks: &StepServices, mut received: Received) -> Result<Self, Refusal> {
+    pub async fn find(checks: &StepServices, mut received: Received) -> Result<Self, Rejection> {
         let mut looked = None;
         let mut waited_with = None;
         let found = loop {
@@ -137,15 +137,15 @@ impl Routed {
                     }
                     looked = Some(seen);
                 }
-                Err(refusal) => break Err(refusal),
+                Err(rejection) => break Err(rejection),
             }
         };
-        if !matches!(found, Err(Refusal::NoConfiguration)) && !checks.freshness.serves() {
-            return Err(Refusal::StaleView);
+        if !matches!(found, Err(Rejection::NoConfiguration)) && !checks.freshness.serves() {
+            return Err(Rejection::StaleView);
         }
         let rule = found?;
         if received.protocol().is_some_and(|protocol| !upgrade::permits(&rule.route.upgrades, protocol)) {
-            return Err(Refusal::NotSupported {
+            return Err(Rejection::NotSupported {
                 what: "the route does not allow an upgrade to this protocol",
             });
         }
@@ -194,7 +194,7 @@ impl PreAuthLimited {
         mut routed: Routed,
         body_bytes_max: u64,
         receipt: &mut Receipt<'_>,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, Rejection> {
         for lists in &routed.rule.ip_restrictions {
             lists.check(routed.received.address())?;
         }
@@ -204,7 +204,7 @@ impl PreAuthLimited {
         if let Some(lifecycle) = &rule.lifecycle
             && lifecycle.is_past_sunset(checks.world.clock.wall())
         {
-            return Err(Refusal::VersionGone { version: lifecycle.version.clone() });
+            return Err(Rejection::VersionGone { version: lifecycle.version.clone() });
         }
         let phase = &rule.pre_auth_charges;
         let charging =
@@ -276,7 +276,7 @@ impl Admitted {
         checks: &StepServices,
         mut authenticated: Authenticated,
         receipt: &mut Receipt<'_>,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, Rejection> {
         let metered = authenticated.metered.take();
         let Routed { received, rule, .. } = &authenticated.limited.routed;
         let auth = authenticated.result();

@@ -32,7 +32,7 @@ use router::message::body::RequestEnd;
 use router::message::head;
 use router::message::replay::ReplayableBody;
 use router::message::upgrade::Upgrade;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use telemetry::exchange::Attempts;
 use tokio::time::{Instant, timeout};
 use world::capacity::Owner;
@@ -64,7 +64,7 @@ pub enum Content {
 ///
 /// # Errors
 /// The upstream failed or timed out, the request body failed, or a concurrency limit is reached.
-pub async fn forward(pool: &Pool, outgoing: Outgoing, attempts: &mut Attempts) -> Result<Reply, Refusal> {
+pub async fn forward(pool: &Pool, outgoing: Outgoing, attempts: &mut Attempts) -> Result<Reply, Rejection> {
     let begin = Instant::now();
     let replied = send(pool, outgoing, attempts).await;
     attempts.waited = Some(begin.elapsed());
@@ -74,7 +74,7 @@ pub async fn forward(pool: &Pool, outgoing: Outgoing, attempts: &mut Attempts) -
     replied
 }
 
-async fn send(pool: &Pool, outgoing: Outgoing, attempts: &mut Attempts) -> Result<Reply, Refusal> {
+async fn send(pool: &Pool, outgoing: Outgoing, attempts: &mut Attempts) -> Result<Reply, Rejection> {
     let Outgoing {
         rule,
         upstream,
@@ -128,7 +128,7 @@ async fn send(pool: &Pool, outgoing: Outgoing, attempts: &mut Attempts) -> Resul
     let is_unrepeatable = is_once || !(is_replayable || is_idempotent);
     let wish = EndpointConstraints { key, is_unrepeatable, ..EndpointConstraints::default() };
     if upstream.adaptive_concurrency && !pool.endpoints(upstream, traffic).admits(rule.route.importance) {
-        return Err(Refusal::Overloaded { what: "the upstream's adaptive concurrency limit is reached" });
+        return Err(Rejection::Overloaded { what: "the upstream's adaptive concurrency limit is reached" });
     }
     // Rare paths are boxed, so that they do not enlarge the future of every request.
     let lease = match pool.idle(upstream, traffic, &owner, &wish) {
@@ -158,7 +158,8 @@ async fn send(pool: &Pool, outgoing: Outgoing, attempts: &mut Attempts) -> Resul
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         return Box::pin(switch(&rule.route, upstream, &owner, response, lease, upgrade)).await;
     }
-    let broken = |why: &str| Refusal::UpstreamBroken { upstream: upstream.name.clone(), why: why.to_owned() };
+    let broken =
+        |why: &str| Rejection::UpstreamBroken { upstream: upstream.name.clone(), why: why.to_owned() };
     if upgrade.is_some_and(|upgrade| upgrade.is_extended_connect()) && response.status().is_success() {
         // An HTTP/2 client would take any 2xx as the start of the tunnel.
         return Err(broken("responded with 2xx instead of switching protocols"));
@@ -217,8 +218,8 @@ async fn switch(
     mut response: Response<Incoming>,
     mut lease: Box<PooledConnection>,
     asked: Option<Box<Upgrade>>,
-) -> Result<Reply, Refusal> {
-    let broken = |why: String| Refusal::UpstreamBroken { upstream: upstream.name.clone(), why };
+) -> Result<Reply, Rejection> {
+    let broken = |why: String| Rejection::UpstreamBroken { upstream: upstream.name.clone(), why };
     let Some(upgrade) = asked else {
         return Err(broken("switched protocols without an upgrade request".to_owned()));
     };

@@ -20,8 +20,8 @@ use config::node::Limits;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use state::accounts::{AccountCommand, Accounts, Label, UsageRow};
-use state::holder::{Bounds, Charge, Holder, Request, Status, Verdict, WaiterId};
-pub use state::holder::{Denial, QuotaCounters};
+use state::holder::{Bounds, Charge, Decision, Holder, Request, Status, WaiterId};
+pub use state::holder::{QuotaCounters, RejectionReason};
 use state::ids::{Key, RaftId};
 use state::lease::LeaseError;
 use tokio::sync::{Notify, oneshot, watch};
@@ -82,7 +82,7 @@ struct State {
     accounts: watch::Receiver<Arc<Accounts>>,
     /// A replaced version of the accounts, to be dropped outside the lock.
     retired: Option<Arc<Accounts>>,
-    waiting: BTreeMap<WaiterId, oneshot::Sender<Verdict>>,
+    waiting: BTreeMap<WaiterId, oneshot::Sender<Decision>>,
     /// Set while the holder is being changed. If it is found set, a panic has interrupted a change.
     is_changing: bool,
     published_slot_epoch: u64,
@@ -122,7 +122,7 @@ impl State {
     }
 
     /// Returns the tickets of a request that is no longer there.
-    fn release(&mut self, verdict: Verdict) {
+    fn release(&mut self, verdict: Decision) {
         verdict.into_iter().flatten().for_each(|ticket| self.holder.settle(ticket, None));
     }
 }
@@ -160,7 +160,7 @@ impl Shared {
 struct Waiting<'a> {
     shared: &'a Shared,
     id: WaiterId,
-    verdict: oneshot::Receiver<Verdict>,
+    verdict: oneshot::Receiver<Decision>,
 }
 
 impl Drop for Waiting<'_> {
@@ -280,7 +280,7 @@ impl AccountManager {
             let unknown = charges
                 .iter()
                 .map(|charge| (Arc::clone(&charge.rule), AccountStatus::new(Status::UNKNOWN, 0)));
-            return Err(AccountError::new(Denial::Undecided, unknown.collect()));
+            return Err(AccountError::new(RejectionReason::Undecided, unknown.collect()));
         };
         let unix_s = shared.state.lock().unix_s(shared.clock.boot());
         self.conclude(charges, verdict, unix_s)
@@ -289,7 +289,7 @@ impl AccountManager {
     fn conclude(
         &self,
         charges: &[AccountCharge],
-        verdict: Verdict,
+        verdict: Decision,
         unix_s: u64,
     ) -> Result<AccountReservation, AccountError> {
         match verdict {

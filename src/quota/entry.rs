@@ -1,6 +1,6 @@
 //! The per-key state that requests read: the lease cell, and what the quota manager publishes beside it.
 //!
-//! Tokens are spent only from the cell. While a [`Rejection`] is cached, it rejects the requests that it
+//! Tokens are spent only from the cell. While a [`LeaderRejection`] is cached, it rejects the requests that it
 //! applies to. All other values are hints: they determine when to contact the leader, or are shown to
 //! clients.
 
@@ -13,7 +13,7 @@ use state::ids::Key;
 use world::BootNs;
 
 use super::lease_cell::LeaseCell;
-use super::rejection::Rejection;
+use super::rejection::LeaderRejection;
 use super::rule::{Charge, QuotaStats, QuotaStatus, Usage};
 
 /// The longest `Retry-After` of a request that refunds could pay. They can come at any time.
@@ -88,7 +88,7 @@ pub struct Entry {
     woken: AtomicBool,
     /// When the cached rejection expires.
     rejected_until_ns: AtomicU64,
-    /// The fields of the cached [`Rejection`]. For an instant they may be of two consecutive rejections.
+    /// The fields of the cached [`LeaderRejection`]. For an instant they may be of two consecutive rejections.
     rejection: [AtomicU64; 3],
     /// Demand, in tokens per 1000 s.
     wanted_per_ks: AtomicU64,
@@ -174,12 +174,12 @@ impl Entry {
             return None;
         }
         let [tokens, available, retry_at_ns] = [0, 1, 2].map(|i| self.rejection[i].load(Relaxed));
-        let rejection = Rejection { tokens, available, retry_at: BootNs(retry_at_ns) };
+        let rejection = LeaderRejection { tokens, available, retry_at: BootNs(retry_at_ns) };
         self.retry_after(rejection, cost, now)
     }
 
     /// The `Retry-After` of a request of this cost, if `rejection` applies to it.
-    pub fn retry_after(&self, rejection: Rejection, cost: u32, now: BootNs) -> Option<Duration> {
+    pub fn retry_after(&self, rejection: LeaderRejection, cost: u32, now: BootNs) -> Option<Duration> {
         let lacking = self.lacking(cost, now);
         let refill = rejection.retry_after(lacking, self.limit(), now)?;
         let reserved = self.cell.late_held();
@@ -240,7 +240,7 @@ impl Entry {
     }
 
     /// Manager: caches a rejection.
-    pub fn cache_rejection(&self, rejection: Rejection, until: BootNs) {
+    pub fn cache_rejection(&self, rejection: LeaderRejection, until: BootNs) {
         let fields = [rejection.tokens, rejection.available, rejection.retry_at.0];
         for (slot, value) in self.rejection.iter().zip(fields) {
             slot.store(value, Relaxed);

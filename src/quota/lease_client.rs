@@ -176,7 +176,7 @@ impl LeaseClient {
                     hold_until,
                     held_on: 0,
                     counted: false,
-                    refused: None,
+                    rejected: None,
                     lacking,
                 },
             );
@@ -301,12 +301,12 @@ impl LeaseClient {
     /// key's queue. No batch is sent before that rejection expires, so waiting would be pointless.
     fn apply_cached_rejection(&mut self, id: WaiterId, now: BootNs) {
         let Some(waiter) = self.waiters.by_id.get(&id) else { return };
-        let refused = waiter.lacking.iter().find_map(|index| {
+        let rejected = waiter.lacking.iter().find_map(|index| {
             let charge = &waiter.charges[*index];
             let state = self.keys.get(&charge.key)?;
             Some((*index, state.entry.cached_retry_after(charge.cost, now)?))
         });
-        if let Some((index, retry)) = refused {
+        if let Some((index, retry)) = rejected {
             self.resolve(id, Verdict::Over(vec![(index, retry)]));
         }
     }
@@ -450,7 +450,7 @@ impl LeaseClient {
     /// otherwise.
     fn expire(&mut self, id: WaiterId, now: BootNs) {
         let Some(waiter) = self.waiters.by_id.get(&id) else { return };
-        let verdict = match waiter.refused {
+        let verdict = match waiter.rejected {
             Some((index, at)) => Verdict::Over(vec![(
                 index,
                 Duration::from_nanos(at.since(now)).max(Duration::from_millis(1)),
@@ -491,7 +491,7 @@ impl LeaseClient {
 
     /// Applies a rejection to the requests that still wait. Those that it does not apply to stay queued for the next batch.
     fn reject_queue(&mut self, key: Key, effect: ReplyEffect, now: BootNs) {
-        let (ReplyEffect::Held(rejection) | ReplyEffect::Refused(rejection)) = effect else { return };
+        let (ReplyEffect::Held(rejection) | ReplyEffect::Rejected(rejection)) = effect else { return };
         let Some(state) = self.keys.get(&key) else { return };
         let limit = state.entry.limit();
         let rejected = state.queue.iter().filter_map(|id| {
@@ -505,11 +505,11 @@ impl LeaseClient {
         for (id, index, cost, retry) in rejected {
             let Some(waiter) = self.waiters.by_id.get_mut(&id) else { continue };
             waiter.held_on = waiter.held_on.saturating_add(1);
-            waiter.refused = Some((index, now.plus(retry)));
+            waiter.rejected = Some((index, now.plus(retry)));
             // A recall returns at most one burst.
             let is_futile = ahead + cost > limit.burst
                 || waiter.held_on >= HOLDS_MAX && (blocks_cheaper || !is_scarce(&limit));
-            if matches!(effect, ReplyEffect::Refused(_))
+            if matches!(effect, ReplyEffect::Rejected(_))
                 || is_futile
                 || rejection.retry_at >= waiter.hold_until
             {

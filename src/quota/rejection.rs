@@ -11,7 +11,7 @@ use world::BootNs;
 
 /// The leader's rejection of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rejection {
+pub struct LeaderRejection {
     /// Tokens that the leader did not grant, at least 1.
     pub tokens: Tokens,
     /// Tokens that were in the ledger's bucket.
@@ -20,7 +20,7 @@ pub struct Rejection {
     pub retry_at: BootNs,
 }
 
-impl Rejection {
+impl LeaderRejection {
     /// The `Retry-After` of a request that needs `lacking` more tokens than the node holds. `None` if the
     /// rejection does not apply to the request, because the leader may grant that many.
     pub fn retry_after(&self, lacking: Tokens, limit: Limit, now: BootNs) -> Option<Duration> {
@@ -48,14 +48,14 @@ mod tests {
     const SECOND: u64 = 1_000_000_000;
     const ONE_PER_SECOND: Limit = Limit { tokens: 1, per_ns: SECOND, burst: 100 };
 
-    fn retry_after_s(rejection: Rejection, lacking: Tokens, now_s: u64) -> Option<u64> {
+    fn retry_after_s(rejection: LeaderRejection, lacking: Tokens, now_s: u64) -> Option<u64> {
         rejection.retry_after(lacking, ONE_PER_SECOND, BootNs(now_s * SECOND)).map(|wait| wait.as_secs())
     }
 
     #[test]
     fn each_cost_has_its_own_retry_time() {
         // given 10 tokens that were rejected with 6 in the bucket
-        let rejection = Rejection { tokens: 10, available: 6, retry_at: BootNs(4 * SECOND) };
+        let rejection = LeaderRejection { tokens: 10, available: 6, retry_at: BootNs(4 * SECOND) };
         // then up to 6 are not rejected, and more wait for what they lack
         let waits = [0, 1, 6, 7, 10, 15].map(|lacking| retry_after_s(rejection, lacking, 0));
         assert_eq!(waits, [None, None, None, Some(1), Some(4), Some(9)]);
@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn a_cheaper_request_is_no_longer_rejected_once_its_tokens_are_refilled() {
-        let rejection = Rejection { tokens: 10, available: 0, retry_at: BootNs(10 * SECOND) };
+        let rejection = LeaderRejection { tokens: 10, available: 0, retry_at: BootNs(10 * SECOND) };
         assert_eq!([0, 1, 2].map(|now_s| retry_after_s(rejection, 2, now_s)), [Some(2), Some(1), None]);
     }
 }

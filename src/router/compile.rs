@@ -318,10 +318,10 @@ impl Compiler<'_> {
             Action::Redirect(redirect) => (None, Some(Direct::redirect(redirect)?)),
             Action::Respond(respond) => (None, Some(Direct::respond(respond)?)),
         };
-        let permission = match &route.forward_auth {
-            Some(permission) => {
-                let rule = ForwardAuthRule::compile(permission, upstream(&permission.upstream)?)?;
-                Some(rule.removing(self.trusted.by(&permission.upstream))?)
+        let forward_auth = match &route.forward_auth {
+            Some(forward_auth) => {
+                let rule = ForwardAuthRule::compile(forward_auth, upstream(&forward_auth.upstream)?)?;
+                Some(rule.removing(self.trusted.by(&forward_auth.upstream))?)
             }
             None => None,
         };
@@ -379,7 +379,7 @@ impl Compiler<'_> {
             contract: None,
             meter: self.meter(route)?,
             flags: FlagsRule::new(flags, self.source.secret),
-            forward_auth: permission,
+            forward_auth: forward_auth,
             cors: self.cors(route)?,
             ip_restrictions: self.ip_restrictions(route),
             responses: self.responses.for_route(route)?,

@@ -27,7 +27,7 @@ use self::parameter::ParameterRule;
 use self::paths::{PathTree, Segments};
 use self::schemas::{SchemaId, SchemaSet};
 use crate::message::received::Received;
-use crate::rejection::{ContractViolation, Refusal};
+use crate::rejection::{ContractViolation, Rejection};
 
 pub struct CompiledContract {
     /// The bundled document as JSON.
@@ -110,7 +110,7 @@ impl CompiledContract {
     ///
     /// # Errors
     /// The contract lacks the path or the method, or an upstream could read the path as that of another operation.
-    pub fn find(&self, base: &str, request: &Received) -> Result<Option<Call<'_>>, Refusal> {
+    pub fn find(&self, base: &str, request: &Received) -> Result<Option<Call<'_>>, Rejection> {
         let method = request.method();
         let segments = paths::below(base, paths::decoded(request.sent_path()));
         let Some(call) = segments.as_ref().and_then(|segments| self.call(method, segments)) else {
@@ -131,14 +131,14 @@ impl CompiledContract {
             }
             allowed.extend(allowed.contains("GET").then_some("HEAD"));
             let allowed = allowed.into_iter().map(str::to_owned).collect();
-            return Err(Refusal::MethodNotAllowed { method: method.clone(), allowed });
+            return Err(Rejection::MethodNotAllowed { method: method.clone(), allowed });
         };
         if let Some(spelled) = request.spelled() {
             let readings = spelled.interpretations.iter().map(|it| &it.path).chain([&spelled.normalized]);
             let mut others =
                 readings.filter_map(|path| self.call(method, &paths::below(base, paths::split(path))?));
             if others.any(|other| !std::ptr::eq(other.operation, call.operation)) {
-                return Err(Refusal::Malformed {
+                return Err(Rejection::Malformed {
                     why: "a server could read the path as that of another operation",
                 });
             }
@@ -167,7 +167,7 @@ impl Operation {
     ///
     /// # Errors
     /// The caller lacks a scope of each one.
-    pub fn check_scopes(&self, caller: &Identity) -> Result<(), Refusal> {
+    pub fn check_scopes(&self, caller: &Identity) -> Result<(), Rejection> {
         let credential = match (&caller.key, &caller.certificate_issued) {
             (Some(_), _) => Credential::ApiKey,
             (_, Some(_)) => Credential::Certificate,
@@ -191,7 +191,7 @@ impl Operation {
     ///
     /// # Errors
     /// The operation does not accept its media type or its encoding.
-    pub fn body_schema(&self, request: &Received) -> Result<Option<&SchemaId>, Refusal> {
+    pub fn body_schema(&self, request: &Received) -> Result<Option<&SchemaId>, Rejection> {
         Ok(self.body.schema(request.headers())?)
     }
 }
@@ -205,7 +205,7 @@ impl Call<'_> {
         &self,
         request: &Received,
         is_supplied: impl Fn(&str) -> bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         let parameters = self.operation.parameters.iter().filter(|it| !it.header().is_some_and(&is_supplied));
         let errors =
             parameters.flat_map(|parameter| parameter.check(request, &self.path_parameters, self.schemas));
@@ -214,7 +214,7 @@ impl Call<'_> {
 
     /// # Errors
     /// The body is required.
-    pub fn check_absent_body(&self) -> Result<(), Refusal> {
+    pub fn check_absent_body(&self) -> Result<(), Rejection> {
         ContractViolation::of(self.operation.body.absence())
     }
 
@@ -222,7 +222,7 @@ impl Call<'_> {
     ///
     /// # Errors
     /// The body is not JSON, or is not valid under `schema`.
-    pub fn check_body(&self, schema: &SchemaId, body: &[u8], values_max: usize) -> Result<(), Refusal> {
+    pub fn check_body(&self, schema: &SchemaId, body: &[u8], values_max: usize) -> Result<(), Rejection> {
         ContractViolation::of(match instance::parse(body, values_max) {
             Ok(instance) => self.schemas.errors(schema, instance),
             Err(error) => vec![error],

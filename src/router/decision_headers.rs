@@ -137,7 +137,7 @@ impl Source {
 fn source(route: &Route, name: &str, is_removed: bool) -> Option<Source> {
     let plain = |name: &str| lookalike_of(name).unwrap_or_else(|| name.to_owned());
     let is_same = |other: &str| plain(other) == plain(name);
-    let mut copied = route.forward_auth.iter().flat_map(|permission| &permission.copy_headers);
+    let mut copied = route.forward_auth.iter().flat_map(|forward_auth| &forward_auth.copy_headers);
     if let Some(copied) = copied.find(|it| is_same(it)) {
         return Some(Source::ForwardAuth(copied.clone()));
     }

@@ -13,7 +13,7 @@ use super::RouteRule;
 use super::error::RouteError;
 use crate::message::paths;
 use crate::message::received::Received;
-use crate::rejection::Refusal;
+use crate::rejection::Rejection;
 
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 
@@ -96,14 +96,14 @@ impl Fallback {
     }
 
     /// Replaces an upstream failure with the fallback response. Other errors are returned unchanged.
-    pub fn instead_of(&self, refusal: Refusal) -> Refusal {
-        match refusal {
-            Refusal::UpstreamUnreachable { .. }
-            | Refusal::UpstreamBroken { .. }
-            | Refusal::UpstreamSlow { .. } => {
-                Refusal::Fallback { answer: Box::new(self.0.clone()), why: Box::new(refusal) }
+    pub fn instead_of(&self, rejection: Rejection) -> Rejection {
+        match rejection {
+            Rejection::UpstreamUnreachable { .. }
+            | Rejection::UpstreamBroken { .. }
+            | Rejection::UpstreamSlow { .. } => {
+                Rejection::Fallback { answer: Box::new(self.0.clone()), why: Box::new(rejection) }
             }
-            refusal => refusal,
+            rejection => rejection,
         }
     }
 }
@@ -111,11 +111,11 @@ impl Fallback {
 /// The response to an admitted request whose route has no upstream.
 ///
 /// # Errors
-/// [`Refusal::Internal`] if the route has no response either, which is a bug.
-pub fn respond_directly(rule: &RouteRule, received: &Received) -> Result<Response<Bytes>, Refusal> {
+/// [`Rejection::Internal`] if the route has no response either, which is a bug.
+pub fn respond_directly(rule: &RouteRule, received: &Received) -> Result<Response<Bytes>, Rejection> {
     let direct = rule.direct.as_ref();
-    let direct =
-        direct.ok_or(Refusal::Internal { why: "the route has neither an upstream nor a static response" })?;
+    let direct = direct
+        .ok_or(Rejection::Internal { why: "the route has neither an upstream nor a static response" })?;
     Ok(direct.to(rule, received))
 }
 

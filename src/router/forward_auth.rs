@@ -20,7 +20,7 @@ use crate::message::header_names::lookalike_of;
 use crate::message::received::{Arrival, Received};
 use crate::message::request_id::X_REQUEST_ID;
 use crate::message::{credential, forwarded, head, paths};
-use crate::rejection::Refusal;
+use crate::rejection::Rejection;
 
 const METHOD: HeaderName = HeaderName::from_static("x-forwarded-method");
 const TARGET: HeaderName = HeaderName::from_static("x-forwarded-uri");
@@ -57,10 +57,10 @@ impl LoginLocation {
 }
 
 /// The rejection of a request that the service has denied with `response`.
-pub fn denial(response: Response<Bytes>, login: Option<LoginLocation>) -> Refusal {
+pub fn denial(response: Response<Bytes>, login: Option<LoginLocation>) -> Rejection {
     let Some(LoginLocation(location)) = login.filter(|_| response.status() == StatusCode::UNAUTHORIZED)
     else {
-        return Refusal::ForwardAuthDenied { answer: Box::new(response) };
+        return Rejection::ForwardAuthDenied { answer: Box::new(response) };
     };
     let mut redirect = Response::new(Bytes::new());
     *redirect.status_mut() = StatusCode::FOUND;
@@ -71,7 +71,7 @@ pub fn denial(response: Response<Bytes>, login: Option<LoginLocation>) -> Refusa
     for cookie in response.headers().get_all(header::SET_COOKIE) {
         headers.append(header::SET_COOKIE, cookie.clone());
     }
-    Refusal::LoginRequired { answer: Box::new(redirect) }
+    Rejection::LoginRequired { answer: Box::new(redirect) }
 }
 
 /// Calls a route's forward auth service. Yields the response headers if the service allows the request.
@@ -79,14 +79,14 @@ pub trait ForwardAuthClient: Send + Sync {
     /// - `question`: see [`ForwardAuthRule::request`].
     ///
     /// # Errors
-    /// [`Refusal::ForwardAuthDenied`] with the service's response, [`Refusal::LoginRequired`], or
-    /// [`Refusal::ProviderDown`].
+    /// [`Rejection::ForwardAuthDenied`] with the service's response, [`Rejection::LoginRequired`], or
+    /// [`Rejection::ProviderDown`].
     fn authorize(
         &self,
         rule: Arc<RouteRule>,
         question: Parts,
         arrival: Arrival,
-    ) -> BoxFuture<'static, Result<HeaderMap, Refusal>>;
+    ) -> BoxFuture<'static, Result<HeaderMap, Rejection>>;
 }
 
 /// A route's compiled `forward_auth`.
@@ -108,17 +108,17 @@ impl ForwardAuthRule {
     ///
     /// # Errors
     /// If the path or a header name is invalid.
-    pub fn compile(permission: &ForwardAuth, upstream: Arc<Upstream>) -> Result<Self, RouteError> {
+    pub fn compile(forward_auth: &ForwardAuth, upstream: Arc<Upstream>) -> Result<Self, RouteError> {
         let name = |name: &String| name.parse().map_err(|_| RouteError::invalid("header name", name));
-        let copied = permission.copy_headers.iter().map(name).collect::<Result<_, RouteError>>()?;
-        let path = permission.path.parse().map_err(|_| RouteError::invalid("path", &permission.path))?;
-        let needs_default_cache_by = permission.cache_by.is_empty()
-            || permission
+        let copied = forward_auth.copy_headers.iter().map(name).collect::<Result<_, RouteError>>()?;
+        let path = forward_auth.path.parse().map_err(|_| RouteError::invalid("path", &forward_auth.path))?;
+        let needs_default_cache_by = forward_auth.cache_by.is_empty()
+            || forward_auth
                 .cache_by
                 .iter()
-                .any(|name| permission.copy_headers.contains(name) || is_withheld(name));
+                .any(|name| forward_auth.copy_headers.contains(name) || is_withheld(name));
         let untrusted = HeaderEdits::default();
-        Ok(Self { settings: permission.clone(), upstream, path, copied, untrusted, needs_default_cache_by })
+        Ok(Self { settings: forward_auth.clone(), upstream, path, copied, untrusted, needs_default_cache_by })
     }
 
     /// Withholds the client's headers with these names from the service.

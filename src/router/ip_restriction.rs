@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use config::ip_restriction::IpRestriction;
 use ipnet::IpNet;
 
-use crate::rejection::Refusal;
+use crate::rejection::Rejection;
 
 /// A compiled `ip_restriction`.
 #[derive(Debug)]
@@ -33,8 +33,8 @@ impl IpRule {
     }
 
     /// # Errors
-    /// [`Refusal::AddressDenied`] if the lists exclude the client.
-    pub fn check(&self, address: IpAddr) -> Result<(), Refusal> {
+    /// [`Rejection::AddressDenied`] if the lists exclude the client.
+    pub fn check(&self, address: IpAddr) -> Result<(), Rejection> {
         let address = address.to_canonical();
         let list = if self.deny.contains(address) {
             "in the deny list"
@@ -43,7 +43,7 @@ impl IpRule {
         } else {
             return Ok(());
         };
-        Err(Refusal::AddressDenied { list, key: self.key })
+        Err(Rejection::AddressDenied { list, key: self.key })
     }
 }
 

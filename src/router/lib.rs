@@ -1,10 +1,13 @@
 //! Routing: matches requests to routes, and compiles the gateway configuration into per-route rules.
 //!
 //! ```text
+//! rejection         why a request is rejected, and its problem type
+//! message           HTTP messages: validation, header rewriting, bodies
+//! contract          validates a request against an OpenAPI document
 //! match_input       the parts of a request that routes match on
 //! entry             one route: whether it matches, and its precedence
 //! table             the route table
-//! readings          rejects ambiguous paths that an upstream could read as another route's
+//! ambiguous_paths   rejects ambiguous paths that an upstream could read as another route's
 //! explain           why one route wins and the others do not
 //! split             weighted traffic splitting
 //! partition         sharding by tenant, claim or header
@@ -13,9 +16,9 @@
 //! ip_restriction    IP allow and deny lists
 //! cors              CORS preflights and response headers
 //! responses         compression, rate limit headers and custom error bodies
-//! permission        forward auth requests and their cache keys
+//! forward_auth      forward auth requests and their cache keys
 //! lifecycle         deprecation and sunset of API versions
-//! contract          the OpenAPI contract of a route, and its published document
+//! contract_rule     the OpenAPI contract of a route, and its published document
 //! flags             feature flags
 //! trusted_headers   identity headers that an upstream must never get from a client
 //! decision_headers  headers that routing decisions read, with the gateway's own values
@@ -27,6 +30,7 @@
 //! rule              a compiled route
 //! compile           compiles a revision
 //! manager           the router actor, which publishes each revision
+//! settlement        settles the reservations of a request
 //! ```
 
 pub mod ambiguous_paths;
@@ -74,7 +78,7 @@ use state::ids::Revision;
 use state::tenants::Tenants;
 
 use crate::message::received::Received;
-use crate::rejection::Refusal;
+use crate::rejection::Rejection;
 pub use compile::Published;
 use cors::CorsRule;
 use ip_restriction::IpRule;
@@ -141,8 +145,8 @@ pub trait FindRoute: Send + Sync {
     /// not match on claims.
     ///
     /// # Errors
-    /// [`Refusal::NoConfiguration`], [`Refusal::NoRoute`] or [`Refusal::MethodNotAllowed`].
-    fn find(&self, received: &Received, looked: Option<&Verification>) -> Result<Found, Refusal>;
+    /// [`Rejection::NoConfiguration`], [`Rejection::NoRoute`] or [`Rejection::MethodNotAllowed`].
+    fn find(&self, received: &Received, looked: Option<&Verification>) -> Result<Found, Rejection>;
 
     /// See [`Table::nearest`].
     fn nearest(&self, _: Option<&Cohort>, _method: &str, _host: &str, _path: &str) -> Option<Arc<RouteRule>> {

@@ -46,7 +46,7 @@ use super::{Cohort, Common, FindRoute, Found};
 use crate::RouteRule;
 use crate::contract::store::ContractSet;
 use crate::message::received::Received;
-use crate::rejection::Refusal;
+use crate::rejection::Rejection;
 
 /// Delay before a revision with problems is recompiled.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -228,9 +228,9 @@ impl FindRoute for Routes {
         active.cohort(received.address())
     }
 
-    fn find(&self, received: &Received, looked: Option<&Verification>) -> Result<Found, Refusal> {
+    fn find(&self, received: &Received, looked: Option<&Verification>) -> Result<Found, Rejection> {
         let active = self.shared.active.load();
-        let active = active.as_ref().ok_or(Refusal::NoConfiguration)?;
+        let active = active.as_ref().ok_or(Rejection::NoConfiguration)?;
         let tried = if active.baseline.is_some() { active.cohort(received.address()) } else { None };
         let published = active.of(tried.as_ref());
         // If the token was verified with the keys of another revision, it is verified again.
@@ -264,7 +264,7 @@ impl FindRoute for Routes {
             return Err(why.clone().into());
         }
         if let Some(doubt) = doubt {
-            return Err(Refusal::Malformed { why: doubt.why() });
+            return Err(Rejection::Malformed { why: doubt.why() });
         }
         let none = match found {
             Ok(rule) => return Ok(Found::Route(Arc::clone(rule))),
@@ -279,9 +279,9 @@ impl FindRoute for Routes {
             }
         }
         if none.allowed.is_empty() {
-            return Err(Refusal::NoRoute { method: method.clone(), path: received.sent_path().to_owned() });
+            return Err(Rejection::NoRoute { method: method.clone(), path: received.sent_path().to_owned() });
         }
-        Err(Refusal::MethodNotAllowed { method: method.clone(), allowed: none.allowed })
+        Err(Rejection::MethodNotAllowed { method: method.clone(), allowed: none.allowed })
     }
 }
 

@@ -22,7 +22,7 @@ use super::RouteRule;
 use super::charges::{ChargePhase, ChargeRule, CostRule, CostSource};
 use super::compile::Source;
 use super::quota_key::QuotaKey;
-use crate::rejection::{CallError, Refusal};
+use crate::rejection::{CallError, Rejection};
 
 /// Every quota of one revision.
 pub struct NamedQuotas {
@@ -156,8 +156,8 @@ impl Check<'_> {
     /// Adds a quota. `cost` is in its unit.
     ///
     /// # Errors
-    /// A [`CallError`], or [`Refusal::ReservationTooLarge`] for a cost that no token bucket admits.
-    pub fn add(&mut self, name: &str, key: &[KeyEntry<'_>], cost: Decimal) -> Result<(), Refusal> {
+    /// A [`CallError`], or [`Rejection::ReservationTooLarge`] for a cost that no token bucket admits.
+    pub fn add(&mut self, name: &str, key: &[KeyEntry<'_>], cost: Decimal) -> Result<(), Rejection> {
         if self.names.len() == Self::QUOTAS_MAX {
             return Err(CallError::QuotaCount(Self::QUOTAS_MAX).into());
         }
@@ -194,7 +194,7 @@ impl Check<'_> {
                 let quota = Arc::clone(bucket);
                 let tokens = amount.min(Limit::COST_MAX);
                 if *mode == Mode::Enforce && tokens < amount {
-                    return Err(Refusal::ReservationTooLarge {
+                    return Err(Rejection::ReservationTooLarge {
                         quota,
                         reservation: amount,
                         reservation_max: tokens,

@@ -1,6 +1,6 @@
 //! Why the gateway responded instead of the upstream.
 //!
-//! The `Display` text is for logs. Clients see the [`ProblemType`] and [`Refusal::detail`].
+//! The `Display` text is for logs. Clients see the [`ProblemType`] and [`Rejection::detail`].
 
 mod account;
 mod contract;
@@ -22,7 +22,7 @@ use http::{Method, Response, StatusCode};
 use quota::meter::MeterError;
 use quota::{QuotaError, QuotaRule, Violation};
 
-pub use self::account::{AccountRefusal, AccountViolation};
+pub use self::account::{AccountRejection, AccountViolation};
 pub use self::contract::{ContractViolation, InputError};
 pub use self::problem_type::{GrpcCode, ProblemType};
 pub use self::quota_service::CallError;
@@ -54,7 +54,7 @@ pub enum IdempotencyConflict {
     TooManyKeys,
 }
 
-impl From<IdempotencyConflict> for Refusal {
+impl From<IdempotencyConflict> for Rejection {
     fn from(repeated: IdempotencyConflict) -> Self {
         Self::Idempotency(repeated)
     }
@@ -62,7 +62,7 @@ impl From<IdempotencyConflict> for Refusal {
 
 /// Why the gateway responded instead of the upstream. docs/reference/errors.md describes each case for clients.
 #[derive(Debug, thiserror::Error)]
-pub enum Refusal {
+pub enum Rejection {
     /// The request is invalid or ambiguous. The client sees `why`.
     #[error("malformed request: {why}")]
     Malformed { why: &'static str },
@@ -138,7 +138,7 @@ pub enum Refusal {
     TooManyKeys { quota: Arc<QuotaRule>, retry_after: Duration },
     /// A calendar quota or a concurrency limit did not admit the request.
     #[error("{0}")]
-    Account(Box<AccountRefusal>),
+    Account(Box<AccountRejection>),
     /// The worst-case cost of the request is more than a token bucket can ever admit.
     #[error("The request may cost {reservation}, but quota \"{}\" admits at most {reservation_max} at once.", quota.name)]
     ReservationTooLarge { quota: Arc<QuotaRule>, reservation: u64, reservation_max: u64 },
@@ -167,7 +167,7 @@ pub enum Refusal {
     Idempotency(IdempotencyConflict),
     /// The upstream failed, and the client gets a stale response or the route's fallback instead.
     #[error("{why}; sent a stale or fallback response")]
-    Fallback { answer: Box<Response<Bytes>>, why: Box<Refusal> },
+    Fallback { answer: Box<Response<Bytes>>, why: Box<Rejection> },
 
     /// A bug in the gateway.
     #[error("internal error: {why}")]
@@ -178,30 +178,30 @@ fn names<'a>(quotas: impl IntoIterator<Item = &'a Arc<QuotaRule>>) -> String {
     quotas.into_iter().map(|quota| quota.name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-impl From<AuthError> for Refusal {
-    fn from(refusal: AuthError) -> Self {
-        match refusal {
+impl From<AuthError> for Rejection {
+    fn from(rejection: AuthError) -> Self {
+        match rejection {
             AuthError::Unusable { what } => Self::IncompleteConfiguration { what },
             AuthError::ProviderUnavailable | AuthError::Login(LoginError::Unavailable) => Self::ProviderDown,
             AuthError::Login(error) if error.is_misconfiguration() => Self::LoginFailed(error),
-            refusal => Self::Auth(refusal),
+            rejection => Self::Auth(rejection),
         }
     }
 }
 
-impl From<LoginError> for Refusal {
+impl From<LoginError> for Rejection {
     fn from(error: LoginError) -> Self {
         AuthError::from(error).into()
     }
 }
 
-impl From<MeterError> for Refusal {
+impl From<MeterError> for Rejection {
     fn from(error: MeterError) -> Self {
         Self::Meter(Box::new(error))
     }
 }
 
-impl From<QuotaError> for Refusal {
+impl From<QuotaError> for Rejection {
     fn from(refused: QuotaError) -> Self {
         match refused {
             QuotaError::Exceeded { violated, retry_after } => Self::OverQuota { violated, retry_after },
@@ -214,7 +214,7 @@ impl From<QuotaError> for Refusal {
     }
 }
 
-impl Refusal {
+impl Rejection {
     pub fn fault(&self) -> Fault {
         match self {
             Self::Malformed { .. }
@@ -238,7 +238,7 @@ impl Refusal {
             | Self::OverQuota { .. }
             | Self::ReservationTooLarge { .. }
             | Self::TooManyKeys { .. } => Fault::Client,
-            Self::Account(refusal) => refusal.fault(),
+            Self::Account(rejection) => rejection.fault(),
             Self::UpstreamUnreachable { .. }
             | Self::UpstreamBroken { .. }
             | Self::UpstreamSlow { .. }
@@ -300,7 +300,7 @@ impl Refusal {
             Self::OverQuota { .. } => ProblemType::OverQuota,
             Self::QuotaUndecided { .. } => ProblemType::QuotaUndecided,
             Self::TooManyKeys { .. } => ProblemType::TooManyKeys,
-            Self::Account(refusal) => refusal.problem_type(),
+            Self::Account(rejection) => rejection.problem_type(),
             Self::ReservationTooLarge { .. } => ProblemType::ReservationTooLarge,
             Self::SlotExpired => ProblemType::SlotExpired,
             Self::QuotaService(error) => error.problem_type(),
@@ -327,8 +327,8 @@ impl Refusal {
             }
             Self::QuotaUndecided { quotas, .. } => quotas.iter().map(|quota| &quota.name).collect(),
             Self::TooManyKeys { quota, .. } | Self::ReservationTooLarge { quota, .. } => vec![&quota.name],
-            Self::Account(refusal) => {
-                refusal.violations.iter().map(|violation| &violation.rule.name).collect()
+            Self::Account(rejection) => {
+                rejection.violations.iter().map(|violation| &violation.rule.name).collect()
             }
             _ => Vec::new(),
         }
@@ -337,8 +337,8 @@ impl Refusal {
     /// Whether the client has reached the limit of a quota of any kind.
     pub fn is_over_limit(&self) -> bool {
         match self {
-            Self::Account(refusal) => refusal.is_over_limit(),
-            refusal => matches!(refusal, Self::OverQuota { .. }),
+            Self::Account(rejection) => rejection.is_over_limit(),
+            rejection => matches!(rejection, Self::OverQuota { .. }),
         }
     }
 
@@ -369,7 +369,7 @@ impl Refusal {
             | Self::LoginFailed(_)
             | Self::Account(_)
             | Self::ReservationTooLarge { .. } => self.to_string().into(),
-            Self::Auth(refusal) => refusal.client_detail(),
+            Self::Auth(rejection) => rejection.client_detail(),
             Self::QuotaService(error) => error.detail().into(),
             Self::Meter(error) => error.to_string().into(),
             _ => return None,

@@ -31,7 +31,7 @@ use crate::message::header_names::Lookalikes;
 use crate::message::identity_headers::IdentityHeaders;
 use crate::message::named_values::without_parameter;
 use crate::message::received::Received;
-use crate::rejection::Refusal;
+use crate::rejection::Rejection;
 
 /// A route, compiled from one revision of the gateway configuration.
 pub struct RouteRule {
@@ -149,7 +149,7 @@ impl RouteRule {
         &self,
         received: &Received,
         auth: AuthResult<'_>,
-    ) -> Result<Option<usize>, Refusal> {
+    ) -> Result<Option<usize>, Rejection> {
         let Some(choice) = &self.choice else { return Ok((!self.upstreams.is_empty()).then_some(0)) };
         let headers = self.headers_for_decisions(received, auth);
         let request = MatchInput { headers: &headers, ..MatchInput::of(received) };
@@ -160,7 +160,7 @@ impl RouteRule {
                 Ok(Some(split.branch(name, &request, identity, received.arrival().id)))
             }
             Choice::Partition(partition) => {
-                partition.upstream_index(&request, identity).map(Some).ok_or(Refusal::NoPartition)
+                partition.upstream_index(&request, identity).map(Some).ok_or(Rejection::NoPartition)
             }
         }
     }

@@ -23,8 +23,8 @@ impl<'c> TrustedHeaders<'c> {
             for upstream in route.upstreams().chain(route.mirror.iter().map(|mirror| &mirror.upstream)) {
                 by_upstream.entry(upstream).or_default().extend(identity_headers(route));
             }
-            if let Some(permission) = &route.forward_auth {
-                by_upstream.entry(&permission.upstream).or_default().extend(access_headers(route));
+            if let Some(forward_auth) = &route.forward_auth {
+                by_upstream.entry(&forward_auth.upstream).or_default().extend(access_headers(route));
             }
         }
         let mut by_endpoint: BTreeMap<(String, u16), Names<'_>> = BTreeMap::new();
@@ -51,7 +51,7 @@ impl<'c> TrustedHeaders<'c> {
 
 /// The headers by which a route identifies the caller to its upstreams.
 pub(super) fn identity_headers(route: &Route) -> impl Iterator<Item = &String> {
-    access_headers(route).chain(route.forward_auth.iter().flat_map(|permission| &permission.copy_headers))
+    access_headers(route).chain(route.forward_auth.iter().flat_map(|forward_auth| &forward_auth.copy_headers))
 }
 
 fn access_headers(route: &Route) -> impl Iterator<Item = &String> {

@@ -25,9 +25,9 @@ impl DebugLog {
 impl ExchangeObserver for DebugLog {
     fn ended(&self, exchange: &Exchange) {
         // At most one warning per second for each reason. It reports how many were suppressed.
-        let warned = exchange.refusal.as_ref().filter(|refusal| refusal.fault() != Fault::Client);
+        let warned = exchange.rejection.as_ref().filter(|rejection| rejection.fault() != Fault::Client);
         let suppressed =
-            warned.and_then(|refusal| self.warnings.lock().line(refusal.slug(), self.world.clock.boot()));
+            warned.and_then(|rejection| self.warnings.lock().line(rejection.slug(), self.world.clock.boot()));
         if suppressed.is_none() && !enabled!(Level::DEBUG) {
             return;
         }
@@ -45,17 +45,17 @@ impl ExchangeObserver for DebugLog {
         let total_us = us(arrival.at.elapsed());
         let request_bytes = exchange.request_end.bytes();
         let request_body = exchange.request_body();
-        let refusal = exchange.refusal.as_ref().map(tracing::field::display);
+        let rejection = exchange.rejection.as_ref().map(tracing::field::display);
         macro_rules! line {
             ($level:ident, $message:literal) => {
                 $level!(
                     %id, %trace, %peer, %method, route, tenant, upstream, endpoint, attempts = attempts.count, status,
-                    reason = exchange.reason(), refusal, suppressed, admitted_us, upstream_us, head_us, total_us,
+                    reason = exchange.reason(), rejection, suppressed, admitted_us, upstream_us, head_us, total_us,
                     request_bytes, request_body, response_bytes, $message
                 )
             };
         }
-        match (suppressed, &exchange.refusal) {
+        match (suppressed, &exchange.rejection) {
             (Some(_), _) => line!(warn, "request rejected"),
             (None, Some(_)) => line!(debug, "request rejected"),
             (None, None) => line!(debug, "request completed"),

@@ -17,7 +17,7 @@ use router::message::content_coding::AcceptsGzip;
 use router::message::received::Arrival;
 use router::message::request_id::RequestId;
 use router::message::trace_context;
-use router::rejection::{Fault, Refusal};
+use router::rejection::{Fault, Rejection};
 use router::settlement::{Delivery, Settled, Settlement};
 use router::{Cohort, RouteRule};
 use world::capacity::Owner;
@@ -91,7 +91,7 @@ pub struct Exchange {
     pub upstream_index: Option<usize>,
     pub attempts: Attempts,
     /// Why the gateway responded instead of the upstream.
-    pub refusal: Option<Refusal>,
+    pub rejection: Option<Rejection>,
     /// The response status. A rejected gRPC call has the status of its rejection, not the 200 on the wire. It
     /// is 0 until there is a response, and 499 if the client disconnected before one.
     pub status: u16,
@@ -216,7 +216,7 @@ impl Exchange {
             settlement: None,
             upstream_index: None,
             attempts: Attempts { trace, ..Attempts::default() },
-            refusal: None,
+            rejection: None,
             status: 0,
             head_after: Duration::ZERO,
             end: ResponseEnd::ClientLeft,
@@ -305,7 +305,7 @@ impl Exchange {
 
     /// Whether it was rejected through the client's fault. Such a request says nothing about the upstream.
     pub fn is_rejected(&self) -> bool {
-        self.refusal.as_ref().is_some_and(|refusal| refusal.fault() == Fault::Client)
+        self.rejection.as_ref().is_some_and(|rejection| rejection.fault() == Fault::Client)
     }
 
     /// Whether the credential has been revoked since it was accepted.
@@ -347,7 +347,7 @@ impl Exchange {
 
     /// Why the request was rejected or its response was cut short. `None`: neither happened.
     pub fn reason(&self) -> Option<&'static str> {
-        self.refusal.as_ref().map(Refusal::slug).or(self.end.reason())
+        self.rejection.as_ref().map(Rejection::slug).or(self.end.reason())
     }
 
     /// How the request body ended, for logs.

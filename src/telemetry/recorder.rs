@@ -10,7 +10,7 @@ use config::slo::Objectives;
 use hdrhistogram::Histogram;
 use http::Method;
 use parking_lot::Mutex;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use state::ids::Revision;
 use world::UnixMs;
 use world::histogram::FixedHistogram;
@@ -32,8 +32,8 @@ pub struct ResponseSample<'a> {
     pub status: u16,
     /// The selected upstream. `None` unless the route has several and the request reached upstream selection.
     pub branch: Option<&'a UpstreamName>,
-    /// `Refusal::slug`. `None` if the upstream or the route itself responded.
-    pub refusal: Option<&'static str>,
+    /// `Rejection::slug`. `None` if the upstream or the route itself responded.
+    pub rejection: Option<&'static str>,
     /// Time from the complete request head to the response head.
     pub total: Duration,
     /// The part of `total` spent waiting for the upstream. `None` if the request was not forwarded.
@@ -55,8 +55,8 @@ impl ExchangeObserver for Recorder {
             });
         }
         if exchange.has_response() {
-            let refusal = exchange.refusal.as_ref().map(Refusal::slug);
-            let class = (exchange.route().cloned(), exchange.status / 100, refusal);
+            let rejection = exchange.rejection.as_ref().map(Rejection::slug);
+            let class = (exchange.route().cloned(), exchange.status / 100, rejection);
             *tally.classes.entry(class).or_default() += 1;
         }
         tally.record(&ResponseSample {
@@ -69,7 +69,7 @@ impl ExchangeObserver for Recorder {
             method: &exchange.method,
             status: exchange.status,
             branch: exchange.branch(),
-            refusal: exchange.reason(),
+            rejection: exchange.reason(),
             total: exchange.head_after,
             upstream: exchange.attempts.waited,
         });
@@ -103,7 +103,7 @@ pub struct ResponseLabels {
     pub route: Option<RouteName>,
     pub method: &'static str,
     pub status: u16,
-    pub refusal: Option<&'static str>,
+    pub rejection: Option<&'static str>,
 }
 
 impl ResponseLabels {
@@ -150,7 +150,7 @@ pub struct Tally {
     pub connections_failed: BTreeMap<&'static str, u64>,
     /// Bounded by [`ResponseLabels::LEN_MAX`] per thread.
     pub responses: BTreeMap<ResponseLabels, DurationBuckets>,
-    /// Responses by route, status class and `Refusal::slug`. This map and the following ones keep the routes
+    /// Responses by route, status class and `Rejection::slug`. This map and the following ones keep the routes
     /// of old revisions, so they are bounded by the routes of all revisions.
     pub classes: BTreeMap<(Option<RouteName>, u16, Option<&'static str>), u64>,
     /// Late costs that were missing or invalid.
@@ -348,10 +348,10 @@ impl Recorder {
 impl Tally {
     /// Records a response and its latency.
     fn record(&mut self, sample: &ResponseSample<'_>) {
-        let ResponseSample { method, status, refusal, .. } = *sample;
+        let ResponseSample { method, status, rejection, .. } = *sample;
         // Names are cheap to clone.
         let outcome =
-            ResponseLabels { route: sample.route.cloned(), method: method_label(method), status, refusal };
+            ResponseLabels { route: sample.route.cloned(), method: method_label(method), status, rejection };
         let total_us = u64::try_from(sample.total.as_micros()).unwrap_or(u64::MAX);
         self.responses(outcome).record(&DURATION_BOUNDS_US, total_us);
         if let Some((route, branch)) = sample.route.zip(sample.branch) {
@@ -399,7 +399,7 @@ impl Tally {
             all.map(|(_, timed)| timed.count).sum::<u64>()
         };
         let class = |class: u16| count(&|outcome| outcome.status / 100 == class);
-        let refusal = |slug: &str| count(&|outcome| outcome.refusal == Some(slug));
+        let rejection = |slug: &str| count(&|outcome| outcome.rejection == Some(slug));
         RequestTotals {
             received: self.received,
             answered_2xx: class(2),
@@ -409,11 +409,11 @@ impl Tally {
             admitted: self.admitted,
             refused_over_quota: ["over-quota", "quota-exhausted", "quota-reserved", "concurrency-exceeded"]
                 .into_iter()
-                .map(refusal)
+                .map(rejection)
                 .sum(),
-            undecided: refusal("quota-undecided"),
+            undecided: rejection("quota-undecided"),
             upstream_failed: count(&|outcome| {
-                outcome.refusal.is_some_and(|slug| slug.starts_with("upstream-"))
+                outcome.rejection.is_some_and(|slug| slug.starts_with("upstream-"))
             }),
             connections: self.connections_opened.saturating_sub(self.connections_closed),
         }

@@ -15,7 +15,7 @@ use config::amount::Unit;
 use config::ids::{QuotaName, RouteName, TenantId, UpstreamName};
 use quota::Violation;
 use router::message::request_id::RequestId;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use router::settlement::Settled;
 use state::ids::Revision;
 use world::UnixMs;
@@ -107,7 +107,7 @@ impl Records {
             500.. => 0,
             // Browsers cancel many requests, so these do not count as failures.
             499 => 1,
-            _ if exchange.reason().is_some() && exchange.refusal.is_none() => 0,
+            _ if exchange.reason().is_some() && exchange.rejection.is_none() => 0,
             400..=499 => 1,
             // In report mode, it is the rejection that `explain --tenant` would otherwise show.
             _ if exchange.validation.as_ref().is_some_and(|it| it.violation.is_some()) => 1,
@@ -222,8 +222,8 @@ fn truncate(text: &str) -> Box<str> {
 
 impl Record {
     fn of(exchange: &Exchange, now: UnixMs) -> Self {
-        let violated = match &exchange.refusal {
-            Some(Refusal::OverQuota { violated, .. }) => violated.clone().into(),
+        let violated = match &exchange.rejection {
+            Some(Rejection::OverQuota { violated, .. }) => violated.clone().into(),
             _ => Box::default(),
         };
         let charge = |Settled { quota, unit, reserved, used, lost, .. }: Settled<'_>| Charge {
@@ -250,9 +250,9 @@ impl Record {
             attempts: exchange.attempts.count,
             status: exchange.status,
             reason: exchange.reason(),
-            why: exchange.refusal.as_ref().map(|refusal| truncate(&refusal.to_string())),
+            why: exchange.rejection.as_ref().map(|rejection| truncate(&rejection.to_string())),
             violated,
-            rejected_by: exchange.refusal.iter().flat_map(Refusal::quotas).cloned().collect(),
+            rejected_by: exchange.rejection.iter().flat_map(Rejection::quotas).cloned().collect(),
             shadow_rejections: exchange.shadow_rejections().into(),
             charges: exchange.settled().map(charge).collect(),
             usage: model_calls::usage(exchange).map(Box::new),

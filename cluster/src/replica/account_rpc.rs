@@ -62,7 +62,7 @@ pub(super) async fn propose(context: &Context, proposal: Proposal) -> Result<Com
         return Err(too_old("calendar quotas"));
     }
     if matches!(&proposal, Proposal::Command(command) if !command.is_within_limits()) {
-        return Err(ProposeError::Refused(
+        return Err(ProposeError::Rejected(
             "the request has too many accounts, or a name that is too long".into(),
         ));
     }

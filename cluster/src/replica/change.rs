@@ -114,7 +114,7 @@ pub(crate) async fn propose(context: &Context, change: Change) -> Result<Applied
             "the configuration has {found} bytes as JSON, the form in which it is replicated, but may have at most {} bytes",
             GatewayConfiguration::JSON_BYTES_MAX
         );
-        return Err(ProposeError::Refused(text));
+        return Err(ProposeError::Rejected(text));
     }
     // The audited action waits for its entry.
     let within = if matches!(change, Change::Record(_)) { AUDIT_TIMEOUT } else { PROPOSE_TIMEOUT };
@@ -123,7 +123,7 @@ pub(crate) async fn propose(context: &Context, change: Change) -> Result<Applied
     while Instant::now() < end {
         match attempt(context, &change).await {
             Attempt::Done(applied) => return Ok(applied),
-            Attempt::Refused(reason) => return Err(ProposeError::Refused(reason)),
+            Attempt::Refused(reason) => return Err(ProposeError::Rejected(reason)),
             Attempt::NotDone if !may_have_been && context.quorum().is_lost() => break,
             Attempt::NotDone => {}
             Attempt::Unknown => may_have_been = true,
@@ -223,7 +223,7 @@ async fn attempt_commit(context: &Context, raft_node: &RaftNode, command: Comman
 
 /// The error for a feature that the cluster's protocol does not support yet.
 pub(super) fn too_old(what: &str) -> ProposeError {
-    ProposeError::Refused(format!("nodes of an older version do not support {what}: {UPGRADE_ALL}"))
+    ProposeError::Rejected(format!("nodes of an older version do not support {what}: {UPGRADE_ALL}"))
 }
 
 /// Claims an idempotency key, or records the outcome of its request.
@@ -296,7 +296,7 @@ async fn attempt_document(context: &Context, raft_node: &RaftNode, change: Confi
 
 fn not_changed(why: ChangeError) -> Attempt {
     match why {
-        ChangeError::Refused(_) | ChangeError::Tenants(_) => Attempt::Refused(why.to_string()),
+        ChangeError::Rejected(_) | ChangeError::Tenants(_) => Attempt::Refused(why.to_string()),
         ChangeError::NotProposed => Attempt::NotDone,
         ChangeError::Unknown => Attempt::Unknown,
     }

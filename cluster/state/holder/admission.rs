@@ -10,7 +10,7 @@ use super::Holder;
 use super::cell::{Cell, Urgency};
 use super::cells::Cells;
 use super::request::{
-    Charge, Denial, Denied, Funding, Request, Settlement, Status, Ticket, Tickets, Verdict,
+    Charge, Decision, Funding, HolderRejection, RejectionReason, Request, Settlement, Status, Ticket, Tickets,
 };
 use super::review::Context;
 use crate::accounts::{AccountCommand, Position, UNLIMITED};
@@ -38,7 +38,7 @@ pub(super) enum Check {
     Blocked(BootNs),
     /// This node cannot admit by its replica yet. Check again by the given time.
     Unready(BootNs),
-    Denied(Denial),
+    HolderRejection(RejectionReason),
 }
 
 pub(super) struct Assessment<'a> {
@@ -67,19 +67,21 @@ impl<'a> Context<'a> {
                 Some(position) if position.is_slots && position.balance.limit == UNLIMITED => {
                     Check::Uncounted
                 }
-                Some(_) if !has_cell => Check::Denied(Denial::Overloaded),
+                Some(_) if !has_cell => Check::HolderRejection(RejectionReason::Overloaded),
                 Some(position)
                     if !position.exists && cell.is_none() && !self.accounts.has_room(charge.key) =>
                 {
-                    Check::Denied(Denial::KeysFull)
+                    Check::HolderRejection(RejectionReason::KeysFull)
                 }
                 Some(position) if self.is_ready => self.check(position, cell, charge, since),
                 _ => self.wait_until_ready(charge, since),
             };
             let check = match check {
-                Check::Denied(Denial::KeysFull) if charge.is_shadow => Check::Uncounted,
-                Check::Denied(_) if charge.is_shadow && has_cell && !self.is_draining => Check::Overage,
-                Check::Denied(_) if charge.is_shadow => Check::Uncounted,
+                Check::HolderRejection(RejectionReason::KeysFull) if charge.is_shadow => Check::Uncounted,
+                Check::HolderRejection(_) if charge.is_shadow && has_cell && !self.is_draining => {
+                    Check::Overage
+                }
+                Check::HolderRejection(_) if charge.is_shadow => Check::Uncounted,
                 check => check,
             };
             let status = position.as_ref().map_or(Status::UNKNOWN, |position| status(position, cell));
@@ -102,17 +104,17 @@ impl<'a> Context<'a> {
         }
         let consumed = cell.map_or(0, |cell| cell.consumed(position.quota));
         if balance.remaining - i128::from(consumed) < i128::from(charge.amount) {
-            return Check::Denied(if position.is_slots {
-                Denial::ConcurrencyExceeded
+            return Check::HolderRejection(if position.is_slots {
+                RejectionReason::ConcurrencyExceeded
             } else {
-                Denial::Exhausted
+                RejectionReason::Exhausted
             });
         }
         if lacking == 0 || lacking <= self.undrawn_allowance(position, cell) {
             return Check::Fits { draw: lacking };
         }
         if !position.exists && !self.accounts.has_room(charge.key) {
-            return Check::Denied(Denial::KeysFull);
+            return Check::HolderRejection(RejectionReason::KeysFull);
         }
         self.wait_for_lease(position, cell, charge, since)
     }
@@ -129,7 +131,7 @@ impl<'a> Context<'a> {
         charge: &Charge,
         since: Option<BootNs>,
     ) -> Check {
-        let Some(since) = since else { return Check::Denied(Denial::Overloaded) };
+        let Some(since) = since else { return Check::HolderRejection(RejectionReason::Overloaded) };
         let wait = charge.wait.unwrap_or(match (charge.is_shadow, position.is_slots) {
             // A limit that is only being tried must not queue requests behind each other.
             (true, _) => Duration::ZERO,
@@ -146,18 +148,22 @@ impl<'a> Context<'a> {
         if (is_obtainable || !is_recalled) && self.now < since.plus(wait.max(FAILOVER_MAX)) {
             Check::Blocked(self.now.plus(OVERDUE_RECHECK))
         } else if is_obtainable && self.is_ledger_silent {
-            Check::Denied(Denial::Undecided)
+            Check::HolderRejection(RejectionReason::Undecided)
         } else {
-            Check::Denied(if position.is_slots { Denial::ConcurrencyExceeded } else { Denial::Reserved })
+            Check::HolderRejection(if position.is_slots {
+                RejectionReason::ConcurrencyExceeded
+            } else {
+                RejectionReason::Reserved
+            })
         }
     }
 
     fn wait_until_ready(&self, charge: &Charge, since: Option<BootNs>) -> Check {
-        let Some(since) = since else { return Check::Denied(Denial::Overloaded) };
+        let Some(since) = since else { return Check::HolderRejection(RejectionReason::Overloaded) };
         let deadline = since.plus(charge.wait.unwrap_or_default().max(FAILOVER_MAX));
         // A shadow quota must not delay all traffic while the cluster has no quorum.
         if self.now >= deadline || self.is_draining || (charge.is_shadow && !self.has_view_lease) {
-            Check::Denied(Denial::Undecided)
+            Check::HolderRejection(RejectionReason::Undecided)
         } else {
             Check::Unready(deadline)
         }
@@ -247,15 +253,18 @@ fn status(position: &Position<'_>, cell: Option<&Cell>) -> Status {
 }
 
 /// The most important denial, if there is one.
-pub(super) fn denial(assessments: &Assessments<'_>) -> Option<Denied> {
+pub(super) fn denial(assessments: &Assessments<'_>) -> Option<HolderRejection> {
     let reason_of = |assessment: &Assessment<'_>| match assessment.check {
-        Check::Denied(reason) => Some(reason),
+        Check::HolderRejection(reason) => Some(reason),
         _ => None,
     };
     let reason = assessments.iter().filter_map(reason_of).min()?;
     let denied =
         assessments.iter().enumerate().filter(|(_, assessment)| reason_of(assessment) == Some(reason));
-    Some(Denied { reason, charges: denied.map(|(index, assessment)| (index, assessment.status)).collect() })
+    Some(HolderRejection {
+        reason,
+        charges: denied.map(|(index, assessment)| (index, assessment.status)).collect(),
+    })
 }
 
 /// When to check a request again. `None` if it need not wait.
@@ -269,7 +278,7 @@ pub(super) fn recheck_at(assessments: &Assessments<'_>) -> Option<BootNs> {
 
 impl Holder {
     /// Admits or denies a request from what this node has. `None` if it must wait; see [`Holder::enqueue`].
-    pub fn try_reserve(&mut self, now: BootNs, request: &Request<'_>) -> Option<Verdict> {
+    pub fn try_reserve(&mut self, now: BootNs, request: &Request<'_>) -> Option<Decision> {
         self.serve(now);
         self.decide(now, request, Some(now), None)
     }
@@ -281,7 +290,7 @@ impl Holder {
         request: &Request<'_>,
         since: Option<BootNs>,
         waiter: Option<super::WaiterId>,
-    ) -> Option<Verdict> {
+    ) -> Option<Decision> {
         let (context, cells, waiters) = self.split(now);
         let assessments = context.assess(cells, request, since);
         let verdict = match (denial(&assessments), recheck_at(&assessments)) {
@@ -298,7 +307,7 @@ impl Holder {
         Some(verdict)
     }
 
-    pub(super) fn count(&mut self, charges: &[Charge], verdict: &Verdict) {
+    pub(super) fn count(&mut self, charges: &[Charge], verdict: &Decision) {
         match verdict {
             Ok(tickets) => {
                 for ticket in tickets.iter().filter(|ticket| ticket.is_slot) {

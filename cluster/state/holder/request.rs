@@ -142,7 +142,7 @@ impl Ticket {
 /// One per charge, in their order.
 pub type Tickets = SmallVec<[Ticket; 2]>;
 
-pub type Verdict = Result<Tickets, Denied>;
+pub type Decision = Result<Tickets, HolderRejection>;
 
 /// What an admitted request has cost. A concurrency slot ignores it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -156,7 +156,7 @@ pub struct Settlement<'a> {
 
 /// Why a request was not admitted. If several reasons apply, the first of these is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Denial {
+pub enum RejectionReason {
     /// It would not fit even if every node returned its lease.
     Exhausted,
     /// All slots were still in use after the wait.
@@ -173,8 +173,8 @@ pub enum Denial {
 
 /// Nothing was reserved.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Denied {
-    pub reason: Denial,
+pub struct HolderRejection {
+    pub reason: RejectionReason,
     /// The indexes of the charges to which `reason` applies, with their statuses.
     pub charges: Vec<(usize, Status)>,
 }
@@ -199,12 +199,12 @@ pub struct QuotaCounters {
 }
 
 impl QuotaCounters {
-    pub(super) fn count_denial(&mut self, reason: Denial) {
+    pub(super) fn count_denial(&mut self, reason: RejectionReason) {
         *match reason {
-            Denial::Exhausted => &mut self.exhausted,
-            Denial::ConcurrencyExceeded | Denial::Reserved => &mut self.reserved,
-            Denial::KeysFull => &mut self.keys_full,
-            Denial::Overloaded | Denial::Undecided => &mut self.undecided,
+            RejectionReason::Exhausted => &mut self.exhausted,
+            RejectionReason::ConcurrencyExceeded | RejectionReason::Reserved => &mut self.reserved,
+            RejectionReason::KeysFull => &mut self.keys_full,
+            RejectionReason::Overloaded | RejectionReason::Undecided => &mut self.undecided,
         } += 1;
     }
 }

@@ -12,7 +12,7 @@ use super::Holder;
 use super::admission::{Assessments, Check};
 use super::cell::WAITERS_EXAMINED_MAX;
 use super::cells::Cells;
-use super::request::{Charge, Denial, Denied, Owner, Request, Status, Verdict};
+use super::request::{Charge, Decision, HolderRejection, Owner, RejectionReason, Request, Status};
 use crate::accounts::{AccountId, Label};
 
 /// Increases in the order of arrival.
@@ -49,7 +49,7 @@ pub(super) struct Waiters {
     contended: BTreeSet<AccountId>,
     /// The accounts whose blocked requests must be checked again.
     due: BTreeSet<AccountId>,
-    verdicts: Vec<(WaiterId, Verdict)>,
+    verdicts: Vec<(WaiterId, Decision)>,
     owners: Holdings<Owner>,
     waiters_max: u64,
 }
@@ -212,7 +212,7 @@ impl Holder {
     }
 
     /// The verdicts of requests that have waited.
-    pub fn take_verdicts(&mut self) -> Vec<(WaiterId, Verdict)> {
+    pub fn take_verdicts(&mut self) -> Vec<(WaiterId, Decision)> {
         std::mem::take(&mut self.waiters.verdicts)
     }
 
@@ -283,7 +283,7 @@ impl Holder {
             let charges: Vec<_> = enforced.map(|(index, _)| (index, Status::UNKNOWN)).collect();
             let verdict = match charges.is_empty() {
                 true => Ok(waiting.charges.iter().map(super::Ticket::uncounted).collect()),
-                false => Err(Denied { reason: Denial::Undecided, charges }),
+                false => Err(HolderRejection { reason: RejectionReason::Undecided, charges }),
             };
             self.count(&waiting.charges, &verdict);
             self.waiters.verdicts.push((id, verdict));

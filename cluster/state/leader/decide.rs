@@ -127,7 +127,7 @@ impl<'a> Sizing<'a> {
         let refused = request.is_short(grant).then(|| {
             let urgent = level.tight() || !request.saturates(&level.limit) || sizing::is_scarce(&level.limit);
             let recalled = self.recall(item.key, session, &others, urgent) || expects_allowances;
-            sizing::refusal(&level, &request, grant, recalled)
+            sizing::rejection(&level, &request, grant, recalled)
         });
         let granted = Granted {
             key: item.key,
@@ -135,8 +135,8 @@ impl<'a> Sizing<'a> {
             lid: item.lid,
             grant: 0,
             ttl_ns: 0,
-            retry_after_ns: refused.map_or(0, |refusal| refusal.retry_after_ns),
-            hold: refused.is_some_and(|refusal| refusal.hold),
+            retry_after_ns: refused.map_or(0, |rejection| rejection.retry_after_ns),
+            hold: refused.is_some_and(|rejection| rejection.hold),
             tight: level.tight(),
             plenty: level.plenty(),
             left: level.central,

@@ -35,7 +35,7 @@ impl PendingEntry {
         let registers = self.registers.into_iter().zip(&outcome.sessions);
         let batches = self.batches.into_iter().zip(&outcome.batches);
         document
-            .map(|(ticket, revision)| (ticket, Reply::Document(revision.map_err(ChangeError::Refused))))
+            .map(|(ticket, revision)| (ticket, Reply::Document(revision.map_err(ChangeError::Rejected))))
             .chain(
                 tenants.map(|(ticket, index)| (ticket, Reply::Tenants(index.map_err(ChangeError::Tenants)))),
             )

@@ -174,7 +174,7 @@ pub(crate) struct RetryAdvice {
 }
 
 /// `level` is the level after `grant`. `recalled` is whether a recall from another gateway is pending.
-pub(crate) fn refusal(level: &Level, request: &ItemRequest, grant: Tokens, recalled: bool) -> RetryAdvice {
+pub(crate) fn rejection(level: &Level, request: &ItemRequest, grant: Tokens, recalled: bool) -> RetryAdvice {
     let next = if grant >= request.min { 1 } else { request.min };
     let refill_ns = level.until_holds_ns(next);
     let saturated = request.saturates(&level.limit);
@@ -310,7 +310,8 @@ mod tests {
     #[test]
     fn waiters_beyond_their_share_of_a_trickling_bucket_are_held_while_it_has_tokens() {
         let request = ItemRequest { demand_all: 1_000_000, ..waiting(3, 1) };
-        let held = [4, 0].map(|central| refusal(&level(per_second(5, 10), central), &request, 1, false).hold);
+        let held =
+            [4, 0].map(|central| rejection(&level(per_second(5, 10), central), &request, 1, false).hold);
         assert_eq!(held, [true, false]);
     }
 
@@ -335,7 +336,7 @@ mod tests {
         let limit = Limit { tokens: 5, per_ns: 60 * SECOND, burst: 5 };
         let almost = Level { limit, central: 0, out: 0, rem: 45 * SECOND };
         // then the next token is a quarter of 12 s away
-        let reply = refusal(&almost, &waiting(1, 1), 0, false);
+        let reply = rejection(&almost, &waiting(1, 1), 0, false);
         assert_eq!(reply, RetryAdvice { retry_after_ns: 3 * SECOND, hold: false });
     }
 
@@ -345,12 +346,12 @@ mod tests {
         let empty = level(per_second(100, 100), 0);
         // when the demand is 500 per second, they are rejected for one poll of B / 4r, at most 50 ms
         assert_eq!(
-            refusal(&empty, &waiting(9, 500), 0, false),
+            rejection(&empty, &waiting(9, 500), 0, false),
             RetryAdvice { retry_after_ns: 50 * MS, hold: false }
         );
         // when it is 50 per second, they are held until the next token
         assert_eq!(
-            refusal(&empty, &waiting(1, 50), 0, false),
+            rejection(&empty, &waiting(1, 50), 0, false),
             RetryAdvice { retry_after_ns: 10 * MS, hold: true }
         );
     }
@@ -359,7 +360,7 @@ mod tests {
     fn waiters_are_held_during_a_recall() {
         let empty = level(per_second(100, 100), 0);
         assert_eq!(
-            refusal(&empty, &waiting(9, 500), 0, true),
+            rejection(&empty, &waiting(9, 500), 0, true),
             RetryAdvice { retry_after_ns: 4 * MS, hold: true }
         );
     }
@@ -397,7 +398,7 @@ mod tests {
                     demand_all: u64::MAX,
                 };
                 assert!(grant(&at, &request) <= Limit::BURST_MAX);
-                assert!(refusal(&at, &request, 0, false).retry_after_ns > 0);
+                assert!(rejection(&at, &request, 0, false).retry_after_ns > 0);
                 let _ = (at.tight(), at.plenty(), request.saturates(&limit));
             }
         }

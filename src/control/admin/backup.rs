@@ -14,15 +14,15 @@ use futures_util::{StreamExt, stream};
 use gateway_io::stream::connection_limit::Activity;
 
 use super::AdminState;
-use super::rejection::Rejection;
+use super::rejection::AdminRejection;
 
 pub async fn create(
     State(admin): State<Arc<AdminState>>,
     Extension(connection): Extension<Arc<Activity>>,
-) -> Result<Response, Rejection> {
+) -> Result<Response, AdminRejection> {
     let mut chunks = admin.replica.backup(&admin.world, &admin.name).await.map_err(|error| match error {
-        BackupError::InProgress => Rejection::conflict(error),
-        BackupError::NoQuorum => Rejection::new(StatusCode::SERVICE_UNAVAILABLE, error),
+        BackupError::InProgress => AdminRejection::conflict(error),
+        BackupError::NoQuorum => AdminRejection::new(StatusCode::SERVICE_UNAVAILABLE, error),
     })?;
     // A large backup can take longer than a response may, so the connection's deadline applies to each chunk. The replica
     // limits the total time.

@@ -9,13 +9,13 @@ use axum::http::StatusCode;
 use cluster::replica::{BootstrapError, BootstrapOptions};
 
 use super::AdminState;
-use super::rejection::Rejection;
+use super::rejection::AdminRejection;
 
 /// Responds with 503 if a later attempt may succeed.
 pub async fn init(
     State(state): State<Arc<AdminState>>,
     Query(query): Query<InitQuery>,
-) -> Result<Json<ClusterCreated>, Rejection> {
+) -> Result<Json<ClusterCreated>, AdminRejection> {
     let options = BootstrapOptions { force: query.force, require_peers: query.require_peers };
     match state.replica.bootstrap(options).await {
         Ok(unverified) => {
@@ -23,8 +23,8 @@ pub async fn init(
             Ok(Json(ClusterCreated { node: state.name.to_string(), unverified_peers }))
         }
         Err(error @ (BootstrapError::PeerUnknown { .. } | BootstrapError::PeerNotRunning { .. })) => {
-            Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, error))
+            Err(AdminRejection::new(StatusCode::SERVICE_UNAVAILABLE, error))
         }
-        Err(error) => Err(Rejection::conflict(error)),
+        Err(error) => Err(AdminRejection::conflict(error)),
     }
 }

@@ -10,7 +10,7 @@ use state::accounts::Minute;
 use state::calendar::{MajorityTime, start_of};
 
 use super::AdminState;
-use super::rejection::Rejection;
+use super::rejection::AdminRejection;
 use crate::monitor::calendar::recent_jump;
 
 pub async fn show(State(admin): State<Arc<AdminState>>) -> Json<CalendarStatus> {
@@ -26,24 +26,25 @@ pub async fn show(State(admin): State<Arc<AdminState>>) -> Json<CalendarStatus> 
     })
 }
 
-pub async fn set_back(State(admin): State<Arc<AdminState>>) -> Result<Json<CalendarSetBack>, Rejection> {
+pub async fn set_back(State(admin): State<Arc<AdminState>>) -> Result<Json<CalendarSetBack>, AdminRejection> {
     let calendar = || admin.replica.accounts().borrow().calendar();
     let from = calendar().ok_or_else(|| {
-        Rejection::conflict("No quota has needed the calendar yet, so there is nothing to set back.")
+        AdminRejection::conflict("No quota has needed the calendar yet, so there is nothing to set back.")
     })?;
     let time = admin.replica.voter_clocks().await.and_then(|clocks| clocks.majority).ok_or_else(|| {
         let detail =
             "The clocks of a majority of the voters are unknown. Start the missing nodes, and try again.";
-        Rejection::new(StatusCode::SERVICE_UNAVAILABLE, detail)
+        AdminRejection::new(StatusCode::SERVICE_UNAVAILABLE, detail)
     })?;
     if !is_ahead(from, time) {
-        return Err(Rejection::conflict(
+        return Err(AdminRejection::conflict(
             "The calendar is not ahead of the voters' clocks, so nothing was changed. If a majority of the clocks is wrong, correct \
              them first.",
         ));
     }
     let unconfirmed = admin.replica.set_calendar_back().await;
-    let unconfirmed = unconfirmed.map_err(|error| Rejection::proposal(&error, "It is safe to try again."))?;
+    let unconfirmed =
+        unconfirmed.map_err(|error| AdminRejection::proposal(&error, "It is safe to try again."))?;
     let to = calendar().unwrap_or(from);
     Ok(Json(CalendarSetBack { from_ms: start_of(from).0, to_ms: start_of(to).0, unconfirmed }))
 }

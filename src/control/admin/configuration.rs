@@ -27,7 +27,7 @@ use self::source::VerifiedSource;
 use super::AdminState;
 use super::access::{Principal, authorization};
 use super::offload::Lane;
-use super::rejection::Rejection;
+use super::rejection::AdminRejection;
 use crate::revisions;
 
 /// The largest configuration or tenant import in a request body.
@@ -45,7 +45,7 @@ pub async fn get(
     State(admin): State<Arc<AdminState>>,
     Query(query): Query<RevisionQuery>,
     headers: HeaderMap,
-) -> Result<Response, Rejection> {
+) -> Result<Response, AdminRejection> {
     let view = admin.replica.view();
     let quorum = admin.quorum();
     let revision = stored(&view, query.revision)?;
@@ -71,8 +71,8 @@ pub async fn get(
     Ok(response)
 }
 
-fn stored(view: &View, revision: Option<u64>) -> Result<StoredRevision, Rejection> {
-    revisions::find(view, revision).cloned().map_err(Rejection::not_found)
+fn stored(view: &View, revision: Option<u64>) -> Result<StoredRevision, AdminRejection> {
+    revisions::find(view, revision).cloned().map_err(AdminRejection::not_found)
 }
 
 /// Whether `Accept` gives JSON a higher weight than YAML. Wildcards do not count.
@@ -129,7 +129,7 @@ pub async fn apply(
     principal: Principal,
     headers: HeaderMap,
     body: String,
-) -> Result<Json<ChangeResponse>, Rejection> {
+) -> Result<Json<ChangeResponse>, AdminRejection> {
     let is_parsed = is_parsed(&headers);
     let source =
         admin.offload.run(Lane::Configuration, move || VerifiedSource::from_request(body, is_parsed)).await?;
@@ -140,10 +140,10 @@ pub async fn roll_back(
     State(admin): State<Arc<AdminState>>,
     principal: Principal,
     Query(mut options): Query<ChangeOptions>,
-) -> Result<Json<ChangeResponse>, Rejection> {
+) -> Result<Json<ChangeResponse>, AdminRejection> {
     let number = options
         .revision
-        .ok_or_else(|| Rejection::bad_request("The query parameter `revision` is required."))?;
+        .ok_or_else(|| AdminRejection::bad_request("The query parameter `revision` is required."))?;
     let revision = stored(&admin.replica.view(), Some(number))?;
     // A rollback is how a bad change is undone, so nothing may delay it.
     options.allow_breaking = true;
@@ -160,7 +160,7 @@ async fn plan_or_apply(
     principal: Principal,
     source: VerifiedSource,
     options: ChangeOptions,
-) -> Result<Json<ChangeResponse>, Rejection> {
+) -> Result<Json<ChangeResponse>, AdminRejection> {
     let is_dry_run = options.dry_run;
     let change = Change::new(principal, source, options)?;
     Ok(Json(if is_dry_run {
@@ -174,19 +174,19 @@ pub async fn confirm(
     State(admin): State<Arc<AdminState>>,
     principal: Principal,
     Query(query): Query<ConfirmQuery>,
-) -> Result<Json<ConfigConfirmed>, Rejection> {
+) -> Result<Json<ConfigConfirmed>, AdminRejection> {
     let view = admin.replica.view();
     let requested = view.trial.filter(|trial| query.revision.is_none_or(|since| since == trial.since.0));
     authorization::check_confirmation(&principal, &view, requested)?;
     // The leader may know a trial that this node does not know yet.
     let Some(since) = query.revision.map(Revision).or(view.trial.map(|trial| trial.since)) else {
-        return Err(Rejection::conflict(
+        return Err(AdminRejection::conflict(
             "No configuration is on trial. If the trial timed out, it was rolled back: check `quorumgate history`, and apply the \
              change again.",
         ));
     };
     let applied = admin.replica.confirm(since).await;
     let applied = applied
-        .map_err(|error| Rejection::proposal(&error, "Check the result with `quorumgate history`."))?;
+        .map_err(|error| AdminRejection::proposal(&error, "Check the result with `quorumgate history`."))?;
     Ok(Json(ConfigConfirmed { revision: applied.revision.0, unconfirmed: applied.unconfirmed }))
 }

@@ -11,21 +11,21 @@ use state::secret::SecretKey;
 use state::view::UPGRADE_ALL;
 
 use super::AdminState;
-use super::rejection::Rejection;
+use super::rejection::AdminRejection;
 
 /// Replaces the key with a random one, which invalidates every session. The key is never returned.
-pub async fn rotate(State(admin): State<Arc<AdminState>>) -> Result<Json<CookieKeyRotated>, Rejection> {
+pub async fn rotate(State(admin): State<Arc<AdminState>>) -> Result<Json<CookieKeyRotated>, AdminRejection> {
     let mut bytes = [0; 16];
     admin.world.rng.fill(&mut bytes);
     let change = KeyringChange::RotateCookieKey(SecretKey::new(bytes));
     let required = Command::Keyring(change.clone()).protocol();
     if admin.replica.view().protocol < required {
-        return Err(Rejection::conflict(format!(
+        return Err(AdminRejection::conflict(format!(
             "Rotating the cookie key requires protocol {required} on every node: {UPGRADE_ALL}"
         )));
     }
     let applied = admin.replica.change_keyring(change).await;
     let applied =
-        applied.map_err(|error| Rejection::proposal(&error, "It is safe to rotate the key again."))?;
+        applied.map_err(|error| AdminRejection::proposal(&error, "It is safe to rotate the key again."))?;
     Ok(Json(CookieKeyRotated { unconfirmed: applied.unconfirmed }))
 }

@@ -15,7 +15,7 @@ use super::configuration::Change;
 use super::configuration::source::VerifiedSource;
 use super::extract::JsonBody;
 use super::offload::Lane;
-use super::rejection::Rejection;
+use super::rejection::AdminRejection;
 
 #[derive(Debug, thiserror::Error)]
 enum DrainError {
@@ -36,11 +36,11 @@ pub async fn drain(
     Path(upstream): Path<String>,
     principal: Principal,
     JsonBody(request): JsonBody<DrainRequest>,
-) -> Result<Json<ConfigApplied>, Rejection> {
+) -> Result<Json<ConfigApplied>, AdminRejection> {
     let view = admin.replica.view();
     let expected = Some(view.revision.0);
     let edit = move || {
-        let (edited, message) = edit_config(&view, &upstream, &request).map_err(Rejection::invalid)?;
+        let (edited, message) = edit_config(&view, &upstream, &request).map_err(AdminRejection::invalid)?;
         Ok((VerifiedSource::new(edited), message))
     };
     let (source, message) = admin.offload.run(Lane::Configuration, edit).await?;

@@ -11,7 +11,7 @@ use world::capacity::Owner;
 
 use super::AdminState;
 use super::extract::JsonBody;
-use super::rejection::Rejection;
+use super::rejection::AdminRejection;
 
 #[derive(Debug, thiserror::Error)]
 enum InvalidPurge {
@@ -40,15 +40,15 @@ fn selection(request: PurgeRequest) -> Result<Selection, InvalidPurge> {
 pub async fn purge(
     State(admin): State<Arc<AdminState>>,
     JsonBody(request): JsonBody<PurgeRequest>,
-) -> Result<Json<PurgeResponse>, Rejection> {
-    let selection = selection(request).map_err(Rejection::invalid)?;
+) -> Result<Json<PurgeResponse>, AdminRejection> {
+    let selection = selection(request).map_err(AdminRejection::invalid)?;
     match admin.replica.change_idempotency(IdempotencyChange::Purge(selection)).await {
         Ok(IdempotencyStatus::Purged(purged)) => Ok(Json(PurgeResponse { purged })),
-        Ok(_) => Err(Rejection::new(
+        Ok(_) => Err(AdminRejection::new(
             StatusCode::INTERNAL_SERVER_ERROR,
             "The leader did not report the result of the purge.",
         )),
-        Err(error) => Err(Rejection::proposal(&error, "It is safe to repeat the purge.")),
+        Err(error) => Err(AdminRejection::proposal(&error, "It is safe to repeat the purge.")),
     }
 }
 

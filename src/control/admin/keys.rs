@@ -14,7 +14,7 @@ use world::UnixMs;
 
 use super::AdminState;
 use super::extract::{JsonBody, later, optional_duration};
-use super::rejection::Rejection;
+use super::rejection::AdminRejection;
 
 const IF_UNKNOWN: &str = "Check the result with `quorumgate key list`.";
 /// A shorter secret could be guessed.
@@ -44,7 +44,7 @@ enum InvalidKey {
     Scope { scope: String, expected: String },
 }
 
-impl From<InvalidKey> for Rejection {
+impl From<InvalidKey> for AdminRejection {
     fn from(error: InvalidKey) -> Self {
         Self::invalid(error)
     }
@@ -53,7 +53,7 @@ impl From<InvalidKey> for Rejection {
 pub async fn create(
     State(admin): State<Arc<AdminState>>,
     JsonBody(request): JsonBody<CreateKeyRequest>,
-) -> Result<Json<KeySecret>, Rejection> {
+) -> Result<Json<KeySecret>, AdminRejection> {
     let secret = match request.key {
         Some(imported) => validate_imported(imported)?,
         None => api_key::generate(admin.world.rng.as_ref()),
@@ -101,7 +101,7 @@ pub async fn rotate(
     State(admin): State<Arc<AdminState>>,
     Path(name): Path<String>,
     JsonBody(request): JsonBody<RotateKeyRequest>,
-) -> Result<Json<KeySecret>, Rejection> {
+) -> Result<Json<KeySecret>, AdminRejection> {
     let key_name = parse_name(&name)?;
     let overlap = optional_duration(request.overlap.as_deref())?.unwrap_or_default();
     let now = admin.world.clock.wall();
@@ -120,13 +120,13 @@ pub async fn rotate(
 pub async fn delete(
     State(admin): State<Arc<AdminState>>,
     Path(name): Path<String>,
-) -> Result<Json<KeyChanged>, Rejection> {
+) -> Result<Json<KeyChanged>, AdminRejection> {
     let key_name = parse_name(&name)?;
     // The deletion is proposed regardless, because this node's view may lag.
     let existed = admin.replica.view().keyring.key(&key_name).is_some();
     let unconfirmed = commit(&admin, KeyringChange::Delete(key_name)).await?;
     if !existed {
-        return Err(Rejection::not_found(format!(
+        return Err(AdminRejection::not_found(format!(
             "API key \"{name}\" does not exist, and no node accepts a key with this name. `quorumgate key list` shows all keys."
         )));
     }
@@ -134,9 +134,9 @@ pub async fn delete(
 }
 
 /// Returns the nodes that did not acknowledge the change.
-async fn commit(admin: &AdminState, change: KeyringChange) -> Result<Vec<String>, Rejection> {
+async fn commit(admin: &AdminState, change: KeyringChange) -> Result<Vec<String>, AdminRejection> {
     let applied = admin.replica.change_keyring(change).await;
-    Ok(applied.map_err(|error| Rejection::proposal(&error, IF_UNKNOWN))?.unconfirmed)
+    Ok(applied.map_err(|error| AdminRejection::proposal(&error, IF_UNKNOWN))?.unconfirmed)
 }
 
 pub async fn list(State(admin): State<Arc<AdminState>>, Query(query): Query<KeyQuery>) -> Json<KeyList> {

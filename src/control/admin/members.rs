@@ -16,9 +16,9 @@ use state::members::Operation;
 use state::view::View;
 
 use super::AdminState;
-use super::rejection::Rejection;
+use super::rejection::AdminRejection;
 
-type Accepted = Result<(StatusCode, Json<OperationStarted>), Rejection>;
+type Accepted = Result<(StatusCode, Json<OperationStarted>), AdminRejection>;
 
 /// Starts removing a member. The body may be empty.
 pub async fn leave(State(state): State<Arc<AdminState>>, body: String) -> Accepted {
@@ -33,13 +33,13 @@ pub async fn replace(State(state): State<Arc<AdminState>>, body: String) -> Acce
     accepted(state.replica.replace(&parse_name(&request.old)?, &parse_name(&request.new)?).await)
 }
 
-fn parse_body<T: DeserializeOwned>(body: &str, expected: &str) -> Result<T, Rejection> {
+fn parse_body<T: DeserializeOwned>(body: &str, expected: &str) -> Result<T, AdminRejection> {
     serde_json::from_str(body)
-        .map_err(|error| Rejection::invalid(format!("{error}; the body must be {expected}")))
+        .map_err(|error| AdminRejection::invalid(format!("{error}; the body must be {expected}")))
 }
 
-fn parse_name(name: &str) -> Result<NodeName, Rejection> {
-    NodeName::parse(name).map_err(Rejection::invalid)
+fn parse_name(name: &str) -> Result<NodeName, AdminRejection> {
+    NodeName::parse(name).map_err(AdminRejection::invalid)
 }
 
 fn accepted(result: Result<Report, OperationError>) -> Accepted {
@@ -50,7 +50,7 @@ fn accepted(result: Result<Report, OperationError>) -> Accepted {
             OperationError::Busy(_) | OperationError::Unsafe(_) => StatusCode::CONFLICT,
             OperationError::Unknown(_) => StatusCode::NOT_FOUND,
         };
-        Rejection::new(status, error)
+        AdminRejection::new(status, error)
     })?;
     let started = OperationStarted {
         id: report.begun,

@@ -16,7 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use world::Domains;
 
 use super::AdminState;
-use super::rejection::Rejection;
+use super::rejection::AdminRejection;
 
 const SLOTS_PER_LANE: usize = 2;
 /// How long a request waits for a slot. The listeners' connection limits bound the number of waiting requests.
@@ -49,11 +49,11 @@ impl Offload {
     }
 
     /// Waits for a free slot. Fails with 503 after [`WAIT_MAX`].
-    pub(super) async fn slot(&self, lane: Lane) -> Result<Slot, Rejection> {
+    pub(super) async fn slot(&self, lane: Lane) -> Result<Slot, AdminRejection> {
         let acquire = Arc::clone(&self.lanes[lane as usize]).acquire_owned();
         let Ok(Ok(permit)) = tokio::time::timeout(WAIT_MAX, acquire).await else {
             let detail = "This node is busy with other admin requests. Nothing was changed. Try again.";
-            return Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, detail));
+            return Err(AdminRejection::new(StatusCode::SERVICE_UNAVAILABLE, detail));
         };
         Ok(Slot { domains: Arc::clone(&self.domains), permit: Arc::new(permit) })
     }
@@ -62,8 +62,8 @@ impl Offload {
     pub(super) async fn run<T: Send + 'static>(
         &self,
         lane: Lane,
-        work: impl FnOnce() -> Result<T, Rejection> + Send + 'static,
-    ) -> Result<T, Rejection> {
+        work: impl FnOnce() -> Result<T, AdminRejection> + Send + 'static,
+    ) -> Result<T, AdminRejection> {
         self.slot(lane).await?.run(work).await
     }
 }
@@ -102,7 +102,7 @@ pub async fn reports(
     State(admin): State<Arc<AdminState>>,
     request: Request,
     next: Next,
-) -> Result<Response, Rejection> {
+) -> Result<Response, AdminRejection> {
     let path = request.uri().path();
     // The status is small and must stay available. The configuration has its own lane.
     let is_report = path == "/metrics"

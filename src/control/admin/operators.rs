@@ -13,7 +13,7 @@ use state::view::{UPGRADE_ALL, View};
 use super::AdminState;
 use super::access::{authentication, credentials};
 use super::extract::{JsonBody, later, optional_duration};
-use super::rejection::Rejection;
+use super::rejection::AdminRejection;
 
 const IF_UNKNOWN: &str = "Check the result with `quorumgate operator list`.";
 
@@ -43,19 +43,19 @@ enum OperatorError {
 pub async fn add(
     State(admin): State<Arc<AdminState>>,
     JsonBody(request): JsonBody<AddOperatorRequest>,
-) -> Result<Json<OperatorAdded>, Rejection> {
+) -> Result<Json<OperatorAdded>, AdminRejection> {
     let team = request.team.as_deref().map(TeamName::parse).transpose()?;
     if team.is_some() && request.role != Role::Operator {
-        return Err(Rejection::invalid(OperatorError::TeamWithOtherRole));
+        return Err(AdminRejection::invalid(OperatorError::TeamWithOtherRole));
     }
     let valid_for = optional_duration(request.valid_for.as_deref())?;
     let issuer = request.issuer.as_deref().map(IssuerName::parse).transpose()?;
     if let Some(issuer) = &issuer {
-        authentication::check_issuer(&admin, issuer).map_err(Rejection::invalid)?;
+        authentication::check_issuer(&admin, issuer).map_err(AdminRejection::invalid)?;
     }
     let external = credentials::parse(&request.name, request.certificate, issuer, request.claim)
-        .map_err(Rejection::invalid)?;
-    let name = OperatorName::parse(&request.name).map_err(Rejection::invalid)?;
+        .map_err(AdminRejection::invalid)?;
+    let name = OperatorName::parse(&request.name).map_err(AdminRejection::invalid)?;
     let (token, hash) = match &external {
         Some(credential) => (None, credentials::hash(credential)),
         None => {
@@ -68,7 +68,7 @@ pub async fn add(
     let created = admin.world.clock.wall();
     let expires = valid_for.map(|valid_for| later(created, valid_for));
     let operator = Operator { name, role: request.role, team, external, hash, created, expires };
-    check_conflicts(&admin.replica.view(), &operator).map_err(Rejection::conflict)?;
+    check_conflicts(&admin.replica.view(), &operator).map_err(AdminRejection::conflict)?;
     let unconfirmed = commit(&admin, OperatorChange::Add(operator)).await?;
     Ok(Json(OperatorAdded { name: request.name, token, with, unconfirmed }))
 }
@@ -98,22 +98,22 @@ fn check_conflicts(view: &View, operator: &Operator) -> Result<(), OperatorError
 pub async fn remove(
     State(admin): State<Arc<AdminState>>,
     Path(name): Path<String>,
-) -> Result<Json<OperatorRemoved>, Rejection> {
-    let operator = OperatorName::parse(&name).map_err(Rejection::invalid)?;
+) -> Result<Json<OperatorRemoved>, AdminRejection> {
+    let operator = OperatorName::parse(&name).map_err(AdminRejection::invalid)?;
     // The removal is proposed regardless, because this node's view may lag.
     let existed = admin.replica.view().keyring.operator(&operator).is_some();
     let unconfirmed = commit(&admin, OperatorChange::Remove(operator)).await?;
     if !existed {
-        return Err(Rejection::not_found(OperatorError::NotFound(name)));
+        return Err(AdminRejection::not_found(OperatorError::NotFound(name)));
     }
     Ok(Json(OperatorRemoved { name, unconfirmed }))
 }
 
 /// Returns the nodes that did not acknowledge the change.
-async fn commit(admin: &AdminState, change: OperatorChange) -> Result<Vec<String>, Rejection> {
+async fn commit(admin: &AdminState, change: OperatorChange) -> Result<Vec<String>, AdminRejection> {
     let change = change.for_protocol(admin.replica.view().protocol);
     let applied = admin.replica.change_keyring(change).await;
-    Ok(applied.map_err(|error| Rejection::proposal(&error, IF_UNKNOWN))?.unconfirmed)
+    Ok(applied.map_err(|error| AdminRejection::proposal(&error, IF_UNKNOWN))?.unconfirmed)
 }
 
 pub async fn list(State(admin): State<Arc<AdminState>>) -> Json<OperatorList> {

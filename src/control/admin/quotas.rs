@@ -16,7 +16,7 @@ use state::accounts::{self, AdjustError, Adjustment, AdjustmentKind};
 
 use super::AdminState;
 use super::extract::JsonBody;
-use super::rejection::Rejection;
+use super::rejection::AdminRejection;
 
 const ID_CHARS_MAX: usize = 128;
 
@@ -41,7 +41,7 @@ pub(super) enum QuotaError {
     Rejected(#[from] AdjustError),
 }
 
-impl From<QuotaError> for Rejection {
+impl From<QuotaError> for AdminRejection {
     fn from(error: QuotaError) -> Self {
         let status = match error {
             QuotaError::Unknown(_) | QuotaError::Rejected(AdjustError::UnknownQuota) => StatusCode::NOT_FOUND,
@@ -59,7 +59,7 @@ pub async fn grant(
     State(admin): State<Arc<AdminState>>,
     Path(quota): Path<String>,
     JsonBody(request): JsonBody<GrantRequest>,
-) -> Result<Json<QuotaAdjusted>, Rejection> {
+) -> Result<Json<QuotaAdjusted>, AdminRejection> {
     let quota = QuotaName::parse(&quota)?;
     let adjustment = prepare(&admin, quota, &request.id, &request.key, Some(&request.amount))?;
     commit(&admin, adjustment).await
@@ -69,7 +69,7 @@ pub async fn reset(
     State(admin): State<Arc<AdminState>>,
     Path(quota): Path<String>,
     JsonBody(request): JsonBody<ResetRequest>,
-) -> Result<Json<QuotaAdjusted>, Rejection> {
+) -> Result<Json<QuotaAdjusted>, AdminRejection> {
     let quota = QuotaName::parse(&quota)?;
     let id = request.id.unwrap_or_else(|| {
         let mut random = [0; 16];
@@ -116,15 +116,15 @@ fn prepare(
     Ok(Adjustment { id: id.into(), key, label, kind })
 }
 
-async fn commit(admin: &AdminState, adjustment: Adjustment) -> Result<Json<QuotaAdjusted>, Rejection> {
+async fn commit(admin: &AdminState, adjustment: Adjustment) -> Result<Json<QuotaAdjusted>, AdminRejection> {
     let Adjustment { id, key, label, .. } = adjustment.clone();
     let if_unknown = format!("It is safe to repeat the request with the ID {id}.");
     let response = admin.replica.adjust_account(adjustment).await;
-    let response = response.map_err(|error| Rejection::proposal(&error, &if_unknown))?;
+    let response = response.map_err(|error| AdminRejection::proposal(&error, &if_unknown))?;
     let adjusted = response.result.map_err(QuotaError::from)?;
     // The quota was known a moment ago, and is kept for as long as its accounts.
     let row = admin.monitor.accounts().current_usage(key);
-    let row = row.ok_or_else(|| Rejection::new(StatusCode::GATEWAY_TIMEOUT, &if_unknown))?;
+    let row = row.ok_or_else(|| AdminRejection::new(StatusCode::GATEWAY_TIMEOUT, &if_unknown))?;
     Ok(Json(QuotaAdjusted {
         id: id.to_string(),
         repeated: adjusted.is_repeat,

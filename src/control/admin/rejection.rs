@@ -11,12 +11,12 @@ use api::ProblemDetails;
 
 /// Becomes a problem document. The response also carries it as an extension, from which the audit trail takes the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rejection {
+pub struct AdminRejection {
     pub status: StatusCode,
     pub detail: String,
 }
 
-impl Rejection {
+impl AdminRejection {
     pub fn new(status: StatusCode, detail: impl ToString) -> Self {
         Self { status, detail: detail.to_string() }
     }
@@ -49,7 +49,7 @@ impl Rejection {
     /// A failed proposal: 409 if the cluster rejected it, 503 without a leader, and 504 with `if_unknown` if its outcome is unknown.
     pub fn proposal(error: &ProposeError, if_unknown: &str) -> Self {
         match error {
-            ProposeError::Refused(_) => Self::conflict(error),
+            ProposeError::Rejected(_) => Self::conflict(error),
             ProposeError::NoLeader => Self::new(StatusCode::SERVICE_UNAVAILABLE, error),
             ProposeError::Unknown => {
                 let error = error.to_string();
@@ -62,19 +62,19 @@ impl Rejection {
     }
 }
 
-impl From<BadName> for Rejection {
+impl From<BadName> for AdminRejection {
     fn from(error: BadName) -> Self {
         Self::invalid(error)
     }
 }
 
-impl From<BadUnit> for Rejection {
+impl From<BadUnit> for AdminRejection {
     fn from(error: BadUnit) -> Self {
         Self::invalid(error)
     }
 }
 
-impl IntoResponse for Rejection {
+impl IntoResponse for AdminRejection {
     fn into_response(self) -> Response {
         let body = Json(ProblemDetails::new(self.status, &self.detail));
         let mut response =

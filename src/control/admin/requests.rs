@@ -8,7 +8,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 
 use super::AdminState;
-use super::rejection::Rejection;
+use super::rejection::AdminRejection;
 
 pub async fn list(
     State(state): State<Arc<AdminState>>,
@@ -20,12 +20,17 @@ pub async fn list(
 pub async fn explain(
     State(state): State<Arc<AdminState>>,
     Path(id): Path<String>,
-) -> Result<Json<RequestRecord>, Rejection> {
+) -> Result<Json<RequestRecord>, AdminRejection> {
     let digits = id.replace('-', "");
     let Some(id) = u128::from_str_radix(&digits, 16).ok().filter(|_| digits.len() == 32) else {
-        return Err(Rejection::invalid(format!(
+        return Err(AdminRejection::invalid(format!(
             "{id:?} is not a request ID. Use the 32 hexadecimal digits of `x-request-id`."
         )));
     };
-    state.monitor.explain(id).await.map(Json).map_err(|error| Rejection::new(StatusCode::NOT_FOUND, error))
+    state
+        .monitor
+        .explain(id)
+        .await
+        .map(Json)
+        .map_err(|error| AdminRejection::new(StatusCode::NOT_FOUND, error))
 }

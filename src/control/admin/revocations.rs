@@ -18,7 +18,7 @@ use world::UnixMs;
 
 use super::AdminState;
 use super::extract::{JsonBody, later, optional_duration};
-use super::rejection::Rejection;
+use super::rejection::AdminRejection;
 
 /// How long a revocation is retained if the lifetime of its tokens is unknown.
 const DEFAULT_RETENTION: Duration = Duration::from_secs(366 * 86_400);
@@ -50,12 +50,12 @@ enum InvalidRevocation {
 pub async fn revoke(
     State(admin): State<Arc<AdminState>>,
     JsonBody(request): JsonBody<RevokeRequest>,
-) -> Result<Json<RevokeResponse>, Rejection> {
+) -> Result<Json<RevokeResponse>, AdminRejection> {
     let document = admin.replica.view().configuration.clone().unwrap_or_default();
-    let change = to_change(&document, admin.world.clock.wall(), &request).map_err(Rejection::invalid)?;
+    let change = to_change(&document, admin.world.clock.wall(), &request).map_err(AdminRejection::invalid)?;
     let applied = admin.replica.change_keyring(change).await;
     let unconfirmed = applied
-        .map_err(|error| Rejection::proposal(&error, "It is safe to repeat the revocation."))?
+        .map_err(|error| AdminRejection::proposal(&error, "It is safe to repeat the revocation."))?
         .unconfirmed;
     let still_accepted =
         if unconfirmed.is_empty() { Vec::new() } else { stale_routes(&document, admin.world.clock.wall()) };

@@ -17,7 +17,7 @@ use world::{BoxFuture, Listener};
 use super::access::authentication;
 use super::connection::Transport;
 use super::metrics::render_metrics;
-use super::rejection::Rejection;
+use super::rejection::AdminRejection;
 use super::route::Route;
 use super::{AdminState, configuration, connection, monitoring, offload, routes};
 
@@ -60,7 +60,9 @@ fn router(admin: &Arc<AdminState>) -> Router {
     router
         .merge(test_hooks())
         .fallback(|| async {
-            Rejection::not_found("The admin API has no such path. /v1/openapi.json lists all operations.")
+            AdminRejection::not_found(
+                "The admin API has no such path. /v1/openapi.json lists all operations.",
+            )
         })
         .layer(DefaultBodyLimit::max(configuration::SOURCE_BYTES_MAX))
         .layer(axum::middleware::from_fn(to_problem_details))
@@ -117,5 +119,5 @@ async fn to_problem_details(request: Request, next: Next) -> Response {
         return response;
     }
     let text = axum::body::to_bytes(response.into_body(), 4096).await.unwrap_or_default();
-    Rejection::new(status, String::from_utf8_lossy(&text)).into_response()
+    AdminRejection::new(status, String::from_utf8_lossy(&text)).into_response()
 }

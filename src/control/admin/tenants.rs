@@ -15,7 +15,7 @@ use state::view::View;
 
 use super::AdminState;
 use super::offload::Lane;
-use super::rejection::Rejection;
+use super::rejection::AdminRejection;
 use crate::revisions;
 
 /// The most tenants that [`overridden_by_records`] returns.
@@ -46,14 +46,17 @@ pub struct PlanInUse {
 }
 
 /// Creates or replaces records. The body is the `tenants` section of a gateway configuration.
-pub async fn set(State(admin): State<Arc<AdminState>>, body: String) -> Result<Json<TenantsSet>, Rejection> {
+pub async fn set(
+    State(admin): State<Arc<AdminState>>,
+    body: String,
+) -> Result<Json<TenantsSet>, AdminRejection> {
     let view = admin.replica.view();
     let (count, changes) = admin.offload.run(Lane::Configuration, move || parse_import(&view, &body)).await?;
     let mut set = 0;
     let mut unconfirmed = BTreeSet::new();
     for change in changes {
         let applied = admin.replica.change_tenants(change).await.map_err(|error| {
-            Rejection::proposal(
+            AdminRejection::proposal(
                 &error,
                 &format!("At least {set} tenants were set. It is safe to repeat the request."),
             )
@@ -65,15 +68,15 @@ pub async fn set(State(admin): State<Arc<AdminState>>, body: String) -> Result<J
 }
 
 /// The number of records in an import, and the log entries that set them.
-fn parse_import(view: &View, body: &str) -> Result<(usize, Vec<TenantsChange>), Rejection> {
+fn parse_import(view: &View, body: &str) -> Result<(usize, Vec<TenantsChange>), AdminRejection> {
     let document =
-        view.configuration.as_ref().ok_or_else(|| Rejection::conflict(TenantError::NoConfiguration))?;
+        view.configuration.as_ref().ok_or_else(|| AdminRejection::conflict(TenantError::NoConfiguration))?;
     let checked = config::tenants::parse(body, document)
-        .map_err(|errors| Rejection::invalid(config::diagnostic::render("tenants", body, &errors)))?;
+        .map_err(|errors| AdminRejection::invalid(config::diagnostic::render("tenants", body, &errors)))?;
     if let Some(trial) = view.trial {
         let previous = revisions::find(view, Some(trial.back_to.0)).and_then(revisions::parse);
         if !previous.is_ok_and(|previous| config::tenants::parse(body, &previous.document).is_ok()) {
-            return Err(Rejection::conflict(TenantError::DependsOnTrial(trial.since.0)));
+            return Err(AdminRejection::conflict(TenantError::DependsOnTrial(trial.since.0)));
         }
     }
     let records: Vec<TenantRecord> = checked.value.into_iter().map(TenantRecord::from).collect();
@@ -86,15 +89,16 @@ fn parse_import(view: &View, body: &str) -> Result<(usize, Vec<TenantsChange>), 
 pub async fn delete(
     State(admin): State<Arc<AdminState>>,
     Path(tenant): Path<String>,
-) -> Result<Json<TenantDeleted>, Rejection> {
+) -> Result<Json<TenantDeleted>, AdminRejection> {
     let id = TenantId::parse(&tenant)?;
     // The deletion is proposed regardless, because this node's view may lag.
     let existed = admin.replica.view().tenants.get(&id).is_some();
     let applied = admin.replica.change_tenants(TenantsChange::Remove(vec![id])).await;
-    let applied = applied
-        .map_err(|error| Rejection::proposal(&error, "Check the result with `quorumgate tenant list`."))?;
+    let applied = applied.map_err(|error| {
+        AdminRejection::proposal(&error, "Check the result with `quorumgate tenant list`.")
+    })?;
     if !existed {
-        return Err(Rejection::not_found(TenantError::NotFound(tenant)));
+        return Err(AdminRejection::not_found(TenantError::NotFound(tenant)));
     }
     Ok(Json(TenantDeleted { tenant, unconfirmed: applied.unconfirmed }))
 }
@@ -133,7 +137,7 @@ fn settings(record: &TenantRecord) -> TenantSettings {
 pub async fn get(
     State(admin): State<Arc<AdminState>>,
     Path(tenant): Path<String>,
-) -> Result<Json<TenantDetails>, Rejection> {
+) -> Result<Json<TenantDetails>, AdminRejection> {
     let id = TenantId::parse(&tenant)?;
     let view = admin.replica.view();
     let document = view.configuration.clone().unwrap_or_default();

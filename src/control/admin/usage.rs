@@ -19,7 +19,7 @@ use self::selection::{Cursor, Periods};
 use super::AdminState;
 use super::offload::Lane;
 use super::quotas::QuotaError;
-use super::rejection::Rejection;
+use super::rejection::AdminRejection;
 
 /// Keys in one response of [`history`].
 const SERIES_MAX: usize = 50;
@@ -27,11 +27,14 @@ const SERIES_MAX: usize = 50;
 pub async fn list(
     State(admin): State<Arc<AdminState>>,
     Query(query): Query<UsageQuery>,
-) -> Result<Json<UsageList>, Rejection> {
-    let periods =
-        query.period.as_deref().map_or(Ok(Periods::Current), str::parse).map_err(Rejection::bad_request)?;
+) -> Result<Json<UsageList>, AdminRejection> {
+    let periods = query
+        .period
+        .as_deref()
+        .map_or(Ok(Periods::Current), str::parse)
+        .map_err(AdminRejection::bad_request)?;
     let cursor: Option<Cursor> =
-        query.after.as_deref().map(str::parse).transpose().map_err(Rejection::bad_request)?;
+        query.after.as_deref().map(str::parse).transpose().map_err(AdminRejection::bad_request)?;
     let confirmed = if admin.quorum().is_held() { admin.replica.accounts_confirmed().await } else { None };
     let quorum = confirmed.is_some();
     let accounts = confirmed.unwrap_or_else(|| admin.monitor.accounts());

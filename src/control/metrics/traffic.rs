@@ -25,9 +25,9 @@ fn requests(scrape: &mut Scrape, tally: &Tally) {
     scrape.set(&catalog::REQUESTS_RECEIVED, tally.received);
     scrape.set(&catalog::REQUESTS_ADMITTED, tally.admitted);
     let responses = scrape.family(&catalog::RESPONSES);
-    for ((route, class, refusal), count) in &tally.classes {
+    for ((route, class, rejection), count) in &tally.classes {
         let route = route.as_ref().map_or("", |route| route.as_str());
-        responses.add(&[route, &format!("{class}xx"), refusal.unwrap_or("")], *count);
+        responses.add(&[route, &format!("{class}xx"), rejection.unwrap_or("")], *count);
     }
     let cost_errors = scrape.family(&catalog::QUOTA_COST_ERRORS);
     for ((quota, reason), count) in &tally.cost_errors {
@@ -58,7 +58,7 @@ fn durations(scrape: &mut Scrape, tally: &Tally) {
     for (outcome, timed) in &tally.responses {
         let route = outcome.route.as_ref().map_or("", |route| route.as_str());
         let status = outcome.status.to_string();
-        let error = outcome.refusal.unwrap_or(if outcome.status >= 500 { &status } else { "" });
+        let error = outcome.rejection.unwrap_or(if outcome.status >= 500 { &status } else { "" });
         let histogram = Sample::from_histogram(timed, &DURATION_BOUNDS_US, 1e6);
         requests.add(&[outcome.method, &status, route, error], histogram);
     }
@@ -126,8 +126,8 @@ mod tests {
 
     use super::{Scrape, Tally, collect};
 
-    fn answer<'a>(route: &'a RouteName, status: u16, refusal: Option<&'static str>) -> ResponseSample<'a> {
-        let upstream = refusal.is_none().then(|| Duration::from_millis(3));
+    fn answer<'a>(route: &'a RouteName, status: u16, rejection: Option<&'static str>) -> ResponseSample<'a> {
+        let upstream = rejection.is_none().then(|| Duration::from_millis(3));
         let total = Duration::from_micros(3_040);
         ResponseSample {
             route: Some(route),
@@ -135,7 +135,7 @@ mod tests {
             method: &http::Method::GET,
             branch: None,
             status,
-            refusal,
+            rejection,
             total,
             upstream,
         }

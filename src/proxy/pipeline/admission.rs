@@ -6,7 +6,7 @@ use auth::Identity;
 use config::ids::TenantId;
 use http::header;
 use quota::QuotaStatuses;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use telemetry::exchange::Exchange;
 
 use super::{Gateway, login};
@@ -18,7 +18,7 @@ pub(super) async fn limit(
     routed: Routed,
     exchange: &mut Exchange,
     quotas: &mut QuotaStatuses,
-) -> Result<PreAuthLimited, Refusal> {
+) -> Result<PreAuthLimited, Rejection> {
     let mut receipt = receipt(gateway, exchange, quotas);
     let limited =
         PreAuthLimited::check(&gateway.services, routed, gateway.limits.body_bytes_max, &mut receipt).await?;
@@ -31,16 +31,16 @@ pub(super) async fn authenticate(
     gateway: &Gateway,
     limited: PreAuthLimited,
     exchange: &mut Exchange,
-) -> Result<Authenticated, Refusal> {
+) -> Result<Authenticated, Rejection> {
     let login = login::LoginRedirect::of(limited.routed());
     let mut holder = None;
     let result =
         Authenticated::authenticate(&gateway.services, limited, &mut exchange.cookies, &mut holder).await;
     exchange.is_identity_rejected = result.is_err();
     exchange.identity = holder.map(|identity| for_monitoring(gateway, identity));
-    let authenticated = result.map_err(|refusal| match login {
-        Some(login) => login.replace(refusal, &gateway.services),
-        None => refusal,
+    let authenticated = result.map_err(|rejection| match login {
+        Some(login) => login.replace(rejection, &gateway.services),
+        None => rejection,
     })?;
     exchange.step("authenticate");
     if let Some(forward_auth) = authenticated.forward_auth_headers() {
@@ -65,7 +65,7 @@ pub(super) async fn validate(
     gateway: &Gateway,
     authenticated: &mut Authenticated,
     exchange: &mut Exchange,
-) -> Result<(), Refusal> {
+) -> Result<(), Rejection> {
     authenticated.validate(&gateway.metered_bodies, &mut exchange.validation).await?;
     exchange.step("validate");
     Ok(())
@@ -76,7 +76,7 @@ pub(super) async fn meter(
     gateway: &Gateway,
     authenticated: &mut Authenticated,
     exchange: &mut Exchange,
-) -> Result<(), Refusal> {
+) -> Result<(), Rejection> {
     authenticated.meter(&gateway.services, &gateway.metered_bodies).await?;
     exchange.step("meter");
     Ok(())
@@ -88,7 +88,7 @@ pub(super) async fn admit(
     authenticated: Authenticated,
     exchange: &mut Exchange,
     quotas: &mut QuotaStatuses,
-) -> Result<Admitted, Refusal> {
+) -> Result<Admitted, Rejection> {
     let mut receipt = receipt(gateway, exchange, quotas);
     let admitted = Admitted::admit(&gateway.services, authenticated, &mut receipt).await?;
     exchange.step("quotas");

@@ -6,7 +6,7 @@ use config::{host, path_normalization};
 use http::uri::Authority;
 use http::{HeaderMap, Method};
 use router::RouteRule;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use telemetry::exchange::Exchange;
 
 use super::Gateway;
@@ -16,13 +16,13 @@ use super::Gateway;
 pub(super) fn add_headers(
     gateway: &Gateway,
     exchange: &Exchange,
-    refusal: Option<&Refusal>,
+    rejection: Option<&Rejection>,
     headers: &mut HeaderMap,
 ) {
     // A 404 must not reveal a route whose conditions the request does not meet, and no page can read a rejected preflight.
     let needs_lookup = exchange.rule.is_none()
         && exchange.method != Method::OPTIONS
-        && refusal.is_some_and(|refusal| !matches!(refusal, Refusal::NoRoute { .. }));
+        && rejection.is_some_and(|rejection| !matches!(rejection, Rejection::NoRoute { .. }));
     let nearest = needs_lookup.then(|| nearest_route(gateway, exchange)).flatten();
     let rule = exchange.rule.as_ref().or(nearest.as_ref());
     let common = if rule.is_none() { gateway.services.routes.common(exchange.cohort.as_ref()) } else { None };

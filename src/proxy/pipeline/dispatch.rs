@@ -8,7 +8,7 @@ use router::direct;
 use router::message::content_coding::AcceptsGzip;
 use router::message::interim::Interim;
 use router::message::max_forwards;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use telemetry::exchange::Exchange;
 
 use super::{Dispatched, Gateway};
@@ -22,7 +22,7 @@ pub(super) async fn dispatch(
     admitted: Admitted,
     exchange: &mut Exchange,
     interim: Option<Arc<Interim>>,
-) -> Result<Dispatched, Refusal> {
+) -> Result<Dispatched, Rejection> {
     if admitted.rule().responses.compression.is_some() {
         exchange.accepts_gzip = AcceptsGzip::of(admitted.received().headers());
     }
@@ -75,13 +75,13 @@ pub(super) async fn dispatch(
             })
         }
     };
-    result.map_err(|refusal| fall_back(exchange, refusal))
+    result.map_err(|rejection| fall_back(exchange, rejection))
 }
 
 /// Replaces an upstream failure with the route's `fallback` response, if it has one.
-fn fall_back(exchange: &Exchange, refusal: Refusal) -> Refusal {
+fn fall_back(exchange: &Exchange, rejection: Rejection) -> Rejection {
     match exchange.rule.as_ref().and_then(|rule| rule.fallback.as_ref()) {
-        Some(fallback) => fallback.instead_of(refusal),
-        None => refusal,
+        Some(fallback) => fallback.instead_of(rejection),
+        None => rejection,
     }
 }

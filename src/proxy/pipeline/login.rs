@@ -10,7 +10,7 @@ use http::header::{self, HeaderValue};
 use http::{Response, StatusCode};
 use router::message::named_values::parameters;
 use router::message::received::Received;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use router::{Cohort, Common};
 
 use crate::steps::{Routed, StepServices};
@@ -30,7 +30,7 @@ pub async fn handle_endpoint(
     checks: &StepServices,
     received: &Received,
     tried: Option<&Cohort>,
-) -> Option<Result<Response<Bytes>, Refusal>> {
+) -> Option<Result<Response<Bytes>, Rejection>> {
     let common = checks.routes.common(tried)?;
     common.verifiers.logins().next()?;
     if received.path() == login::LOGOUT_PATH {
@@ -48,7 +48,7 @@ async fn callback(
     common: &Common,
     received: &Received,
     name: &str,
-) -> Result<Response<Bytes>, Refusal> {
+) -> Result<Response<Bytes>, Rejection> {
     let parameter = |name| parameters(received.query(), name).next().flatten();
     let cipher = checks.tokens.cookie_cipher(common.seal);
     let find = || {
@@ -56,7 +56,7 @@ async fn callback(
         let now = checks.world.clock.wall();
         Some((login, login.pending(cipher, &parameter("state")?, |name| received.cookie(name), now)?))
     };
-    let (login, pending) = find().ok_or(Refusal::Malformed {
+    let (login, pending) = find().ok_or(Rejection::Malformed {
         why: "the login attempt has expired or was not started here; reload the page to log in again",
     })?;
     let visit = received.visit();
@@ -125,13 +125,13 @@ impl LoginRedirect {
     }
 
     /// Replaces a rejection for a missing or invalid credential with the redirect.
-    pub fn replace(&self, refusal: Refusal, checks: &StepServices) -> Refusal {
-        if !matches!(&refusal, Refusal::Auth(refusal) if !refusal.is_forbidden()) {
-            return refusal;
+    pub fn replace(&self, rejection: Rejection, checks: &StepServices) -> Rejection {
+        if !matches!(&rejection, Rejection::Auth(rejection) if !rejection.is_forbidden()) {
+            return rejection;
         }
         let cipher = checks.tokens.cookie_cipher(self.seal);
         let (address, cookies) = self.login.begin(cipher, &self.visit, &self.cookies, &checks.world);
-        Refusal::LoginRequired { answer: Box::new(redirect(StatusCode::FOUND, &address, cookies)) }
+        Rejection::LoginRequired { answer: Box::new(redirect(StatusCode::FOUND, &address, cookies)) }
     }
 }
 

@@ -20,7 +20,7 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Request, Response, StatusCode};
 use router::message::body::Incoming;
 use router::message::caller::Caller;
-use router::rejection::{CallError, Refusal};
+use router::rejection::{CallError, Rejection};
 use router::settlement::Delivery;
 use telemetry::exchange::Exchange;
 
@@ -64,6 +64,6 @@ fn bill(exchange: &mut Exchange) {
     }
 }
 
-fn invalid(sentence: &'static str) -> Refusal {
+fn invalid(sentence: &'static str) -> Rejection {
     CallError::Invalid(sentence).into()
 }

@@ -9,7 +9,7 @@ use router::message::body::{ClientBody, Incoming};
 use router::message::caller::Caller;
 use router::message::grpc;
 use router::message::received::{Arrival, Received};
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use telemetry::access_log;
 use telemetry::exchange::Exchange;
 use tokio::time::Instant;
@@ -18,7 +18,7 @@ use super::Gateway;
 
 /// A request that has been validated and recorded, but has not entered the pipeline yet.
 pub struct PendingRequest {
-    pub(super) received: Result<Received, Refusal>,
+    pub(super) received: Result<Received, Rejection>,
     pub(super) exchange: Box<Exchange>,
     /// The content type, if the request is a gRPC call.
     pub(super) grpc: Option<HeaderValue>,
@@ -40,7 +40,7 @@ pub(super) fn begin_with(
     gateway: &Gateway,
     caller: &Arc<Caller>,
     request: http::Request<Option<Incoming>>,
-    validate: impl FnOnce(Parts, ClientBody, Arrival) -> Result<Received, Refusal>,
+    validate: impl FnOnce(Parts, ClientBody, Arrival) -> Result<Received, Rejection>,
 ) -> PendingRequest {
     let arrival = Arrival { id: gateway.ids.next(), caller: caller.clone(), at: Instant::now() };
     gateway.recorder.received();
@@ -64,7 +64,7 @@ pub(super) fn begin_with(
     }
     let received = if parts.headers.len() > limits.headers_max {
         // Only HTTP/2 gets here: hyper enforces the limit for HTTP/1.1.
-        Err(Refusal::TooManyHeaders { fields_max: limits.headers_max })
+        Err(Rejection::TooManyHeaders { fields_max: limits.headers_max })
     } else {
         validate(parts, body, arrival)
     };

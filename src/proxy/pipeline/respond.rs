@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, header};
 use quota::QuotaStatuses;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use telemetry::exchange::Exchange;
 
 use super::settle::settle;
@@ -25,61 +25,61 @@ pub(super) fn respond(
     gateway: &Gateway,
     mut exchange: Box<Exchange>,
     context: &mut ResponseContext,
-    outcome: Result<Dispatched, Refusal>,
+    outcome: Result<Dispatched, Rejection>,
 ) -> Response<ResponseBody> {
     let id = exchange.arrival.id;
-    let (mut response, refusal) = match outcome {
+    let (mut response, rejection) = match outcome {
         Ok(Dispatched::Upstream(reply)) => (response::reply(id, reply), None),
         Ok(Dispatched::Recorded(recorded)) => (response::recorded(id, recorded), None),
         Ok(Dispatched::Direct(direct)) => (response::direct(id, &exchange.method, direct), None),
-        Err(refusal) => {
+        Err(rejection) => {
             let response = match context.grpc.take() {
-                Some(content_type) => problem::grpc_response(id, content_type, &refusal),
-                None => response::direct(id, &exchange.method, rejection(gateway, &exchange, &refusal)),
+                Some(content_type) => problem::grpc_response(id, content_type, &rejection),
+                None => response::direct(id, &exchange.method, rejected(gateway, &exchange, &rejection)),
             };
-            (response, Some(refusal))
+            (response, Some(rejection))
         }
     };
     if exchange.settlement.is_some() {
-        settle(gateway, &mut exchange, &mut response, refusal.as_ref());
+        settle(gateway, &mut exchange, &mut response, rejection.as_ref());
     }
     if let Some(rule) = &exchange.rule {
         let now = || gateway.services.world.clock.wall();
         let mut limits = rate_limit::Limits::default();
-        limits.add_all(rule, &context.quotas, exchange.settlement.as_deref(), refusal.as_ref());
+        limits.add_all(rule, &context.quotas, exchange.settlement.as_deref(), rejection.as_ref());
         limits.write(response.headers_mut(), rule.responses.rate_limit_headers, now);
-        if refusal.is_none() {
+        if rejection.is_none() {
             rule.edits.response.apply(response.headers_mut());
         }
         // Rejections stay cheap. A stale or fallback response stands in for the upstream's.
         if let Some(settings) = &rule.responses.compression
-            && matches!(refusal, None | Some(Refusal::Fallback { .. }))
+            && matches!(rejection, None | Some(Rejection::Fallback { .. }))
         {
             gateway.compressors.compress(settings, &exchange, &mut response);
         }
     }
     set_cookies(response.headers_mut(), &mut exchange.cookies);
-    super::cors::add_headers(gateway, &exchange, refusal.as_ref(), response.headers_mut());
+    super::cors::add_headers(gateway, &exchange, rejection.as_ref(), response.headers_mut());
     if let Some(lifecycle) = exchange.rule.as_ref().and_then(|rule| rule.lifecycle.as_ref()) {
         lifecycle.mark(response.headers_mut());
     }
-    exchange.status = refusal.as_ref().map_or(response.status(), Refusal::status).as_u16();
+    exchange.status = rejection.as_ref().map_or(response.status(), Rejection::status).as_u16();
     exchange.head_after = exchange.arrival.at.elapsed();
-    exchange.refusal = refusal;
+    exchange.rejection = rejection;
     response.body_mut().carry(exchange);
     response
 }
 
 /// The response to a rejected HTTP request, with the custom body of its route, or the top-level one if no route matched.
-fn rejection(gateway: &Gateway, exchange: &Exchange, refusal: &Refusal) -> Response<Bytes> {
+fn rejected(gateway: &Gateway, exchange: &Exchange, rejection: &Rejection) -> Response<Bytes> {
     let common =
         if exchange.rule.is_none() { gateway.services.routes.common(exchange.cohort.as_ref()) } else { None };
     let rules = exchange.rule.as_ref().map(|rule| &rule.responses);
     let rules = rules.or(common.as_ref().map(|common| &common.responses));
-    let custom = rules.and_then(|rules| rules.error_body(refusal.problem_type()));
+    let custom = rules.and_then(|rules| rules.error_body(rejection.problem_type()));
     let is_metered = exchange.rule.as_ref().is_some_and(|rule| rule.route.meter.is_some());
     let standard = if is_metered { ErrorFormat::ProblemWithErrorObject } else { ErrorFormat::Problem };
-    problem::http_response(exchange.arrival.id, refusal, custom.map_or(standard, ErrorFormat::Custom))
+    problem::http_response(exchange.arrival.id, rejection, custom.map_or(standard, ErrorFormat::Custom))
 }
 
 fn set_cookies(headers: &mut HeaderMap, cookies: &mut Vec<HeaderValue>) {

@@ -7,7 +7,7 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use bytes::Bytes;
 use http::{HeaderMap, Response};
 use router::message::received::Received;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use telemetry::exchange::Exchange;
 
 use super::{Gateway, login};
@@ -18,7 +18,7 @@ pub(super) async fn route(
     gateway: &Gateway,
     received: Received,
     exchange: &mut Exchange,
-) -> Result<ControlFlow<Box<Response<Bytes>>, Routed>, Refusal> {
+) -> Result<ControlFlow<Box<Response<Bytes>>, Routed>, Rejection> {
     exchange.cohort = gateway.services.routes.cohort(&received);
     let address = received.address();
     if let Some(target) = &mut exchange.target {
@@ -35,7 +35,7 @@ pub(super) async fn route(
     let declared_bytes = received.declared_bytes();
     let preflight = received.preflight().is_some().then(|| Box::new(received.headers().clone()));
     let routed = match Routed::find(&gateway.services, received).await {
-        Err(refusal @ (Refusal::NoRoute { .. } | Refusal::MethodNotAllowed { .. })) => {
+        Err(rejection @ (Rejection::NoRoute { .. } | Rejection::MethodNotAllowed { .. })) => {
             let response = preflight.and_then(|headers| unrouted_preflight(gateway, exchange, &headers));
             if let Some(response) = response {
                 return Ok(Break(Box::new(response)));
@@ -43,9 +43,9 @@ pub(super) async fn route(
             check_address(gateway, exchange, address)?;
             let bytes_max = gateway.limits.body_bytes_max;
             return Err(if declared_bytes > bytes_max {
-                Refusal::BodyTooLarge { bytes_max }
+                Rejection::BodyTooLarge { bytes_max }
             } else {
-                refusal
+                rejection
             });
         }
         found => found?,
@@ -58,7 +58,7 @@ pub(super) async fn route(
 }
 
 /// Applies the top-level IP lists to a request without a route.
-fn check_address(gateway: &Gateway, exchange: &Exchange, address: IpAddr) -> Result<(), Refusal> {
+fn check_address(gateway: &Gateway, exchange: &Exchange, address: IpAddr) -> Result<(), Rejection> {
     let common = gateway.services.routes.common(exchange.cohort.as_ref());
     let lists = common.as_ref().and_then(|common| common.ip_restriction.as_ref());
     lists.map_or(Ok(()), |lists| lists.check(address))

@@ -2,7 +2,7 @@
 
 use config::cost::OnDisconnect;
 use http::Response;
-use router::rejection::{Fault, Refusal};
+use router::rejection::{Fault, Rejection};
 use router::settlement::Delivery;
 use telemetry::exchange::Exchange;
 
@@ -14,15 +14,15 @@ pub(super) fn settle(
     gateway: &Gateway,
     exchange: &mut Exchange,
     response: &mut Response<ResponseBody>,
-    refusal: Option<&Refusal>,
+    rejection: Option<&Rejection>,
 ) {
     let (Some(settlement), Some(rule)) = (&mut exchange.settlement, &exchange.rule) else { return };
     let is_local = response.body().is_local();
-    let delivery = match refusal {
+    let delivery = match rejection {
         Some(_) if exchange.attempts.count == 0 => Delivery::NotSent,
-        Some(refusal) if refusal.fault() == Fault::Client => Delivery::Incomplete,
+        Some(rejection) if rejection.fault() == Fault::Client => Delivery::Incomplete,
         // Not the status of a stale or fallback response.
-        Some(refusal) => Delivery::Failed(refusal.problem_type().status()),
+        Some(rejection) => Delivery::Failed(rejection.problem_type().status()),
         // A replay for an `Idempotency-Key`, or the response to `Max-Forwards: 0`.
         None if is_local && !rule.upstreams.is_empty() => Delivery::NotSent,
         None => Delivery::Responded { status: response.status(), headers: response.headers() },

@@ -11,7 +11,7 @@ use config::cost::OnDisconnect;
 use futures_util::future::OptionFuture;
 use http::Response;
 use router::message::interim::Interim;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use telemetry::exchange::Exchange;
 use world::BoxFuture;
 use world::capacity::Owner;
@@ -55,7 +55,7 @@ impl Supervision {
             let gateway = &*shared;
             let outcome = tokio::select! {
                 biased;
-                Some(()) = OptionFuture::from(slot_expiry) => Err(Refusal::SlotExpired),
+                Some(()) = OptionFuture::from(slot_expiry) => Err(Rejection::SlotExpired),
                 outcome = dispatch(gateway, admitted, &mut exchange, interim) => outcome,
             };
             respond(gateway, exchange, &mut context, outcome)

@@ -24,7 +24,7 @@ use router::jwks_refresh::JwksRefresh;
 use router::message::caller::Proxies;
 use router::message::received::Received;
 use router::message::request_id::RequestIds;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use router::{FindRoute, Found, MatchInput, RouteRule, testing};
 use state::accounts::{AccountCommand, Accounts};
 use state::ids::{RaftId, Revision, SessionId};
@@ -199,11 +199,11 @@ impl FindRoute for OneRoute {
         (host == "api.test" && path.starts_with("/v1")).then(|| self.0.clone())
     }
 
-    fn find(&self, received: &Received, _: Option<&Verification>) -> Result<Found, Refusal> {
+    fn find(&self, received: &Received, _: Option<&Verification>) -> Result<Found, Rejection> {
         if received.path().starts_with("/v1") {
             return Ok(Found::Route(self.0.clone()));
         }
-        Err(Refusal::NoRoute { method: received.method().clone(), path: received.path().to_owned() })
+        Err(Rejection::NoRoute { method: received.method().clone(), path: received.path().to_owned() })
     }
 }
 

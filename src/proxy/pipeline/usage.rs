@@ -5,7 +5,7 @@ use bytes::Bytes;
 use http::header::{self, HeaderValue};
 use http::{Method, Response};
 use router::quota_key::KeySource;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use router::usage::{UsageKey, UsageRule};
 use serde::Serialize;
 
@@ -24,11 +24,11 @@ pub(super) fn respond(
     services: &StepServices,
     rule: &UsageRule,
     admitted: &Admitted,
-) -> Result<Response<Bytes>, Refusal> {
+) -> Result<Response<Bytes>, Rejection> {
     let received = admitted.received();
     if !matches!(*received.method(), Method::GET | Method::HEAD) {
         let allowed = vec!["GET".to_owned(), "HEAD".to_owned()];
-        return Err(Refusal::MethodNotAllowed { method: received.method().clone(), allowed });
+        return Err(Rejection::MethodNotAllowed { method: received.method().clone(), allowed });
     }
     let caller = KeySource {
         headers: received.headers(),
@@ -44,7 +44,7 @@ pub(super) fn respond(
     });
     let body = serde_json::to_vec(&OwnUsage { usage: rows.collect() });
     let mut response =
-        Response::new(body.map_err(|_| Refusal::Internal { why: "usage could not be serialized" })?.into());
+        Response::new(body.map_err(|_| Rejection::Internal { why: "usage could not be serialized" })?.into());
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(response)

@@ -4,18 +4,18 @@ use config::response::{Placeholder, TemplatePart};
 use http::header::{self, HeaderMap};
 
 use router::message::request_id::RequestId;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use router::responses::ErrorBody;
 
-/// The body for `refusal`, whose response has these `headers`.
-pub(super) fn render(body: &ErrorBody, id: RequestId, refusal: &Refusal, headers: &HeaderMap) -> String {
-    let problem = refusal.problem_type();
+/// The body for `rejection`, whose response has these `headers`.
+pub(super) fn render(body: &ErrorBody, id: RequestId, rejection: &Rejection, headers: &HeaderMap) -> String {
+    let problem = rejection.problem_type();
     let content_type = body.content_type.to_str().unwrap_or_default();
     let value = |placeholder: Placeholder| match placeholder {
         Placeholder::Status => problem.status().as_str().to_owned(),
         Placeholder::Type => problem.slug().to_owned(),
         Placeholder::Title => problem.title().to_owned(),
-        Placeholder::Detail => refusal.detail().unwrap_or_default().into_owned(),
+        Placeholder::Detail => rejection.detail().unwrap_or_default().into_owned(),
         Placeholder::RequestId => id.to_string(),
         // Always a number, so that a JSON body stays valid.
         Placeholder::RetryAfter => {

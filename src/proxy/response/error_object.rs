@@ -6,22 +6,22 @@
 use http::StatusCode;
 use serde_json::{Value, json};
 
-use router::rejection::{ProblemType, Refusal};
+use router::rejection::{ProblemType, Rejection};
 
-pub(super) fn of(refusal: &Refusal) -> Value {
-    let problem = refusal.problem_type();
+pub(super) fn of(rejection: &Rejection) -> Value {
+    let problem = rejection.problem_type();
     json!({
-        "message": message(refusal),
+        "message": message(rejection),
         "type": error_type(problem),
         "code": problem.slug(),
         "status": problem.grpc_code().name(),
     })
 }
 
-fn message(refusal: &Refusal) -> String {
-    let title = refusal.problem_type().title();
-    let quotas: Vec<String> = refusal.quotas().iter().map(|quota| format!("quota \"{quota}\"")).collect();
-    match refusal.detail() {
+fn message(rejection: &Rejection) -> String {
+    let title = rejection.problem_type().title();
+    let quotas: Vec<String> = rejection.quotas().iter().map(|quota| format!("quota \"{quota}\"")).collect();
+    match rejection.detail() {
         // It is made of whole sentences that name the quotas.
         Some(detail) if !quotas.is_empty() => detail.into_owned(),
         Some(detail) => format!("{title}: {detail}"),

@@ -12,7 +12,7 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
 use router::message::grpc;
 use router::message::request_id::{RequestId, X_REQUEST_ID};
-use router::rejection::{ContractViolation, GrpcCode, IdempotencyConflict, ProblemType, Refusal};
+use router::rejection::{ContractViolation, GrpcCode, IdempotencyConflict, ProblemType, Rejection};
 use router::responses::ErrorBody;
 use serde_json::json;
 
@@ -36,12 +36,12 @@ pub enum ErrorFormat<'e> {
 }
 
 /// The response to a rejected HTTP request.
-pub fn http_response(id: RequestId, refusal: &Refusal, format: ErrorFormat<'_>) -> Response<Bytes> {
-    if let Some(prepared) = refusal.prepared_response() {
+pub fn http_response(id: RequestId, rejection: &Rejection, format: ErrorFormat<'_>) -> Response<Bytes> {
+    if let Some(prepared) = rejection.prepared_response() {
         return prepared.clone();
     }
     let mut response = Response::new(());
-    *response.status_mut() = refusal.problem_type().status();
+    *response.status_mut() = rejection.problem_type().status();
     let headers = response.headers_mut();
     let content_type = match format {
         ErrorFormat::Custom(custom) => custom.content_type.clone(),
@@ -49,36 +49,36 @@ pub fn http_response(id: RequestId, refusal: &Refusal, format: ErrorFormat<'_>) 
     };
     headers.insert(header::CONTENT_TYPE, content_type);
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    add_status_headers(headers, refusal);
+    add_status_headers(headers, rejection);
     let body = match format {
-        ErrorFormat::Custom(custom) => error_body::render(custom, id, refusal, headers),
-        ErrorFormat::Problem => problem_document(id, refusal).to_string(),
+        ErrorFormat::Custom(custom) => error_body::render(custom, id, rejection, headers),
+        ErrorFormat::Problem => problem_document(id, rejection).to_string(),
         ErrorFormat::ProblemWithErrorObject => {
-            let mut problem = problem_document(id, refusal);
-            problem["error"] = error_object::of(refusal);
+            let mut problem = problem_document(id, rejection);
+            problem["error"] = error_object::of(rejection);
             problem.to_string()
         }
     };
     response.map(|()| body.into())
 }
 
-fn problem_document(id: RequestId, refusal: &Refusal) -> serde_json::Value {
-    let problem_type = refusal.problem_type();
+fn problem_document(id: RequestId, rejection: &Rejection) -> serde_json::Value {
+    let problem_type = rejection.problem_type();
     let mut problem = json!({
         "type": format!("urn:quorumgate:problem:{}", problem_type.slug()),
         "title": problem_type.title(),
         "status": problem_type.status().as_u16(),
         "request_id": id.to_string(),
     });
-    if let Some(detail) = refusal.detail() {
+    if let Some(detail) = rejection.detail() {
         problem["detail"] = detail.into();
     }
-    if let Refusal::Contract(violation) = refusal
+    if let Rejection::Contract(violation) = rejection
         && let ContractViolation::Invalid(errors) = &**violation
     {
         problem["errors"] = json!(errors);
     }
-    let quotas: Vec<&str> = refusal.quotas().into_iter().map(|quota| quota.as_str()).collect();
+    let quotas: Vec<&str> = rejection.quotas().into_iter().map(|quota| quota.as_str()).collect();
     if !quotas.is_empty() {
         let is_undecided = problem_type.status().is_server_error();
         problem[if is_undecided { "undecided-policies" } else { "violated-policies" }] = quotas.into();
@@ -87,10 +87,14 @@ fn problem_document(id: RequestId, refusal: &Refusal) -> serde_json::Value {
 }
 
 /// The response to a rejected gRPC call: Trailers-Only, which HTTP/2 sends as a single HEADERS frame.
-pub fn grpc_response(id: RequestId, content_type: HeaderValue, refusal: &Refusal) -> Response<ResponseBody> {
-    let problem_type = refusal.problem_type();
-    let code = grpc_code(refusal);
-    let message = match refusal.detail() {
+pub fn grpc_response(
+    id: RequestId,
+    content_type: HeaderValue,
+    rejection: &Rejection,
+) -> Response<ResponseBody> {
+    let problem_type = rejection.problem_type();
+    let code = grpc_code(rejection);
+    let message = match rejection.detail() {
         Some(detail) => Cow::from(format!("{}: {detail}", problem_type.title())),
         None => problem_type.title().into(),
     };
@@ -101,16 +105,16 @@ pub fn grpc_response(id: RequestId, content_type: HeaderValue, refusal: &Refusal
     if let Some(message) = grpc::message(&message) {
         headers.insert(grpc::GRPC_MESSAGE, message);
     }
-    add_status_headers(headers, refusal);
+    add_status_headers(headers, rejection);
     headers.insert(X_REQUEST_ID, id.header_value());
     response
 }
 
-fn grpc_code(refusal: &Refusal) -> GrpcCode {
-    match refusal {
+fn grpc_code(rejection: &Rejection) -> GrpcCode {
+    match rejection {
         // A gRPC client cannot use a fallback response, and is told to retry whatever the cause.
-        Refusal::Fallback { .. } => GrpcCode::Unavailable,
-        Refusal::ForwardAuthDenied { answer } => match answer.status() {
+        Rejection::Fallback { .. } => GrpcCode::Unavailable,
+        Rejection::ForwardAuthDenied { answer } => match answer.status() {
             // A redirect leads to a login.
             status if status == StatusCode::UNAUTHORIZED || status.is_redirection() => {
                 GrpcCode::Unauthenticated
@@ -118,69 +122,69 @@ fn grpc_code(refusal: &Refusal) -> GrpcCode {
             StatusCode::TOO_MANY_REQUESTS => GrpcCode::ResourceExhausted,
             _ => GrpcCode::PermissionDenied,
         },
-        _ => refusal.problem_type().grpc_code(),
+        _ => rejection.problem_type().grpc_code(),
     }
 }
 
 /// Adds the headers that go with the status: `WWW-Authenticate`, `Allow`, `Retry-After`, `x-should-retry` and `Proxy-Status`.
-fn add_status_headers(headers: &mut HeaderMap, refusal: &Refusal) {
+fn add_status_headers(headers: &mut HeaderMap, rejection: &Rejection) {
     let mut put = |name: HeaderName, value: String| {
         if let Ok(value) = HeaderValue::try_from(value) {
             headers.insert(name, value);
         }
     };
-    match refusal {
-        Refusal::Auth(refusal) => {
+    match rejection {
+        Rejection::Auth(rejection) => {
             let mut challenge = format!("Bearer realm=\"{REALM}\"");
-            if let Some(error) = refusal.oauth_error() {
+            if let Some(error) = rejection.oauth_error() {
                 write!(challenge, ", error=\"{error}\"").expect("writing to a String cannot fail");
             }
-            if let AuthError::InsufficientScope { needed, .. } = refusal {
+            if let AuthError::InsufficientScope { needed, .. } = rejection {
                 write!(challenge, ", scope=\"{}\"", needed.join(" "))
                     .expect("writing to a String cannot fail");
             }
             put(header::WWW_AUTHENTICATE, challenge);
         }
-        Refusal::MethodNotAllowed { allowed, .. } => put(header::ALLOW, allowed.join(", ")),
-        Refusal::OverQuota { retry_after, .. }
-        | Refusal::QuotaUndecided { retry_after, .. }
-        | Refusal::TooManyKeys { retry_after, .. } => {
+        Rejection::MethodNotAllowed { allowed, .. } => put(header::ALLOW, allowed.join(", ")),
+        Rejection::OverQuota { retry_after, .. }
+        | Rejection::QuotaUndecided { retry_after, .. }
+        | Rejection::TooManyKeys { retry_after, .. } => {
             put(header::RETRY_AFTER, whole_seconds(*retry_after).to_string())
         }
-        Refusal::Account(account) => {
+        Rejection::Account(account) => {
             if let Some(retry_after) = account.retry_after {
                 put(header::RETRY_AFTER, whole_seconds(retry_after).to_string());
             }
-            if refusal.problem_type() == ProblemType::QuotaExhausted {
+            if rejection.problem_type() == ProblemType::QuotaExhausted {
                 put(X_SHOULD_RETRY, "false".to_owned());
             }
         }
-        Refusal::NoConfiguration
-        | Refusal::SlotExpired
-        | Refusal::IncompleteConfiguration { .. }
-        | Refusal::UpstreamCredential { .. }
-        | Refusal::StaleView
-        | Refusal::ProviderDown
-        | Refusal::Idempotency(IdempotencyConflict::InProgress | IdempotencyConflict::Undecided)
-        | Refusal::Overloaded { .. } => put(header::RETRY_AFTER, "1".to_owned()),
+        Rejection::NoConfiguration
+        | Rejection::SlotExpired
+        | Rejection::IncompleteConfiguration { .. }
+        | Rejection::UpstreamCredential { .. }
+        | Rejection::StaleView
+        | Rejection::ProviderDown
+        | Rejection::Idempotency(IdempotencyConflict::InProgress | IdempotencyConflict::Undecided)
+        | Rejection::Overloaded { .. } => put(header::RETRY_AFTER, "1".to_owned()),
         // The rest of the request is never read, so the connection cannot be reused.
-        Refusal::BodyTooLarge { .. } | Refusal::BodyTooSlow | Refusal::ClientGone => {
+        Rejection::BodyTooLarge { .. } | Rejection::BodyTooSlow | Rejection::ClientGone => {
             put(header::CONNECTION, "close".to_owned());
         }
         _ => {}
     }
-    if let Some(error) = proxy_error(refusal) {
+    if let Some(error) = proxy_error(rejection) {
         put(PROXY_STATUS, format!("quorumgate; error={error}"));
     }
 }
 
 /// The `Proxy-Status` error type (RFC 9209 section 2.3).
-fn proxy_error(refusal: &Refusal) -> Option<&'static str> {
-    match refusal {
-        Refusal::UpstreamUnreachable { .. } => Some("destination_unavailable"),
-        Refusal::UpstreamBroken { .. } => Some("http_response_incomplete"),
-        Refusal::UpstreamSlow { .. } => Some("http_response_timeout"),
-        Refusal::Overloaded { .. } => Some("connection_limit_reached"),
+fn proxy_error(rejection: &Rejection) -> Option<&'static str> {
+    match rejection {
+        Rejection::UpstreamUnreachable { .. } => Some("destination_unavailable"),
+        Rejection::UpstreamBroken { .. } => Some("http_response_incomplete"),
+        Rejection::UpstreamSlow { .. } => Some("http_response_timeout"),
+        Rejection::Overloaded { .. } => Some("connection_limit_reached"),
         _ => None,
     }
 }
@@ -204,8 +208,8 @@ mod tests {
     use super::*;
     use crate::response::rate_limit::tests::standing;
 
-    fn rejected(method: &Method, refusal: &Refusal) -> (Response<()>, String) {
-        let response = http_response(RequestId(7), refusal, ErrorFormat::Problem);
+    fn rejected(method: &Method, rejection: &Rejection) -> (Response<()>, String) {
+        let response = http_response(RequestId(7), rejection, ErrorFormat::Problem);
         let (parts, body) = crate::response::direct(RequestId(7), method, response).into_parts();
         let body = body.collect().now_or_never().expect("the body is in memory").expect("a complete body");
         (Response::from_parts(parts, ()), String::from_utf8(body.to_bytes().to_vec()).expect("UTF-8"))
@@ -216,8 +220,8 @@ mod tests {
         let retry_after = Duration::from_millis(1_200);
         let limit = Limit { tokens: 1, per_ns: 1, burst: 1 };
         let violated = vec![Violation { status: standing("per-tenant", limit, 0, 2), retry_after }];
-        let refusal = Refusal::OverQuota { violated, retry_after };
-        let (head, text) = rejected(&Method::GET, &refusal);
+        let rejection = Rejection::OverQuota { violated, retry_after };
+        let (head, text) = rejected(&Method::GET, &rejection);
         assert_eq!((head.status().as_u16(), head.headers()["retry-after"].to_str().ok()), (429, Some("2")));
         assert_eq!(head.headers()["content-type"], "application/problem+json");
         let problem: serde_json::Value = serde_json::from_str(&text).expect("JSON");
@@ -230,16 +234,16 @@ mod tests {
     fn a_forward_auth_denial_keeps_its_meaning_in_grpc() {
         for (status, code) in [(401, 16), (302, 16), (429, 8), (403, 7), (404, 7)] {
             let answer = Response::builder().status(status).body(Bytes::new()).expect("a response");
-            let refusal = Refusal::ForwardAuthDenied { answer: Box::new(answer) };
-            assert_eq!(grpc_code(&refusal) as u16, code, "{status}");
+            let rejection = Rejection::ForwardAuthDenied { answer: Box::new(answer) };
+            assert_eq!(grpc_code(&rejection) as u16, code, "{status}");
         }
     }
 
     #[test]
     fn a_rejected_grpc_call_gets_a_trailers_only_response() {
         let kind = HeaderValue::from_static("application/grpc+proto");
-        let call = |refusal: &Refusal| {
-            let response = grpc_response(RequestId(7), kind.clone(), refusal);
+        let call = |rejection: &Rejection| {
+            let response = grpc_response(RequestId(7), kind.clone(), rejection);
             assert_eq!((response.status().as_u16(), response.body().is_end_stream()), (200, true));
             assert_eq!(response.headers()["content-type"], "application/grpc+proto");
             response.into_parts().0.headers
@@ -248,21 +252,24 @@ mod tests {
         let limit = Limit { tokens: 1, per_ns: 1, burst: 1 };
         let standing = standing("per-tenant", limit, 0, 2);
         let violated = vec![Violation { status: standing, retry_after }];
-        let headers = call(&Refusal::OverQuota { violated, retry_after });
+        let headers = call(&Rejection::OverQuota { violated, retry_after });
         assert!(headers["grpc-status"] == "8" && headers["retry-after"] == "2");
         assert_eq!(headers["grpc-message"], "Rate limit exceeded");
         let upstream = || config::ids::UpstreamName::parse("u").expect("a name");
-        for (refusal, code) in [
-            (Refusal::Auth(AuthError::Missing), "16"),
-            (Refusal::Auth(AuthError::InsufficientScope { needed: Arc::new([]), is_one_enough: false }), "7"),
-            (Refusal::NoRoute { method: Method::POST, path: "/".into() }, "12"),
-            (Refusal::QuotaUndecided { quotas: vec![], retry_after }, "14"),
-            (Refusal::UpstreamUnreachable { upstream: upstream(), why: "10.0.0.1".into() }, "14"),
-            (Refusal::UpstreamSlow { upstream: upstream(), waited: retry_after }, "4"),
-            (Refusal::Internal { why: "a bug" }, "13"),
+        for (rejection, code) in [
+            (Rejection::Auth(AuthError::Missing), "16"),
+            (
+                Rejection::Auth(AuthError::InsufficientScope { needed: Arc::new([]), is_one_enough: false }),
+                "7",
+            ),
+            (Rejection::NoRoute { method: Method::POST, path: "/".into() }, "12"),
+            (Rejection::QuotaUndecided { quotas: vec![], retry_after }, "14"),
+            (Rejection::UpstreamUnreachable { upstream: upstream(), why: "10.0.0.1".into() }, "14"),
+            (Rejection::UpstreamSlow { upstream: upstream(), waited: retry_after }, "4"),
+            (Rejection::Internal { why: "a bug" }, "13"),
         ] {
-            let headers = call(&refusal);
-            assert_eq!(headers["grpc-status"], code, "{refusal}");
+            let headers = call(&rejection);
+            assert_eq!(headers["grpc-status"], code, "{rejection}");
             let message = headers["grpc-message"].to_str().expect("text");
             assert!(!message.contains("10.0.0.1") && !message.contains("bug"), "{message}");
         }
@@ -270,9 +277,9 @@ mod tests {
 
     #[test]
     fn head_gets_the_headers_and_no_body() {
-        let refusal = Refusal::NoRoute { method: Method::HEAD, path: "/".into() };
-        let (get, text) = rejected(&Method::GET, &refusal);
-        let (head, nothing) = rejected(&Method::HEAD, &refusal);
+        let rejection = Rejection::NoRoute { method: Method::HEAD, path: "/".into() };
+        let (get, text) = rejected(&Method::GET, &rejection);
+        let (head, nothing) = rejected(&Method::HEAD, &rejection);
         assert_eq!(nothing, "");
         assert_eq!(head.headers()["content-length"], get.headers()["content-length"]);
         assert_eq!(head.headers()["content-length"], text.len().to_string().as_str());
@@ -298,8 +305,8 @@ mod tests {
     #[test]
     fn upstream_names_and_addresses_are_not_disclosed() {
         let upstream = config::ids::UpstreamName::parse("secret-name").expect("a valid name");
-        let refusal = Refusal::UpstreamUnreachable { upstream, why: "10.0.0.7:80: refused".into() };
-        let (head, text) = rejected(&Method::GET, &refusal);
+        let rejection = Rejection::UpstreamUnreachable { upstream, why: "10.0.0.7:80: refused".into() };
+        let (head, text) = rejected(&Method::GET, &rejection);
         assert_eq!(head.status(), 502);
         assert_eq!(head.headers()["proxy-status"], "quorumgate; error=destination_unavailable");
         assert!(!text.contains("10.0.0.7") && !text.contains("secret-name"), "{text}");
@@ -308,7 +315,7 @@ mod tests {
     #[test]
     fn a_405_lists_the_allowed_methods() {
         let allowed = vec!["GET".to_owned(), "POST".to_owned()];
-        let (head, _) = rejected(&Method::PUT, &Refusal::MethodNotAllowed { method: Method::PUT, allowed });
+        let (head, _) = rejected(&Method::PUT, &Rejection::MethodNotAllowed { method: Method::PUT, allowed });
         assert_eq!((head.status().as_u16(), head.headers()["allow"].to_str().ok()), (405, Some("GET, POST")));
     }
 }

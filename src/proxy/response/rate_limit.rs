@@ -18,7 +18,7 @@ use quota::QuotaStatus;
 use quota::accounts::{AccountRule, AccountStatus};
 use router::RouteRule;
 use router::message::header_values;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use router::settlement::Settlement;
 use smallvec::SmallVec;
 use world::UnixMs;
@@ -71,7 +71,7 @@ impl<'q> Limits<'q> {
         rule: &RouteRule,
         buckets: &'q [QuotaStatus],
         settlement: Option<&'q Settlement>,
-        refusal: Option<&'q Refusal>,
+        rejection: Option<&'q Rejection>,
     ) {
         for status in buckets {
             self.add_bucket(status, rule.unit_of(&status.quota), false);
@@ -81,14 +81,14 @@ impl<'q> Limits<'q> {
                 .account_statuses()
                 .for_each(|(account, status)| self.add_account(account, status, false));
         }
-        match refusal {
-            Some(Refusal::OverQuota { violated, .. }) => {
+        match rejection {
+            Some(Rejection::OverQuota { violated, .. }) => {
                 for violation in violated {
                     self.add_bucket(&violation.status, rule.unit_of(&violation.status.quota), true);
                 }
             }
-            Some(Refusal::Account(refusal)) if refusal.is_over_limit() => {
-                for violation in &refusal.violations {
+            Some(Rejection::Account(rejection)) if rejection.is_over_limit() => {
+                for violation in &rejection.violations {
                     self.add_account(&violation.rule, violation.status, true);
                 }
             }

@@ -8,7 +8,7 @@ use auth::{AccessRule, AuthError, Credential, Identity};
 use config::access::CredentialLocation;
 use http::HeaderValue;
 use router::message::credential;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 
 pub use self::session::RouteLogin;
 use super::{Authenticated, PreAuthLimited, Routed, StepServices, UNACCEPTED_CREDENTIAL, owner_of};
@@ -27,25 +27,25 @@ impl Authenticated {
         mut limited: PreAuthLimited,
         cookies: &mut Vec<HeaderValue>,
         holder: &mut Option<Arc<Identity>>,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, Rejection> {
         let mut who = limited.routed.identify(checks);
         // A browser may keep sending an outdated token that the user cannot remove, so fall back to its
         // session.
-        let is_unauthenticated = matches!(&who, Err(Refusal::Auth(why)) if why.oauth_error() == Some("invalid_token") && !why.is_forbidden()
+        let is_unauthenticated = matches!(&who, Err(Rejection::Auth(why)) if why.oauth_error() == Some("invalid_token") && !why.is_forbidden()
             || *why == AuthError::Missing);
         if is_unauthenticated && limited.routed.find_session(checks) {
             who = limited.routed.identify(checks);
         }
-        if matches!(who, Err(Refusal::Auth(AuthError::Expired))) && limited.routed.session.is_some() {
+        if matches!(who, Err(Rejection::Auth(AuthError::Expired))) && limited.routed.session.is_some() {
             Box::pin(limited.routed.renew_session(checks, cookies)).await?;
             who = limited.routed.identify(checks);
         }
         let who = match who {
-            Err(Refusal::Auth(AuthError::NeedsIntrospection)) => {
+            Err(Rejection::Auth(AuthError::NeedsIntrospection)) => {
                 Box::pin(limited.routed.introspect(checks)).await?;
                 limited.routed.identify(checks)
             }
-            Err(Refusal::Auth(AuthError::UnknownKey)) => {
+            Err(Rejection::Auth(AuthError::UnknownKey)) => {
                 limited.routed = Box::pin(limited.routed.find_key(checks)).await?;
                 limited.routed.identify(checks)
             }
@@ -53,15 +53,15 @@ impl Authenticated {
         };
         *holder = match &who {
             Ok(identity) => identity.clone(),
-            Err(refusal) => limited.routed.holder_of_rejected(checks, refusal),
+            Err(rejection) => limited.routed.holder_of_rejected(checks, rejection),
         };
         let identity = who?;
         let Routed { rule, received, .. } = &limited.routed;
         let permitted = match &rule.forward_auth {
             None => None,
-            Some(permission) => {
+            Some(forward_auth) => {
                 let verified = limited.routed.verified_source();
-                let mut question = permission.request(rule, received, identity.as_deref(), verified);
+                let mut question = forward_auth.request(rule, received, identity.as_deref(), verified);
                 question.extensions.insert(owner_of(identity.as_deref(), rule));
                 let arrival = received.arrival().clone();
                 Some(Box::new(checks.forward_auth.authorize(Arc::clone(rule), question, arrival).await?))
@@ -73,7 +73,7 @@ impl Authenticated {
 
 impl Routed {
     /// Handles a token with an unknown key id, which the provider may have just published.
-    async fn find_key(mut self, checks: &StepServices) -> Result<Self, Refusal> {
+    async fn find_key(mut self, checks: &StepServices) -> Result<Self, Rejection> {
         let AccessRule::Token(token) = &self.rule.access else { return Ok(self) };
         if checks.new_keys.wait_for_new_keys(token.verifiers.since(), self.received.address().into()).await {
             let name = self.rule.route.name.clone();
@@ -82,7 +82,7 @@ impl Routed {
             if self.rule.route.name != name {
                 return Err(AuthError::UnknownKey.into());
             }
-            if !matches!(self.identify(checks), Err(Refusal::Auth(AuthError::UnknownKey))) {
+            if !matches!(self.identify(checks), Err(Rejection::Auth(AuthError::UnknownKey))) {
                 return Ok(self);
             }
         }
@@ -96,7 +96,7 @@ impl Routed {
     }
 
     /// Sends the token to its provider's introspection endpoint.
-    async fn introspect(&mut self, checks: &StepServices) -> Result<(), Refusal> {
+    async fn introspect(&mut self, checks: &StepServices) -> Result<(), Rejection> {
         if let AccessRule::Token(rule) = &self.rule.access {
             if !rule.verifiers.introspection_issuer().is_some_and(|issuer| rule.issuers.contains(issuer)) {
                 return Err(UNACCEPTED_CREDENTIAL.into());
@@ -111,8 +111,8 @@ impl Routed {
     }
 
     /// Whose credential was rejected, if the gateway knows it.
-    fn holder_of_rejected(&self, checks: &StepServices, refusal: &Refusal) -> Option<Arc<Identity>> {
-        let (AccessRule::Token(rule), Refusal::Auth(error)) = (&self.rule.access, refusal) else {
+    fn holder_of_rejected(&self, checks: &StepServices, rejection: &Rejection) -> Option<Arc<Identity>> {
+        let (AccessRule::Token(rule), Rejection::Auth(error)) = (&self.rule.access, rejection) else {
             return None;
         };
         if let Some(session) = &self.session {
@@ -127,12 +127,12 @@ impl Routed {
     }
 
     /// Authenticates the request. `None`: the route is public.
-    fn identify(&mut self, checks: &StepServices) -> Result<Option<Arc<Identity>>, Refusal> {
+    fn identify(&mut self, checks: &StepServices) -> Result<Option<Arc<Identity>>, Rejection> {
         if matches!(self.rule.access, AccessRule::Public) {
             return Ok(None);
         }
         if !checks.freshness.trusts(self.rule.route.access.serve_stale_for()) {
-            return Err(Refusal::StaleView);
+            return Err(Rejection::StaleView);
         }
         let looked = self.verification.take().map(|verification| *verification);
         let now = checks.world.clock.wall();

@@ -15,7 +15,7 @@ use router::decision_headers::AuthResult;
 use router::message::received::Received;
 use router::named_quotas::Check;
 use router::quota_key::KeySource;
-use router::rejection::{AccountRefusal, Refusal};
+use router::rejection::{AccountRejection, Rejection};
 use router::settlement::Settlement;
 use smallvec::SmallVec;
 
@@ -63,7 +63,7 @@ pub(super) struct Charging<'c> {
 }
 
 /// The stamp, if one was requested and a token bucket was charged.
-type Charged = Result<Option<Box<PaidCharges>>, Refusal>;
+type Charged = Result<Option<Box<PaidCharges>>, Rejection>;
 
 /// What this node lacks to decide without the leader.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -95,7 +95,7 @@ impl Charging<'_> {
         let source = self.key_source(&headers);
         let reservation = match self.try_reserve_accounts(&source).ok_or(Lacking::Accounts)? {
             Ok(reservation) => reservation,
-            Err(refusal) => return Ok(Err(refusal)),
+            Err(rejection) => return Ok(Err(rejection)),
         };
         if self.phase.buckets.is_empty() {
             self.admit_accounts(reservation, receipt);
@@ -104,7 +104,7 @@ impl Charging<'_> {
         let charges = self.bucket_charges(&self.phase.buckets, &source);
         Ok(match self.services.quotas.try_admit(&charges).ok_or(Lacking::Tokens)? {
             Ok(admission) => Ok(self.admit(reservation, &charges, admission, receipt)),
-            Err(error) => Err(self.bucket_refusal(error, &charges)),
+            Err(error) => Err(self.bucket_rejection(error, &charges)),
         })
     }
 
@@ -115,14 +115,14 @@ impl Charging<'_> {
         let source = self.key_source(&headers);
         let quotas = &self.services.quotas;
         let charges = self.bucket_charges(&self.phase.buckets, &source);
-        let refusal = |error| self.bucket_refusal(error, &charges);
+        let rejection = |error| self.bucket_rejection(error, &charges);
         if lacking == Lacking::Accounts {
             // A rate-limited request must not cost a log entry for its accounts.
             if let Some(error) = quotas.cached_rejection(&charges) {
-                return Err(refusal(error));
+                return Err(rejection(error));
             }
         } else if !self.phase.accounts.is_empty() {
-            let pending = quotas.reserve_for(self.tenant(), &charges).await.map_err(refusal)?;
+            let pending = quotas.reserve_for(self.tenant(), &charges).await.map_err(rejection)?;
             if let Some(reservation) = self.try_reserve_accounts(&source).transpose()?
                 && let Some(admission) = pending.commit()
             {
@@ -134,7 +134,7 @@ impl Charging<'_> {
             self.admit_accounts(reservation, receipt);
             return Ok(None);
         }
-        let admission = quotas.admit_for(self.tenant(), &charges).await.map_err(refusal)?;
+        let admission = quotas.admit_for(self.tenant(), &charges).await.map_err(rejection)?;
         Ok(self.admit(reservation, &charges, admission, receipt))
     }
 
@@ -150,25 +150,28 @@ impl Charging<'_> {
     fn try_reserve_accounts(
         &self,
         source: &KeySource<'_>,
-    ) -> Option<Result<Option<AccountReservation>, Refusal>> {
+    ) -> Option<Result<Option<AccountReservation>, Rejection>> {
         if self.phase.accounts.is_empty() {
             return Some(Ok(None));
         }
         let charges = self.account_charges(source);
         let label = |index: usize| self.phase.accounts[index].key.label(source);
         let reserved = self.services.accounts.try_reserve(self.tenant(), &charges, &label)?;
-        Some(reserved.map(Some).map_err(|error| account_refusal(error, &charges)))
+        Some(reserved.map(Some).map_err(|error| account_rejection(error, &charges)))
     }
 
     /// `None`: the phase has no accounts.
-    async fn reserve_accounts(&self, source: &KeySource<'_>) -> Result<Option<AccountReservation>, Refusal> {
+    async fn reserve_accounts(
+        &self,
+        source: &KeySource<'_>,
+    ) -> Result<Option<AccountReservation>, Rejection> {
         if self.phase.accounts.is_empty() {
             return Ok(None);
         }
         let charges = self.account_charges(source);
         let label = |index: usize| self.phase.accounts[index].key.label(source);
         let reserved = self.services.accounts.reserve(self.tenant(), &charges, &label).await;
-        reserved.map(Some).map_err(|error| account_refusal(error, &charges))
+        reserved.map(Some).map_err(|error| account_rejection(error, &charges))
     }
 
     /// Completes the admission after the buckets were charged.
@@ -232,12 +235,12 @@ impl Charging<'_> {
     }
 
     /// A reservation that can never fit its bucket gets an error that clients do not retry.
-    fn bucket_refusal(&self, error: QuotaError, charges: &[Charge]) -> Refusal {
+    fn bucket_rejection(&self, error: QuotaError, charges: &[Charge]) -> Rejection {
         let late =
             charges.iter().filter(|charge| charge.is_late && matches!(error, QuotaError::Exceeded { .. }));
         for charge in late {
-            if let Some(refusal) = self.services.reject_oversized(charge) {
-                return refusal;
+            if let Some(rejection) = self.services.reject_oversized(charge) {
+                return rejection;
             }
         }
         error.into()
@@ -255,7 +258,7 @@ impl StepServices {
         received: &Received,
         identity: &Identity,
         receipt: &mut Receipt<'_>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         let auth = AuthResult { identity: Some(identity), forward_auth: None };
         let charging = Charging {
             services: self,
@@ -269,12 +272,12 @@ impl StepServices {
     }
 
     /// The rejection of a charge that its bucket can never admit.
-    pub fn reject_oversized(&self, charge: &Charge) -> Option<Refusal> {
+    pub fn reject_oversized(&self, charge: &Charge) -> Option<Rejection> {
         let reservation = u64::from(charge.cost);
         let reservation_max = self.quotas.cost_max(charge);
-        let refusal =
-            || Refusal::ReservationTooLarge { quota: charge.quota.clone(), reservation, reservation_max };
-        (1..reservation).contains(&reservation_max).then(refusal)
+        let rejection =
+            || Rejection::ReservationTooLarge { quota: charge.quota.clone(), reservation, reservation_max };
+        (1..reservation).contains(&reservation_max).then(rejection)
     }
 }
 
@@ -282,6 +285,6 @@ fn amounts(charges: &[Charge]) -> impl Iterator<Item = u64> {
     charges.iter().map(|charge| u64::from(charge.cost))
 }
 
-fn account_refusal(error: AccountError, charges: &[AccountCharge]) -> Refusal {
-    Refusal::Account(Box::new(AccountRefusal::new(error, charges)))
+fn account_rejection(error: AccountError, charges: &[AccountCharge]) -> Rejection {
+    Rejection::Account(Box::new(AccountRejection::new(error, charges)))
 }

@@ -10,7 +10,7 @@ use quota::meter::buffer::BufferBudget;
 use router::contract::Call;
 use router::contract_rule::ContractRule;
 use router::message::body::{BodyError, ClientBody};
-use router::rejection::{Fault, Refusal};
+use router::rejection::{Fault, Rejection};
 use telemetry::operations::{Validation, Violation};
 use world::capacity::Owner;
 
@@ -20,10 +20,10 @@ use super::{Authenticated, PreAuthLimited, Routed, owner_of};
 const UNBUFFERED_BYTES_MAX: usize = 16 << 10;
 /// A parsed value takes more memory than its text, so the body limit also bounds the number of values.
 const BYTES_PER_VALUE: u64 = 8;
-const OVERLOADED: Refusal = Refusal::Overloaded { what: "too many buffered bodies are in memory" };
+const OVERLOADED: Rejection = Rejection::Overloaded { what: "too many buffered bodies are in memory" };
 
 /// Whether a request conforms to its contract.
-type Verdict<T = ()> = Result<T, Refusal>;
+type Verdict<T = ()> = Result<T, Rejection>;
 
 impl PreAuthLimited {
     pub fn has_contract(&self) -> bool {
@@ -37,7 +37,7 @@ impl PreAuthLimited {
     pub fn published_contract(
         &self,
         buffers: &BufferBudget,
-    ) -> Result<Option<Box<Response<Bytes>>>, Refusal> {
+    ) -> Result<Option<Box<Response<Bytes>>>, Rejection> {
         let Routed { received, rule, .. } = &self.routed;
         let Some(served) = rule.contract.as_ref().map(|contract| &contract.served) else { return Ok(None) };
         let publication =
@@ -74,7 +74,7 @@ impl Authenticated {
         &mut self,
         buffers: &BufferBudget,
         validation: &mut Option<Box<Validation>>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         let rule = Arc::clone(&self.limited.routed.rule);
         let Some(contract) = rule.contract.as_deref() else { return Ok(()) };
         let name = contract.settings.name.clone();
@@ -91,13 +91,13 @@ impl Authenticated {
                 }
                 found => found.map(drop),
             };
-        let Err(refusal) = verdict else { return Ok(()) };
+        let Err(rejection) = verdict else { return Ok(()) };
         let mode = contract.settings.mode;
-        if refusal.fault() == Fault::Client {
+        if rejection.fault() == Fault::Client {
             validation.violation =
-                Some(Violation { reason: refusal.slug(), detail: refusal.to_string(), mode });
+                Some(Violation { reason: rejection.slug(), detail: rejection.to_string(), mode });
         }
-        if mode == Mode::Enforce { Err(refusal) } else { Ok(()) }
+        if mode == Mode::Enforce { Err(rejection) } else { Ok(()) }
     }
 
     async fn check(
@@ -107,15 +107,16 @@ impl Authenticated {
         buffers: &BufferBudget,
     ) -> Result<Verdict, BodyError> {
         let received = &mut self.limited.routed.received;
-        if let Some(Err(refusal)) = self.identity.as_ref().map(|caller| call.operation.check_scopes(caller)) {
-            return Ok(Err(refusal));
+        if let Some(Err(rejection)) = self.identity.as_ref().map(|caller| call.operation.check_scopes(caller))
+        {
+            return Ok(Err(rejection));
         }
         // The stream of an extended CONNECT is not a body.
         let mut has_body = !received.body_mut().is_empty() && received.protocol().is_none();
         let schema = match has_body.then(|| call.operation.body_schema(received)) {
             Some(Ok(schema)) => schema,
             // A body of unknown length may turn out to be empty.
-            Some(Err(refusal)) if self.read_whole(0, buffers).await?.is_err() => return Ok(Err(refusal)),
+            Some(Err(rejection)) if self.read_whole(0, buffers).await?.is_err() => return Ok(Err(rejection)),
             _ => {
                 has_body = false;
                 None
@@ -142,7 +143,7 @@ impl Authenticated {
         let Routed { received, rule, .. } = &mut self.limited.routed;
         let declared_bytes = received.declared_bytes();
         if declared_bytes > bytes_max {
-            return Ok(Err(Refusal::BodyTooLarge { bytes_max }));
+            return Ok(Err(Rejection::BodyTooLarge { bytes_max }));
         }
         let mut body = received.take_body();
         let mut buffer = None;
@@ -160,12 +161,12 @@ impl Authenticated {
                 buffers.buffer(owner_of(self.identity.as_deref(), rule), expected_bytes as usize)
             });
             let pushed = match (read.as_ref().len() + data.len()) as u64 > bytes_max {
-                true => Err(Refusal::BodyTooLarge { bytes_max }),
+                true => Err(Rejection::BodyTooLarge { bytes_max }),
                 false => read.push(&data).map_err(|_| OVERLOADED),
             };
-            if let Err(refusal) = pushed {
+            if let Err(rejection) = pushed {
                 *received.body_mut() = body.preceded_by(vec![read.finish(Vec::new()), data]);
-                return Ok(Err(refusal));
+                return Ok(Err(rejection));
             }
             buffer = Some(read);
         }

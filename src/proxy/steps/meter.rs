@@ -9,7 +9,7 @@ use quota::meter::buffer::{BodyBuffer, BufferBudget};
 use quota::meter::endpoint::{self, Endpoint};
 use quota::meter::{self, LlmMeter, MeterError, MeterRule};
 use router::message::paths;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 
 use super::{Authenticated, Routed, StepServices, owner_of};
 
@@ -22,7 +22,7 @@ impl Authenticated {
     ///
     /// # Errors
     /// The meter rejects the request, its body cannot be read, or the caller's share of `buffers` is used up.
-    pub async fn meter(&mut self, services: &StepServices, buffers: &BufferBudget) -> Result<(), Refusal> {
+    pub async fn meter(&mut self, services: &StepServices, buffers: &BufferBudget) -> Result<(), Rejection> {
         let rule = self.limited.routed.rule.clone();
         let metered = match rule.meter.as_deref() {
             None => return Ok(()),
@@ -39,7 +39,7 @@ impl Authenticated {
         meter: &LlmMeter,
         services: &StepServices,
         buffers: &BufferBudget,
-    ) -> Result<Metered, Refusal> {
+    ) -> Result<Metered, Rejection> {
         let Routed { received, rule, .. } = &self.limited.routed;
         let path = match rule.route.rewrite.as_ref().and_then(|rewrite| rewrite.path.as_ref()) {
             Some(new) => paths::rewrite(new, &rule.route.matches.path, received.path()),
@@ -60,10 +60,10 @@ impl Authenticated {
         Ok(metered)
     }
 
-    async fn read_body(&mut self, bytes_max: u64, buffers: &BufferBudget) -> Result<BodyBuffer, Refusal> {
+    async fn read_body(&mut self, bytes_max: u64, buffers: &BufferBudget) -> Result<BodyBuffer, Rejection> {
         let Routed { received, rule, .. } = &mut self.limited.routed;
         if received.declared_bytes() > bytes_max {
-            return Err(Refusal::BodyTooLarge { bytes_max });
+            return Err(Rejection::BodyTooLarge { bytes_max });
         }
         let mut body = received.take_body();
         let expected_bytes = body.size_hint().exact().unwrap_or(bytes_max);
@@ -71,10 +71,10 @@ impl Authenticated {
         while let Some(frame) = body.frame().await {
             let Ok(data) = frame?.into_data() else { continue };
             if (buffer.as_ref().len() + data.len()) as u64 > bytes_max {
-                return Err(Refusal::BodyTooLarge { bytes_max });
+                return Err(Rejection::BodyTooLarge { bytes_max });
             }
             let overloaded =
-                |_| Refusal::Overloaded { what: "too many metered request bodies are in memory" };
+                |_| Rejection::Overloaded { what: "too many metered request bodies are in memory" };
             buffer.push(&data).map_err(overloaded)?;
         }
         Ok(buffer)

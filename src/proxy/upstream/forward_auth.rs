@@ -13,7 +13,7 @@ use router::RouteRule;
 use router::forward_auth::{ForwardAuthClient, denial};
 use router::message::body::{BodyError, ClientBody};
 use router::message::received::Arrival;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 use world::BoxFuture;
@@ -49,7 +49,7 @@ impl ForwardAuthClient for CachingForwardAuth {
         rule: Arc<RouteRule>,
         mut head: Parts,
         arrival: Arrival,
-    ) -> BoxFuture<'static, Result<HeaderMap, Refusal>> {
+    ) -> BoxFuture<'static, Result<HeaderMap, Rejection>> {
         let pool = Arc::clone(&self.pool);
         let cache = Arc::clone(&self.cache);
         Box::pin(async move {
@@ -71,7 +71,7 @@ impl ForwardAuthClient for CachingForwardAuth {
             let response = timeout(forward_auth.settings.timeout, call(&pool, outgoing)).await;
             let response = response.unwrap_or(Err(SubrequestError::Timeout)).map_err(|why| {
 debug!(route = %rule.route.name, upstream = %forward_auth.upstream.name, %why, "forward auth failed");
-Refusal::ProviderDown
+Rejection::ProviderDown
 })?;
             if !response.status().is_success() {
                 return Err(denial(response, login));

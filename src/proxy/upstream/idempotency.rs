@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use router::message::replay::ReplayableBody;
 use router::message::{grpc, head};
-use router::rejection::{IdempotencyConflict, Refusal};
+use router::rejection::{IdempotencyConflict, Rejection};
 use state::blob::Blob;
 use state::idempotency::{IdempotencyChange, IdempotencyKey, IdempotencyStatus, Origin, StoredResponse};
 use state::proposal::ProposeError;
@@ -57,18 +57,18 @@ impl IdempotentRequest {
     ///
     /// # Errors
     /// There are several keys, the key is empty or too long, or the request is a gRPC call.
-    pub fn of(admitted: &Admitted) -> Result<Option<Box<Self>>, Refusal> {
+    pub fn of(admitted: &Admitted) -> Result<Option<Box<Self>>, Rejection> {
         let Some(rule) = &admitted.rule().route.idempotency_keys else { return Ok(None) };
         let request = admitted.received();
         let mut keys = request.headers().get_all(KEY).iter();
         let Some(key) = keys.next().filter(|_| !head::is_safe(request.method())) else { return Ok(None) };
         if keys.next().is_some() || !(1..=255).contains(&unquoted(key.as_bytes()).len()) {
-            return Err(Refusal::Malformed {
+            return Err(Rejection::Malformed {
                 why: "Idempotency-Key must be a single value of 1 to 255 bytes",
             });
         }
         if grpc::content_type(request.headers()).is_some() {
-            return Err(Refusal::NotSupported { what: "Idempotency-Key is not supported on gRPC calls" });
+            return Err(Rejection::NotSupported { what: "Idempotency-Key is not supported on gRPC calls" });
         }
         let origin = Origin { owner: admitted.owner(), route: admitted.rule().route.name.clone() };
         Ok(Some(Box::new(Self {
@@ -90,7 +90,7 @@ impl IdempotentRequest {
         checks: &StepServices,
         mut outgoing: Outgoing,
         attempts: &mut Attempts,
-    ) -> Result<IdempotentResponse, Refusal> {
+    ) -> Result<IdempotentResponse, Rejection> {
         let body = ReplayableBody::buffer(outgoing.request.body_mut(), BODY_BYTES_MAX as u64).await?;
         let pool = Arc::clone(pool);
         let store = Arc::clone(&checks.idempotency);
@@ -105,7 +105,7 @@ impl IdempotentRequest {
             (answer, own)
         });
         let ended =
-            task.await.map_err(|_| Refusal::Internal { why: "the task of an idempotent request failed" });
+            task.await.map_err(|_| Rejection::Internal { why: "the task of an idempotent request failed" });
         let answer;
         (answer, *attempts) = ended?;
         answer
@@ -119,7 +119,7 @@ impl IdempotentRequest {
         outgoing: Outgoing,
         body: ReplayableBody,
         attempts: &mut Attempts,
-    ) -> Result<IdempotentResponse, Refusal> {
+    ) -> Result<IdempotentResponse, Rejection> {
         let request = &outgoing.request;
         let parts = [request.method().as_str().as_bytes(), request.uri().path().as_bytes()];
         let query = request.uri().query().unwrap_or_default();
@@ -148,15 +148,15 @@ impl IdempotentRequest {
         }
         let reply = match forward(pool, Outgoing { is_at_most_once: true, ..outgoing }, attempts).await {
             Ok(reply) => reply,
-            Err(refusal) => {
+            Err(rejection) => {
                 if attempts.count == 0 {
                     drop(tokio::spawn(records.release()));
                 }
-                return Err(refusal);
+                return Err(rejection);
             }
         };
         let (parts, Content::Body(body)) = reply.response.into_parts() else {
-            return Err(Refusal::Internal { why: "an idempotent request switched protocols" });
+            return Err(Rejection::Internal { why: "an idempotent request switched protocols" });
         };
         if is_not_processed(parts.status, &parts.headers) {
             // Before the response, so that a retry does not find this attempt in progress.
@@ -270,7 +270,7 @@ impl Records {
 }
 
 /// The response to a request that must not be sent.
-fn instead_of_sending(standing: IdempotencyStatus) -> Result<Response<Bytes>, Refusal> {
+fn instead_of_sending(standing: IdempotencyStatus) -> Result<Response<Bytes>, Rejection> {
     match standing {
         IdempotencyStatus::Completed(answer) => replayed(answer),
         IdempotencyStatus::PayloadMismatch => Err(IdempotencyConflict::KeyReused.into()),
@@ -280,11 +280,13 @@ fn instead_of_sending(standing: IdempotencyStatus) -> Result<Response<Bytes>, Re
         IdempotencyStatus::Claimed
         | IdempotencyStatus::Full
         | IdempotencyStatus::Accepted
-        | IdempotencyStatus::Purged(_) => Err(Refusal::Overloaded { what: "the idempotency store is full" }),
+        | IdempotencyStatus::Purged(_) => {
+            Err(Rejection::Overloaded { what: "the idempotency store is full" })
+        }
     }
 }
 
-fn replayed(answer: StoredResponse) -> Result<Response<Bytes>, Refusal> {
+fn replayed(answer: StoredResponse) -> Result<Response<Bytes>, Rejection> {
     let body = answer.body.ok_or(IdempotencyConflict::ResponseNotStored)?;
     let mut response = Response::new(Bytes::from(body.0));
     *response.status_mut() = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::OK);

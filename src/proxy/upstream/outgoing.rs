@@ -18,7 +18,7 @@ use router::message::named_values::cookies;
 use router::message::received::Arrival;
 use router::message::upgrade::{self, Upgrade};
 use router::message::{credential, grpc, head, paths};
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use tokio::time::Instant;
 use world::World;
 use world::capacity::Owner;
@@ -59,14 +59,14 @@ impl Outgoing {
     /// identity headers. With `stamp`, it also adds the admission stamp.
     ///
     /// # Errors
-    /// [`Refusal::Malformed`] if the rewritten target is too long. [`Refusal::NotSupported`] for an extended
+    /// [`Rejection::Malformed`] if the rewritten target is too long. [`Rejection::NotSupported`] for an extended
     /// CONNECT to an HTTP/2 upstream.
     pub fn new(
         world: &World,
         stamp: bool,
         aimed: UpstreamBound,
         interim: Option<Arc<Interim>>,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, Rejection> {
         let (admitted, place) = aimed.into_parts();
         let rule = admitted.rule().clone();
         let flags = admitted.flags();
@@ -100,7 +100,7 @@ impl Outgoing {
             upgrade::negotiate(&mut parts, !body.is_empty(), &rule.route.upgrades, nonce).map(Box::new);
         let is_of_stream = upgrade.as_deref().is_some_and(Upgrade::is_extended_connect);
         if is_of_stream && upstream.protocol == Protocol::Http2 {
-            return Err(Refusal::NotSupported { what: "the upstream does not support protocol upgrades" });
+            return Err(Rejection::NotSupported { what: "the upstream does not support protocol upgrades" });
         }
         head::prepare(&mut parts, &arrival, rule.route.prefix_to_strip(), &rule.lookalikes);
         if let (AccessRule::Token(access), Some(asked)) = (&rule.access, rule.route.access.token()) {

@@ -26,7 +26,7 @@ use http::HeaderMap;
 use hyper::client::conn::http1::SendRequest;
 use parking_lot::Mutex;
 use router::message::body::ClientBody;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 use world::capacity::{Owner, Usage};
@@ -147,10 +147,10 @@ impl Group {
     }
 
     /// Adds the upstream's credential, if it has one.
-    async fn authorize(&self, api: Option<Api>, headers: &mut HeaderMap) -> Result<(), Refusal> {
+    async fn authorize(&self, api: Option<Api>, headers: &mut HeaderMap) -> Result<(), Rejection> {
         let Some(credential) = &self.credential else { return Ok(()) };
         let result = credential.authorize(api, headers).await;
-        result.map_err(|why| Refusal::UpstreamCredential { upstream: self.upstream.name.clone(), why })
+        result.map_err(|why| Rejection::UpstreamCredential { upstream: self.upstream.name.clone(), why })
     }
 
     /// The HTTP/2 connections to an address.
@@ -210,16 +210,16 @@ impl Group {
     }
 
     /// Waits at most `connect_timeout` for a permit.
-    async fn permit(&self, owner: &Owner) -> Result<Permit<Owner>, Refusal> {
+    async fn permit(&self, owner: &Owner) -> Result<Permit<Owner>, Rejection> {
         if let Some(permit) = self.permits.try_acquire(owner) {
             return Ok(permit);
         }
         match timeout(self.upstream.connect_timeout, self.permits.acquire(owner)).await {
             Ok(Ok(permit)) => Ok(permit),
             Ok(Err(QueueFull)) => {
-                Err(Refusal::Overloaded { what: "too many requests waiting for an upstream connection" })
+                Err(Rejection::Overloaded { what: "too many requests waiting for an upstream connection" })
             }
-            Err(_) => Err(Refusal::Overloaded { what: "no upstream connection became free in time" }),
+            Err(_) => Err(Rejection::Overloaded { what: "no upstream connection became free in time" }),
         }
     }
 }
@@ -262,7 +262,7 @@ impl Pool {
     /// is skipped, which is safe because nothing has been sent yet.
     ///
     /// # Errors
-    /// [`Refusal::Overloaded`] if no connection became free in time, [`Refusal::UpstreamUnreachable`] if no
+    /// [`Rejection::Overloaded`] if no connection became free in time, [`Rejection::UpstreamUnreachable`] if no
     /// endpoint is reachable.
     pub async fn checkout(
         &self,
@@ -271,7 +271,7 @@ impl Pool {
         owner: &Owner,
         fresh: bool,
         wish: &EndpointConstraints,
-    ) -> Result<Box<PooledConnection>, Refusal> {
+    ) -> Result<Box<PooledConnection>, Rejection> {
         let group = self.group(upstream, traffic);
         let permit = group.permit(owner).await?;
         let mut wish = wish.clone();
@@ -301,20 +301,20 @@ impl Pool {
             }
             is_first = false;
         }
-        Err(Refusal::UpstreamUnreachable { upstream: upstream.name.clone(), why })
+        Err(Rejection::UpstreamUnreachable { upstream: upstream.name.clone(), why })
     }
 
     /// Adds the upstream's credential to a request. `api` is that of the route's meter.
     ///
     /// # Errors
-    /// [`Refusal::UpstreamCredential`] if the secret cannot be read.
+    /// [`Rejection::UpstreamCredential`] if the secret cannot be read.
     pub async fn authorize(
         &self,
         upstream: &Arc<Upstream>,
         traffic: Traffic,
         api: Option<Api>,
         headers: &mut HeaderMap,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         self.group(upstream, traffic).authorize(api, headers).await
     }
 

@@ -27,7 +27,7 @@ use router::message::head;
 use router::message::interim::Interim;
 use router::message::replay::ReplayableBody;
 use router::message::upload::Upload;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use telemetry::exchange::Attempts;
 use tokio::time::{Instant, sleep, timeout_at};
 use world::capacity::Owner;
@@ -106,7 +106,7 @@ impl RetryCopy {
 
 /// An attempt that produced no response head. It holds the request if that was never written.
 pub(super) struct FailedAttempt {
-    refusal: Refusal,
+    rejection: Rejection,
     unsent: Option<Box<Request<ClientBody>>>,
     /// A reused connection closed before the first byte of the response, as happens after the endpoint's idle
     /// timeout.
@@ -117,9 +117,9 @@ pub(super) struct FailedAttempt {
     address: Option<u64>,
 }
 
-impl From<Refusal> for FailedAttempt {
-    fn from(refusal: Refusal) -> Self {
-        Self { refusal, unsent: None, was_closed: false, is_final: true, address: None }
+impl From<Rejection> for FailedAttempt {
+    fn from(rejection: Rejection) -> Self {
+        Self { rejection, unsent: None, was_closed: false, is_final: true, address: None }
     }
 }
 
@@ -146,12 +146,12 @@ impl AttemptContext<'_> {
         &self,
         fresh: bool,
         wish: &EndpointConstraints,
-    ) -> Result<Box<PooledConnection>, Refusal> {
+    ) -> Result<Box<PooledConnection>, Rejection> {
         let lease = self.pool.checkout(self.upstream, self.traffic, self.owner, fresh, wish);
         match self.deadline {
             None => lease.await,
             Some((at, waited)) => timeout_at(at, lease).await.unwrap_or_else(|_| {
-                Err(Refusal::UpstreamSlow { upstream: self.upstream.name.clone(), waited })
+                Err(Rejection::UpstreamSlow { upstream: self.upstream.name.clone(), waited })
             }),
         }
     }
@@ -164,13 +164,13 @@ impl AttemptContext<'_> {
         mut wish: EndpointConstraints,
         end: &RequestEnd,
         attempts: &mut Attempts,
-    ) -> Result<(Response<Incoming>, Box<PooledConnection>), Refusal> {
+    ) -> Result<(Response<Incoming>, Box<PooledConnection>), Rejection> {
         let endpoints = self.pool.endpoints(self.upstream, self.traffic);
         let mut first_response = None;
         let mut left = self.upstream.retries_max;
         let mut is_renewed = false;
         loop {
-            let (refusal, unsent) = match last {
+            let (rejection, unsent) = match last {
                 Ok((response, lease)) if !is_failure(&response) => return Ok((response, lease)),
                 Ok((response, lease)) => {
                     wish.tried.push(lease.address().id);
@@ -182,7 +182,7 @@ impl AttemptContext<'_> {
                 {
                     is_renewed = true;
                     let Some(request) = lost.unsent.or_else(|| spare.request()) else {
-                        return Err(lost.refusal);
+                        return Err(lost.rejection);
                     };
                     last = self.next_attempt(request, true, &wish, end, attempts).await;
                     continue;
@@ -191,10 +191,10 @@ impl AttemptContext<'_> {
                     wish.tried.extend(lost.address);
                     if lost.is_final {
                         left = 0;
-                    } else if matches!(lost.refusal, Refusal::UpstreamSlow { .. }) {
+                    } else if matches!(lost.rejection, Rejection::UpstreamSlow { .. }) {
                         left = left.min(1);
                     }
-                    (Some(lost.refusal), lost.unsent)
+                    (Some(lost.rejection), lost.unsent)
                 }
             };
             // A request that was never written added no load, so it does not draw on the retry budget.
@@ -205,11 +205,11 @@ impl AttemptContext<'_> {
                 && (unsent.is_some() || endpoints.may_retry());
             let request = unsent.or_else(|| spare.request()).filter(|_| may);
             let Some(request) = request else {
-                return match (first_response, refusal) {
+                return match (first_response, rejection) {
                     (Some(answer), _) => Ok(answer),
-                    (None, Some(refusal)) => Err(refusal),
+                    (None, Some(rejection)) => Err(rejection),
                     (None, None) => {
-                        Err(Refusal::Internal { why: "a retry ended with neither a response nor an error" })
+                        Err(Rejection::Internal { why: "a retry ended with neither a response nor an error" })
                     }
                 };
             };
@@ -298,7 +298,7 @@ impl AttemptContext<'_> {
             ((Protocol::Http2, secured), host) => {
                 let spoken = host.and_then(|host| head::to_http2(&mut request, &host, secured));
                 spoken
-                    .ok_or(Refusal::Internal { why: "the endpoint's host is not a valid URI authority" })?;
+                    .ok_or(Rejection::Internal { why: "the endpoint's host is not a valid URI authority" })?;
             }
         }
         if let Some(name) = &upstream.deadline_header {
@@ -363,7 +363,7 @@ impl AttemptContext<'_> {
             }
             Ok(Err(mut failed)) => {
                 if let Some(Err(fault)) = end.result() {
-                    return Err(Refusal::from(fault).into());
+                    return Err(Rejection::from(fault).into());
                 }
                 let unsent = failed.take_message().map(Box::new);
                 let error = failed.into_error();
@@ -379,8 +379,8 @@ impl AttemptContext<'_> {
                 if error.is_parse_too_large() {
                     why.push_str(" (see the upstream's `response_headers_max`)");
                 }
-                let refusal = Refusal::UpstreamBroken { upstream: name(), why };
-                Err(FailedAttempt { refusal, unsent, was_closed, is_final: false, address })
+                let rejection = Rejection::UpstreamBroken { upstream: name(), why };
+                Err(FailedAttempt { rejection, unsent, was_closed, is_final: false, address })
             }
             Err(waited) => {
                 // A short client deadline or a slow upload is not the endpoint's failure.
@@ -388,9 +388,9 @@ impl AttemptContext<'_> {
                 if end.result() == Some(Ok(())) && begun.elapsed() >= fair * 9 / 10 {
                     lease.failed();
                 }
-                let refusal = Refusal::UpstreamSlow { upstream: name(), waited };
+                let rejection = Rejection::UpstreamSlow { upstream: name(), waited };
                 Err(FailedAttempt {
-                    refusal,
+                    rejection,
                     unsent: None,
                     was_closed: false,
                     is_final: self.deadline.is_some() || !lease.is_hanging(waited),

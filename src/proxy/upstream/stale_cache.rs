@@ -16,7 +16,7 @@ use http::{Method, Response, StatusCode};
 use parking_lot::Mutex;
 use router::RouteRule;
 use router::message::header_values;
-use router::rejection::{Fault, Refusal};
+use router::rejection::{Fault, Rejection};
 use router::rule::Choice;
 use world::BootNs;
 use world::capacity::{self, Holdings, Usage};
@@ -243,8 +243,8 @@ impl CacheAccess {
     /// Stores a successful response as it streams, or replaces an upstream failure with the stored response.
     ///
     /// # Errors
-    /// The original error, or [`Refusal::Fallback`] with the stale response.
-    pub fn store_or_serve_stale(self, replied: Result<Reply, Refusal>) -> Result<Reply, Refusal> {
+    /// The original error, or [`Rejection::Fallback`] with the stale response.
+    pub fn store_or_serve_stale(self, replied: Result<Reply, Rejection>) -> Result<Reply, Rejection> {
         if let Ok(reply) = &replied {
             self.invalidate_by(&reply.response);
         }
@@ -254,19 +254,19 @@ impl CacheAccess {
                 self.store(&mut reply.response);
                 return Ok(reply);
             }
-            Err(refusal) if refusal.fault() != Fault::Upstream => return Err(refusal),
+            Err(rejection) if rejection.fault() != Fault::Upstream => return Err(rejection),
             other => other,
         };
         let Some(entry) = self.stale_response() else { return why };
         let upstream = self.rule.upstreams.first().map(|upstream| upstream.name.clone());
         let why = match (why, upstream) {
-            (Err(refusal), _) => refusal,
+            (Err(rejection), _) => rejection,
             (Ok(reply), Some(upstream)) => {
-                Refusal::UpstreamBroken { upstream, why: format!("status {}", reply.response.status()) }
+                Rejection::UpstreamBroken { upstream, why: format!("status {}", reply.response.status()) }
             }
             (Ok(reply), None) => return Ok(reply),
         };
-        Err(Refusal::Fallback { answer: Box::new(entry), why: Box::new(why) })
+        Err(Rejection::Fallback { answer: Box::new(entry), why: Box::new(why) })
     }
 
     /// Drops the stored responses that the upstream's `response` supersedes.

@@ -2,7 +2,7 @@
 
 use http::{Response, StatusCode};
 use router::message::body::BodyError;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use telemetry::exchange::Attempts;
 
 use super::pool::Pool;
@@ -13,7 +13,7 @@ use super::{Content, Outgoing, forward};
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SubrequestError {
     #[error(transparent)]
-    Upstream(#[from] Refusal),
+    Upstream(#[from] Rejection),
     #[error("the upstream switched protocols without an upgrade request")]
     SwitchedProtocols,
     #[error("the upstream responded with status {0}")]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use config::amount::Unit;
 use config::ids::QuotaName;
 use config::quota::{Mode, Quota, QuotaKind};
-use state::holder::{Charge, Denial, Status};
+use state::holder::{Charge, RejectionReason, Status};
 use state::ids::{Key, LimitId};
 use state::key::limit_id;
 
@@ -90,7 +90,7 @@ impl AccountStatus {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{} quota(s) denied the request: {reason:?}", violated.len())]
 pub struct AccountError {
-    pub reason: Denial,
+    pub reason: RejectionReason,
     /// The quotas to which `reason` applies, at least one.
     pub violated: Vec<(Arc<AccountRule>, AccountStatus)>,
     /// `None` if prepaid credit is exhausted, since waiting does not help.
@@ -98,17 +98,18 @@ pub struct AccountError {
 }
 
 impl AccountError {
-    pub(super) fn new(reason: Denial, violated: Vec<(Arc<AccountRule>, AccountStatus)>) -> Self {
+    pub(super) fn new(reason: RejectionReason, violated: Vec<(Arc<AccountRule>, AccountStatus)>) -> Self {
         let retry_after = match reason {
-            Denial::Exhausted => {
+            RejectionReason::Exhausted => {
                 let latest =
                     violated.iter().try_fold(0, |latest: u64, (_, status)| Some(latest.max(status.reset_s?)));
                 latest.map(Duration::from_secs)
             }
-            Denial::KeysFull => Some(RETRY_KEYS_FULL),
-            Denial::ConcurrencyExceeded | Denial::Reserved | Denial::Overloaded | Denial::Undecided => {
-                Some(RETRY_SOON)
-            }
+            RejectionReason::KeysFull => Some(RETRY_KEYS_FULL),
+            RejectionReason::ConcurrencyExceeded
+            | RejectionReason::Reserved
+            | RejectionReason::Overloaded
+            | RejectionReason::Undecided => Some(RETRY_SOON),
         };
         Self { reason, violated, retry_after }
     }

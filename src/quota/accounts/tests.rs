@@ -52,7 +52,10 @@ async fn only_a_settled_hold_is_billed_and_exhaustion_lasts_until_the_period_end
 
     sleep(Duration::from_secs(10)).await;
     let error = fixture.reserve().await.expect_err("the limit is reached");
-    assert_eq!((error.reason, error.retry_after), (Denial::Exhausted, Some(Duration::from_secs(3590))));
+    assert_eq!(
+        (error.reason, error.retry_after),
+        (RejectionReason::Exhausted, Some(Duration::from_secs(3590)))
+    );
     let row = fixture.booked();
     assert_eq!((row.used, row.lost, row.label.tenant()), (1, 1, Some("acme")));
     assert_eq!(row.models.iter().collect::<Vec<_>>(), [("small", 1)]);
@@ -71,7 +74,10 @@ async fn a_request_that_stops_waiting_holds_no_slot() {
 
     assert_eq!(fixture.manager.stats().waiting, 0);
     let _second = fixture.admit().await;
-    assert_eq!(fixture.reserve().await.expect_err("the slot is in use").reason, Denial::ConcurrencyExceeded);
+    assert_eq!(
+        fixture.reserve().await.expect_err("the slot is in use").reason,
+        RejectionReason::ConcurrencyExceeded
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -84,7 +90,7 @@ async fn a_slot_lasts_while_the_ledger_is_reachable_and_expires_without_it() {
     fixture.ledger.disconnect();
     timeout(Duration::from_millis(5100), expired).await.expect("the slot expires before the ledger frees it");
     drop(hold);
-    assert_eq!(fixture.reserve().await.expect_err("there is no quorum").reason, Denial::Undecided);
+    assert_eq!(fixture.reserve().await.expect_err("there is no quorum").reason, RejectionReason::Undecided);
 }
 
 #[tokio::test(start_paused = true)]
@@ -102,5 +108,5 @@ async fn neither_an_actor_restart_nor_a_drain_loses_anything() {
     fixture.manager.drain().await;
     let row = fixture.booked();
     assert_eq!((row.used, row.lost, row.reserved, row.remaining), (100, 0, 0, Some(9900)));
-    assert_eq!(fixture.reserve().await.expect_err("the node has drained").reason, Denial::Undecided);
+    assert_eq!(fixture.reserve().await.expect_err("the node has drained").reason, RejectionReason::Undecided);
 }

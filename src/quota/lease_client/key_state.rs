@@ -16,7 +16,7 @@ use super::share::Share;
 use super::waiter::WaiterId;
 use crate::entry::Entry;
 use crate::lease_cell::Held;
-use crate::rejection::Rejection;
+use crate::rejection::LeaderRejection;
 use crate::reservation::Reservation;
 use crate::rule::{Charge, QuotaRule};
 
@@ -95,8 +95,8 @@ pub enum ReplyEffect {
     /// Nothing was rejected.
     NotRejected,
     /// Rejected, but tokens are expected soon: keep waiting.
-    Held(Rejection),
-    Refused(Rejection),
+    Held(LeaderRejection),
+    Rejected(LeaderRejection),
 }
 
 impl KeyState {
@@ -441,7 +441,7 @@ impl KeyState {
         // The leader returns the time at which it can pay the first waiter or, if it has paid that one, the
         // next token.
         self.rejected = if reply.grant < item.min { item.min } else { 1 };
-        let rejection = Rejection {
+        let rejection = LeaderRejection {
             tokens: self.rejected,
             available: u64::try_from(reply.left).unwrap_or(0),
             retry_at: now.plus(retry),
@@ -450,7 +450,7 @@ impl KeyState {
             return ReplyEffect::Held(rejection);
         }
         self.entry.cache_rejection(rejection, now.plus(capped));
-        ReplyEffect::Refused(rejection)
+        ReplyEffect::Rejected(rejection)
     }
 
     /// The limit has changed, so rejections under the old one no longer apply.

@@ -62,7 +62,7 @@ pub struct Waiter {
     /// The demand includes it already.
     pub(crate) counted: bool,
     /// An index in `charges`, and the expiry of the leader's last rejection of that charge.
-    pub(crate) refused: Option<(usize, BootNs)>,
+    pub(crate) rejected: Option<(usize, BootNs)>,
     /// Indexes in `charges` of the keys whose queues it is in.
     pub(crate) lacking: SmallVec<[usize; 4]>,
 }

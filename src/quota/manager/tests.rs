@@ -134,8 +134,8 @@ async fn the_burst_is_admitted_and_not_one_more() {
         futures_util::future::join_all((0..10).map(|_| fixture.quota_manager.admit(&charges))).await;
     // then three are admitted, and the leader rejects the others
     assert_eq!(results.iter().filter(|a| a.is_ok()).count(), 3);
-    let refused = results.iter().filter(|a| matches!(a, Err(QuotaError::Exceeded { .. }))).count();
-    assert_eq!(refused, 7, "{results:?}");
+    let rejected = results.iter().filter(|a| matches!(a, Err(QuotaError::Exceeded { .. }))).count();
+    assert_eq!(rejected, 7, "{results:?}");
     // and another one is rejected at once, without a batch
     let asked = fixture.ledger.asked.load(SeqCst);
     let again = fixture.quota_manager.admit(&charges).await;
@@ -263,8 +263,8 @@ async fn cancelled_requests_hold_their_permits_until_the_actor_has_seen_them() {
         assert!(fixture.quota_manager.admit(&charges).now_or_never().is_none(), "it waits");
     }
     // then the mailbox takes no more
-    let refused = fixture.quota_manager.admit(&charges).now_or_never();
-    assert!(matches!(refused, Some(Err(QuotaError::Overloaded))), "{refused:?}");
+    let rejected = fixture.quota_manager.admit(&charges).now_or_never();
+    assert!(matches!(rejected, Some(Err(QuotaError::Overloaded))), "{rejected:?}");
     // and once the quota manager has seen them, their tokens are free again
     tokio::time::sleep(Duration::from_secs(2)).await;
     fixture.quota_manager.admit(&charges).await.expect("the three tokens are unspent");

@@ -63,7 +63,7 @@ fn the_most_specific_operation_matches() {
         let found = contract
             .find("/v1", &request(line, &[]))
             .map(|call| call.expect("a call").operation.id.to_string());
-        assert_eq!(found.unwrap_or_else(|refusal| refusal.to_string()), expected, "{line}");
+        assert_eq!(found.unwrap_or_else(|rejection| rejection.to_string()), expected, "{line}");
     }
 }
 
@@ -112,7 +112,7 @@ fn parameters_are_read_in_every_style() {
                 false => request("GET /a", &[("p", input), ("cookie", input)]),
             };
             let call = contract.find("", &request).expect("it matches").expect("a call");
-            call.check_parameters(&request, |_| false).map_err(|refusal| refusal.status().as_u16())
+            call.check_parameters(&request, |_| false).map_err(|rejection| rejection.status().as_u16())
         };
         assert_eq!((check(valid), check(invalid)), (Ok(()), Err(400)), "{parameter}, {schema}");
     }

@@ -23,7 +23,7 @@ use super::interim::Interim;
 use super::received::plain_length;
 use super::replay::Tee;
 use super::upload::UploadTracker;
-use crate::rejection::Refusal;
+use crate::rejection::Rejection;
 
 /// Why a body failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,7 +40,7 @@ pub enum BodyError {
 }
 
 /// For a request body.
-impl From<BodyError> for Refusal {
+impl From<BodyError> for Rejection {
     fn from(fault: BodyError) -> Self {
         match fault {
             BodyError::TooLarge { bytes_max } => Self::BodyTooLarge { bytes_max },

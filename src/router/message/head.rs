@@ -15,7 +15,7 @@ use super::received::{Arrival, plain_length};
 use super::request_id::X_REQUEST_ID;
 use super::{forwarded, grpc, max_forwards, trace_context};
 use crate::message::paths;
-use crate::rejection::Refusal;
+use crate::rejection::Rejection;
 
 /// Headers of a single connection (RFC 9110 section 7.6.1), besides those that `Connection` names.
 fn is_hop_by_hop(name: &str) -> bool {
@@ -288,8 +288,8 @@ fn target(uri: &Uri, prefix_to_strip: Option<&str>) -> Uri {
 /// Replaces the path of a target in origin form, and keeps the query.
 ///
 /// # Errors
-/// [`Refusal::Malformed`] if the new target is too long.
-pub fn replace_path(uri: &mut Uri, new: impl FnOnce(&str) -> String) -> Result<(), Refusal> {
+/// [`Rejection::Malformed`] if the new target is too long.
+pub fn replace_path(uri: &mut Uri, new: impl FnOnce(&str) -> String) -> Result<(), Rejection> {
     let mut text = new(uri.path());
     if let Some(query) = uri.query() {
         text.push('?');
@@ -297,7 +297,7 @@ pub fn replace_path(uri: &mut Uri, new: impl FnOnce(&str) -> String) -> Result<(
     }
     *uri = text
         .parse()
-        .map_err(|_| Refusal::Malformed { why: "the path is too long after the route's rewrite" })?;
+        .map_err(|_| Rejection::Malformed { why: "the path is too long after the route's rewrite" })?;
     Ok(())
 }
 

@@ -5,13 +5,13 @@ use http::Method;
 use http::header::{HeaderMap, HeaderValue, MAX_FORWARDS};
 
 use super::received::Received;
-use crate::rejection::Refusal;
+use crate::rejection::Rejection;
 
 /// The number of hops left. `None`: no limit.
 ///
 /// # Errors
-/// [`Refusal::Malformed`] if the value is invalid.
-pub fn left(method: &Method, headers: &HeaderMap) -> Result<Option<u64>, Refusal> {
+/// [`Rejection::Malformed`] if the value is invalid.
+pub fn left(method: &Method, headers: &HeaderMap) -> Result<Option<u64>, Rejection> {
     if *method != Method::OPTIONS {
         return Ok(None);
     }
@@ -25,7 +25,7 @@ pub fn left(method: &Method, headers: &HeaderMap) -> Result<Option<u64>, Refusal
         // Effectively unlimited.
         Some(digits) if digits.len() > 18 => Ok(Some(u64::MAX)),
         Some(digits) if !digits.is_empty() => Ok(digits.parse().ok()),
-        _ => Err(Refusal::Malformed { why: "Max-Forwards must be a single non-negative integer" }),
+        _ => Err(Rejection::Malformed { why: "Max-Forwards must be a single non-negative integer" }),
     }
 }
 

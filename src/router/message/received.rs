@@ -21,7 +21,7 @@ use super::caller::Caller;
 use super::header_names::lookalike_of;
 use super::request_id::{RequestId, X_REQUEST_ID};
 use super::{forwarded, head, max_forwards, named_values, paths};
-use crate::rejection::Refusal;
+use crate::rejection::Rejection;
 
 /// Where and when a request came in.
 #[derive(Clone, Debug)]
@@ -58,22 +58,25 @@ impl Received {
     /// Validates a request. The size of its body is checked later, because the limit depends on the route.
     ///
     /// # Errors
-    /// A [`Refusal`] if the request is ambiguous or uses something that is not supported.
-    pub fn check(mut parts: Parts, body: ClientBody, arrival: Arrival) -> Result<Self, Refusal> {
+    /// A [`Rejection`] if the request is ambiguous or uses something that is not supported.
+    pub fn check(mut parts: Parts, body: ClientBody, arrival: Arrival) -> Result<Self, Rejection> {
         check_method(&parts)?;
         check_names(&parts.headers)?;
         check_values(&parts.headers)?;
         let host = host(&parts)?;
-        let spelled = path_normalization::read(parts.uri.path()).map_err(|why| Refusal::Malformed { why })?;
+        let spelled =
+            path_normalization::read(parts.uri.path()).map_err(|why| Rejection::Malformed { why })?;
         if !parts.uri.query().is_none_or(str::is_ascii) {
-            return Err(Refusal::Malformed { why: "the query contains a byte that must be percent-encoded" });
+            return Err(Rejection::Malformed {
+                why: "the query contains a byte that must be percent-encoded",
+            });
         }
         let declared_bytes = declared_length(&parts.headers)?;
         check_expectation(&parts.headers)?;
         max_forwards::left(&parts.method, &parts.headers)?;
         if parts.method == Method::CONNECT {
             if parts.headers.contains_key(header::CONTENT_LENGTH) {
-                return Err(Refusal::Malformed { why: "a CONNECT request must not have Content-Length" });
+                return Err(Rejection::Malformed { why: "a CONNECT request must not have Content-Length" });
             }
             // The HTTP/1.1 equivalent is a GET, and must match the same route.
             parts.method = Method::GET;
@@ -112,10 +115,10 @@ impl Received {
     /// Limits the size of the body. One without a `Content-Length` fails once it exceeds the limit.
     ///
     /// # Errors
-    /// [`Refusal::BodyTooLarge`] if the `Content-Length` exceeds it.
-    pub fn limit_body(&mut self, bytes_max: u64) -> Result<(), Refusal> {
+    /// [`Rejection::BodyTooLarge`] if the `Content-Length` exceeds it.
+    pub fn limit_body(&mut self, bytes_max: u64) -> Result<(), Rejection> {
         if self.0.declared_bytes > bytes_max {
-            return Err(Refusal::BodyTooLarge { bytes_max });
+            return Err(Rejection::BodyTooLarge { bytes_max });
         }
         self.0.body.set_limit(bytes_max);
         Ok(())
@@ -256,20 +259,22 @@ impl Received {
 }
 
 /// Rejects methods that differ from a standard one only in case, and methods that are not supported.
-fn check_method(parts: &Parts) -> Result<(), Refusal> {
+fn check_method(parts: &Parts) -> Result<(), Rejection> {
     const WELL_KNOWN: [&str; 9] =
         ["GET", "POST", "PUT", "DELETE", "HEAD", "OPTIONS", "PATCH", "TRACE", "CONNECT"];
     let method = parts.method.as_str();
     if WELL_KNOWN.iter().any(|known| known.eq_ignore_ascii_case(method) && *known != method) {
-        return Err(Refusal::Malformed { why: "methods are case-sensitive; this one must be in upper case" });
+        return Err(Rejection::Malformed {
+            why: "methods are case-sensitive; this one must be in upper case",
+        });
     }
     match parts.method {
         Method::CONNECT if parts.extensions.get::<Protocol>().is_none() => {
-            Err(Refusal::NotSupported { what: "CONNECT" })
+            Err(Rejection::NotSupported { what: "CONNECT" })
         }
-        Method::TRACE => Err(Refusal::NotSupported { what: "TRACE" }),
+        Method::TRACE => Err(Rejection::NotSupported { what: "TRACE" }),
         // HTTP/2 also sends an authority with it.
-        Method::OPTIONS if parts.uri.path() == "*" => Err(Refusal::NotSupported { what: "OPTIONS *" }),
+        Method::OPTIONS if parts.uri.path() == "*" => Err(Rejection::NotSupported { what: "OPTIONS *" }),
         _ => Ok(()),
     }
 }
@@ -284,7 +289,7 @@ fn remove_gateway_headers(headers: &mut HeaderMap, caller: &Caller) {
 }
 
 /// Rejects names that a service may mistake for framing headers or for headers that only the gateway sets.
-fn check_names(headers: &HeaderMap) -> Result<(), Refusal> {
+fn check_names(headers: &HeaderMap) -> Result<(), Rejection> {
     let deceives = |name: &HeaderName| {
         lookalike_of(name.as_str()).is_some_and(|meant| {
             matches!(meant.as_str(), "content-length" | "transfer-encoding" | "x-request-id")
@@ -293,7 +298,7 @@ fn check_names(headers: &HeaderMap) -> Result<(), Refusal> {
         })
     };
     if headers.keys().any(deceives) {
-        return Err(Refusal::Malformed {
+        return Err(Rejection::Malformed {
             why: "a header name imitates a reserved header, with an underscore or another character for a hyphen",
         });
     }
@@ -302,30 +307,30 @@ fn check_names(headers: &HeaderMap) -> Result<(), Refusal> {
 
 /// Rejects values with whitespace around them. HTTP/2 can transmit it, but in HTTP/1.1 it is not part of the value (RFC 9113
 /// section 8.2.1), and a strict upstream would reject the gateway's request.
-fn check_values(headers: &HeaderMap) -> Result<(), Refusal> {
+fn check_values(headers: &HeaderMap) -> Result<(), Rejection> {
     let is_blank = |byte: Option<&u8>| matches!(byte, Some(b' ' | b'\t'));
     let has_blanks = |value: &HeaderValue| {
         let bytes = value.as_bytes();
         is_blank(bytes.first()) || is_blank(bytes.last())
     };
     if headers.values().any(has_blanks) {
-        return Err(Refusal::Malformed { why: "a header value has leading or trailing whitespace" });
+        return Err(Rejection::Malformed { why: "a header value has leading or trailing whitespace" });
     }
     Ok(())
 }
 
 /// The host, from an absolute target (in HTTP/2, `:authority`), from `Host`, or from both. They must be equal: otherwise the
 /// gateway could route by one, and the service respond for the other (RFC 9112 section 3.2.2, RFC 9113 section 8.3.1).
-fn host(parts: &Parts) -> Result<Box<str>, Refusal> {
-    let bad = || Refusal::Malformed { why: "the Host header or the authority is invalid" };
+fn host(parts: &Parts) -> Result<Box<str>, Rejection> {
+    let bad = || Rejection::Malformed { why: "the Host header or the authority is invalid" };
     let authority = parts.uri.authority();
     let may_lack_field = matches!(parts.version, Version::HTTP_10 | Version::HTTP_2) && authority.is_some();
     let mut fields = parts.headers.get_all(header::HOST).iter();
     let field = match (fields.next(), fields.next()) {
         (Some(field), None) => Some(field.to_str().ok().and_then(host_and_port).ok_or_else(bad)?),
         (None, _) if may_lack_field => None,
-        (None, _) => return Err(Refusal::Malformed { why: "the Host header is missing" }),
-        (Some(_), Some(_)) => return Err(Refusal::Malformed { why: "there is more than one Host header" }),
+        (None, _) => return Err(Rejection::Malformed { why: "the Host header is missing" }),
+        (Some(_), Some(_)) => return Err(Rejection::Malformed { why: "there is more than one Host header" }),
     };
     let Some(authority) = authority else {
         return field.map(|(host, _)| host.into()).ok_or_else(bad);
@@ -333,14 +338,14 @@ fn host(parts: &Parts) -> Result<Box<str>, Refusal> {
     let usual_port = match parts.uri.scheme_str() {
         None | Some("http") => 80,
         Some("https") => 443,
-        Some(_) => return Err(Refusal::Malformed { why: "the scheme must be http or https" }),
+        Some(_) => return Err(Rejection::Malformed { why: "the scheme must be http or https" }),
     };
     let (host, port) = host_and_port(authority.as_str()).ok_or_else(bad)?;
     let is_same = |field: &(Cow<'_, str>, Option<u16>)| {
         field.0 == host && field.1.unwrap_or(usual_port) == port.unwrap_or(usual_port)
     };
     if field.as_ref().is_some_and(|field| !is_same(field)) {
-        return Err(Refusal::Malformed {
+        return Err(Rejection::Malformed {
             why: "the request target and the Host header name different hosts",
         });
     }
@@ -362,11 +367,11 @@ fn host_and_port(text: &str) -> Option<(Cow<'_, str>, Option<u16>)> {
 }
 
 /// The `Content-Length`, or 0. The body's framing must be unambiguous.
-fn declared_length(headers: &HeaderMap) -> Result<u64, Refusal> {
+fn declared_length(headers: &HeaderMap) -> Result<u64, Rejection> {
     let coded = headers.get(header::TRANSFER_ENCODING);
     let length = headers.get(header::CONTENT_LENGTH);
     match (coded, length) {
-        (Some(_), Some(_)) => Err(Refusal::Malformed {
+        (Some(_), Some(_)) => Err(Rejection::Malformed {
             why: "a request must not have both Content-Length and Transfer-Encoding",
         }),
         (Some(coded), None) => {
@@ -374,10 +379,10 @@ fn declared_length(headers: &HeaderMap) -> Result<u64, Refusal> {
             if one && coded.as_bytes().eq_ignore_ascii_case(b"chunked") {
                 Ok(0)
             } else {
-                Err(Refusal::NotSupported { what: "transfer codings other than chunked" })
+                Err(Rejection::NotSupported { what: "transfer codings other than chunked" })
             }
         }
-        (None, Some(length)) => one_length(headers, length).ok_or(Refusal::Malformed {
+        (None, Some(length)) => one_length(headers, length).ok_or(Rejection::Malformed {
             why: "Content-Length must be a single integer without a sign or leading zeros",
         }),
         (None, None) => Ok(0),
@@ -400,10 +405,10 @@ pub fn plain_length(value: &[u8]) -> Option<u64> {
 }
 
 /// Only `100-continue` is supported (RFC 9110 section 10.1.1). The response to it is sent once the body is needed.
-fn check_expectation(headers: &HeaderMap) -> Result<(), Refusal> {
+fn check_expectation(headers: &HeaderMap) -> Result<(), Rejection> {
     let known = |field: &HeaderValue| field.as_bytes().eq_ignore_ascii_case(b"100-continue");
     let all = headers.get_all(header::EXPECT).iter().all(known);
-    all.then_some(()).ok_or(Refusal::ExpectationFailed)
+    all.then_some(()).ok_or(Rejection::ExpectationFailed)
 }
 
 #[cfg(test)]
@@ -415,7 +420,7 @@ mod tests {
         Arrival { id: RequestId(7), caller, at: Instant::now() }
     }
 
-    fn check(request: http::request::Builder) -> Result<Received, Refusal> {
+    fn check(request: http::request::Builder) -> Result<Received, Rejection> {
         let (parts, ()) = request.body(()).expect("the test's request is well-formed").into_parts();
         let mut received = Received::check(parts, ClientBody::empty(), arrival())?;
         received.limit_body(100)?;
@@ -433,7 +438,7 @@ mod tests {
         }
         for ambiguous in ["/a/../b", "/a/..;/b", "/a%5cb", "/%zz"] {
             let request = http::Request::get(ambiguous).header("host", "h");
-            assert!(matches!(check(request), Err(Refusal::Malformed { .. })), "{ambiguous}");
+            assert!(matches!(check(request), Err(Rejection::Malformed { .. })), "{ambiguous}");
         }
     }
 
@@ -458,10 +463,10 @@ mod tests {
     #[test]
     fn a_request_needs_exactly_one_host() {
         let get = || http::Request::get("/a");
-        assert!(matches!(check(get()), Err(Refusal::Malformed { .. })));
+        assert!(matches!(check(get()), Err(Rejection::Malformed { .. })));
         assert!(matches!(
             check(get().header("host", "a").header("host", "a")),
-            Err(Refusal::Malformed { .. })
+            Err(Rejection::Malformed { .. })
         ));
         for bad in [
             "", "a b", "u@a", "a/b", "a,b", "a%2eb", ":80", "a:x", "a:65536", "a:80:80", "[::1", "[a]",
@@ -486,7 +491,7 @@ mod tests {
             assert_eq!((received.host(), received.path()), ("target", "/a"));
         }
         for other in ["other", "target:81", "u@target", "targe", "a b"] {
-            assert!(matches!(get("http://target/a", other), Err(Refusal::Malformed { .. })), "{other}");
+            assert!(matches!(get("http://target/a", other), Err(Rejection::Malformed { .. })), "{other}");
         }
         for bad in ["http://target:8443/a", "http://u@target/a", "ftp://target/a"] {
             assert!(get(bad, "target").is_err(), "{bad}");
@@ -511,19 +516,19 @@ mod tests {
             assert_eq!(ask(taken, "/").expect("a method").method().as_str(), taken);
         }
         for lookalike in ["get", "Post", "oPTIONS"] {
-            assert!(matches!(ask(lookalike, "/"), Err(Refusal::Malformed { .. })), "{lookalike}");
+            assert!(matches!(ask(lookalike, "/"), Err(Rejection::Malformed { .. })), "{lookalike}");
         }
         for unsupported in [("TRACE", "/"), ("CONNECT", "a:80")] {
             assert!(
-                matches!(ask(unsupported.0, unsupported.1), Err(Refusal::NotSupported { .. })),
+                matches!(ask(unsupported.0, unsupported.1), Err(Rejection::NotSupported { .. })),
                 "{unsupported:?}"
             );
         }
-        assert!(matches!(ask("OPTIONS", "*"), Err(Refusal::NotSupported { .. })));
+        assert!(matches!(ask("OPTIONS", "*"), Err(Rejection::NotSupported { .. })));
         let asterisk = http::Uri::builder().scheme("http").authority("a").path_and_query("*").build();
         let second = http::Request::builder().method("OPTIONS").uri(asterisk.expect("a target"));
-        assert!(matches!(check(second.version(Version::HTTP_2)), Err(Refusal::NotSupported { .. })));
-        assert!(matches!(ask("GET", "*"), Err(Refusal::Malformed { .. })));
+        assert!(matches!(check(second.version(Version::HTTP_2)), Err(Rejection::NotSupported { .. })));
+        assert!(matches!(ask("GET", "*"), Err(Rejection::Malformed { .. })));
     }
 
     #[test]
@@ -537,7 +542,7 @@ mod tests {
             "x-request_id",
             "x.forwarded.for",
         ] {
-            assert!(matches!(with(lookalike), Err(Refusal::Malformed { .. })), "{lookalike}");
+            assert!(matches!(with(lookalike), Err(Rejection::Malformed { .. })), "{lookalike}");
         }
         assert!(with("my_field").is_ok());
     }
@@ -546,7 +551,7 @@ mod tests {
     fn whitespace_around_a_header_value_is_rejected() {
         let with = |value: &str| check(http::Request::get("/").header("host", "a").header("x-a", value));
         for blank in [" 1", "1 ", "\t1", "1\t", " "] {
-            assert!(matches!(with(blank), Err(Refusal::Malformed { .. })), "{blank:?}");
+            assert!(matches!(with(blank), Err(Rejection::Malformed { .. })), "{blank:?}");
         }
         assert!(with("").is_ok() && with("1 2\t3").is_ok());
     }
@@ -557,16 +562,16 @@ mod tests {
         assert!(check(post().header("content-length", "100")).is_ok());
         assert!(check(post().header("transfer-encoding", "Chunked")).is_ok());
         let large = check(post().header("content-length", "101"));
-        assert!(matches!(large, Err(Refusal::BodyTooLarge { bytes_max: 100 })));
+        assert!(matches!(large, Err(Rejection::BodyTooLarge { bytes_max: 100 })));
         for unclear in ["+1", "01", "1, 1", "", "18446744073709551617", "1 "] {
             let unclear = check(post().header("content-length", unclear));
-            assert!(matches!(unclear, Err(Refusal::Malformed { .. })), "{unclear:?}");
+            assert!(matches!(unclear, Err(Rejection::Malformed { .. })), "{unclear:?}");
         }
         assert!(check(post().header("content-length", "1").header("content-length", "1")).is_err());
         let both = check(post().header("content-length", "1").header("transfer-encoding", "chunked"));
-        assert!(matches!(both, Err(Refusal::Malformed { .. })));
+        assert!(matches!(both, Err(Rejection::Malformed { .. })));
         let coded = check(post().header("transfer-encoding", "gzip, chunked"));
-        assert!(matches!(coded, Err(Refusal::NotSupported { .. })));
+        assert!(matches!(coded, Err(Rejection::NotSupported { .. })));
     }
 
     #[test]
@@ -574,14 +579,14 @@ mod tests {
         let post = |expect: &str| http::Request::post("/a").header("host", "a").header("expect", expect);
         assert!(check(post("100-Continue")).is_ok());
         for other in ["", "200-ok", "100-continue, x"] {
-            assert!(matches!(check(post(other)), Err(Refusal::ExpectationFailed)), "{other}");
+            assert!(matches!(check(post(other)), Err(Rejection::ExpectationFailed)), "{other}");
         }
     }
 
     #[test]
     fn connect_is_not_supported_and_an_upgrade_is_an_offer() {
         let connect = || http::Request::builder().method("CONNECT").uri("/a").header("host", "a");
-        assert!(matches!(check(connect()), Err(Refusal::NotSupported { .. })));
+        assert!(matches!(check(connect()), Err(Rejection::NotSupported { .. })));
         let extended = check(connect().extension(Protocol::from_static("websocket"))).expect("RFC 8441");
         assert_eq!((extended.method().as_str(), extended.protocol()), ("GET", Some("websocket")));
         let upgrade = http::Request::get("/a").header("host", "a").header("upgrade", "websocket");

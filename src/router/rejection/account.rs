@@ -4,14 +4,14 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quota::accounts::{AccountCharge, AccountError, AccountRule, AccountStatus, Denial};
+use quota::accounts::{AccountCharge, AccountError, AccountRule, AccountStatus, RejectionReason};
 
 use super::{Fault, ProblemType};
 
 /// Why a calendar quota or a concurrency limit did not admit a request.
 #[derive(Debug)]
-pub struct AccountRefusal {
-    pub reason: Denial,
+pub struct AccountRejection {
+    pub reason: RejectionReason,
     pub violations: Vec<AccountViolation>,
     /// `None`: waiting does not help, as with prepaid credit.
     pub retry_after: Option<Duration>,
@@ -25,7 +25,7 @@ pub struct AccountViolation {
     pub amount: u64,
 }
 
-impl AccountRefusal {
+impl AccountRejection {
     pub fn new(error: AccountError, charges: &[AccountCharge]) -> Self {
         let violation = |(rule, status): (Arc<AccountRule>, AccountStatus)| {
             let charge = charges.iter().find(|charge| charge.rule.limit_id == rule.limit_id);
@@ -37,12 +37,12 @@ impl AccountRefusal {
 
     pub(super) fn problem_type(&self) -> ProblemType {
         match self.reason {
-            Denial::Exhausted => ProblemType::QuotaExhausted,
-            Denial::Reserved => ProblemType::QuotaReserved,
-            Denial::ConcurrencyExceeded => ProblemType::ConcurrencyExceeded,
-            Denial::Undecided => ProblemType::QuotaUndecided,
-            Denial::KeysFull => ProblemType::TooManyKeys,
-            Denial::Overloaded => ProblemType::Overloaded,
+            RejectionReason::Exhausted => ProblemType::QuotaExhausted,
+            RejectionReason::Reserved => ProblemType::QuotaReserved,
+            RejectionReason::ConcurrencyExceeded => ProblemType::ConcurrencyExceeded,
+            RejectionReason::Undecided => ProblemType::QuotaUndecided,
+            RejectionReason::KeysFull => ProblemType::TooManyKeys,
+            RejectionReason::Overloaded => ProblemType::Overloaded,
         }
     }
 
@@ -52,31 +52,36 @@ impl AccountRefusal {
 
     /// Whether the client has reached a limit. Otherwise the gateway could not check it.
     pub fn is_over_limit(&self) -> bool {
-        matches!(self.reason, Denial::Exhausted | Denial::Reserved | Denial::ConcurrencyExceeded)
+        matches!(
+            self.reason,
+            RejectionReason::Exhausted | RejectionReason::Reserved | RejectionReason::ConcurrencyExceeded
+        )
     }
 }
 
 /// For logs and for the client: one sentence or more per quota.
-impl fmt::Display for AccountRefusal {
+impl fmt::Display for AccountRejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.reason == Denial::Overloaded {
+        if self.reason == RejectionReason::Overloaded {
             return f.write_str("Too many requests are waiting for quotas.");
         }
         for (index, violation) in self.violations.iter().enumerate() {
             let separator = if index == 0 { "" } else { " " };
             write!(f, "{separator}Quota \"{}\" ", violation.rule.name)?;
             match self.reason {
-                Denial::Exhausted => violation.write_exhausted(f)?,
-                Denial::Reserved => f.write_str("is reserved by requests in progress.")?,
-                Denial::ConcurrencyExceeded => {
+                RejectionReason::Exhausted => violation.write_exhausted(f)?,
+                RejectionReason::Reserved => f.write_str("is reserved by requests in progress.")?,
+                RejectionReason::ConcurrencyExceeded => {
                     write!(
                         f,
                         "limits concurrent requests to {}.",
                         violation.status.limit.unwrap_or_default()
                     )?;
                 }
-                Denial::KeysFull => f.write_str("has reached its maximum number of keys.")?,
-                Denial::Undecided | Denial::Overloaded => f.write_str("could not be checked in time.")?,
+                RejectionReason::KeysFull => f.write_str("has reached its maximum number of keys.")?,
+                RejectionReason::Undecided | RejectionReason::Overloaded => {
+                    f.write_str("could not be checked in time.")?
+                }
             }
         }
         Ok(())

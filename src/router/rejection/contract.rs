@@ -6,7 +6,7 @@ use config::openapi::Location;
 use config::printable;
 use serde::Serialize;
 
-use super::{ProblemType, Refusal};
+use super::{ProblemType, Rejection};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ContractViolation {
@@ -29,7 +29,7 @@ impl ContractViolation {
 
     /// # Errors
     /// The first of `errors`, if there are any.
-    pub fn of(errors: impl IntoIterator<Item = InputError>) -> Result<(), Refusal> {
+    pub fn of(errors: impl IntoIterator<Item = InputError>) -> Result<(), Rejection> {
         let errors: Vec<InputError> = errors.into_iter().take(Self::ERRORS_MAX).collect();
         if errors.is_empty() { Ok(()) } else { Err(Self::Invalid(errors).into()) }
     }
@@ -45,7 +45,7 @@ impl ContractViolation {
     }
 }
 
-impl From<ContractViolation> for Refusal {
+impl From<ContractViolation> for Rejection {
     fn from(violation: ContractViolation) -> Self {
         Self::Contract(Box::new(violation))
     }

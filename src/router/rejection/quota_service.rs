@@ -5,7 +5,7 @@ use config::ids::QuotaName;
 use http::HeaderName;
 use quota::named_key::KeyError;
 
-use super::{ProblemType, Refusal};
+use super::{ProblemType, Rejection};
 
 /// The longest `detail`. A message may quote the caller's input, and gRPC sends it in a header.
 const DETAIL_CHARS_MAX: usize = 300;
@@ -58,7 +58,7 @@ impl CallError {
     }
 }
 
-impl From<CallError> for Refusal {
+impl From<CallError> for Rejection {
     fn from(error: CallError) -> Self {
         Self::QuotaService(Box::new(error))
     }

@@ -1,4 +1,4 @@
-//! Generates and checks docs/reference/errors.md. `WRITE_SCHEMAS=1 cargo test refusal::reference` rewrites the page.
+//! Generates and checks docs/reference/errors.md. `WRITE_SCHEMAS=1 cargo test rejection::reference` rewrites the page.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -9,7 +9,9 @@ use world::BootNs;
 
 use crate::accounts::fixture::{Ledger, START};
 use crate::accounts::{AccountCommand, AccountId, Accounts, CalendarChange, Label, UsageRow};
-use crate::holder::{Bounds, Charge, Denial, Holder, Request, Settlement, Tickets, Verdict, WaiterId};
+use crate::holder::{
+    Bounds, Charge, Decision, Holder, RejectionReason, Request, Settlement, Tickets, WaiterId,
+};
 use crate::ids::Key;
 
 const MS: u64 = 1_000_000;
@@ -101,7 +103,7 @@ pub struct Rig {
     pub late_percent: u64,
     pub bounds: Bounds,
     pub truth: BTreeMap<AccountId, Truth>,
-    pub denials: BTreeMap<Denial, u64>,
+    pub denials: BTreeMap<RejectionReason, u64>,
     /// Requests that were not decided at once.
     pub waited: u64,
     pub entries: u64,
@@ -299,7 +301,7 @@ impl Rig {
         self.step(node);
     }
 
-    fn conclude(&mut self, node: usize, call: Call, verdict: Verdict) {
+    fn conclude(&mut self, node: usize, call: Call, verdict: Decision) {
         let tickets = match verdict {
             Ok(tickets) => tickets,
             Err(denied) => {
@@ -374,7 +376,7 @@ impl Rig {
         self.nodes.iter().map(|node| node.admitted).sum()
     }
 
-    pub fn denied(&self, reason: Denial) -> u64 {
+    pub fn denied(&self, reason: RejectionReason) -> u64 {
         self.denials.get(&reason).copied().unwrap_or(0)
     }
 

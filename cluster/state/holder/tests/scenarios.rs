@@ -1,7 +1,7 @@
 //! What customers see, with at most one fault.
 
 use super::rig::{Call, Rig};
-use crate::holder::{Bounds, Denial};
+use crate::holder::{Bounds, RejectionReason};
 
 fn monthly(limit: &str) -> String {
     format!("q: {{key: tenant, limit: {limit}, period: month}}")
@@ -28,7 +28,7 @@ fn a_customer_gets_exactly_its_limit_at_any_speed() {
         let mut rig = Rig::new(limit, 3, &monthly(&limit.to_string()));
         send(&mut rig, limit + 10, pause_ms);
         let row = rig.ledger.row("q", "acme");
-        let found = (rig.admitted(), row.used, row.lost, rig.denied(Denial::Exhausted));
+        let found = (rig.admitted(), row.used, row.lost, rig.denied(RejectionReason::Exhausted));
         assert_eq!(found, (limit, limit, 0, 10), "every {pause_ms} ms");
     }
 }
@@ -95,7 +95,7 @@ fn parallel_reservations_cannot_overspend() {
     (0..50).for_each(|call| rig.call(call % 3, stream.clone()));
     rig.run(15_000);
     assert_eq!(
-        (rig.admitted(), rig.denied(Denial::Reserved), rig.ledger.row("q", "acme").used),
+        (rig.admitted(), rig.denied(RejectionReason::Reserved), rig.ledger.row("q", "acme").used),
         (5, 45, 4_500)
     );
 }
@@ -144,7 +144,7 @@ fn the_slots_of_a_killed_node_return_within_7_s() {
     rig.run(1_000);
     rig.call(1, slot_call(60_000));
     rig.run(1_000);
-    assert_eq!((rig.admitted(), rig.denied(Denial::ConcurrencyExceeded)), (20, 1));
+    assert_eq!((rig.admitted(), rig.denied(RejectionReason::ConcurrencyExceeded)), (20, 1));
 
     rig.crash(0, 60_000);
     rig.run(6_500);
@@ -175,5 +175,5 @@ fn waiting_requests_are_bounded_and_time_out_without_a_quorum() {
     rig.run(3_000);
     rig.nodes[0].cut_until = u64::MAX;
     send(&mut rig, 8, 0);
-    assert_eq!((rig.denied(Denial::Overloaded), rig.denied(Denial::Undecided)), (3, 5));
+    assert_eq!((rig.denied(RejectionReason::Overloaded), rig.denied(RejectionReason::Undecided)), (3, 5));
 }

@@ -25,7 +25,7 @@ use tokio::time::timeout;
 
 use super::{Principal, QUOTAS_PREFIX, authorization, required_role};
 use crate::admin::offload::Lane;
-use crate::admin::rejection::Rejection;
+use crate::admin::rejection::AdminRejection;
 use crate::admin::{AdminState, configuration};
 
 /// The limit for every body except configurations and tenant imports.
@@ -87,7 +87,7 @@ const REJECTED: [StatusCode; 4] = [
 pub async fn handle(
     admin: &AdminState,
     principal: Principal,
-    denied: Option<Rejection>,
+    denied: Option<AdminRejection>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -97,10 +97,10 @@ pub async fn handle(
 async fn try_handle(
     admin: &AdminState,
     principal: Principal,
-    mut rejection: Option<Rejection>,
+    mut rejection: Option<AdminRejection>,
     mut request: Request,
     next: Next,
-) -> Result<Response, Rejection> {
+) -> Result<Response, AdminRejection> {
     request.extensions_mut().insert(principal.clone());
     if required_role(request.method(), request.uri().path()) == Role::Viewer {
         return Ok(next.run(request).await);
@@ -118,7 +118,7 @@ async fn try_handle(
     let body = read_body(body, limit, head.headers.contains_key(header::EXPECT)).await?;
     // The leader would reject both the change and its audit entry.
     if admin.replica.is_non_voter() && !path.starts_with("/v1/test/") {
-        return Err(Rejection::forbidden(
+        return Err(AdminRejection::forbidden(
             "This node is a non-voter, and its admin API is read-only. Send the request to a voter.",
         ));
     }
@@ -126,7 +126,7 @@ async fn try_handle(
     if !has_yaml {
         // Handlers would read a JSON array as the fields in their order, which the entry would miss.
         if body.trim_ascii_start().starts_with(b"[") {
-            rejection.get_or_insert_with(|| Rejection::invalid("The body must be a JSON object."));
+            rejection.get_or_insert_with(|| AdminRejection::invalid("The body must be a JSON object."));
         }
         fields = recorded_fields(path, &body);
     }
@@ -143,7 +143,7 @@ async fn try_handle(
     {
         let keyring = admin.replica.view().keyring.clone();
         let check = move || Ok(authorization::check_revocation(&keyring, &revocation));
-        rejection = admin.offload.run(Lane::Reports, check).await?.err().map(Rejection::from);
+        rejection = admin.offload.run(Lane::Reports, check).await?.err().map(AdminRejection::from);
     }
     let entry = Entry::new(admin, principal, what);
     let is_plan = (APPLY_CONFIG.has_path(path) || ROLL_BACK_CONFIG.has_path(path))
@@ -163,7 +163,7 @@ async fn try_handle(
     let response = next.run(Request::from_parts(head, body.into())).await;
     let status = response.status();
     let can_amend = is_recorded && admin.replica.view().protocol >= AuditEntry::FAIR_SHARE_PROTOCOL;
-    let rejection = response.extensions().get::<Rejection>().cloned();
+    let rejection = response.extensions().get::<AdminRejection>().cloned();
     match rejection {
         Some(denied) if status == StatusCode::FORBIDDEN => entry.record_rejection(&denied.detail).await,
         // Without this, a grant that conflicts or names an unknown quota would look like one that was made.
@@ -191,7 +191,7 @@ fn recorded_fields(path: &str, body: &[u8]) -> Fields {
     fields
 }
 
-fn unavailable(error: ProposeError) -> Rejection {
+fn unavailable(error: ProposeError) -> AdminRejection {
     let detail = match error {
         ProposeError::Unknown => {
             "Nothing was changed, because the request could not be recorded in the audit trail in time."
@@ -199,13 +199,13 @@ fn unavailable(error: ProposeError) -> Rejection {
         }
         error => error.to_string(),
     };
-    Rejection::new(StatusCode::SERVICE_UNAVAILABLE, detail)
+    AdminRejection::new(StatusCode::SERVICE_UNAVAILABLE, detail)
 }
 
 /// Rejects a body with a larger `Content-Length` without buffering any of it.
-async fn read_body(mut body: Body, limit: usize, awaits_continue: bool) -> Result<Bytes, Rejection> {
+async fn read_body(mut body: Body, limit: usize, awaits_continue: bool) -> Result<Bytes, AdminRejection> {
     let too_large = |size: String| {
-        Rejection::new(
+        AdminRejection::new(
             StatusCode::PAYLOAD_TOO_LARGE,
             format!("The request body{size} exceeds the limit of {limit} bytes."),
         )
@@ -220,8 +220,8 @@ async fn read_body(mut body: Body, limit: usize, awaits_continue: bool) -> Resul
     match timeout(BODY_TIMEOUT, Limited::new(body, limit).collect()).await {
         Ok(Ok(collected)) => Ok(collected.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large(String::new())),
-        Ok(Err(_)) => Err(Rejection::new(StatusCode::BAD_REQUEST, "The request body is incomplete.")),
-        Err(_) => Err(Rejection::new(StatusCode::REQUEST_TIMEOUT, "The request body timed out.")),
+        Ok(Err(_)) => Err(AdminRejection::new(StatusCode::BAD_REQUEST, "The request body is incomplete.")),
+        Err(_) => Err(AdminRejection::new(StatusCode::REQUEST_TIMEOUT, "The request body timed out.")),
     }
 }
 

@@ -20,7 +20,7 @@ use state::keyring::operators::ExternalCredential;
 
 use super::{Principal, audit, credentials, required_role};
 use crate::admin::connection::Peer;
-use crate::admin::rejection::Rejection;
+use crate::admin::rejection::AdminRejection;
 use crate::admin::{AdminState, console};
 
 const NAME_CHARS_MAX: usize = 100;
@@ -86,7 +86,7 @@ enum Forbidden {
 /// The middleware of the loopback listener.
 pub async fn local(State(admin): State<Arc<AdminState>>, request: Request, next: Next) -> Response {
     if let Err(error) = check_loopback_site(request.headers()) {
-        return Rejection::forbidden(error).into_response();
+        return AdminRejection::forbidden(error).into_response();
     }
     let name = header_text(request.headers(), HeaderName::from_static(CALLER_HEADER)).unwrap_or_default();
     let principal = Principal { name: printable_name(&name), team: None, role: Role::Owner };
@@ -108,18 +108,18 @@ pub async fn remote(
         // A browser presents its certificate regardless of which page makes the request.
         let host = header_text(request.headers(), header::HOST).unwrap_or_default();
         if let Err(error) = check_origin(request.headers(), &format!("https://{host}")) {
-            return Rejection::forbidden(error).into_response();
+            return AdminRejection::forbidden(error).into_response();
         }
     }
     let principal = match authenticate(&admin, request.headers(), address, certificate.as_ref()).await {
         Ok(principal) => principal,
         Err(error) => {
             let challenge = [(header::WWW_AUTHENTICATE, "Bearer")];
-            return (challenge, Rejection::new(StatusCode::UNAUTHORIZED, error)).into_response();
+            return (challenge, AdminRejection::new(StatusCode::UNAUTHORIZED, error)).into_response();
         }
     };
     let denied =
-        check_role(&principal, request.method(), request.uri().path()).err().map(Rejection::forbidden);
+        check_role(&principal, request.method(), request.uri().path()).err().map(AdminRejection::forbidden);
     audit::handle(&admin, principal, denied, request, next).await
 }
 

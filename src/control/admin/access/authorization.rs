@@ -18,11 +18,11 @@ use state::view::View;
 use super::team::{self, Scope};
 use super::{Principal, credentials};
 use crate::admin::configuration::source::{self, KeyFiles, VerifiedSource};
-use crate::admin::rejection::Rejection;
+use crate::admin::rejection::AdminRejection;
 
 /// Why an operator may not do something.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Denied {
+pub enum AuthorizationError {
     #[error("Changing an issuer that operators log in with requires the role owner.")]
     LoginIssuerChanged,
     #[error(
@@ -54,8 +54,8 @@ pub enum Denied {
     Team(#[from] team::Violation),
 }
 
-impl From<Denied> for Rejection {
-    fn from(denied: Denied) -> Self {
+impl From<AuthorizationError> for AdminRejection {
+    fn from(denied: AuthorizationError) -> Self {
         Self::forbidden(denied)
     }
 }
@@ -69,7 +69,7 @@ pub fn check_unresolved(
     view: &View,
     source: &VerifiedSource,
     lasting: ChangeKind,
-) -> Result<bool, Denied> {
+) -> Result<bool, AuthorizationError> {
     if principal.role == Role::Owner {
         return Ok(true);
     }
@@ -86,7 +86,7 @@ pub fn check_unresolved(
     check_change(principal, view, &expected, lasting)?;
     // Canonical JSON bypasses the parsers of single values, on which the checks rely.
     if source.text().is_none() && source::verify(&config::export::to_yaml(&expected), &expected).is_none() {
-        return Err(Denied::NotExpressible);
+        return Err(AuthorizationError::NotExpressible);
     }
     let login_issuers = credentials::login_issuers(&view.keyring, &expected);
     let is_protected = |name: &IssuerName| {
@@ -104,7 +104,7 @@ pub fn check_change(
     view: &View,
     document: &GatewayConfiguration,
     lasting: ChangeKind,
-) -> Result<(), Denied> {
+) -> Result<(), AuthorizationError> {
     if principal.role == Role::Owner {
         return Ok(());
     }
@@ -118,12 +118,12 @@ pub fn check_change(
     }
     let issuers = credentials::login_issuers(&view.keyring, document);
     if issuers != credentials::login_issuers(&view.keyring, &active) {
-        return Err(Denied::LoginIssuerChanged);
+        return Err(AuthorizationError::LoginIssuerChanged);
     }
     let accepted_now = accepted_issuers(&active);
     let accepted = accepted_issuers(document);
     if issuers.iter().any(|issuer| accepted.contains(&issuer.name) && !accepted_now.contains(&issuer.name)) {
-        return Err(Denied::LoginIssuerAccepted);
+        return Err(AuthorizationError::LoginIssuerAccepted);
     }
     Ok(())
 }
@@ -138,27 +138,31 @@ fn accepted_issuers(document: &GatewayConfiguration) -> BTreeSet<&IssuerName> {
 }
 
 /// The cluster has one trial at a time, so a team needs a grant to start one.
-fn check_trial(scope: &Scope, view: &View, lasting: ChangeKind) -> Result<(), Denied> {
+fn check_trial(scope: &Scope, view: &View, lasting: ChangeKind) -> Result<(), AuthorizationError> {
     let team = &scope.grants.name;
     if view.trial.is_some_and(|trial| !is_started_by(team, view, trial)) {
-        return Err(Denied::ForeignTrial);
+        return Err(AuthorizationError::ForeignTrial);
     }
     let ChangeKind::Trial { within_ms, .. } = lasting else { return Ok(()) };
     if view.trial.is_some() {
-        return Err(Denied::SecondTrial(team.clone()));
+        return Err(AuthorizationError::SecondTrial(team.clone()));
     }
     let length = Duration::from_millis(within_ms);
     if scope.grants.trial_max.is_none_or(|max| length > max) {
-        return Err(Denied::TrialTooLong { team: team.clone(), length });
+        return Err(AuthorizationError::TrialTooLong { team: team.clone(), length });
     }
     Ok(())
 }
 
 /// Authorizes confirming `trial`.
-pub fn check_confirmation(principal: &Principal, view: &View, trial: Option<Trial>) -> Result<(), Denied> {
+pub fn check_confirmation(
+    principal: &Principal,
+    view: &View,
+    trial: Option<Trial>,
+) -> Result<(), AuthorizationError> {
     match &principal.team {
         Some(team) if !trial.is_some_and(|trial| is_started_by(team, view, trial)) => {
-            Err(Denied::NoOwnTrial(team.clone()))
+            Err(AuthorizationError::NoOwnTrial(team.clone()))
         }
         _ => Ok(()),
     }
@@ -174,7 +178,7 @@ fn is_started_by(team: &TeamName, view: &View, trial: Trial) -> bool {
 }
 
 /// Authorizes the body of `POST /v1/revocations` for an operator who is not an owner.
-pub fn check_revocation(keyring: &Keyring, request: &RevokeRequest) -> Result<(), Denied> {
+pub fn check_revocation(keyring: &Keyring, request: &RevokeRequest) -> Result<(), AuthorizationError> {
     let restores_token = request.token.is_some() && request.undo;
     for login in credentials::token_logins(keyring) {
         let is_covered = match (request.issuer.as_deref(), request.subject.as_deref()) {
@@ -184,7 +188,7 @@ pub fn check_revocation(keyring: &Keyring, request: &RevokeRequest) -> Result<()
             (None, None) => restores_token,
         };
         if is_covered {
-            return Err(Denied::LoginRevoked(login.issuer));
+            return Err(AuthorizationError::LoginRevoked(login.issuer));
         }
     }
     Ok(())

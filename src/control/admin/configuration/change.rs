@@ -27,7 +27,7 @@ use super::{contracts, plan};
 use crate::admin::access::{Principal, authorization};
 use crate::admin::extract::optional_duration;
 use crate::admin::offload::{Lane, Slot};
-use crate::admin::rejection::Rejection;
+use crate::admin::rejection::AdminRejection;
 use crate::admin::{AdminState, tenants};
 use crate::revisions;
 
@@ -86,10 +86,10 @@ impl Change {
         principal: Principal,
         source: VerifiedSource,
         options: ChangeOptions,
-    ) -> Result<Self, Rejection> {
-        let lasting = lasting(&options).map_err(Rejection::bad_request)?;
+    ) -> Result<Self, AdminRejection> {
+        let lasting = lasting(&options).map_err(AdminRejection::bad_request)?;
         if principal.team.is_some() && options.content_id.is_some() {
-            return Err(Rejection::forbidden(
+            return Err(AdminRejection::forbidden(
                 "An operator of a team cannot use `--if-changed` (content_id), because the cluster records only one content ID.",
             ));
         }
@@ -97,7 +97,7 @@ impl Change {
     }
 
     /// Runs every check of [`Self::apply`], and reports what would change.
-    pub async fn plan(self, admin: &AdminState) -> Result<ConfigPlan, Rejection> {
+    pub async fn plan(self, admin: &AdminState) -> Result<ConfigPlan, AdminRejection> {
         let (slot, checked) = Attempts::start(admin, self).await?.check().await?;
         let mut plan = slot.run(move || checked.into_plan()).await;
         drop(slot);
@@ -105,7 +105,7 @@ impl Change {
         Ok(plan)
     }
 
-    pub async fn apply(self, admin: &AdminState) -> Result<ConfigApplied, Rejection> {
+    pub async fn apply(self, admin: &AdminState) -> Result<ConfigApplied, AdminRejection> {
         let mut attempts = Attempts::start(admin, self).await?;
         loop {
             let (slot, checked) = attempts.check().await?;
@@ -163,10 +163,10 @@ struct Attempts<'a> {
 }
 
 impl<'a> Attempts<'a> {
-    async fn start(admin: &'a AdminState, change: Change) -> Result<Self, Rejection> {
+    async fn start(admin: &'a AdminState, change: Change) -> Result<Self, AdminRejection> {
         // Checked first, to avoid fetching keys for a change that cannot succeed.
         if admin.replica.view().cluster_id.is_none() {
-            return Err(Rejection::conflict(Conflict::NoCluster));
+            return Err(AdminRejection::conflict(Conflict::NoCluster));
         }
         if let Some(expected) = change.options.expected {
             catches_up(admin, Revision(expected)).await;
@@ -177,7 +177,7 @@ impl<'a> Attempts<'a> {
     }
 
     /// Checks the change until no other change is committed meanwhile.
-    async fn check(&mut self) -> Result<(Slot, Checked), Rejection> {
+    async fn check(&mut self) -> Result<(Slot, Checked), AdminRejection> {
         while self.remaining > 0 {
             self.remaining -= 1;
             let slot = self.admin.offload.slot(Lane::Configuration).await?;
@@ -185,18 +185,18 @@ impl<'a> Attempts<'a> {
                 return Ok((slot, checked));
             }
         }
-        Err(Rejection::conflict(Conflict::Overtaken))
+        Err(AdminRejection::conflict(Conflict::Overtaken))
     }
 
     /// Returns `None` if the revision changed during the checks.
-    async fn check_once(&mut self, slot: &Slot) -> Result<Option<Checked>, Rejection> {
+    async fn check_once(&mut self, slot: &Slot) -> Result<Option<Checked>, AdminRejection> {
         let view = self.admin.replica.view();
         let base = view.revision;
         if let Some(expected) = self.change.options.expected.map(Revision)
             && self.change.needs_base()
             && expected != base
         {
-            return Err(Rejection::conflict(ConfigChangeError::Stale { found: base, expected }));
+            return Err(AdminRejection::conflict(ConfigChangeError::Stale { found: base, expected }));
         }
         let known = self.admin.routes.load().map(|active| active.contracts.clone()).unwrap_or_default();
         let authorize = {
@@ -212,7 +212,7 @@ impl<'a> Attempts<'a> {
                 let mut document = change.source.document().clone();
                 view.configuration.iter().for_each(|active| document.copy_contract_hashes(active));
                 let contracts = known.load(&document, change.source.contracts(), &view.contracts);
-                Ok::<_, Rejection>((document, contracts, keeps_text))
+                Ok::<_, AdminRejection>((document, contracts, keeps_text))
             }
         };
         let (mut document, contracts, keeps_text) = slot.run(authorize).await?;
@@ -220,11 +220,11 @@ impl<'a> Attempts<'a> {
             .providers
             .fill_published_keys(&view, &mut self.fetched)
             .await
-            .map_err(Rejection::invalid)?;
+            .map_err(AdminRejection::invalid)?;
         document.issuers.clone_from(&self.fetched.issuers);
         // A node never proposes a configuration that it cannot use itself.
         let document =
-            self.admin.routes.prepare(document, contracts.clone()).await.map_err(Rejection::invalid)?;
+            self.admin.routes.prepare(document, contracts.clone()).await.map_err(AdminRejection::invalid)?;
         // Those steps can be slow, and tenants and operators change without a new revision.
         let view = self.admin.replica.view();
         if view.revision != base {
@@ -261,10 +261,10 @@ impl Checked {
         document: GatewayConfiguration,
         contracts: ContractSet,
         keeps_text: bool,
-    ) -> Result<Self, Rejection> {
-        check_cluster_state(&view, &document, change.is_canary()).map_err(Rejection::conflict)?;
+    ) -> Result<Self, AdminRejection> {
+        check_cluster_state(&view, &document, change.is_canary()).map_err(AdminRejection::conflict)?;
         if matches!(change.lasting, ChangeKind::Tracked(_)) && view.protocol < ChangeKind::TRACKED_SINCE {
-            return Err(Rejection::conflict(Conflict::UnsupportedContentId));
+            return Err(AdminRejection::conflict(Conflict::UnsupportedContentId));
         }
         authorization::check_change(&change.principal, &view, &document, change.lasting)?;
         let mut warnings =
@@ -333,7 +333,7 @@ async fn propose(
     slot: Slot,
     change: &Change,
     checked: Checked,
-) -> Result<Option<ConfigApplied>, Rejection> {
+) -> Result<Option<ConfigApplied>, AdminRejection> {
     let Checked { view, document, contracts, operations, text, mut warnings, tenants_with_records } = checked;
     warnings.extend(contracts::summary(&operations));
     contracts::upload(admin, &slot, &view, contracts).await?;
@@ -374,14 +374,14 @@ async fn propose(
                 tenants_with_records,
             }))
         }
-        Err(ProposeError::Refused(_))
+        Err(ProposeError::Rejected(_))
             if change.needs_base()
                 && requested.is_none()
                 && catches_up(admin, Revision(previous + 1)).await =>
         {
             Ok(None)
         }
-        Err(error) => Err(Rejection::proposal(
+        Err(error) => Err(AdminRejection::proposal(
             &error,
             &format!(
                 "Revision {previous} was active before. Once `quorumgate cluster status` shows a quorum, a higher revision means that \

@@ -14,7 +14,7 @@ use state::view::View;
 
 use crate::admin::AdminState;
 use crate::admin::offload::Slot;
-use crate::admin::rejection::Rejection;
+use crate::admin::rejection::AdminRejection;
 
 /// The operations that the rejection of a breaking change describes.
 const DESCRIBED_MAX: usize = 20;
@@ -60,7 +60,7 @@ pub async fn add_callers(admin: &AdminState, changes: &mut [OperationChange]) ->
 }
 
 /// The response to a change that has `breaking` operations, but does not allow them.
-pub async fn rejection(admin: &AdminState, mut breaking: Vec<OperationChange>) -> Rejection {
+pub async fn rejection(admin: &AdminState, mut breaking: Vec<OperationChange>) -> AdminRejection {
     let count = breaking.len();
     breaking.truncate(DESCRIBED_MAX);
     let warning = add_callers(admin, &mut breaking).await.map(|warning| warning + "\n").unwrap_or_default();
@@ -70,7 +70,7 @@ pub async fn rejection(admin: &AdminState, mut breaking: Vec<OperationChange>) -
     } else {
         String::new()
     };
-    Rejection::conflict(format!(
+    AdminRejection::conflict(format!(
         "The change would break API clients.\n{described}{rest}{warning}To apply it anyway, pass --allow-breaking (in the admin API: \
          allow_breaking=true)."
     ))
@@ -93,7 +93,7 @@ pub async fn upload(
     slot: &Slot,
     view: &Arc<View>,
     compiled: ContractSet,
-) -> Result<(), Rejection> {
+) -> Result<(), AdminRejection> {
     let view = Arc::clone(view);
     if compiled.documents().all(|(hash, _)| view.contracts.chunks(hash).is_some()) {
         return Ok(());
@@ -105,7 +105,10 @@ pub async fn upload(
     for chunk in slot.run(compress).await {
         let stored = admin.replica.store_contract_chunk(chunk).await;
         stored.map_err(|error| {
-            Rejection::proposal(&error, "Only a contract was being uploaded. Apply the configuration again.")
+            AdminRejection::proposal(
+                &error,
+                "Only a contract was being uploaded. Apply the configuration again.",
+            )
         })?;
     }
     Ok(())

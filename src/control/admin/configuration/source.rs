@@ -14,7 +14,7 @@ use config::printable;
 use state::revisions::{RevisionNote, StoredRevision};
 use state::view::View;
 
-use crate::admin::rejection::Rejection;
+use crate::admin::rejection::AdminRejection;
 use crate::revisions;
 
 /// The public key files that YAML names, by issuer and position of the key. The configuration has their contents instead.
@@ -31,15 +31,15 @@ pub struct VerifiedSource {
 
 impl VerifiedSource {
     /// Reads the body of `POST /v1/config`: [`ConfigSource`] as JSON if `is_parsed`, otherwise YAML or canonical JSON.
-    pub fn from_request(body: String, is_parsed: bool) -> Result<Self, Rejection> {
+    pub fn from_request(body: String, is_parsed: bool) -> Result<Self, AdminRejection> {
         if is_parsed {
             let ConfigSource { document, text, contracts } =
-                serde_json::from_str(&body).map_err(Rejection::invalid)?;
+                serde_json::from_str(&body).map_err(AdminRejection::invalid)?;
             // Deserializing does not validate.
             let document = without_published(canonical(&document.to_canonical_json())?);
             let Some(text) = text else { return Ok(Self { contracts, ..Self::without_text(document) }) };
             let mismatch = "`text` does not describe the configuration in `document`. Nothing was changed.";
-            let key_files = verify(&text, &document).ok_or_else(|| Rejection::invalid(mismatch))?;
+            let key_files = verify(&text, &document).ok_or_else(|| AdminRejection::invalid(mismatch))?;
             return Ok(Self { contracts, ..Self::verified(document, text, key_files) });
         }
         match config::gateway::parse(&body) {
@@ -52,7 +52,7 @@ impl VerifiedSource {
                 Ok(document) if document.to_canonical_json() == body.trim() => {
                     Ok(Self::without_text(without_published(document)))
                 }
-                _ => Err(Rejection::invalid(config::diagnostic::render("document", &body, &errors))),
+                _ => Err(AdminRejection::invalid(config::diagnostic::render("document", &body, &errors))),
             },
         }
     }
@@ -67,8 +67,8 @@ impl VerifiedSource {
     }
 
     /// A stored revision.
-    pub fn of_revision(revision: &StoredRevision) -> Result<Self, Rejection> {
-        revisions::parse(revision).map(Self::new).map_err(Rejection::conflict)
+    pub fn of_revision(revision: &StoredRevision) -> Result<Self, AdminRejection> {
+        revisions::parse(revision).map(Self::new).map_err(AdminRejection::conflict)
     }
 
     /// The active revision, or an empty configuration before the first.
@@ -171,10 +171,10 @@ fn without_published(mut document: GatewayConfiguration) -> GatewayConfiguration
     document
 }
 
-fn canonical(json: &str) -> Result<GatewayConfiguration, Rejection> {
+fn canonical(json: &str) -> Result<GatewayConfiguration, AdminRejection> {
     let document = GatewayConfiguration::from_canonical_json(json)
-        .map_err(|errors| Rejection::invalid(config::diagnostic::render("document", json, &errors)))?;
-    document.validate_patterns().map_err(Rejection::invalid)?;
+        .map_err(|errors| AdminRejection::invalid(config::diagnostic::render("document", json, &errors)))?;
+    document.validate_patterns().map_err(AdminRejection::invalid)?;
     Ok(document)
 }
 
@@ -194,7 +194,7 @@ routes: [{name: open, match: {path: /open}, upstream: a, access: public}]
         config::gateway::parse(TEXT).expect("valid").value
     }
 
-    fn submit(document: GatewayConfiguration, text: &str) -> Result<VerifiedSource, Rejection> {
+    fn submit(document: GatewayConfiguration, text: &str) -> Result<VerifiedSource, AdminRejection> {
         let source = ConfigSource { document, text: Some(text.to_owned()), contracts: Vec::new() };
         VerifiedSource::from_request(serde_json::to_string(&source).expect("plain data"), true)
     }

@@ -27,7 +27,7 @@ use router::message::caller::Caller;
 use router::message::received::Received;
 use router::message::{grpc, head};
 use router::named_quotas::Check;
-use router::rejection::{CallError, Refusal};
+use router::rejection::{CallError, Rejection};
 use smallvec::SmallVec;
 use telemetry::exchange::{Exchange, ResponseEnd};
 use tokio::time::timeout;
@@ -77,14 +77,14 @@ pub async fn serve(
     let sent = match decision {
         None => return,
         Some(Ok(response)) => send(&mut stream, &response),
-        Some(Err(refusal)) => {
-            let (mut head, _) = problem::grpc_response(exchange.arrival.id, GRPC, &refusal).into_parts();
+        Some(Err(rejection)) => {
+            let (mut head, _) = problem::grpc_response(exchange.arrival.id, GRPC, &rejection).into_parts();
             head::strip_hop_by_hop(&mut head.headers);
-            exchange.refusal = Some(refusal);
+            exchange.rejection = Some(rejection);
             stream.send_response(Response::from_parts(head, ()), true).map(|_| 0)
         }
     };
-    exchange.status = exchange.refusal.as_ref().map_or(StatusCode::OK, Refusal::status).as_u16();
+    exchange.status = exchange.rejection.as_ref().map_or(StatusCode::OK, Rejection::status).as_u16();
     exchange.head_after = exchange.admitted_after.unwrap_or_else(|| exchange.arrival.at.elapsed());
     if let Ok(bytes) = sent {
         exchange.ended(ResponseEnd::Complete, bytes);
@@ -94,10 +94,10 @@ pub async fn serve(
 /// A denial is a response, and is recorded in `exchange`. Any other rejection becomes a gRPC error.
 async fn decide(
     gateway: &Gateway,
-    received: Result<Received, Refusal>,
+    received: Result<Received, Rejection>,
     body: &mut RecvStream,
     exchange: &mut Exchange,
-) -> Result<RateLimitResponse, Refusal> {
+) -> Result<RateLimitResponse, Rejection> {
     let revision = check::revision(gateway, exchange);
     let received = received?;
     let revision = revision?;
@@ -106,39 +106,39 @@ async fn decide(
     let built = request.descriptors.iter().try_for_each(|it| add(&mut check, it, request.hits_addend));
     let mut statuses = QuotaStatuses::new();
     let denial = match check::charge(gateway, &mut check, built, &received, exchange, &mut statuses).await {
-        Err(refusal) if !is_denial(&refusal) => return Err(refusal),
+        Err(rejection) if !is_denial(&rejection) => return Err(rejection),
         charged => charged.err(),
     };
     let mut response = describe(gateway, &revision, &check, exchange, &statuses, denial.as_ref());
     // A cost that no bucket admits is denied before the later descriptors are read.
     response.statuses.resize_with(request.descriptors.len(), || status(Code::Ok, "", None));
-    exchange.refusal = denial;
+    exchange.rejection = denial;
     Ok(response)
 }
 
 /// An oversized cost is a denial too. The client may control it, and by default Envoy admits a request after an error.
-fn is_denial(refusal: &Refusal) -> bool {
-    refusal.status() == StatusCode::TOO_MANY_REQUESTS
-        || matches!(refusal, Refusal::ReservationTooLarge { .. })
+fn is_denial(rejection: &Rejection) -> bool {
+    rejection.status() == StatusCode::TOO_MANY_REQUESTS
+        || matches!(rejection, Rejection::ReservationTooLarge { .. })
 }
 
 /// Reads the request body, which has usually arrived with its head.
-async fn read(stream: &mut RecvStream, wait_max: Duration) -> Result<Bytes, Refusal> {
+async fn read(stream: &mut RecvStream, wait_max: Duration) -> Result<Bytes, Rejection> {
     let mut body = Bytes::new();
     if let Poll::Ready(read) = poll_fn(|cx| Poll::Ready(poll_read(stream, &mut body, cx))).await {
         return read.map(|()| body);
     }
     let read = Box::pin(timeout(wait_max, poll_fn(|cx| poll_read(stream, &mut body, cx)))).await;
-    read.map_err(|_| Refusal::BodyTooSlow)?.map(|()| body)
+    read.map_err(|_| Rejection::BodyTooSlow)?.map(|()| body)
 }
 
-fn poll_read(stream: &mut RecvStream, body: &mut Bytes, cx: &mut Context<'_>) -> Poll<Result<(), Refusal>> {
+fn poll_read(stream: &mut RecvStream, body: &mut Bytes, cx: &mut Context<'_>) -> Poll<Result<(), Rejection>> {
     while let Some(data) = ready!(stream.poll_data(cx)) {
-        let data = data.map_err(|_| Refusal::ClientGone)?;
+        let data = data.map_err(|_| Rejection::ClientGone)?;
         // Fails only if the stream has ended.
         let _ = stream.flow_control().release_capacity(data.len());
         if body.len() + data.len() > PREFIX_BYTES + MESSAGE_BYTES_MAX {
-            return Poll::Ready(Err(Refusal::BodyTooLarge { bytes_max: MESSAGE_BYTES_MAX as u64 }));
+            return Poll::Ready(Err(Rejection::BodyTooLarge { bytes_max: MESSAGE_BYTES_MAX as u64 }));
         }
         if body.is_empty() {
             *body = data;
@@ -149,7 +149,7 @@ fn poll_read(stream: &mut RecvStream, body: &mut Bytes, cx: &mut Context<'_>) ->
     Poll::Ready(Ok(()))
 }
 
-fn decode(mut body: Bytes) -> Result<RateLimitRequest, Refusal> {
+fn decode(mut body: Bytes) -> Result<RateLimitRequest, Rejection> {
     match (body.try_get_u8(), body.try_get_u32()) {
         (Ok(0), Ok(length)) if length as usize == body.len() => {
             Ok(RateLimitRequest::decode(body).map_err(CallError::Protobuf)?)
@@ -159,7 +159,7 @@ fn decode(mut body: Bytes) -> Result<RateLimitRequest, Refusal> {
 }
 
 /// `generic_key` and `remote_address` are the keys that Envoy's actions of these names produce.
-fn add(check: &mut Check<'_>, descriptor: &Descriptor, hits_addend: u32) -> Result<(), Refusal> {
+fn add(check: &mut Check<'_>, descriptor: &Descriptor, hits_addend: u32) -> Result<(), Rejection> {
     if descriptor.limit.is_some() || descriptor.is_negative_hits {
         return Err(invalid("A descriptor cannot override the limit of its quota, or have negative hits."));
     }
@@ -184,7 +184,7 @@ fn describe(
     check: &Check<'_>,
     exchange: &Exchange,
     statuses: &QuotaStatuses,
-    denial: Option<&Refusal>,
+    denial: Option<&Rejection>,
 ) -> RateLimitResponse {
     let (mut headers, raw_body) = denial.map_or_else(Default::default, |denial| {
         let custom = revision.responses.error_body(denial.problem_type());
@@ -197,7 +197,7 @@ fn describe(
     let headers = headers.iter().filter_map(|(name, value)| {
         Some(Entry { key: name.as_str().to_owned(), value: value.to_str().ok()?.to_owned() })
     });
-    let violated = denial.map(Refusal::quotas).unwrap_or_default();
+    let violated = denial.map(Rejection::quotas).unwrap_or_default();
     let code = |is_over| if is_over { Code::OverLimit } else { Code::Ok };
     let statuses = check
         .names

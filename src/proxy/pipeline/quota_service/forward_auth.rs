@@ -14,7 +14,7 @@ use router::message::body::Incoming;
 use router::message::caller::Caller;
 use router::message::head;
 use router::message::received::Received;
-use router::rejection::{CallError, Refusal};
+use router::rejection::{CallError, Rejection};
 use router::{RouteRule, direct};
 use telemetry::exchange::Exchange;
 
@@ -130,14 +130,14 @@ pub(super) async fn handle(
 
 async fn decide(
     gateway: &Gateway,
-    received: Result<Received, Refusal>,
+    received: Result<Received, Rejection>,
     exchange: &mut Exchange,
     quotas: &mut QuotaStatuses,
-) -> Result<Response<Bytes>, Refusal> {
+) -> Result<Response<Bytes>, Rejection> {
     let routed = match route(gateway, received?, exchange).await? {
         Continue(routed) => routed,
         Break(response) if response.status().is_success() && exchange.rule.is_none() => {
-            return Err(Refusal::NotSupported { what: "a CORS preflight that matches no route" });
+            return Err(Rejection::NotSupported { what: "a CORS preflight that matches no route" });
         }
         Break(response) => return Ok(*response),
     };

@@ -13,7 +13,7 @@ use quota::QuotaStatuses;
 use router::message::body::Incoming;
 use router::message::caller::Caller;
 use router::message::received::Received;
-use router::rejection::{CallError, Refusal};
+use router::rejection::{CallError, Rejection};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
@@ -90,10 +90,10 @@ pub(super) async fn handle(
 
 async fn decide(
     gateway: &Gateway,
-    received: Result<Received, Refusal>,
+    received: Result<Received, Rejection>,
     exchange: &mut Exchange,
     statuses: &mut QuotaStatuses,
-) -> Result<Response<Bytes>, Refusal> {
+) -> Result<Response<Bytes>, Rejection> {
     let revision = check::revision(gateway, exchange);
     let mut received = received?;
     let revision = revision?;
@@ -114,19 +114,19 @@ async fn decide(
         quotas: quotas.collect(),
     };
     let body = serde_json::to_vec(&body)
-        .map_err(|_| Refusal::Internal { why: "a check could not be serialized" })?;
+        .map_err(|_| Rejection::Internal { why: "a check could not be serialized" })?;
     let mut response = Response::new(body.into());
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(JSON));
     Ok(response)
 }
 
-async fn read(received: &mut Received) -> Result<CheckRequest, Refusal> {
+async fn read(received: &mut Received) -> Result<CheckRequest, Rejection> {
     let method = received.method().clone();
     if received.path() != PATH {
-        return Err(Refusal::NoRoute { method, path: received.sent_path().to_owned() });
+        return Err(Rejection::NoRoute { method, path: received.sent_path().to_owned() });
     }
     if method != Method::POST {
-        return Err(Refusal::MethodNotAllowed { method, allowed: vec![Method::POST.to_string()] });
+        return Err(Rejection::MethodNotAllowed { method, allowed: vec![Method::POST.to_string()] });
     }
     // A web page cannot send this type to a listener on loopback without a preflight.
     let content_type = received.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());

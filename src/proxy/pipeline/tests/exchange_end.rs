@@ -22,7 +22,7 @@ async fn a_response_that_its_upstream_cuts_short_is_no_success() {
     // then it is counted as a failure of the upstream
     let summary = client.telemetry.summary();
     assert_eq!((summary.answered_2xx, summary.upstream_failed), (1, 1));
-    assert!(client.telemetry.tally().responses.keys().any(|labels| labels.refusal == Some("upstream-cut")));
+    assert!(client.telemetry.tally().responses.keys().any(|labels| labels.rejection == Some("upstream-cut")));
 }
 
 #[tokio::test(start_paused = true)]
@@ -42,7 +42,7 @@ async fn a_disconnect_during_the_response_is_counted_as_client_left() {
     // then it is counted as a disconnect, not as an upstream failure
     let summary = telemetry.summary();
     assert_eq!((summary.answered_2xx, summary.upstream_failed), (1, 0));
-    assert!(telemetry.tally().responses.keys().any(|labels| labels.refusal == Some("client-left")));
+    assert!(telemetry.tally().responses.keys().any(|labels| labels.rejection == Some("client-left")));
 }
 
 /// A listener that logs each exchange.

@@ -13,7 +13,7 @@ fn with_forward_auth() -> Arc<RouteRule> {
         endpoints: vec![Endpoint::new("auth.test", 81)],
         ..Upstream::clone(&rule.upstreams[0])
     };
-    let permission = ForwardAuth {
+    let forward_auth = ForwardAuth {
         upstream: upstream.name.clone(),
         path: "/verify?a=b".into(),
         preserve_method: false,
@@ -24,7 +24,7 @@ fn with_forward_auth() -> Arc<RouteRule> {
         cache_by: vec![],
     };
     rule.forward_auth =
-        Some(ForwardAuthRule::compile(&permission, Arc::new(upstream)).expect("a valid rule"));
+        Some(ForwardAuthRule::compile(&forward_auth, Arc::new(upstream)).expect("a valid rule"));
     Arc::new(rule)
 }
 
@@ -71,8 +71,9 @@ async fn an_approval_is_cached_per_caller_and_target_until_it_expires() {
     // given approvals that are cached for a minute
     let mut rule = Arc::into_inner(with_forward_auth()).expect("the only reference");
     let service = rule.forward_auth.take().expect("it has one");
-    let permission = ForwardAuth { cache_for: Duration::from_secs(60), ..service.settings.clone() };
-    rule.forward_auth = Some(ForwardAuthRule::compile(&permission, service.upstream).expect("a valid rule"));
+    let forward_auth = ForwardAuth { cache_for: Duration::from_secs(60), ..service.settings.clone() };
+    rule.forward_auth =
+        Some(ForwardAuthRule::compile(&forward_auth, service.upstream).expect("a valid rule"));
     let mut client = Client::connect_to(|_, _| UpstreamAction::Respond(OK), Arc::new(rule)).await;
     let auth_calls =
         |client: &Client| client.seen().iter().filter(|it| it.starts_with("GET /verify")).count();

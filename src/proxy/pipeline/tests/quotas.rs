@@ -45,7 +45,7 @@ impl Ledger for BucketLedger {
 struct AllRoutes(Arc<Published>);
 
 impl FindRoute for AllRoutes {
-    fn find(&self, received: &Received, _: Option<&Verification>) -> Result<Found, Refusal> {
+    fn find(&self, received: &Received, _: Option<&Verification>) -> Result<Found, Rejection> {
         let rule = self.0.table.find(&MatchInput::of(received), |_| false).expect("a route matches");
         Ok(Found::Route(rule.clone()))
     }

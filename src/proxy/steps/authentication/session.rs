@@ -7,7 +7,7 @@ use auth::{AccessRule, AuthError, TokenRule, Verifiers};
 use config::access::SessionToken;
 use http::HeaderValue;
 use router::message::received::Received;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 
 use crate::steps::{Routed, StepServices};
 
@@ -22,13 +22,14 @@ impl StepServices {
         login: &Login,
         received: &Received,
         build: impl Fn(&Verifiers) -> Result<Session, AuthError>,
-    ) -> Result<Session, Refusal> {
+    ) -> Result<Session, Rejection> {
         let mut session = build(verifiers);
         if session == Err(AuthError::UnknownKey)
             && self.new_keys.wait_for_new_keys(verifiers.since(), received.address().into()).await
         {
             let cohort = self.routes.cohort(received);
-            session = build(&self.routes.common(cohort.as_ref()).ok_or(Refusal::NoConfiguration)?.verifiers);
+            session =
+                build(&self.routes.common(cohort.as_ref()).ok_or(Rejection::NoConfiguration)?.verifiers);
         }
         session.map_err(|error| match error {
             AuthError::Unusable { .. } | AuthError::Login(_) => error.into(),
@@ -79,7 +80,7 @@ impl Routed {
         &mut self,
         checks: &StepServices,
         cookies: &mut Vec<HeaderValue>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         let Some((RouteLogin { access, login, initial_cipher, .. }, session)) =
             self.login().zip(self.session.as_deref())
         else {

@@ -13,7 +13,7 @@ use hyper::client::conn::TrySendError;
 use router::message::body::{ClientBody, RequestEnd};
 use router::message::grpc;
 use router::message::upload::Upload;
-use router::rejection::Refusal;
+use router::rejection::Rejection;
 use telemetry::exchange::Attempts;
 use tokio::time::Instant;
 use world::capacity::Owner;
@@ -122,8 +122,8 @@ impl PooledConnection {
     /// there, the connection stays where it is.
     ///
     /// # Errors
-    /// [`Refusal::Overloaded`] if it stays, and less than a quarter of `connections_max` is free.
-    pub fn make_long_lived(&mut self, owner: &Owner) -> Result<(), Refusal> {
+    /// [`Rejection::Overloaded`] if it stays, and less than a quarter of `connections_max` is free.
+    pub fn make_long_lived(&mut self, owner: &Owner) -> Result<(), Rejection> {
         self.is_stream = true;
         if matches!(self.wire, Transport::Http2(_)) {
             return Ok(());
@@ -131,7 +131,7 @@ impl PooledConnection {
         if let Some(permit) = self.group.long_lived.try_acquire(owner) {
             self.slot = Slot::LongLived { _permit: Box::new(permit) };
         } else if self.group.permits.available_permits() < self.group.connections_max() / 4 {
-            return Err(Refusal::Overloaded { what: "too many open streams to the upstream" });
+            return Err(Rejection::Overloaded { what: "too many open streams to the upstream" });
         }
         Ok(())
     }

@@ -51,7 +51,7 @@ fn not_granted(scope: &Scope, user: &str, section: &'static str, name: &str) -> 
 /// All upstreams that receive a route's requests or their headers.
 fn destinations(route: &Route) -> impl Iterator<Item = &UpstreamName> {
     let mirror = route.mirror.iter().map(|mirror| &mirror.upstream);
-    let forward_auth = route.forward_auth.iter().map(|permission| &permission.upstream);
+    let forward_auth = route.forward_auth.iter().map(|forward_auth| &forward_auth.upstream);
     route.upstreams().chain(mirror).chain(forward_auth)
 }
 
@@ -173,9 +173,9 @@ enum Origin<'a> {
 
 fn identity_headers(route: &Route) -> impl Iterator<Item = (&String, Origin<'_>)> {
     let from_credential = route.access.token().into_iter().flat_map(|access| &access.identity_headers);
-    let from_forward_auth = route.forward_auth.iter().flat_map(|permission| {
-        let origin = move || Origin::ForwardAuth(&permission.upstream, &permission.path);
-        permission.copy_headers.iter().map(move |name| (name, origin()))
+    let from_forward_auth = route.forward_auth.iter().flat_map(|forward_auth| {
+        let origin = move || Origin::ForwardAuth(&forward_auth.upstream, &forward_auth.path);
+        forward_auth.copy_headers.iter().map(move |name| (name, origin()))
     });
     from_credential.map(|(name, part)| (name, Origin::Credential(part))).chain(from_forward_auth)
 }
