@@ -1,8 +1,8 @@
 //! The request pipeline: every step between a received request and its response, in order.
 //!
 //! ```text
-//! Received -> Routed -> PreAuthLimited -> Authenticated -> Admitted -> Answered
-//!        route     limit       authenticate          admit      dispatch
+//! Received -> Routed -> PreAuthLimited -> Authenticated -> Validated -> Estimated -> Admitted -> response
+//!        route     limit       authenticate        validate       meter        admit      dispatch
 //! ```
 //!
 //! Each step consumes the typed result of the previous one (see [`crate::steps`]) or rejects the request. A feature
@@ -103,19 +103,13 @@ async fn pipeline(
         Break(response) => return Ok(Break(response)),
     };
     let limited = limit(gateway, routed, exchange, quotas).await?;
-    if limited.has_contract()
-        && let Some(document) = limited.published_contract(&gateway.metered_bodies)?
-    {
+    if let Some(document) = limited.published_contract(&gateway.metered_bodies)? {
         return Ok(Break(document));
     }
-    let mut authenticated = authenticate(gateway, limited, exchange).await?;
-    if authenticated.has_contract() {
-        Box::pin(validate(gateway, &mut authenticated, exchange)).await?;
-    }
-    if authenticated.has_meter() {
-        Box::pin(meter(gateway, &mut authenticated, exchange)).await?;
-    }
-    let admitted = admit(gateway, authenticated, exchange, quotas).await?;
+    let authenticated = authenticate(gateway, limited, exchange).await?;
+    let validated = validate(gateway, authenticated, exchange).await?;
+    let estimated = meter(gateway, validated, exchange).await?;
+    let admitted = admit(gateway, estimated, exchange, quotas).await?;
     Ok(Continue(admitted))
 }
 

@@ -1,9 +1,11 @@
-//! The typed results of the pipeline's steps: [`Routed`], [`PreAuthLimited`], [`Authenticated`] and [`Admitted`].
+//! The typed results of the pipeline's steps: [`Routed`], [`PreAuthLimited`], [`Authenticated`], [`Validated`],
+//! [`Estimated`] and [`Admitted`].
 //!
 //! Their fields are private, and each can only be built from the previous one. A request therefore reaches an upstream
 //! through every step in order, or not at all.
 
 mod authentication;
+mod buffering;
 mod charging;
 mod contract;
 mod meter;
@@ -17,7 +19,6 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response};
 use quota::QuotaManager;
 use quota::accounts::AccountManager;
-use quota::cost::Metered;
 use router::decision_headers::AuthResult;
 use router::forward_auth::ForwardAuthClient;
 use router::freshness::Freshness;
@@ -35,6 +36,8 @@ use world::{BoxFuture, World};
 pub use self::authentication::RouteLogin;
 use self::charging::Charging;
 pub use self::charging::{Charges, PaidCharges, Receipt};
+pub use self::contract::Validated;
+pub use self::meter::Estimated;
 
 /// The services that the steps consult.
 pub struct StepServices {
@@ -226,16 +229,9 @@ pub struct Authenticated {
     identity: Option<Arc<Identity>>,
     /// The headers of the forward-auth response. `None`: the route has no forward auth.
     forward_auth_headers: Option<Box<HeaderMap>>,
-    /// `None`: the route has no meter.
-    metered: Option<Box<Metered>>,
 }
 
 impl Authenticated {
-    /// Makes admission reserve the meter's worst case, and the response pass through the meter.
-    pub fn set_metered(&mut self, metered: Metered) {
-        self.metered = Some(Box::new(metered));
-    }
-
     /// `None`: the route is public.
     pub fn identity(&self) -> Option<&Arc<Identity>> {
         self.identity.as_ref()
@@ -274,10 +270,10 @@ impl Admitted {
     /// overloaded.
     pub async fn admit(
         checks: &StepServices,
-        mut authenticated: Authenticated,
+        estimated: Estimated,
         receipt: &mut Receipt<'_>,
     ) -> Result<Self, Rejection> {
-        let metered = authenticated.metered.take();
+        let (authenticated, metered) = estimated.into_parts();
         let Routed { received, rule, .. } = &authenticated.limited.routed;
         let auth = authenticated.result();
         let place = rule.upstream_index(received, auth)?;

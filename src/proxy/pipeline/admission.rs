@@ -1,4 +1,4 @@
-//! The steps that decide whether a routed request may proceed: rate limits, authentication and quotas.
+//! The steps that decide whether a routed request may proceed: rate limits, authentication, validation and quotas.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use router::rejection::Rejection;
 use telemetry::exchange::Exchange;
 
 use super::{Gateway, login};
-use crate::steps::{Admitted, Authenticated, PreAuthLimited, Receipt, Routed};
+use crate::steps::{Admitted, Authenticated, Estimated, PreAuthLimited, Receipt, Routed, Validated};
 
 /// Applies the IP lists and the body limit, and charges the quotas that need no identity.
 pub(super) async fn limit(
@@ -60,37 +60,42 @@ pub(super) fn for_monitoring(gateway: &Gateway, identity: Arc<Identity>) -> Arc<
     identity
 }
 
-/// Validates a request against the contract of its route.
+/// Validates the request against the contract of its route, if that has one.
 pub(super) async fn validate(
     gateway: &Gateway,
-    authenticated: &mut Authenticated,
+    authenticated: Authenticated,
     exchange: &mut Exchange,
-) -> Result<(), Rejection> {
-    authenticated.validate(&gateway.metered_bodies, &mut exchange.validation).await?;
-    exchange.step("validate");
-    Ok(())
+) -> Result<Validated, Rejection> {
+    let validated =
+        Validated::check(authenticated, &gateway.metered_bodies, &mut exchange.validation).await?;
+    if exchange.validation.is_some() {
+        exchange.step("validate");
+    }
+    Ok(validated)
 }
 
-/// Computes the worst-case cost of a request to a metered route.
+/// Computes the worst-case cost of the request, if its route has a meter.
 pub(super) async fn meter(
     gateway: &Gateway,
-    authenticated: &mut Authenticated,
+    validated: Validated,
     exchange: &mut Exchange,
-) -> Result<(), Rejection> {
-    authenticated.meter(&gateway.services, &gateway.metered_bodies).await?;
-    exchange.step("meter");
-    Ok(())
+) -> Result<Estimated, Rejection> {
+    let estimated = Estimated::meter(&gateway.services, validated, &gateway.metered_bodies).await?;
+    if estimated.is_metered() {
+        exchange.step("meter");
+    }
+    Ok(estimated)
 }
 
 /// Selects the upstream and charges the remaining quotas.
 pub(super) async fn admit(
     gateway: &Gateway,
-    authenticated: Authenticated,
+    estimated: Estimated,
     exchange: &mut Exchange,
     quotas: &mut QuotaStatuses,
 ) -> Result<Admitted, Rejection> {
     let mut receipt = receipt(gateway, exchange, quotas);
-    let admitted = Admitted::admit(&gateway.services, authenticated, &mut receipt).await?;
+    let admitted = Admitted::admit(&gateway.services, estimated, &mut receipt).await?;
     exchange.step("quotas");
     // A request that waited for a JWKS refresh may have been routed again, by a newer revision.
     if !exchange.rule.as_ref().is_some_and(|rule| Arc::ptr_eq(rule, admitted.rule())) {

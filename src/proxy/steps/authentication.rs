@@ -67,7 +67,7 @@ impl Authenticated {
                 Some(Box::new(checks.forward_auth.authorize(Arc::clone(rule), question, arrival).await?))
             }
         };
-        Ok(Self { limited, identity, forward_auth_headers: permitted, metered: None })
+        Ok(Self { limited, identity, forward_auth_headers: permitted })
     }
 }
 

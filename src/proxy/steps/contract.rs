@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use config::contract::Mode;
 use http::{HeaderValue, Method, Response, header};
-use http_body_util::BodyExt;
 use quota::meter::buffer::BufferBudget;
 use router::contract::Call;
 use router::contract_rule::ContractRule;
@@ -14,22 +13,19 @@ use router::rejection::{Fault, Rejection};
 use telemetry::operations::{Validation, Violation};
 use world::capacity::Owner;
 
-use super::{Authenticated, PreAuthLimited, Routed, owner_of};
+use super::buffering::next_data;
+use super::{Authenticated, PreAuthLimited, Routed};
 
 /// A body of this size that arrives in one piece needs no buffer.
-const UNBUFFERED_BYTES_MAX: usize = 16 << 10;
+const UNBUFFERED_BYTES_MAX: u64 = 16 << 10;
 /// A parsed value takes more memory than its text, so the body limit also bounds the number of values.
 const BYTES_PER_VALUE: u64 = 8;
 const OVERLOADED: Rejection = Rejection::Overloaded { what: "too many buffered bodies are in memory" };
 
 /// Whether a request conforms to its contract.
-type Verdict<T = ()> = Result<T, Rejection>;
+type Conformance<T = ()> = Result<T, Rejection>;
 
 impl PreAuthLimited {
-    pub fn has_contract(&self) -> bool {
-        self.routed.rule.contract.is_some()
-    }
-
     /// The published contract, if the request is for it. It names the origin of the request as its server.
     ///
     /// # Errors
@@ -61,16 +57,33 @@ impl PreAuthLimited {
     }
 }
 
-impl Authenticated {
-    pub fn has_contract(&self) -> bool {
-        self.limited.has_contract()
-    }
+/// A request that conforms to the contract of its route, or whose route does not enforce one.
+#[derive(Debug)]
+pub struct Validated(Authenticated);
 
+impl Validated {
     /// Validates the request, and selects the costs of its operation. Records the operation and any violation in `validation`.
     ///
     /// # Errors
     /// The body cannot be read, or the route enforces its contract and the request cannot be shown to conform.
-    pub async fn validate(
+    pub async fn check(
+        mut request: Authenticated,
+        buffers: &BufferBudget,
+        validation: &mut Option<Box<Validation>>,
+    ) -> Result<Self, Rejection> {
+        if request.limited.routed.rule.contract.is_some() {
+            Box::pin(request.validate(buffers, validation)).await?;
+        }
+        Ok(Self(request))
+    }
+
+    pub(super) fn into_inner(self) -> Authenticated {
+        self.0
+    }
+}
+
+impl Authenticated {
+    async fn validate(
         &mut self,
         buffers: &BufferBudget,
         validation: &mut Option<Box<Validation>>,
@@ -80,7 +93,7 @@ impl Authenticated {
         let name = contract.settings.name.clone();
         let validation =
             validation.insert(Box::new(Validation { contract: name, operation: None, violation: None }));
-        let verdict =
+        let conformance =
             match contract.served.compiled.find(&contract.served.base, &self.limited.routed.received) {
                 Ok(Some(call)) => {
                     validation.operation = Some(Arc::clone(&call.operation.id));
@@ -91,7 +104,7 @@ impl Authenticated {
                 }
                 found => found.map(drop),
             };
-        let Err(rejection) = verdict else { return Ok(()) };
+        let Err(rejection) = conformance else { return Ok(()) };
         let mode = contract.settings.mode;
         if rejection.fault() == Fault::Client {
             validation.violation =
@@ -105,7 +118,7 @@ impl Authenticated {
         call: &Call<'_>,
         contract: &ContractRule,
         buffers: &BufferBudget,
-    ) -> Result<Verdict, BodyError> {
+    ) -> Result<Conformance, BodyError> {
         let received = &mut self.limited.routed.received;
         if let Some(Err(rejection)) = self.identity.as_ref().map(|caller| call.operation.check_scopes(caller))
         {
@@ -139,39 +152,20 @@ impl Authenticated {
         &mut self,
         bytes_max: u64,
         buffers: &BufferBudget,
-    ) -> Result<Verdict<Bytes>, BodyError> {
-        let Routed { received, rule, .. } = &mut self.limited.routed;
+    ) -> Result<Conformance<Bytes>, BodyError> {
+        let received = &mut self.limited.routed.received;
         let declared_bytes = received.declared_bytes();
-        if declared_bytes > bytes_max {
-            return Ok(Err(Rejection::BodyTooLarge { bytes_max }));
-        }
-        let mut body = received.take_body();
-        let mut buffer = None;
-        while let Some(frame) = body.frame().await {
-            let Ok(data) = frame?.into_data() else { continue };
-            if data.len() as u64 == declared_bytes
-                && (1..=UNBUFFERED_BYTES_MAX).contains(&data.len())
-                && body.is_empty()
-            {
-                *received.body_mut() = ClientBody::from_bytes(data.clone());
-                return Ok(Ok(data));
+        if (1..=UNBUFFERED_BYTES_MAX.min(bytes_max)).contains(&declared_bytes) {
+            let mut body = received.take_body();
+            let first = next_data(&mut body).await?.unwrap_or_default();
+            if first.len() as u64 == declared_bytes && body.is_empty() {
+                *received.body_mut() = ClientBody::from_bytes(first.clone());
+                return Ok(Ok(first));
             }
-            let expected_bytes = if declared_bytes > 0 { declared_bytes } else { bytes_max };
-            let mut read = buffer.unwrap_or_else(|| {
-                buffers.buffer(owner_of(self.identity.as_deref(), rule), expected_bytes as usize)
-            });
-            let pushed = match (read.as_ref().len() + data.len()) as u64 > bytes_max {
-                true => Err(Rejection::BodyTooLarge { bytes_max }),
-                false => read.push(&data).map_err(|_| OVERLOADED),
-            };
-            if let Err(rejection) = pushed {
-                *received.body_mut() = body.preceded_by(vec![read.finish(Vec::new()), data]);
-                return Ok(Err(rejection));
-            }
-            buffer = Some(read);
+            *received.body_mut() = body.preceded_by(vec![first]);
         }
-        let whole = buffer.map(|buffer| buffer.finish(Vec::new())).unwrap_or_default();
-        received.replace_body(whole.clone());
-        Ok(Ok(whole))
+        let buffer = self.buffer_body(bytes_max, buffers, OVERLOADED).await?;
+        let whole = buffer.map(|buffer| buffer.finish(Vec::new()));
+        Ok(whole.inspect(|whole| self.limited.routed.received.replace_body(whole.clone())))
     }
 }

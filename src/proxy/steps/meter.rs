@@ -2,36 +2,66 @@
 
 use http::HeaderValue;
 use http::header::ACCEPT_ENCODING;
-use http_body::Body;
-use http_body_util::BodyExt;
 use quota::cost::Metered;
-use quota::meter::buffer::{BodyBuffer, BufferBudget};
+use quota::meter::buffer::BufferBudget;
 use quota::meter::endpoint::{self, Endpoint};
 use quota::meter::{self, LlmMeter, MeterError, MeterRule};
 use router::message::paths;
 use router::rejection::Rejection;
 
-use super::{Authenticated, Routed, StepServices, owner_of};
+use super::{Authenticated, Routed, StepServices, Validated};
 
-impl Authenticated {
-    pub fn has_meter(&self) -> bool {
-        self.limited.routed.rule.meter.is_some()
-    }
+const OVERLOADED: Rejection = Rejection::Overloaded { what: "too many metered request bodies are in memory" };
 
+/// A request whose worst-case cost is known, if its route has a meter.
+#[derive(Debug)]
+pub struct Estimated {
+    request: Authenticated,
+    /// `None`: the route has no meter.
+    metered: Option<Box<Metered>>,
+}
+
+impl Estimated {
     /// Applies the route's meter, if it has one.
     ///
     /// # Errors
     /// The meter rejects the request, its body cannot be read, or the caller's share of `buffers` is used up.
-    pub async fn meter(&mut self, services: &StepServices, buffers: &BufferBudget) -> Result<(), Rejection> {
+    pub async fn meter(
+        services: &StepServices,
+        validated: Validated,
+        buffers: &BufferBudget,
+    ) -> Result<Self, Rejection> {
+        let mut request = validated.into_inner();
+        if request.limited.routed.rule.meter.is_none() {
+            return Ok(Self { request, metered: None });
+        }
+        let metered = Box::pin(request.meter(services, buffers)).await?;
+        Ok(Self { request, metered })
+    }
+
+    pub fn is_metered(&self) -> bool {
+        self.metered.is_some()
+    }
+
+    pub(super) fn into_parts(self) -> (Authenticated, Option<Box<Metered>>) {
+        (self.request, self.metered)
+    }
+}
+
+impl Authenticated {
+    async fn meter(
+        &mut self,
+        services: &StepServices,
+        buffers: &BufferBudget,
+    ) -> Result<Option<Box<Metered>>, Rejection> {
         let rule = self.limited.routed.rule.clone();
         let metered = match rule.meter.as_deref() {
-            None => return Ok(()),
+            None => return Ok(None),
             Some(MeterRule::Pointer(meter)) => meter.accept(),
             Some(MeterRule::Llm(meter)) => self.meter_llm(meter, services, buffers).await?,
         };
         self.limited.routed.received.set_header(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
-        self.set_metered(metered);
-        Ok(())
+        Ok(Some(Box::new(metered)))
     }
 
     async fn meter_llm(
@@ -51,32 +81,12 @@ impl Authenticated {
         if meter::is_encoded(received.headers()) {
             return Err(MeterError::EncodedBody.into());
         }
-        let body = self.read_body(meter.settings.body_bytes_max, buffers).await?;
+        let body = self.buffer_body(meter.settings.body_bytes_max, buffers, OVERLOADED).await??;
         let records = services.routes.tenant_records();
         let tenant = self.identity.as_ref().and_then(|identity| identity.tenant.as_ref());
         let tenant = tenant.map(|id| records.effective(&meter.configuration, id)).unwrap_or_default();
         let (metered, edits) = meter.accept(body.as_ref(), model, tenant)?;
         self.limited.routed.received.replace_body(body.finish(edits));
         Ok(metered)
-    }
-
-    async fn read_body(&mut self, bytes_max: u64, buffers: &BufferBudget) -> Result<BodyBuffer, Rejection> {
-        let Routed { received, rule, .. } = &mut self.limited.routed;
-        if received.declared_bytes() > bytes_max {
-            return Err(Rejection::BodyTooLarge { bytes_max });
-        }
-        let mut body = received.take_body();
-        let expected_bytes = body.size_hint().exact().unwrap_or(bytes_max);
-        let mut buffer = buffers.buffer(owner_of(self.identity.as_deref(), rule), expected_bytes as usize);
-        while let Some(frame) = body.frame().await {
-            let Ok(data) = frame?.into_data() else { continue };
-            if (buffer.as_ref().len() + data.len()) as u64 > bytes_max {
-                return Err(Rejection::BodyTooLarge { bytes_max });
-            }
-            let overloaded =
-                |_| Rejection::Overloaded { what: "too many metered request bodies are in memory" };
-            buffer.push(&data).map_err(overloaded)?;
-        }
-        Ok(buffer)
     }
 }

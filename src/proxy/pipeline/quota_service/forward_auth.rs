@@ -19,7 +19,7 @@ use router::{RouteRule, direct};
 use telemetry::exchange::Exchange;
 
 use super::{TOKEN, authenticate_caller, bill};
-use crate::pipeline::admission::{admit, authenticate, limit};
+use crate::pipeline::admission::{admit, authenticate, limit, meter, validate};
 use crate::pipeline::receive::begin_with;
 use crate::pipeline::respond::{ResponseContext, respond};
 use crate::pipeline::routing::route;
@@ -144,7 +144,9 @@ async fn decide(
     check_route(routed.rule())?;
     let limited = limit(gateway, routed, exchange, quotas).await?;
     let authenticated = authenticate(gateway, limited, exchange).await?;
-    let admitted = admit(gateway, authenticated, exchange, quotas).await?;
+    let validated = validate(gateway, authenticated, exchange).await?;
+    let estimated = meter(gateway, validated, exchange).await?;
+    let admitted = admit(gateway, estimated, exchange, quotas).await?;
     if admitted.rule().direct.is_some() {
         let response = direct::respond_directly(admitted.rule(), admitted.received())?;
         if !response.status().is_success() {

@@ -1,0 +1,51 @@
+//! Reads a request body into memory, for the steps that need all of it.
+
+use bytes::Bytes;
+use http_body::Body;
+use http_body_util::BodyExt;
+use quota::meter::buffer::{BodyBuffer, BufferBudget};
+use router::message::body::{BodyError, ClientBody};
+use router::rejection::Rejection;
+
+use super::{Authenticated, Routed, owner_of};
+
+impl Authenticated {
+    /// Takes the body from the request. If it exceeds `bytes_max`, or the caller's share of `buffers` (`overloaded`), the
+    /// inner result is that rejection, and the request can still be forwarded with its whole body.
+    pub(super) async fn buffer_body(
+        &mut self,
+        bytes_max: u64,
+        buffers: &BufferBudget,
+        overloaded: Rejection,
+    ) -> Result<Result<BodyBuffer, Rejection>, BodyError> {
+        let Routed { received, rule, .. } = &mut self.limited.routed;
+        if received.declared_bytes() > bytes_max {
+            return Ok(Err(Rejection::BodyTooLarge { bytes_max }));
+        }
+        let mut body = received.take_body();
+        let expected_bytes = body.size_hint().exact().unwrap_or(bytes_max);
+        let mut buffer = buffers.buffer(owner_of(self.identity.as_deref(), rule), expected_bytes as usize);
+        while let Some(data) = next_data(&mut body).await? {
+            let is_too_large = (buffer.as_ref().len() + data.len()) as u64 > bytes_max;
+            if is_too_large || buffer.push(&data).is_err() {
+                *received.body_mut() = body.preceded_by(vec![buffer.finish(Vec::new()), data]);
+                return Ok(Err(if is_too_large {
+                    Rejection::BodyTooLarge { bytes_max }
+                } else {
+                    overloaded
+                }));
+            }
+        }
+        Ok(Ok(buffer))
+    }
+}
+
+/// The next piece of `body`, or `None` at its end. Trailers are discarded.
+pub(super) async fn next_data(body: &mut ClientBody) -> Result<Option<Bytes>, BodyError> {
+    while let Some(frame) = body.frame().await {
+        if let Ok(data) = frame?.into_data() {
+            return Ok(Some(data));
+        }
+    }
+    Ok(None)
+}
