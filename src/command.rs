@@ -16,6 +16,7 @@ mod idempotency;
 mod incident;
 mod input;
 mod key;
+mod log_aliases;
 mod log_writer;
 mod openapi;
 mod operator;
