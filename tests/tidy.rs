@@ -3,71 +3,49 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
-/// The modules of the gateway crate, lowest first. A module may import only those before it.
-const LAYERS: &[&str] = &[
-    "bounded_read",
-    "fair_semaphore",
-    "restart_budget",
-    "unusable",
-    "api",
-    "stream",
-    "world",
-    "outbound",
-    "auth",
-    "provider",
-    "quota",
-    "meter",
-    "refusal",
-    "message",
-    "contract",
-    "router",
-    "settlement",
-    "telemetry",
-    "steps",
-    "revisions",
-    "upstream",
-    "response",
-    "pipeline",
-    "client",
-    "metrics",
-    "monitor",
-    "admin",
-    "node",
-    "command",
+/// The order of the modules within a crate, lowest first. `*` stands for all other modules. The manifests order the crates.
+const LAYERS: &[(&str, &[&str])] = &[
+    (
+        "cluster/state",
+        &["times", "codec", "secret", "*", "clock", "calendar", "lease", "view", "leader", "holder"],
+    ),
+    ("src/io", &["*", "stream", "proxy_protocol", "os", "outbound"]),
+    ("src/quota", &["*", "meter"]),
+    ("src/router", &["rejection", "message", "contract", "*", "settlement"]),
+    ("src/proxy", &["*", "steps", "upstream", "response", "pipeline", "client"]),
+    ("src/control", &["*", "provider", "revisions", "metrics", "monitor", "admin"]),
 ];
 
-/// Each library, and the path prefixes that may use it.
+/// The libraries that only a part of a crate may use, and the path prefixes of those parts.
 const LIBRARIES: &[(&str, &[&str])] = &[
     ("openraft", &["cluster/src/raft"]),
-    ("bincode", &["cluster/src/peer/codec"]),
-    ("jsonwebtoken", &["src/auth"]),
-    ("jsonschema", &["src/contract", "simulation/src/plan/schema.rs"]),
-    ("axum", &["src/admin"]),
-    ("hdrhistogram", &["src/telemetry"]),
-    ("prometheus_client", &["src/metrics"]),
+    ("bincode", &["cluster/state/codec"]),
+    ("jsonschema", &["src/router/contract", "simulation/src/plan/schema.rs"]),
+    ("axum", &["src/control/admin"]),
+    ("prometheus_client", &["src/control/metrics"]),
     (
         "rcgen",
         &[
             "src/command/pki.rs",
-            "src/client/tls",
-            "src/stream/tls_client",
+            "src/auth/tls",
+            "src/io/stream/tls_client",
             "src/auth/jwt/jwks",
             "cluster/src/peer",
         ],
     ),
-    ("rustls", &["cluster/src/tls", "src/client/tls", "src/stream/tls_client", "src/stream/wall_clock"]),
-    ("tokio_rustls", &["cluster/src/tls", "src/client/tls", "src/stream/tls_client"]),
-    ("x509_parser", &["cluster/src/tls", "src/client/tls", "src/stream/tls_client", "src/auth/jwt/jwks"]),
+    ("rustls", &["cluster/src/tls", "src/auth/tls", "src/io/stream/tls_client", "src/io/stream/wall_clock"]),
+    ("tokio_rustls", &["cluster/src/tls", "src/auth/tls", "src/io/stream/tls_client"]),
+    ("x509_parser", &["cluster/src/tls", "src/auth/tls", "src/io/stream/tls_client", "src/auth/jwt/jwks"]),
     ("regex_syntax", &["config/src/pattern.rs"]),
-    ("serde_saphyr", &["config/src", "simulation/src/plan/schema.rs"]),
 ];
 
 /// These macros panic on a closed pipe, so only tests may use them.
 const PRINT_MACROS: &[(&str, &[&str])] = &[
     (
         "println!",
-        &["src/quota/lease_client/tests", "src/quota/lease_client/closed_loop", "cluster/src/holder/tests"],
+        &["src/quota/lease_client/tests", "src/quota/lease_client/closed_loop", "cluster/state/holder/tests"],
     ),
     ("print!", &[]),
     ("eprintln!", &[]),
@@ -83,37 +61,75 @@ fn libraries_are_used_only_in_their_own_modules() {
 #[test]
 fn commands_print_only_through_macros_that_tolerate_a_closed_pipe() {
     let found = used_outside(PRINT_MACROS);
-    assert!(found.is_empty(), "use the macros of src/command/print.rs:\n{}", found.join("\n"));
+    assert!(found.is_empty(), "use the macros of src/io/print.rs:\n{}", found.join("\n"));
 }
 
 #[test]
 fn every_test_file_belongs_to_a_test_binary() {
-    let modules = include_str!("main.rs");
-    let manifest = include_str!("../Cargo.toml");
-    for file in files("tests", "rs").iter().filter(|file| file.parent() == Some(&root().join("tests"))) {
-        let name = file.file_stem().expect("a file name").to_string_lossy();
-        let is_listed =
-            modules.contains(&format!("mod {name};")) || manifest.contains(&format!("name = \"{name}\""));
-        assert!(
-            is_listed || name == "main",
-            "tests/{name}.rs never runs: add `mod {name};` to tests/main.rs"
-        );
+    for package in [".", "config", "cluster", "simulation"].map(|folder| root().join(folder)) {
+        let read = |file: &str| fs::read_to_string(package.join(file)).expect("a readable file");
+        let modules = read("tests/main.rs");
+        let manifest = read("Cargo.toml");
+        let folder = package.join("tests");
+        for file in files(&folder, "rs").iter().filter(|file| file.parent() == Some(&folder)) {
+            let name = file.file_stem().expect("a file name").to_string_lossy();
+            let is_listed =
+                modules.contains(&format!("mod {name};")) || manifest.contains(&format!("name = \"{name}\""));
+            assert!(
+                is_listed || name == "main",
+                "{} never runs: add `mod {name};` to main.rs",
+                file.display()
+            );
+        }
     }
 }
 
 #[test]
-fn configuration_and_replicated_state_stay_pure() {
-    let forbidden: [(&str, &[&str]); 2] = [
-        ("config/src", &["cluster", "quorumgate", "tokio"]),
-        ("cluster/src/state", &["tokio", "ractor", "SystemTime", "HashMap", "f64", "f32"]),
-    ];
+fn replicated_state_stays_deterministic() {
+    // These modules of the crate run on one node, and their results are not replicated.
+    let local = ["calendar", "clock", "holder", "leader", "perfect_bucket"];
     let mut found = Vec::new();
-    for (folder, words) in forbidden {
-        for (path, text) in sources(folder) {
-            found.extend(words.iter().flat_map(|word| uses(&path, &text, &format!("{word}::"))));
+    for (path, text) in sources("cluster/state") {
+        if !local.contains(&module_of("cluster/state", &path)) {
+            let words = ["SystemTime", "HashMap", "HashSet", "f64", "f32"];
+            found.extend(words.iter().flat_map(|word| uses(&path, production(&path, &text), word)));
         }
     }
     assert!(found.is_empty(), "not allowed there:\n{}", found.join("\n"));
+}
+
+/// `testing` modules are always compiled, because a feature would compile each crate once with and once without it.
+#[test]
+fn only_tests_use_the_testing_modules() {
+    let all = CRATES.iter().flat_map(|folder| sources(folder));
+    let found: Vec<_> =
+        all.flat_map(|(path, text)| uses(&path, production(&path, &text), "testing::")).collect();
+    assert!(found.is_empty(), "used outside tests:\n{}", found.join("\n"));
+}
+
+#[test]
+fn every_command_selects_the_same_features_of_each_library() {
+    let libraries = |selection: &[&str]| -> BTreeSet<String> {
+        let tree = Command::new(env!("CARGO"))
+            .args(["tree", "--frozen", "--prefix", "none", "--format", "{p} [{f}]"])
+            .args(selection)
+            .current_dir(root())
+            .output()
+            .expect("cargo runs");
+        assert!(tree.status.success(), "{}", String::from_utf8_lossy(&tree.stderr));
+        let lines = String::from_utf8(tree.stdout).expect("text").replace(" (*)", "");
+        lines
+            .lines()
+            .filter(|line| !line.is_empty() && !line.starts_with("quorumgate"))
+            .map(str::to_owned)
+            .collect()
+    };
+    let shared = libraries(&["--package", "quorumgate-features"]);
+    let workspace = libraries(&["--workspace"]);
+    let different: Vec<_> = shared.difference(&workspace).collect();
+    assert!(different.is_empty(), "tests/features/Cargo.toml lacks a feature of: {different:#?}");
+    let different: Vec<_> = libraries(&["--edges", "no-dev"]).difference(&workspace).cloned().collect();
+    assert!(different.is_empty(), "`cargo run` and `cargo test --workspace` differ in: {different:#?}");
 }
 
 #[test]
@@ -124,34 +140,43 @@ fn modules_with_children_use_one_layout() {
 }
 
 #[test]
-fn gateway_modules_import_only_lower_layers() {
-    let layer = |module: &str| LAYERS.iter().position(|it| *it == module);
-    let mut modules = BTreeSet::new();
+fn modules_import_only_lower_layers() {
     let mut found = Vec::new();
-    for (path, text) in sources("src") {
-        let module = path.split(['/', '.']).nth(1).expect("a path below src").to_owned();
-        if ["lib", "main"].contains(&module.as_str()) || path.contains("tests") {
-            continue;
+    for (folder, order) in LAYERS {
+        let position = |module: &str| order.iter().position(|it| *it == module);
+        let layer = |module: &str| position(module).or(position("*"));
+        for module in order.iter().filter(|module| **module != "*") {
+            assert!(root().join(format!("{folder}/{module}.rs")).exists(), "{folder} has no module {module}");
         }
-        let own = layer(&module).unwrap_or_else(|| panic!("add `{module}` to LAYERS"));
-        let higher = imports(&text).into_iter().filter(|import| layer(import).is_some_and(|it| it > own));
-        found.extend(higher.map(|import| format!("{path} imports {import}")));
-        modules.insert(module);
+        for (path, text) in sources(folder) {
+            let own = layer(module_of(folder, &path));
+            let higher = imports(production(&path, &text)).into_iter().filter(|import| layer(import) > own);
+            found.extend(higher.map(|import| format!("{path} imports {import}")));
+        }
     }
     assert!(found.is_empty(), "imports from a higher layer:\n{}", found.join("\n"));
-    assert_eq!(modules.len(), LAYERS.len(), "LAYERS lists a module that does not exist");
 }
 
 #[test]
 fn imports_are_found_in_paths_and_in_nested_lists() {
     let text = "use crate::{a,\n    b::{x, y}};\nfn f() { crate::c::g() } // crate::d\n#[cfg(test)]\nmod tests { use crate::e; }";
-    assert_eq!(imports(text), ["a", "b", "c"]);
+    assert_eq!(imports(production("a.rs", text)), ["a", "b", "c"]);
 }
 
-/// The top-level modules that `text` refers to through `crate::`, outside comments and its test module.
+/// The top-level module of the crate in `folder` to which a file belongs.
+fn module_of<'p>(folder: &str, path: &'p str) -> &'p str {
+    path[folder.len() + 1..].split(['/', '.']).next().expect("a path below the folder")
+}
+
+/// The part of a file that is not a test.
+fn production<'t>(path: &str, text: &'t str) -> &'t str {
+    let is_test = ["test", "fixture", "closed_loop", "fuzz"].iter().any(|word| path.contains(word));
+    if is_test { "" } else { text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default() }
+}
+
+/// The top-level modules that `text` refers to through `crate::`, outside comments.
 fn imports(text: &str) -> Vec<String> {
-    let production = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-    let code: String = production.lines().map(without_comment).collect();
+    let code: String = text.lines().map(without_comment).collect();
     let first_word =
         |text: &str| text.trim_start().chars().take_while(|c| is_in_name(*c)).collect::<String>();
     let mut found = Vec::new();
@@ -173,7 +198,8 @@ fn imports(text: &str) -> Vec<String> {
     found
 }
 
-const CRATES: [&str; 4] = ["src", "config/src", "cluster/src", "simulation/src"];
+const CRATES: [&str; 6] =
+    ["src", "config/src", "cluster/world", "cluster/state", "cluster/src", "simulation/src"];
 
 /// The lines that use one of the words outside its allowed path prefixes.
 fn used_outside(rules: &[(&str, &[&str])]) -> Vec<String> {

@@ -12,6 +12,17 @@
 //! | [`snapshot`] | the whole state as plain data, in parts of bounded size |
 //! | `digest` | a fingerprint for detecting divergence between replicas |
 //! | `paged` | the copy-on-write map that makes cloning the state cheap |
+//!
+//! The modules below build on it. They are synchronous too and take time as an argument, but run on one node.
+//!
+//! | module | content |
+//! | --- | --- |
+//! | [`clock`] | the cluster clock, whose timestamps never run fast |
+//! | [`calendar`] | the time by a majority of the wall clocks, for the periods of quotas |
+//! | [`view`] | the state as a gateway sees it |
+//! | [`leader`] | how the leader divides tokens |
+//! | [`holder`] | how a gateway admits requests from accounts |
+//! | [`perfect_bucket`] | an exact token bucket, for checking what a cluster admitted |
 
 pub mod accounts;
 pub mod blob;

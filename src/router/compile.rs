@@ -379,7 +379,7 @@ impl Compiler<'_> {
             contract: None,
             meter: self.meter(route)?,
             flags: FlagsRule::new(flags, self.source.secret),
-            forward_auth: forward_auth,
+            forward_auth,
             cors: self.cors(route)?,
             ip_restrictions: self.ip_restrictions(route),
             responses: self.responses.for_route(route)?,
