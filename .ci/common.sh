@@ -33,13 +33,19 @@ conda_forge() {
     micromamba create --yes --quiet --prefix "$PWD/target/conda/$program" --override-channels --channel conda-forge "$1"
 }
 
+# Builds target/optimized/debug/*: our crates with light optimization, and the libraries that `cargo test` has built.
+optimized_build() {
+    CARGO_PROFILE_DEV_OPT_LEVEL=1 CARGO_PROFILE_DEV_DEBUG=false CARGO_BUILD_BUILD_DIR=target \
+        cargo build --workspace --bins --target-dir target/optimized
+}
+
 # Builds all packages at once. Each alone would select other features and rebuild its dependencies.
 release_build() { cargo build --release --workspace --bins; }
 
-# third_party SCRIPT ARGUMENT...: runs a script of tests/third_party against the release build.
+# third_party SCRIPT ARGUMENT...: runs a script of tests/third_party against $gateway, by default the release build.
 third_party() {
     local script=$1
     shift
     virtualenv third-party --requirement tests/third_party/requirements.txt
-    target/third-party/bin/python "tests/third_party/$script" --binary target/release/quorumgate "$@"
+    target/third-party/bin/python "tests/third_party/$script" --binary "${gateway:-target/release/quorumgate}" "$@"
 }

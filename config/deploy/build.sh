@@ -11,7 +11,7 @@ if [ "${PGO:-}" != off ] && has "$profdata" && has python3 && has curl; then
 else
     [ "${PGO:-}" = off ] || echo "Building without PGO, which needs python3, curl and \`rustup component add llvm-tools\`." >&2
     # Without the flags of .cargo/config.toml, which only the simulator needs: they make each task slower.
-    RUSTFLAGS='' cargo build --profile dist --bin quorumgate --target-dir target
+    RUSTFLAGS='' cargo build --profile dist --package quorumgate --bin quorumgate --target-dir target
     built=target/dist/quorumgate
 fi
 

@@ -15,7 +15,7 @@ if ! command -v "$profdata" >/dev/null; then
 fi
 binary=$PWD/target/$host/dist/quorumgate
 # With --target, the flag is not for build scripts and macros.
-build() { CARGO_ENCODED_RUSTFLAGS=$1 cargo build --profile dist --bin quorumgate --target "$host" --target-dir target; }
+build() { CARGO_ENCODED_RUSTFLAGS=$1 cargo build --profile dist --package quorumgate --bin quorumgate --target "$host" --target-dir target; }
 counts=$(mktemp -d)
 trap 'rm -rf "$counts"' EXIT
 
