@@ -8,6 +8,7 @@ mod local_cluster;
 mod monthly;
 mod oracle;
 mod overload;
+mod sizing;
 mod table;
 mod upgrade;
 mod verdict;
@@ -107,13 +108,15 @@ impl Demo {
             self.min_utilization.map_or(workload.floor_per_mille, |percent| u64::from(percent) * 10);
         let now = api::rfc3339(gateway_io::os::real().clock.wall());
         let today = now.split('T').next().unwrap_or_default();
+        let tenants = if self.scenario == Scenario::Overload {
+            overload::all_tenants()
+        } else {
+            workload.tenants.to_vec()
+        };
         let document = if self.scenario == Scenario::Monthly {
             monthly::gateway_configuration(today)
-        } else if self.scenario == Scenario::Overload {
-            let tenants = [&workloads::CALM[..], &[workloads::GREEDY, workloads::UNAUTHORIZED]].concat();
-            workloads::gateway_configuration(&tenants, "")
         } else {
-            workloads::gateway_configuration(workload.tenants, workload.wait)
+            workloads::gateway_configuration(&tenants, workload.wait)
         };
         say!("Starting {} nodes …", self.nodes);
         let mut cluster = local_cluster::LocalCluster::start(
@@ -141,8 +144,14 @@ impl Demo {
                     let verdict = monthly::run(&mut cluster, &this, today).await?;
                     return Ok((verdict.render(), verdict.passed()));
                 };
+                let divisor = sizing::divisor(&cluster, &tenants).await?;
+                let tenants: Vec<_> = tenants.iter().map(|tenant| tenant.divided_by(divisor)).collect();
+                if divisor > 1 {
+                    cluster.apply(&workloads::gateway_configuration(&tenants, workload.wait)).await?;
+                }
+                let workload = workloads::Workload { tenants: &tenants, ..workload };
                 if self.scenario == Scenario::Overload {
-                    let overload = overload::run(&cluster, duration).await?;
+                    let overload = overload::run(&cluster, duration, divisor).await?;
                     return Ok::<_, CommandError>((overload.render(), overload.passed()));
                 }
                 let event = match (self.kill, &old) {

@@ -48,7 +48,7 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// If the load could not be sent. A violated invariant is part of the verdict, not an error.
 pub async fn run(
     cluster: &mut LocalCluster,
-    workload: &Workload,
+    workload: &Workload<'_>,
     duration: Duration,
     event: Event<'_>,
 ) -> Result<Verdict, CommandError> {

@@ -79,7 +79,7 @@ impl Condition {
 pub struct LocalCluster {
     pub nodes: Vec<DemoNode>,
     /// Runs until it is dropped.
-    _echo: Echo,
+    echo: Echo,
     /// What reached the upstream.
     pub recorder: Arc<Recorder>,
     folder: tempfile::TempDir,
@@ -105,8 +105,6 @@ impl LocalCluster {
         crate::command::pki::write_pki(&folder.path().join("pki"), &parsed)
             .map_err(CommandError::io("issue certificates"))?;
         write(&folder.path().join("dev.secret"), SECRET)?;
-        let gateway = gateway.replace("@UPSTREAM@", &echo.address.to_string());
-        write(&folder.path().join("gateway.yaml"), &gateway)?;
 
         let ports = free_ports(count * 3)?;
         let mut nodes = Vec::new();
@@ -120,7 +118,7 @@ impl LocalCluster {
             write(&file, &node_file(name, cluster, http, admin, &peers))?;
             nodes.push(DemoNode { name: name.clone(), http, admin, file, child: None });
         }
-        let mut cluster = Self { nodes, _echo: echo, recorder, folder };
+        let mut cluster = Self { nodes, echo, recorder, folder };
         for index in 0..count {
             cluster.spawn(index, program)?;
         }
@@ -196,14 +194,21 @@ impl LocalCluster {
         Err(DemoError::NodeTimeout { node: name, action: "shut down", log: self.log_tail(index) }.into())
     }
 
-    async fn form(&mut self, gateway: String) -> Result<(), CommandError> {
+    async fn form(&mut self, gateway: &str) -> Result<(), CommandError> {
         let deadline = Instant::now() + STARTUP_TIMEOUT;
         let first = self.nodes[0].admin;
         self.wait_for(Condition::Live, deadline).await?;
         probe::bootstrap(first, STARTUP_TIMEOUT).await?;
         self.wait_for(Condition::Joined, deadline).await?;
-        probe::apply_yaml(first, gateway, STARTUP_TIMEOUT).await?;
+        self.apply(gateway).await?;
         Ok(self.wait_for(Condition::Ready, deadline).await?)
+    }
+
+    /// Applies a gateway configuration in which `@UPSTREAM@` stands for the upstream's address.
+    pub async fn apply(&self, gateway: &str) -> Result<(), CommandError> {
+        let gateway = gateway.replace("@UPSTREAM@", &self.echo.address.to_string());
+        write(&self.folder.path().join("gateway.yaml"), &gateway)?;
+        probe::apply_yaml(self.nodes[0].admin, gateway, STARTUP_TIMEOUT).await
     }
 
     /// Waits until `condition` holds for every running node.

@@ -43,14 +43,19 @@ const BASELINE: usize = 0;
 const FORBIDDEN: usize = 1;
 
 /// Calm tenants come first, so they have the same indexes in each phase.
-fn tenants(phase: usize) -> Vec<TenantLoad> {
+fn tenants(phase: usize, divisor: u64) -> Vec<TenantLoad> {
     let mut tenants = CALM.to_vec();
     tenants.extend(match phase {
         BASELINE => vec![GREEDY],
         FORBIDDEN => vec![GREEDY, UNAUTHORIZED],
         _ => vec![TenantLoad { offered_per_s: GREEDY.offered_per_s * TIMES_OVER, ..GREEDY }],
     });
-    tenants
+    tenants.iter().map(|tenant| tenant.divided_by(divisor)).collect()
+}
+
+/// The tenants of the busiest phase, which has all of them.
+pub fn all_tenants() -> Vec<TenantLoad> {
+    tenants(FORBIDDEN, 1)
 }
 
 /// The cluster's counters.
@@ -126,11 +131,11 @@ pub struct Overload {
     failures: Vec<String>,
 }
 
-/// Sends the load to the cluster for `duration`.
+/// Sends the load, divided by `divisor`, to the cluster for `duration`.
 ///
 /// # Errors
 /// If the load could not be sent. A violated invariant is part of the verdict, not an error.
-pub async fn run(cluster: &LocalCluster, duration: Duration) -> Result<Overload, CommandError> {
+pub async fn run(cluster: &LocalCluster, duration: Duration, divisor: u64) -> Result<Overload, CommandError> {
     let targets = Arc::new(cluster.nodes.iter().map(|node| Target::new(node.http)).collect::<Vec<_>>());
     let turn = duration / (ROUNDS * 3);
     let mut phases: [PhaseTotals; 3] = Default::default();
@@ -138,7 +143,7 @@ pub async fn run(cluster: &LocalCluster, duration: Duration) -> Result<Overload,
         for (phase, totals) in phases.iter_mut().enumerate() {
             let before = counters(cluster).await?;
             let start = tokio::time::Instant::now();
-            let load = Load::start(targets.clone(), &tenants(phase), turn)?;
+            let load = Load::start(targets.clone(), &tenants(phase, divisor), turn)?;
             tokio::time::sleep_until(start + turn).await;
             let after = counters(cluster).await?;
             let took = start.elapsed();
@@ -147,7 +152,7 @@ pub async fn run(cluster: &LocalCluster, duration: Duration) -> Result<Overload,
             totals.add(&sent, skipped, before, after, took);
         }
     }
-    Ok(Overload::new(phases, &cluster.recorder.recorded()))
+    Ok(Overload::new(phases, &tenants(BASELINE, divisor), &cluster.recorder.recorded()))
 }
 
 /// Counts applied log entries, and quota messages: lease requests, their replies, and unsolicited messages
@@ -163,9 +168,9 @@ async fn counters(cluster: &LocalCluster) -> Result<Counters, CommandError> {
 }
 
 impl Overload {
-    fn new(phases: [PhaseTotals; 3], recorded: &Recorded) -> Self {
+    fn new(phases: [PhaseTotals; 3], tenants: &[TenantLoad], recorded: &Recorded) -> Self {
         let mut failures = Vec::new();
-        for tenant in CALM.iter().chain([&GREEDY]) {
+        for tenant in tenants {
             for (quota, limit) in [(QUOTA, tenant.limit), ("per-client", PER_CLIENT)] {
                 let over = check_bound(limit, &stamps(recorded, quota, tenant.name)).over;
                 if over > 0 {
@@ -265,7 +270,7 @@ mod tests {
     }
 
     fn checked(phases: [PhaseTotals; 3]) -> String {
-        Overload::new(phases, &Recorded::default()).render()
+        Overload::new(phases, &CALM, &Recorded::default()).render()
     }
 
     #[test]

@@ -45,7 +45,7 @@ impl Failover {
 /// The observations of a load test.
 #[derive(Debug)]
 pub struct Observations<'a> {
-    pub workload: &'a Workload,
+    pub workload: &'a Workload<'a>,
     pub nodes: usize,
     /// What clients saw.
     pub sent: &'a [RequestResult],
@@ -371,7 +371,7 @@ mod tests {
     }
 
     fn checked(
-        workload: &Workload,
+        workload: &Workload<'_>,
         sent: &[RequestResult],
         recorded: &Recorded,
         failover: Option<Failover>,

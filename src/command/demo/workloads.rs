@@ -7,6 +7,8 @@ use config::quota::Limit;
 use crate::command::echo::TENANT;
 
 const SECOND_NS: u64 = 1_000_000_000;
+/// From this many tokens per second, a limit is divided on a slow machine.
+const LARGE_LIMIT: u64 = 30;
 
 /// How a tenant's requests are spread over the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,14 +64,30 @@ pub struct TenantLoad {
     pub name: &'static str,
     /// Its limit in the quota `per-tenant`.
     pub limit: Limit,
-    /// The same, as written in the gateway configuration.
-    pub amount: &'static str,
     pub offered_per_s: u64,
     pub spread: Spread,
     pub path: &'static str,
 }
 
 impl TenantLoad {
+    /// The same tenant for a slower machine. A small limit stays, because its smallness is what it tests. If its tenant floods the
+    /// gateway, only the flood is divided.
+    pub fn divided_by(self, divisor: u64) -> Self {
+        let Limit { tokens, per_ns, burst } = self.limit;
+        let offered_per_s = self.offered_per_s / divisor;
+        if tokens >= LARGE_LIMIT {
+            Self {
+                limit: Limit { tokens: tokens / divisor, per_ns, burst: burst / divisor },
+                offered_per_s,
+                ..self
+            }
+        } else if self.offered_per_s >= TIMES_OVER {
+            Self { offered_per_s, ..self }
+        } else {
+            self
+        }
+    }
+
     /// Whether it sends clearly more than its limit.
     pub fn is_over(&self) -> bool {
         self.offered_per_s * self.limit.per_ns * 2 > self.limit.tokens * SECOND_NS * 3
@@ -85,20 +103,14 @@ const fn per_second(tokens: u64, burst: u64) -> Limit {
     Limit { tokens, per_ns: SECOND_NS, burst }
 }
 
-const fn tenant(
-    tenant: &'static str,
-    limit: Limit,
-    amount: &'static str,
-    offered_per_s: u64,
-    spread: Spread,
-) -> TenantLoad {
-    TenantLoad { name: tenant, limit, amount, offered_per_s, spread, path: "/orders/1" }
+const fn tenant(tenant: &'static str, limit: Limit, offered_per_s: u64, spread: Spread) -> TenantLoad {
+    TenantLoad { name: tenant, limit, offered_per_s, spread, path: "/orders/1" }
 }
 
 /// A scenario's load and its pass criteria.
 #[derive(Clone, Copy, Debug)]
-pub struct Workload {
-    pub tenants: &'static [TenantLoad],
+pub struct Workload<'a> {
+    pub tenants: &'a [TenantLoad],
     /// The quota's `wait` setting, as written in the gateway configuration.
     pub wait: &'static str,
     /// The minimum utilization of each tenant, in thousandths of what an ideal bucket admits.
@@ -110,14 +122,14 @@ pub struct Workload {
 }
 
 /// Tenants above, at and below their limits.
-pub const MIXED: Workload = Workload {
+pub const MIXED: Workload<'static> = Workload {
     tenants: &[
-        tenant("surge", per_second(100, 100), "100/s", 300, Spread::Even),
-        tenant("lopsided", per_second(100, 100), "100/s", 200, Spread::Skewed),
-        tenant("hopper", per_second(60, 60), "60/s", 90, Spread::Hopping),
-        tenant("edge", per_second(50, 250), "{rate: 50/s, burst: 250}", 50, Spread::Even),
-        tenant("calm", per_second(100, 300), "{rate: 100/s, burst: 300}", 30, Spread::Even),
-        tenant("trickle", Limit { tokens: 5, per_ns: 60 * SECOND_NS, burst: 5 }, "5/min", 2, Spread::Even),
+        tenant("surge", per_second(100, 100), 300, Spread::Even),
+        tenant("lopsided", per_second(100, 100), 200, Spread::Skewed),
+        tenant("hopper", per_second(60, 60), 90, Spread::Hopping),
+        tenant("edge", per_second(50, 250), 50, Spread::Even),
+        tenant("calm", per_second(100, 300), 30, Spread::Even),
+        tenant("trickle", Limit { tokens: 5, per_ns: 60 * SECOND_NS, burst: 5 }, 2, Spread::Even),
     ],
     wait: ", wait: 2s",
     floor_per_mille: 990,
@@ -127,7 +139,7 @@ pub const MIXED: Workload = Workload {
 
 /// [`MIXED`] without its busiest tenant, because one node is always restarting and the others carry its
 /// traffic.
-pub const UPGRADE: Workload = Workload {
+pub const UPGRADE: Workload<'static> = Workload {
     tenants: MIXED.tenants.split_at(1).1,
     // A node that shuts down leaves some tokens unused until the others lease them.
     floor_per_mille: 970,
@@ -136,10 +148,10 @@ pub const UPGRADE: Workload = Workload {
 
 /// Fewer tokens per second than nodes. Requests arrive at 29/s: at 30/s, even an ideal bucket would give all
 /// tokens to the same nodes.
-pub const TINY: Workload = Workload {
+pub const TINY: Workload<'static> = Workload {
     tenants: &[
-        tenant("in-turn", per_second(3, 3), "3/s", 29, Spread::Even),
-        tenant("hopper", per_second(3, 3), "3/s", 29, Spread::Hopping),
+        tenant("in-turn", per_second(3, 3), 29, Spread::Even),
+        tenant("hopper", per_second(3, 3), 29, Spread::Hopping),
     ],
     wait: "",
     floor_per_mille: 990,
@@ -148,11 +160,11 @@ pub const TINY: Workload = Workload {
 };
 
 /// Tenants whose requests are spread evenly at first, and then go to one node nine times in ten.
-pub const SKEW: Workload = Workload {
+pub const SKEW: Workload<'static> = Workload {
     tenants: &[
-        tenant("few", per_second(3, 3), "3/s", 30, Spread::Swinging),
-        tenant("many", per_second(100, 100), "100/s", 200, Spread::Swinging),
-        tenant("within", per_second(100, 100), "100/s", 90, Spread::Swinging),
+        tenant("few", per_second(3, 3), 30, Spread::Swinging),
+        tenant("many", per_second(100, 100), 200, Spread::Swinging),
+        tenant("within", per_second(100, 100), 90, Spread::Swinging),
     ],
     wait: "",
     floor_per_mille: 980,
@@ -162,21 +174,24 @@ pub const SKEW: Workload = Workload {
 
 /// Tenants that stay within their limits during an overload.
 pub const CALM: [TenantLoad; 3] = [
-    tenant("calm", per_second(100, 300), "{rate: 100/s, burst: 300}", 30, Spread::Even),
-    tenant("modest", per_second(50, 50), "50/s", 25, Spread::Even),
-    tenant("wanderer", per_second(30, 30), "30/s", 10, Spread::Hopping),
+    tenant("calm", per_second(100, 300), 30, Spread::Even),
+    tenant("modest", per_second(50, 50), 25, Spread::Even),
+    tenant("wanderer", per_second(30, 30), 10, Spread::Hopping),
 ];
 
 /// The overloading tenant, at its normal rate.
-pub const GREEDY: TenantLoad = tenant("greedy", per_second(1, 1), "1/s", 1, Spread::Even);
+pub const GREEDY: TenantLoad = tenant("greedy", per_second(1, 1), 1, Spread::Even);
 /// During an overload, [`GREEDY`] sends this many times its normal rate.
 pub const TIMES_OVER: u64 = 1_000;
 
 /// As many requests as the overload, to a route that requires a scope that no token has.
 pub const UNAUTHORIZED: TenantLoad = TenantLoad {
     path: "/locked/1",
-    ..tenant("knocker", per_second(1, 1), "1/s", GREEDY.offered_per_s * TIMES_OVER, Spread::Even)
+    ..tenant("knocker", per_second(1, 1), GREEDY.offered_per_s * TIMES_OVER, Spread::Even)
 };
+
+/// The name of the route, quota and tenant with which the demo measures the machine.
+pub const WARM_UP: &str = "warm-up";
 
 /// The quota that is checked.
 pub const QUOTA: &str = "per-tenant";
@@ -189,7 +204,7 @@ pub const PER_CLIENT: Limit = per_second(500, 500);
 pub fn gateway_configuration(tenants: &[TenantLoad], wait: &str) -> String {
     let tenants: String = tenants
         .iter()
-        .map(|tenant| format!("  {}: {{limits: {{{QUOTA}: {}}}}}\n", tenant.name, tenant.amount))
+        .map(|tenant| format!("  {}: {{limits: {{{QUOTA}: {}}}}}\n", tenant.name, tenant.limit))
         .collect();
     format!(
         "upstreams:
@@ -203,11 +218,13 @@ quotas:
   {QUOTA}: {{key: tenant, limit: 10/s{wait}}}
   per-client: {{key: client, limit: 500/s}}
   per-address: {{key: address, limit: 1000/s}}
+  {WARM_UP}: {{key: tenant, limit: 1000000/s}}
 tenants:
 {tenants}routes:
   - {{name: orders, match: {{path: /orders}}, upstream: echo, access: {{issuers: [dev], scopes: [\"orders:read\"], tell_upstream: {{{TENANT}: tenant}}}}, quotas: [{QUOTA}, per-client]}}
   - {{name: locked, match: {{path: /locked}}, upstream: echo, access: {{issuers: [dev], scopes: [\"never:granted\"]}}, quotas: [{QUOTA}, per-client]}}
   - {{name: open, match: {{path: /open}}, upstream: echo, access: public, quotas: [per-address]}}
+  - {{name: {WARM_UP}, match: {{path: /{WARM_UP}}}, upstream: echo, access: {{issuers: [dev], scopes: []}}, quotas: [{WARM_UP}]}}
 "
     )
 }

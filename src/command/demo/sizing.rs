@@ -1,0 +1,92 @@
+//! Sizes the demo's load to the machine.
+//!
+//! Nodes, upstream and clients share one machine, which may be busy, and `cargo run` does not optimize them. A load that they
+//! cannot serve would measure the CPU instead of the quotas. So the demo measures its throughput first, and divides the limits and
+//! the request rates by the same number. Its checks stay the same.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use gateway_io::say;
+use hyper::StatusCode;
+use tokio::time::{Instant, timeout_at};
+
+use super::load::{self, Target};
+use super::local_cluster::{self, LocalCluster};
+use super::workloads::{TenantLoad, WARM_UP};
+use crate::command::error::CommandError;
+
+const MEASURE_FOR: Duration = Duration::from_secs(2);
+const CONNECTIONS_PER_NODE: usize = 4;
+/// The load may use a third of the measured throughput. The rest is for lease traffic, elections and restarts.
+const HEADROOM: u64 = 3;
+/// Each of these divides every large limit of the workloads.
+const DIVISORS: [u64; 4] = [1, 2, 5, 10];
+
+/// Measures the cluster, and returns the number by which to divide the load of `tenants`.
+pub async fn divisor(cluster: &LocalCluster, tenants: &[TenantLoad]) -> Result<u64, CommandError> {
+    let served_per_s = measure_throughput(cluster).await?;
+    let divisor = divisor_for(served_per_s, tenants);
+    say!("This machine serves {served_per_s} requests per second.");
+    if divisor > 1 {
+        say!("Dividing large limits and their request rates by {divisor}. `--release` builds faster nodes.");
+    }
+    Ok(divisor)
+}
+
+/// The smallest divisor with which the load fits, or else the largest one.
+fn divisor_for(served_per_s: u64, tenants: &[TenantLoad]) -> u64 {
+    let offered_per_s =
+        |divisor: u64| tenants.iter().map(|tenant| tenant.divided_by(divisor).offered_per_s).sum::<u64>();
+    // On a machine where nothing fits, dividing is only worthwhile if it reduces the load.
+    let least = offered_per_s(DIVISORS[DIVISORS.len() - 1]);
+    let fits = |divisor: &u64| offered_per_s(*divisor) <= least.max(served_per_s / HEADROOM);
+    DIVISORS.into_iter().find(fits).unwrap_or(1)
+}
+
+async fn measure_throughput(cluster: &LocalCluster) -> Result<u64, CommandError> {
+    let authorization = format!("Bearer {}", local_cluster::token(WARM_UP, WARM_UP)?);
+    let path = format!("/{WARM_UP}");
+    let targets: Vec<Target> = cluster.nodes.iter().map(|node| Target::new(node.http)).collect();
+    let until = Instant::now() + MEASURE_FOR;
+    let connections = targets.iter().cycle().take(targets.len() * CONNECTIONS_PER_NODE);
+    let served = join_all(connections.map(|target| count_served(target, &path, &authorization, until))).await;
+    Ok(served.iter().sum::<u64>() / MEASURE_FOR.as_secs())
+}
+
+/// Sends one request after the other. A node that cannot be reached is reported by the load test.
+async fn count_served(target: &Target, path: &str, authorization: &str, until: Instant) -> u64 {
+    let mut served = 0;
+    while let Ok(Ok((status, _))) = timeout_at(until, load::get(target, path, authorization)).await {
+        served += u64::from(status == StatusCode::OK);
+    }
+    served
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::demo::workloads::{CALM, MIXED, SKEW, TINY};
+
+    #[test]
+    fn a_slower_machine_gets_a_smaller_load() {
+        let divisors =
+            [50_000, 1_500, 600, 250, 0].map(|served_per_s| divisor_for(served_per_s, MIXED.tenants));
+        assert_eq!(divisors, [1, 2, 5, 10, 10]);
+    }
+
+    #[test]
+    fn a_load_without_large_limits_is_never_divided() {
+        assert_eq!(divisor_for(0, TINY.tenants), 1);
+    }
+
+    #[test]
+    fn dividing_keeps_each_tenant_above_or_below_its_limit() {
+        for tenant in [MIXED.tenants, SKEW.tenants, &CALM].concat() {
+            for divided in DIVISORS.map(|divisor| tenant.divided_by(divisor)) {
+                assert!(divided.offered_per_s > 0 && divided.limit.tokens > 0, "{divided:?}");
+                assert_eq!((divided.is_over(), divided.is_under()), (tenant.is_over(), tenant.is_under()));
+            }
+        }
+    }
+}
