@@ -254,17 +254,15 @@ fn upstreams_receive_the_scheme_and_the_verified_client_certificate() {
     }
 }
 
-/// The output of a tool, or `None` with a notice if it is not installed.
-fn tool(folder: &Path, name: &str, args: &[&str]) -> Option<String> {
+/// The standard output and standard error of a program.
+fn tool(folder: &Path, name: &str, args: &[&str]) -> String {
     let done = Command::new(name).args(args).current_dir(folder).stdin(Stdio::null()).output();
-    let Ok(done) = done else {
-        println!("SKIPPED: this machine has no {name}");
-        return None;
-    };
-    Some(String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned())
+    let done = done.unwrap_or_else(|error| panic!("cannot run {name}: {error}"));
+    String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned()
 }
 
 #[test]
+#[ignore = "needs curl, openssl and h2load; .ci/run installs them and runs it"]
 fn third_party_clients_are_served_over_every_transport() {
     let (cluster, secure) = start();
     let folder = cluster.folder.path();
@@ -287,34 +285,24 @@ fn third_party_clients_are_served_over_every_transport() {
     ];
     for (args, base, expected) in cases {
         let url = open(base);
-        let Some(message) = curl(&[args, &[url.as_str()]].concat()) else { return };
+        let message = curl(&[args, &[url.as_str()]].concat());
         assert!(message.starts_with(expected), "{args:?} {base}: {message}");
         let scheme = base.split(':').next().expect("a scheme");
         assert!(message.contains(&format!("x-forwarded-proto: {scheme}")), "{message}");
     }
     // and a redirect that names no scheme keeps the client's
-    let moved = curl(&[&format!("{at}/moved")]).unwrap_or_default();
+    let moved = curl(&[&format!("{at}/moved")]);
     assert!(moved.contains("location: https://other.test/moved"), "{moved}");
     let connect = format!("127.0.0.1:{}", secure.port());
     let args =
         ["s_client", "-connect", &connect, "-servername", "node-1", "-CAfile", "pki/ca.pem", "-alpn", "h2"];
-    if let Some(message) = tool(folder, "openssl", &args) {
-        assert!(
-            message.contains("Verify return code: 0 (ok)") && message.contains("ALPN protocol: h2"),
-            "{message}"
-        );
-    }
-    if let Some(message) = tool(folder, "h2load", &["-n", "500", "-c", "5", "-m", "20", &open(&plain)]) {
-        println!(
-            "{}",
-            message
-                .lines()
-                .filter(|line| line.contains("requests:") || line.contains("finished"))
-                .collect::<Vec<_>>()
-                .join("\n")
-        );
-        assert!(message.contains("500 succeeded"), "{message}");
-    }
+    let message = tool(folder, "openssl", &args);
+    assert!(
+        message.contains("Verify return code: 0 (ok)") && message.contains("ALPN protocol: h2"),
+        "{message}"
+    );
+    let message = tool(folder, "h2load", &["-n", "500", "-c", "5", "-m", "20", &open(&plain)]);
+    assert!(message.contains("500 succeeded"), "{message}");
 }
 
 #[test]

@@ -62,28 +62,30 @@ fn reservations_of_twice_the_cost_can_use_90_percent_of_the_rate() {
 }
 
 #[test]
-#[ignore = "prints the table in docs/reference/benchmarks.md"]
-fn measure_utilization() {
-    for ratio in [1, 2, 3, 4, 8] {
-        let percent = utilization(PER_MINUTE, |input, output| ratio * (input + output));
-        println!("{ratio} times the cost: {percent} %");
-    }
-    // Text has about four bytes per token.
-    for (per_token, max_output, burst_minutes) in [
-        (4, 1_024, 1),
-        (4, 4_096, 1),
+#[ignore = "simulates two hours of streams; .ci/run runs it"]
+fn the_published_utilization_is_current() {
+    let manual =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/benchmarks.md"));
+    let manual = manual.expect("the manual is there");
+    let by_ratio = [1, 2, 3, 4, 8]
+        .map(|ratio| format!("{} %", utilization(PER_MINUTE, |input, output| ratio * (input + output))));
+    let mut rows = vec![format!("| rate used, with a burst of one minute | {} |", by_ratio.join(" | "))];
+    for (bytes_per_token, max_output, burst_minutes) in [
+        (1, 1_024, 1),
         (2, 1_024, 1),
+        (1, 1_024, 2),
+        (1, 4_096, 1),
         (2, 4_096, 1),
-        (4, 1_024, 2),
-        (4, 4_096, 2),
-        (4, 4_096, 3),
+        (1, 4_096, 2),
+        (1, 4_096, 3),
     ] {
         let limit = Limit { burst: burst_minutes * PER_MINUTE.tokens, ..PER_MINUTE };
-        let percent = utilization(limit, |input, _| per_token * input + 256 + max_output);
-        println!(
-            "{per_token} per input token, {max_output} for output, burst of {burst_minutes} min: {percent} %"
-        );
+        // Text has about four bytes per token.
+        let percent = utilization(limit, |input, _| 4 * input / bytes_per_token + 256 + max_output);
+        rows.push(format!("| {bytes_per_token} | {max_output} | {burst_minutes} min | {percent} % |"));
     }
+    rows.retain(|row| !manual.lines().any(|line| line == row));
+    assert!(rows.is_empty(), "docs/reference/benchmarks.md lacks these rows: {rows:#?}");
 }
 
 /// Refills so slowly that only a refund can pay for a second large stream.
