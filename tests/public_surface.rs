@@ -4,6 +4,7 @@
 //! Each test lists one part of this build's surface and compares it with the lists in `data/released`. See `released.rs` for how a
 //! new release is recorded.
 
+mod billing;
 mod flags;
 mod released;
 
@@ -15,6 +16,8 @@ use router::rejection::ProblemType;
 use serde_json::{Value, json};
 
 use crate::support::{Cluster, GATEWAY, TIMEOUT, request};
+
+const RECORD_FOR: Duration = Duration::from_secs(15);
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -132,6 +135,15 @@ fn add_metrics(cluster: &Cluster, found: &mut BTreeSet<String>) {
     }
 }
 
+/// Reports and metrics lag behind the traffic. Repeats `observe` until it returns that nothing is missing, or for a fixed time when a
+/// release is recorded.
+fn observe_until_complete(mut observe: impl FnMut() -> bool) {
+    let until = Instant::now() + if released::recording().is_some() { RECORD_FOR } else { TIMEOUT };
+    while !observe() && Instant::now() < until {
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}
+
 /// Routes whose traffic makes the metrics and reports of optional features appear.
 const FEATURES: &str = "  - {name: split, match: {path: /split}, split: {by: request, branches: [{upstream: echo, weight: 1}, {upstream: hasty, weight: 1}]}, access: public}
   - {name: mirrored, match: {path: /mirrored}, upstream: echo, mirror: {upstream: hasty, share: 100%}, access: public}
@@ -194,8 +206,7 @@ fn released_response_fields_and_metrics_appear() {
     // when clients send traffic, and reports and metrics catch up with it
     let token = cluster.token("acme", &["orders:read"]);
     let mut metrics = BTreeSet::new();
-    let begun = Instant::now();
-    loop {
+    observe_until_complete(|| {
         for path in ["/orders", "/many", "/dead", "/split", "/mirrored", "/old", "/watched", "/missing"] {
             cluster.get(0, path, Some(&token));
         }
@@ -203,21 +214,13 @@ fn released_response_fields_and_metrics_appear() {
             call(&cluster, route, "", &mut fields);
         }
         add_metrics(&cluster, &mut metrics);
-        let is_complete = match released::recording() {
-            Some(_) => begun.elapsed() > Duration::from_secs(5),
-            None => {
-                let mut missing = released::missing(root(), "responses", &fields);
-                missing.extend(released::missing(root(), "metrics", &metrics));
-                missing.iter().all(|name| name.starts_with(LEAVE))
-            }
-        };
-        if is_complete || begun.elapsed() > TIMEOUT {
-            break;
-        }
-        std::thread::sleep(Duration::from_millis(200));
-    }
+        let mut missing = released::missing(root(), "responses", &fields);
+        missing.extend(released::missing(root(), "metrics", &metrics));
+        released::recording().is_none() && missing.iter().all(|name| name.starts_with(LEAVE))
+    });
     // It is rejected during an election.
-    while !fields.contains(LEAVE) && begun.elapsed() < 2 * TIMEOUT {
+    let until = Instant::now() + TIMEOUT;
+    while !fields.contains(LEAVE) && Instant::now() < until {
         call(&cluster, LEAVE, &json!({"node": "node-3"}).to_string(), &mut fields);
     }
     // then
