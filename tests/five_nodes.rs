@@ -1,67 +1,70 @@
-//! Five real nodes under `quorumgate demo`: a limit of fewer tokens than nodes, a tenant that shifts to one
-//! node, and a tenant at a thousand times its limit.
+//! Five real nodes with a limit of fewer tokens than nodes, a tenant that shifts to one node, and a tenant far above its limit.
 //!
-//! `FIVE_NODES_SECONDS=60 cargo test --test five_nodes -- --nocapture` runs each for a minute and prints the
-//! tables. Exactness is always asserted. The utilization floors, in percent of an ideal bucket, are lower
-//! than the demo's (99, and 98 after a shift), because the machine is busy and the build is unoptimized.
+//! The limits refill slowly, so these tests count requests and need no spare CPU. The simulator's scenarios check utilization and
+//! latency in the same situations.
 
-mod support;
+use std::time::{Duration, Instant};
 
-use std::path::Path;
-use std::sync::Mutex;
+use crate::support::{self, Cluster, gateway_with_stock};
 
-use support::quorumgate;
+const NODES: usize = 5;
 
-/// One cluster of five at a time.
-static MACHINE: Mutex<()> = Mutex::new(());
-
-/// Runs a scenario, and returns the violations in its verdict.
-fn drive(scenario: &str, floor_percent: u8) -> Vec<String> {
-    let _alone = MACHINE.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    let seconds = std::env::var("FIVE_NODES_SECONDS").ok().and_then(|text| text.parse().ok()).unwrap_or(12);
-    let (time, floor) = (format!("{seconds}s"), floor_percent.to_string());
-    let args = ["demo", "--nodes", "5", "--scenario", scenario, "--drive", &time, "--floor", &floor];
-    let done = quorumgate(Path::new(env!("CARGO_MANIFEST_DIR")), &args);
-    let output = String::from_utf8_lossy(&done.stdout).into_owned();
-    let table = output.split_once("\n\n").map_or(output.as_str(), |(_, table)| table);
-    println!("{scenario}, {time}:\n{table}");
-    assert!(output.contains("verdict: "), "{output}{}", String::from_utf8_lossy(&done.stderr));
-    let broken: Vec<String> =
-        output.lines().filter_map(|line| Some(line.strip_prefix("FAILED  ")?.to_owned())).collect();
-    assert_eq!(done.status.success(), broken.is_empty(), "{output}");
-    // The bound holds on any machine.
-    support::assert_invariant(!broken.iter().any(|why| why.contains("over the bound")), || {
-        format!("{broken:?}")
-    });
-    broken
-}
-
-/// A stall of a busy machine may leave some requests undecided.
-fn excluding_stalls(broken: Vec<String>) -> Vec<String> {
-    broken.into_iter().filter(|why| !why.contains("undecided")).collect()
+/// [`gateway_with_stock`] with `/three`, which has a burst of 3 per tenant and refills one token per hour.
+fn start() -> Cluster {
+    let quotas = "quotas:\n  three: {key: tenant, limit: {rate: 1/h, burst: 3}}\n";
+    let routes = "routes:\n  - {name: three, match: {path: /three}, upstream: echo, access: {issuers: [dev]}, quotas: [three]}\n";
+    Cluster::start(NODES, &gateway_with_stock().replace("quotas:\n", quotas).replace("routes:\n", routes))
 }
 
 #[test]
-fn three_per_second_is_fully_used_on_five_nodes_and_none_starves() {
-    support::retry_on_stall(|| {
-        assert_eq!(excluding_stalls(drive("tiny", 90)), [""; 0]);
-    });
+fn three_tokens_on_five_nodes_are_all_used_by_whichever_nodes_get_requests() {
+    let cluster = start();
+    for first in 0..NODES {
+        let token = cluster.token(&format!("tenant-{first}"), &[]);
+        let status = |turn: usize| cluster.decided((first + turn) % NODES, "/three", &token).status;
+        assert_eq!([0, 1, 2, 3, 4].map(status), [200, 200, 200, 429, 429], "from node {first}");
+    }
 }
 
 #[test]
 fn a_tenant_that_swings_to_one_node_finds_its_tokens_there() {
-    support::retry_on_stall(|| {
-        assert_eq!(excluding_stalls(drive("skew", 85)), [""; 0]);
-    });
+    // given a burst of 100, of which every node has leased some
+    let cluster = start();
+    let token = cluster.token("acme", &[]);
+    let full = Instant::now();
+    let spent: usize = (0..NODES).map(|node| cluster.hold_some_stock(node, &token)).sum();
+    // when all further requests go to one node
+    let mut admitted = spent;
+    while admitted < 100 {
+        assert!(full.elapsed() < support::TIMEOUT, "only {admitted} of 100 were admitted");
+        admitted += cluster.rest_of_stock(0, &token);
+    }
+    // then it gets the whole rest, before refills could make up for the other nodes' leases, and no more
+    let refilled = support::refilled(full, Duration::from_secs(60));
+    assert!(admitted <= 100 + refilled, "{admitted} were admitted, and {refilled} refilled");
 }
 
 #[test]
 fn a_tenant_at_a_thousand_times_its_limit_does_not_grow_the_log_or_affect_others() {
-    support::retry_on_stall(|| {
-        let broken = excluding_stalls(drive("overload", 90));
-        // Latency, the achieved request rate and the cost of a stall depend on the machine.
-        let of_the_machine = ["median", "too slow", "were not served"];
-        let ours = |why: &&String| !of_the_machine.iter().any(|word| why.contains(word));
-        assert_eq!(broken.iter().filter(ours).collect::<Vec<_>>(), [""; 0]);
+    const FLOOD: usize = 3 * 1_000;
+    // given a tenant that has used up its limit
+    let cluster = start();
+    let greedy = cluster.token("greedy", &[]);
+    let calm = cluster.token("calm", &[]);
+    cluster.spend(3, "/three", &greedy);
+    let log_entries = || cluster.status(0)["applied_index"].as_u64().expect("a number");
+    let before = log_entries();
+    // when it floods every node
+    let rejected =
+        |node| (0..FLOOD / NODES).filter(|_| cluster.decided(node, "/three", &greedy).status == 429).count();
+    let rejected: usize = std::thread::scope(|scope| {
+        let floods: Vec<_> = (0..NODES).map(|node| scope.spawn(move || rejected(node))).collect();
+        // then another tenant of the same quota gets its whole limit meanwhile
+        cluster.spend(3, "/three", &calm);
+        floods.into_iter().map(|flood| flood.join().expect("no panic")).sum()
     });
+    // and the rejections did not go through the log
+    assert_eq!(rejected, FLOOD);
+    let entries = log_entries() - before;
+    assert!(entries < FLOOD as u64 / 10, "{FLOOD} rejections caused {entries} log entries");
 }

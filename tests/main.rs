@@ -1,5 +1,5 @@
 //! Promises to users, on real processes and sockets. They are one program, so that it is linked once, and so that one test runs
-//! while another waits. `five_nodes.rs` and `upgrades.rs` need all processors, and are programs of their own.
+//! while another waits.
 #![allow(clippy::disallowed_methods)] // Tests stand outside the product: they have clients, upstreams and clocks of their own.
 
 mod raw;
@@ -29,6 +29,7 @@ mod examples;
 mod exit_codes;
 mod explain;
 mod failover;
+mod five_nodes;
 mod forged_tokens;
 mod graceful_shutdown;
 mod https;
@@ -68,4 +69,5 @@ mod traces;
 mod traffic_splitting;
 mod trusted_proxies;
 mod unusable_configuration;
+mod upgrades;
 mod wiped_node;

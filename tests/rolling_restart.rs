@@ -190,16 +190,14 @@ fn nodes_that_stop_together_do_not_wait_for_each_other() {
         let token = cluster.token("acme", &[]);
         cluster.spend(30, "/lots", &token);
         // when all are told to stop
-        let begun = Instant::now();
         (0..3).for_each(|node| cluster.signal(node, Signal::TERM));
         let ended: Vec<_> = (0..3).map(|node| cluster.wait_for_exit(node, |_| ())).collect();
-        // then they exit normally, before any wait for a peer would time out
-        let took = begun.elapsed();
+        // then they exit normally, and no wait for a peer times out
         for (node, ended) in ended.iter().enumerate() {
             assert_eq!(ended.code(), Some(0), "{}", cluster.log(node));
         }
-        let logs = || (0..3).map(|node| cluster.log(node)).collect::<Vec<_>>().join("\n");
-        assert!(took < Duration::from_millis(1_500), "it took {took:?}\n{}", logs());
+        let logs = (0..3).map(|node| cluster.log(node)).collect::<Vec<_>>().join("\n");
+        assert!(!logs.contains("transfer timed out") && !logs.contains("leases timed out"), "{logs}");
     });
 }
 

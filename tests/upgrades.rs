@@ -1,17 +1,16 @@
 //! A node opens the data directories of older versions, which are kept in `tests/data/kept`, and a rolling
 //! upgrade fails no request.
 //!
-//! `KEEP=NAME cargo test --workspace --test upgrades` records a directory of the current version. Do so
+//! `KEEP=NAME cargo test --test e2e upgrades::` records a directory of the current version. Do so
 //! whenever the log or snapshot format gains something, and never change an old one.
-
-mod support;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use serde_json::{Value, json};
-use support::{Cluster, GATEWAY, TIMEOUT, assert_fails, ok, request};
+
+use crate::support::{self, Cluster, GATEWAY, TIMEOUT, assert_fails, ok, request};
 
 /// Admin API responses that depend only on the replicated state.
 const KNOWN: [&str; 8] = [

@@ -1,6 +1,4 @@
 //! Starts real nodes on loopback ports, and sends them HTTP requests as an ordinary client.
-#![allow(dead_code)] // Each test binary uses only a part of this module.
-#![allow(clippy::disallowed_methods)] // Test clients and upstreams do not go through `World`.
 
 pub mod service;
 pub mod signer;
