@@ -11,7 +11,7 @@ use super::catalog::SECTIONS;
 const INTRODUCTION: &str = "\
 # Metrics
 
-<!-- Generated from src/control/metrics/catalog.rs. To update: WRITE_SCHEMAS=1 cargo test --lib metrics::reference -->
+<!-- Generated from src/control/metrics/catalog.rs. To update: WRITE_SCHEMAS=1 cargo test -p quorumgate-control metrics::reference -->
 
 Every node exports Prometheus metrics (text format 0.0.4) at `GET /metrics` on the admin API, and on the health listener if
 `health.metrics` is set. Counters start at zero when the process starts. Values describe the scraped node, so scrape every

@@ -1,4 +1,4 @@
-//! Generates and checks docs/reference/errors.md. `WRITE_SCHEMAS=1 cargo test rejection::reference` rewrites the page.
+//! Generates and checks docs/reference/errors.md.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -7,7 +7,7 @@ use super::{GrpcCode, ProblemType};
 
 const INTRODUCTION: &str = r#"# Errors
 
-<!-- Generated from src/router/rejection/problem_type.rs. Rewrite it with `WRITE_SCHEMAS=1 cargo test refusal::reference`. -->
+<!-- Generated from src/router/rejection/problem_type.rs. Rewrite it with `WRITE_SCHEMAS=1 cargo test -p quorumgate-router rejection::reference`. -->
 
 When the gateway rejects a request, it responds with `application/problem+json` (RFC 9457):
 

@@ -10,7 +10,7 @@ use super::{all, openapi};
 const INTRODUCTION: &str = "\
 # Admin API
 
-<!-- Generated from src/api. Update it with `WRITE_SCHEMAS=1 cargo test --lib admin::routes`. -->
+<!-- Generated from src/api. Update it with `WRITE_SCHEMAS=1 cargo test -p quorumgate-control admin::routes`. -->
 
 Every node serves the admin API, and any node accepts changes. The CLI is a client of it. The same information is available as an
 [OpenAPI document](../../config/schema/admin.openapi.json), from which clients can be generated.
