@@ -15,7 +15,8 @@ Check = Callable[[], None]
 # A check of a quota uses up a tenant's tokens, so each quota is written for this many tenants.
 VERIFICATIONS_MAX = 4
 BURST = 5
-PLAN_BURST = 8
+# Below BURST, because protocol 3 does not top up a bucket when its limit is raised.
+PLAN_BURST = 4
 CREDIT = 2
 GRANT = 4
 SPENT = 3
@@ -52,7 +53,7 @@ def configuration(protocol: int, upstream: int, version: str) -> str:
         f'upstreams: {{echo: {{endpoints: ["http://127.0.0.1:{upstream}"]}}}}',
         "issuers:",
         "  dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}",
-        f"plans: {{large: {{limits: {{bucket: {{rate: 1/30d, burst: {PLAN_BURST}}}}}}}}}",
+        f"plans: {{small: {{limits: {{bucket: {{rate: 1/30d, burst: {PLAN_BURST}}}}}}}}}",
         "quotas:",
         *(f"  {quota}" for quota in quotas),
         "routes:",
@@ -117,7 +118,7 @@ class Records:
         self.checks += [self.write_rate_limit("/bucket", BURST), self.write_rate_limit("/window", BURST)]
         if self.protocol >= 3:
             self.checks += [
-                self.write_rate_limit("/bucket", PLAN_BURST, plan="large"),
+                self.write_rate_limit("/bucket", PLAN_BURST, plan="small"),
                 self.write_api_keys(batch),
                 self.write_operators(batch),
                 self.write_revocations(),
