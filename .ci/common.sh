@@ -33,10 +33,10 @@ conda_forge() {
     micromamba create --yes --quiet --prefix "$PWD/target/conda/$program" --override-channels --channel conda-forge "$1"
 }
 
-# Builds target/optimized/debug/*: our crates with light optimization, and the libraries that `cargo test` has built.
+# Builds target/optimized/debug/quorumgate-simulation: our crates with light optimization, and the libraries that `cargo test` has built.
 optimized_build() {
     CARGO_PROFILE_DEV_OPT_LEVEL=1 CARGO_PROFILE_DEV_DEBUG=false CARGO_BUILD_BUILD_DIR=target \
-        cargo build --workspace --bins --target-dir target/optimized
+        cargo build --workspace --bin quorumgate-simulation --target-dir target/optimized
 }
 
 # Builds all packages at once. Each alone would select other features and rebuild its dependencies.

@@ -176,8 +176,9 @@ fn follow_a_provider() {
 
     // when the provider publishes a new key at least 10 s after the last refresh, then a follower accepts the first token that is
     // signed with it
+    // (A refresh before the configuration was applied fetches nothing, so the fetch of `apply` counts too.)
     let is_throttled =
-        || provider.fetched_at()[1..].last().is_some_and(|at| at.elapsed() < Duration::from_secs(10));
+        || provider.fetched_at().last().is_some_and(|at| at.elapsed() < Duration::from_secs(10));
     while is_throttled() {
         std::thread::sleep(Duration::from_millis(50));
     }

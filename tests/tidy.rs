@@ -171,7 +171,9 @@ fn module_of<'p>(folder: &str, path: &'p str) -> &'p str {
 /// The part of a file that is not a test.
 fn production<'t>(path: &str, text: &'t str) -> &'t str {
     let is_test = ["test", "fixture", "closed_loop", "fuzz"].iter().any(|word| path.contains(word));
-    if is_test { "" } else { text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default() }
+    let test_modules = ["#[cfg(test)]\nmod tests {", "#[cfg(test)]\npub(super) mod testing {"];
+    let end = test_modules.iter().filter_map(|start| text.find(start)).min();
+    if is_test { "" } else { &text[..end.unwrap_or(text.len())] }
 }
 
 /// The top-level modules that `text` refers to through `crate::`, outside comments.
