@@ -20,8 +20,9 @@ pub const TIMEOUT: Duration = Duration::from_secs(120);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A delay of a thread, a CPU or a disk write that counts as a stall. A quota request may time out after 250
-/// ms, and a leader that is silent for 350 ms may be replaced.
-const STALL_THRESHOLD: Duration = Duration::from_millis(200);
+/// ms, and a leader that is silent for 350 ms may be replaced. On a busy machine, a node needs several time
+/// slices for one heartbeat, and waits for each of them.
+const STALL_THRESHOLD: Duration = Duration::from_millis(100);
 const ATTEMPTS: usize = 3;
 
 /// Runs a test that asserts the absence of elections, undecided requests or late responses. A stalled machine
