@@ -45,9 +45,15 @@ fn headers(values: &[&str]) -> HeaderMap {
     headers
 }
 
-/// The bearer token of a request.
+/// The bearer token or the Basic credentials of a request.
 fn find(headers: &HeaderMap) -> Result<Credential<'_>, AuthError> {
     let value = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
+    if let Some(encoded) = value.and_then(|value| value.strip_prefix("Basic ")) {
+        let decoded = base64::Engine::decode(&base64::prelude::BASE64_STANDARD, encoded).expect("Base64");
+        let decoded = String::from_utf8(decoded).expect("text");
+        let (user, password) = decoded.split_once(':').expect("a user and a password");
+        return Ok(Credential { text: password.to_owned().into(), user: Some(user.into()) });
+    }
     let token = value.and_then(|value| value.strip_prefix("Bearer ")).ok_or(AuthError::Missing)?;
     Ok(Credential { text: token.into(), user: None })
 }

@@ -141,18 +141,19 @@ mod tests {
         all(&root().join(FOLDER)).unwrap_or_else(|why| panic!("{why}"))
     }
 
-    /// `-p quorumgate --lib a::b` tests `src/a/b`. A filter that matches no test would succeed with any
+    /// `-p quorumgate-router a::b` tests `src/router/a/b`. A filter that matches no test would succeed with any
     /// mutant.
     fn tested_module(command: &str) -> PathBuf {
         let after = |option: &str| command.split(' ').skip_while(|word| *word != option).nth(1);
-        let package = match after("-p") {
-            Some("quorumgate") => root().to_owned(),
-            Some(package) => root().join(package.trim_start_matches("quorumgate-")),
-            None => return root().join("tests/loom"),
+        let Some(package) = after("-p") else { return root().join("tests/loom") };
+        let sources = match package.trim_start_matches("quorumgate-") {
+            "cluster" if after("--test").is_some() => "cluster/tests".to_owned(),
+            "cluster" => "cluster/src".to_owned(),
+            "state" => "cluster/state".to_owned(),
+            name => format!("src/{name}"),
         };
-        let sources = after("--test").map_or("src".to_owned(), |test| format!("tests/{test}"));
-        let filter = command.rsplit(' ').next().unwrap_or_default().trim_end_matches("::");
-        package.join(sources).join(filter.replace("::", "/"))
+        let filter = command.rsplit(' ').next().filter(|last| *last != package).unwrap_or_default();
+        root().join(sources).join(filter.trim_end_matches("::").replace("::", "/"))
     }
 
     #[test]

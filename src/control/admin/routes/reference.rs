@@ -146,7 +146,7 @@ fn page(document: &Value) -> String {
 
 #[test]
 fn the_openapi_document_and_the_reference_page_are_up_to_date() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let document = document();
     let json = serde_json::to_string_pretty(&document).expect("the document serializes") + "\n";
     for (file, expected) in
