@@ -1,14 +1,15 @@
 # Five nodes share 3/s, and each has a client of the same tenant. Every node admits requests in each period of 10 s.
+# The rates differ, because clients in lockstep would always reach the leader in the same order.
 for: 20s
 nodes: 5
 network: {delay: 1ms to 2ms}
 disk: {sync: 1ms to 4ms}
 traffic:
-  - {route: api, tenant: acme, client: at-1, rate: 6/s, spread: to node-1}
-  - {route: api, tenant: acme, client: at-2, rate: 6/s, spread: to node-2}
-  - {route: api, tenant: acme, client: at-3, rate: 6/s, spread: to node-3}
-  - {route: api, tenant: acme, client: at-4, rate: 6/s, spread: to node-4}
-  - {route: api, tenant: acme, client: at-5, rate: 6/s, spread: to node-5}
+  - {route: api, tenant: acme, client: at-1, rate: 331/min, spread: to node-1}
+  - {route: api, tenant: acme, client: at-2, rate: 367/min, spread: to node-2}
+  - {route: api, tenant: acme, client: at-3, rate: 397/min, spread: to node-3}
+  - {route: api, tenant: acme, client: at-4, rate: 421/min, spread: to node-4}
+  - {route: api, tenant: acme, client: at-5, rate: 457/min, spread: to node-5}
 faults: []
 expect:
   - {utilisation: at least 95%, quota: limit, tenant: acme}
