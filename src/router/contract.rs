@@ -1,4 +1,4 @@
-//! OpenAPI contracts, compiled for request validation. Pure: [`proxy::steps`] reads the body and applies the route's mode.
+//! OpenAPI contracts, compiled for request validation. Pure: `proxy::steps` reads the body and applies the route's mode.
 //!
 //! [`config::openapi`] reads the documents. A compiled contract depends on nothing but its document, so revisions share it.
 

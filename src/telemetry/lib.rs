@@ -1,7 +1,7 @@
 //! Observes completed exchanges: counters, top tenants, request records, access logs and traces.
 //!
 //! Each data-plane thread has its own recorder, and readers merge them. The thread locks its recorder for each response and readers
-//! do so rarely, so the lock is almost never contended. [`control::metrics`] exports the counters to Prometheus.
+//! do so rarely, so the lock is almost never contended. `control::metrics` exports the counters to Prometheus.
 
 pub mod access_log;
 pub mod canary;

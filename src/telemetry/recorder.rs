@@ -148,7 +148,7 @@ pub struct Tally {
     pub tunnel_down_bytes: u64,
     /// By reason. The set of reasons is fixed.
     pub connections_failed: BTreeMap<&'static str, u64>,
-    /// Bounded by [`ResponseLabels::LEN_MAX`] per thread.
+    /// Bounded by `ResponseLabels::LEN_MAX` per thread.
     pub responses: BTreeMap<ResponseLabels, DurationBuckets>,
     /// Responses by route, status class and `Rejection::slug`. This map and the following ones keep the routes
     /// of old revisions, so they are bounded by the routes of all revisions.
