@@ -137,8 +137,8 @@ struct PlanArgs {
     /// Duration of the traffic, in simulated time [default: from the plan, or 30s]
     #[arg(long = "for", value_name = "TIME", value_parser = duration::parse)]
     for_ms: Option<u64>,
-    /// The kind of configuration and clients to generate [default: from the plan; without any file, accounts
-    /// for a third of the seeds]
+    /// The kind of configuration, clients and faults to generate [default: from the plan; without any file,
+    /// from the seed]
     #[arg(long)]
     workload: Option<Workload>,
     /// Inject only this kind of fault. May be repeated.

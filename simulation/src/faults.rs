@@ -6,13 +6,14 @@ mod isolations;
 mod kind;
 mod non_voters;
 mod sentence;
+mod targeted;
 
 pub use accounts::with_accounts;
-pub use draw::draw;
-pub use isolations::alone;
+pub use draw::with_rate_limits;
 pub use kind::{
     ALIASES, Fault, FaultKind, NAMES, NonVoterFault, ProviderFault, Unsynced, UpstreamFault, WhichNode,
     current_name,
 };
 pub use non_voters::with_non_voters;
 pub use sentence::manual;
+pub use targeted::{with_held_slots, with_slot_queues, with_snapshots};

@@ -23,7 +23,6 @@ use self::finding::{Finding, Findings};
 use self::patch::{Mutant, Search};
 use self::scratch::{Scratch, last};
 use crate::error::SimulatorError;
-use crate::faults;
 use crate::plan::Plan;
 use crate::run::process;
 use crate::run::report::{Files, Report, Violation};
@@ -31,8 +30,6 @@ use crate::run::sweep::{Sweep, seeds};
 
 /// The number of mutants that generated plans alone must detect.
 const FOUND_BY_RANDOM_MIN: usize = 18;
-/// How long clients send requests in a generated plan.
-const FOR_MS: u64 = 30_000;
 
 #[derive(Clone, Debug, Args)]
 pub struct Options {
@@ -96,7 +93,7 @@ pub fn run(options: &Options) -> Result<ExitCode, SimulatorError> {
     let found = |random: bool| {
         let good = |(mutant, finding): &&(&Mutant, Option<&Finding>)| {
             finding.is_some_and(|finding| finding.found.is_some())
-                && (!random || mutant.search == Search::Random)
+                && (!random || matches!(mutant.search, Search::Random(_)))
         };
         all.iter().filter(good).count()
     };
@@ -127,8 +124,8 @@ fn test_mutant(mutant: &Mutant, scratch: &Scratch, options: &Options) -> Result<
     scratch.apply(mutant)?;
     let searched = match &mutant.search {
         Search::Test(command) => test(command, scratch)?,
-        Search::Random => {
-            let plan = |seed| Plan::draw(seed, None, FOR_MS, &faults::NAMES);
+        &Search::Random(workload) => {
+            let plan = move |seed| Plan::generate(seed, workload);
             sweep(scratch.build(options.opt_level)?, plan, options)?
         }
         Search::Plan(file) => {

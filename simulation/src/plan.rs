@@ -44,7 +44,14 @@ pub const FOR_MS: u64 = 30_000;
 const CALM_MS: u64 = 9_000;
 
 impl Plan {
-    /// Generates the plan of a seed.
+    /// Generates the plan of a seed, with all fault kinds.
+    pub fn generate(seed: u64, workload: Workload) -> Self {
+        let flags = Flags { seed: Some(seed), workload: Some(workload), ..Flags::default() };
+        Self::of(&flags).expect("a generated plan is valid")
+    }
+
+    /// Generates a plan of [`Workload::RateLimits`].
+    #[cfg(test)]
     pub fn draw(seed: u64, nodes: Option<u8>, for_ms: u64, kinds: &[&'static str]) -> Self {
         let kinds = kinds.to_vec();
         let flags = Flags { seed: Some(seed), nodes, for_ms: Some(for_ms), kinds, ..Flags::default() };
@@ -92,7 +99,7 @@ impl Plan {
     /// need an issuer with a JWKS.
     fn faults(
         seed: u64,
-        workload: Option<Workload>,
+        workload: Workload,
         setup: &Setup,
         until_ms: u64,
         kinds: &[&'static str],
@@ -103,20 +110,15 @@ impl Plan {
             _ => true,
         };
         let kinds: Vec<&str> = kinds.iter().copied().filter(possible).collect();
-        if workload == Some(Workload::NonVoters) {
-            return faults::with_non_voters(seed, setup, until_ms, &kinds);
-        }
-        if setup.has_accounts() {
-            return faults::with_accounts(seed, setup, until_ms, &kinds);
-        }
-        let mut faults = faults::draw(seed, setup.nodes, until_ms, &kinds, &setup.upstreams());
-        // A local share is only used by a node that is isolated for a long time, which rarely happens by
-        // chance.
-        if kinds.contains(&"isolate") && setup.has_local_shares() {
-            faults.extend(faults::alone(seed, setup.nodes, until_ms));
-            faults.sort_by_key(|fault| fault.at_ms);
-        }
-        faults
+        let generate = match workload {
+            Workload::NonVoters => faults::with_non_voters,
+            Workload::HeldSlots => faults::with_held_slots,
+            Workload::SlotQueues => faults::with_slot_queues,
+            Workload::Snapshots => faults::with_snapshots,
+            _ if setup.has_accounts() => faults::with_accounts,
+            _ => faults::with_rate_limits,
+        };
+        generate(seed, setup, until_ms, &kinds)
     }
 
     /// Whether nodes start on the previous version.
@@ -221,11 +223,22 @@ mod tests {
     #[test]
     fn plans_with_accounts_round_trip() {
         for seed in 0..30 {
-            let flags = Flags { seed: Some(seed), workload: Some(Workload::Accounts), ..Flags::default() };
-            let plan = Plan::of(&flags).expect("a generated plan is valid");
+            let plan = Plan::generate(seed, Workload::Accounts);
             assert!(plan.setup.has_accounts());
             let text = plan.text();
             assert_eq!(Plan::parse(&text).unwrap_or_else(|error| panic!("{error}\n{text}")), plan);
+        }
+    }
+
+    #[test]
+    fn targeted_plans_round_trip_and_are_part_of_a_default_sweep() {
+        for workload in Workload::TARGETED {
+            let seeds: Vec<u64> = (0..100).filter(|seed| Workload::of_seed(*seed) == workload).collect();
+            assert!(seeds.len() >= 4, "{workload:?}: {seeds:?}");
+            for plan in seeds.into_iter().map(|seed| Plan::generate(seed, workload)) {
+                let text = plan.text();
+                assert_eq!(Plan::parse(&text).unwrap_or_else(|error| panic!("{error}\n{text}")), plan);
+            }
         }
     }
 

@@ -8,6 +8,8 @@ pub mod client;
 mod mixed_costs;
 mod non_voters;
 mod quotas;
+mod targeted;
+mod workload;
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -20,6 +22,7 @@ use changing_access::ChangingAccess;
 use changing_limits::ChangingLimits;
 use mixed_costs::MixedCosts;
 use quotas::Quotas;
+pub use workload::Workload;
 
 use crate::history::request::{Protocol, Token};
 use crate::machine::libc_overrides::EPOCH_UNIX_S;
@@ -32,28 +35,6 @@ pub const CLIENTS_MAX: usize = 150;
 
 /// The wall clock at the start of a run, unless its plan sets another.
 pub const DEFAULT_START: Timestamp = Timestamp::constant(EPOCH_UNIX_S as i64, 0);
-
-/// The kind of gateway configuration and clients that a seed generates.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Workload {
-    /// Token buckets, authentication and routing.
-    RateLimits,
-    /// Calendar quotas, budgets, concurrency limits and late costs.
-    Accounts,
-    /// Up to 25 non-voters that come and go. No seed has it by default.
-    NonVoters,
-}
-
-impl Workload {
-    /// The names in plan files.
-    pub const WORDS: [(&str, Self); 3] =
-        [("rate-limits", Self::RateLimits), ("accounts", Self::Accounts), ("non-voters", Self::NonVoters)];
-
-    /// The workload of a seed whose plan is generated entirely.
-    pub fn of_seed(seed: u64) -> Self {
-        if Random::new(seed, "workload").one_in(3) { Self::Accounts } else { Self::RateLimits }
-    }
-}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setup {
@@ -77,7 +58,7 @@ const REVISIONS: usize = 6;
 const CLIENTS_DRAWN: u64 = 6;
 
 impl Setup {
-    /// Generates the setup of a seed, including the number of nodes if `nodes` is `None`.
+    /// Generates the setup of [`Workload::RateLimits`], including the number of nodes if `nodes` is `None`.
     pub fn draw(seed: u64, nodes: Option<u8>) -> Self {
         let mut random = Random::new(seed, "scene");
         let machines = Self::machines(nodes, &mut random);
@@ -131,16 +112,6 @@ impl Setup {
         });
         let gateway = gateway.collect();
         Self { gateway, clients, ..machines }
-    }
-
-    /// Like [`Setup::draw`], for [`Workload::Accounts`].
-    pub fn draw_accounts(seed: u64, nodes: Option<u8>) -> Self {
-        accounts::draw(seed, Self::machines(nodes, &mut Random::new(seed, "scene")))
-    }
-
-    /// Like [`Setup::draw`], for [`Workload::NonVoters`].
-    pub fn draw_non_voters(seed: u64, nodes: Option<u8>) -> Self {
-        non_voters::draw(seed, Self::machines(nodes, &mut Random::new(seed, "scene")))
     }
 
     /// Nodes, network and disks, without a gateway configuration and clients.

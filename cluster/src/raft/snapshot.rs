@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use parking_lot::Mutex;
-use world::{ReadFile, TempFile, World};
+use world::{HISTORY, ReadFile, TempFile, World};
 
 use super::types::{LogId, SnapshotMeta, TypeConfig};
 use crate::blocking::{blocking, blocking_cancellable, drop_in_background};
@@ -166,16 +166,20 @@ impl SnapshotStore {
     /// Writes `content` unless the file holds a newer snapshot, and returns the current snapshot. Dropping
     /// the future aborts the write and removes the temporary file.
     pub async fn store(&self, content: Content) -> io::Result<Snapshot> {
-        let snapshots = self.clone();
-        blocking_cancellable(&self.world, move |expected| {
-            let mut draft = snapshots.world.disk.temp_file(Path::new(FILE))?;
+        let meta = content.meta.clone();
+        let disk = self.world.disk.clone();
+        let write = blocking_cancellable(&self.world, move |expected| {
+            let mut draft = disk.temp_file(Path::new(FILE))?;
             encode(&content, |record| {
                 expected()?;
                 draft.append(record)
             })?;
-            snapshots.replace(content.meta, draft, |held, new| held <= new)
-        })
-        .await
+            Ok(draft)
+        });
+        let draft = write.await?;
+        // The simulator runs a blocking step atomically. With two steps, it can install a snapshot between them.
+        let snapshots = self.clone();
+        blocking(&self.world, move || snapshots.replace(meta, draft, |held, new| held <= new)).await
     }
 
     /// Makes a snapshot from the leader durable, and returns its contents.
@@ -213,6 +217,7 @@ impl SnapshotStore {
         let _guard = self.replacing.lock();
         let held = self.current();
         if let Some(held) = held.filter(|held| !better(held.meta.last_log_id, meta.last_log_id)) {
+            tracing::debug!(target: HISTORY, "snapshots built while a newer one was installed");
             return Ok(held);
         }
         draft.persist()?;

@@ -7,7 +7,7 @@ use crate::machine::random::Random;
 use crate::setup::Setup;
 
 /// Kinds that plans without accounts cover just as well. Upgrades are timed by [`upgrades`].
-const OMITTED: [&str; 7] =
+pub(super) const OMITTED: [&str; 7] =
     ["key-flood", "slowloris", "non-member", "long-bodies", "trial", "canary", "upgrade"];
 /// The simulator skips an upgrade that follows another within 4 s.
 const UPGRADE_EVERY_MS: u64 = 4_100;
@@ -118,12 +118,13 @@ mod tests {
     use super::*;
     use crate::faults::NAMES;
     use crate::faults::kind::OF_ACCOUNTS;
+    use crate::setup::Workload;
 
     #[test]
     fn the_kinds_of_accounts_are_generated_and_only_if_allowed() {
         let mut seen = BTreeSet::new();
         for seed in 0..60 {
-            let setup = Setup::draw_accounts(seed, None);
+            let setup = Workload::Accounts.setup(seed, None);
             seen.extend(with_accounts(seed, &setup, 21_000, &NAMES).iter().map(|fault| fault.kind.name()));
             assert_eq!(with_accounts(seed, &setup, 21_000, &[]), []);
         }

@@ -1,9 +1,11 @@
 //! Generates the faults of a run from its seed: a few kinds, each several times.
 
+use crate::faults::isolations::alone;
 use crate::faults::kind::{
-    Fault, FaultKind, OF_ACCOUNTS, OF_NON_VOTERS, ProviderFault, Unsynced, UpstreamFault, WhichNode,
+    Fault, FaultKind, OF_ACCOUNTS, OF_ONE_WORKLOAD, ProviderFault, Unsynced, UpstreamFault, WhichNode,
 };
 use crate::machine::random::Random;
+use crate::setup::Setup;
 
 /// The largest rate error of a clock that quotas allow for: ε = 1/1000.
 const PPM_MAX: u64 = 1_000;
@@ -17,11 +19,22 @@ const FAULTS_MAX: u64 = 12;
 const KINDS_MIN: u64 = 2;
 const KINDS_MAX: u64 = 7;
 
+/// Generates the faults of a plan without accounts. See [`draw`].
+pub fn with_rate_limits(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
+    let mut faults = draw(seed, setup.nodes, until_ms, allowed, &setup.upstreams());
+    // A local share is only used by a node that is isolated for a long time, which rarely happens by chance.
+    if allowed.contains(&"isolate") && setup.has_local_shares() {
+        faults.extend(alone(seed, setup.nodes, until_ms));
+        faults.sort_by_key(|fault| fault.at_ms);
+    }
+    faults
+}
+
 /// Generates faults of the kinds in `allowed` that end by `until_ms`, sorted by start time.
 ///
 /// - `upstreams`: the names of all upstreams, at least one.
 pub fn draw(seed: u64, nodes: u8, until_ms: u64, allowed: &[&str], upstreams: &[String]) -> Vec<Fault> {
-    let is_general = |kind: &&str| !OF_ACCOUNTS.contains(kind) && !OF_NON_VOTERS.contains(kind);
+    let is_general = |kind: &&str| !OF_ACCOUNTS.contains(kind) && !OF_ONE_WORKLOAD.contains(kind);
     let mut kinds: Vec<&str> = allowed.iter().copied().filter(is_general).collect();
     if kinds.is_empty() || until_ms == 0 {
         return Vec::new();
@@ -232,7 +245,7 @@ mod tests {
                 seen.insert(fault.kind.name());
             }
         }
-        let mut special = OF_ACCOUNTS.iter().chain(&OF_NON_VOTERS);
+        let mut special = OF_ACCOUNTS.iter().chain(&OF_ONE_WORKLOAD);
         assert!(special.all(|kind| seen.insert(kind)), "they have their own generators");
         assert_eq!(seen, BTreeSet::from(NAMES));
     }

@@ -122,6 +122,8 @@ pub enum FaultKind {
     DiskError { node: WhichNode, after_ops: u64 },
     /// Adds latency to syncs and file reads.
     SlowDisk { node: WhichNode, by_ms: u64 },
+    /// Each snapshot that the node begins to write takes longer, as that of a large state does. Its log is not affected.
+    SlowSnapshot { node: WhichNode, by_ms: u64 },
     /// A node's clocks drift from now on, within the bound that quotas assume.
     ClockRate { node: WhichNode, ppm: i64 },
     /// A node's wall clock jumps, permanently.
@@ -218,6 +220,7 @@ impl FaultKind {
             | Self::DiskFull { node }
             | Self::DiskError { node, .. }
             | Self::SlowDisk { node, .. }
+            | Self::SlowSnapshot { node, .. }
             | Self::ClockRate { node, .. }
             | Self::ClockRunaway { node, .. }
             | Self::CrashLoop { node, .. }
@@ -277,6 +280,7 @@ impl FaultKind {
             Self::DiskFull { .. } => "disk-full",
             Self::DiskError { .. } => "disk-error",
             Self::SlowDisk { .. } => "slow-disk",
+            Self::SlowSnapshot { .. } => "slow-snapshot",
             Self::ClockRate { .. } => "clock-rate",
             Self::WallJump { .. } => "wall-jump",
             Self::RollingRestart => "rolling-restart",
@@ -312,7 +316,7 @@ impl FaultKind {
 }
 
 /// The names of all kinds.
-pub const NAMES: [&str; 49] = [
+pub const NAMES: [&str; 50] = [
     "kill",
     "power-cut",
     "cut-commit",
@@ -332,6 +336,7 @@ pub const NAMES: [&str; 49] = [
     "disk-full",
     "disk-error",
     "slow-disk",
+    "slow-snapshot",
     "clock-rate",
     "wall-jump",
     "rolling-restart",
@@ -364,8 +369,8 @@ pub const NAMES: [&str; 49] = [
     "non-voters",
 ];
 
-/// The kinds that are generated only for the workload `non-voters`.
-pub const OF_NON_VOTERS: [&str; 2] = ["scale", "non-voters"];
+/// The kinds that are generated only for the workload `non-voters` or `snapshots`.
+pub const OF_ONE_WORKLOAD: [&str; 3] = ["scale", "non-voters", "slow-snapshot"];
 
 /// The kinds that are generated only for plans with accounts.
 pub const OF_ACCOUNTS: [&str; 3] = ["quota-grant", "quota-reset", "account-panic"];

@@ -72,7 +72,7 @@ fn usage(name: &str) -> &'static str {
         "narrow" => "node-N node-N to SIZE/s",
         "packet-loss" => "node-N node-N of COUNT%",
         "disk-error" => "NODE after COUNT operations",
-        "slow-disk" => "NODE by TIME",
+        "slow-disk" | "slow-snapshot" => "NODE by TIME",
         "clock-rate" | "clock-runaway" => "NODE by +/-COUNTppm",
         "wall-jump" => "NODE by +/-TIME",
         "upstream" => {
@@ -166,7 +166,9 @@ impl fmt::Display for Fault {
                 write!(f, " node-{one} node-{other} to {}/s", show_size(*bytes_per_s))?;
             }
             FaultKind::DiskError { node, after_ops } => write!(f, " {node} after {after_ops} operations")?,
-            FaultKind::SlowDisk { node, by_ms } => write!(f, " {node} by {}", duration::show(*by_ms))?,
+            FaultKind::SlowDisk { node, by_ms } | FaultKind::SlowSnapshot { node, by_ms } => {
+                write!(f, " {node} by {}", duration::show(*by_ms))?
+            }
             FaultKind::ClockRate { node, ppm } | FaultKind::ClockRunaway { node, ppm } => {
                 write!(f, " {node} by {ppm:+}ppm")?
             }
@@ -332,6 +334,9 @@ impl<'a> Words<'a> {
             "clients-cut-off" => FaultKind::ClientsCutOff { node: self.which_node()? },
             "disk-full" => FaultKind::DiskFull { node: self.which_node()? },
             "disk-error" => FaultKind::DiskError { node: self.which_node()?, after_ops: self.operations()? },
+            "slow-snapshot" => {
+                FaultKind::SlowSnapshot { node: self.which_node()?, by_ms: self.after("by", Self::time)? }
+            }
             "slow-disk" => {
                 FaultKind::SlowDisk { node: self.which_node()?, by_ms: self.after("by", Self::time)? }
             }
@@ -430,7 +435,7 @@ mod tests {
             }
         }
         kinds.extend(super::super::kind::OF_ACCOUNTS);
-        kinds.extend(super::super::kind::OF_NON_VOTERS);
+        kinds.extend(super::super::kind::OF_ONE_WORKLOAD);
         assert_eq!(kinds, BTreeSet::from(NAMES));
     }
 

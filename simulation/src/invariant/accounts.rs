@@ -19,6 +19,7 @@ mod history;
 mod late_costs;
 mod period;
 mod rejections;
+mod starvation;
 #[cfg(test)]
 mod tests;
 
@@ -41,7 +42,7 @@ type Finding = (TrueNs, String);
 type Check = fn(&Books<'_>, &mut Coverage) -> Result<(), Finding>;
 
 /// Causes come before their effects, because only the first violation is reported.
-const CHECKS: [(&str, Check); 12] = [
+const CHECKS: [(&str, Check); 13] = [
     ("calendar", calendar::check),
     ("shadow", rejections::check_shadow),
     ("concurrency", concurrency::check_limit),
@@ -53,6 +54,7 @@ const CHECKS: [(&str, Check); 12] = [
     ("loss", bill::check_loss),
     ("full-use", rejections::check_full_use),
     ("slots", concurrency::check_slots_return),
+    ("starvation", starvation::check),
     ("late-costs", late_costs::check),
 ];
 

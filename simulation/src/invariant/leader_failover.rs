@@ -80,7 +80,7 @@ pub(super) const ELSEWHERE: [&str; 28] = [
     "non-member",
 ];
 /// Temporary faults of a node's disk or of the network between nodes.
-pub(super) const BETWEEN_NODES: [&str; 11] = [
+pub(super) const BETWEEN_NODES: [&str; 12] = [
     "isolate",
     "deaf",
     "mute",
@@ -90,6 +90,7 @@ pub(super) const BETWEEN_NODES: [&str; 11] = [
     "narrow",
     "packet-loss",
     "slow-disk",
+    "slow-snapshot",
     "disk-full",
     "disk-error",
 ];
@@ -199,7 +200,8 @@ impl LeaderFailover {
             | FaultKind::Mute { node }
             | FaultKind::DiskFull { node }
             | FaultKind::DiskError { node, .. }
-            | FaultKind::SlowDisk { node, .. } => of_one(node),
+            | FaultKind::SlowDisk { node, .. }
+            | FaultKind::SlowSnapshot { node, .. } => of_one(node),
             _ => fault.kind.nodes(),
         };
         let until = at + fault.for_ms * MS_NS;

@@ -62,6 +62,8 @@ struct Inner {
     fail_after: Option<u64>,
     sync_ms: (u64, u64),
     slower_ms: u64,
+    /// The time that writing a temporary file takes. Only snapshots use them.
+    temp_file_ms: u64,
     /// The latency accumulated since this was last read.
     owed_ns: u64,
     counts: DiskCounts,
@@ -84,6 +86,7 @@ impl SimDisk {
             fail_after: None,
             sync_ms,
             slower_ms: 0,
+            temp_file_ms: 0,
             owed_ns: 0,
             counts: DiskCounts::default(),
         };
@@ -146,6 +149,7 @@ impl SimDisk {
         inner.fail_after = None;
         inner.is_full = false;
         inner.slower_ms = 0;
+        inner.temp_file_ms = 0;
     }
 
     /// Whether the power was cut in the middle of an operation.
@@ -166,6 +170,11 @@ impl SimDisk {
     /// Makes every sync and every read of a file take this much longer.
     pub fn slow_down(&self, by_ms: u64) {
         self.inner().slower_ms = by_ms;
+    }
+
+    /// Makes each temporary file that is created from now on take this long to write.
+    pub fn slow_down_temp_files(&self, by_ms: u64) {
+        self.inner().temp_file_ms = by_ms;
     }
 
     /// Replaces the disk by an empty one; only files outside of the data directory stay.
@@ -233,6 +242,10 @@ impl Inner {
             return Err(io::Error::new(io::ErrorKind::StorageFull, "no space left on the simulated disk"));
         }
         Ok(())
+    }
+
+    fn add_temp_file_latency(&mut self) {
+        self.owed_ns += self.temp_file_ms * MS_NS;
     }
 
     /// Accounts for the latency of a file read.

@@ -109,7 +109,7 @@ mod tests {
             name: name.to_owned(),
             mistake: String::new(),
             noticed_by: Vec::new(),
-            search: Search::Random,
+            search: Search::Test(String::new()),
             text: text.to_owned(),
         };
         let finding = |name: &str, found: bool| Finding {

@@ -6,6 +6,7 @@
 //! # rule: the rule that it breaks, and where it is written
 //! # noticed by: exact, agreement                     the invariants that should detect it; `test` if a test is run
 //! # search: random                                   with generated plans, seed by seed
+//! # search: random held-slots                        likewise, with this workload instead of `rate-limits`
 //! # search: plan simulation/mutants/plans/some.yaml  with this plan, seed by seed
 //! # search: test cargo test …                        these tests must fail
 //! diff --git …
@@ -17,6 +18,7 @@ use std::path::{Path, PathBuf};
 
 use super::error::{HeaderError, MutantError};
 use crate::error::FileError;
+use crate::setup::Workload;
 
 /// The folder of the patches, from the repository's root.
 pub const FOLDER: &str = "simulation/mutants";
@@ -25,7 +27,7 @@ pub const FOLDER: &str = "simulation/mutants";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Search {
     /// With generated plans.
-    Random,
+    Random(Workload),
     /// With this plan, a path from the repository's root.
     Plan(PathBuf),
     /// With a command that runs tests.
@@ -35,21 +37,26 @@ pub enum Search {
 impl Search {
     pub fn name(&self) -> &'static str {
         match self {
-            Self::Random => "random",
+            Self::Random(_) => "random",
             Self::Plan(_) => "plan",
             Self::Test(_) => "test",
         }
     }
 
     fn parse(text: &str) -> Result<Self, HeaderError> {
+        let invalid = || HeaderError::Search { search: text.to_owned() };
         match text.split_once(' ') {
-            None if text == "random" => Ok(Self::Random),
+            None if text == "random" => Ok(Self::Random(Workload::RateLimits)),
+            Some(("random", name)) => {
+                let workload = Workload::WORDS.into_iter().find(|(word, _)| *word == name);
+                workload.map(|(_, workload)| Self::Random(workload)).ok_or_else(invalid)
+            }
             Some(("plan", file)) => Ok(Self::Plan(file.into())),
             // `--no-run` is appended to the command, and must not come after a bare `--`.
             Some(("test", command)) if command.contains("cargo test ") && !command.contains(" -- ") => {
                 Ok(Self::Test(command.to_owned()))
             }
-            _ => Err(HeaderError::Search { search: text.to_owned() }),
+            _ => Err(invalid()),
         }
     }
 }
@@ -173,7 +180,7 @@ mod tests {
             }
             assert_eq!(matches!(search, Search::Test(_)), noticed_by == &["test"], "{name}");
             match search {
-                Search::Random => {}
+                Search::Random(_) => {}
                 Search::Plan(file) => {
                     Plan::read(&root().join(file)).unwrap_or_else(|why| panic!("{name}: {why}"));
                 }
@@ -184,7 +191,7 @@ mod tests {
                 }
             }
         }
-        let random = mutants.iter().filter(|mutant| mutant.search == Search::Random).count();
+        let random = mutants.iter().filter(|mutant| matches!(mutant.search, Search::Random(_))).count();
         assert!(
             mutants.len() >= 26 && random >= super::super::FOUND_BY_RANDOM_MIN,
             "{random} of {}",
@@ -217,7 +224,7 @@ mod tests {
         let mutant = Mutant::parse("a", good).expect("nothing is wrong with it");
         assert_eq!(
             (mutant.noticed_by, mutant.search),
-            (vec!["exact".to_owned(), "calm".to_owned()], Search::Random)
+            (vec!["exact".to_owned(), "calm".to_owned()], Search::Random(Workload::RateLimits))
         );
         let refused = |from: &str, to: &str| Mutant::parse("a", &good.replace(from, to)).is_err();
         assert!(
@@ -225,6 +232,7 @@ mod tests {
         );
         assert!(refused("# rule", "# name") && refused("# rule", "# role") && refused("name: a", "name: b"));
         assert!(refused("random", "luck") && refused("random", "test cargo test -- --nocapture"));
+        assert!(refused("random", "random luck") && !refused("random", "random overruns"));
         assert!(refused("diff --git", "index"));
     }
 }

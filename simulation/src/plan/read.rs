@@ -150,12 +150,8 @@ impl Reader<'_> {
         let nodes = flags.nodes.or(nodes.and_then(|nodes| u8::try_from(nodes).ok()));
         let workload =
             fields.optional("workload").and_then(|entry| entry.word(&mut self.diagnostics, &Workload::WORDS));
-        let workload = flags.workload.or(workload);
-        let mut setup = match workload {
-            Some(Workload::NonVoters) => Setup::draw_non_voters(seed, nodes),
-            Some(Workload::Accounts) => Setup::draw_accounts(seed, nodes),
-            Some(Workload::RateLimits) | None => Setup::draw(seed, nodes),
-        };
+        let workload = flags.workload.or(workload).unwrap_or(Workload::RateLimits);
+        let mut setup = workload.setup(seed, nodes);
         if let Some(start) =
             fields.optional("start").and_then(|entry| entry.parse(&mut self.diagnostics, start))
         {
@@ -206,7 +202,7 @@ impl Reader<'_> {
         // By default, the run covers the file's faults and a fault-free period.
         let for_ms = for_ms.unwrap_or_else(|| {
             let calm_ms = calm_or(FOR_MS);
-            let generated_ms = if workload == Some(Workload::NonVoters) { NON_VOTERS_FOR_MS } else { FOR_MS };
+            let generated_ms = if workload == Workload::NonVoters { NON_VOTERS_FOR_MS } else { FOR_MS };
             faults.as_ref().map_or(generated_ms, |faults| FOR_MS.max(ends(faults) + calm_ms))
         });
         let calm_ms = match calm {

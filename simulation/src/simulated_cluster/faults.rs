@@ -79,6 +79,7 @@ enum Undo {
     StopLosingSome(Vec<(HostNumber, HostNumber)>, u8),
     EmptyDisk(HostNumber),
     SpeedUpDisk(HostNumber),
+    SpeedUpSnapshots(HostNumber),
     HealUpstream(usize, (Option<u16>, UpstreamFault)),
     HealProvider(ProviderFault),
     StopClients(Arc<AtomicBool>),
@@ -225,6 +226,11 @@ impl SimulatedCluster {
                 let number = self.node(node);
                 self.disks[&number].slow_down(by_ms);
                 Undo::SpeedUpDisk(number)
+            }
+            FaultKind::SlowSnapshot { node, by_ms } => {
+                let number = self.node(node);
+                self.disks[&number].slow_down_temp_files(by_ms);
+                Undo::SpeedUpSnapshots(number)
             }
             FaultKind::ClockRate { node, ppm } | FaultKind::ClockRunaway { node, ppm } => {
                 self.hosts[&self.node(node)].clock().set_rate(self.now, ppm);
@@ -409,6 +415,7 @@ impl SimulatedCluster {
             }
             Undo::EmptyDisk(number) => self.disks[&number].fill(false),
             Undo::SpeedUpDisk(number) => self.disks[&number].slow_down(0),
+            Undo::SpeedUpSnapshots(number) => self.disks[&number].slow_down_temp_files(0),
             Undo::HealUpstream(index, fault) => {
                 let mut faults = self.upstream_faults(index);
                 if let Some(place) = faults.iter().position(|held| *held == fault) {

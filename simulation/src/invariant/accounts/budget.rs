@@ -49,6 +49,7 @@ pub(super) fn check_overruns(books: &Books<'_>, coverage: &mut Coverage) -> Resu
         for overrun in overruns {
             coverage.count("overruns booked", true);
             total += overrun.booking.used.min - overrun.booking.counted;
+            coverage.count("overruns beyond the limit", total > bound);
             let booked = overrun.finished + disruptions.report_ns;
             if total > bound
                 && disruptions.is_healthy(overrun.finished, booked)

@@ -13,6 +13,7 @@ use super::disruptions::{Interval, NEVER};
 use super::history::{Exchange, History, Trace};
 use super::rejections::rejected;
 use super::{CONCURRENCY_EXCEEDED, Coverage, Finding};
+use crate::machine::addresses::HostNumber;
 use crate::machine::clock::{MS_NS, TrueNs};
 
 /// A node that resumes ends the exchanges of its expired slots within this time.
@@ -35,6 +36,7 @@ pub(super) fn check_limit(books: &Books<'_>, coverage: &mut Coverage) -> Result<
         // Earlier exchanges of a request have failed.
         let exchanges =
             key.entries.iter().filter(|it| it.is_certain).filter_map(|it| it.trace.exchanges.last());
+        exchanges.clone().for_each(|exchange| count_disturbances(key, exchange, coverage));
         for (at, count) in counts(exchanges.map(|exchange| while_running(history, exchange))) {
             let limit = key.limit(at.saturating_sub(VIEW_LAG_NS), at).max;
             if count > limit {
@@ -47,6 +49,23 @@ pub(super) fn check_limit(books: &Books<'_>, coverage: &mut Coverage) -> Result<
         }
     }
     Ok(())
+}
+
+/// Counts what happened to a slot while `exchange` used it.
+fn count_disturbances(key: &Key<'_>, exchange: &Exchange, coverage: &mut Coverage) {
+    let disruptions = &key.history.disruptions;
+    let is_during = |at: TrueNs| (exchange.began..exchange.ended).contains(&at);
+    let hits = |events: &[(HostNumber, TrueNs)]| {
+        events.iter().any(|(node, at)| *node == exchange.node && is_during(*at))
+    };
+    coverage.count("slots in use on a node that was cut off", hits(&disruptions.majorities_lost));
+    coverage.count("slots in use on a node that was removed", hits(&disruptions.removals));
+    let is_paused = disruptions.pauses(exchange.node).any(|pause| is_during(pause.from));
+    coverage.count("slots in use on a node that was paused", is_paused);
+    let limit = |at: TrueNs| key.limit(at, at).max;
+    let mut activations = key.history.revisions().windows().filter_map(|window| window.active);
+    let is_lowered = activations.any(|at| is_during(at) && limit(at) < limit(exchange.began));
+    coverage.count("slots in use while their limit was lowered", is_lowered);
 }
 
 /// When an exchange certainly held a slot of a running node. The interval may be empty.
@@ -94,8 +113,8 @@ pub(super) fn check_slots_return(books: &Books<'_>, coverage: &mut Coverage) -> 
 
 fn may_be_full(key: &Key<'_>, trace: &Trace) -> bool {
     let history = key.history;
-    let commit_ns = 4 * history.transit_ns() + 2 * history.setup.sync_ms.1 * MS_NS;
-    let handover_ns = HANDOVER_COMMITS * commit_ns + CANCELLED_NS;
+    let commit_ns = commit_ns(history);
+    let handover_ns = handover_ns(history);
     // A slot may also be on its way to a request that is rejected in the end.
     let held = |entry: &Entry<'_>| match entry.trace.rejection() {
         Some(_) => {
@@ -108,4 +127,13 @@ fn may_be_full(key: &Key<'_>, trace: &Trace) -> bool {
     let most = counts(held).into_iter().map(|(_, count)| count).max().unwrap_or(0);
     most >= key.limit(trace.sent.saturating_sub(VIEW_LAG_NS), trace.ended).min
         || !history.is_responsive(key.quota.wait)
+}
+
+fn commit_ns(history: &History) -> TrueNs {
+    4 * history.transit_ns() + 2 * history.setup.sync_ms.1 * MS_NS
+}
+
+/// The time from the end of a request until another node can use its slot, in a healthy cluster.
+pub(super) fn handover_ns(history: &History) -> TrueNs {
+    HANDOVER_COMMITS * commit_ns(history) + CANCELLED_NS
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::faults::Fault;
+use crate::faults::{Fault, FaultKind};
 use crate::history::event::Event;
 use crate::invariant::leader_failover::{BETWEEN_NODES, ELSEWHERE, SETTLE_NS};
 use crate::machine::addresses::{HostNumber, NODES_MAX};
@@ -39,6 +39,10 @@ pub struct Disruptions {
     /// See [`crate::setup::Setup::report_ms`].
     pub report_ns: TrueNs,
     pub crashes: Vec<Crash>,
+    /// When a node stopped reaching a majority.
+    pub majorities_lost: Vec<(HostNumber, TrueNs)>,
+    /// When the operator began to remove a node that the fault names by its number.
+    pub removals: Vec<(HostNumber, TrueNs)>,
     is_formed: bool,
     /// When the cluster may not have committed reports promptly.
     disrupted: Vec<Interval>,
@@ -73,6 +77,7 @@ impl Disruptions {
                 }
             }
             Event::Majority { host, reached: false } => {
+                self.majorities_lost.push((host, at));
                 let index = self.disrupt(at, NEVER);
                 self.without_majority.insert(host, index);
                 self.until_recovery.push(index);
@@ -101,6 +106,9 @@ impl Disruptions {
     }
 
     fn fault_began(&mut self, at: TrueNs, fault: &Fault) {
+        if matches!(fault.kind, FaultKind::Leave { .. } | FaultKind::Replace { .. }) {
+            self.removals.extend(fault.kind.nodes().into_iter().map(|node| (node, at)));
+        }
         let name = fault.kind.name();
         if BETWEEN_NODES.contains(&name) || ["pause", "reset", "clients-cut-off", "no-secret"].contains(&name)
         {

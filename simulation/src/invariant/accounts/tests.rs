@@ -50,6 +50,8 @@ struct Run {
     plan: Plan,
     events: Vec<(u64, Event)>,
     requests: RequestNumber,
+    /// The node that receives the next requests.
+    node: u8,
 }
 
 impl Run {
@@ -57,7 +59,7 @@ impl Run {
         let mut plan =
             Plan::parse("{nodes: 3, network: {delay: 1ms}, disk: {sync: 1ms}, faults: []}").expect("valid");
         plan.setup.gateway = vec![Revision::parse("gateway", GATEWAY).unwrap_or_else(|why| panic!("{why}"))];
-        let run = Self { plan, events: Vec::new(), requests: 0 };
+        let run = Self { plan, events: Vec::new(), requests: 0, node: 1 };
         run.with(0, Event::RevisionActivated { revision: 0, cluster_revision: 1 })
             .new_minute(0, minute(SECOND_DAY) - 1)
     }
@@ -79,7 +81,7 @@ impl Run {
         let request = Request {
             number,
             from: 41,
-            node: 1,
+            node: self.node,
             route: Arc::new(target),
             idempotent: true,
             tenant: "acme".to_owned(),
@@ -94,7 +96,7 @@ impl Run {
 
     fn serve_during(self, from: u64, until: u64, route: &str, cost: Option<u64>) -> Self {
         let run = self.send(from, route, cost);
-        let number = run.requests;
+        let Run { requests: number, node, .. } = run;
         let at = from * MS_NS;
         let charge = Charge {
             quota: "rate".to_owned(),
@@ -105,9 +107,9 @@ impl Run {
             allowed: false,
         };
         let end = RequestEnd::Responded { status: 200, echo: Some(number), why: String::new() };
-        run.with(from, Event::Arrived { number, node: 1, upstream: "a".into(), charges: vec![charge] })
-            .with(until, Event::ExchangeEnded { number, node: 1, status: Some(200), is_complete: true })
-            .with(until, Event::RequestEnded { number, node: 1, end })
+        run.with(from, Event::Arrived { number, node, upstream: "a".into(), charges: vec![charge] })
+            .with(until, Event::ExchangeEnded { number, node, status: Some(200), is_complete: true })
+            .with(until, Event::RequestEnded { number, node, end })
     }
 
     fn serve(self, ms: u64, route: &str, count: u64) -> Self {
@@ -119,10 +121,14 @@ impl Run {
     }
 
     fn reject(self, ms: u64, route: &str, why: &str) -> Self {
-        let run = self.send(ms, route, None);
-        let number = run.requests;
+        self.reject_after_wait(ms, ms + 5, route, why)
+    }
+
+    fn reject_after_wait(self, from: u64, until: u64, route: &str, why: &str) -> Self {
+        let run = self.send(from, route, None);
+        let Run { requests: number, node, .. } = run;
         let end = RequestEnd::Responded { status: 429, echo: None, why: why.to_owned() };
-        run.with(ms + 5, Event::RequestEnded { number, node: 1, end })
+        run.with(until, Event::RequestEnded { number, node, end })
     }
 
     fn adjust(self, ms: u64, grant: Option<u64>) -> Self {
@@ -326,6 +332,24 @@ fn slots_are_never_exceeded_on_running_nodes_and_return() {
     assert_eq!([1_500, 3_000].map(|ms| rejected(&busy, ms)), ["ok", "slots"]);
     let killed = busy.with(1_200, Event::ProcessKilled { host: 1 });
     assert_eq!([8_000, 8_300].map(|ms| rejected(&killed, ms)), ["ok", "slots"]);
+}
+
+#[test]
+fn a_waiting_node_gets_a_slot_before_the_others_have_taken_many() {
+    // given a request that waits at node 2 from 1 s to 4 s, while the only slot is used in turns of 300 ms
+    let verdict = |turns: &[u8]| {
+        let waiting =
+            Run { node: 2, ..Run::new() }.reject_after_wait(1_000, 4_000, "parallel", CONCURRENCY_EXCEEDED);
+        let serve = |run: Run, (turn, node): (u64, &u8)| {
+            let from = 1_400 + 300 * turn;
+            Run { node: *node, ..run }.serve_during(from, from + 300, "parallel", None)
+        };
+        (0..).zip(turns).fold(waiting, serve).verdict()
+    };
+    // then node 1 may have three turns in a row: one for the slot, and one for each node
+    assert_eq!(verdict(&[1, 1, 1]), "ok");
+    assert_eq!(verdict(&[1, 1, 1, 1]), "starvation");
+    assert_eq!(verdict(&[1, 1, 1, 2, 1, 1, 1]), "ok");
 }
 
 #[test]

@@ -73,7 +73,9 @@ impl Disk for DiskHandle {
     }
 
     fn temp_file(&self, path: &Path) -> io::Result<Box<dyn TempFile>> {
-        self.disk.inner().changes(self.process, true)?;
+        let mut inner = self.disk.inner();
+        inner.changes(self.process, true)?;
+        inner.add_temp_file_latency();
         Ok(Box::new(DraftFile { handle: self.clone(), path: path.to_owned(), bytes: Vec::new() }))
     }
 

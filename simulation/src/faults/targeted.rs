@@ -1,0 +1,96 @@
+//! Generates the faults of the targeted workloads: those that cause the situation, and up to two general ones.
+//!
+//! Each function returns faults of the kinds in `allowed` that end by `until_ms`, sorted by start time.
+
+use crate::faults::accounts::OMITTED;
+use crate::faults::draw::{draw, which_node};
+use crate::faults::kind::{Fault, FaultKind, Unsynced, WhichNode};
+use crate::machine::random::Random;
+use crate::setup::Setup;
+
+/// An outage that outlasts a node's slots, and the time that the node needs to get new ones.
+const OUTAGE_ROUND_MS: u64 = 10_500;
+/// A slow snapshot, a restart, and the time to catch up.
+const SNAPSHOT_ROUND_MS: u64 = 10_500;
+
+/// Cuts off or pauses a node until its slots have expired, removes a node that is cut off, or lowers the limit.
+pub fn with_held_slots(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
+    let mut random = Random::new(seed, "held slot faults");
+    let mut faults = Vec::new();
+    let lowers_limit = random.one_in(3);
+    if lowers_limit {
+        faults.push(Fault { at_ms: random.within(1_000..=4_000), for_ms: 0, kind: FaultKind::Revision });
+    }
+    // An outage returns the excess slots, which would hide a node that keeps them.
+    let rounds = if lowers_limit && !random.one_in(4) { 0 } else { until_ms / OUTAGE_ROUND_MS };
+    for round in 0..rounds {
+        let at_ms = round * OUTAGE_ROUND_MS + random.within(1_500..=2_500);
+        // Slots are valid for 5 s at their node, and for 6.25 s in the ledger.
+        let for_ms = random.within(5_500..=8_000);
+        if round + 1 == rounds && setup.nodes >= 3 && random.one_in(2) {
+            // Not the first node, to which the operator sends the request first.
+            let node = WhichNode::Node(setup.nodes);
+            faults.push(Fault { at_ms, for_ms, kind: FaultKind::Isolate { node } });
+            let at_ms = at_ms + random.within(100..=1_500);
+            faults.push(Fault { at_ms, for_ms: 0, kind: FaultKind::Leave { node } });
+        } else {
+            let node = which_node(setup.nodes, &mut random);
+            let pause = FaultKind::Pause { node };
+            let kinds = [
+                pause.clone(),
+                pause,
+                FaultKind::Isolate { node },
+                FaultKind::Deaf { node },
+                FaultKind::Mute { node },
+            ];
+            faults.push(Fault { at_ms, for_ms, kind: random.pick(&kinds).clone() });
+        }
+    }
+    with_general(faults, seed, setup, until_ms, allowed)
+}
+
+/// Only general faults, because starvation is checked while the cluster is healthy.
+pub fn with_slot_queues(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
+    with_general(Vec::new(), seed, setup, until_ms, allowed)
+}
+
+/// A node begins a slow snapshot, is cut off until the leader has purged its log, and installs the leader's snapshot. Once its own
+/// snapshot is complete, it must restart from whichever one it has kept.
+pub fn with_snapshots(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
+    let mut random = Random::new(seed, "snapshot faults");
+    let mut faults = Vec::new();
+    for round in 0..until_ms / SNAPSHOT_ROUND_MS {
+        let node = WhichNode::Node(*random.pick(&Vec::from_iter(1..=setup.nodes)));
+        let slow = FaultKind::SlowSnapshot { node, by_ms: random.within(5_000..=7_000) };
+        let restarts = [FaultKind::Kill { node }, FaultKind::PowerCut { node, unsynced: Unsynced::Torn }];
+        let start_ms = round * SNAPSHOT_ROUND_MS + random.within(0..=1_000);
+        let fault = |after_ms, for_ms, kind| Fault { at_ms: start_ms + after_ms, for_ms, kind };
+        faults.extend([
+            fault(0, 1_500, slow.clone()),
+            fault(1_500, random.within(1_000..=2_500), FaultKind::Isolate { node }),
+            // Otherwise the next snapshot would replace the one that was kept.
+            fault(5_500, 3_000, slow),
+            fault(8_500, 200, random.pick(&restarts).clone()),
+        ]);
+    }
+    with_general(faults, seed, setup, until_ms, allowed)
+}
+
+fn with_general(
+    mut faults: Vec<Fault>,
+    seed: u64,
+    setup: &Setup,
+    until_ms: u64,
+    allowed: &[&str],
+) -> Vec<Fault> {
+    let mut random = Random::new(seed, "general faults");
+    // A wiped disk and a member that leaves could together lose a majority.
+    let is_general = |kind: &&str| !OMITTED.contains(kind) && *kind != "wipe";
+    let kinds: Vec<&str> = allowed.iter().copied().filter(is_general).collect();
+    let mut general = draw(seed, setup.nodes, until_ms, &kinds, &setup.upstreams());
+    random.shuffle(&mut general);
+    faults.extend(general.into_iter().take(*random.pick(&[0, 0, 1, 2])));
+    faults.retain(|fault| allowed.contains(&fault.kind.name()) && fault.at_ms + fault.for_ms <= until_ms);
+    faults.sort_by_key(|fault| fault.at_ms);
+    faults
+}

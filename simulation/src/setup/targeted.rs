@@ -1,0 +1,102 @@
+//! The gateway configurations and clients of the targeted workloads. Each has only what its situation needs, so it is quick to
+//! simulate.
+
+use super::Setup;
+use super::client::{ClientPlan, ResponsePlan, Spread, every};
+use crate::history::request::{Protocol, Token};
+use crate::history::script::Failure;
+use crate::machine::random::Random;
+use crate::revision::Revision;
+
+/// Every slot is in use all the time, so one slot too many exceeds the limit. The second revision lowers the limit.
+pub fn held_slots(seed: u64, machines: Setup) -> Setup {
+    let mut random = Random::new(seed, "held slots");
+    let slots = u64::from(machines.nodes) * random.within(1..=3);
+    let gateway = [slots, random.within(1..=2)].map(concurrency_limit).to_vec();
+    // Responses that outlast the 5 s for which a slot is valid, or that free their slots often.
+    let time_ms = *random.pick(&[(1_000, 4_000), (3_000, 9_000), (7_000, 12_000)]);
+    let clients = (1..=machines.nodes).map(|node| client(300, Spread::One(node), time_ms, &mut random));
+    Setup { gateway, clients: clients.collect(), ..machines }
+}
+
+/// Every node always has a queue, and some queues are much longer than others.
+pub fn slot_queues(seed: u64, machines: Setup) -> Setup {
+    let mut random = Random::new(seed, "slot queues");
+    let gateway = vec![concurrency_limit(*random.pick(&[1, 1, 2, 2, u64::from(machines.nodes) + 1]))];
+    let time_ms = *random.pick(&[(50, 200), (100, 600), (400, 900)]);
+    let queue = |node| client(*random.pick(&[60, 250, 500]), Spread::One(node), time_ms, &mut random);
+    Setup { gateway, clients: (1..=machines.nodes).map(queue).collect(), ..machines }
+}
+
+/// Budgets of a few reservations each. One tenant sends bursts to all nodes, and 31 others run out one after the other.
+pub fn overruns(seed: u64, machines: Setup) -> Setup {
+    let mut random = Random::new(seed, "overruns");
+    let limit = *random.pick(&[300, 600, 1_200]);
+    let revision = |limit: u64| {
+        document(
+            &format!("credits: {{key: tenant, limit: {limit}, period: month}}"),
+            "{quota: credits, cost: {reserve: 100, settle: {header: x-cost}}}",
+        )
+    };
+    let time_ms = *random.pick(&[(0, 300), (200, 2_000), (1_000, 6_000)]);
+    let mut bursts = ClientPlan { at_once: 6, ..client(250, Spread::Turns, time_ms, &mut random) };
+    bursts.responses.failures = vec![Failure::Overrun; 4];
+    let many = ClientPlan {
+        tenant: "customer".to_owned(),
+        tenants: 31,
+        rate: every(80),
+        at_once: 1,
+        ..bursts.clone()
+    };
+    // A raise lets the budgets run out once more, but the invariants are tightest without one.
+    let gateway = (1..=*random.pick(&[1, 1, 2])).map(|times| revision(times * limit)).collect();
+    Setup { gateway, clients: vec![bursts, many], ..machines }
+}
+
+/// A steady stream of log entries, with a snapshot after every few of them.
+pub fn snapshots(seed: u64, machines: Setup) -> Setup {
+    let mut random = Random::new(seed, "snapshots");
+    let quotas =
+        "rate: {key: tenant, limit: {rate: 5/s, burst: 5}}, calls: {key: tenant, limit: 1000, period: month}";
+    Setup {
+        snapshot_after: *random.pick(&[8, 12, 16]),
+        gateway: vec![document(quotas, "rate, calls")],
+        clients: vec![client(125, Spread::Turns, (0, 0), &mut random)],
+        ..machines
+    }
+}
+
+fn concurrency_limit(slots: u64) -> Revision {
+    document(&format!("parallel: {{key: tenant, concurrent: {slots}}}"), "parallel")
+}
+
+/// A configuration with one route, which has these `charges`.
+fn document(quotas: &str, charges: &str) -> Revision {
+    let text = format!(
+        "upstreams:
+  api: {{endpoints: [\"http://api.example\"], response_timeout: 4s, body_idle_timeout: 6s, connect_timeout: 1s}}
+issuers:
+  dev: {{issuer: quorumgate-dev, audiences: [quorumgate], keys: [{{kid: dev, algorithm: HS256, secret: {{file: dev.secret}}}}]}}
+quotas: {{{quotas}}}
+routes:
+  - {{name: jobs, match: {{path: /jobs}}, upstream: api, access: {{issuers: [dev]}}, quotas: [{charges}]}}
+"
+    );
+    Revision::parse("generated gateway document", &text).unwrap_or_else(|diagnostics| panic!("{diagnostics}"))
+}
+
+fn client(every_ms: u64, spread: Spread, time_ms: (u64, u64), random: &mut Random) -> ClientPlan {
+    ClientPlan {
+        route: "jobs".to_owned(),
+        tenant: "acme".to_owned(),
+        client: None,
+        rate: every(every_ms),
+        at_once: 1,
+        spread,
+        method: "POST".to_owned(),
+        token: Token::Good,
+        protocol: *random.pick(&[Protocol::Http1, Protocol::Http2]),
+        tenants: 1,
+        responses: ResponsePlan { time_ms, failures: Vec::new() },
+    }
+}

@@ -1,0 +1,62 @@
+//! The kinds of plans that a seed can generate.
+
+use super::{Setup, accounts, non_voters, targeted};
+use crate::machine::random::Random;
+
+/// The kind of gateway configuration, clients and faults that a seed generates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Workload {
+    /// Token buckets, authentication and routing.
+    RateLimits,
+    /// Calendar quotas, budgets, concurrency limits and late costs.
+    Accounts,
+    /// Slots that are in use while their node is cut off, paused or removed, or their limit is lowered.
+    HeldSlots,
+    /// Several nodes queue for few slots.
+    SlotQueues,
+    /// Requests cost more than their reservations while their budgets run out.
+    Overruns,
+    /// A node builds a snapshot while it installs one from the leader.
+    Snapshots,
+    /// Up to 25 non-voters that come and go. No seed has it by default.
+    NonVoters,
+}
+
+impl Workload {
+    /// The names in plan files.
+    pub const WORDS: [(&str, Self); 7] = [
+        ("rate-limits", Self::RateLimits),
+        ("accounts", Self::Accounts),
+        ("held-slots", Self::HeldSlots),
+        ("slot-queues", Self::SlotQueues),
+        ("overruns", Self::Overruns),
+        ("snapshots", Self::Snapshots),
+        ("non-voters", Self::NonVoters),
+    ];
+
+    /// Each aims at one situation that the other workloads rarely reach.
+    pub const TARGETED: [Self; 4] = [Self::HeldSlots, Self::SlotQueues, Self::Overruns, Self::Snapshots];
+
+    /// The workload of a seed whose plan is generated entirely.
+    pub fn of_seed(seed: u64) -> Self {
+        let mut random = Random::new(seed, "workload");
+        let general = if random.one_in(3) { Self::Accounts } else { Self::RateLimits };
+        if random.one_in(3) { *random.pick(&Self::TARGETED) } else { general }
+    }
+
+    /// Generates the setup of a seed, including the number of nodes if `nodes` is `None`.
+    pub fn setup(self, seed: u64, nodes: Option<u8>) -> Setup {
+        let machines = Setup::machines(nodes, &mut Random::new(seed, "scene"));
+        // These situations need a majority without the affected node.
+        let three_or_more = || Setup { nodes: nodes.unwrap_or(machines.nodes.max(3)), ..machines.clone() };
+        match self {
+            Self::RateLimits => Setup::draw(seed, nodes),
+            Self::Accounts => accounts::draw(seed, machines),
+            Self::HeldSlots => targeted::held_slots(seed, three_or_more()),
+            Self::SlotQueues => targeted::slot_queues(seed, three_or_more()),
+            Self::Overruns => targeted::overruns(seed, machines),
+            Self::Snapshots => targeted::snapshots(seed, three_or_more()),
+            Self::NonVoters => non_voters::draw(seed, machines),
+        }
+    }
+}
