@@ -132,6 +132,10 @@ impl Scratch {
             .current_dir(&self.tree)
             .env("CARGO_TARGET_DIR", &self.target)
             .env("CARGO_BUILD_BUILD_DIR", &self.built)
+            // Cargo gives the crates of two clones the same file names, so the repository's next build would link a mutant.
+            // A wrapper changes those names, and `env` does nothing else.
+            .env("RUSTC_WORKSPACE_WRAPPER", "env")
+            .env("CARGO_PROFILE_DEV_DEBUG", "false")
             .env("CARGO_INCREMENTAL", "1")
             // From the repository's own configuration, which a copy inside of the repository would read twice.
             .env("RUSTFLAGS", "--cfg tokio_unstable")
