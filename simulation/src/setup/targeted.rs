@@ -1,5 +1,4 @@
-//! The gateway configurations and clients of the targeted workloads. Each has only what its situation needs, so it is quick to
-//! simulate.
+//! The gateway configurations and clients of the targeted workloads. Each has only what its situation needs.
 
 use super::Setup;
 use super::client::{ClientPlan, ResponsePlan, Spread, every};
@@ -14,7 +13,7 @@ pub fn held_slots(seed: u64, machines: Setup) -> Setup {
     let slots = u64::from(machines.nodes) * random.within(1..=3);
     let gateway = [slots, random.within(1..=2)].map(concurrency_limit).to_vec();
     // Responses that outlast the 5 s for which a slot is valid, or that free their slots often.
-    let time_ms = *random.pick(&[(1_000, 4_000), (3_000, 9_000), (7_000, 12_000)]);
+    let time_ms = *random.pick(&[(1_000, 4_000), (3_000, 9_000), (7_000, 10_000)]);
     let clients = (1..=machines.nodes).map(|node| client(300, Spread::One(node), time_ms, &mut random));
     Setup { gateway, clients: clients.collect(), ..machines }
 }
