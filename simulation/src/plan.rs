@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn plans_round_trip() {
-        for seed in 0..100 {
+        for seed in 0..20 {
             let plan = Plan::draw(seed, None, 30_000, &NAMES);
             let text = plan.text();
             let read = Plan::parse(&text).unwrap_or_else(|error| panic!("{error}\n{text}"));

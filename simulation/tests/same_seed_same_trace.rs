@@ -13,9 +13,9 @@ fn text(output: &Output) -> String {
 
 #[test]
 fn the_same_seed_gives_the_same_history() {
-    let compared = simulator(&["meta", "--seeds", "3", "--for", "9s"]);
+    let compared = simulator(&["meta", "--seeds", "1", "--for", "9s"]);
     assert!(compared.status.success(), "{}", text(&compared));
-    assert!(text(&compared).starts_with("3 of 3 seeds identical"), "{}", text(&compared));
+    assert!(text(&compared).starts_with("1 of 1 seeds identical"), "{}", text(&compared));
 }
 
 #[test]

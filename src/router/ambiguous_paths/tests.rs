@@ -113,14 +113,12 @@ fn spelled(segments: &[String], encodings: &[Encoding]) -> String {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2000))]
+    #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
     fn no_encoding_of_a_protected_path_matches_another_route(
         guards in vec(vec("[ab=+]{1,2}", 1..4), 1..4),
-        chosen in any::<prop::sample::Index>(),
-        below in vec("[ab: ]{1,3}", 0..3),
-        encodings in vec(encodings(), 6),
+        requests in vec((any::<prop::sample::Index>(), vec("[ab: ]{1,3}", 0..3), vec(encodings(), 6)), 8),
         kinds in vec(0..3, 4),
     ) {
         // given protected routes of every kind, and a catch-all route
@@ -137,13 +135,15 @@ proptest! {
         }
         let routes: Vec<(&str, &str)> = routes.iter().map(|(name, rest)| (name.as_str(), rest.as_str())).collect();
         let table = table(&routes);
-        // when a path below one of them is requested as it is, and in another spelling
-        let segments = [chosen.get(&guards).as_slice(), &below].concat();
-        let plain = format!("/{}", segments.join("/").replace(' ', "%20"));
-        let expected = outcome(&table, &plain);
-        let path = spelled(&segments, &encodings);
-        let found = outcome(&table, &path);
-        // then it matches the same route, or is rejected
-        prop_assert!(found == expected || found.starts_with("400"), "{} is {}, but {} is {}", plain, expected, path, found);
+        for (chosen, below, encodings) in requests {
+            // when a path below one of them is requested as it is, and in another spelling
+            let segments = [chosen.get(&guards).as_slice(), &below].concat();
+            let plain = format!("/{}", segments.join("/").replace(' ', "%20"));
+            let expected = outcome(&table, &plain);
+            let path = spelled(&segments, &encodings);
+            let found = outcome(&table, &path);
+            // then it matches the same route, or is rejected
+            prop_assert!(found == expected || found.starts_with("400"), "{} is {}, but {} is {}", plain, expected, path, found);
+        }
     }
 }

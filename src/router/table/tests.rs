@@ -655,15 +655,16 @@ fn paths() -> impl Strategy<Value = (Path, usize, usize)> {
         ("/a/b", 2),
         ("/b/(?i)A", 1),
     ];
-    let regex = select(regexes.to_vec())
-        .prop_map(|(text, length)| (Path::Regex(PathPattern::parse(text).expect(text)), length, length));
+    let compile = |(text, length)| (Path::Regex(PathPattern::parse(text).expect(text)), length, length);
+    let regex = select(regexes.map(compile).to_vec());
     prop_oneof![prefix, exact, template, regex]
 }
 
 fn conditions() -> impl Strategy<Value = BTreeMap<String, Condition>> {
+    let regexes = ["[12]", "2|", ".*"].map(|text| Condition::Regex(Pattern::parse(text).expect(text)));
     let condition = prop_oneof![
         select(vec!["1", "2", " "]).prop_map(|text| Condition::Equal(text.to_owned())),
-        select(vec!["[12]", "2|", ".*"]).prop_map(|text| Condition::Regex(Pattern::parse(text).expect(text))),
+        select(regexes.to_vec()),
         any::<bool>().prop_map(Condition::Present),
     ];
     let some = btree_map("[xy]", condition, 1..3);
