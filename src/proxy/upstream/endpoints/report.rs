@@ -31,7 +31,7 @@ impl Address {
             in_flight: known.in_flight.load(Ordering::Relaxed),
             requests: known.requests.load(Ordering::Relaxed),
             failures: known.failures.load(Ordering::Relaxed),
-            latency_us: known.latency_us.load(Ordering::Relaxed),
+            latency_us: known.typical_us.load(Ordering::Relaxed),
         }
     }
 }

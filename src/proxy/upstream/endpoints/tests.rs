@@ -309,3 +309,14 @@ fn health_survives_a_change_of_the_check_and_its_removal_ends_only_its_own_eject
     assert_eq!(states(&third, 2), ["good", "good", "failing"]);
     assert_eq!(selected(&third, 2, 2), ["a", "b"]);
 }
+
+#[test]
+fn the_reported_latency_of_an_idle_endpoint_does_not_decay() {
+    let endpoints = AllEndpoints::default().of(&upstream(r#"{endpoints: "http://10.0.0.1"}"#));
+    let address = endpoints.addresses()[0].clone();
+    endpoints.record(&address, Outcome::Good, std::num::NonZeroU32::new(80_000), BootNs(0));
+    for second in 1..=60 {
+        endpoints.due_tasks(BootNs(second * 1_000 * MS));
+    }
+    assert_eq!(address.report(BootNs(60_000 * MS)).latency_us, 80_000);
+}
