@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::encoding::normalize_pem;
+use config::encoding::{EncryptedKey, normalize_pem, private_key_pem};
 use config::ids::NodeName;
 use rustls::client::{Resumption, verify_server_name};
 use rustls::pki_types::pem::PemObject;
@@ -65,6 +65,8 @@ impl std::fmt::Display for PemFile {
 pub enum CredentialError {
     #[error(transparent)]
     Pem(#[from] rustls::pki_types::pem::Error),
+    #[error(transparent)]
+    EncryptedKey(#[from] EncryptedKey),
     #[error(transparent)]
     X509(#[from] x509_parser::nom::Err<x509_parser::error::X509Error>),
     #[error(transparent)]
@@ -183,8 +185,8 @@ impl Tls {
                 _ => CredentialError::WrongName { node: me.clone(), error: error.into() },
             })
         })?;
-        let key = PrivateKeyDer::from_pem_slice(normalize_pem(&pem.key).as_bytes())
-            .map_err(|e| bad(PemFile::Key)(e.into()))?;
+        let key = private_key_pem(&pem.key).map_err(|e| bad(PemFile::Key)(e.into()))?;
+        let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|e| bad(PemFile::Key)(e.into()))?;
 
         let key_error = |error| {
             bad(PemFile::Key)(match error {

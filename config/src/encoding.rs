@@ -54,6 +54,24 @@ pub fn normalize_pem(bytes: &[u8]) -> String {
     text.lines().flat_map(|line| [line.trim(), "\n"]).collect()
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the private key is encrypted with a passphrase; decrypt it with `openssl pkey -in FILE -out NEW_FILE`"
+)]
+pub struct EncryptedKey;
+
+/// As [`normalize_pem`], for a file with a private key.
+///
+/// # Errors
+/// If all of its keys are encrypted, as PKCS #8 or in OpenSSL's traditional format.
+pub fn private_key_pem(bytes: &[u8]) -> Result<String, EncryptedKey> {
+    let text = normalize_pem(bytes);
+    let mut keys = text.split("-----BEGIN ").filter(|block| block.contains("PRIVATE KEY-----")).peekable();
+    let is_encrypted =
+        |block: &str| block.starts_with("ENCRYPTED ") || block.contains("Proc-Type: 4,ENCRYPTED");
+    if keys.peek().is_some() && keys.all(is_encrypted) { Err(EncryptedKey) } else { Ok(text) }
+}
+
 fn utf8(bytes: Vec<u8>) -> Result<String, BadEncoding> {
     String::from_utf8(bytes).map_err(|error| {
         let (valid, rest) = error.as_bytes().split_at(error.utf8_error().valid_up_to());
@@ -121,5 +139,17 @@ mod tests {
         }
         assert_eq!(decode(b"\xFF\xFEa\0b".into()), Err(BadEncoding::Wide { encoding: "UTF-16" }));
         assert_eq!(decode(b"PK\x03\x04\x14\0".into()), Err(BadEncoding::Binary));
+    }
+
+    #[test]
+    fn an_encrypted_key_is_recognized_in_both_formats() {
+        let block = |kind: &str, body: &str| {
+            format!("-----BEGIN {kind} KEY-----\n{body}\n-----END {kind} KEY-----\n")
+        };
+        let pkcs8 = block("ENCRYPTED PRIVATE", "AAAA");
+        for file in [&pkcs8, &block("RSA PRIVATE", "Proc-Type: 4,ENCRYPTED\n\nAAAA")] {
+            assert_eq!(private_key_pem(file.as_bytes()), Err(EncryptedKey));
+        }
+        assert!(private_key_pem((pkcs8 + &block("PRIVATE", "AAAA")).as_bytes()).is_ok());
     }
 }

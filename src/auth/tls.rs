@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aws_lc_rs::digest;
-use config::encoding::normalize_pem;
+use config::encoding::{EncryptedKey, normalize_pem, private_key_pem};
 use config::node::{ClientCertificate, HttpsFile, TlsVersion};
 use gateway_io::stream::wall_clock::WallClock;
 use http::HeaderValue;
@@ -68,6 +68,8 @@ pub enum FileError {
     TooLarge { bytes: usize, bytes_max: usize },
     #[error(transparent)]
     Pem(#[from] rustls::pki_types::pem::Error),
+    #[error(transparent)]
+    EncryptedKey(#[from] EncryptedKey),
     #[error("found no certificate, expected a PEM CERTIFICATE")]
     NoCertificate,
     #[error(transparent)]
@@ -322,8 +324,9 @@ pub(crate) fn compile(
     let mut keys = Vec::new();
     for (paths, [certificate, key]) in file.certificates.iter().zip(&pem.certificates) {
         let chain = certificates(&paths.certificate, certificate)?;
-        let key = PrivateKeyDer::from_pem_slice(normalize_pem(key).as_bytes())
-            .map_err(|error| file_error(&paths.key, error))?;
+        let key = private_key_pem(key).map_err(|error| file_error(&paths.key, error))?;
+        let key =
+            PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| file_error(&paths.key, error))?;
         let (names, until) = read(&paths.certificate, &chain[0])?;
         expiries.insert(paths.certificate.clone(), until);
         let key = CertifiedKey::from_der(chain, key, &provider);

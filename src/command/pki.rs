@@ -213,11 +213,12 @@ fn read_ca(dir: &Path) -> io::Result<Option<Issuer<'static, KeyPair>>> {
 }
 
 fn issuer(certificate: &str, key: &str) -> io::Result<Issuer<'static, KeyPair>> {
-    let unusable = |file: &str, error: rcgen::Error| {
+    let unusable = |file: &str, error: &dyn std::error::Error| {
         io::Error::new(io::ErrorKind::InvalidData, format!("{file} is invalid: {error}"))
     };
-    let key = KeyPair::from_pem(key).map_err(|e| unusable("ca.key", e))?;
-    Issuer::from_ca_cert_pem(certificate, key).map_err(|e| unusable("ca.pem", e))
+    let key = config::encoding::private_key_pem(key.as_bytes()).map_err(|e| unusable("ca.key", &e))?;
+    let key = KeyPair::from_pem(&key).map_err(|e| unusable("ca.key", &e))?;
+    Issuer::from_ca_cert_pem(certificate, key).map_err(|e| unusable("ca.pem", &e))
 }
 
 fn generation_failed(error: rcgen::Error) -> io::Error {

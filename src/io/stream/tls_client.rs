@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use config::encoding::normalize_pem;
+use config::encoding::{EncryptedKey, normalize_pem, private_key_pem};
 use config::upstream::{Protocol, UpstreamTls};
 use parking_lot::Mutex;
 use rustls::client::ClientConfig;
@@ -70,6 +70,8 @@ pub enum TlsClientError {
     NoCa { file: String },
     #[error("invalid client key: {0}")]
     Key(rustls::pki_types::pem::Error),
+    #[error("invalid client key: {0}")]
+    EncryptedKey(#[from] EncryptedKey),
     #[error("the client certificate and key are invalid or do not match: {0}")]
     ClientCertificate(rustls::Error),
     #[error(transparent)]
@@ -214,7 +216,7 @@ impl TlsClient {
         let mut config = match &files.client {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
-                let key = PrivateKeyDer::from_pem_slice(normalize_pem(key).as_bytes())
+                let key = PrivateKeyDer::from_pem_slice(private_key_pem(key)?.as_bytes())
                     .map_err(TlsClientError::Key)?;
                 let chain = certificates(certificate).collect();
                 builder.with_client_auth_cert(chain, key).map_err(TlsClientError::ClientCertificate)?
