@@ -66,7 +66,7 @@ enum PublicFileCause {
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret {
     bytes: Vec<u8>,
-    /// The file without its last LF, if that differs from `bytes` by a CR, a byte order mark or its encoding. Stored
+    /// The file without its last LF, if that differs from `bytes` by a CR, blank lines, a byte order mark or its encoding. Stored
     /// fingerprints are of this form, and a signer that reads the same file may use it as its key.
     verbatim: Option<Vec<u8>>,
 }
@@ -86,7 +86,7 @@ impl Secret {
     /// # Errors
     /// If it is too short.
     pub fn from_bytes(bytes: Vec<u8>) -> Result<Self, SecretError> {
-        Self::trimmed(bytes).long_enough_to_sign()
+        Self::of_any_length(bytes)?.long_enough_to_sign()
     }
 
     /// A secret whose length another party has chosen, such as an OAuth client secret.
@@ -98,7 +98,7 @@ impl Secret {
         if secret.bytes.is_empty() { Err(SecretError::Empty) } else { Ok(secret) }
     }
 
-    /// Removes what editors add: one line ending, and from text a byte order mark.
+    /// Removes what editors add: one line ending, and from text a byte order mark and final blank lines.
     fn trimmed(mut raw: Vec<u8>) -> Self {
         let text = match raw.as_slice() {
             [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] => decode(raw.clone()).ok().filter(|text| text.is_ascii()),
@@ -107,8 +107,10 @@ impl Secret {
         raw.pop_if(|last| *last == b'\n');
         let Some(text) = text else { return Self { bytes: raw, verbatim: None } };
         let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
-        let text = text.strip_suffix('\n').unwrap_or(text);
-        let bytes = text.strip_suffix('\r').unwrap_or(text).as_bytes().to_vec();
+        // Spaces at the end of the secret's own line are part of it.
+        let visible = text.trim_ascii_end().len();
+        let end = text[visible..].find(['\r', '\n']).map_or(text.len(), |at| visible + at);
+        let bytes = text.as_bytes()[..end].to_vec();
         Self { verbatim: (raw != bytes).then_some(raw), bytes }
     }
 
@@ -245,12 +247,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_newline_at_the_end_is_not_part_of_the_secret() {
+    fn blank_lines_at_the_end_are_not_part_of_the_secret() {
         let with = |tail: &str| {
             Secret::from_bytes(format!("{}{tail}", "s".repeat(32)).into_bytes()).expect("long enough")
         };
         assert_eq!(with("\n"), with(""));
-        assert_ne!(with("\n\n"), with("\n"));
+        for tail in ["\n\n", "\r\n\r\n", "\n \t\n"] {
+            assert_eq!(with(tail).expose(), with("").expose());
+        }
+        assert!(with(" \n").expose().ends_with(b"s "));
+        // and the form that stored fingerprints cover still verifies tokens
+        assert!(with("\n\n").verbatim().expect("it differs").expose().ends_with(b"s\n"));
     }
 
     #[test]

@@ -67,7 +67,9 @@ impl CorsRule {
             HeaderValue::try_from(&text).map_err(|_| RouteError::invalid("list of header names", &text))
         };
         let expose = [&[ALWAYS_EXPOSED.to_owned()], cors.expose.as_slice()].concat().join(", ");
-        let headers = (!cors.headers.is_empty()).then(|| value(cors.headers.join(", "))).transpose()?;
+        // To browsers, `*` never covers `Authorization`, and covers nothing in a request with credentials.
+        let allows_all = cors.headers.is_empty() || cors.headers.iter().any(|name| name == "*");
+        let headers = (!allows_all).then(|| value(cors.headers.join(", "))).transpose()?;
         Ok(Self {
             origins: origins.collect(),
             credentials: cors.credentials,
@@ -181,6 +183,10 @@ mod tests {
         assert_eq!(found(header::ACCESS_CONTROL_ALLOW_HEADERS), Some("authorization"));
         assert_eq!(found(header::ACCESS_CONTROL_MAX_AGE), Some("600"));
         assert!(rule(&["https://other.example"]).preflight(&request).headers().is_empty());
+        // and a wildcard is replaced with the requested names
+        let any =
+            CorsRule::compile(&Cors { headers: vec!["*".into()], ..cors(&["*"]) }).expect("valid names");
+        assert_eq!(any.preflight(&request).headers()[header::ACCESS_CONTROL_ALLOW_HEADERS], "authorization");
     }
 
     #[test]
