@@ -38,7 +38,7 @@ const LIBRARIES: &[(&str, &[&str])] = &[
     ("rustls", &["cluster/src/tls", "src/auth/tls", "src/io/stream/tls_client", "src/io/stream/wall_clock"]),
     ("tokio_rustls", &["cluster/src/tls", "src/auth/tls", "src/io/stream/tls_client"]),
     ("x509_parser", &["cluster/src/tls", "src/auth/tls", "src/io/stream/tls_client", "src/auth/jwt/jwks"]),
-    ("regex_syntax", &["config/src/pattern.rs"]),
+    ("regex_syntax", &["config/src/pattern"]),
 ];
 
 /// These macros panic on a closed pipe, so only tests may use them.

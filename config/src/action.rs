@@ -490,5 +490,6 @@ pub(crate) fn parse_set(name: &str) -> Result<String, Expected> {
     if Edits::may_set(&name) {
         return Ok(name);
     }
-    Err(Expected::from("a header other than `authorization`").with_help("it can be removed, but not set"))
+    Err(Expected::from("a header other than `authorization`")
+        .with_help("it can be removed, but not set; to authenticate to an upstream, use its `credential`"))
 }

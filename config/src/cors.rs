@@ -20,7 +20,7 @@ section! {
         /// Whether pages may send cookies and client certificates. Tokens in `Authorization` do not require
         /// this.
         credentials: bool = Boolean.or("false"),
-        /// Allowed request headers.
+        /// Allowed request headers. `*` allows all, also with `credentials`.
         headers: Vec<String> = texts(text(parse_header_name), 64).or_empty("whatever the preflight requests"),
         /// Response headers that pages may read, in addition to the gateway's own.
         expose: Vec<String> = texts(text(parse_header_name), 64).or_empty("none"),

@@ -75,6 +75,25 @@ impl Diagnostic {
         }
     }
 
+    /// The path, the message and the help on one line, for input that is not a file.
+    pub fn summary(&self) -> String {
+        self.message() + &self.help.as_ref().map(|help| format!(" (help: {help})")).unwrap_or_default()
+    }
+
+    fn message(&self) -> String {
+        let Self { path, found, expected, .. } = self;
+        let separator = if path.is_empty() { "" } else { ": " };
+        if expected.is_empty() {
+            return format!("{path}{separator}{found}");
+        }
+        format!("{path}{separator}found {found}, expected {expected}")
+    }
+
+    /// A warning about the value at `path`. See [`locate`] for its position.
+    pub fn warning_at(path: impl Into<String>, sentence: impl Into<String>, help: impl Into<String>) -> Self {
+        Self::warning(Position::NONE, path, sentence, help)
+    }
+
     /// A warning, worded as a complete sentence.
     pub(crate) fn warning(
         position: Position,
@@ -172,15 +191,20 @@ impl fmt::Display for Severity {
 /// position or help.
 impl fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: ", self.severity)?;
-        if !self.path.is_empty() {
-            write!(f, "{}: ", self.path)?;
-        }
-        if self.expected.is_empty() {
-            return f.write_str(&self.found);
-        }
-        write!(f, "found {}, expected {}", self.found, self.expected)
+        write!(f, "{}: {}", self.severity, self.message())
     }
+}
+
+/// Gives each diagnostic the position that the key at its path has in `text`.
+pub fn locate(text: &str, mut diagnostics: Vec<Diagnostic>) -> Vec<Diagnostic> {
+    if let Some(tree) = diagnostics.first().and_then(|_| yaml::read_all(text).ok()) {
+        for diagnostic in &mut diagnostics {
+            let position = yaml::find(&tree, &diagnostic.path).key;
+            diagnostic.line = position.line;
+            diagnostic.column = position.column;
+        }
+    }
+    diagnostics
 }
 
 /// Renders a message about the value at `path`, in the style of [`render`].
@@ -307,6 +331,15 @@ pub fn render(file_name: &str, text: &str, diagnostics: &[Diagnostic]) -> String
         out.push_str(&too_many(file_name, next.severity));
     }
     out
+}
+
+/// As [`render`], for the body of a request. A body of one line gets no positions, because a program has generated it, for example
+/// from the flags of a command.
+pub fn render_body(name: &str, body: &str, diagnostics: &[Diagnostic]) -> String {
+    if body.lines().nth(1).is_some() || diagnostics.len() > DIAGNOSTICS_MAX {
+        return render(name, body, diagnostics);
+    }
+    diagnostics.iter().map(Diagnostic::summary).collect::<Vec<_>>().join("\n")
 }
 
 /// The source line and a caret under `column`. A long line is cut so that the caret stays in view.

@@ -104,6 +104,13 @@ impl<'a> Findings<'a> {
         self.add(path, |found| found.key, sentence, String::new()).severity = Severity::Warning;
     }
 
+    /// Like [`Findings::key_warning`], with help.
+    pub fn warning(&mut self, path: &ValuePath<'_>, sentence: impl Into<String>, help: &str) {
+        let diagnostic = self.key_error(path, sentence, "");
+        diagnostic.severity = Severity::Warning;
+        diagnostic.help = Some(help.to_owned());
+    }
+
     /// Adds an error about a key.
     pub fn key_error(
         &mut self,

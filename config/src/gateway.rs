@@ -9,7 +9,7 @@ use crate::diagnostic::{DIAGNOSTICS_MAX, Diagnostic, Expected, Parsed, Position,
 use crate::findings::Findings;
 use crate::ids::RouteName;
 use crate::reader::{ConfigValue, Diagnostics};
-use crate::{alias, configuration, variables, yaml};
+use crate::{alias, configuration, lint, variables, yaml};
 
 pub use crate::configuration::GatewayConfiguration;
 
@@ -33,7 +33,9 @@ pub fn parse(text: &str) -> Parsed<GatewayConfiguration> {
     check(&partial, &mut findings);
     diagnostics.extend(findings.finish());
     variables::check(&tree, variables::Expansion::Nothing, &mut diagnostics);
-    let checked = conclude(diagnostics, partial.complete())?;
+    let configuration = partial.complete();
+    diagnostics.extend(configuration.iter().flat_map(|configuration| lint::gateway(&tree, configuration)));
+    let checked = conclude(diagnostics, configuration)?;
     let bytes = checked.value.to_canonical_json().len();
     if bytes > GatewayConfiguration::JSON_BYTES_MAX {
         let found = format!("a configuration of {bytes} bytes as JSON, the form that nodes replicate");

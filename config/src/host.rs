@@ -69,6 +69,11 @@ pub(crate) fn parse_host(text: &str) -> Result<String, Expected> {
     }
     let help = match text {
         "*" | "*." => Some("omit `hosts` to match every host"),
+        _ if text.contains("://") => Some("write only the host, without a scheme, port or path"),
+        _ if text.contains([' ', ',']) => Some("write several hosts as a list: [a.example, b.example]"),
+        _ if text.starts_with('.') => {
+            Some("list the domain and its subdomains: [example.com, \"*.example.com\"]")
+        }
         _ if text.contains('*') => {
             Some("a wildcard must come first and matches one or more labels: *.example.com")
         }

@@ -374,7 +374,7 @@ choice! {
     /// Where a node finds a secret. The configuration never contains the secret itself.
     #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
     pub enum SecretSource {
-        /// A file on each node. One trailing newline is ignored.
+        /// A file on each node. Trailing newlines and blank lines are ignored.
         File(String) = "file": any_text(),
         /// An environment variable of the process on each node.
         Env(String) = "env": any_text(),

@@ -69,6 +69,7 @@ pub mod upstream;
 pub mod alias;
 mod check;
 pub mod gateway;
+mod lint;
 pub mod node;
 mod since_protocol;
 mod spelling;

@@ -32,7 +32,7 @@ use crate::reader::{ConfigValue, Diagnostics, Fields};
 use crate::section::{Partial, Section, defaults, section};
 use crate::shape::Key;
 use crate::variables::Expansion;
-use crate::{alias, variables, yaml};
+use crate::{alias, lint, variables, yaml};
 
 /// Parses a node file in an empty environment. See [`parse_in`].
 ///
@@ -56,10 +56,9 @@ pub fn parse_in(text: &str, folder: &Path, environment: Environment<'_>) -> Pars
     alias::normalize(&mut tree, &keys(), &mut diagnostics);
     let partial = NodeSections::read(&ConfigValue::root_in(&tree, folder), &mut diagnostics);
     variables::check(&written, Expansion::Environment, &mut diagnostics.list);
-    conclude(
-        diagnostics.list,
-        NodeSections::complete(partial).ok().map(|sections| sections.into_file(folder)),
-    )
+    let file = NodeSections::complete(partial).ok().map(|sections| sections.into_file(folder));
+    diagnostics.list.extend(file.iter().flat_map(|file| lint::node(&tree, file)));
+    conclude(diagnostics.list, file)
 }
 
 pub(crate) fn keys() -> Vec<Key> {

@@ -222,7 +222,11 @@ impl PathPattern {
     /// A description of valid expressions.
     pub fn parse(text: &str) -> Result<Self, Expected> {
         let begin = || {
-            let help = "it matches the whole path, so it needs no `^`; put flags and alternatives after the first `/`";
+            let help = if text.starts_with('~') {
+                TILDE_HELP
+            } else {
+                "it matches the whole path, so it needs no `^`; put flags and alternatives after the first `/`"
+            };
             let wanted = "a regular expression that begins with a literal `/`, such as /v[0-9]+/.*";
             Expected { expected: wanted.to_owned(), help: Some(help.to_owned()) }
         };
@@ -302,14 +306,30 @@ pub(crate) fn parse_exact(path: &str) -> Result<String, Expected> {
 pub(crate) const PATH_RULE: &str =
     "a path such as /orders: visible ASCII without `?`, `#`, `\\`, empty or dot segments; `%20` for a space";
 
+/// For a regular expression in the syntax of Kong or nginx, where it need not match the whole path.
+const TILDE_HELP: &str = "write `{regex: …}` without the `~` or `^`; it must match the whole path, so append `.*` unless it ends in `$`";
+
 fn parse_plain(path: &str, why: &str) -> Result<String, Expected> {
     let error = |help: Option<String>| Expected { help, ..PATH_RULE.into() };
-    let Some(rest) = path.strip_prefix('/') else { return Err(error(Some("begin it with `/`".to_owned()))) };
+    let Some(rest) = path.strip_prefix('/') else {
+        let help = match path.as_bytes() {
+            [b'~', ..] | [b'^', b'/', ..] => TILDE_HELP,
+            [b'=', ..] => "write `{exact: …}` without the `=`",
+            _ if path.contains("://") => "remove the scheme and the host, which have their own keys",
+            _ => "begin it with `/`",
+        };
+        return Err(error(Some(help.to_owned())));
+    };
     if rest.is_empty() {
         return Ok(path.to_owned());
     }
     if rest.contains('*') {
-        return Err(error(Some(format!("remove the `*`; {why}"))));
+        let before = path.trim_end_matches('*');
+        return Err(error(Some(if before.ends_with('/') && !before.contains('*') {
+            format!("remove the `*`; {why}")
+        } else {
+            "a plain path has no wildcards; use `template` or `regex`".to_owned()
+        })));
     }
     if rest.contains(['{', '}']) {
         return Err(error(Some("write `{template: …}` for a path with captures".to_owned())));

@@ -5,6 +5,8 @@
 //! must not depend on a library version. They are validated when YAML is parsed, when a node receives a
 //! configuration from an operator, and when a node is about to use them.
 
+mod examples;
+
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
@@ -21,6 +23,7 @@ pub struct Pattern {
     text: Arc<str>,
     /// `None`: the expression is invalid.
     regex: Arc<OnceLock<Option<Regex>>>,
+    examples: Arc<OnceLock<Vec<String>>>,
 }
 
 impl Pattern {
@@ -35,7 +38,7 @@ impl Pattern {
     /// If the expression is too long, malformed, or too large when compiled.
     pub fn parse(text: &str) -> Result<Self, Expected> {
         let regex = Self::compiled(text)?;
-        Ok(Self { text: text.into(), regex: Arc::new(OnceLock::from(Some(regex))) })
+        Ok(Self { text: text.into(), regex: Arc::new(OnceLock::from(Some(regex))), examples: Arc::default() })
     }
 
     /// Compiles the expression, unless it is already compiled.
@@ -89,6 +92,14 @@ impl Pattern {
         regex.as_ref().is_none_or(|regex| regex.is_match(value))
     }
 
+    /// Some values that match, the most readable first. There may be none, even if the expression can match.
+    pub fn examples(&self) -> &[String] {
+        self.examples.get_or_init(|| {
+            let candidates = regex_syntax::parse(&self.text).map(|hir| examples::of(&hir));
+            candidates.unwrap_or_default().into_iter().filter(|value| self.is_match(value)).collect()
+        })
+    }
+
     /// The literal prefix of every matching value, and whether that prefix is the whole value.
     pub(crate) fn beginning(&self) -> (String, bool) {
         let mut text = String::new();
@@ -131,7 +142,7 @@ fn literal(hir: &Hir, text: &mut String) -> bool {
 
 impl From<String> for Pattern {
     fn from(text: String) -> Self {
-        Self { text: text.into(), regex: Arc::default() }
+        Self { text: text.into(), regex: Arc::default(), examples: Arc::default() }
     }
 }
 
@@ -187,5 +198,14 @@ mod tests {
         assert_eq!(beginning("/a|b").0, "");
         assert_eq!(beginning("/?a").0, "");
         assert_eq!(beginning("/(?i)a/b"), ("/".to_owned(), false));
+    }
+
+    #[test]
+    fn examples_take_each_branch_and_start_with_a_readable_one() {
+        let examples = |text| Pattern::parse(text).expect("valid").examples().to_vec();
+        assert_eq!(examples(r"/(?i)users/\d+/[^/]*")[0], "/users/1/x");
+        let all = examples("(ab|cd)e?");
+        assert!(["abe", "cde", "ab"].iter().all(|value| all.iter().any(|it| it == value)), "{all:?}");
+        assert_eq!(examples("a$b"), [""; 0]);
     }
 }

@@ -35,7 +35,7 @@ section! {
         /// Which requests the route matches.
         matches as "match": Match = section().required(),
         /// Among the matching routes, the highest priority wins, then the most specific match.
-        priority: i16 = Number(-1_000..=1_000).or("0"),
+        priority: i16 = Number(-Self::PRIORITY_MAX..=Self::PRIORITY_MAX).or("0"),
         /// Path forms and header names that are otherwise rejected or dropped: `%2F`, `//`, and `_` in header
         /// names.
         accept: Vec<Accept> = texts(Words(&Accept::WORDS), Accept::WORDS.len()).or_empty("none"),
@@ -133,6 +133,8 @@ section! {
 }
 
 impl Route {
+    pub const PRIORITY_MAX: i16 = 1_000;
+
     /// The upstreams that requests may be forwarded to. Empty if the gateway responds itself.
     pub fn upstreams(&self) -> impl Iterator<Item = &UpstreamName> {
         self.action.upstreams()

@@ -44,6 +44,15 @@ pub fn parse_yaml_or_csv(text: &str, configuration: &GatewayConfiguration) -> Pa
     read(&tree, configuration, diagnostics)
 }
 
+/// Whether `text` is a file for [`parse_yaml_or_csv`], and not a gateway configuration.
+pub fn is_list(text: &str) -> bool {
+    match yaml::read_all(text).map(|tree| tree.value) {
+        Ok(Value::Map(entries)) => matches!(entries.as_slice(), [(key, _)] if key.text == "tenants"),
+        // Broken YAML can have a line that looks like a header row.
+        _ => !text.contains(": ") && Table::find(text).is_some(),
+    }
+}
+
 fn read(
     tree: &Node,
     configuration: &GatewayConfiguration,

@@ -9,6 +9,9 @@ use crate::yaml::{Node, Value};
 /// The longest name that is shown, in characters.
 const NAME_CHARS_MAX: usize = 256;
 
+/// The keys whose values name files. Elsewhere, `~` may start one of Kong's regular expressions.
+const FILE_KEYS: [&str; 7] = ["ca", "certificate", "client_ca", "data", "file", "files", "key"];
+
 /// Variables of nginx. `$filter` and the like are not listed, because OData uses them literally.
 const NGINX_NAMES: [&str; 15] = [
     "args",
@@ -61,15 +64,23 @@ pub(crate) enum Expansion {
 
 /// Adds help to errors in values that contain a variable, and warns about valid values that contain one.
 pub(crate) fn check(tree: &Node, expansion: Expansion, diagnostics: &mut Vec<Diagnostic>) {
+    check_value("", tree, expansion, diagnostics);
+}
+
+fn check_value(key: &str, tree: &Node, expansion: Expansion, diagnostics: &mut Vec<Diagnostic>) {
     let Value::Text(text) = &tree.value else {
         match &tree.value {
-            Value::List(items) => items.iter().for_each(|item| check(item, expansion, diagnostics)),
-            Value::Map(entries) => entries.iter().for_each(|(_, value)| check(value, expansion, diagnostics)),
+            Value::List(items) => {
+                items.iter().for_each(|item| check_value(key, item, expansion, diagnostics))
+            }
+            Value::Map(entries) => {
+                entries.iter().for_each(|(key, value)| check_value(&key.text, value, expansion, diagnostics))
+            }
             _ => {}
         }
         return;
     };
-    let Some((found, expected, help)) = describe(text, expansion) else { return };
+    let Some((found, expected, help)) = describe(key, text, expansion) else { return };
     let line = tree.position.line;
     let column = tree.position.column;
     let wrong =
@@ -83,7 +94,7 @@ pub(crate) fn check(tree: &Node, expansion: Expansion, diagnostics: &mut Vec<Dia
 }
 
 /// What was found, what is expected, and the help. Only a name is quoted: the rest of the value may be a secret.
-fn describe(text: &str, expansion: Expansion) -> Option<(String, &'static str, String)> {
+fn describe(key: &str, text: &str, expansion: Expansion) -> Option<(String, &'static str, String)> {
     if expansion == Expansion::Environment && text.contains("${") {
         return None;
     }
@@ -98,15 +109,23 @@ fn describe(text: &str, expansion: Expansion) -> Option<(String, &'static str, S
         return Some((format!("the variable {name}"), "its value", help));
     }
     if let Some(name) = proxy_variable(text) {
-        let help = "variables are not expanded; upstreams already receive `x-real-ip`, `x-forwarded-*` and `x-request-id`, and a \
-                    `template` can reuse parts of the path";
+        let help = match name {
+            "$host" | "$http_host" if key.eq_ignore_ascii_case("host") => {
+                "a redirect keeps the host by default, and an upstream receives it with `preserve_host: true`"
+            }
+            "$http_upgrade" | "$connection_upgrade" => "set `upgrades: [websocket]` on the route instead",
+            _ => {
+                "upstreams already receive `x-forwarded-for` with the client's address, `x-forwarded-proto`, \
+                 `x-forwarded-host` and `x-request-id`, and a `template` can reuse parts of the path"
+            }
+        };
         return Some((
             format!("the variable {}", truncate(name, NAME_CHARS_MAX)),
             "a literal value",
-            help.to_owned(),
+            format!("variables are not expanded; {help}"),
         ));
     }
-    if text.starts_with("~/") {
+    if text.starts_with("~/") && FILE_KEYS.contains(&key) {
         let help = "`~` is not expanded, so this names a directory called `~`; write the full path";
         return Some((
             "a path that starts with `~`".to_owned(),

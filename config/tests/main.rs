@@ -1,5 +1,6 @@
 //! Tests of the parser through its public interface. They are one program, so that it is compiled and linked once.
 
+mod advice;
 mod aliases;
 mod canonical;
 mod diagnostics;

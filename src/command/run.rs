@@ -123,12 +123,13 @@ pub fn parse_node_file(text: &str, folder: &Path) -> Parsed<NodeFile> {
 
 /// Validates `log.filter`, which only the logger can parse.
 pub fn check_log(log: &LogFile) -> Result<(), Diagnostic> {
-    filter(&log.filter).map(drop)
+    filter(&log.directives()).map(drop)
 }
 
 /// Sends this process's log to standard error.
 pub fn log_to_stderr(log: &LogFile) -> Result<(), ConfigError> {
-    let filter = filter(&log.filter).map_err(|diagnostic| ConfigError::LogFilter(Box::new(diagnostic)))?;
+    let filter =
+        filter(&log.directives()).map_err(|diagnostic| ConfigError::LogFilter(Box::new(diagnostic)))?;
     // The logger reports a failed write with `eprintln!`, which panics once the terminal has closed.
     let lines = tracing_subscriber::fmt().log_internal_errors(false);
     let lines = lines.with_env_filter(filter).with_writer(|| EscapingWriter(std::io::stderr()));
@@ -214,5 +215,12 @@ mod tests {
         assert_eq!(logged("error,quorumgate::upstream=info"), ["moved"]);
         let message = filter("info,quorumgate=loud").expect_err("no level").to_string();
         assert!(message.contains("a filter such as `info`"), "{message}");
+    }
+
+    #[test]
+    fn level_names_of_other_programs_select_the_nearest_level() {
+        let directives = |filter: &str| LogFile { filter: filter.to_owned(), json: false }.directives();
+        assert_eq!(directives("WARNING, h2=crit"), "warn,h2=error");
+        assert_eq!(logged(&directives("notice")), ["ours", "moved"]);
     }
 }

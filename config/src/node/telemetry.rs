@@ -13,11 +13,42 @@ use crate::web_url::WebUrl;
 section! {
     /// Log level and format.
     pub struct LogFile {
-        /// A log level such as `info`, or per-module levels such as `info,quorumgate=debug`.
+        /// A log level (`off`, `error`, `warn`, `info`, `debug`, `trace`), or per-module levels such as `info,quorumgate=debug`.
+        /// Names from other programs, such as `warning`, `notice` and `crit`, select the nearest level.
         filter: String = any_text().or("info"),
         /// Plain text, or one JSON object per line.
         json as "format": bool = Words(&[("text", false), ("json", true)]).or("text"),
     }
+}
+
+impl LogFile {
+    /// The filter in the logger's syntax. The logger would take the level names of syslog and nginx for module names.
+    pub fn directives(&self) -> String {
+        let translate = |directive: &str| match directive.rsplit_once('=') {
+            Some((module, name)) => format!("{}={}", module.trim(), level(name).unwrap_or(name)),
+            None => level(directive).unwrap_or(directive.trim()).to_owned(),
+        };
+        self.filter.split(',').map(translate).collect::<Vec<_>>().join(",")
+    }
+
+    /// Whether the filter sets a level for all of the gateway's modules.
+    pub(crate) fn covers_all_modules(&self) -> bool {
+        self.directives()
+            .split(',')
+            .any(|it| level(it).is_some() || it.split('=').next() == Some("quorumgate"))
+    }
+}
+
+fn level(name: &str) -> Option<&'static str> {
+    Some(match name.trim().to_ascii_lowercase().as_str() {
+        "off" | "0" | "none" => "off",
+        "error" | "1" | "err" | "crit" | "critical" | "alert" | "emerg" | "fatal" | "panic" => "error",
+        "warn" | "2" | "warning" => "warn",
+        "info" | "3" | "notice" => "info",
+        "debug" | "4" => "debug",
+        "trace" | "5" => "trace",
+        _ => return None,
+    })
 }
 
 impl Default for LogFile {

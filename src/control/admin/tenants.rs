@@ -71,8 +71,9 @@ pub async fn set(
 fn parse_import(view: &View, body: &str) -> Result<(usize, Vec<TenantsChange>), AdminRejection> {
     let document =
         view.configuration.as_ref().ok_or_else(|| AdminRejection::conflict(TenantError::NoConfiguration))?;
-    let checked = config::tenants::parse(body, document)
-        .map_err(|errors| AdminRejection::invalid(config::diagnostic::render("tenants", body, &errors)))?;
+    let checked = config::tenants::parse(body, document).map_err(|errors| {
+        AdminRejection::invalid(config::diagnostic::render_body("tenants", body, &errors))
+    })?;
     if let Some(trial) = view.trial {
         let previous = revisions::find(view, Some(trial.back_to.0)).and_then(revisions::parse);
         if !previous.is_ok_and(|previous| config::tenants::parse(body, &previous.document).is_ok()) {

@@ -1,0 +1,28 @@
+//! Warns of valid settings that do nothing, or something other than they do in nginx, Kong or Traefik.
+//!
+//! Their meaning is released, so it stays. These checks run only on files, and never when a node reads a stored revision.
+
+mod combinations;
+mod literals;
+
+use std::collections::BTreeSet;
+
+use crate::configuration::GatewayConfiguration;
+use crate::diagnostic::Diagnostic;
+use crate::findings::Findings;
+use crate::node::NodeFile;
+use crate::yaml::Node;
+
+pub(crate) fn gateway(tree: &Node, configuration: &GatewayConfiguration) -> Vec<Diagnostic> {
+    let mut findings = Findings::in_file(tree, BTreeSet::new());
+    literals::check(tree, literals::GATEWAY, &mut findings);
+    combinations::check_gateway(configuration, &mut findings);
+    findings.finish()
+}
+
+pub(crate) fn node(tree: &Node, file: &NodeFile) -> Vec<Diagnostic> {
+    let mut findings = Findings::in_file(tree, BTreeSet::new());
+    literals::check(tree, literals::NODE, &mut findings);
+    combinations::check_log(file, &mut findings);
+    [findings.finish(), combinations::alert_warnings(file)].concat()
+}

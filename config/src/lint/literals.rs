@@ -1,0 +1,207 @@
+//! Values that have a special meaning in another proxy, but are taken literally here.
+
+use crate::findings::{Findings, ValuePath};
+use crate::web_url::WebUrl;
+use crate::yaml::{Node, Value};
+
+/// What the value does, and what to write instead.
+type Warning = Option<(&'static str, &'static str)>;
+
+/// Where a check applies, and the check. The steps of a place are keys: `a|b` is either key, `*` is any, and a last step `KEY`
+/// selects the keys of a map instead of its values. Lists need no step.
+type Rule = (&'static str, fn(&str) -> Warning);
+
+pub(super) const GATEWAY: &[Rule] = &[
+    ("routes.body_bytes_max", body_limit),
+    ("routes.match.hosts", catch_all_host),
+    ("routes.match.path", regex_as_path),
+    ("routes.match.path.prefix|exact", regex_as_path),
+    ("routes.match.path.regex", path_regex),
+    ("routes.match.headers|query|cookies.*", pattern_as_value),
+    ("routes.match.headers.KEY", hidden_header),
+    ("routes.match|access.claims.*", wildcard),
+    ("routes.match.sources", unspecified_address),
+    ("routes.access.scopes|any_scope", comma_list),
+    ("routes.headers.request|response.remove", header_wildcard),
+    ("routes.headers.request|response.set.*", empty_header),
+    ("routes.forward_auth.copy_headers|cache_by", header_wildcard),
+    ("routes.partition.upstreams.KEY", catch_all_partition),
+    ("routes.ip_restriction.allow|deny", unspecified_address),
+    ("ip_restriction.allow|deny", unspecified_address),
+    ("issuers.*.issuer", discovery_url),
+    ("issuers.*.audiences|types", wildcard),
+    ("issuers.*.audiences", comma_list),
+    ("issuers.*.login.scopes", comma_list),
+    ("quotas.*.time_zone", fixed_offset),
+    ("flags.*.tenants", wildcard),
+    ("tenants.KEY", wildcard),
+];
+
+pub(super) const NODE: &[Rule] = &[
+    ("limits.body_bytes_max", body_limit),
+    ("http.trusted_proxies", unspecified_address),
+    ("http.proxy_protocol.from", unspecified_address),
+    ("access_log.file", log_destination),
+    ("traces.url", collector_url),
+];
+
+pub(super) fn check(tree: &Node, rules: &[Rule], findings: &mut Findings<'_>) {
+    for (place, rule) in rules {
+        let steps: Vec<&str> = place.split('.').collect();
+        let Some(section) = tree.get(steps[0]) else { continue };
+        visit(section, &ValuePath::section(steps[0]), &steps[1..], &mut |path, text| {
+            if let Some((sentence, help)) = rule(text) {
+                findings.warning(path, sentence, help);
+            }
+        });
+    }
+}
+
+fn visit(node: &Node, path: &ValuePath<'_>, steps: &[&str], found: &mut dyn FnMut(&ValuePath<'_>, &str)) {
+    match (&node.value, steps) {
+        (Value::List(items), _) => {
+            for (index, item) in items.iter().enumerate() {
+                visit(item, &path.index(index), steps, found);
+            }
+        }
+        (Value::Map(entries), ["KEY"]) => {
+            entries.iter().for_each(|(key, _)| found(&path.key(&key.text), &key.text))
+        }
+        (Value::Map(entries), [step, rest @ ..]) => {
+            for (key, value) in entries {
+                if *step == "*" || step.split('|').any(|name| name == key.text) {
+                    visit(value, &path.key(&key.text), rest, found);
+                }
+            }
+        }
+        (_, []) => node.as_text().into_iter().for_each(|text| found(path, text)),
+        _ => {}
+    }
+}
+
+/// In nginx and Traefik, 0 means no limit. Kong counts megabytes.
+fn body_limit(text: &str) -> Warning {
+    match text.parse::<u64>().ok()? {
+        0 => Some((
+            "A limit of 0 rejects every request that has a body.",
+            "write `1024GiB` for the highest limit, or `0B` to reject all bodies",
+        )),
+        1..1024 => {
+            Some(("A number without a unit counts bytes, not megabytes.", "add the unit `MiB`, `KiB` or `B`"))
+        }
+        _ => None,
+    }
+}
+
+fn catch_all_host(text: &str) -> Warning {
+    matches!(text, "_" | "_default_" | "default_server" | "0.0.0.0").then_some((
+        "This is not a default host: it matches only requests with exactly this `Host` header.",
+        "omit `hosts` to match every host",
+    ))
+}
+
+fn regex_as_path(text: &str) -> Warning {
+    (text.contains(['|', '[']) || text.contains(".+") || text.ends_with('$')).then_some((
+        "This path looks like a regular expression, but is compared literally.",
+        "write `path: {regex: …}`, or percent-encode the characters that are meant literally",
+    ))
+}
+
+fn path_regex(text: &str) -> Warning {
+    if text.ends_with("/*") || text.contains("/*/") {
+        return Some((
+            "In a regular expression, `/*` matches only slashes.",
+            "write `/[^/]+` for one segment, or `/.*` for the rest of the path",
+        ));
+    }
+    text.split_once("\\?").is_some_and(|(_, query)| query.contains('=')).then_some((
+        "The path does not include the query, so this expression cannot match a query parameter.",
+        "use `match.query`",
+    ))
+}
+
+fn pattern_as_value(text: &str) -> Warning {
+    // `*/*` and `image/*` are literal values of `Accept`.
+    let has_wildcard = (text.starts_with('*') || text.ends_with('*')) && !text.ends_with("/*");
+    (has_wildcard || text.starts_with(['~', '^'])).then_some((
+        "This value looks like a pattern, but is compared literally.",
+        "write `{regex: …}`, or `{present: true}` for any value",
+    ))
+}
+
+fn hidden_header(name: &str) -> Warning {
+    let name = name.to_ascii_lowercase();
+    (name == "x-request-id" || name.starts_with("quorumgate-"))
+        .then_some(("The gateway removes this header before it matches routes.", "match on another header"))
+}
+
+fn wildcard(text: &str) -> Warning {
+    (text == "*").then_some(("`*` is not a wildcard here, and matches only itself.", "list each value"))
+}
+
+fn catch_all_partition(text: &str) -> Warning {
+    wildcard(text).map(|(sentence, _)| (sentence, "set `partition.default` for all other values"))
+}
+
+fn header_wildcard(name: &str) -> Warning {
+    name.contains('*').then_some(("`*` is not a wildcard in a header name.", "list each header"))
+}
+
+fn comma_list(text: &str) -> Warning {
+    // A distinguished name has commas too.
+    (text.contains(',') && !text.contains('='))
+        .then_some(("This is one value that contains a comma.", "write several values as a list: [a, b]"))
+}
+
+fn empty_header(text: &str) -> Warning {
+    text.is_empty()
+        .then_some(("An empty value sends an empty header.", "to drop the header, list it under `remove`"))
+}
+
+fn unspecified_address(text: &str) -> Warning {
+    matches!(text, "0.0.0.0" | "::").then_some((
+        "This is a single address, which no client has.",
+        "write a network; [0.0.0.0/0, \"::/0\"] covers every address",
+    ))
+}
+
+fn discovery_url(text: &str) -> Warning {
+    text.ends_with("/.well-known/openid-configuration").then_some((
+        "This is the discovery URL, but `issuer` must equal the `iss` claim of the tokens.",
+        "copy the `issuer` field of the document at this URL",
+    ))
+}
+
+fn fixed_offset(text: &str) -> Warning {
+    let name = text.to_ascii_uppercase();
+    let offset = name.strip_prefix("ETC/GMT").and_then(|offset| offset.parse::<i8>().ok());
+    let sentence = match name.as_str() {
+        "EST" | "MST" => "This zone has no daylight saving time.",
+        _ if offset.is_some_and(|hours| hours != 0) => {
+            "The sign of this zone is inverted: Etc/GMT+2 is two hours behind UTC."
+        }
+        _ => return None,
+    };
+    Some((sentence, "name a place, in the form America/New_York"))
+}
+
+fn log_destination(text: &str) -> Warning {
+    let help = match text {
+        "off" | "none" => "omit `access_log` to disable the access log",
+        "-" | "stdout" => "omit `file` to log to standard output",
+        "stderr" => "write /dev/stderr",
+        _ if text.starts_with("syslog:") => "omit `file`, and forward standard output to syslog",
+        _ => return None,
+    };
+    Some(("The access log is written to a file of this name.", help))
+}
+
+fn collector_url(text: &str) -> Warning {
+    let url = WebUrl::parse(text).ok()?;
+    let sentence = match url.port {
+        4317 => "Port 4317 usually serves OTLP over gRPC, but spans are sent over HTTP.",
+        _ if url.path == "/" => "Spans are posted to exactly this URL, and `/v1/traces` is not appended.",
+        _ => return None,
+    };
+    Some((sentence, "write the whole OTLP/HTTP URL, such as http://collector:4318/v1/traces"))
+}

@@ -1,0 +1,151 @@
+//! Values from other proxies' configurations get a warning or an error, whose advice is correct.
+
+use std::path::Path;
+
+use quorumgate_config::diagnostic::{Parsed, render, render_body};
+use quorumgate_config::{gateway, node, tenants};
+
+fn report<T>(parsed: Parsed<T>) -> String {
+    render("f", "", &parsed.map_or_else(|errors| errors, |checked| checked.warnings))
+}
+
+fn of_gateway(text: &str) -> String {
+    report(gateway::parse(text))
+}
+
+fn of_route(keys: &str) -> String {
+    let matches = if keys.contains("match:") { "" } else { "match: {path: /}, " };
+    let access = if keys.contains("access:") { "" } else { "access: public, " };
+    let action = if keys.contains("respond:") { "" } else { "upstream: u, " };
+    let upstreams = if action.is_empty() { "" } else { "u: {endpoints: 'http://u'}" };
+    of_gateway(&format!("upstreams: {{{upstreams}}}\nroutes: [{{name: r, {matches}{access}{action}{keys}}}]"))
+}
+
+fn of_quota(keys: &str) -> String {
+    of_gateway(&format!("quotas: {{q: {{key: tenant, {keys}}}}}"))
+}
+
+fn of_node(keys: &str) -> String {
+    let rest =
+        "name: n\ndata: d\ncluster: {listen: '127.0.0.1:1', plaintext: true}\nhttp: {listen: '127.0.0.1:2'}";
+    report(node::parse(&format!("{rest}\n{keys}"), Path::new("/")))
+}
+
+/// Each case is a setting with `@`, a value that gets a diagnostic, a part of that diagnostic, and a value that gets none.
+#[track_caller]
+fn assert_advice(severity: &str, report: fn(&str) -> String, cases: &[[&str; 4]]) {
+    for [setting, wrong, advice, right] in cases {
+        let found = report(&setting.replace('@', wrong));
+        assert!(
+            found.contains(&format!(": {severity}: ")) && found.contains(advice),
+            "{setting}, {wrong}: {found}"
+        );
+        assert_eq!(report(&setting.replace('@', right)), "", "{setting}, {right}");
+    }
+}
+
+#[test]
+fn route_settings_that_miss_their_purpose_are_warnings() {
+    let errors = "error_responses: [{statuses: [@], body: a, content_type: a/b}, {statuses: [429], body: b, content_type: a/b}]";
+    let cases = [
+        ["body_bytes_max: @", "0", "`1024GiB`", "1024GiB"],
+        ["body_bytes_max: @", "'0'", "`0B`", "0B"],
+        ["body_bytes_max: @", "128", "megabytes", "128MiB"],
+        ["match: {path: /, hosts: [a, @]}", "_", "hosts[1]", "b"],
+        ["match: {path: @}", "'/(a|b)'", "{regex: …}", "{regex: '/(a|b)'}"],
+        ["match: {path: {regex: '/a/@'}}", "*", "only slashes", ".*"],
+        ["match: {path: {regex: '/a@'}}", "\\?b=1", "`match.query`", ""],
+        ["match: {path: /, headers: {accept: '@'}}", "~*json", "literally", "*/*"],
+        ["match: {path: /, headers: {@: a}}", "X-Request-Id", "removes", "x-id"],
+        ["match: {path: /, headers: {upgrade: websocket}}@", "", "`upgrades", ", upgrades: websocket"],
+        ["access: {api_keys: true, scopes: @}", "'a,b'", "as a list", "[a, b]"],
+        ["access: {api_keys: true, claims: {a: @}}", "'*'", "not a wildcard", "b"],
+        ["headers: {request: {remove: x-@}}", "*", "each header", "a"],
+        ["headers: {response: {@}}", "set: {server: ''}", "`remove`", "remove: server"],
+        ["headers: {request: {set: {x-a: @}}}", "$remote_addr", "receive `x-forwarded-for`", "~/a"],
+        ["ip_restriction: {allow: 10.0.0.0/8, deny: ['::1', @]}", "0.0.0.0/0", "precedence", "10.0.0.0/9"],
+        ["ip_restriction: {deny: [0.0.0.0/0@]}", "", "IPv6", ", '::/0'"],
+        ["ip_restriction: {allow: 0.0.0.0@}", "", "single address", "/0"],
+        ["cors: {origins: 'https://a', expose: '*', credentials: @}", "true", "each header", "false"],
+        ["cors: {origins: 'https://a', headers: '@'}", "x-*", "each header", "*"],
+        ["rate_limit_headers: {reset: timestamp@}", "", "x_ratelimit", ", x_ratelimit: true"],
+        ["timeout: 1s, hedge_after: @", "2s", "shorter", "100ms"],
+        ["respond: {status: @}", "301", "`redirect`", "200"],
+        ["respond: {status: 200}@", ", stale_if_error: 1m", "no effect", ""],
+        [errors, "", "never used", "404"],
+    ];
+    assert_advice("warning", of_route, &cases);
+}
+
+#[test]
+fn quota_settings_that_miss_their_purpose_are_warnings() {
+    let cases = [
+        ["concurrent: @", "0", "`unlimited`", "unlimited"],
+        ["limit: 0, period: @", "month", "`unlimited`", "never"],
+        ["limit: 1, period: day, time_zone: @", "EST", "daylight", "America/New_York"],
+        ["limit: 1, period: day, time_zone: @", "Etc/GMT+2", "inverted", "Etc/GMT"],
+    ];
+    assert_advice("warning", of_quota, &cases);
+}
+
+#[test]
+fn urls_that_miss_their_purpose_are_warnings() {
+    let text = "upstreams: {u: {endpoints: 'https://u:443'}}\nissuers: {i: {issuer: 'https://i/a', audiences: a}}\n\
+                routes: [{name: r, match: {path: /}, upstream: u, access: {issuers: i}}]";
+    let endpoint = text.replace("https://u", "@://u");
+    let issuer = text.replace("/a'", "/a@'");
+    let cases = [
+        [&endpoint, "http", "https://", "https"],
+        [&issuer, "/.well-known/openid-configuration", "`iss`", ""],
+    ];
+    assert_advice("warning", of_gateway, &cases);
+}
+
+#[test]
+fn node_settings_that_miss_their_purpose_are_warnings() {
+    let cases = [
+        ["limits: {body_bytes_max: @}", "0", "`1024GiB`", "1024GiB"],
+        ["log: {filter: @}", "verbose", "no default level", "Warning"],
+        ["log: {filter: '@quorumgate_proxy=debug'}", "", "no default level", "info, "],
+        ["access_log: {file: @}", "off", "omit `access_log`", "./off"],
+        ["traces: {url: 'http://c:4318@'}", "", "/v1/traces", "/v1/traces"],
+        ["traces: {url: 'http://c:@/v1/traces'}", "4317", "gRPC", "4318"],
+        ["alerts: [{url: 'https://hooks.slack.com/services/a'@}]", "", "format: slack", ", format: slack"],
+        ["alerts: [{url: 'http://a@', format: alertmanager}]", "", "append", "/api/v2/alerts"],
+    ];
+    assert_advice("warning", of_node, &cases);
+}
+
+#[test]
+fn the_help_of_an_error_leads_to_what_was_meant() {
+    let cases = [
+        ["match: {path: {regex: '@/me$'}}", "~", "without the `~`", ""],
+        ["match: {path: @}", "'~/me$'", "{regex: …}", "{regex: /me}"],
+        ["match: {path: @}", "'= /me'", "{exact: …}", "{exact: /me}"],
+        ["match: {path: @}", "'/a/.*'", "`regex`", "{regex: '/a/.*'}"],
+        ["match: {path: /, hosts: '@a.test'}", "https://", "scheme", ""],
+        ["match: {path: /, hosts: '@.a.test'}", "", "*.example.com", "*"],
+        ["rewrite: {host: @}", "$host", "preserve_host", "a"],
+    ];
+    assert_advice("error", of_route, &cases);
+    let zone = "limit: 1, period: day, time_zone: @";
+    let cases = [
+        [zone, "PST", "America/Los_Angeles", "America/Los_Angeles"],
+        [zone, "IST", "ambiguous", "Asia/Kolkata"],
+        [zone, "GMT+2", "instead of an offset", "Europe/Athens"],
+    ];
+    assert_advice("error", of_quota, &cases);
+}
+
+#[test]
+fn a_list_of_tenants_is_told_from_a_gateway_configuration() {
+    assert!(tenants::is_list("tenants: {a: {plan: gold}}") && tenants::is_list("tenant,plan\na,gold\n"));
+    assert!(!tenants::is_list("tenants: {}\nroutes: []") && !tenants::is_list(""));
+}
+
+#[test]
+fn an_error_in_a_generated_body_has_no_position() {
+    let report = |body| render_body("f", body, &tenants::parse(body, &Default::default()).unwrap_err());
+    assert_eq!(report("tenants: {a: {plan: b}}"), "tenants.a.plan: found \"b\", expected the name of a plan");
+    assert!(report("tenants:\n  a: {plan: b}").starts_with("f:2:13: error: "));
+}
