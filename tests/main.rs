@@ -15,6 +15,7 @@ mod certificates;
 mod closed_pipe;
 mod cluster_port;
 mod configuration_changes;
+mod configuration_warnings;
 mod connection_limits;
 mod contracts;
 mod cors;

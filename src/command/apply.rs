@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use api::config::{ChangeOptions, ConfigApplied, ConfigChange, ConfigSource};
+use api::config::{ChangeOptions, ConfigApplied, ConfigChange, ConfigPlan, ConfigSource};
 use api::contracts::OperationChange;
 use api::{Call, Reply};
 use http::StatusCode;
@@ -58,6 +58,19 @@ struct SourceArgs {
     file: PathBuf,
     #[command(flatten)]
     overlays: OverlayArgs,
+    /// Fail, and change nothing, if the configuration or the change has a warning.
+    #[arg(long)]
+    deny_warnings: bool,
+}
+
+impl SourceArgs {
+    fn load(&self) -> Result<Loaded, ApplyError> {
+        let loaded = load(&self.file, &self.overlays)?;
+        if self.deny_warnings && !loaded.warnings.is_empty() {
+            return Err(ApplyError::Warnings(loaded.warnings));
+        }
+        Ok(loaded)
+    }
 }
 
 /// The flags that control how a change is rolled out.
@@ -111,6 +124,8 @@ enum ApplyError {
     NodeFile(String),
     #[error(transparent)]
     Invalid(#[from] ValidationError),
+    #[error("There are warnings, and --deny-warnings is set. Nothing was changed.\n{}", .0.trim_end())]
+    Warnings(String),
     #[error("--watch requires a file or a directory, not standard input.")]
     WatchingStdin,
     #[error("not applied: the node has no quorum, or has not joined a cluster yet.")]
@@ -134,9 +149,16 @@ struct Loaded {
     warnings: String,
 }
 
+impl Loaded {
+    fn print_warnings(self) -> ConfigSource {
+        print::notice(&self.warnings);
+        self.source
+    }
+}
+
 impl Plan {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
-        plan(self.admin.address, &read_configuration(&self.source.file, &self.source.overlays)?, format).await
+        plan(self.admin.address, &self.source, format).await
     }
 }
 
@@ -162,11 +184,10 @@ impl Apply {
                 result = self.watch(interval, format) => result,
             };
         }
-        let source = read_configuration(&self.source.file, &self.source.overlays)?;
         if self.dry_run {
-            return plan(self.admin.address, &source, format).await;
+            return plan(self.admin.address, &self.source, format).await;
         }
-        self.apply(&source).await?.print(format)
+        self.apply(&self.source.load()?.print_warnings()).await?.print(format)
     }
 
     /// Whether the command runs until it receives a signal.
@@ -176,10 +197,19 @@ impl Apply {
 
     async fn apply(&self, source: &ConfigSource) -> Result<ApplyOutcome, CommandError> {
         if self.if_changed {
-            if_changed::apply(self.admin.address, source, &self.options).await
-        } else {
-            apply(self.admin.address, source, &self.options).await
+            return if_changed::apply(self, source).await;
         }
+        self.check_plan(source).await?;
+        apply(self.admin.address, source, &self.options).await
+    }
+
+    /// With `--deny-warnings`, fails if the cluster has warnings about the change.
+    async fn check_plan(&self, source: &ConfigSource) -> Result<(), ApplyError> {
+        if !self.source.deny_warnings {
+            return Ok(());
+        }
+        let reply = client::send(self.admin.address, &api::config::plan(source), CHANGE_TIMEOUT).await;
+        deny_warnings(&reply.map_err(ApplyError::NotSent)?.value)
     }
 
     /// Applies every change. An error or warning is printed once, and does not stop the command; a closed standard output does.
@@ -216,10 +246,10 @@ impl Apply {
 
     /// Loads until the result is stable, because a partly written configuration may be valid.
     async fn load_debounced(&self, applied: Option<&ConfigSource>) -> Result<Loaded, ApplyError> {
-        let mut last = load(&self.source.file, &self.source.overlays);
+        let mut last = self.source.load();
         while !last.as_ref().is_ok_and(|loaded| applied == Some(&loaded.source)) {
             tokio::time::sleep(DEBOUNCE).await;
-            let next = load(&self.source.file, &self.source.overlays);
+            let next = self.source.load();
             if next.as_ref().map_err(ToString::to_string) == last.as_ref().map_err(ToString::to_string) {
                 break;
             }
@@ -231,9 +261,7 @@ impl Apply {
 
 /// Reads and validates a gateway configuration, inlines its public key files, and prints its warnings.
 pub fn read_configuration(path: &Path, overlays: &OverlayArgs) -> Result<ConfigSource, CommandError> {
-    let loaded = load(path, overlays)?;
-    print::notice(&loaded.warnings);
-    Ok(loaded.source)
+    Ok(load(path, overlays)?.print_warnings())
 }
 
 fn load(path: &Path, overlays: &OverlayArgs) -> Result<Loaded, ApplyError> {
@@ -245,8 +273,12 @@ fn load(path: &Path, overlays: &OverlayArgs) -> Result<Loaded, ApplyError> {
     Ok(Loaded { source, warnings: skipped + &warnings })
 }
 
-async fn plan(node: AdminAddress, source: &ConfigSource, format: Format) -> Result<ExitCode, CommandError> {
-    let reply = client::send(node, &api::config::plan(source), CHANGE_TIMEOUT).await?;
+async fn plan(node: AdminAddress, args: &SourceArgs, format: Format) -> Result<ExitCode, CommandError> {
+    let source = args.load()?.print_warnings();
+    let reply = client::send(node, &api::config::plan(&source), CHANGE_TIMEOUT).await?;
+    if args.deny_warnings {
+        deny_warnings(&reply.value)?;
+    }
     print_warnings(&reply.value.warnings);
     print_reply(format, &reply, |plan| match plan.changes.as_slice() {
         [] => format!("No changes: the configuration matches revision {}.\n", plan.revision),
@@ -259,6 +291,12 @@ async fn plan(node: AdminAddress, source: &ConfigSource, format: Format) -> Resu
         ),
     })?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn deny_warnings(plan: &ConfigPlan) -> Result<(), ApplyError> {
+    let lines: String = plan.warnings.iter().map(|warning| format!("warning: {warning}\n")).collect();
+    let lines = lines + overridden_lines(&plan.tenants_with_records).trim_start();
+    if lines.is_empty() { Ok(()) } else { Err(ApplyError::Warnings(lines)) }
 }
 
 fn operation_lines(operations: &[OperationChange]) -> String {

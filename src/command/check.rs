@@ -21,6 +21,9 @@ pub struct Check {
     files: Vec<PathBuf>,
     #[command(flatten)]
     overlays: OverlayArgs,
+    /// Fail if a file has a warning. The secrets of a gateway configuration need not exist on this machine.
+    #[arg(long)]
+    deny_warnings: bool,
 }
 
 #[derive(Serialize)]
@@ -45,17 +48,22 @@ enum Validation {
 impl Check {
     /// Exits with 1 if any file has an error.
     pub fn run(self, format: Format) -> Result<ExitCode, CommandError> {
-        let report =
-            Report { files: self.files.iter().map(|path| FileReport::of(path, &self.overlays)).collect() };
+        let report = Report { files: self.files.iter().map(|path| FileReport::of(path, &self)).collect() };
         print::result(format, &report, &report.files.iter().map(FileReport::text).collect::<String>())?;
         Ok(if report.files.iter().all(|file| file.is_valid) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 }
 
 impl FileReport {
-    fn of(path: &Path, overlays: &OverlayArgs) -> Self {
+    fn of(path: &Path, args: &Check) -> Self {
         let file = path.display().to_string();
-        match validate(path, overlays) {
+        let secrets = if args.deny_warnings { Secrets::Optional } else { Secrets::Here };
+        match validate(path, &args.overlays, secrets) {
+            Validation::Valid { warnings } if args.deny_warnings && !warnings.is_empty() => {
+                let messages =
+                    format!("{warnings}{file}: error: there are warnings, and --deny-warnings is set\n");
+                Self { file, is_valid: false, messages }
+            }
             Validation::Valid { warnings } => Self { file, is_valid: true, messages: warnings },
             Validation::Invalid { errors } => Self { file, is_valid: false, messages: errors },
         }
@@ -67,7 +75,7 @@ impl FileReport {
 }
 
 /// Validates a file, and reads the files that it refers to as a node would.
-fn validate(path: &Path, overlays: &OverlayArgs) -> Validation {
+fn validate(path: &Path, overlays: &OverlayArgs, secrets: Secrets) -> Validation {
     let Input { name, folder, text, warnings: skipped } = match Input::load_with(path, overlays) {
         Ok(input) => input,
         Err(error) => {
@@ -77,7 +85,7 @@ fn validate(path: &Path, overlays: &OverlayArgs) -> Validation {
     if looks_like_a_node_file(&text) {
         return validate_node(&folder, &name, &text);
     }
-    match validation::validate(&name, &folder, &text, Secrets::Here) {
+    match validation::validate(&name, &folder, &text, secrets) {
         Ok((_, warnings)) => Validation::Valid { warnings: skipped + &warnings },
         Err(errors) => Validation::Invalid { errors: format!("{skipped}{errors}") },
     }
@@ -109,11 +117,14 @@ fn validate_node(folder: &Path, name: &str, text: &str) -> Validation {
     if let Some(Err(error)) = node.https.as_ref().map(|https| CertificateStore::read(&world, https)) {
         errors += &error_at("https.certificates", &error);
     }
-    if errors.is_empty() {
-        Validation::Valid { warnings: render(name, text, &checked.warnings) }
-    } else {
-        Validation::Invalid { errors }
+    let mut warnings = render(name, text, &checked.warnings);
+    let quota_service = node.quota_service.as_ref().and_then(|service| service.https());
+    for (path, https) in [("admin.https", &node.admin_https), ("quota_service.tls", &quota_service)] {
+        if let Some(Err(error)) = https.as_ref().map(|https| CertificateStore::read(&world, https)) {
+            warnings += &render_at(name, text, Severity::Warning, path, &error.to_string());
+        }
     }
+    if errors.is_empty() { Validation::Valid { warnings } } else { Validation::Invalid { errors } }
 }
 
 /// A node configuration has a `cluster` or `data` section; a gateway configuration has neither.

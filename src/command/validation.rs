@@ -5,7 +5,7 @@ use std::path::Path;
 
 use api::config::ConfigSource;
 use auth::secrets::{self, Secret};
-use config::diagnostic::{Severity, render, render_all_at};
+use config::diagnostic::{Severity, locate, render, render_all_at};
 use config::identity::{KeyMaterial, SecretSource};
 use gateway_io::bounded_read;
 use gateway_io::unusable::Unusable;
@@ -19,6 +19,8 @@ use crate::command::error::CommandFailure;
 pub enum Secrets {
     /// On this machine. A missing secret is a warning.
     Here,
+    /// Perhaps on this machine, which runs a pipeline. A missing secret is ignored.
+    Optional,
     /// On another machine, whose node validates them.
     Elsewhere,
 }
@@ -28,6 +30,11 @@ pub enum ValidationError {
     /// One diagnostic per error, each with its position.
     #[error("{diagnostics}")]
     Invalid { diagnostics: String },
+    #[error(
+        "{name}: error: This is a list of tenants, not a gateway configuration. `quorumgate tenant import` validates it against the \
+         active plans and quotas, and then imports it.\n"
+    )]
+    TenantList { name: String },
     #[error("{name}: {source}")]
     BaseDirectory { name: String, source: std::io::Error },
 }
@@ -44,14 +51,19 @@ pub fn validate(
     text: &str,
     secrets: Secrets,
 ) -> Result<(ConfigSource, String), ValidationError> {
-    let checked = config::gateway::parse(text)
-        .map_err(|errors| ValidationError::Invalid { diagnostics: render(name, text, &errors) })?;
-    let mut warnings = render(name, text, &checked.warnings);
+    let checked = config::gateway::parse(text).map_err(|errors| {
+        if config::tenants::is_list(text) {
+            return ValidationError::TenantList { name: name.to_owned() };
+        }
+        ValidationError::Invalid { diagnostics: render(name, text, &errors) }
+    })?;
+    let conflicts = locate(text, router::lint::warnings(&checked.value.routes));
+    let mut warnings = render(name, text, &[conflicts, checked.warnings].concat());
     let mut document = checked.value;
     let report = |severity, problems: &[Unusable]| {
         render_all_at(name, text, severity, problems.iter().map(|it| (it.path.as_str(), it.why.as_str())))
     };
-    let contracts = ContractFiles::read(&mut document, folder, secrets == Secrets::Here);
+    let contracts = ContractFiles::read(&mut document, folder, secrets != Secrets::Elsewhere);
     if !contracts.errors.is_empty() || !contracts.unreadable.is_empty() {
         let diagnostics = report(Severity::Error, &contracts.unreadable) + &contracts.errors;
         return Err(ValidationError::Invalid { diagnostics });
@@ -65,7 +77,7 @@ pub fn validate(
     let mut absent = BTreeSet::new();
     let read_secret = |source: &SecretSource| {
         let found = match secrets {
-            Secrets::Here => secrets::find(source, &folder, disk.as_ref())?,
+            Secrets::Here | Secrets::Optional => secrets::find(source, &folder, disk.as_ref())?,
             Secrets::Elsewhere => None,
         };
         if found.is_none() {

@@ -118,6 +118,10 @@ impl<T> Entry<T> {
         &self.value
     }
 
+    pub(crate) fn literal_segments(&self) -> usize {
+        self.rank.literals
+    }
+
     /// Whether the route's `accept` list contains `what`.
     pub(crate) fn accepts(&self, what: Accept) -> bool {
         self.accept.contains(&what)

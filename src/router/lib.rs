@@ -9,6 +9,7 @@
 //! table             the route table
 //! ambiguous_paths   rejects ambiguous paths that an upstream could read as another route's
 //! explain           why one route wins and the others do not
+//! lint              warns of routes that never win or can be bypassed
 //! split             weighted traffic splitting
 //! partition         sharding by tenant, claim or header
 //! mirror            request mirroring
@@ -50,6 +51,7 @@ pub mod freshness;
 pub mod ip_restriction;
 pub mod jwks_refresh;
 pub mod lifecycle;
+pub mod lint;
 pub mod manager;
 pub mod match_input;
 pub mod message;

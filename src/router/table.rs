@@ -259,6 +259,26 @@ impl<T> Table<T> {
         self.nodes.iter().flat_map(|node| [&node.here, &node.below, &node.beyond])
     }
 
+    /// The buckets whose routes can share a request path with `path`, and have no more segments.
+    pub(crate) fn buckets_along(&self, path: &Path) -> Vec<&Bucket> {
+        let mut buckets = Vec::new();
+        let mut level = vec![&self.nodes[0]];
+        for segment in path.segments() {
+            let mut next: Vec<usize> = Vec::new();
+            for node in level {
+                buckets.extend([&node.below, &node.beyond]);
+                next.extend(node.capture);
+                match segment {
+                    Segment::Literal(text) => next.extend(node.children.get(&*decoded(text))),
+                    Segment::Capture(_) | Segment::Rest(_) => next.extend(node.children.values()),
+                }
+            }
+            level = next.into_iter().map(|at| &self.nodes[at]).collect();
+        }
+        buckets.extend(level.into_iter().flat_map(|node| [&node.here, &node.below]));
+        buckets
+    }
+
     /// Calls `visit` with the non-empty buckets that match the path, the longest first.
     pub(crate) fn walk<'t>(&'t self, path: &str, visit: &mut impl FnMut(&'t Bucket)) {
         if let Some(inner) = path.strip_prefix('/') {

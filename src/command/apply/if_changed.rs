@@ -6,7 +6,7 @@ use api::Reply;
 use api::config::{ChangeOptions, ConfigApplied, ConfigSource, ROLLOUT, Rollout};
 use aws_lc_rs::digest::{SHA256, digest};
 
-use super::{ApplyError, ApplyOutcome, ChangeArgs};
+use super::{Apply, ApplyError, ApplyOutcome};
 use crate::command::client::{self, AdminAddress, READ_TIMEOUT};
 use crate::command::error::CommandError;
 
@@ -16,19 +16,17 @@ pub fn content_id(source: &ConfigSource) -> String {
     digest.as_ref()[..16].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-pub(super) async fn apply(
-    node: AdminAddress,
-    source: &ConfigSource,
-    options: &ChangeArgs,
-) -> Result<ApplyOutcome, CommandError> {
+pub(super) async fn apply(command: &Apply, source: &ConfigSource) -> Result<ApplyOutcome, CommandError> {
+    let node = command.admin.address;
     let content_id = Some(content_id(source));
     let before = rollout(node).await?;
     if before.content_id == content_id {
         return skipped(before.revision);
     }
+    command.check_plan(source).await?;
     // A node that lags behind must not apply content that the cluster has already applied and rolled back.
     let expected = Some(before.revision);
-    let options = ChangeOptions { expected, content_id: content_id.clone(), ..options.to_options() };
+    let options = ChangeOptions { expected, content_id: content_id.clone(), ..command.options.to_options() };
     match super::send(node, &api::config::apply(source, options)).await {
         Ok(outcome) => Ok(outcome),
         Err(error) => match rollout(node).await {

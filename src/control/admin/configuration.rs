@@ -131,9 +131,24 @@ pub async fn apply(
     body: String,
 ) -> Result<Json<ChangeResponse>, AdminRejection> {
     let is_parsed = is_parsed(&headers);
-    let source =
-        admin.offload.run(Lane::Configuration, move || VerifiedSource::from_request(body, is_parsed)).await?;
-    plan_or_apply(&admin, principal, source, options).await
+    let read = move || {
+        // A client that parses the YAML has reported its warnings.
+        let warnings = if is_parsed { Vec::new() } else { yaml_warnings(&body) };
+        Ok((VerifiedSource::from_request(body, is_parsed)?, warnings))
+    };
+    let (source, warnings) = admin.offload.run(Lane::Configuration, read).await?;
+    let mut response = plan_or_apply(&admin, principal, source, options).await?;
+    match &mut response.0 {
+        ChangeResponse::Plan(plan) => plan.warnings.extend(warnings),
+        ChangeResponse::Applied(applied) => applied.warnings.extend(warnings),
+    }
+    Ok(response)
+}
+
+fn yaml_warnings(text: &str) -> Vec<String> {
+    let Ok(checked) = config::gateway::parse(text) else { return Vec::new() };
+    let warnings = router::lint::warnings(&checked.value.routes).into_iter().chain(checked.warnings);
+    warnings.take(config::diagnostic::DIAGNOSTICS_MAX).map(|warning| warning.summary()).collect()
 }
 
 pub async fn roll_back(

@@ -1,0 +1,47 @@
+//! Warnings about a valid configuration reach the operator, and `--deny-warnings` keeps it from being applied.
+
+use crate::support::{Cluster, ok, quorumgate, request};
+
+const GATEWAY: &str = "upstreams: {echo: {endpoints: [\"http://127.0.0.1:1\"]}}
+routes:
+  - {name: site, match: {path: /}, upstream: echo, access: public}
+  - {name: admin, match: {path: {regex: /v./admin/.*}}, priority: 1, upstream: echo, access: {api_keys: true, forward_credential: true}}
+";
+
+#[test]
+fn a_change_with_warnings_is_applied_unless_they_are_denied() {
+    // given a file with a dead route, and one whose warning only the cluster can give
+    let cluster = Cluster::start(1, GATEWAY);
+    let folder = cluster.folder.path();
+    let dead = GATEWAY.replace("priority: 1, ", "");
+    std::fs::write(folder.join("dead.yaml"), &dead).expect("written");
+    std::fs::write(folder.join("stops.yaml"), GATEWAY.replace(", forward_credential: true", ""))
+        .expect("written");
+    // when warnings are denied, then each command fails, and nothing changes
+    assert_eq!(quorumgate(folder, &["check", "dead.yaml", "--deny-warnings"]).status.code(), Some(1));
+    for (file, warning) in [("dead.yaml", "dead.yaml:4:19: warning"), ("stops.yaml", "stops forwarding")] {
+        for command in [&["plan"][..], &["apply"], &["apply", "--if-changed"]] {
+            let output = cluster.run(&[command, &[file, "--deny-warnings"]].concat());
+            assert_eq!(output.status.code(), Some(2), "{output:?}");
+            assert!(String::from_utf8_lossy(&output.stderr).contains(warning), "{output:?}");
+        }
+    }
+    ok(&cluster.run(&["apply", "gateway.yaml", "--deny-warnings"]));
+    assert_eq!(cluster.status(0)["revision"], 1);
+    // otherwise the CLI and the admin API report the warning once
+    let applied = cluster.run(&["apply", "dead.yaml"]);
+    assert!(ok(&applied).contains("revision 2"));
+    assert_eq!(String::from_utf8_lossy(&applied.stderr).matches("never gets a request").count(), 1);
+    let posted = request(cluster.nodes[0].admin, "POST", "/v1/config", &[], &dead).expect("the node runs");
+    assert!(posted.json()["warnings"][0].to_string().contains("never gets a request"), "{posted:?}");
+}
+
+#[test]
+fn a_pipeline_without_the_secrets_can_deny_warnings() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let text = GATEWAY.replace("{endpoints", "{credential: {file: absent.key}, endpoints");
+    std::fs::write(folder.path().join("gateway.yaml"), text.replace(", forward_credential: true", ""))
+        .expect("written");
+    assert!(ok(&quorumgate(folder.path(), &["check", "gateway.yaml"])).contains("absent.key does not exist"));
+    ok(&quorumgate(folder.path(), &["check", "gateway.yaml", "--deny-warnings"]));
+}
