@@ -1,6 +1,8 @@
 //! Per-tenant limits change on every node without a new revision, and survive restarts.
 
-use crate::support::{Cluster, GATEWAY, assert_fails, ok};
+use serde_json::{Value, json};
+
+use crate::support::{Cluster, GATEWAY, assert_fails, ok, request};
 
 #[test]
 fn a_tenants_limit_is_changed_without_a_new_configuration() {
@@ -66,4 +68,59 @@ fn a_tenants_limit_is_changed_without_a_new_configuration() {
     cluster.wait_until_ready();
     assert_eq!(ok(&cluster.run(&["tenant", "list"])), list);
     assert_eq!(limits(&cluster, 2, "acme"), "{\"burst\":2,\"rate\":\"1/min\"}");
+}
+
+/// Sends each body to another node at the same time, and returns the sorted statuses.
+fn patch_together(cluster: &Cluster, path: &str, bodies: &[Value]) -> Vec<u16> {
+    let mut statuses: Vec<u16> = std::thread::scope(|scope| {
+        let send = |(admin, body): (_, &Value)| {
+            let body = body.to_string();
+            scope.spawn(move || request(admin, "PATCH", path, &[], &body).expect("the node runs").status)
+        };
+        let threads: Vec<_> = cluster.nodes.iter().map(|node| node.admin).zip(bodies).map(send).collect();
+        threads.into_iter().map(|thread| thread.join().expect("no panic")).collect()
+    });
+    statuses.sort_unstable();
+    statuses
+}
+
+#[test]
+fn simultaneous_updates_through_different_nodes_are_merged_or_rejected_but_never_lost() {
+    let gateway = "{upstreams: {}, routes: [], quotas: {q: {key: tenant, limit: 1, period: month}}, plans: {gold: {limits: {q: 2}}}}";
+    crate::support::retry_on_stall(|| {
+        let cluster = Cluster::start(3, gateway);
+        let path = "/v1/tenants/acme";
+        let read = || cluster.admin(0, path).json();
+        for _ in 0..3 {
+            // when each node sets another setting, then the tenant has all of them
+            let set = [
+                json!({"plan": "gold"}),
+                json!({"limits": {"q": 5}}),
+                json!({"billing_anchor": "2026-01-31"}),
+            ];
+            assert_eq!(patch_together(&cluster, path, &set), [200; 3]);
+            assert_eq!(
+                read()["record"],
+                json!({"plan": "gold", "limits": {"q": "5"}, "billing_anchor": "2026-01-31"})
+            );
+            // and of three updates of the same version, one succeeds
+            let conditional = format!("{path}?expected={}", read()["version"].as_str().expect("a version"));
+            let raises = [6, 6, 7].map(|limit| json!({"limits": {"q": limit}}));
+            assert_eq!(patch_together(&cluster, &conditional, &raises), [200, 409, 409]);
+            // and null removes a setting
+            let remove =
+                [json!({"plan": null}), json!({"limits": {"q": null}}), json!({"billing_anchor": null})];
+            assert_eq!(patch_together(&cluster, path, &remove), [200; 3]);
+            assert_eq!(read()["record"], json!({}));
+        }
+        let invalid = [json!({}), json!({"pln": "gold"}), json!({"limits": {"typo": null}})];
+        assert_eq!(patch_together(&cluster, path, &invalid), [422; 3]);
+
+        let shown = ok(&cluster.run(&["tenant", "show", "acme"]));
+        let (_, version) = shown.split_once("version ").expect("a version");
+        let set = ["tenant", "set", "acme", "--plan", "gold", "--expect-version", version];
+        ok(&cluster.run(&set));
+        assert_fails(&cluster.run(&set), "do not have the expected version");
+        assert!(ok(&cluster.run(&["audit"])).contains("PATCH /v1/tenants/acme plan=null"));
+    });
 }

@@ -9,6 +9,7 @@
 //! compaction    bounds the log in bytes                 calendar    the voters' wall clocks
 //! accounts      the handle's methods for accounts       account_rpc account commands to the leader
 //! non_voter_access  the RPCs that a non-voter may send
+//! tenant_update     forwards a partial update of a tenant
 //! ```
 
 mod account_rpc;
@@ -24,6 +25,7 @@ mod run;
 mod service;
 mod slot;
 mod stopping;
+mod tenant_update;
 mod view_lease;
 mod views;
 
@@ -46,7 +48,7 @@ use state::keyring::KeyringChange;
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
 use state::proposal::ProposeError;
 use state::revisions::RevisionNote;
-use state::tenants::TenantsChange;
+use state::tenants::{TenantUpdate, TenantsChange};
 use state::view::{Serving, View};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
@@ -436,6 +438,14 @@ impl Replica {
     /// See [`ProposeError`].
     pub async fn change_tenants(&self, change: TenantsChange) -> Result<Applied, ProposeError> {
         self.propose(|reply| Request::Tenants(change, reply)).await
+    }
+
+    /// Like [`Replica::change_tenants`], but the leader merges the update into the tenant's current settings.
+    ///
+    /// # Errors
+    /// See [`ProposeError`].
+    pub async fn update_tenant(&self, update: TenantUpdate) -> Result<Applied, ProposeError> {
+        self.propose(|reply| Request::TenantUpdate(update, reply)).await
     }
 
     /// Sends a query to the admin API of every other member, and returns each member's name with its response.

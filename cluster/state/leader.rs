@@ -34,7 +34,7 @@ use crate::clock::ClusterClock;
 use crate::command::{Batch, ConfigChange, ConfigChangeError, Register, Stamped, StampedOutcome};
 use crate::ids::{RaftId, Revision, SessionId};
 use crate::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
-use crate::tenants::{TenantsChange, TenantsError};
+use crate::tenants::{TenantWrite, TenantsChange, TenantsError};
 use crate::times::{FAILOVER_MAX, ns};
 
 /// Identifies a pending request.
@@ -101,7 +101,7 @@ pub struct Lender {
     queued_items: usize,
     registers: VecDeque<(Ticket, Register)>,
     documents: VecDeque<(Ticket, ConfigChange)>,
-    tenants: VecDeque<(Ticket, TenantsChange)>,
+    tenants: VecDeque<(Ticket, TenantWrite)>,
     accounts: AccountQueue,
     /// The last entry changed the configuration or tenants, so queued batches go before the next tenant
     /// change.
@@ -221,7 +221,7 @@ impl Lender {
     /// Queues a tenant change, which gets its reply once it is applied here. Replies immediately if the queue
     /// is full.
     #[must_use = "every ticket needs a reply"]
-    pub fn tenants(&mut self, ticket: Ticket, change: TenantsChange) -> Option<TicketReply> {
+    pub fn tenants(&mut self, ticket: Ticket, change: TenantWrite) -> Option<TicketReply> {
         if self.tenants.len() >= Self::CHANGES_MAX {
             return Some((ticket, Reply::Tenants(Err(ChangeError::NotProposed))));
         }
@@ -297,6 +297,7 @@ impl Lender {
         let mut closed = LenderOutput::default();
         let (registers, is_any_refused) = cap_sessions(state, registers, &mut closed.replies);
         let (document_ticket, document) = document.unzip();
+        let tenants = tenants.and_then(|queued| resolve_tenants(state, queued, &mut closed.replies));
         let (tenants_ticket, tenants) = tenants.unzip();
         let (register_tickets, registers): (Vec<_>, Vec<_>) = registers.into_iter().unzip();
         let mut pending = PendingEntry {
@@ -419,6 +420,21 @@ impl Lender {
             valid.push(waiting);
         }
         valid
+    }
+}
+
+/// Turns a queued write into the change to log, or rejects it.
+fn resolve_tenants(
+    state: &State,
+    (ticket, write): (Ticket, TenantWrite),
+    replies: &mut Vec<TicketReply>,
+) -> Option<(Ticket, TenantsChange)> {
+    match write.resolve(state.tenants(), &state.configuration().cloned().unwrap_or_default()) {
+        Ok(change) => Some((ticket, change)),
+        Err(error) => {
+            replies.push((ticket, Reply::Tenants(Err(error.into()))));
+            None
+        }
     }
 }
 

@@ -36,6 +36,8 @@ patterns! {
     Duration = "^[1-9][0-9]{0,3}(s|m|min|h|d)$";
     /// A percentage such as `5%`.
     Percent = "^[1-9][0-9]?%$";
+    /// A date such as `2026-01-31`.
+    Date = "^2[0-9]{3}-[01][0-9]-[0-3][0-9]$";
     /// An OAuth scope.
     Scope = "^[!#-\\[\\]-~]{1,64}$";
     /// A request ID.

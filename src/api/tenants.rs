@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use config::ids::{PlanName, TenantId};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
 
 use super::monitoring::QuotaLimit;
 use super::operation::YAML;
@@ -21,6 +22,12 @@ pub const GET_TENANT: Operation<NoQuery, EmptyBody, TenantDetails> = Operation::
     "getTenant",
     "/v1/tenants/{id}",
     "Get the effective limits of a tenant, with or without a record.",
+);
+
+pub const UPDATE_TENANT: Operation<TenantPrecondition, TenantPatch, TenantsSet> = Operation::patch(
+    "updateTenant",
+    "/v1/tenants/{id}",
+    "Change some settings of a tenant atomically, and keep the others. `null` removes a setting.",
 );
 
 pub const DELETE_TENANT: Operation<NoQuery, EmptyBody, TenantDeleted> = Operation::delete(
@@ -39,6 +46,45 @@ pub struct TenantQuery {
     pub after: Option<TenantId>,
     /// The maximum number of tenants to return. Default: 1000.
     pub limit: Option<PageSize>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TenantPrecondition {
+    /// Fail with 409 unless the tenant's settings have this `version`.
+    pub expected: Option<String>,
+}
+
+/// The settings to change.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[schemars(extend("minProperties" = 1))]
+pub struct TenantPatch {
+    /// A plan from the gateway configuration.
+    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<schema::Name>")]
+    pub plan: Option<Option<String>>,
+    /// Limits by quota name, in the syntax of the gateway configuration. Limits for other quotas are kept.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub limits: BTreeMap<String, Value>,
+    /// A date such as `2026-01-31`.
+    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<schema::Date>")]
+    pub billing_anchor: Option<Option<String>>,
+}
+
+impl TenantPatch {
+    /// An import of one tenant, with only the settings that get a value.
+    pub fn to_import(&self, tenant: &str) -> TenantsYaml {
+        let mut values = self.clone();
+        values.limits.retain(|_, limit| !limit.is_null());
+        TenantsYaml::of_one(tenant, &values)
+    }
+}
+
+/// Distinguishes `null` from a missing field.
+fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Option<String>>, D::Error> {
+    Option::deserialize(field).map(Some)
 }
 
 /// One page of tenant records.
@@ -71,6 +117,8 @@ pub struct TenantSettings {
 #[serde(default)]
 pub struct TenantDetails {
     pub tenant: String,
+    /// Identifies the tenant's own settings. Pass it as `expected` to update them only if they are unchanged.
+    pub version: String,
     /// The tenant's record, which takes precedence over `configured`.
     pub record: Option<TenantSettings>,
     /// The tenant's entry in the gateway configuration.
@@ -85,6 +133,12 @@ pub struct TenantDetails {
 /// YAML with the `tenants` section of a gateway configuration.
 #[derive(Clone, Debug)]
 pub struct TenantsYaml(pub String);
+
+impl TenantsYaml {
+    pub fn of_one(tenant: &str, settings: &impl Serialize) -> Self {
+        Self(serde_json::json!({"tenants": {tenant: settings}}).to_string())
+    }
+}
 
 impl Payload for TenantsYaml {
     fn media_type(&self) -> &'static str {

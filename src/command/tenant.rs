@@ -7,14 +7,17 @@ use std::process::ExitCode;
 use api::config::{GET_CONFIG, RevisionQuery};
 use api::monitoring::QuotaLimit;
 use api::tenants::{
-    DELETE_TENANT, GET_TENANT, LIST_TENANTS, SET_TENANTS, TenantDetails, TenantQuery, TenantSettings,
-    TenantsSet, TenantsYaml,
+    DELETE_TENANT, GET_TENANT, LIST_TENANTS, SET_TENANTS, TenantDetails, TenantPatch, TenantPrecondition,
+    TenantQuery, TenantSettings, TenantsSet, TenantsYaml, UPDATE_TENANT,
 };
 use clap::Subcommand;
 use config::amount::Amount;
 use config::ids::{PlanName, TenantId};
+use config::yaml;
 use gateway_io::note;
+use http::StatusCode;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::client::{self, AdminArgs, CHANGE_TIMEOUT, print_reply, print_value, report_unconfirmed};
 use super::input::Input;
@@ -40,6 +43,9 @@ enum TenantCommand {
         tenant: String,
         #[command(flatten)]
         settings: SettingArgs,
+        /// Fail unless the tenant's settings have this version, which `tenant show` prints.
+        #[arg(long = "expect-version", value_name = "VERSION")]
+        expected: Option<String>,
         #[command(flatten)]
         admin: AdminArgs,
     },
@@ -93,6 +99,10 @@ struct SettingArgs {
 enum TenantError {
     #[error("--limit {0} must have the form QUOTA=LIMIT, such as per-tenant=500/s.")]
     LimitSyntax(String),
+    #[error("--limit is given twice for quota {0}.")]
+    RepeatedLimit(String),
+    #[error("Nothing was changed: the node runs an older version, which does not support --expect-version.")]
+    VersionUnsupported,
     #[error(
         "Specify --plan, --limit or --billing-anchor. To reset a tenant, use `quorumgate tenant remove`."
     )]
@@ -120,12 +130,16 @@ struct AllTenants {
 impl Tenant {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
         match self.command {
-            TenantCommand::Set { tenant, settings, admin } => set(admin, &tenant, settings, format).await,
+            TenantCommand::Set { tenant, settings, expected, admin } => {
+                set(admin, &tenant, settings, expected, format).await
+            }
             TenantCommand::Import { file, admin } => import(admin, &Input::load(&file)?, format).await,
             TenantCommand::List { plan, admin } => list(admin, plan.as_deref(), format).await,
             TenantCommand::Show { tenant, admin } => {
                 admin
-                    .show(format, &GET_TENANT.call().path(&tenant), |details| limit_lines(&tenant, details))
+                    .show(format, &GET_TENANT.call().path(&tenant), |details| {
+                        limit_lines(&tenant, details) + &version_line(details)
+                    })
                     .await
             }
             TenantCommand::Remove { tenant, admin } => {
@@ -143,17 +157,33 @@ async fn set(
     admin: AdminArgs,
     tenant: &str,
     settings: SettingArgs,
+    expected: Option<String>,
     format: Format,
 ) -> Result<ExitCode, CommandError> {
-    // Validates the flags before any request is sent.
-    record_yaml(tenant, &settings)?;
+    let patch = settings.to_patch()?;
+    let precondition = TenantPrecondition { expected };
     let get = GET_TENANT.call().path(tenant);
-    let before = client::send(admin.address, &get, CHANGE_TIMEOUT).await?.value;
-    let yaml = TenantsYaml(record_yaml(tenant, &merge_current(&before, settings))?);
-    let reply = admin.change(&SET_TENANTS.with_body(&yaml)).await?;
+    let reply = match admin.change(&UPDATE_TENANT.with(&precondition, &patch).path(tenant)).await {
+        Err(error) if error.status() == Some(StatusCode::METHOD_NOT_ALLOWED) => {
+            if precondition.expected.is_some() {
+                return Err(TenantError::VersionUnsupported.into());
+            }
+            note!(
+                "warning: the node runs an older version, so a simultaneous change of this tenant may be lost."
+            );
+            let before = client::send(admin.address, &get, CHANGE_TIMEOUT).await?.value;
+            admin.change(&SET_TENANTS.with_body(&merge_current(&before, patch).to_import(tenant))).await?
+        }
+        reply => reply?,
+    };
     let after = client::send(admin.address, &get, CHANGE_TIMEOUT).await?.value;
     print_reply(format, &reply, |_| limit_lines(tenant, &after))?;
     Ok(report_unconfirmed(&reply.value.unconfirmed, IF_UNCONFIRMED))
+}
+
+/// Older nodes report no version.
+fn version_line(TenantDetails { version, .. }: &TenantDetails) -> String {
+    if version.is_empty() { String::new() } else { format!("version {version}\n") }
 }
 
 fn limit_lines(tenant: &str, details: &TenantDetails) -> String {
@@ -166,53 +196,56 @@ fn limit_lines(tenant: &str, details: &TenantDetails) -> String {
     format!("{tenant}{plan}{anchor}\n{}", limits.collect::<String>())
 }
 
-/// Adds the tenant's current settings that the flags do not replace. Limits for quotas that no longer exist, or that have changed
-/// between a rate and an amount, are dropped.
-fn merge_current(details: &TenantDetails, mut flags: SettingArgs) -> SettingArgs {
+/// Merges for a node that cannot: adds the tenant's current settings that `patch` does not replace. Limits for quotas that no longer
+/// exist, or that have changed between a rate and an amount, are dropped.
+fn merge_current(details: &TenantDetails, mut patch: TenantPatch) -> TenantPatch {
     let Some(current) = details.record.as_ref().or(details.configured.as_ref()) else {
-        return flags;
-    };
-    let is_replaced = |quota: &str| {
-        flags.limits.iter().any(|limit| limit.split_once('=').is_some_and(|(name, _)| name == quota))
+        return patch;
     };
     let is_amount = |limit: &QuotaLimit| Amount::parse(&limit_yaml(limit)).is_ok();
-    let applies = |quota: &str, limit: &QuotaLimit| {
-        details.effective.get(quota).is_some_and(|effective| is_amount(effective) == is_amount(limit))
-    };
-    let kept: Vec<String> = current
-        .limits
-        .iter()
-        .filter(|(quota, limit)| applies(quota, limit) && !is_replaced(quota))
-        .map(|(quota, limit)| format!("{quota}={}", limit_yaml(limit)))
-        .collect();
-    flags.limits.extend(kept);
-    flags.plan = flags.plan.or_else(|| current.plan.clone());
-    flags.billing_anchor = flags.billing_anchor.or_else(|| current.billing_anchor.clone());
-    flags
+    for (quota, limit) in &current.limits {
+        if details.effective.get(quota).is_some_and(|effective| is_amount(effective) == is_amount(limit)) {
+            patch.limits.entry(quota.clone()).or_insert_with(|| json!(limit));
+        }
+    }
+    patch.plan = patch.plan.or_else(|| current.plan.clone().map(Some));
+    patch.billing_anchor = patch.billing_anchor.or_else(|| current.billing_anchor.clone().map(Some));
+    patch
 }
 
-/// An import file with one tenant.
-fn record_yaml(tenant: &str, settings: &SettingArgs) -> Result<String, TenantError> {
-    let mut keys = Vec::from_iter(settings.plan.as_ref().map(|plan| format!("plan: {}", quoted(plan))));
-    if let Some(anchor) = &settings.billing_anchor {
-        let anchor = if anchor.eq_ignore_ascii_case("none") { "null".to_owned() } else { quoted(anchor) };
-        keys.push(format!("billing_anchor: {anchor}"));
+impl SettingArgs {
+    fn to_patch(&self) -> Result<TenantPatch, TenantError> {
+        if *self == Self::default() {
+            return Err(TenantError::NothingToSet);
+        }
+        let mut limits = BTreeMap::new();
+        for flag in &self.limits {
+            let parsed = flag.split_once('=').and_then(|(quota, limit)| Some((quota, limit_json(limit)?)));
+            let (quota, limit) = parsed.ok_or_else(|| TenantError::LimitSyntax(flag.clone()))?;
+            if limits.insert(quota.to_owned(), limit).is_some() {
+                return Err(TenantError::RepeatedLimit(quota.to_owned()));
+            }
+        }
+        let date = |anchor: &String| (!anchor.eq_ignore_ascii_case("none")).then(|| anchor.clone());
+        Ok(TenantPatch {
+            plan: self.plan.clone().map(Some),
+            limits,
+            billing_anchor: self.billing_anchor.as_ref().map(date),
+        })
     }
-    let mut overrides = Vec::new();
-    for flag in &settings.limits {
-        let (quota, limit) = flag.split_once('=').ok_or_else(|| TenantError::LimitSyntax(flag.clone()))?;
-        // In a flow mapping, `10,000` would be two entries.
-        let is_split = limit.contains(',') && !limit.trim_start().starts_with('{');
-        let limit = if is_split { quoted(limit) } else { limit.to_owned() };
-        overrides.push(format!("{}: {limit}", quoted(quota)));
-    }
-    if !overrides.is_empty() {
-        keys.push(format!("limits: {{{}}}", overrides.join(", ")));
-    }
-    if keys.is_empty() {
-        return Err(TenantError::NothingToSet);
-    }
-    Ok(format!("tenants: {{{}: {{{}}}}}", quoted(tenant), keys.join(", ")))
+}
+
+/// Converts a limit from YAML. An amount becomes a string, which keeps it exact.
+fn limit_json(limit: &str) -> Option<serde_json::Value> {
+    let field = |(key, node): (yaml::Key, yaml::Node)| match node.value {
+        yaml::Value::Text(text) => (key.text, text),
+        other => (key.text, other.describe()),
+    };
+    Some(match yaml::read(limit).ok()?.value {
+        yaml::Value::Map(fields) => fields.into_iter().map(field).collect(),
+        yaml::Value::Text(text) => text.into(),
+        _ => limit.trim().into(),
+    })
 }
 
 /// Validates the whole file before it sends the first batch.
@@ -299,8 +332,6 @@ fn limit_yaml(limit: &QuotaLimit) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     fn flags(plan: Option<&str>, limits: &[&str], billing_anchor: Option<&str>) -> SettingArgs {
@@ -311,6 +342,10 @@ mod tests {
         }
     }
 
+    fn patch(plan: Option<&str>, limits: &[&str], billing_anchor: Option<&str>) -> TenantPatch {
+        flags(plan, limits, billing_anchor).to_patch().expect("valid flags")
+    }
+
     #[test]
     fn settings_without_a_flag_are_kept() {
         let limits =
@@ -319,25 +354,26 @@ mod tests {
                              "in_force": {"all": "1/s", "monthly": "5", "now-daily": "100", "per-tenant": "2/s"}});
         let details: TenantDetails = serde_json::from_value(details).expect("tenant details");
         assert_eq!(
-            merge_current(&details, flags(None, &["all=9/s"], None)),
-            flags(Some("gold"), &["all=9/s", "monthly=5", "per-tenant=2/s"], Some("2026-01-31"))
+            merge_current(&details, patch(None, &["all=9/s"], None)),
+            patch(Some("gold"), &["all=9/s", "monthly=5", "per-tenant=2/s"], Some("2026-01-31"))
         );
         let details = TenantDetails { record: Some(TenantSettings::default()), ..details };
-        assert_eq!(merge_current(&details, flags(Some("free"), &[], None)), flags(Some("free"), &[], None));
+        assert_eq!(merge_current(&details, patch(Some("free"), &[], None)), patch(Some("free"), &[], None));
     }
 
     #[test]
-    fn flags_become_an_import_file() {
+    fn flags_become_a_patch() {
         let limits = ["per-tenant={rate: 500/s, burst: 9}", "all=1/s"];
         assert_eq!(
-            record_yaml("a:b", &flags(Some("gold"), &limits, None)).expect("valid flags"),
-            "tenants: {\"a:b\": {plan: \"gold\", limits: {\"per-tenant\": {rate: 500/s, burst: 9}, \"all\": 1/s}}}"
+            json!(patch(Some("gold"), &limits, None)),
+            json!({"plan": "gold", "limits": {"per-tenant": {"rate": "500/s", "burst": "9"}, "all": "1/s"}})
         );
         assert_eq!(
-            record_yaml("a", &flags(None, &["monthly=10,000"], Some("none"))).expect("valid flags"),
-            "tenants: {\"a\": {billing_anchor: null, limits: {\"monthly\": \"10,000\"}}}"
+            json!(patch(None, &["monthly=10,000", "spend=10.000"], Some("none"))),
+            json!({"billing_anchor": null, "limits": {"monthly": "10,000", "spend": "10.000"}})
         );
-        assert!(record_yaml("a", &SettingArgs::default()).is_err());
-        assert!(record_yaml("a", &flags(None, &["500/s"], None)).is_err());
+        for limits in [&[][..], &["500/s"], &["a={rate"], &["a=1", "a=2"]] {
+            assert!(flags(None, limits, None).to_patch().is_err(), "{limits:?}");
+        }
     }
 }

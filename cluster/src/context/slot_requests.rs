@@ -7,7 +7,7 @@ use state::command::{ConfigChange, Register};
 use state::ids::{RaftId, Revision, SessionId};
 use state::leader::{AccountRequest, ChangeError};
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse};
-use state::tenants::TenantsChange;
+use state::tenants::TenantWrite;
 
 /// Capacity of the slot's queue.
 pub(crate) const SLOT_QUEUE_MAX: usize = 256;
@@ -17,7 +17,7 @@ pub(crate) enum SlotRequest {
     Ask(RaftId, LeaseRequest, oneshot::Sender<Result<LeaseResponse, LeaseError>>),
     Register(Register, oneshot::Sender<Result<SessionId, LeaseError>>),
     Document(ConfigChange, oneshot::Sender<Result<Revision, ChangeError>>),
-    Tenants(TenantsChange, oneshot::Sender<Result<u64, ChangeError>>),
+    Tenants(TenantWrite, oneshot::Sender<Result<u64, ChangeError>>),
     Accounts(AccountRequest, oneshot::Sender<Result<AccountOutcome, LeaseError>>),
 }
 

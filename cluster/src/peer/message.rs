@@ -79,7 +79,7 @@ pub mod kind {
     pub const RECORD: u16 = 41;
     /// [`state::tenants::TenantsChange`] → `super::control::ApplyResponseV1`.
     pub const TENANTS: u16 = 42;
-    /// An admin API query → its response. Both are opaque to this crate.
+    /// An admin API query → its response. Both are opaque to this crate, except in `replica::tenant_update`.
     pub const PEER_QUERY: u16 = 43;
     /// [`super::accounts::ProbeV2`] → `super::control::ProbeResponseV1`. Replaces [`PROBE`] from protocol 4.
     pub const PROBE_V2: u16 = 44;

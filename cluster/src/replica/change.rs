@@ -15,11 +15,12 @@ use state::ids::Revision;
 use state::keyring::KeyringChange;
 use state::leader::ChangeError;
 use state::proposal::ProposeError;
-use state::tenants::TenantsChange;
+use state::tenants::{TenantUpdate, TenantWrite, TenantsChange};
 use state::view::UPGRADE_ALL;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::tenant_update;
 use super::views::publish;
 use crate::context::Context;
 use crate::context::quorum::{VIEW_LEASE, VIEW_LEASES_EXPIRE_AFTER};
@@ -55,15 +56,28 @@ pub(crate) enum Change {
     /// Appends an audit entry.
     Record(AuditEntry),
     Tenants(TenantsChange),
+    TenantUpdate(TenantUpdate),
     Contract(Arc<ContractChunk>),
 }
 
 impl Change {
+    fn has_amounts_or_anchor(&self) -> bool {
+        match self {
+            Self::TenantUpdate(update) => update.set.needs_v2(),
+            change => matches!(change, Self::Tenants(TenantsChange::SetV2(_))),
+        }
+    }
+
+    fn is_conditional_update(&self) -> bool {
+        matches!(self, Self::TenantUpdate(TenantUpdate { expected: Some(_), .. }))
+    }
+
     /// A configuration is checked before it is proposed, together with its keys.
     fn has_extended_tenant_id(&self) -> bool {
         match self {
             Self::Keyring(change) => change.tenant().is_some_and(TenantId::is_extended),
             Self::Tenants(change) => change.ids().into_iter().any(TenantId::is_extended),
+            Self::TenantUpdate(update) => update.set.id.is_extended(),
             Self::Document(_) | Self::Confirm(_) | Self::Record(_) | Self::Contract(_) => false,
         }
     }
@@ -94,10 +108,10 @@ pub(crate) enum Attempt {
 /// Proposes `change` until the result is known.
 pub(crate) async fn propose(context: &Context, change: Change) -> Result<Applied, ProposeError> {
     let protocol = context.raft_node().map_or(1, |it| it.shared.replicated.lock().state.protocol());
-    if protocol < TENANTS_SINCE && matches!(change, Change::Tenants(_)) {
+    if protocol < TENANTS_SINCE && matches!(change, Change::Tenants(_) | Change::TenantUpdate(_)) {
         return Err(too_old("tenant records"));
     }
-    if protocol < TenantsChange::V2_SINCE && matches!(change, Change::Tenants(TenantsChange::SetV2(_))) {
+    if protocol < TenantsChange::V2_SINCE && change.has_amounts_or_anchor() {
         return Err(too_old("tenant records with amounts or a billing anchor"));
     }
     if protocol < ContractChunk::SINCE && matches!(change, Change::Contract(_)) {
@@ -123,6 +137,8 @@ pub(crate) async fn propose(context: &Context, change: Change) -> Result<Applied
     while Instant::now() < end {
         match attempt(context, &change).await {
             Attempt::Done(applied) => return Ok(applied),
+            // An earlier attempt may be what has changed the version.
+            Attempt::Refused(_) if may_have_been && change.is_conditional_update() => break,
             Attempt::Refused(reason) => return Err(ProposeError::Rejected(reason)),
             Attempt::NotDone if !may_have_been && context.quorum().is_lost() => break,
             Attempt::NotDone => {}
@@ -167,12 +183,24 @@ async fn attempt(context: &Context, change: &Change) -> Attempt {
         Change::Record(act) => (kind::RECORD, codec::encode(act)),
         Change::Keyring(change) => (kind::KEYRING, codec::encode(change)),
         Change::Tenants(change) => (kind::TENANTS, codec::encode(change)),
+        Change::TenantUpdate(update) => (kind::PEER_QUERY, tenant_update::encode(update.clone())),
         Change::Contract(chunk) => (kind::CONTRACT, codec::encode(chunk)),
     };
     let within = LEADER_TIMEOUT + VIEW_LEASE + Duration::from_secs(1);
     let Ok(answer) = context.peers.call(&leader, Lane::Control, kind, payload.into(), within).await else {
         return Attempt::Unknown;
     };
+    if let Change::TenantUpdate(update) = change
+        && answer == tenant_update::UNSUPPORTED
+    {
+        if change.is_conditional_update() {
+            let text =
+                "the leader runs an older version, which cannot check a tenant's version: upgrade all nodes";
+            return Attempt::Refused(text.to_owned());
+        }
+        let merged = Change::Tenants(tenant_update::merge_locally(&raft_node, update));
+        return Box::pin(attempt(context, &merged)).await;
+    }
     match codec::decode(&answer) {
         Ok(ApplyResponseV1::Applied { revision, unconfirmed, incomplete }) => {
             Attempt::Done(Applied { revision: Revision(revision), unconfirmed, incomplete })
@@ -195,7 +223,10 @@ pub(crate) async fn attempt_on_leader(context: &Context, raft_node: &RaftNode, c
             Ok(_) => Attempt::NotDone,
             Err(_) => Attempt::Unknown,
         },
-        Change::Tenants(change) => attempt_tenants(context, raft_node, change).await,
+        Change::Tenants(change) => attempt_tenants(context, raft_node, TenantWrite::Change(change)).await,
+        Change::TenantUpdate(update) => {
+            attempt_tenants(context, raft_node, TenantWrite::Update(update)).await
+        }
         Change::Record(act) => attempt_commit(context, raft_node, Command::Audit(act)).await,
         Change::Contract(chunk) if !chunk.is_within_limits() => {
             Attempt::Refused("the part of the contract exceeds the limits".to_owned())
@@ -303,7 +334,7 @@ fn not_changed(why: ChangeError) -> Attempt {
 }
 
 /// Goes through the leader slot, because new limits take effect at a timestamp.
-async fn attempt_tenants(context: &Context, raft_node: &RaftNode, change: TenantsChange) -> Attempt {
+async fn attempt_tenants(context: &Context, raft_node: &RaftNode, change: TenantWrite) -> Attempt {
     let (reply, answer) = oneshot::channel();
     if raft_node.slot_requests.try_send(SlotRequest::Tenants(change, reply)).is_err() {
         return Attempt::NotDone;

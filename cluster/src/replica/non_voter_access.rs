@@ -9,6 +9,7 @@ use state::idempotency::IdempotencyChange;
 use state::keyring::KeyringChange;
 
 use super::rpc_error::RpcError;
+use super::tenant_update;
 use crate::peer::message::kind;
 use crate::peer::message::members::MembersV1;
 use crate::peer::{Caller, Lane, PAYLOAD_BYTES_MAX};
@@ -42,12 +43,8 @@ pub(super) fn check_request(kind: u16, payload: &[u8]) -> Result<(), RpcError> {
         | kind::REGISTER
         | kind::ASK => true,
         // Queries, and a refresh that only the leader performs.
-        kind::CLOCKS
-        | kind::KNOWN
-        | kind::BOOTSTRAP
-        | kind::STAYS
-        | kind::PEER_QUERY
-        | kind::JWKS_REFRESH => true,
+        kind::CLOCKS | kind::KNOWN | kind::BOOTSTRAP | kind::STAYS | kind::JWKS_REFRESH => true,
+        kind::PEER_QUERY => tenant_update::decode(payload).is_none(),
         kind::MEMBERS => codec::decode::<MembersV1>(payload)? == MembersV1::Report,
         // What serving requests writes.
         kind::ACCOUNTS => {

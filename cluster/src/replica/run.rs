@@ -23,7 +23,7 @@ use state::keyring::KeyringChange;
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
 use state::proposal::ProposeError;
 use state::revisions::RevisionNote;
-use state::tenants::TenantsChange;
+use state::tenants::{TenantUpdate, TenantsChange};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 use world::fatal::Fatal;
@@ -85,6 +85,7 @@ pub(crate) enum Request {
     },
     Keyring(KeyringChange, oneshot::Sender<Result<Applied, ProposeError>>),
     Tenants(TenantsChange, oneshot::Sender<Result<Applied, ProposeError>>),
+    TenantUpdate(TenantUpdate, oneshot::Sender<Result<Applied, ProposeError>>),
     Contract(Arc<ContractChunk>, oneshot::Sender<Result<Applied, ProposeError>>),
     Record(AuditEntry, oneshot::Sender<Result<Applied, ProposeError>>),
     Confirm(Revision, oneshot::Sender<Result<Applied, ProposeError>>),
@@ -313,6 +314,9 @@ async fn work(context: &Arc<Context>, request: Request) {
         Request::Tenants(change, reply) => {
             drop(reply.send(change::propose(context, Change::Tenants(change)).await));
         }
+        Request::TenantUpdate(update, reply) => {
+            drop(reply.send(change::propose(context, Change::TenantUpdate(update)).await));
+        }
         Request::Idempotency(change, reply) => {
             drop(reply.send(change::change_idempotency(context, change).await))
         }
@@ -395,6 +399,7 @@ fn refuse(request: Request) {
         | Request::Confirm(_, reply)
         | Request::Contract(_, reply)
         | Request::Record(_, reply)
+        | Request::TenantUpdate(_, reply)
         | Request::Tenants(_, reply) => {
             drop(reply.send(Err(ProposeError::NoLeader)));
         }

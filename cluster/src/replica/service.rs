@@ -19,7 +19,7 @@ use world::BoxFuture;
 use super::account_rpc::{self, Proposal};
 use super::change::{self, Applied, Attempt, Change};
 use super::rpc_error::RpcError;
-use super::{calendar, leader_watch, non_voter_access, view_lease};
+use super::{calendar, leader_watch, non_voter_access, tenant_update, view_lease};
 use crate::context::raft_node::RaftNode;
 use crate::context::slot_requests::SlotRequest;
 use crate::context::{Context, PeerQuery};
@@ -330,6 +330,11 @@ async fn control(context: &Arc<Context>, from: Caller, kind: u16, payload: &[u8]
             codec::encode(&operations::serve(context, from, read(payload)?).await?)
         }
         kind::PEER_QUERY => {
+            if let Some(update) = tenant_update::decode(payload) {
+                let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
+                let attempt = change::attempt_on_leader(context, &raft_node, Change::TenantUpdate(update));
+                return Ok(codec::encode(&applied(attempt.await)).into());
+            }
             let (reply, answer) = oneshot::channel();
             let look = PeerQuery { payload: Bytes::copy_from_slice(payload), reply };
             context.peer_queries.try_send(look).map_err(|_| RpcError::TooManyQueries)?;

@@ -4,6 +4,7 @@
 //! A record overrides the configuration's entry for the same tenant.
 
 mod effective;
+mod update;
 pub(crate) mod v1;
 
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use config::quota::{Limit, LimitValue, Tenant};
 use serde::{Deserialize, Serialize};
 
 pub use self::effective::EffectiveTenant;
+pub use self::update::{TenantUpdate, TenantWrite};
 use super::{EntryContext, Parts, Record};
 use crate::digest::Digester;
 use crate::ledger::key::tenant_hash;
@@ -59,7 +61,7 @@ impl TenantRecord {
     }
 
     /// Whether it has settings that only the encoding of protocol 4 can hold.
-    fn needs_v2(&self) -> bool {
+    pub fn needs_v2(&self) -> bool {
         !self.amounts.is_empty() || self.billing_anchor.is_some()
     }
 
@@ -153,6 +155,13 @@ pub enum TenantsError {
     Full,
     #[error("Tenant {0} has a limit whose rate or burst is out of range.")]
     BadLimit(TenantId),
+    #[error(
+        "The settings of tenant {0} do not have the expected version, so nothing was changed. `quorumgate tenant show` prints the \
+         current settings and their version."
+    )]
+    Stale(TenantId),
+    #[error("Plan \"{0}\" is no longer in the gateway configuration.")]
+    UnknownPlan(PlanName),
 }
 
 /// All records. Cheap to clone.
@@ -344,5 +353,33 @@ tenants: {acme: {plan: gold, limits: {monthly: 30}, billing_anchor: 2026-01-31}}
         assert_eq!(resolve(with_record(plain())), ("20".to_owned(), None));
         let limits = vec![(quota.name.clone(), Limit { tokens: 1, per_ns: 1, burst: 1 })];
         assert_eq!(resolve(with_record(TenantRecord { limits, ..plain() })), ("20".to_owned(), None));
+    }
+
+    fn update(set: TenantRecord) -> TenantUpdate {
+        TenantUpdate {
+            set,
+            removes_plan: false,
+            removes_billing_anchor: false,
+            removed_limits: Vec::new(),
+            expected: None,
+        }
+    }
+
+    #[test]
+    fn an_update_starts_from_the_record_or_else_the_entry_and_drops_obsolete_limits() {
+        let merge = |tenants| update(plain()).merge(&tenants, &document());
+        assert_eq!(merge(Tenants::default()), extended());
+        let rate = |name| (QuotaName::parse(name).expect("a name"), Limit { tokens: 1, per_ns: 1, burst: 1 });
+        assert_eq!(
+            merge(with_record(TenantRecord::new(plain().id, None, vec![rate("gone"), rate("monthly")]))),
+            plain()
+        );
+    }
+
+    #[test]
+    fn an_update_is_rejected_if_its_plan_was_removed_meanwhile() {
+        let resolved = TenantWrite::Update(update(plain()))
+            .resolve(&Tenants::default(), &GatewayConfiguration::default());
+        assert!(matches!(resolved, Err(TenantsError::UnknownPlan(_))), "{resolved:?}");
     }
 }

@@ -30,7 +30,7 @@ pub fn unchecked_route<Q: Query, B: Payload, R: Payload, T: 'static>(
     handler: impl Handler<T, Arc<AdminState>>,
 ) -> Route {
     let description = operation.description();
-    let filter = MethodFilter::try_from(description.method.clone()).expect("GET, POST or DELETE");
+    let filter = MethodFilter::try_from(description.method.clone()).expect("a standard method");
     Route { description, handler: on(filter, handler) }
 }
 

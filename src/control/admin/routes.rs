@@ -27,6 +27,7 @@ pub fn all() -> Vec<Route> {
         route(&api::tenants::LIST_TENANTS, tenants::list),
         route(&api::tenants::SET_TENANTS, tenants::set),
         route(&api::tenants::GET_TENANT, tenants::get),
+        route(&api::tenants::UPDATE_TENANT, tenants::update),
         route(&api::tenants::DELETE_TENANT, tenants::delete),
         route(&api::usage::LIST_USAGE, usage::list),
         route(&api::usage::USAGE_HISTORY, usage::history),

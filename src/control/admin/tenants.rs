@@ -4,16 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::monitoring::QuotaLimit;
-use api::tenants::{TenantDeleted, TenantDetails, TenantList, TenantQuery, TenantSettings, TenantsSet};
+use api::tenants::{
+    TenantDeleted, TenantDetails, TenantList, TenantPatch, TenantPrecondition, TenantQuery, TenantSettings,
+    TenantsSet, TenantsYaml,
+};
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use config::gateway::GatewayConfiguration;
-use config::ids::{PlanName, TenantId};
+use config::ids::{PlanName, QuotaName, TenantId};
 use config::quota::{KeyPart, Tenant};
-use state::tenants::{TenantRecord, TenantsChange};
+use state::tenants::{TenantRecord, TenantUpdate, TenantsChange};
 use state::view::View;
 
 use super::AdminState;
+use super::extract::JsonBody;
 use super::offload::Lane;
 use super::rejection::AdminRejection;
 use crate::revisions;
@@ -32,6 +36,10 @@ enum TenantError {
     DependsOnTrial(u64),
     #[error("Tenant \"{0}\" has no record. `quorumgate tenant list` shows all records.")]
     NotFound(String),
+    #[error("Specify `plan`, `limits` or `billing_anchor`.")]
+    EmptyPatch,
+    #[error("Quota \"{0}\" is not in the gateway configuration.")]
+    UnknownQuota(QuotaName),
 }
 
 /// A new configuration lacks a plan that tenant records refer to.
@@ -67,20 +75,72 @@ pub async fn set(
     Ok(Json(TenantsSet { set, unconfirmed: unconfirmed.into_iter().collect() }))
 }
 
-/// The number of records in an import, and the log entries that set them.
-fn parse_import(view: &View, body: &str) -> Result<(usize, Vec<TenantsChange>), AdminRejection> {
+pub async fn update(
+    State(admin): State<Arc<AdminState>>,
+    Path(tenant): Path<String>,
+    Query(TenantPrecondition { expected }): Query<TenantPrecondition>,
+    JsonBody(patch): JsonBody<TenantPatch>,
+) -> Result<Json<TenantsSet>, AdminRejection> {
+    let id = TenantId::parse(&tenant)?;
+    let view = admin.replica.view();
+    let update =
+        admin.offload.run(Lane::Configuration, move || parse_patch(&view, &id, &patch, expected)).await?;
+    let applied = admin.replica.update_tenant(update).await.map_err(|error| {
+        AdminRejection::proposal(&error, "Check the result with `quorumgate tenant show`.")
+    })?;
+    Ok(Json(TenantsSet { set: 1, unconfirmed: applied.unconfirmed }))
+}
+
+fn parse_patch(
+    view: &View,
+    id: &TenantId,
+    patch: &TenantPatch,
+    expected: Option<String>,
+) -> Result<TenantUpdate, AdminRejection> {
+    let set = parse_records(view, &patch.to_import(id.as_str()).0)?.pop();
+    let set = set.filter(|_| *patch != TenantPatch::default());
+    let removed = patch.limits.iter().filter(|(_, limit)| limit.is_null());
+    let update = TenantUpdate {
+        set: set.ok_or_else(|| AdminRejection::invalid(TenantError::EmptyPatch))?,
+        removes_plan: patch.plan == Some(None),
+        removes_billing_anchor: patch.billing_anchor == Some(None),
+        removed_limits: removed.map(|(quota, _)| QuotaName::parse(quota)).collect::<Result<_, _>>()?,
+        expected,
+    };
+    let document = view.configuration.clone().unwrap_or_default();
+    if let Some(quota) = update.removed_limits.iter().find(|quota| document.quota(quota.as_str()).is_none()) {
+        return Err(AdminRejection::invalid(TenantError::UnknownQuota(quota.clone())));
+    }
+    // A first record also takes over the settings of the tenant's entry in the configuration.
+    let merged = settings(&update.merge(&view.tenants, &document));
+    check_trial(view, &TenantsYaml::of_one(id.as_str(), &merged).0)?;
+    Ok(update)
+}
+
+fn parse_records(view: &View, body: &str) -> Result<Vec<TenantRecord>, AdminRejection> {
     let document =
         view.configuration.as_ref().ok_or_else(|| AdminRejection::conflict(TenantError::NoConfiguration))?;
     let checked = config::tenants::parse(body, document).map_err(|errors| {
         AdminRejection::invalid(config::diagnostic::render_body("tenants", body, &errors))
     })?;
+    Ok(checked.value.into_iter().map(TenantRecord::from).collect())
+}
+
+/// Checks that the records in `body` stay valid if a trial is rolled back.
+fn check_trial(view: &View, body: &str) -> Result<(), AdminRejection> {
     if let Some(trial) = view.trial {
         let previous = revisions::find(view, Some(trial.back_to.0)).and_then(revisions::parse);
         if !previous.is_ok_and(|previous| config::tenants::parse(body, &previous.document).is_ok()) {
             return Err(AdminRejection::conflict(TenantError::DependsOnTrial(trial.since.0)));
         }
     }
-    let records: Vec<TenantRecord> = checked.value.into_iter().map(TenantRecord::from).collect();
+    Ok(())
+}
+
+/// The number of records in an import, and the log entries that set them.
+fn parse_import(view: &View, body: &str) -> Result<(usize, Vec<TenantsChange>), AdminRejection> {
+    let records = parse_records(view, body)?;
+    check_trial(view, body)?;
     let count = records.len();
     let secret = view.secret.as_deref().copied().unwrap_or_default();
     Ok((count, Vec::from_iter(TenantsChange::in_parts(records, &secret))))
@@ -145,6 +205,7 @@ pub async fn get(
     let configured = document.tenant(&id).cloned();
     Ok(Json(TenantDetails {
         tenant,
+        version: view.tenants.version(&document, &id),
         record: view.tenants.get(&id).map(|record| settings(record)),
         configured: configured.map(|tenant| settings(&TenantRecord::from(tenant))),
         effective: effective_limits(&view, &id),

@@ -62,6 +62,10 @@ enum Field {
     Claims,
     Amount,
     Id,
+    Plan,
+    Limits,
+    #[serde(rename = "billing_anchor")]
+    Anchor,
     #[serde(other)]
     Unrecorded,
 }
@@ -155,7 +159,7 @@ async fn try_handle(
         entry.record_rejection(&rejection.detail).await;
         return Err(rejection);
     }
-    let is_adjustment = path.starts_with(QUOTAS_PREFIX);
+    let is_adjustment = path.starts_with(QUOTAS_PREFIX) || head.method == Method::PATCH;
     let is_recorded = !is_plan && !path.starts_with("/v1/test/");
     if is_recorded {
         entry.record(None).await.map_err(unavailable)?;
@@ -166,7 +170,7 @@ async fn try_handle(
     let rejection = response.extensions().get::<AdminRejection>().cloned();
     match rejection {
         Some(denied) if status == StatusCode::FORBIDDEN => entry.record_rejection(&denied.detail).await,
-        // Without this, a grant that conflicts or names an unknown quota would look like one that was made.
+        // Without this, a grant or a tenant update that conflicts or names an unknown quota would look like one that was made.
         Some(failed) if can_amend && is_adjustment && status.is_client_error() => {
             entry.record_rejection(&failed.detail).await;
         }
@@ -270,7 +274,11 @@ fn describe(method: &Method, uri: &Uri, fields: &Fields) -> String {
         let is_plain = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'"');
         let value = match value {
             _ if *field == Field::Unrecorded => continue,
-            Value::Null | Value::Bool(false) if *field != Field::Drained => continue,
+            Value::Null | Value::Bool(false)
+                if !matches!(field, Field::Drained | Field::Plan | Field::Anchor) =>
+            {
+                continue;
+            }
             Value::Array(items) if items.is_empty() => continue,
             // A whole JWT, sent instead of its ID.
             Value::String(text) if *field == Field::Token && text.starts_with("eyJ") => {
