@@ -9,6 +9,7 @@ use api::config::{
 use api::contracts::LIST_CONTRACTS;
 use config::diagnostic::Diagnostic;
 use config::diff::{contract_differences, differences};
+use gateway_io::note;
 use serde::{Deserialize, Serialize};
 
 use super::apply::{self, ChangeArgs, change_lines};
@@ -61,6 +62,7 @@ pub struct Confirm {
 #[derive(Serialize, Deserialize)]
 struct ShowResult {
     text: String,
+    revision: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -82,9 +84,20 @@ impl History {
 
 impl Show {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
-        let result = ShowResult { text: fetch_yaml(self.admin.address, self.revision).await? };
+        let node = self.admin.address;
+        let revision = match self.revision {
+            None => Some(client::send(node, &LIST_REVISIONS.call(), READ_TIMEOUT).await?.value.revision)
+                .filter(|active| *active > 0),
+            given => given,
+        };
+        let result = ShowResult { text: fetch_yaml(node, revision).await?, revision };
         // The escaped copy would have no line breaks.
         print_value(format, &result, |_| result.text.clone())?;
+        if let Some(active) = revision.filter(|_| self.revision.is_none() && format == Format::Text) {
+            note!(
+                "This is revision {active}. Apply an edited copy with `--expect-revision {active}`, so that it overwrites no later change."
+            );
+        }
         Ok(ExitCode::SUCCESS)
     }
 }

@@ -83,3 +83,14 @@ fn a_forbidden_plan_is_audited_and_makes_the_node_fetch_nothing() {
     teams.add_operator("pay-eu");
     assert_fails(&teams.run(&pay, &other_endpoint, &plan), "may change only its own");
 }
+
+#[test]
+fn show_names_the_revision_that_keeps_an_owner_from_overwriting_a_team() {
+    let teams = Teams::start();
+    let pay = teams.add_operator("pay");
+    let shown = teams.cluster.run(&["show"]);
+    assert!(String::from_utf8_lossy(&shown.stderr).contains("`--expect-revision 1`"), "{shown:?}");
+    std::fs::write(teams.cluster.folder.path().join("copy.yaml"), ok(&shown)).expect("written");
+    ok(&teams.run(&pay, &BASE.replace(":1\"", ":11\""), &["apply", "team.yaml"]));
+    assert_fails(&teams.cluster.run(&["apply", "copy.yaml", "--expect-revision", "1"]), "409");
+}

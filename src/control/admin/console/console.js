@@ -135,7 +135,7 @@ async function difference(revision) {
     const lines = plan.changes.map((it) => make("div", {}, make("code", {}, it.path), `: ${it.before ?? "(unset)"} → ${it.after ?? "(unset)"}`));
     const back = make("button", { click: async () => {
       try {
-        const done = await call(`v1/document/rollback?revision=${revision}`, "POST");
+        const done = await call(`v1/document/rollback?revision=${revision}&expected=${plan.revision}`, "POST");
         place.replaceChildren(make("div", { class: "explained" }, `Revision ${done.revision} is active`));
       } catch (error) {
         place.replaceChildren(make("div", { class: "explained" }, error.message));
