@@ -1,9 +1,10 @@
 //! Confines the operators of a team to what the team owns or was granted.
 //!
 //! A team owns the names `TEAM` and `TEAM-…`, unless a team with a longer name does, and the paths below `/TEAM`. The section `teams` of
-//! the active configuration grants it more. Only what a change adds or modifies is checked, so whatever an owner has set up stays valid.
+//! the active configuration grants it more. Only what a change adds, modifies or removes is checked, so whatever an owner has set up stays valid.
 
 mod overlap;
+mod protections;
 mod references;
 #[cfg(test)]
 mod tests;
@@ -38,6 +39,16 @@ pub enum Violation {
         "\"{user}\" refers to {name:?}, which team \"{team}\" does not own. An owner can grant it with teams.{team}.{section}."
     )]
     NotGranted { team: TeamName, user: String, section: &'static str, name: String },
+    #[error(
+        "An owner has protected route \"{route}\" with {name:?}, so team \"{team}\" cannot change or delete the route, or take its \
+         requests. An owner can allow that with teams.{team}.{section}."
+    )]
+    LockedRoute { team: TeamName, route: RouteName, section: &'static str, name: String },
+    #[error(
+        "Route \"{route}\" uses the credential that an owner gave upstream \"{upstream}\", so it needs the `{key}` of the routes that \
+         an owner has set up for that credential. An owner can make this change, or list the upstream in teams.{team}.upstreams."
+    )]
+    ExposesCredential { team: TeamName, route: RouteName, upstream: UpstreamName, key: &'static str },
     #[error(
         "An endpoint of upstream \"{upstream}\" belongs to upstream \"{other}\". Use that upstream, with a grant from an owner."
     )]
@@ -114,6 +125,10 @@ impl Scope {
         references::check_upstreams(self, &before, &after)?;
         references::check_routes(self, &routes)?;
         references::check_identity_headers(&before, &after)?;
+        for replaced in changed(&after.routes, &before.routes) {
+            protections::check_unlocked(self, replaced)?;
+        }
+        protections::check_credentials(self, &before, &after)?;
         overlap::check(self, &before, &routes)
     }
 

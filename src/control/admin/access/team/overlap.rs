@@ -1,4 +1,4 @@
-//! Whether a team's route would take requests from a foreign route.
+//! Whether a team's route would take requests from a foreign route, or from one that an owner has locked.
 //!
 //! The paths below `/TEAM` are the team's, so it may take them from a general fallback such as `/`. A foreign route is protected if its
 //! path begins with `/TEAM`, if it has a positive priority, or if it names a host that the team was not granted. Conditions on headers,
@@ -9,6 +9,7 @@ use config::path_normalization::decoded;
 use config::route::{Match, Route};
 use router::entry::{Candidate, Entry, Preference};
 
+use super::protections::check_unlocked;
 use super::{Scope, Split, Violation};
 
 pub fn check(scope: &Scope, before: &Split, changed: &[&Route]) -> Result<(), Violation> {
@@ -18,6 +19,8 @@ pub fn check(scope: &Scope, before: &Split, changed: &[&Route]) -> Result<(), Vi
         before.foreign.routes.iter().filter(|other| paths_overlap(&namespace, &other.matches.path));
     let foreign: Vec<Ranked<'_>> = reachable.map(Ranked::new).collect();
     let own: Vec<Ranked<'_>> = before.routes.iter().map(Ranked::new).collect();
+    let locked: Vec<&Ranked<'_>> =
+        own.iter().filter(|old| check_unlocked(scope, old.route).is_err()).collect();
     for route in changed {
         let is_same_match = |old: &Route| old.matches == route.matches && old.priority == route.priority;
         if before.routes.iter().any(is_same_match) {
@@ -31,11 +34,14 @@ pub fn check(scope: &Scope, before: &Split, changed: &[&Route]) -> Result<(), Vi
             own.iter().filter(|old| covers(&old.route.matches, &route.matches)).collect();
         let loses_requests = |other: &&Ranked<'_>| {
             overlaps(&route.matches, &other.route.matches)
-                && is_protected(scope, other.route, &route.matches)
                 && !other.always_beats(&new)
                 && !covering.iter().any(|old| old.always_beats(other))
         };
-        if let Some(other) = foreign.iter().find(loses_requests) {
+        if let Some(other) = locked.iter().copied().find(loses_requests) {
+            return check_unlocked(scope, other.route);
+        }
+        let mut losers = foreign.iter().filter(loses_requests);
+        if let Some(other) = losers.find(|other| is_protected(scope, other.route, &route.matches)) {
             let other = other.route.name.clone();
             return Err(Violation::TakesRequests { team: scope.team(), route: route.name.clone(), other });
         }

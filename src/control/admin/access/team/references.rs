@@ -49,7 +49,7 @@ fn not_granted(scope: &Scope, user: &str, section: &'static str, name: &str) -> 
 }
 
 /// All upstreams that receive a route's requests or their headers.
-fn destinations(route: &Route) -> impl Iterator<Item = &UpstreamName> {
+pub fn destinations(route: &Route) -> impl Iterator<Item = &UpstreamName> {
     let mirror = route.mirror.iter().map(|mirror| &mirror.upstream);
     let forward_auth = route.forward_auth.iter().map(|forward_auth| &forward_auth.upstream);
     route.upstreams().chain(mirror).chain(forward_auth)
@@ -125,7 +125,7 @@ fn files(upstream: &Upstream) -> impl Iterator<Item = String> {
 }
 
 /// Where an upstream's credential is read from. Without a grant, a team could have any secret sent to its own endpoint.
-fn credential(upstream: &Upstream) -> Option<String> {
+pub fn credential(upstream: &Upstream) -> Option<String> {
     upstream.credential.as_ref().map(|credential| match &credential.source {
         SecretSource::File(file) => file.clone(),
         SecretSource::Env(name) => format!("env:{name}"),

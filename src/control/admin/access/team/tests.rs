@@ -192,3 +192,70 @@ fn a_team_cannot_use_up_a_shared_limit() {
     assert_verdict(ACTIVE, &many, "251 upstreams");
     assert_verdict(&many, &many.replace("10.0.0.2", "10.0.0.9"), "");
 }
+
+#[test]
+fn removing_or_bypassing_a_foreign_protection_needs_its_grant() {
+    for (protection, section, name) in [
+        ("access: public, quotas: [shop]", "quotas", "shop"),
+        ("access: {issuers: main}", "issuers", "main"),
+        ("access: public, forward_auth: {upstream: vault, path: /a}", "upstreams", "vault"),
+    ] {
+        let denied = format!("teams.pay.{section}");
+        for (base, expected) in [(ACTIVE, denied.as_str()), (&with_grants(&format!("{section}: {name}")), "")]
+        {
+            let before =
+                format!("{base}- {{name: pay-a, match: {{path: /pay/a}}, upstream: pay, {protection}}}\n");
+            let beside = |path| {
+                with_route(&before, &format!("match: {{path: {path}}}, upstream: pay, access: public"))
+            };
+            let opened = before.replace(&format!("pay, {protection}"), "pay, access: public");
+            for after in [&opened, &opened.replace("pay-a,", "pay-b,"), base, &beside("/pay/a/b")] {
+                assert_verdict(&before, after, expected);
+            }
+            assert_verdict(&before, &beside("/pay/b"), "");
+            assert_verdict(&before, &beside("/pay"), "");
+        }
+    }
+}
+
+const PROVIDER: &str = r#"{endpoints: "http://10.0.0.7", credential: {env: KEY}}"#;
+const BUDGETED: &str = "- {name: pay-chat, match: {path: /pay/chat}, upstream: pay-llm, access: {api_keys: true}, quotas: [{quota: shop, cost: 2}]}\n";
+
+fn with_provider(grants: &str) -> String {
+    with_grants(grants).replace("upstreams:\n", &format!("upstreams:\n  pay-llm: {PROVIDER}\n"))
+}
+
+#[test]
+fn routes_to_an_owners_credential_keep_their_protections_unless_the_upstream_is_granted() {
+    let open = "- {name: pay-open, match: {path: /pay/open}, upstream: pay, access: public}\n";
+    for (from, to, expected) in [
+        ("pay-chat,", "pay-chat, timeout: 9s,", ""),
+        ("pay-chat, match: {path: /pay/chat}", "pay-v2, match: {path: /pay/v2}", ""),
+        ("cost: 2}", "cost: 2}, pay-all", ""),
+        (BUDGETED, "", ""),
+        ("{api_keys: true}", "public", "`access`"),
+        ("{quota: shop, cost: 2}", "pay-all", "`quotas`"),
+        ("cost: 2", "cost: 1", "`quotas`"),
+        ("pay-chat,", "pay-chat, rewrite: {path: /admin},", "`rewrite`"),
+        ("upstream: pay,", "upstream: pay-llm,", "\"pay-open\" uses the credential"),
+        ("upstream: pay,", "upstream: pay, mirror: {upstream: pay-llm, share: 1%},", "\"pay-open\" uses"),
+        (r#"{endpoints: "http://10.0.0.2:80"}"#, PROVIDER, "\"pay-open\" uses"),
+    ] {
+        for (grants, expected) in [("quotas: shop", expected), ("quotas: shop, upstreams: pay-llm", "")] {
+            let before = with_provider(grants) + BUDGETED + open;
+            assert_verdict(&before, &before.replace(from, to), expected);
+        }
+    }
+}
+
+#[test]
+fn deleting_a_route_does_not_free_an_owners_credential() {
+    let unused = with_provider("quotas: shop");
+    let open = with_route(&unused, "match: {path: /pay}, upstream: pay-llm, access: public");
+    assert_verdict(&unused, &open, "teams.pay.upstreams");
+    // The requests of the deleted route would fall through to the open one.
+    let both = open.clone() + BUDGETED;
+    assert_verdict(&both, &open, "`access`");
+    assert_verdict(&both, &both.replace("pay-new,", "pay-new, timeout: 9s,"), "");
+    assert_verdict(&open.replace("path: /pay}", "path: /pay/models}"), &open, "`match`");
+}

@@ -1,0 +1,118 @@
+//! Keeps a team from removing or bypassing the protections that an owner has set.
+//!
+//! The configuration does not record who wrote a setting. But a team cannot have written what it has no grant for, so two things are
+//! known to be an owner's: a route's reference to a foreign quota, issuer, contract or forward auth, and an upstream's credential.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use config::access::Access;
+use config::ids::{RouteName, UpstreamName};
+use config::route::{Match, Route};
+
+use super::references::{credential, destinations};
+use super::{Scope, Split, Violation};
+
+/// Fails if the route is locked: it has a protection that the team neither owns nor was granted.
+pub fn check_unlocked(scope: &Scope, route: &Route) -> Result<(), Violation> {
+    let grants = &scope.grants;
+    let quotas =
+        route.charges.iter().map(|it| ("quotas", it.quota.as_str(), grants.quotas.contains(&it.quota)));
+    let issuers = route.access.token().into_iter().flat_map(|access| &access.issuers);
+    let issuers = issuers.map(|name| ("issuers", name.as_str(), grants.issuers.contains(name)));
+    let contract =
+        route.contract.iter().map(|it| ("contracts", it.name.as_str(), grants.contracts.contains(&it.name)));
+    let forward_auth = route.forward_auth.iter().map(|it| &it.upstream);
+    let forward_auth = forward_auth.map(|name| ("upstreams", name.as_str(), grants.upstreams.contains(name)));
+    let mut protections = quotas.chain(issuers).chain(contract).chain(forward_auth);
+    match protections.find(|(_, name, is_granted)| !is_granted && !scope.owns(name)) {
+        Some((section, name, _)) => Err(Violation::LockedRoute {
+            team: scope.team(),
+            route: route.name.clone(),
+            section,
+            name: name.to_owned(),
+        }),
+        None => Ok(()),
+    }
+}
+
+/// A route that sends an owner's credential must keep the protections of every route whose requests it could take over.
+pub fn check_credentials(scope: &Scope, before: &Split, after: &Split) -> Result<(), Violation> {
+    let granted = before.upstreams.iter().filter(|upstream| scope.grants.upstreams.contains(&upstream.name));
+    let granted: BTreeSet<String> =
+        granted.filter_map(credential).chain(scope.grants.files.iter().cloned()).collect();
+    let credentials: BTreeMap<String, &UpstreamName> = before
+        .upstreams
+        .iter()
+        .filter_map(|upstream| Some((credential(upstream)?, &upstream.name)))
+        .collect();
+    for (source, upstream) in credentials.iter().filter(|(source, _)| !granted.contains(*source)) {
+        if let Some((route, key)) = find_weakened(&senders(before, source), &senders(after, source)) {
+            return Err(Violation::ExposesCredential {
+                team: scope.team(),
+                route: route.clone(),
+                upstream: (*upstream).clone(),
+                key,
+            });
+        }
+    }
+    Ok(())
+}
+
+type Routes<'a> = BTreeMap<&'a RouteName, &'a Route>;
+
+/// The routes that reach one of the team's upstreams with this credential.
+fn senders<'a>(split: &'a Split, source: &str) -> Routes<'a> {
+    let upstreams = split.upstreams.iter().filter(|upstream| credential(upstream).as_deref() == Some(source));
+    let upstreams: BTreeSet<&UpstreamName> = upstreams.map(|upstream| &upstream.name).collect();
+    let routes = split.routes.iter().chain(&split.foreign.routes);
+    let senders = routes.filter(|route| destinations(route).any(|name| upstreams.contains(name)));
+    senders.map(|route| (&route.name, route)).collect()
+}
+
+/// A route of `after`, and the key in which it falls short of `before`.
+fn find_weakened<'a>(before: &Routes<'_>, after: &Routes<'a>) -> Option<(&'a RouteName, &'static str)> {
+    if before.is_empty() {
+        return after.keys().next().map(|name| (*name, "access"));
+    }
+    let is_in_place = |route: &Route, others: &Routes<'_>| {
+        others
+            .get(&route.name)
+            .is_some_and(|other| other.matches == route.matches && other.priority == route.priority)
+    };
+    let vacated: Vec<&Route> = before.values().copied().filter(|old| !is_in_place(old, after)).collect();
+    after.iter().find_map(|(name, new)| {
+        let key = if is_in_place(new, before) {
+            vacated.iter().chain(before.get(name)).find_map(|old| weakened_key(old, new))
+        } else {
+            before.values().find_map(|old| weakened_key(old, new))
+        };
+        Some((*name, key?))
+    })
+}
+
+/// The first key in which `new` may admit more than `old`, charge less, or send other requests.
+fn weakened_key(old: &Route, new: &Route) -> Option<&'static str> {
+    // Without authentication and a quota, the path may be all that limits the use of the credential.
+    let may_move = old.access != Access::Public && !old.charges.is_empty();
+    let path = if may_move { &old.matches.path } else { &new.matches.path };
+    let kept = [
+        ("access", old.access == Access::Public || old.access == new.access),
+        ("quotas", old.charges.iter().all(|charge| new.charges.contains(charge))),
+        ("meter", old.meter == new.meter),
+        ("refund_on", old.refund_on == new.refund_on),
+        ("ip_restriction", old.ip_restriction.is_none() || old.ip_restriction == new.ip_restriction),
+        ("forward_auth", old.forward_auth == new.forward_auth),
+        ("contract", old.contract == new.contract),
+        ("body_bytes_max", old.body_bytes_max == new.body_bytes_max),
+        ("match", old.matches == Match { path: path.clone(), ..new.matches.clone() }),
+        ("rewrite", old.rewrite == new.rewrite),
+        ("strip_prefix", old.strip_prefix == new.strip_prefix),
+        // A header can be the key of a quota.
+        ("headers.request", old.headers.request == new.headers.request),
+        // These send further requests, which no quota counts.
+        ("mirror", old.mirror == new.mirror),
+        ("hedge_after", old.hedge_after == new.hedge_after),
+        ("idempotent", old.idempotent == new.idempotent),
+    ];
+    kept.into_iter().find(|(_, is_kept)| !is_kept).map(|(key, _)| key)
+}
