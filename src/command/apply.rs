@@ -1,6 +1,7 @@
 //! `quorumgate plan` and `quorumgate apply`: previews and applies a gateway configuration.
 
 mod if_changed;
+mod stored_files;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use api::config::{ChangeOptions, ConfigApplied, ConfigChange, ConfigPlan, ConfigSource};
 use api::contracts::OperationChange;
 use api::{Call, Reply};
+use gateway_io::unusable::Unusable;
 use http::StatusCode;
 
 pub use self::if_changed::content_id;
@@ -17,7 +19,7 @@ use super::client::{self, AdminAddress, AdminArgs, CHANGE_TIMEOUT, print_reply};
 use super::input::{Input, InputError, OverlayArgs};
 use super::print::{self, Format};
 use super::run::signals;
-use super::validation::{Secrets, ValidationError, validate};
+use super::validation::{Secrets, ValidationError, validate_without};
 use crate::command::error::{CommandError, CommandFailure};
 
 /// With `--watch`, files must stay unchanged for this long before they are applied.
@@ -65,7 +67,23 @@ struct SourceArgs {
 
 impl SourceArgs {
     fn load(&self) -> Result<Loaded, ApplyError> {
-        let loaded = load(&self.file, &self.overlays)?;
+        self.check_warnings(load(&self.file, &self.overlays)?)
+    }
+
+    /// Like [`SourceArgs::load`], but tolerates missing files that the cluster of `node` has.
+    async fn load_for(&self, node: AdminAddress) -> Result<Loaded, ApplyError> {
+        let input = Input::load_with(&self.file, &self.overlays)?;
+        let loaded = match load_input(&input, &[]) {
+            Ok(loaded) => loaded,
+            Err(error) => match stored_files::find(node, &input).await.as_slice() {
+                [] => return Err(error),
+                stored => load_input(&input, stored)?,
+            },
+        };
+        self.check_warnings(loaded)
+    }
+
+    fn check_warnings(&self, loaded: Loaded) -> Result<Loaded, ApplyError> {
         if self.deny_warnings && !loaded.warnings.is_empty() {
             return Err(ApplyError::Warnings(loaded.warnings));
         }
@@ -187,7 +205,13 @@ impl Apply {
         if self.dry_run {
             return plan(self.admin.address, &self.source, format).await;
         }
-        self.apply(&self.source.load()?.print_warnings()).await?.print(format)
+        // The content ID covers the contents of all files.
+        let loaded = if self.if_changed {
+            self.source.load()?
+        } else {
+            self.source.load_for(self.admin.address).await?
+        };
+        self.apply(&loaded.print_warnings()).await?.print(format)
     }
 
     /// Whether the command runs until it receives a signal.
@@ -265,16 +289,20 @@ pub fn read_configuration(path: &Path, overlays: &OverlayArgs) -> Result<ConfigS
 }
 
 fn load(path: &Path, overlays: &OverlayArgs) -> Result<Loaded, ApplyError> {
-    let Input { name, folder, text, warnings: skipped } = Input::load_with(path, overlays)?;
-    if check::looks_like_a_node_file(&text) {
-        return Err(ApplyError::NodeFile(name));
+    load_input(&Input::load_with(path, overlays)?, &[])
+}
+
+fn load_input(input: &Input, stored: &[Unusable]) -> Result<Loaded, ApplyError> {
+    let Input { name, folder, text, warnings: skipped } = input;
+    if check::looks_like_a_node_file(text) {
+        return Err(ApplyError::NodeFile(name.clone()));
     }
-    let (source, warnings) = validate(&name, &folder, &text, Secrets::Elsewhere)?;
-    Ok(Loaded { source, warnings: skipped + &warnings })
+    let (source, warnings) = validate_without(name, folder, text, Secrets::Elsewhere, stored)?;
+    Ok(Loaded { source, warnings: skipped.clone() + &warnings })
 }
 
 async fn plan(node: AdminAddress, args: &SourceArgs, format: Format) -> Result<ExitCode, CommandError> {
-    let source = args.load()?.print_warnings();
+    let source = args.load_for(node).await?.print_warnings();
     let reply = client::send(node, &api::config::plan(&source), CHANGE_TIMEOUT).await?;
     if args.deny_warnings {
         deny_warnings(&reply.value)?;

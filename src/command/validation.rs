@@ -51,6 +51,17 @@ pub fn validate(
     text: &str,
     secrets: Secrets,
 ) -> Result<(ConfigSource, String), ValidationError> {
+    validate_without(name, folder, text, secrets, &[])
+}
+
+/// Like [`validate`], but the contracts and public key files at the paths of `stored` are left to the node, with those warnings.
+pub fn validate_without(
+    name: &str,
+    folder: &Path,
+    text: &str,
+    secrets: Secrets,
+    stored: &[Unusable],
+) -> Result<(ConfigSource, String), ValidationError> {
     let checked = config::gateway::parse(text).map_err(|errors| {
         if config::tenants::is_list(text) {
             return ValidationError::TenantList { name: name.to_owned() };
@@ -63,7 +74,10 @@ pub fn validate(
     let report = |severity, problems: &[Unusable]| {
         render_all_at(name, text, severity, problems.iter().map(|it| (it.path.as_str(), it.why.as_str())))
     };
-    let contracts = ContractFiles::read(&mut document, folder, secrets != Secrets::Elsewhere);
+    warnings += &report(Severity::Warning, stored);
+    let is_required = |problem: &Unusable| stored.iter().all(|file| file.path != problem.path);
+    let mut contracts = ContractFiles::read(&mut document, folder, secrets != Secrets::Elsewhere);
+    contracts.unreadable.retain(is_required);
     if !contracts.errors.is_empty() || !contracts.unreadable.is_empty() {
         let diagnostics = report(Severity::Error, &contracts.unreadable) + &contracts.errors;
         return Err(ValidationError::Invalid { diagnostics });
@@ -85,7 +99,13 @@ pub fn validate(
         }
         found.map_or_else(|| Secret::from_bytes(vec![0; Secret::LEN_BYTES_MIN]), Ok)
     };
-    let problems = prepare(&mut document.clone(), &contracts.compiled, read_file, read_secret);
+    let mut problems = if stored.is_empty() {
+        prepare(&mut document.clone(), &contracts.compiled, read_file, read_secret)
+    } else {
+        // Only the node can compile the routes.
+        secrets::resolve_public_files(&mut document, read_file)
+    };
+    problems.retain(is_required);
     if !problems.is_empty() {
         return Err(ValidationError::Invalid { diagnostics: report(Severity::Error, &problems) });
     }
@@ -107,7 +127,7 @@ pub fn validate(
     }
     warnings += &report(Severity::Warning, &missing);
     let unread = secrets::resolve_public_files(&mut document, read_file);
-    debug_assert!(unread.is_empty(), "`prepare` has read these files");
+    debug_assert!(!unread.iter().any(is_required), "these files were read above");
     let contracts = contracts.compiled.documents().map(|(_, text)| text.to_owned()).collect();
     Ok((ConfigSource { document, text: Some(text.to_owned()), contracts }, warnings))
 }

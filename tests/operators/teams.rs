@@ -4,6 +4,7 @@ use std::net::TcpListener;
 use std::process::Output;
 
 use super::{enable_remote_admin, remote, wait_for_audit};
+use crate::support::signer::Signer;
 use crate::support::{Cluster, assert_fails, ok};
 
 const BASE: &str = r#"
@@ -93,4 +94,37 @@ fn show_names_the_revision_that_keeps_an_owner_from_overwriting_a_team() {
     std::fs::write(teams.cluster.folder.path().join("copy.yaml"), ok(&shown)).expect("written");
     ok(&teams.run(&pay, &BASE.replace(":1\"", ":11\""), &["apply", "team.yaml"]));
     assert_fails(&teams.cluster.run(&["apply", "copy.yaml", "--expect-revision", "1"]), "409");
+}
+
+#[test]
+fn a_team_applies_without_the_files_of_contracts_and_public_keys() {
+    // given a configuration whose files only the owner had
+    let teams = Teams::start();
+    let pay = teams.add_operator("pay");
+    let contract = teams.cluster.folder.path().join("shop.yaml");
+    let key = teams.cluster.folder.path().join("main.jwk");
+    std::fs::write(&contract, "{openapi: 3.1.0, info: {title: a, version: '1'}, paths: {/shop: {get: {}}}}")
+        .expect("written");
+    std::fs::write(&key, Signer::new("k").public_jwk().to_string()).expect("written");
+    let sections = "contracts: {shop: {file: shop.yaml}}
+issuers: {main: {issuer: main, audiences: a, keys: [{algorithm: EdDSA, public_key: {file: main.jwk}}]}}";
+    ok(&teams
+        .cluster
+        .apply(&(BASE.replace("upstream: shop,", "upstream: shop, contract: shop,") + sections)));
+    for file in [contract, key] {
+        std::fs::remove_file(file).expect("removed");
+    }
+    // when the team edits what `show` prints
+    let edited = ok(&teams.run(&pay, "", &["show"])).replace(":1\"", ":11\"");
+    ok(&teams.run(&pay, &edited, &["plan", "team.yaml"]));
+    let applied = teams.run(&pay, &edited, &["apply", "team.yaml"]);
+    // then the cluster keeps both files, and says so
+    ok(&applied);
+    assert_eq!(String::from_utf8_lossy(&applied.stderr).matches("the cluster keeps the version").count(), 2);
+    assert_eq!(ok(&teams.cluster.run(&["show"])), edited);
+    assert_eq!(teams.cluster.get(0, "/shop/unknown", None).status, 404);
+    // and a file that the cluster does not have is still an error
+    for file in ["shop.yaml", "main.jwk"] {
+        assert_fails(&teams.cluster.apply(&edited.replace(file, "misspelled")), "misspelled");
+    }
 }

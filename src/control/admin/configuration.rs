@@ -131,10 +131,17 @@ pub async fn apply(
     body: String,
 ) -> Result<Json<ChangeResponse>, AdminRejection> {
     let is_parsed = is_parsed(&headers);
+    // Plain YAML names key files on this node, but a team cannot change keys.
+    let keeps_keys = is_parsed || principal.team.is_some();
+    let view = admin.replica.view();
     let read = move || {
         // A client that parses the YAML has reported its warnings.
         let warnings = if is_parsed { Vec::new() } else { yaml_warnings(&body) };
-        Ok((VerifiedSource::from_request(body, is_parsed)?, warnings))
+        let mut source = VerifiedSource::from_request(body, is_parsed)?;
+        if keeps_keys {
+            source.keep_active_keys(&view);
+        }
+        Ok((source, warnings))
     };
     let (source, warnings) = admin.offload.run(Lane::Configuration, read).await?;
     let mut response = plan_or_apply(&admin, principal, source, options).await?;

@@ -81,6 +81,25 @@ impl VerifiedSource {
         })
     }
 
+    /// Fills in each unread public key file that the active revision names in the same place.
+    pub fn keep_active_keys(&mut self, view: &View) {
+        let unread = key_files(&self.document);
+        if unread.is_empty() {
+            return;
+        }
+        let active = Self::active(view);
+        for issuer in &mut self.document.issuers {
+            let known = active.document.issuers.iter().filter(|known| known.name == issuer.name);
+            for (index, (key, known)) in issuer.keys.iter_mut().zip(known.flat_map(|it| &it.keys)).enumerate()
+            {
+                let place = (issuer.name.clone(), index);
+                if unread.get(&place).is_some_and(|file| active.key_files.get(&place) == Some(file)) {
+                    key.material = known.material.clone();
+                }
+            }
+        }
+    }
+
     fn without_text(document: GatewayConfiguration) -> Self {
         Self { document, ..Self::default() }
     }
