@@ -255,3 +255,17 @@ fn a_providers_error_is_reported_as_what_it_is() {
         assert!(response.status == status && response.body.contains(error), "{response:?}");
     }
 }
+
+#[test]
+fn a_repeated_callback_redirects_only_a_browser_that_has_a_session() {
+    let site = Site::start(1);
+    let session = site.session(json!({"sub": "ann"}));
+    let callback = "/.quorumgate/login/main?code=other&state=finished";
+    let response = site.get(0, callback, &[("cookie", &session)]);
+    assert_eq!(
+        (response.status, response.header("location"), response.header("set-cookie")),
+        (303, Some("/"), None)
+    );
+    assert_eq!(site.status(0, callback, "quorumgate-session-main=1.invalid"), 400);
+    assert_eq!(site.status(0, &callback.replace("main", "guests"), &session), 400);
+}

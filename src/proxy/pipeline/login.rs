@@ -51,14 +51,18 @@ async fn callback(
 ) -> Result<Response<Bytes>, Rejection> {
     let parameter = |name| parameters(received.query(), name).next().flatten();
     let cipher = checks.tokens.cookie_cipher(common.seal);
-    let find = || {
-        let login = common.verifiers.logins().find(|login| login.id.to_string() == name)?;
-        let now = checks.world.clock.wall();
-        Some((login, login.pending(cipher, &parameter("state")?, |name| received.cookie(name), now)?))
-    };
-    let (login, pending) = find().ok_or(Rejection::Malformed {
+    let unknown = || Rejection::Malformed {
         why: "the login attempt has expired or was not started here; reload the page to log in again",
-    })?;
+    };
+    let login = common.verifiers.logins().find(|login| login.id.to_string() == name).ok_or_else(unknown)?;
+    let cookie = |name: &str| received.cookie(name);
+    let now = checks.world.clock.wall();
+    let Some(pending) = parameter("state").and_then(|state| login.pending(cipher, &state, cookie, now))
+    else {
+        // The Back button repeats the callback of a finished login. Its code is ignored, and the session stays as it is.
+        Session::find(cipher, &login.id, cookie).ok_or_else(unknown)?;
+        return Ok(redirect(StatusCode::SEE_OTHER, "/", Vec::new()));
+    };
     let visit = received.visit();
     let sent = cookie_headers(received);
     let Some(code) = parameter("code").filter(|code| !code.is_empty()) else {
