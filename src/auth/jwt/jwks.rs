@@ -196,7 +196,9 @@ fn key_of(jwk: &Jwk) -> Result<Option<Key>, KeyError> {
     }
     let number = |member: &'static str, value: &Option<String>| {
         let text = value.as_deref().ok_or(KeyError::MissingMember { member })?;
-        URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map_err(|_| KeyError::NotBase64 { member })
+        // RFC 7518 requires base64url, but some providers publish plain base64.
+        let text = text.trim_end_matches('=').replace('+', "-").replace('/', "_");
+        URL_SAFE_NO_PAD.decode(text).map_err(|_| KeyError::NotBase64 { member })
     };
     let (default, pem) = match (jwk.kty.as_str(), jwk.crv.as_deref()) {
         ("RSA", _) => {
@@ -324,6 +326,15 @@ mod tests {
             (Some("c"), Algorithm::ES256),
         ];
         assert_eq!((found.as_slice(), skipped.len()), (expected.as_slice(), 0));
+    }
+
+    #[test]
+    fn plain_base64_gives_the_same_key_as_base64url() {
+        let pem =
+            |x: String| pem_of(&format!(r#"{{"kty":"OKP","crv":"Ed25519","x":"{x}"}}"#)).expect("valid");
+        // These bytes encode as `+/v7`.
+        let key = [0xfb; 32];
+        assert_eq!(pem(STANDARD.encode(key)), pem(URL_SAFE_NO_PAD.encode(key)));
     }
 
     #[test]
