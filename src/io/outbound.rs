@@ -4,6 +4,7 @@
 pub mod credentials;
 mod proxy;
 mod redirect;
+mod retry_after;
 pub mod testing;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -30,6 +31,7 @@ use world::{Stream, World};
 use self::credentials::CredentialsError;
 use self::proxy::{Proxy, ProxyError};
 use self::redirect::{REDIRECTS_MAX, RedirectError};
+pub use self::retry_after::retry_after;
 use crate::stream::tls_client::{TlsClient, TlsClientError};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);

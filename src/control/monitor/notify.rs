@@ -85,6 +85,7 @@ impl Receiver {
                 let delivery = self.webhook.post(caller, message.id, body).await;
                 self.with_queue(|queue| queue.outbox.settle(message, delivery, caller.world.clock.wall()));
                 if delivery == Delivery::Failed {
+                    self.webhook.wait_for_retry_after(&*caller.world.clock).await;
                     break;
                 }
             }

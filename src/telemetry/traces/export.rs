@@ -1,12 +1,12 @@
 //! The OTLP/HTTP exporter: a bounded queue of spans, sent in batches. It retries as the collector's responses direct.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use config::node::TracesFile;
-use gateway_io::outbound::{HttpClient, OutboundError, Service};
-use http::{HeaderMap, Response, StatusCode, header};
+use gateway_io::outbound::{HttpClient, OutboundError, Service, retry_after};
+use http::{Response, StatusCode};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -23,7 +23,6 @@ const BATCH_MAX: usize = 1_024;
 const EXPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before the first retry. It doubles with each attempt, and gets up to 50 % of jitter.
 const BACKOFF: Duration = Duration::from_secs(1);
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 const ATTEMPTS: u32 = 5;
 /// The default timeout of OTLP exporters.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -237,19 +236,6 @@ fn interpret(response: &Response<Bytes>, now: UnixMs) -> Result<(), ExportError>
     Err(ExportError::PartialSuccess { spans, message: truncate(&error_message) })
 }
 
-/// `Retry-After`, which is a number of seconds or a date.
-fn retry_after(headers: &HeaderMap, now: UnixMs) -> Option<Duration> {
-    let text = headers.get(header::RETRY_AFTER)?.to_str().ok()?;
-    let delay = match text.parse() {
-        Ok(seconds) => Duration::from_secs(seconds),
-        Err(_) => {
-            let date = httpdate::parse_http_date(text).ok()?;
-            date.duration_since(UNIX_EPOCH + Duration::from_millis(now.0)).ok()?
-        }
-    };
-    Some(delay.min(RETRY_AFTER_MAX))
-}
-
 #[cfg(test)]
 mod tests {
     use config::units::Percentage;
@@ -293,17 +279,6 @@ mod tests {
             let exporter = exporter(vec![response(status, body.as_bytes())]);
             let error = exporter.export(vec![json!({}); 4], ATTEMPTS).await.expect_err("spans are lost");
             assert_eq!(error.lost(4), lost, "{body}");
-        }
-    }
-
-    #[test]
-    fn retry_after_may_be_a_date_and_is_capped() {
-        for (value, seconds) in
-            [("Thu, 01 Jan 1970 00:00:40 GMT", Some(30)), ("86400", Some(300)), ("soon", None)]
-        {
-            let headers =
-                HeaderMap::from_iter([(header::RETRY_AFTER, http::HeaderValue::from_static(value))]);
-            assert_eq!(retry_after(&headers, UnixMs(10_000)), seconds.map(Duration::from_secs), "{value}");
         }
     }
 }

@@ -62,6 +62,7 @@ impl ThresholdNotifier {
                 if !self.send_batch(webhook, &mut cursor).await {
                     self.caller.world.clock.sleep(RETRY_INTERVAL).await;
                 }
+                webhook.wait_for_retry_after(&*self.caller.world.clock).await;
             }
         })
     }

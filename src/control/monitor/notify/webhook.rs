@@ -11,10 +11,11 @@ use config::identity::SecretSource;
 use config::node::NodeFile;
 use config::web_url::WebUrl;
 use gateway_io::outbound::credentials::{self, CredentialsError};
-use gateway_io::outbound::{HttpClient, Service};
+use gateway_io::outbound::{HttpClient, Service, retry_after};
 use http::StatusCode;
+use parking_lot::Mutex;
 use tracing::warn;
-use world::{UnixMs, World};
+use world::{BootNs, Clock, UnixMs, World};
 
 use super::outbox::Delivery;
 
@@ -39,6 +40,8 @@ pub struct Webhook {
     credentials: Option<Credentials>,
     /// Signs messages.
     key: Option<hmac::Key>,
+    /// The end of the receiver's `Retry-After`.
+    paused_until: Mutex<BootNs>,
 }
 
 impl Webhook {
@@ -64,7 +67,19 @@ impl Webhook {
             ca: service.ca.map(str::to_owned),
             credentials: service.credentials.cloned(),
             key: secret.as_ref().map(signing_key),
+            paused_until: Mutex::default(),
         })
+    }
+
+    /// Waits for the rest of the delay that the receiver has requested with `Retry-After`.
+    pub async fn wait_for_retry_after(&self, clock: &dyn Clock) {
+        let remaining = self.paused_until.lock().since(clock.boot());
+        clock.sleep(Duration::from_nanos(remaining)).await;
+    }
+
+    fn pause(&self, until: BootNs) {
+        let mut paused_until = self.paused_until.lock();
+        *paused_until = until.max(*paused_until);
     }
 
     /// Makes one attempt to deliver a message, and logs a failure.
@@ -73,9 +88,14 @@ impl Webhook {
         let headers = self.headers(id, &body, caller.world.clock.wall());
         let service = Service { url, ca: self.ca.as_deref(), credentials: self.credentials.as_ref() };
         let response = caller.post(service, &headers, body, DELIVERY_TIMEOUT).await;
-        let (delivery, error) = match response.map(|response| response.status()) {
-            Ok(status) if status.is_success() => return Delivery::Accepted,
-            Ok(status) => {
+        let (delivery, error) = match response {
+            Ok(response) if response.status().is_success() => return Delivery::Accepted,
+            Ok(response) => {
+                let clock = &caller.world.clock;
+                if let Some(delay) = retry_after(response.headers(), clock.wall()) {
+                    self.pause(clock.boot().plus(delay));
+                }
+                let status = response.status();
                 let delivery =
                     if REJECTIONS.contains(&status) { Delivery::Rejected } else { Delivery::Failed };
                 (delivery, format!("{url}: status {status}"))
@@ -111,4 +131,51 @@ fn signing_key(secret: &Secret) -> hmac::Key {
     let bytes = secret.expose();
     let decoded = bytes.strip_prefix(b"whsec_").and_then(|text| STANDARD.decode(text).ok());
     hmac::Key::new(hmac::HMAC_SHA256, decoded.as_deref().unwrap_or(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use config::node::AlertFormat;
+    use gateway_io::outbound::testing::{response, scripted};
+    use world::testing::TestWorld;
+
+    use super::*;
+    use crate::monitor::evaluator::testing::firing;
+    use crate::monitor::notify::testing::settings;
+    use crate::monitor::notify::{Evaluation, Receiver};
+
+    #[tokio::test(start_paused = true)]
+    async fn an_alert_is_retried_only_when_retry_after_has_passed() {
+        let throttled = response("429 Too Many Requests\r\nretry-after: 58", b"");
+        let (caller, script) = scripted(&TestWorld::new(), vec![throttled, response("200 OK", b"")]);
+        let settings = settings(AlertFormat::Slack);
+        let webhook = Webhook {
+            url: settings.url.clone(),
+            ca: None,
+            credentials: None,
+            key: None,
+            paused_until: Mutex::default(),
+        };
+        let receiver = Receiver { settings, webhook, queue: Mutex::default(), evaluated: Default::default() };
+        let evaluate = async {
+            for seconds in (5..=70).step_by(5) {
+                receiver.update(&Evaluation {
+                    firing: &[firing("a")],
+                    is_sender: true,
+                    has_quorum: true,
+                    at: UnixMs(0),
+                });
+                tokio::time::sleep(Duration::from_secs(5)).await;
+                assert_eq!(
+                    script.requests.lock().len(),
+                    if seconds < 58 { 1 } else { 2 },
+                    "after {seconds} s"
+                );
+            }
+        };
+        tokio::select! {
+            () = receiver.deliver(&caller) => unreachable!("it runs until it is dropped"),
+            () = evaluate => {}
+        }
+    }
 }
