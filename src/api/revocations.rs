@@ -43,6 +43,8 @@ pub struct RevokeRequest {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RevokeResponse {
+    /// The time of the revocation according to the voters' clocks, in Unix milliseconds.
+    pub at_ms: Option<u64>,
     /// Routes on which an unconfirmed node may still accept the tokens, because of `serve_stale_for`.
     pub still_accepted: Vec<StaleRoute>,
     /// Nodes that did not acknowledge the change.

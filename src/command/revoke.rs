@@ -68,8 +68,17 @@ impl Revoke {
             _ => "Revoked the tokens.\n",
         };
         let request = RevokeRequest { issuer, tenant, subject, token, issued_until, keep, undo };
+        let clock = gateway_io::os::real().clock;
+        let sent_ms = clock.wall().0;
         let reply = admin.change(&REVOKE.with_body(&request)).await?;
         print_reply(format, &reply, |_| text.to_owned())?;
+        let depends_on_clocks = !undo && request.token.is_none() && request.issued_until.is_none();
+        if depends_on_clocks
+            && let Some(warning) =
+                reply.value.at_ms.and_then(|at_ms| clock_warning(at_ms, sent_ms, clock.wall().0))
+        {
+            note!("warning: {warning}");
+        }
         let consequence = "Until it reconnects, it accepts no tokens, except on routes with serve_stale_for.";
         let exit_code = report_unconfirmed(&reply.value.unconfirmed, consequence);
         for StaleRoute { route, until_ms } in reply.value.still_accepted.iter().filter(|_| !undo) {
@@ -80,6 +89,19 @@ impl Revoke {
         }
         Ok(exit_code)
     }
+}
+
+/// A cluster cannot notice that most of its clocks are wrong, but this machine's clock can reveal it.
+fn clock_warning(at_ms: u64, sent_ms: u64, received_ms: u64) -> Option<String> {
+    const TOLERANCE_MS: u64 = 10_000;
+    let consequence = if sent_ms.saturating_sub(at_ms) > TOLERANCE_MS {
+        "behind this machine's clock. Tokens issued since then are NOT revoked. Correct the clocks, and revoke again."
+    } else if at_ms.saturating_sub(received_ms) > TOLERANCE_MS {
+        "ahead of this machine's clock. New tokens are rejected until then. Correct the clocks, use --undo, and revoke again."
+    } else {
+        return None;
+    };
+    Some(format!("the cluster dated the revocation {}, {consequence}", print::date(at_ms)))
 }
 
 /// The `jti` claim of a JWT, which is not verified.
@@ -104,5 +126,13 @@ mod tests {
         for text in ["", "a.b.c", &token("{}"), &token("7")] {
             assert!(token_id(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn a_wrong_clock_gets_a_warning_but_a_slow_response_does_not() {
+        let warning = |at_ms| clock_warning(at_ms, 100_000, 130_000).unwrap_or_default();
+        assert_eq!([warning(95_000), warning(135_000)], ["", ""]);
+        assert!(warning(80_000).contains("NOT revoked"));
+        assert!(warning(150_000).contains("--undo"));
     }
 }

@@ -33,6 +33,7 @@ mod routes;
 mod server;
 mod status;
 mod tenants;
+mod time;
 mod traffic;
 mod upstreams;
 mod usage;

@@ -9,6 +9,7 @@
 //! ```
 
 pub mod admin;
+mod clocks;
 pub mod metrics;
 pub mod monitor;
 pub mod provider;

@@ -12,9 +12,9 @@ use state::keyring::{ApiKey, KeyringChange};
 use state::view::View;
 use world::UnixMs;
 
-use super::AdminState;
 use super::extract::{JsonBody, later, optional_duration};
 use super::rejection::AdminRejection;
+use super::{AdminState, time};
 
 const IF_UNKNOWN: &str = "Check the result with `quorumgate key list`.";
 /// A shorter secret could be guessed.
@@ -58,7 +58,7 @@ pub async fn create(
         Some(imported) => validate_imported(imported)?,
         None => api_key::generate(admin.world.rng.as_ref()),
     };
-    let now = admin.world.clock.wall();
+    let now = time::of_issue(&admin, request.valid_for.is_some()).await?;
     let key = ApiKey {
         scopes: normalize_scopes(request.scopes)?,
         name: parse_name(&request.name)?,
@@ -104,7 +104,7 @@ pub async fn rotate(
 ) -> Result<Json<KeySecret>, AdminRejection> {
     let key_name = parse_name(&name)?;
     let overlap = optional_duration(request.overlap.as_deref())?.unwrap_or_default();
-    let now = admin.world.clock.wall();
+    let now = time::of_issue(&admin, !overlap.is_zero()).await?;
     let secret = api_key::generate(admin.world.rng.as_ref());
     let change = KeyringChange::Rotate {
         name: key_name,

@@ -10,10 +10,10 @@ use config::ids::{IssuerName, TeamName};
 use state::keyring::operators::{ExternalCredential, Operator, OperatorChange, OperatorName};
 use state::view::{UPGRADE_ALL, View};
 
-use super::AdminState;
 use super::access::{authentication, credentials};
 use super::extract::{JsonBody, later, optional_duration};
 use super::rejection::AdminRejection;
+use super::{AdminState, time};
 
 const IF_UNKNOWN: &str = "Check the result with `quorumgate operator list`.";
 
@@ -65,7 +65,7 @@ pub async fn add(
         }
     };
     let with = external.as_ref().map(ToString::to_string);
-    let created = admin.world.clock.wall();
+    let created = time::of_issue(&admin, valid_for.is_some()).await?;
     let expires = valid_for.map(|valid_for| later(created, valid_for));
     let operator = Operator { name, role: request.role, team, external, hash, created, expires };
     check_conflicts(&admin.replica.view(), &operator).map_err(AdminRejection::conflict)?;

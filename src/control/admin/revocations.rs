@@ -16,9 +16,10 @@ use config::units::{BadUnit, UnixS};
 use state::keyring::{KeyringChange, RevocationScope, RevocationTarget};
 use world::UnixMs;
 
-use super::AdminState;
 use super::extract::{JsonBody, later, optional_duration};
 use super::rejection::AdminRejection;
+use super::{AdminState, time};
+use crate::clocks::TimeRange;
 
 /// How long a revocation is retained if the lifetime of its tokens is unknown.
 const DEFAULT_RETENTION: Duration = Duration::from_secs(366 * 86_400);
@@ -52,14 +53,15 @@ pub async fn revoke(
     JsonBody(request): JsonBody<RevokeRequest>,
 ) -> Result<Json<RevokeResponse>, AdminRejection> {
     let document = admin.replica.view().configuration.clone().unwrap_or_default();
-    let change = to_change(&document, admin.world.clock.wall(), &request).map_err(AdminRejection::invalid)?;
+    let now = time::now(&admin).await?;
+    let change = to_change(&document, now, &request).map_err(AdminRejection::invalid)?;
     let applied = admin.replica.change_keyring(change).await;
     let unconfirmed = applied
         .map_err(|error| AdminRejection::proposal(&error, "It is safe to repeat the revocation."))?
         .unconfirmed;
     let still_accepted =
-        if unconfirmed.is_empty() { Vec::new() } else { stale_routes(&document, admin.world.clock.wall()) };
-    Ok(Json(RevokeResponse { still_accepted, unconfirmed }))
+        if unconfirmed.is_empty() { Vec::new() } else { stale_routes(&document, now.latest) };
+    Ok(Json(RevokeResponse { at_ms: Some(now.latest.0), still_accepted, unconfirmed }))
 }
 
 /// Routes on which a partitioned node continues to use its last known revocations.
@@ -69,9 +71,10 @@ fn stale_routes(document: &GatewayConfiguration, now: UnixMs) -> Vec<StaleRoute>
     stale.map(|route| StaleRoute { route: route.name.to_string(), until_ms: until(route).0 }).collect()
 }
 
+/// If the time is uncertain, the revocation covers more tokens rather than fewer.
 fn to_change(
     document: &GatewayConfiguration,
-    now: UnixMs,
+    now: TimeRange,
     request: &RevokeRequest,
 ) -> Result<KeyringChange, InvalidRevocation> {
     let revoked = target(document, request)?;
@@ -81,7 +84,7 @@ fn to_change(
     let is_affected = |issuer: &&Issuer| revoked.issuer.as_ref().is_none_or(|name| *name == issuer.name);
     let issuers: Vec<&Issuer> = document.issuers.iter().filter(is_affected).collect();
     // An identity provider's clock may be ahead by its leeway.
-    let latest = later(now, issuers.iter().map(|issuer| issuer.leeway).max().unwrap_or_default());
+    let latest = later(now.latest, issuers.iter().map(|issuer| issuer.leeway).max().unwrap_or_default());
     let issued_until = match (&request.issued_until, &request.token) {
         (None, Some(_)) => UnixMs(u64::MAX),
         (None, None) => latest,
@@ -96,7 +99,12 @@ fn to_change(
     };
     let retention = optional_duration(request.keep.as_deref())?
         .unwrap_or_else(|| default_retention(document, &issuers, &revoked));
-    Ok(KeyringChange::Revoke { revoked, issued_until, kept_until: later(latest, retention), now })
+    Ok(KeyringChange::Revoke {
+        revoked,
+        issued_until,
+        kept_until: later(latest, retention),
+        now: now.earliest,
+    })
 }
 
 fn target(
@@ -182,7 +190,7 @@ mod tests {
 
     fn read(document: &GatewayConfiguration, now: UnixMs, body: &str) -> Result<KeyringChange, String> {
         let request = serde_json::from_str(body).map_err(|error| error.to_string())?;
-        to_change(document, now, &request).map_err(|error| error.to_string())
+        to_change(document, TimeRange::exactly(now), &request).map_err(|error| error.to_string())
     }
 
     fn revoke(body: Value) -> Result<(RevocationTarget, u64, u64), String> {
@@ -248,5 +256,14 @@ routes: [{name: a, match: {path: /}, upstream: a, access: {issuers: [short], cli
         };
         assert_eq!(kept_days(r#"{"tenant": "acme"}"#), 3_660);
         assert_eq!(kept_days(r#"{"tenant": "acme", "issuer": "short"}"#), 0);
+    }
+
+    #[test]
+    fn an_uncertain_time_revokes_until_its_end_and_expires_other_revocations_by_its_start() {
+        let time = TimeRange { earliest: NOW, latest: UnixMs(NOW.0 + DAY_MS) };
+        let request = RevokeRequest { subject: Some("ann".to_owned()), ..RevokeRequest::default() };
+        let change = to_change(&GatewayConfiguration::default(), time, &request);
+        let Ok(KeyringChange::Revoke { issued_until, now, .. }) = change else { panic!("{change:?}") };
+        assert_eq!((now, issued_until), (time.earliest, time.latest));
     }
 }
