@@ -55,7 +55,7 @@ use crate::peer::message::quota::PushV1;
 use crate::peer::{Identity, Lane, Peers};
 use crate::raft::backend::Redb;
 use crate::raft::check::TERM_MAX;
-use crate::raft::log::{Log, WriteDurations};
+use crate::raft::log::{Log, WriteStats};
 use crate::raft::machine::{Machine, Raft, check_protocol};
 use crate::raft::network::{Addresses, LocalNode, Network, Transfers, target};
 use crate::raft::offline::STORE;
@@ -77,7 +77,7 @@ pub(crate) struct Published {
     pub serving: Arc<ServingState>,
     pub jwks_refresh: Arc<jwks_refresh::JwksRefreshState>,
     pub keyring_at: Arc<AtomicU64>,
-    pub log_writes: Arc<Mutex<WriteDurations>>,
+    pub log_writes: Arc<Mutex<WriteStats>>,
     pub peer_queries: mpsc::Sender<PeerQuery>,
     pub signal: FatalSignal,
 }
@@ -110,7 +110,7 @@ pub(crate) struct Context {
     pub membership: tokio::sync::Mutex<()>,
     /// Set before a deliberate shutdown of the Raft core.
     pub is_shutting_down: AtomicBool,
-    log_writes: Arc<Mutex<WriteDurations>>,
+    log_writes: Arc<Mutex<WriteStats>>,
     identity: Arc<Mutex<Identity>>,
     raft_node: Mutex<Option<Arc<RaftNode>>>,
     start_tasks: StartTasks,

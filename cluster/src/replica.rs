@@ -74,7 +74,7 @@ pub use crate::membership::bootstrap::{BootstrapError, BootstrapOptions};
 pub use crate::membership::operations::OperationError;
 use crate::peer::message::members::MembersV1;
 pub use crate::peer::message::members::{EndedV1 as Ended, ProgressV1 as Progress, ReportV1 as Report};
-use crate::raft::log::WriteDurations;
+use crate::raft::log::WriteStats;
 use crate::raft::snapshot::Content;
 use crate::refusals::Reason;
 
@@ -103,7 +103,7 @@ pub struct Replica {
     serving: Arc<ServingState>,
     jwks_refresh: Arc<JwksRefreshState>,
     keyring_at: Arc<AtomicU64>,
-    log_writes: Arc<Mutex<WriteDurations>>,
+    log_writes: Arc<Mutex<WriteStats>>,
     /// One permit: a backup keeps an old version of the state in memory.
     backups: Arc<Semaphore>,
     /// True once the thread has exited and no longer uses the disk.
@@ -145,7 +145,7 @@ impl Replica {
         let serving = Arc::<ServingState>::default();
         let jwks_refresh = Arc::<JwksRefreshState>::default();
         let keyring_at = Arc::<AtomicU64>::default();
-        let log_writes = Arc::<Mutex<WriteDurations>>::default();
+        let log_writes = Arc::<Mutex<WriteStats>>::default();
         let published = Published {
             view,
             accounts: published_accounts,
@@ -374,7 +374,7 @@ impl Replica {
     }
 
     /// How long this node's writes to the Raft log have taken since startup.
-    pub fn log_writes(&self) -> WriteDurations {
+    pub fn log_writes(&self) -> WriteStats {
         *self.log_writes.lock()
     }
 

@@ -11,9 +11,9 @@ use openraft::storage::RaftLogStorage;
 use openraft::testing::log::{StoreBuilder, Suite};
 use quorumgate_cluster::peer::message::log::LogIdV1;
 use quorumgate_cluster::raft::backend::{Backend, Loaded, MetaKey, Redb, Write};
-use quorumgate_cluster::raft::log::Log;
+use quorumgate_cluster::raft::log::{Log, WriteStats};
 use quorumgate_cluster::raft::machine::Machine;
-use quorumgate_cluster::raft::types::{LogId, TypeConfig};
+use quorumgate_cluster::raft::types::{LogId, TypeConfig, Vote};
 use state::PROTOCOL_MAX;
 use world::fatal::FatalSignal;
 
@@ -61,6 +61,34 @@ async fn the_commit_index_is_persisted_without_other_writes() {
         assert!(std::time::Instant::now() < until, "it was not written");
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
+}
+
+/// Fails a write that is not reported as pending.
+#[derive(Debug, Default)]
+struct ExpectsPending(Arc<parking_lot::Mutex<WriteStats>>);
+
+impl Backend for ExpectsPending {
+    fn load(&self) -> std::io::Result<Loaded> {
+        Ok(Loaded::default())
+    }
+
+    fn write(&self, _: &[Write]) -> std::io::Result<()> {
+        self.0.lock().pending_since.map(drop).ok_or_else(|| std::io::Error::other("not pending"))
+    }
+}
+
+#[tokio::test]
+async fn a_write_is_reported_as_pending_until_it_completes() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let backend = Arc::new(ExpectsPending::default());
+    let stats = backend.0.clone();
+    let (signal, _) = FatalSignal::new(dir.path().to_owned());
+    let mut log = Log::open(&loopback::world(dir.path()), backend, signal, stats.clone())
+        .await
+        .expect("an empty log opens");
+    log.save_vote(&Vote::new(1, 1)).await.expect("it is pending during the write");
+    let after = *stats.lock();
+    assert_eq!((after.pending_since, after.completed.count), (None, 1));
 }
 
 /// What the log should hold.

@@ -218,6 +218,10 @@ pub trait Disk: Send + Sync {
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Names of the files in a directory (without the directory), sorted; empty if there is no such directory.
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
+    /// The space that this process can still use on the data directory's file system, if that is known.
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
     /// The value of an environment variable. Does not block.
     fn variable(&self, _name: &str) -> Option<Vec<u8>> {
         None

@@ -47,6 +47,62 @@ groups:
           summary: "A peer of {{ $labels.instance }} belongs to another cluster"
           description: Each cluster enforces every quota separately. Stop the nodes of the unwanted cluster, move their data directories aside, and start them again.
 
+      - alert: QuorumgateClockSkew
+        expr: abs(quorumgate_clock_skew_seconds) >= 5 < 60
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is off by {{ $value | humanizeDuration }}"
+          description: Synchronize it with NTP. `quorumgate cluster calendar` shows each voter's clock.
+
+      - alert: QuorumgateClockWrong
+        expr: abs(quorumgate_clock_skew_seconds) >= 60
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is off by {{ $value | humanizeDuration }}"
+          description: The node rejects valid tokens, or accepts expired ones. Correct its clock, or stop it.
+
+      - alert: QuorumgateCalendarAhead
+        expr: max by (cluster) (quorumgate_calendar_ahead_seconds) > 60
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The quota calendar is {{ $value | humanizeDuration }} ahead of the voters' clocks"
+          description: No quota period ends until the clocks catch up. If they are correct, run `quorumgate cluster calendar --set-back`.
+
+      - alert: QuorumgateDiskSlow
+        expr: >-
+          rate(quorumgate_log_write_duration_seconds_sum[5m]) / rate(quorumgate_log_write_duration_seconds_count[5m]) >= 0.25
+          and increase(quorumgate_log_write_duration_seconds_count[5m]) >= 3
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} per write"
+          description: Requests with quotas may be delayed or rejected. Move the data directory to a faster disk.
+
+      - alert: QuorumgateDiskStalled
+        expr: quorumgate_log_write_pending_seconds >= 5
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has not completed a write for {{ $value | humanizeDuration }}"
+          description: Repair the disk, or stop the node.
+
+      - alert: QuorumgateDiskSpaceLow
+        expr: quorumgate_disk_free_bytes >= 128 * 2^20 < 512 * 2^20
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B free"
+          description: Free space, or grow the volume of the data directory.
+
+      - alert: QuorumgateDiskNearlyFull
+        expr: quorumgate_disk_free_bytes < 128 * 2^20
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B free"
+          description: The node exits when a write fails. Free space, or grow the volume of the data directory.
+
       - alert: QuorumgateErrors
         # A burn rate that exhausts a 30-day error budget for 99.9 % in two days, over the last hour and the last 5 minutes.
         expr: >

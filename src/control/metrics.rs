@@ -10,6 +10,7 @@
 mod capacity;
 mod catalog;
 mod endpoints;
+mod machine;
 mod models;
 mod operations;
 mod process;
@@ -22,7 +23,7 @@ mod tenants;
 mod traffic;
 mod usage;
 
-use api::monitoring::ListenerCertificate;
+use api::monitoring::{ListenerCertificate, MachineStatus};
 use cluster::replica::Replica;
 use config::ids::RouteName;
 use quota::QuotaManager;
@@ -56,6 +57,7 @@ pub struct Sources<'a> {
     pub usage_webhooks: [u64; 3],
     pub period_totals: Vec<PeriodTotals>,
     pub listener_certificates: Vec<ListenerCertificate>,
+    pub machine: MachineStatus,
     pub capacities: Vec<Capacity>,
     pub error_budgets: Vec<ErrorBudget>,
 }
@@ -103,6 +105,7 @@ pub fn render(sources: &Sources<'_>) -> String {
     for (outcome, count) in ["delivered", "dropped", "failed"].into_iter().zip(sources.usage_webhooks) {
         webhooks.add(&[outcome], count);
     }
+    machine::collect(&mut scrape, &sources.machine);
     process::collect(&mut scrape, &gateway_io::os::process::usage());
     scrape.encode()
 }

@@ -12,6 +12,7 @@ mod evaluator;
 mod fan_out;
 pub mod health;
 mod legacy;
+mod machine;
 mod node_report;
 pub mod notify;
 mod operation_callers;
@@ -26,7 +27,7 @@ mod usage_history;
 
 use std::sync::Arc;
 
-use api::monitoring::EventKind;
+use api::monitoring::{EventKind, MachineStatus};
 use auth::{Authenticator, TokenEndpoint};
 use cluster::replica::{Quorum, Replica};
 use config::ids::NodeName;
@@ -85,6 +86,8 @@ pub struct Monitor {
     usage_samples: UsageSamples,
     /// Attempts to deliver a usage webhook: accepted, rejected and failed ones.
     usage_webhooks: Mutex<[u64; 3]>,
+    /// The last sample of the clock and the disk.
+    machine: Mutex<MachineStatus>,
 }
 
 impl Monitor {
@@ -98,6 +101,7 @@ impl Monitor {
             bucket_usage: BucketUsageCache::default(),
             usage_samples: UsageSamples::default(),
             usage_webhooks: Mutex::default(),
+            machine: Mutex::default(),
         }
     }
 
@@ -140,6 +144,7 @@ impl Monitor {
             usage_webhooks: *self.usage_webhooks.lock(),
             period_totals: self.usage_samples.totals(),
             listener_certificates: self.listener_certificates(),
+            machine: self.machine_status(),
             capacities: capacities.collect(),
             error_budgets: error_budgets.collect(),
         })

@@ -108,6 +108,7 @@ pub fn monitoring(services: &Services, receivers: Receivers, looks: mpsc::Receiv
         job("traffic-minutes", services.clone(), |services| {
             Box::pin(services.telemetry.snapshot_slos_periodically(&services.world))
         }),
+        job("machine-samples", monitor.clone(), |monitor| monitor.clone().sample_machine_periodically()),
         job("peer-queries", (monitor.clone(), looks), |(monitor, looks)| monitor.serve_peers(looks)),
     ];
     // Only a voter can be the leader that sends them. Each evaluation also queries every member.

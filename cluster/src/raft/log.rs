@@ -54,6 +54,13 @@ pub const WRITE_BOUNDS_US: [u64; 12] = [
 /// The durations of group commits in µs, including fsync.
 pub type WriteDurations = FixedHistogram<{ WRITE_BOUNDS_US.len() }>;
 
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WriteStats {
+    pub completed: WriteDurations,
+    /// When the write in progress began. A write that hangs appears only here.
+    pub pending_since: Option<MonoNs>,
+}
+
 /// The Raft log. Cheap to clone; clones share one log.
 #[derive(Clone, Debug)]
 pub struct Log {
@@ -134,7 +141,7 @@ impl Log {
         world: &World,
         backend: Arc<dyn Backend>,
         signal: FatalSignal,
-        durations: Arc<Mutex<WriteDurations>>,
+        stats: Arc<Mutex<WriteStats>>,
     ) -> io::Result<Self> {
         let loaded = blocking(world, {
             let backend = backend.clone();
@@ -151,7 +158,7 @@ impl Log {
             ops,
             put,
             signal: signal.clone(),
-            durations,
+            stats,
         };
         tokio::spawn(signal.guard("the log writer", writer.run()));
         Ok(Self { world: world.clone(), image, queue })
@@ -365,7 +372,7 @@ struct Writer {
     /// The last index given to the backend.
     put: Option<u64>,
     signal: FatalSignal,
-    durations: Arc<Mutex<WriteDurations>>,
+    stats: Arc<Mutex<WriteStats>>,
 }
 
 impl Writer {
@@ -387,8 +394,13 @@ impl Writer {
             }
             let backend = self.backend.clone();
             let began = self.world.clock.mono();
+            self.stats.lock().pending_since = Some(began);
             let result = blocking(&self.world, move || backend.write(&writes)).await;
-            self.durations.lock().record(&WRITE_BOUNDS_US, self.world.clock.mono().since(began) / 1_000);
+            self.stats.lock().pending_since = None;
+            self.stats
+                .lock()
+                .completed
+                .record(&WRITE_BOUNDS_US, self.world.clock.mono().since(began) / 1_000);
             let failed = result.err().map(|error| {
                 // Raise this first, because any error that the Raft core reports next is a consequence of it.
                 self.signal.raise(self.signal.storage("writing the log", &error));

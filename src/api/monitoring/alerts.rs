@@ -99,6 +99,10 @@ pub enum AlertRule {
     #[serde(rename = "trial")]
     UnconfirmedRevision,
     CalendarJump,
+    CalendarAhead,
+    ClockSkew,
+    DiskSlow,
+    DiskSpace,
 }
 
 impl fmt::Display for AlertRule {

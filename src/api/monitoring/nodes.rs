@@ -63,6 +63,23 @@ pub struct NodeState {
     pub certificate_s: Option<u64>,
     /// The certificates that the node presents to clients and operators.
     pub listener_certificates: Vec<ListenerCertificate>,
+    pub machine: MachineStatus,
+}
+
+/// A node's clock and disk. A value is null while it is unknown.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct MachineStatus {
+    /// Seconds by which the clock is ahead of a majority of the voters. Negative if it is behind.
+    pub clock_skew_s: Option<i64>,
+    /// Seconds by which the quota calendar is ahead of a majority of the voters.
+    pub calendar_ahead_s: Option<u64>,
+    /// The mean duration of the Raft log writes in the last minute, if there were at least three.
+    pub log_write_mean_ms: Option<u64>,
+    /// How long the Raft log write in progress has taken, or 0.
+    pub log_write_pending_ms: u64,
+    /// Free space for the data directory.
+    pub disk_free_bytes: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

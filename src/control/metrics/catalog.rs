@@ -223,6 +223,17 @@ catalog! {
         LOG_WRITE_DURATION: Histogram "quorumgate_log_write_duration_seconds" []
             "Time to write a batch to this node's Raft log, including fsync."
             "A request that needs a new lease waits for a write on a majority of the voters. Buckets: 1 ms to 10 s.";
+        LOG_WRITE_PENDING: Gauge "quorumgate_log_write_pending_seconds" []
+            "How long the Raft log write in progress has taken, or 0."
+            "It keeps rising while an fsync hangs.";
+        DISK_FREE: Gauge "quorumgate_disk_free_bytes" []
+            "Free space on the file system of the data directory.";
+        CLOCK_SKEW: Gauge "quorumgate_clock_skew_seconds" []
+            "How far this node's clock is ahead of a majority of the voters; negative if it is behind."
+            "Accurate to about 2 s. Absent without a quorum.";
+        CALENDAR_AHEAD: Gauge "quorumgate_calendar_ahead_seconds" []
+            "How far the quota calendar is ahead of the voters' clocks, or 0."
+            "Absent without a quorum.";
         MEMBERS: Gauge "quorumgate_members" []
             "Cluster members, including learners.";
         VOTERS: Gauge "quorumgate_voters" []

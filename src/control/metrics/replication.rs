@@ -19,7 +19,7 @@ pub(super) fn collect(scrape: &mut Scrape, sources: &Sources<'_>) {
     scrape.set(&catalog::LOG_ENTRIES, view.log_entries);
     scrape.set(
         &catalog::LOG_WRITE_DURATION,
-        Sample::from_histogram(&replica.log_writes(), &WRITE_BOUNDS_US, 1e6),
+        Sample::from_histogram(&replica.log_writes().completed, &WRITE_BOUNDS_US, 1e6),
     );
     scrape.set_if_known(&catalog::VIEW_AGE, quorum.confirmed);
 

@@ -13,7 +13,7 @@ use api::quorum_margin;
 use config::node::Severity;
 use config::units::show_duration;
 
-use super::{calendar, capacity, certificates, quota_usage};
+use super::{calendar, capacity, certificates, machine, quota_usage};
 
 /// The error-rate alert fires above this percentage of 5xx responses.
 const ERROR_PERCENT_MAX: f64 = 1.0;
@@ -82,6 +82,8 @@ pub fn evaluate(snapshot: &ClusterSnapshot) -> Vec<Alert> {
     alerts.extend(tenants_over_limit(&snapshot.rate_limited));
     alerts.extend(snapshot.pending_rollback.map(unconfirmed_revision));
     alerts.extend(snapshot.calendar_jump.map(calendar::alert));
+    alerts.extend(calendar::ahead_alert(nodes));
+    alerts.extend(nodes.iter().flat_map(machine::alerts));
     alerts.sort_by_key(|alert| Reverse(alert.severity));
     alerts
 }

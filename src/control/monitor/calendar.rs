@@ -1,4 +1,4 @@
-//! The alert for a large step of the calendar.
+//! The alerts for a large step of the calendar, and for a calendar that is ahead of the clocks.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use state::accounts::Accounts;
 use state::calendar::start_of;
 
 use api::calendar::CalendarJump;
-use api::monitoring::{Alert, AlertRule};
+use api::monitoring::{Alert, AlertRule, NodeOverview};
 
 /// The last step of more than an hour, while it keeps old periods from expiring.
 pub fn recent_jump(accounts: &Accounts) -> Option<CalendarJump> {
@@ -24,6 +24,19 @@ pub(super) fn alert(jump: CalendarJump) -> Alert {
             "Otherwise most of the voters' clocks were wrong. Correct them, and run `quorumgate cluster calendar --set-back` \
              within a day, before the usage of earlier periods expires",
         )
+}
+
+/// The calendar counts minutes, so a small correction of the clocks can leave it one minute ahead.
+pub(super) fn ahead_alert(nodes: &[NodeOverview]) -> Option<Alert> {
+    let ahead_s = nodes.iter().filter_map(|node| node.state.machine.calendar_ahead_s).max();
+    let ahead = show_duration(Duration::from_secs(ahead_s.filter(|seconds| *seconds > 60)?));
+    let summary = format!("The quota calendar is {ahead} ahead of the voters' clocks");
+    let alert = Alert::new(AlertRule::CalendarAhead, "", Severity::Warning, &summary)
+        .with_detail(
+            "No quota period ends until the clocks catch up, and usage may be booked in a future period",
+        )
+        .with_detail("If the clocks are correct, run `quorumgate cluster calendar --set-back`");
+    Some(alert)
 }
 
 #[cfg(test)]

@@ -124,6 +124,7 @@ impl Monitor {
                 .remaining(node.world.clock.wall())
                 .map(|left| left.as_secs()),
             listener_certificates: self.listener_certificates(),
+            machine: self.machine_status(),
         }
     }
 

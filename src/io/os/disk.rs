@@ -95,6 +95,12 @@ impl Disk for Files {
         std::env::var_os(name).map(std::ffi::OsString::into_encoded_bytes)
     }
 
+    fn free_bytes(&self) -> Option<u64> {
+        // Some network and FUSE file systems report no size at all.
+        let stats = rustix::fs::statvfs(self.at(Path::new("."))).ok().filter(|stats| stats.f_blocks > 0)?;
+        Some(stats.f_bavail.saturating_mul(stats.f_frsize))
+    }
+
     fn lock(&self, dir: &Path) -> io::Result<Box<dyn Send + Sync>> {
         let dir = std::path::absolute(dir)?;
         make_dir(&dir)?;

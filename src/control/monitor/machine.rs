@@ -1,0 +1,180 @@
+//! Samples this node's clock and disk, and raises the alerts about them.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::monitoring::{Alert, AlertRule, MachineStatus, NodeOverview};
+use cluster::raft::log::WriteDurations;
+use config::node::Severity;
+use config::units::show_duration;
+use futures_util::future::join;
+use state::calendar::CLOCK_VALID_FOR;
+use state::command::ACCOUNTS_SINCE;
+use state::times::ns;
+use world::BoxFuture;
+
+use super::Monitor;
+use crate::clocks::{SKEW_MAX, TimeRange};
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+/// One minute.
+const WINDOW_SAMPLES: usize = 12;
+/// Keeps one slow write on an idle node from raising the alert.
+const WINDOW_WRITES_MIN: u64 = 3;
+const SKEW_CRITICAL: Duration = Duration::from_secs(60);
+/// The shortest default `wait` of a quota.
+const WRITE_SLOW_MS: u64 = 250;
+const WRITE_STALLED_MS: u64 = 5_000;
+const FREE_WARNING_BYTES: u64 = 512 << 20;
+const FREE_CRITICAL_BYTES: u64 = 128 << 20;
+
+impl Monitor {
+    pub(super) fn machine_status(&self) -> MachineStatus {
+        let pending_since = self.node.replica.log_writes().pending_since;
+        let pending_ns = pending_since.map_or(0, |since| self.node.world.clock.mono().since(since));
+        MachineStatus { log_write_pending_ms: pending_ns / 1_000_000, ..*self.machine.lock() }
+    }
+
+    /// Runs until dropped. Free space has its own loop, because that call can hang with the disk.
+    pub fn sample_machine_periodically(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let world = &self.node.world;
+            let space = async {
+                loop {
+                    let monitor = Arc::clone(&self);
+                    world.domains.blocking(Box::new(move || monitor.sample_free_space())).await;
+                    world.clock.sleep(SAMPLE_INTERVAL).await;
+                }
+            };
+            let others = async {
+                let mut window = WriteWindow::default();
+                loop {
+                    let mean_ms = window.push(self.node.replica.log_writes().completed);
+                    self.machine.lock().log_write_mean_ms = mean_ms;
+                    self.sample_clocks().await;
+                    world.clock.sleep(SAMPLE_INTERVAL).await;
+                }
+            };
+            join(space, others).await;
+        })
+    }
+
+    fn sample_free_space(&self) {
+        let free_bytes = self.node.world.disk.free_bytes();
+        self.machine.lock().disk_free_bytes = free_bytes;
+    }
+
+    async fn sample_clocks(&self) {
+        if self.node.replica.view().protocol < ACCOUNTS_SINCE {
+            return;
+        }
+        let clock = &self.node.world.clock;
+        // Read before the clocks, so that a new minute in between does not look like a calendar that is ahead.
+        let calendar = self.accounts().calendar().unwrap_or_default();
+        let sent = clock.boot();
+        let clocks = self.node.replica.voter_clocks().await;
+        let own = clock.wall();
+        // A pause of this process would look like skew.
+        let clocks = clocks.filter(|_| clock.boot().since(sent) <= ns(CLOCK_VALID_FOR));
+        let mut status = self.machine.lock();
+        status.clock_skew_s = clocks.as_ref().and_then(TimeRange::reported).map(|time| time.skew_s(own));
+        let majority = clocks.and_then(|clocks| clocks.majority);
+        status.calendar_ahead_s =
+            majority.map(|time| 60 * u64::from(calendar.saturating_sub(time.not_passed)));
+    }
+}
+
+/// The totals of the log writes at each sample of the last minute.
+#[derive(Default)]
+struct WriteWindow(VecDeque<WriteDurations>);
+
+impl WriteWindow {
+    /// Adds a sample, and returns the mean duration of the window's writes in milliseconds.
+    fn push(&mut self, newest: WriteDurations) -> Option<u64> {
+        if self.0.len() > WINDOW_SAMPLES {
+            self.0.pop_front();
+        }
+        self.0.push_back(newest);
+        let oldest = self.0.front()?;
+        let count = newest.count - oldest.count;
+        (count >= WINDOW_WRITES_MIN).then(|| (newest.sum - oldest.sum) / count / 1_000)
+    }
+}
+
+pub(super) fn alerts(node: &NodeOverview) -> impl Iterator<Item = Alert> {
+    [clock_skew, slow_disk, low_space].into_iter().filter_map(|rule| rule(&node.name, &node.state.machine))
+}
+
+fn clock_skew(node: &str, status: &MachineStatus) -> Option<Alert> {
+    let skew_s = status.clock_skew_s.filter(|skew_s| skew_s.unsigned_abs() >= SKEW_MAX.as_secs())?;
+    let skew = Duration::from_secs(skew_s.unsigned_abs());
+    let severity = if skew >= SKEW_CRITICAL { Severity::Critical } else { Severity::Warning };
+    let direction = if skew_s > 0 { "ahead of" } else { "behind" };
+    let summary = format!("The clock of {node} is {} {direction} the voters' clocks", show_duration(skew));
+    let alert = Alert::new(AlertRule::ClockSkew, node, severity, &summary)
+        .with_detail("A node with a wrong clock rejects valid tokens, or accepts expired ones")
+        .with_detail("Synchronize it with NTP. `quorumgate cluster calendar` shows each voter's clock");
+    Some(alert)
+}
+
+fn slow_disk(node: &str, status: &MachineStatus) -> Option<Alert> {
+    let (severity, summary) = if status.log_write_pending_ms >= WRITE_STALLED_MS {
+        let seconds = status.log_write_pending_ms / 1_000;
+        (Severity::Critical, format!("The disk of {node} has not completed a write for {seconds} s"))
+    } else {
+        let mean_ms = status.log_write_mean_ms.filter(|mean_ms| *mean_ms >= WRITE_SLOW_MS)?;
+        (Severity::Warning, format!("The disk of {node} takes {mean_ms} ms per write, including fsync"))
+    };
+    let remedy = "Requests with quotas may be delayed or rejected. Repair the disk, or move the data directory to a faster one";
+    Some(Alert::new(AlertRule::DiskSlow, node, severity, &summary).with_detail(remedy))
+}
+
+fn low_space(node: &str, status: &MachineStatus) -> Option<Alert> {
+    let free = status.disk_free_bytes.filter(|free| *free < FREE_WARNING_BYTES)?;
+    let severity = if free < FREE_CRITICAL_BYTES { Severity::Critical } else { Severity::Warning };
+    let summary = format!("The disk of {node} has {} MiB free", free >> 20);
+    let remedy = "The node exits when a write fails. Free space, or grow the volume of its data directory";
+    Some(Alert::new(AlertRule::DiskSpace, node, severity, &summary).with_detail(remedy))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::monitor::alert_rules::{ClusterSnapshot, evaluate};
+
+    #[test]
+    fn each_measurement_raises_its_alert_from_its_threshold() {
+        for (field, value, expected) in [
+            ("clock_skew_s", 4, ""),
+            ("clock_skew_s", 5, "Warning clock-skew/a"),
+            ("clock_skew_s", -60, "Critical clock-skew/a"),
+            ("calendar_ahead_s", 60, ""),
+            ("calendar_ahead_s", 120, "Warning calendar-ahead"),
+            ("log_write_mean_ms", 249, ""),
+            ("log_write_mean_ms", 250, "Warning disk-slow/a"),
+            ("log_write_pending_ms", 4_999, ""),
+            ("log_write_pending_ms", 5_000, "Critical disk-slow/a"),
+            ("disk_free_bytes", 512 << 20, ""),
+            ("disk_free_bytes", 128 << 20, "Warning disk-space/a"),
+            ("disk_free_bytes", 0, "Critical disk-space/a"),
+        ] {
+            let nodes = serde_json::json!([{"name": "a", "machine": {field: value}}, {"name": "older"}]);
+            let nodes = serde_json::from_value(nodes).expect("node reports");
+            let alerts = evaluate(&ClusterSnapshot { nodes, ..ClusterSnapshot::default() });
+            let raised: String = alerts.iter().map(|it| format!("{:?} {}", it.severity, it.key)).collect();
+            assert_eq!(raised, expected, "{field}: {value}");
+        }
+    }
+
+    #[test]
+    fn the_mean_needs_several_writes_and_forgets_them_after_a_minute() {
+        let mut window = WriteWindow::default();
+        let mut push = |count, sum_ms: u64| {
+            window.push(WriteDurations { count, sum: sum_ms * 1_000, ..Default::default() })
+        };
+        assert_eq!([push(100, 100), push(101, 1_000), push(103, 1_600)], [None, None, Some(500)]);
+        let later: Vec<_> = (1..=12).map(|writes| push(103 + writes, 1_600 + writes)).collect();
+        assert_eq!(later[10..], [Some(47), Some(1)]);
+    }
+}
