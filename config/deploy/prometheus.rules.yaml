@@ -30,6 +30,14 @@ groups:
           summary: The cluster has lost its quorum
           description: Nodes admit rate-limited requests from their remaining leases or local shares, then return 503. Start the missing nodes.
 
+      - alert: QuorumgateNodeOutOfSync
+        expr: quorumgate_raft_has_leader == 0 and on (cluster) max by (cluster) (quorumgate_raft_has_leader) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is out of sync with the leader, but the cluster has a quorum"
+          description: By default, it returns 503 on routes with authentication or quotas. Check its disk, and its connection to the leader.
+
       - alert: QuorumgateQuorumMargin
         expr: >-
           sum by (cluster) (quorumgate_raft_is_voter * quorumgate_raft_has_leader)

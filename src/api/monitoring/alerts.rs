@@ -79,6 +79,8 @@ pub struct Problem {
 #[serde(rename_all = "kebab-case")]
 pub enum AlertRule {
     NoQuorum,
+    #[serde(rename = "out-of-sync")]
+    NodeOutOfSync,
     QuorumMargin,
     SplitBrain,
     #[serde(rename = "node-silent")]

@@ -128,14 +128,33 @@ fn unreachable_nodes(nodes: &[NodeOverview]) -> Vec<Alert> {
     alerts
 }
 
-fn no_quorum(nodes: &[NodeOverview]) -> Option<Alert> {
+/// Only a leader that a majority has confirmed gives a node a quorum, so one such node proves that the cluster has one.
+fn no_quorum(nodes: &[NodeOverview]) -> Vec<Alert> {
+    const EFFECT: &str =
+        "changes are rejected, and by default routes with authentication or quotas will soon return 503";
     let reporters = without_quorum(nodes);
-    let summary = "The cluster has no quorum: changes are rejected, and by default routes with authentication or quotas will soon \
-                   return 503";
-    (!reporters.is_empty()).then(|| {
-        Alert::new(AlertRule::NoQuorum, "", Severity::Critical, summary)
-            .with_detail(format!("Reported by {}", reporters.join(", ")))
-    })
+    if reporters.is_empty() || nodes.iter().any(|node| node.state.quorum == Some(true)) {
+        let alert = |name: &str| {
+            let summary = format!("{name} is out of sync with the leader, but the cluster has a quorum");
+            Alert::new(AlertRule::NodeOutOfSync, name, Severity::Warning, &summary)
+                .with_detail(format!("On that node, {EFFECT}"))
+                .with_detail("Check its disk, and its connection to the leader")
+        };
+        return reporters.into_iter().map(alert).collect();
+    }
+    let reporters = reporters.join(", ");
+    let voters = nodes.iter().filter(|node| node.voter == Some(true));
+    let unreachable = voters.clone().filter(|node| node.is_unreachable()).count();
+    let (subject, detail) = if unreachable > voters.count() / 2 {
+        let detail = "Either those voters are down, or they have a quorum on the other side of a partition";
+        (format!("No quorum on {reporters}, which cannot reach a majority of the voters"), detail.to_owned())
+    } else {
+        ("The cluster has no quorum".to_owned(), format!("Reported by {reporters}"))
+    };
+    vec![
+        Alert::new(AlertRule::NoQuorum, "", Severity::Critical, &format!("{subject}: {EFFECT}"))
+            .with_detail(detail),
+    ]
 }
 
 fn split_brain(nodes: &[NodeOverview]) -> Option<Alert> {
@@ -384,6 +403,26 @@ mod tests {
         node.upstreams[0].endpoints[1].state = EndpointState::Failing;
         node.points = vec![point(90, 0, 10)];
         assert_eq!(keys(&snapshot)[..3], ["Critical no-quorum", "Critical errors", "Critical upstream/shop"]);
+    }
+
+    #[test]
+    fn the_cluster_is_said_to_have_no_quorum_only_if_no_majority_can_have_one() {
+        // `None` is an unreachable voter.
+        for (quorums, expected) in [
+            ([Some(false), Some(true), Some(true)], "Warning out-of-sync/a: a is out of sync"),
+            ([Some(false), Some(true), None], "Warning out-of-sync/a: a is out of sync"),
+            ([Some(false), None, None], "Critical no-quorum: No quorum on a, which cannot reach"),
+            ([Some(false), Some(false), None], "Critical no-quorum: The cluster has no quorum"),
+        ] {
+            let mut nodes = ["a", "b", "c"].map(healthy);
+            for (node, quorum) in nodes.iter_mut().zip(quorums) {
+                node.state.quorum = quorum;
+                node.state.status = quorum.map_or(NodeStatus::Unreachable, |_| NodeStatus::Ready);
+            }
+            let alerts = no_quorum(&nodes);
+            let [Alert { severity, key, summary, .. }] = alerts.as_slice() else { panic!("{alerts:?}") };
+            assert!(format!("{severity:?} {key}: {summary}").starts_with(expected), "{alerts:?}");
+        }
     }
 
     #[test]
