@@ -27,6 +27,7 @@
 //! catch_up      learner progress (pure)            non_voters    members that join and leave without an operation
 //! ```
 
+mod address;
 pub(crate) mod bootstrap;
 mod catch_up;
 pub(crate) mod create;

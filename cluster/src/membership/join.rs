@@ -16,7 +16,7 @@ use state::times::FAILOVER_MAX;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::create::become_member;
-use super::{non_voters, removal};
+use super::{address, non_voters, removal};
 use crate::context::Context;
 use crate::context::lifecycle::LeaveState;
 use crate::context::raft_node::RaftNode;
@@ -81,7 +81,11 @@ pub(crate) async fn keep_joined(context: Arc<Context>) {
             if raft_node.is_leader() && !is_settled(&context, raft_node) {
                 // For a leader, only the address can be out of date.
                 let address = context.file.cluster.advertise.clone();
-                begin(raft_node, MemberChange::Join { id: raft_node.raft_id, address }).await;
+                let id = raft_node.raft_id;
+                match address::check(&context, raft_node, id, &context.file.name, &address).await {
+                    Ok(()) => begin(raft_node, MemberChange::Join { id, address }).await,
+                    Err(error) => report(&context, &mut last_status, format!("{REFUSED_PREFIX}{error}")),
+                }
                 sleep(JOIN_RETRY).await;
                 continue;
             }
@@ -139,11 +143,7 @@ pub(crate) async fn keep_joined(context: Arc<Context>) {
                 Ok(JoinResponseV1::Retry) => format!("{} has no leader", target.name),
                 Err(reason) => format!("{}: {reason}", target.name),
             };
-            if output != last_status {
-                tracing::info!(answer = %output, "sent a join request");
-                context.lifecycle.set_joining(Some(output.clone()));
-                last_status = output;
-            }
+            report(&context, &mut last_status, output);
             // Many non-voters join at once, and each further target costs both sides a TLS handshake.
             let is_settled = || context.raft_node().is_some_and(|raft_node| is_settled(&context, &raft_node));
             if is_answered && (context.file.is_non_voter() || is_settled()) {
@@ -159,6 +159,15 @@ pub(crate) async fn keep_joined(context: Arc<Context>) {
             return removal::removed(&context, &raft_node).await;
         }
         sleep(JOIN_RETRY).await;
+    }
+}
+
+/// Logs and publishes the join status, if it has changed.
+fn report(context: &Context, last_status: &mut String, status: String) {
+    if status != *last_status {
+        tracing::info!(answer = %status, "sent a join request");
+        context.lifecycle.set_joining(Some(status.clone()));
+        *last_status = status;
     }
 }
 
@@ -275,6 +284,9 @@ pub(crate) async fn serve_join(context: &Arc<Context>, kind: u16, join: JoinV1) 
     let node = PeerNode { name: join.name, address: join.address };
     if is_member_as(&raft_node, id, &node) {
         return JoinResponseV1::Member;
+    }
+    if let Err(error) = address::check(context, &raft_node, RaftId(id), &name, &node.address).await {
+        return JoinResponseV1::Refused(error.to_string());
     }
     begin(&raft_node, MemberChange::Join { id: RaftId(id), address: node.address }).await;
     JoinResponseV1::Underway

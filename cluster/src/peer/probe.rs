@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use state::{PROTOCOL_MAX, codec};
 use tokio::io::AsyncWriteExt;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use world::{Stream, World};
 
 use super::frame::{Frame, FrameError};
@@ -62,22 +62,37 @@ enum ProbeError {
     Malformed,
 }
 
+impl From<ProbeError> for PeerState {
+    fn from(error: ProbeError) -> Self {
+        match error {
+            ProbeError::Connect(error) if means_not_running(&error) => Self::NotRunning,
+            error => Self::Unknown { reason: error.to_string() },
+        }
+    }
+}
+
 /// Returns within [`PROBE_TIMEOUT`].
-pub(super) async fn probe(world: &World, tls: &Tls, me: Identity, target: &Target) -> PeerState {
+pub(crate) async fn probe(world: &World, tls: &Tls, me: Identity, target: &Target) -> PeerState {
     let me = Identity { cluster: None, raft_id: None, protocol_max: PROTOCOL_MAX, ..me };
     let deadline = Instant::now() + PROBE_TIMEOUT;
     let probed = async {
-        let (host, port) = host_and_port(&target.address).map_err(|_| ProbeError::Address)?;
-        let connected = timeout_at(deadline, world.net.connect(host, port)).await;
-        let stream = connected.map_err(|_| ProbeError::ConnectTimeout)?.map_err(ProbeError::Connect)?;
+        let (host, stream) = connect(world, &target.address).await?;
         let state = timeout_at(deadline, exchange(tls, stream, host, &me, target)).await;
         state.map_err(|_| ProbeError::Silent)?
     };
-    match probed.await {
-        Ok(state) => state,
-        Err(ProbeError::Connect(error)) if means_not_running(&error) => PeerState::NotRunning,
-        Err(error) => PeerState::Unknown { reason: error.to_string() },
-    }
+    probed.await.unwrap_or_else(PeerState::from)
+}
+
+/// Checks only that `address` accepts connections, for a caller that cannot complete a handshake.
+pub(crate) async fn check_listening(world: &World, address: &str) -> Result<(), PeerState> {
+    connect(world, address).await.map(drop).map_err(PeerState::from)
+}
+
+/// Also returns the host.
+async fn connect<'a>(world: &World, address: &'a str) -> Result<(&'a str, Box<dyn Stream>), ProbeError> {
+    let (host, port) = host_and_port(address).map_err(|_| ProbeError::Address)?;
+    let connected = timeout(PROBE_TIMEOUT, world.net.connect(host, port)).await;
+    Ok((host, connected.map_err(|_| ProbeError::ConnectTimeout)?.map_err(ProbeError::Connect)?))
 }
 
 /// The resolver's errors have no kind of their own, so this lists the errors that a running peer can cause.
