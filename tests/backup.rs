@@ -1,6 +1,8 @@
 //! Online backup and restore, with the commands of `docs/operate/backup.md`.
 
+use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::support::{self, Cluster, Defer, GATEWAY, assert_fails, ok, quorumgate};
@@ -85,5 +87,47 @@ fn a_backup_under_load_restores_the_configuration_and_the_usage() {
         wait_for_usage(&cluster, 2, "globex", |used| (10..=sent).contains(&used));
         cluster.spend(3, "/paid", &cluster.token("acme", &[]));
         wait_for_usage(&cluster, 2, "acme", |used| used == 10);
+    });
+}
+
+#[test]
+fn a_streamed_restore_names_what_it_undoes_and_never_becomes_a_second_cluster() {
+    support::retry_on_stall(|| {
+        // given a streamed backup, and later changes
+        let mut cluster = Cluster::start(2, GATEWAY);
+        let folder = cluster.folder.path().to_owned();
+        ok(&cluster.run(&["key", "create", "leaked"]));
+        ok(&cluster.run(&["key", "create", "kept"]));
+        let backup = cluster.cluster(0, &["backup", "-"]).stdout;
+        ok(&cluster.run(&["key", "delete", "leaked"]));
+        ok(&cluster.run(&["revoke", "--tenant", "acme"]));
+        let restore = |args: &[&str]| {
+            let mut command = Command::new(env!("CARGO_BIN_EXE_quorumgate"));
+            command.args(["cluster", "restore", "-"]).args(args).current_dir(&folder);
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+            let mut child = command.spawn().expect("the binary was built");
+            child.stdin.take().expect("a pipe").write_all(&backup).expect("it reads everything");
+            child.wait_with_output().expect("it exits")
+        };
+        // when a peer still runs, then nothing is restored
+        cluster.kill(0);
+        std::fs::rename(folder.join("data/node-1"), folder.join("old")).expect("moved");
+        assert_fails(&restore(&["--config", "node-1.yaml", "--force"]), "node-2 is running as a member");
+        // when it is restored on every stopped node, then the operator learns what comes back
+        cluster.kill(1);
+        std::fs::remove_dir_all(folder.join("data/node-2")).expect("removed");
+        assert_fails(&restore(&["--inspect", "--compare", "pki"]), "is not a data directory");
+        let output = ok(&restore(&["--config", "node-1.yaml", "--compare", "old"]));
+        assert!(
+            output.ends_with(":\n  API key leaked was deleted\n  tokens of tenant acme were revoked"),
+            "{output}"
+        );
+        assert!(ok(&restore(&["--config", "node-2.yaml"])).contains("API keys: kept, leaked"));
+        // and only the first node starts
+        cluster.start_node(0);
+        cluster.wait(0, "/v1/audit", "recorded", |response| response.body.contains("cluster restore"));
+        cluster.start_node(1);
+        assert_eq!(cluster.wait_for_exit(1, |_| {}).code(), Some(2));
+        assert!(cluster.log(1).contains("peer node-1 belongs to another cluster"));
     });
 }

@@ -13,17 +13,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::node::NodeFile;
-use state::PROTOCOL_MAX;
+use state::{PROTOCOL_MAX, State};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 use world::World;
 use world::fatal::Fatal;
 
 pub use self::file::{BackupInfo, InvalidBackup, Verifier};
-use crate::blocking::blocking;
 use crate::raft::machine::check_protocol;
-use crate::raft::offline::DiskContents;
+use crate::raft::offline::{self, DiskContents};
 use crate::raft::snapshot::{CHUNK_BYTES, Content, Decoder};
+pub use crate::recover::peers::PeerConflict;
 use crate::recover::{self, Recovered};
 
 /// A download that takes longer is aborted, because it keeps an old state in memory and blocks other backups.
@@ -58,6 +58,10 @@ pub enum RestoreError {
         .found.display()
     )]
     NotEmpty { data: PathBuf, found: PathBuf },
+    #[error("{} is not a data directory of the backup's cluster, or is older than the backup.", .data.display())]
+    NotLater { data: PathBuf },
+    #[error(transparent)]
+    Peer(#[from] PeerConflict),
     /// The directory is locked or unusable, or the node is limited to an older protocol.
     #[error(transparent)]
     Node(Fatal),
@@ -100,32 +104,76 @@ pub(crate) fn stream(
     chunks
 }
 
-/// Checks that this version can restore the backup at `path`, and describes it.
-///
-/// # Errors
-/// [`RestoreError::Read`] or [`RestoreError::Invalid`].
-pub async fn inspect(world: &World, path: &Path) -> Result<BackupInfo, RestoreError> {
-    Ok(read(world, path).await?.0)
+/// A verified backup that this version can restore.
+pub struct DecodedBackup {
+    pub info: BackupInfo,
+    content: Content,
 }
 
-/// Turns the empty data directory of the stopped `node` into a new single-node cluster with the state of the backup at `path`.
-/// The whole file is verified before the directory is touched.
-///
-/// # Errors
-/// See [`RestoreError`].
-pub async fn restore(
-    world: &World,
-    node: &NodeFile,
-    path: &Path,
-) -> Result<(BackupInfo, Recovered), RestoreError> {
-    let (info, content) = read(world, path).await?;
-    let protocol_max = node.cluster.protocol_max.unwrap_or(PROTOCOL_MAX);
-    check_protocol(info.protocol, protocol_max).map_err(RestoreError::Node)?;
-    let _lock = recover::lock(world, node, &node.data).map_err(RestoreError::Node)?;
-    check_empty(world, &node.data)?;
-    let held = DiskContents::from(content);
-    let recovered = recover::write_cluster(world, node, &node.data, held, info.cluster_id).await;
-    Ok((info, recovered.map_err(RestoreError::Write)?))
+impl DecodedBackup {
+    /// Reads `input`, which may be a pipe, to its end. `path` names it in errors. Blocks.
+    ///
+    /// # Errors
+    /// [`RestoreError::Read`] or [`RestoreError::Invalid`].
+    pub fn read(path: &Path, mut input: impl io::Read) -> Result<Self, RestoreError> {
+        let invalid = |source| RestoreError::Invalid { path: path.to_owned(), source };
+        let mut reader = Reader::default();
+        let mut buffer = vec![0; CHUNK_BYTES];
+        loop {
+            match input.read(&mut buffer) {
+                Ok(0) => {
+                    return reader.finish().map(|(info, content)| Self { info, content }).map_err(invalid);
+                }
+                Ok(len) => reader.push(&buffer[..len]).map_err(invalid)?,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(source) => return Err(RestoreError::Read { path: path.to_owned(), source }),
+            }
+        }
+    }
+
+    pub fn state(&self) -> &State {
+        &self.content.state
+    }
+
+    /// Reads the state in `data`, the data directory of a stopped node, to find out what a restore undoes.
+    ///
+    /// # Errors
+    /// If the directory is unreadable, or does not continue this backup.
+    pub async fn read_later_state(&self, world: &World, data: &Path) -> Result<State, RestoreError> {
+        let unreadable = |source| RestoreError::Read { path: data.to_owned(), source };
+        let not_later = || RestoreError::NotLater { data: data.to_owned() };
+        // Locking would create a missing directory.
+        world.disk.read(&data.join(recover::IDENTITY)).map_err(unreadable)?.ok_or_else(not_later)?;
+        let _lock = world.disk.lock(data).map_err(unreadable)?;
+        let held = offline::read(world).await.map_err(unreadable)?;
+        // Unlike the cluster ID, the secret survives earlier restores.
+        let is_later = held.state.secret() == self.state().secret()
+            && held.last.is_some_and(|id| id.index >= self.info.index);
+        is_later.then_some(held.state).ok_or_else(not_later)
+    }
+
+    /// Turns the empty data directory of the stopped `node` into a new single-node cluster with this state. `force` proceeds although a
+    /// peer does not report whether it belongs to a cluster.
+    ///
+    /// # Errors
+    /// See [`RestoreError`].
+    pub async fn restore(
+        self,
+        world: &World,
+        node: &NodeFile,
+        force: bool,
+    ) -> Result<Recovered, RestoreError> {
+        let Self { info, content } = self;
+        let protocol_max = node.cluster.protocol_max.unwrap_or(PROTOCOL_MAX);
+        check_protocol(info.protocol, protocol_max).map_err(RestoreError::Node)?;
+        let _lock = recover::lock(world, node, &node.data).map_err(RestoreError::Node)?;
+        check_empty(world, &node.data)?;
+        recover::peers::check_offline(world, node, force).await?;
+        let held = DiskContents::from(content);
+        let recovered =
+            recover::write_cluster(world, node, &node.data, held, info.cluster_id, "cluster restore").await;
+        recovered.map_err(RestoreError::Write)
+    }
 }
 
 /// `data` must be locked. Subdirectories, such as `lost+found`, do not count unless they hold an interrupted recovery.
@@ -139,27 +187,6 @@ fn check_empty(world: &World, data: &Path) -> Result<(), RestoreError> {
         Some(found) => Err(RestoreError::NotEmpty { data: data.to_owned(), found }),
         None => Ok(()),
     }
-}
-
-async fn read(world: &World, path: &Path) -> Result<(BackupInfo, Content), RestoreError> {
-    let disk = world.disk.clone();
-    let source = path.to_owned();
-    let decoded = blocking(world, move || {
-        let missing = || io::Error::new(io::ErrorKind::NotFound, "the file does not exist");
-        let file = disk.open(&source)?.ok_or_else(missing)?;
-        let mut reader = Reader::default();
-        let mut buffer = vec![0; CHUNK_BYTES];
-        for offset in (0..file.size()).step_by(CHUNK_BYTES) {
-            let chunk = &mut buffer[..(file.size() - offset).min(CHUNK_BYTES as u64) as usize];
-            file.read_at(offset, chunk)?;
-            if let Err(invalid) = reader.push(chunk) {
-                return Ok(Err(invalid));
-            }
-        }
-        Ok(reader.finish())
-    });
-    let decoded = decoded.await.map_err(|source| RestoreError::Read { path: path.to_owned(), source })?;
-    decoded.map_err(|source| RestoreError::Invalid { path: path.to_owned(), source })
 }
 
 /// Verifies a backup and decodes its state.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::ids::NodeName;
-use config::node::TlsFiles;
+use config::node::{NodeFile, TlsFiles};
 use tokio::sync::watch;
 use world::{UnixMs, World};
 
@@ -76,6 +76,23 @@ pub enum CertificateFileError {
 /// Checks that a node could start with these files. Blocks.
 pub fn validate(world: &World, me: &NodeName, files: &TlsFiles) -> Result<(), CertificateFileError> {
     Credentials::read(world, me, files, watch::Sender::default()).map(drop)
+}
+
+/// The TLS configuration for peer connections, and the certificate files to watch.
+type Secured = (watch::Receiver<Tls>, Option<Credentials>);
+
+/// Reads the certificate files, if the node has any. Blocks.
+pub(crate) fn secure(
+    world: &World,
+    file: &NodeFile,
+    certificate: watch::Sender<CertificateStatus>,
+) -> Result<Secured, CertificateFileError> {
+    let Some(files) = &file.cluster.tls else {
+        let tls = Tls::plaintext(file.cluster.listen, &file.cluster.advertise)?;
+        return Ok((watch::channel(tls).1, None));
+    };
+    let credentials = Credentials::read(world, &file.certificate_name(), files, certificate)?;
+    Ok((credentials.tls(), Some(credentials)))
 }
 
 /// The active certificates of one node, and the files that they are reloaded from.

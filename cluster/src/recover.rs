@@ -12,17 +12,21 @@
 //!
 //! The account holders of the old cluster can no longer report, so they are treated as crashed: their leases count as lost.
 
+pub(crate) mod peers;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 
 use config::node::NodeFile;
-use state::command::Member;
+use state::audit::AuditEntry;
+use state::command::{Command, Member};
 use state::ids::{RaftId, Revision};
 use state::view::ViewMember;
 use world::World;
 use world::fatal::{Fatal, FatalSignal};
 
+use crate::blocking::blocking;
 use crate::membership::identity;
 pub use crate::membership::identity::IDENTITY;
 use crate::peer::message::control::IdentityV1;
@@ -88,17 +92,24 @@ pub async fn recover(world: &World, fresh: &World, node: &NodeFile, into: &Path)
         )));
     }
     let _fresh_lock = lock(fresh, node, into)?;
-    write_cluster(fresh, node, into, held, identity.cluster_id).await
+    write_cluster(fresh, node, into, held, identity.cluster_id, "cluster recover").await
 }
 
 /// Writes a new cluster with the state of `held` and `node` as its only member. `into` is empty, and locked in `world`.
+/// `action` starts the entry in the audit trail.
 pub(crate) async fn write_cluster(
     world: &World,
     node: &NodeFile,
     into: &Path,
-    held: DiskContents,
+    mut held: DiskContents,
     old_cluster_id: u128,
+    action: &str,
 ) -> Result<Recovered, Fatal> {
+    let index = held.last.map_or(0, |id| id.index);
+    let what = format!("{action}: cluster {old_cluster_id:032x} at log index {index}");
+    let entry =
+        AuditEntry { at: world.clock.wall(), by: format!("offline on {}", node.name), what, refused: None };
+    held.state.apply(index, 0, &Command::Audit(entry));
     let mut random = [0; 16];
     world.rng.fill(&mut random);
     let cluster_id = u128::from_le_bytes(random);
@@ -108,6 +119,9 @@ pub(crate) async fn write_cluster(
     let raft_id = offline::write_recovered(world, held, cluster_id, me)
         .await
         .map_err(|error| signal.storage("writing the recovered state", &error))?;
+    let disk = world.disk.clone();
+    let marked = blocking(world, move || disk.write(Path::new(peers::MARKER), &[])).await;
+    marked.map_err(|error| signal.storage("writing the recovery marker", &error))?;
     // Written last, because it makes the directory usable.
     let anew = IdentityV1 { cluster_id, raft_id: raft_id.0, name: node.name.to_string(), removed: false };
     identity::write(world, &anew)

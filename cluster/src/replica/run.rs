@@ -41,7 +41,7 @@ use crate::context::pushes::Pushes;
 use crate::context::raft_node::RaftNode;
 use crate::context::slot_requests::SlotRequest;
 use crate::context::{Context, Published, jwks_refresh};
-use crate::credentials::{CertificateFileError, CertificateStatus, Credentials};
+use crate::credentials::{self, CertificateStatus};
 use crate::membership::bootstrap::{BootstrapError, BootstrapOptions};
 use crate::membership::operations::OperationError;
 use crate::membership::{create, drive, identity, join, non_voters, operations, split_brain};
@@ -52,7 +52,6 @@ use crate::peer::message::members::{MembersV1, ReportV1};
 use crate::peer::{CallError, Identity, IdentitySource, Lane, PeerListener, Peers};
 use crate::raft::snapshot::Content;
 use crate::recover;
-use crate::tls::Tls;
 
 /// Maximum concurrent requests. More are rejected.
 const CONCURRENCY_MAX: usize = 256;
@@ -186,7 +185,7 @@ async fn start(
     let disk = world.clone();
     let files = file.clone();
     let (tls, unfinished, member) = blocking(&world, move || {
-        let tls = secure(&disk, &files, certificate);
+        let tls = credentials::secure(&disk, &files, certificate);
         let unfinished = disk.disk.read(&Path::new(recover::FOLDER).join(recover::IDENTITY))?.is_some();
         let member = match files.is_non_voter() {
             true => identity::discard_non_voter(&disk)?.map(|()| None),
@@ -231,6 +230,7 @@ async fn start(
     let service = Arc::new(PeerService(Arc::downgrade(&context)));
     let listener = PeerListener::open(&world, listen, tls, me, service, &signal)
         .map_err(|e| Fatal::Setup(format!("cannot listen for peers on {listen}: {e}")))?;
+    recover::peers::check_at_start(&context).await?;
     if let Some(credentials) = credentials {
         tokio::spawn(signal.guard("the certificate watcher", credentials.watch(context.lifecycle.clone())));
     }
@@ -252,22 +252,6 @@ fn start_tasks(context: &Arc<Context>, raft_node: &Arc<RaftNode>, questions: mps
     spawn("leader failure detection", Box::pin(leader_watch::run(context.clone(), raft_node.clone())));
     spawn("log compaction", Box::pin(compaction::run(raft_node.clone())));
     spawn("view lease renewal", Box::pin(view_lease::run(context.clone(), raft_node.clone())));
-}
-
-/// The TLS configuration for peer connections, and the certificate files to watch.
-type Secured = (watch::Receiver<Tls>, Option<Credentials>);
-
-fn secure(
-    world: &World,
-    file: &NodeFile,
-    certificate: watch::Sender<CertificateStatus>,
-) -> Result<Secured, CertificateFileError> {
-    let Some(files) = &file.cluster.tls else {
-        let tls = Tls::plaintext(file.cluster.listen, &file.cluster.advertise)?;
-        return Ok((watch::channel(tls).1, None));
-    };
-    let credentials = Credentials::read(world, &file.certificate_name(), files, certificate)?;
-    Ok((credentials.tls(), Some(credentials)))
 }
 
 async fn serve(context: &Arc<Context>, requests: &mut mpsc::Receiver<Request>) {

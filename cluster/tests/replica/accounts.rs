@@ -2,7 +2,7 @@
 
 use std::sync::atomic::AtomicU64;
 
-use quorumgate_cluster::backup::{self, BackupError, RestoreError};
+use quorumgate_cluster::backup::{BackupError, DecodedBackup, RestoreError};
 use state::accounts::{
     AccountCommand, AccountId, Accounts, Adjustment, AdjustmentKind, HolderId, Label, LabelParts, Minute,
     Registration, Report, ReportItem,
@@ -289,15 +289,15 @@ async fn a_restored_backup_has_the_usage_and_counts_leases_as_lost() {
     }
     drop(replica.backup(&world, &old.file.name).await.expect("the first one has finished"));
     replica.stop().await;
-    let file = tempfile::NamedTempFile::new().expect("a temporary file");
-    std::fs::write(file.path(), bytes).expect("written");
+    let backup = || DecodedBackup::read("a.backup".as_ref(), bytes.as_slice()).expect("it is intact");
     // and it is not restored over existing data
-    let refused = backup::restore(&world, &old.file, file.path()).await.expect_err("it has data");
+    let refused = backup().restore(&world, &old.file, false).await.expect_err("it has data");
     assert!(matches!(refused, RestoreError::NotEmpty { .. }), "{refused}");
     // when it is restored on another node
     let new = nodes(&["n2"]).remove(0);
-    let restored = backup::restore(&loopback::world(new.dir.path()), &new.file, file.path()).await;
-    let (info, recovered) = restored.expect("the directory is empty");
+    let restored = backup().restore(&loopback::world(new.dir.path()), &new.file, false).await;
+    let info = backup().info;
+    let recovered = restored.expect("the directory is empty");
     assert_eq!((info.node.as_str(), Some(info.cluster_id)), ("n1", replica.view().cluster_id));
     assert_ne!(recovered.cluster_id, info.cluster_id);
     // then the bill is intact, and what the old cluster may have spent is not leased again

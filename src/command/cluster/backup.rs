@@ -1,7 +1,9 @@
 //! `quorumgate cluster backup`: downloads a backup from a running node, and verifies it.
 
+pub(super) mod archive;
+
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -16,12 +18,15 @@ use crate::command::print::{self, Format};
 
 #[derive(Debug, clap::Args)]
 pub struct Backup {
-    /// The file to write. It contains secrets, so only its owner can read it.
+    /// The file to write, or `-` for standard output. It contains secrets, so only its owner can read it.
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Replace FILE if it exists, once the new backup is complete.
     #[arg(long)]
     force: bool,
+    /// Treat FILE as a directory: add a backup that is named after its time, and keep only this many backups of the cluster.
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
+    keep: Option<u16>,
     #[command(flatten)]
     admin: AdminArgs,
 }
@@ -30,9 +35,15 @@ pub struct Backup {
 enum BackupFailure {
     #[error("{} already exists. Choose another name, or replace it with --force.", .0.display())]
     Exists(PathBuf),
-    #[error("{} is not a regular file. Name the file to write.", .0.display())]
+    #[error("{} is not a regular file. Name the file to write, or use --keep with a directory.", .0.display())]
     NotFile(PathBuf),
-    #[error("The download failed, and nothing was written: {0}. Check the node's log, and try again.")]
+    #[error("--keep needs an existing directory, but {} is none.", .0.display())]
+    NotDirectory(PathBuf),
+    #[error(
+        "Standard output is a terminal, which would damage the backup. Redirect it, and run this command without a TTY."
+    )]
+    Terminal,
+    #[error("The download failed, so there is no new backup: {0}. Check the node's log, and try again.")]
     Invalid(#[from] InvalidBackup),
 }
 
@@ -53,36 +64,66 @@ pub(super) struct BackupSummary {
 
 impl Backup {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
-        match std::fs::metadata(&self.file) {
-            Ok(found) if !found.is_file() => return Err(BackupFailure::NotFile(self.file).into()),
-            Ok(_) if !self.force => return Err(BackupFailure::Exists(self.file).into()),
-            _ => {}
+        if self.keep.is_none() && ["-", "/dev/stdout"].map(Path::new).contains(&self.file.as_path()) {
+            return self.stream().await;
         }
         let cannot_write = || CommandError::io(format!("write {}", self.file.display()));
+        let folder = self.target_directory()?;
         // It has mode 0600, and is removed on any error.
-        let mut temporary = NamedTempFile::new_in(directory(&self.file)).map_err(cannot_write())?;
-        let mut download = self.admin.download(&CREATE_BACKUP.call()).await?;
-        let mut verifier = Verifier::default();
-        while let Some(chunk) = download.next_chunk().await? {
-            verifier.push(&chunk).map_err(BackupFailure::from)?;
-            temporary.write_all(&chunk).map_err(cannot_write())?;
+        let mut temporary = NamedTempFile::new_in(folder).map_err(cannot_write())?;
+        let info = self.download(&mut temporary).await?;
+        let file =
+            if self.keep.is_some() { folder.join(archive::file_name(&info)) } else { self.file.clone() };
+        self.persist(temporary, &file).map_err(cannot_write())?;
+        if let Some(keep) = self.keep {
+            archive::prune(folder, &info, keep)
+                .map_err(CommandError::io(format!("delete the backups before {}", file.display())))?;
         }
-        let info = verifier.finish().map_err(BackupFailure::from)?;
-        self.persist(temporary).map_err(cannot_write())?;
-        let summary = BackupSummary::new(&self.file, info);
+        let summary = BackupSummary::new(&file, info);
         print::result(format, &summary, &format!("Wrote {}\n{}", summary.file, summary.details()))?;
         Ok(ExitCode::SUCCESS)
     }
 
+    /// Writes the backup to standard output, and its description to standard error.
+    async fn stream(self) -> Result<ExitCode, CommandError> {
+        if io::stdout().is_terminal() {
+            return Err(BackupFailure::Terminal.into());
+        }
+        let info = self.download(&mut io::stdout()).await?;
+        print::notice(&BackupSummary::new(&self.file, info).details());
+        Ok(ExitCode::SUCCESS)
+    }
+
+    fn target_directory(&self) -> Result<&Path, BackupFailure> {
+        match std::fs::metadata(&self.file) {
+            Ok(found) if self.keep.is_some() && found.is_dir() => Ok(&self.file),
+            _ if self.keep.is_some() => Err(BackupFailure::NotDirectory(self.file.clone())),
+            Ok(found) if !found.is_file() => Err(BackupFailure::NotFile(self.file.clone())),
+            Ok(_) if !self.force => Err(BackupFailure::Exists(self.file.clone())),
+            _ => Ok(directory(&self.file)),
+        }
+    }
+
+    async fn download(&self, output: &mut dyn Write) -> Result<BackupInfo, CommandError> {
+        let mut download = self.admin.download(&CREATE_BACKUP.call()).await?;
+        let mut verifier = Verifier::default();
+        while let Some(chunk) = download.next_chunk().await? {
+            verifier.push(&chunk).map_err(BackupFailure::from)?;
+            let written = output.write_all(&chunk).and_then(|()| output.flush());
+            written.map_err(CommandError::io(format!("write the backup to {}", self.file.display())))?;
+        }
+        Ok(verifier.finish().map_err(BackupFailure::from)?)
+    }
+
     /// Renames the file into place. It is durable on return.
-    fn persist(&self, temporary: NamedTempFile) -> io::Result<()> {
+    fn persist(&self, temporary: NamedTempFile, file: &Path) -> io::Result<()> {
         temporary.as_file().sync_all()?;
         if self.force {
-            temporary.persist(&self.file)?;
+            temporary.persist(file)?;
         } else {
-            temporary.persist_noclobber(&self.file)?;
+            temporary.persist_noclobber(file)?;
         }
-        File::open(directory(&self.file))?.sync_all()
+        File::open(directory(file))?.sync_all()
     }
 }
 

@@ -1,0 +1,85 @@
+//! The access that a restore gives back: credentials that were deleted, rotated or revoked after the backup.
+
+use std::collections::BTreeMap;
+
+use state::State;
+use state::keyring::{RevocationScope, RevocationTarget};
+
+/// The names of one kind that are listed when there is no later state to compare with.
+const NAMES_MAX: usize = 20;
+
+/// One line for each such change between `backup` and `later`.
+pub fn changes(backup: &State, later: &State) -> Vec<String> {
+    let before = backup.keyring();
+    let after = later.keyring();
+    let mut lines = Vec::new();
+    for key in before.keys().filter(|key| key.operator().is_none()) {
+        let change = match after.key(&key.name) {
+            None => "deleted",
+            Some(now) if now.expires != key.expires && now.created == key.created => "revoked",
+            Some(now) if now.hash != key.hash => "rotated or replaced",
+            Some(_) => continue,
+        };
+        lines.push(format!("API key {} was {change}", key.name));
+    }
+    for operator in before.operators() {
+        let change = match after.operator(&operator.name) {
+            None => "removed",
+            Some(now) if now != operator => "replaced",
+            Some(_) => continue,
+        };
+        lines.push(format!("operator {} was {change}", operator.name.as_str()));
+    }
+    let known: BTreeMap<_, _> = before.revocations().map(|(target, until, _)| (target, until)).collect();
+    let revoked = after.revocations().filter(|(target, until, _)| known.get(target) < Some(until));
+    lines.extend(revoked.map(|(target, ..)| revocation(target)));
+    if before.cookie_key() != after.cookie_key() {
+        lines.push("the cookie key was rotated".to_owned());
+    }
+    let removed = backup.tenants().all().filter(|record| later.tenants().get(&record.id).is_none());
+    lines.extend(removed.map(|record| format!("the record of tenant {} was removed", record.id)));
+    if backup.configuration() != later.configuration() {
+        lines.push(format!("the configuration was changed, up to revision {}", later.revision().0));
+    }
+    lines.sort();
+    lines
+}
+
+fn revocation(target: &RevocationTarget) -> String {
+    let tokens = match &target.scope {
+        RevocationScope::All => "all tokens".to_owned(),
+        RevocationScope::Tenant(tenant) => format!("tokens of tenant {tenant}"),
+        RevocationScope::Subject(subject) => format!("tokens of subject {subject:?}"),
+        RevocationScope::Token(id) => format!("tokens with the ID {id:?}"),
+    };
+    let issuer = target.issuer.as_ref().map(|issuer| format!(" from issuer {issuer}")).unwrap_or_default();
+    format!("{tokens}{issuer} were revoked")
+}
+
+/// The warning for the operator. Without `changes`, it names the credentials that may have been deleted.
+pub fn describe(backup: &State, changes: Option<&[String]>) -> String {
+    let keyring = backup.keyring();
+    let details = match changes {
+        Some([]) => "No credential was deleted, rotated or revoked since.".to_owned(),
+        Some(changes) => format!("Repeat these changes:\n  {}", changes.join("\n  ")),
+        None => format!(
+            "Repeat later revocations. These credentials come back even if they were deleted or rotated since:\n  \
+             API keys: {}\n  operators: {}\n\
+             For the exact changes, use --inspect --compare with a data directory of the old cluster.",
+            names(
+                keyring.keys().filter(|key| key.operator().is_none()).map(|key| key.name.as_str()).collect()
+            ),
+            names(keyring.operators().iter().map(|operator| operator.name.as_str()).collect()),
+        ),
+    };
+    format!("A restore loses the changes, grants and usage after the backup.\n{details}\n")
+}
+
+fn names(mut names: Vec<&str>) -> String {
+    names.sort_unstable();
+    match names.len() {
+        0 => "none".to_owned(),
+        1..=NAMES_MAX => names.join(", "),
+        count => format!("{}, and {} more", names[..NAMES_MAX].join(", "), count - NAMES_MAX),
+    }
+}
