@@ -162,3 +162,19 @@ fn a_breaking_change_names_its_tenants_and_can_be_rolled_back_even_from_a_backup
     ok(&cluster.run(&["rollback", "2"]));
     assert_eq!(status(&cluster, 0), 200);
 }
+
+#[test]
+fn a_deployment_tool_can_return_to_earlier_content_but_not_break_clients_with_new_content() {
+    let cluster = Cluster::start(1, EMPTY);
+    let gateway = GATEWAY.replace("@UPSTREAM@", &cluster.upstream.address.to_string());
+    std::fs::write(cluster.folder.path().join("gateway.yaml"), gateway).expect("written");
+    let deploy = |maximum| {
+        write_contract(&cluster, maximum);
+        cluster.run(&["apply", "gateway.yaml", "--if-changed"])
+    };
+    ok(&deploy(5));
+    ok(&deploy(9));
+    assert_fails(&deploy(7), "would break API clients");
+    cluster.wait(0, "/v1/audit", "marked as rejected", |response| response.body.contains("409 Conflict"));
+    assert!(ok(&deploy(5)).contains("revision 4 is active"));
+}

@@ -20,6 +20,7 @@ mod connection_limits;
 mod contracts;
 mod cors;
 mod debian_package;
+mod deployment;
 mod dev;
 mod direct_responses;
 mod disk_failure;

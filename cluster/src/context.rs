@@ -86,6 +86,7 @@ pub(crate) struct Published {
 #[derive(Debug)]
 pub struct PeerQuery {
     pub payload: Bytes,
+    pub is_from_non_voter: bool,
     pub reply: oneshot::Sender<Bytes>,
 }
 

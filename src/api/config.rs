@@ -51,6 +51,12 @@ pub const ROLLOUT: Operation<NoQuery, EmptyBody, Rollout> = Operation::get(
     "Get the state that a deployment tool checks. The health listener serves it too, with `metrics: true`.",
 );
 
+pub const REPORT_SOURCE: Operation<NoQuery, SourceReport, Rollout> = Operation::post(
+    "reportSource",
+    "/v1/rollout/source",
+    "Report the files of a deployment tool to this node, for the alert `config-drift`. It changes no replicated state, and is not audited.",
+);
+
 /// [`APPLY_CONFIG`] as a dry run.
 pub fn plan(source: &ConfigSource) -> Call<ConfigPlan> {
     APPLY_CONFIG.with(&ChangeOptions { dry_run: true, ..ChangeOptions::default() }, source).narrow()
@@ -105,6 +111,9 @@ pub struct ChangeOptions {
     /// Apply the change even if it breaks the clients of an OpenAPI contract.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub allow_breaking: bool,
+    /// Reject the change unless every member confirms that it has the secrets that the change adds.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub require_secrets: bool,
     /// Report what would change, without changing anything.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
@@ -135,6 +144,25 @@ pub struct Rollout {
     pub content_id: Option<String>,
     /// The names of the voters.
     pub voters: Vec<String>,
+}
+
+/// The files that `apply --watch --report-drift` has last read.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SourceReport {
+    /// The hash that `apply --if-changed` computes. Null if the files are invalid.
+    pub content_id: Option<String>,
+    /// Seconds until the node forgets this report.
+    pub valid_for_s: u16,
+}
+
+/// Why the active revision differs from the files of a deployment tool.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum ConfigDrift {
+    Invalid,
+    NotApplied,
+    Overridden,
 }
 
 /// A gateway configuration and the YAML that it was parsed from.

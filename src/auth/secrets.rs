@@ -40,7 +40,7 @@ pub enum SecretError {
 }
 
 /// Names a secret's location in messages.
-pub(super) fn describe(source: &SecretSource) -> String {
+pub fn describe(source: &SecretSource) -> String {
     match source {
         SecretSource::File(file) => format!("secret file {file}"),
         SecretSource::Env(name) => format!("secret variable {name}"),

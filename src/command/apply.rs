@@ -12,8 +12,8 @@ use api::contracts::OperationChange;
 use api::{Call, Reply};
 use gateway_io::unusable::Unusable;
 use http::StatusCode;
+use router::content_id::content_id;
 
-pub use self::if_changed::content_id;
 use super::check;
 use super::client::{self, AdminAddress, AdminArgs, CHANGE_TIMEOUT, print_reply};
 use super::input::{Input, InputError, OverlayArgs};
@@ -51,6 +51,12 @@ pub struct Apply {
     /// Do nothing if this flag has last applied the same content, even if that was rolled back or replaced since.
     #[arg(long, conflicts_with_all = ["dry_run", "expected", "confirm_within", "canary"])]
     if_changed: bool,
+    /// While the watched directory has no configuration, apply this file to a cluster that has none either.
+    #[arg(long, value_name = "FILE", requires = "watch", requires = "if_changed")]
+    initial: Option<PathBuf>,
+    /// Raise the alert `config-drift` while the active revision differs from the watched files.
+    #[arg(long, requires = "watch", requires = "if_changed")]
+    report_drift: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -110,6 +116,9 @@ pub struct ChangeArgs {
     /// Apply the change even if it breaks the clients of an OpenAPI contract. A rollback always may.
     #[arg(long)]
     pub allow_breaking: bool,
+    /// Fail unless every member confirms that it has the secrets that the change adds.
+    #[arg(long)]
+    pub require_secrets: bool,
 }
 
 impl ChangeArgs {
@@ -125,6 +134,7 @@ impl ChangeArgs {
             confirm_within: self.confirm_within.clone(),
             canary: self.canary.clone(),
             allow_breaking: self.allow_breaking,
+            require_secrets: self.require_secrets,
             ..ChangeOptions::default()
         }
     }
@@ -236,13 +246,25 @@ impl Apply {
         deny_warnings(&reply.map_err(ApplyError::NotSent)?.value)
     }
 
+    async fn apply_initial(&self, file: &Path, format: Format) -> Result<ExitCode, CommandError> {
+        let source = read_configuration(file, &OverlayArgs::default())?;
+        if_changed::apply_initial(self.admin.address, &source, &self.options).await?.print(format)
+    }
+
     /// Applies every change. An error or warning is printed once, and does not stop the command; a closed standard output does.
     async fn watch(self, interval: Duration, format: Format) -> Result<ExitCode, CommandError> {
         let mut applied = None;
         let mut last_warnings = String::new();
         let mut last_error = None;
+        let mut is_initialized = false;
         loop {
-            let error = match self.load_debounced(applied.as_ref()).await {
+            let loaded = self.load_debounced(applied.as_ref()).await;
+            let is_empty =
+                matches!(loaded, Err(ApplyError::Unreadable(InputError::FileCount { count: 0, .. })));
+            let initial = self.initial.as_deref().filter(|_| is_empty);
+            let report = (self.report_drift && initial.is_none())
+                .then(|| loaded.as_ref().ok().map(|loaded| content_id(&loaded.source.document)));
+            let mut error = match loaded {
                 Ok(loaded) if applied.as_ref() == Some(&loaded.source) => None,
                 Ok(Loaded { source, warnings }) => {
                     if warnings != last_warnings {
@@ -258,8 +280,22 @@ impl Apply {
                         Err(error) => Some(error.to_string()),
                     }
                 }
-                Err(error) => Some(error.to_string()),
+                Err(error) => match initial {
+                    None => Some(error.to_string()),
+                    Some(_) if is_initialized => None,
+                    Some(file) => {
+                        let result = self.apply_initial(file, format).await;
+                        is_initialized = result.is_ok();
+                        result.err().map(|error| error.to_string())
+                    }
+                },
             };
+            if let Some(content_id) = report
+                && let Err(failure) =
+                    if_changed::report_source(self.admin.address, content_id, interval).await
+            {
+                error.get_or_insert_with(|| format!("cannot report drift: {failure}"));
+            }
             if let Some(message) = error.as_ref().filter(|_| error != last_error) {
                 print::error(format, message.trim_end());
             }

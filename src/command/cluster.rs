@@ -39,7 +39,7 @@ enum Action {
     Replace(replace::Replace),
     /// Show a node's view of the cluster. Exits with 1 if there is no quorum.
     Status(status::Status),
-    /// Check the voters or the applied configuration during a deployment. Exits with 1 if a check fails.
+    /// Check a node file, the voters or the applied configuration during a deployment. Exits with 1 if a check fails.
     Verify(verify::Verify),
     /// Show the time that determines the periods of quotas, and the voters' clocks.
     Calendar(calendar::Calendar),

@@ -8,6 +8,7 @@ mod alert_rules;
 pub mod calendar;
 mod capacity;
 mod certificates;
+pub mod drift;
 mod evaluator;
 mod fan_out;
 pub mod health;
@@ -20,13 +21,17 @@ mod overview;
 mod quota_usage;
 pub mod requests;
 mod routes;
+mod secrets;
 mod slo;
+mod startup;
 mod tenant_search;
 mod timeline;
 mod usage_history;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
+use api::config::ConfigDrift;
 use api::monitoring::{EventKind, MachineStatus};
 use auth::{Authenticator, TokenEndpoint};
 use cluster::replica::{Quorum, Replica};
@@ -44,6 +49,7 @@ use telemetry::upstreams::UpstreamReports;
 use world::World;
 
 pub use self::certificates::TlsListener;
+use self::drift::DriftTracker;
 pub use self::evaluator::Evaluator;
 pub use self::fan_out::MonitorQuery;
 use self::health::Probe;
@@ -57,6 +63,8 @@ use crate::metrics;
 #[derive(Clone)]
 pub struct Sources {
     pub name: NodeName,
+    /// The base directory for relative names of secret files.
+    pub folder: PathBuf,
     pub replica: Replica,
     pub quota_manager: QuotaManager,
     pub account_manager: AccountManager,
@@ -82,6 +90,9 @@ impl Sources {
 pub struct Monitor {
     node: Sources,
     timeline: Timeline,
+    pub(crate) drift: Mutex<DriftTracker>,
+    reading_secrets: Arc<tokio::sync::Mutex<()>>,
+    last_startup_obstacle: Mutex<Option<String>>,
     bucket_usage: BucketUsageCache,
     usage_samples: UsageSamples,
     /// Attempts to deliver a usage webhook: accepted, rejected and failed ones.
@@ -98,6 +109,9 @@ impl Monitor {
         Self {
             node,
             timeline,
+            drift: Mutex::default(),
+            reading_secrets: Arc::default(),
+            last_startup_obstacle: Mutex::default(),
             bucket_usage: BucketUsageCache::default(),
             usage_samples: UsageSamples::default(),
             usage_webhooks: Mutex::default(),
@@ -108,6 +122,10 @@ impl Monitor {
     /// This node's copy of the accounts.
     pub fn accounts(&self) -> Arc<Accounts> {
         self.node.accounts()
+    }
+
+    fn config_drift(&self) -> Option<ConfigDrift> {
+        self.drift.lock().current(self.node.world.clock.boot())
     }
 
     /// Whether, and how long ago, a majority confirmed this node's view.
@@ -140,6 +158,7 @@ impl Monitor {
             upstreams: &*node.upstreams,
             telemetry: &node.telemetry,
             names_tenants,
+            has_config_drift: self.config_drift().is_some(),
             alerts_dropped: notify::dropped_total(),
             usage_webhooks: *self.usage_webhooks.lock(),
             period_totals: self.usage_samples.totals(),

@@ -133,6 +133,9 @@ pub fn housekeeping(services: &Services) -> Vec<Child> {
             let outcomes = |since| telemetry.canary_cohorts(since);
             Box::pin(revisions::supervise_trials(replica.clone(), providers.clone(), world.clone(), outcomes))
         }));
+        jobs.push(job("secret-rotation", services.admin.monitor.clone(), |monitor| {
+            monitor.activate_rotated_secrets()
+        }));
     }
     jobs.push(job("api-key-usage", services.clone(), |services| {
         let Services { tokens, world, replica, .. } = &*services;

@@ -80,12 +80,14 @@ impl Services {
             quota_manager.clone(),
             freshness.clone(),
             providers.clone(),
+            file.cluster.advertise.as_str().into(),
         );
         let endpoints = AllEndpoints::in_zone(file.zone.as_deref()).following(Arc::new(routes.clone()));
         let stale_cache = StaleCache::new(file.limits.last_good_bytes_max);
         let capacity = SharedCapacity::default();
         let sources = monitor::Sources {
             name: file.name.clone(),
+            folder: file.folder.clone(),
             replica: replica.clone(),
             quota_manager: quota_manager.clone(),
             account_manager: accounts.clone(),

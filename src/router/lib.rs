@@ -37,6 +37,7 @@
 pub mod ambiguous_paths;
 pub mod charges;
 pub mod compile;
+pub mod content_id;
 pub mod contract;
 pub mod contract_rule;
 pub mod cors;

@@ -341,7 +341,7 @@ pub struct Node {
     pub http: SocketAddr,
     pub admin: SocketAddr,
     pub peers: SocketAddr,
-    file: PathBuf,
+    pub file: PathBuf,
     child: Option<Child>,
 }
 

@@ -336,7 +336,11 @@ async fn control(context: &Arc<Context>, from: Caller, kind: u16, payload: &[u8]
                 return Ok(codec::encode(&applied(attempt.await)).into());
             }
             let (reply, answer) = oneshot::channel();
-            let look = PeerQuery { payload: Bytes::copy_from_slice(payload), reply };
+            let look = PeerQuery {
+                payload: Bytes::copy_from_slice(payload),
+                is_from_non_voter: from.is_non_voter,
+                reply,
+            };
             context.peer_queries.try_send(look).map_err(|_| RpcError::TooManyQueries)?;
             let answer = timeout(RESPONSE_TIMEOUT, answer).await;
             return answer.ok().and_then(Result::ok).ok_or(RpcError::QueryFailed);

@@ -83,6 +83,7 @@ pub enum AlertRule {
     NodeOutOfSync,
     QuorumMargin,
     SplitBrain,
+    ConfigDrift,
     #[serde(rename = "node-silent")]
     NodeUnreachable,
     #[serde(rename = "node")]

@@ -52,6 +52,9 @@ pub struct NodeState {
     pub applied_index: Option<u64>,
     /// The revision that the node serves.
     pub revision: Option<u64>,
+    /// Why the active revision differs from the files that `apply --report-drift` watches, if it does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub config_drift: Option<crate::config::ConfigDrift>,
     /// Open client connections.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connections: Option<u64>,

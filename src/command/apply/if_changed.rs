@@ -2,26 +2,26 @@
 //!
 //! The cluster records the ID of the content, so a restarted deployment tool does not undo a rollback or a manual change.
 
-use api::Reply;
-use api::config::{ChangeOptions, ConfigApplied, ConfigSource, ROLLOUT, Rollout};
-use aws_lc_rs::digest::{SHA256, digest};
+use std::time::Duration;
 
-use super::{Apply, ApplyError, ApplyOutcome};
-use crate::command::client::{self, AdminAddress, READ_TIMEOUT};
+use api::Reply;
+use api::config::{
+    ChangeOptions, ConfigApplied, ConfigSource, REPORT_SOURCE, ROLLOUT, Rollout, SourceReport,
+};
+use router::content_id::content_id;
+
+use super::{Apply, ApplyError, ApplyOutcome, ChangeArgs};
+use crate::command::client::{self, AdminAddress, CHANGE_TIMEOUT, READ_TIMEOUT};
 use crate::command::error::CommandError;
 
-/// Covers the settings and the public keys, but not comments, layout or file names.
-pub fn content_id(source: &ConfigSource) -> String {
-    let digest = digest(&SHA256, source.document.to_canonical_json().as_bytes());
-    digest.as_ref()[..16].iter().map(|byte| format!("{byte:02x}")).collect()
-}
+const ALREADY_APPLIED: &str = "this content was already applied";
 
 pub(super) async fn apply(command: &Apply, source: &ConfigSource) -> Result<ApplyOutcome, CommandError> {
     let node = command.admin.address;
-    let content_id = Some(content_id(source));
+    let content_id = Some(content_id(&source.document));
     let before = rollout(node).await?;
     if before.content_id == content_id {
-        return skipped(before.revision);
+        return skipped(ALREADY_APPLIED, before.revision);
     }
     command.check_plan(source).await?;
     // A node that lags behind must not apply content that the cluster has already applied and rolled back.
@@ -31,10 +31,34 @@ pub(super) async fn apply(command: &Apply, source: &ConfigSource) -> Result<Appl
         Ok(outcome) => Ok(outcome),
         Err(error) => match rollout(node).await {
             // Another command was faster.
-            Ok(after) if after.content_id == content_id => skipped(after.revision),
+            Ok(after) if after.content_id == content_id => skipped(ALREADY_APPLIED, after.revision),
             _ => Err(error),
         },
     }
+}
+
+/// Applies `source` only as the first revision. It records no content ID, so it never takes the place of deployed content.
+pub(super) async fn apply_initial(
+    node: AdminAddress,
+    source: &ConfigSource,
+    options: &ChangeArgs,
+) -> Result<ApplyOutcome, CommandError> {
+    match rollout(node).await?.revision {
+        0 => super::apply(node, source, &ChangeArgs { expected: Some(0), ..options.clone() }).await,
+        revision => skipped("the directory has no configuration", revision),
+    }
+}
+
+/// Reports the content ID of the files, which are read again after `interval`. `None` if they are invalid.
+pub(super) async fn report_source(
+    node: AdminAddress,
+    content_id: Option<String>,
+    interval: Duration,
+) -> Result<(), CommandError> {
+    // An attempt to apply the files can delay the next report.
+    let valid_for = interval + CHANGE_TIMEOUT + 2 * READ_TIMEOUT;
+    let report = SourceReport { content_id, valid_for_s: valid_for.as_secs().try_into().unwrap_or(u16::MAX) };
+    client::send(node, &REPORT_SOURCE.with_body(&report), READ_TIMEOUT).await.map(drop)
 }
 
 async fn rollout(node: AdminAddress) -> Result<Rollout, ApplyError> {
@@ -42,8 +66,8 @@ async fn rollout(node: AdminAddress) -> Result<Rollout, ApplyError> {
     if rollout.quorum { Ok(rollout) } else { Err(ApplyError::NoQuorum) }
 }
 
-fn skipped(revision: u64) -> Result<ApplyOutcome, CommandError> {
+fn skipped(reason: &str, revision: u64) -> Result<ApplyOutcome, CommandError> {
     let value = ConfigApplied { revision, ..ConfigApplied::default() };
-    let text = format!("skipped: this content was already applied; revision {revision} stays active");
+    let text = format!("skipped: {reason}; revision {revision} stays active");
     Ok(ApplyOutcome { reply: Reply { body: serde_json::to_vec(&value)?.into(), value }, text })
 }

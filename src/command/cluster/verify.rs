@@ -2,6 +2,8 @@
 //!
 //! It reads the health listener, so a Helm hook or a CI job needs no credentials.
 
+mod node_file;
+
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -10,10 +12,11 @@ use std::time::{Duration, Instant};
 use api::config::{ROLLOUT, Rollout};
 use config::ids::NodeName;
 use futures_util::future::join_all;
+use router::content_id::content_id;
 use serde::Serialize;
 
 use crate::command::error::CommandError;
-use crate::command::input::OverlayArgs;
+use crate::command::input::{Input, OverlayArgs};
 use crate::command::print::{self, Format};
 use crate::command::{apply, client, duration, node_name};
 
@@ -24,14 +27,20 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 #[command(group = clap::ArgGroup::new("check").required(true).multiple(true))]
 pub struct Verify {
     /// The health listener of a node, which needs `metrics: true`. Every address of the host is queried.
-    #[arg(long, value_name = "HOST:PORT", value_parser = config::node::parse_host_port)]
-    health: String,
+    #[arg(long, value_name = "HOST:PORT", value_parser = config::node::parse_host_port, required_unless_present = "node_file")]
+    health: Option<String>,
     /// Fail if the cluster has a voter that is not in this comma-separated list. Passes if no member responds.
     #[arg(long, value_name = "NODES", value_delimiter = ',', value_parser = node_name, group = "check")]
     voters: Vec<NodeName>,
     /// Fail unless `apply --if-changed` has last applied this gateway configuration.
     #[arg(long, value_name = "FILE", group = "check")]
     applied: Option<PathBuf>,
+    /// Instead of querying a cluster, fail if this node configuration is invalid. Unlike `check`, this needs no certificates.
+    #[arg(long, value_name = "FILE", group = "check", conflicts_with_all = ["health", "voters", "applied", "overlays"])]
+    node_file: Option<PathBuf>,
+    /// A variable of --node-file that the deployment may create later. While it is unset, it is no error. Repeatable.
+    #[arg(long = "optional-variable", value_name = "NAME", requires = "node_file")]
+    optional_variables: Vec<String>,
     #[command(flatten)]
     overlays: OverlayArgs,
     /// How long to wait for the checks to pass, such as 2m.
@@ -45,16 +54,26 @@ struct Verdict {
     message: String,
 }
 
+impl Verdict {
+    fn print(&self, format: Format) -> Result<ExitCode, CommandError> {
+        print::result(format, self, &format!("{}\n", self.message))?;
+        Ok(if self.passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    }
+}
+
 impl Verify {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
+        if let Some(path) = &self.node_file {
+            return node_file::evaluate(&Input::load(path)?, &self.optional_variables).print(format);
+        }
+        let health = self.health.expect("required without --node-file");
         let source = self.applied.map(|path| apply::read_configuration(&path, &self.overlays)).transpose()?;
-        let content_id = source.as_ref().map(apply::content_id);
+        let content_id = source.map(|source| content_id(&source.document));
         let deadline = Instant::now() + self.wait;
         loop {
-            let verdict = evaluate(newest_rollout(&self.health).await, &self.voters, content_id.as_deref());
+            let verdict = evaluate(newest_rollout(&health).await, &self.voters, content_id.as_deref());
             if verdict.passed || Instant::now() >= deadline {
-                print::result(format, &verdict, &format!("{}\n", verdict.message))?;
-                return Ok(if verdict.passed { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+                return verdict.print(format);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

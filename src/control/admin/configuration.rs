@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use api::config::{
     ChangeOptions, ChangeResponse, ConfigConfirmed, ConfigSource, ConfigTrial, ConfirmQuery, RevisionList,
-    RevisionQuery, Rollout,
+    RevisionQuery, Rollout, SourceReport,
 };
 use api::monitoring::RevisionSummary;
 use axum::Json;
@@ -18,6 +18,7 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use config::alias::spell_for_protocol;
+use router::content_id::content_id;
 use state::ids::Revision;
 use state::revisions::{StoredRevision, last_tracked};
 use state::view::View;
@@ -26,6 +27,7 @@ pub use self::change::Change;
 use self::source::VerifiedSource;
 use super::AdminState;
 use super::access::{Principal, authorization};
+use super::extract::JsonBody;
 use super::offload::Lane;
 use super::rejection::AdminRejection;
 use crate::revisions;
@@ -113,7 +115,7 @@ pub async fn rollout(State(admin): State<Arc<AdminState>>) -> Json<Rollout> {
     Json(Rollout {
         quorum,
         revision: view.revision.0,
-        content_id: last_tracked(&view.history).map(|(_, content_id)| format!("{content_id:032x}")),
+        content_id: applied_content_id(&view),
         voters: view
             .members
             .iter()
@@ -121,6 +123,36 @@ pub async fn rollout(State(admin): State<Arc<AdminState>>) -> Json<Rollout> {
             .map(|member| member.name.to_string())
             .collect(),
     })
+}
+
+pub async fn report_source(
+    State(admin): State<Arc<AdminState>>,
+    JsonBody(report): JsonBody<SourceReport>,
+) -> Result<Json<Rollout>, AdminRejection> {
+    let view = admin.replica.view();
+    let cached = admin.monitor.drift.lock().active.clone().filter(|(revision, _)| *revision == view.revision);
+    let active = match (cached, view.configuration.clone()) {
+        (Some((_, id)), _) => Some(id),
+        (None, Some(document)) => {
+            Some(admin.offload.run(Lane::Configuration, move || Ok(content_id(&document))).await?)
+        }
+        (None, None) => None,
+    };
+    {
+        let mut drift = admin.monitor.drift.lock();
+        drift.observe(
+            &report,
+            active.as_deref(),
+            applied_content_id(&view).as_deref(),
+            admin.world.clock.boot(),
+        );
+        drift.active = active.map(|id| (view.revision, id));
+    }
+    Ok(rollout(State(admin)).await)
+}
+
+fn applied_content_id(view: &View) -> Option<String> {
+    last_tracked(&view.history).map(|(_, content_id)| format!("{content_id:032x}"))
 }
 
 pub async fn apply(

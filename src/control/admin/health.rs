@@ -1,27 +1,30 @@
-//! Liveness and readiness probes for load balancers: `/livez`, `/readyz` and `/readyz/tokens`.
+//! Probes for load balancers and orchestrators: `/livez`, `/readyz`, `/readyz/tokens` and `/readyz/startup`.
 
 use api::cluster::Readiness;
 use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
 
-use crate::monitor::health::Probe;
+use super::AdminState;
 
 /// `filter` selects how much of the readiness the response reveals.
 pub fn router<S: Clone + Send + Sync + 'static>(
-    probe: &Probe,
+    admin: &AdminState,
     filter: fn(Readiness) -> Readiness,
 ) -> Router<S> {
-    let readyz = |is_ready: fn(&Readiness) -> bool| {
-        let probe = probe.clone();
-        get(move || async move {
-            let readiness = probe.read();
-            let status = if is_ready(&readiness) { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-            (status, Json(filter(readiness)))
-        })
+    let respond = move |readiness: Readiness, is_ready: fn(&Readiness) -> bool| {
+        let status = if is_ready(&readiness) { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        (status, Json(filter(readiness)))
     };
+    let readyz = |is_ready: fn(&Readiness) -> bool| {
+        let probe = admin.probe.clone();
+        get(move || async move { respond(probe.read(), is_ready) })
+    };
+    let monitor = admin.monitor.clone();
+    let startup = move || async move { respond(monitor.startup_readiness().await, Readiness::serves) };
     Router::new()
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", readyz(Readiness::serves))
         .route("/readyz/tokens", readyz(Readiness::serves_tokens))
+        .route("/readyz/startup", get(startup))
 }

@@ -33,12 +33,12 @@ pub(super) fn routes() -> Vec<Route> {
 
 /// Admin routes that the OpenAPI document omits: health checks, the console, and its event stream.
 pub(super) fn undocumented(state: &AdminState) -> Router<Arc<AdminState>> {
-    health::router(&state.probe, std::convert::identity)
+    health::router(state, std::convert::identity)
         .merge(console::router())
         .route("/v1/overview/live", get(overview::live))
 }
 
 /// The routes of the health listener, which report readiness without the reasons.
 pub(super) fn public_health(state: &AdminState) -> Router<Arc<AdminState>> {
-    health::router(&state.probe, Readiness::without_components)
+    health::router(state, Readiness::without_components)
 }

@@ -22,6 +22,7 @@ pub fn all() -> Vec<Route> {
         route(&api::config::ROLL_BACK_CONFIG, configuration::roll_back),
         route(&api::config::LIST_REVISIONS, configuration::list_revisions),
         route(&api::config::ROLLOUT, configuration::rollout),
+        route(&api::config::REPORT_SOURCE, configuration::report_source),
         route(&api::contracts::LIST_CONTRACTS, contracts::list),
         unchecked_route(&api::contracts::GET_CONTRACT, contracts::get),
         route(&api::tenants::LIST_TENANTS, tenants::list),

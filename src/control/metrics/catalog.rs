@@ -260,6 +260,8 @@ catalog! {
             "Latest gateway configuration revision known to this node.";
         SERVING_REVISION: Gauge "quorumgate_serving_revision" []
             "Configuration revision that this node serves, or 0 if there is none yet.";
+        CONFIG_DRIFT: Gauge "quorumgate_configuration_drift" []
+            "1 if the active revision differs from the files that `apply --report-drift` watches, such as the Helm chart's ConfigMap.";
         CONFIG_INCOMPLETE: Gauge "quorumgate_configuration_incomplete" []
             "1 if this node cannot use part of the gateway configuration. Its status gives the reason.";
     }

@@ -73,6 +73,7 @@ pub fn evaluate(snapshot: &ClusterSnapshot) -> Vec<Alert> {
     alerts.extend(no_quorum(nodes));
     alerts.extend(quorum_margin::alert(nodes));
     alerts.extend(split_brain(nodes));
+    alerts.extend(super::drift::alert(nodes));
     alerts.extend(error_rate(nodes));
     alerts.extend(unhealthy_upstreams(nodes));
     alerts.extend(snapshot.slos.iter().flatten().filter_map(slo_burn_rate));

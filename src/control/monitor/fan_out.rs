@@ -1,8 +1,11 @@
 //! Fan-out of monitoring queries to all members, as JSON over the cluster's peer connections.
 
+use std::collections::BTreeSet;
+
 use auth::login::RenewalRequest;
 use bytes::Bytes;
 use cluster::replica::{PeerQuery, PeerQueryError};
+use config::identity::SecretSource;
 use config::ids::TenantId;
 use router::FindRoute;
 use serde::de::DeserializeOwned;
@@ -32,6 +35,10 @@ pub enum MonitorQuery {
     Events { from_ms: u64, to_ms: u64 },
     /// For the leader. Returns a [`RenewalStatus`](auth::login::RenewalStatus), or `null` for an unknown login.
     RenewSession(RenewalRequest),
+    /// Returns those of these secrets that the node cannot read.
+    MissingSecrets(BTreeSet<SecretSource>),
+    /// Returns the fingerprints of the node's HS256 secrets, if this revision is active.
+    SecretFingerprints(u64),
     /// Returns one curve for each account.
     UsageCurves(Vec<AccountId>),
     /// Returns the `Callers` of each pair of contract and `operationId`.
@@ -65,9 +72,15 @@ impl Monitor {
     /// Responds to the queries of peers until the replica stops. May be called again after a panic.
     pub fn serve_peers<'a>(&'a self, queries: &'a mut mpsc::Receiver<PeerQuery>) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            while let Some(PeerQuery { payload: question, reply }) = queries.recv().await {
+            while let Some(PeerQuery { payload: question, is_from_non_voter, reply }) = queries.recv().await {
                 let response = match serde_json::from_slice(&question) {
-                    Ok(query) => self.respond(query),
+                    // A non-voter must not learn which files exist on a voter, or anything about a secret that replaces its own.
+                    Ok(MonitorQuery::MissingSecrets(_) | MonitorQuery::SecretFingerprints(_))
+                        if is_from_non_voter =>
+                    {
+                        Bytes::from_static(b"null")
+                    }
+                    Ok(query) => self.respond(query).await,
                     Err(_) => Bytes::from_static(b"null"),
                 };
                 // The peer may have timed out.
@@ -78,7 +91,7 @@ impl Monitor {
         })
     }
 
-    fn respond(&self, query: MonitorQuery) -> Bytes {
+    async fn respond(&self, query: MonitorQuery) -> Bytes {
         match query {
             MonitorQuery::Request(id) => encode(&self.local_request(id)),
             MonitorQuery::FailedRequests { tenant, reason } => {
@@ -87,6 +100,8 @@ impl Monitor {
             MonitorQuery::Overview => encode(&self.overview_report()),
             MonitorQuery::AlertReport => encode(&self.alert_report()),
             MonitorQuery::Events { from_ms, to_ms } => encode(&self.timeline.read(from_ms, to_ms)),
+            MonitorQuery::MissingSecrets(wanted) => encode(&self.missing_secrets(wanted).await),
+            MonitorQuery::SecretFingerprints(revision) => encode(&self.own_fingerprints(revision).await),
             MonitorQuery::UsageCurves(ids) => encode(&self.usage_samples.curves(&ids)),
             MonitorQuery::OperationCallers(operations) => encode(&self.local_callers(&operations)),
             MonitorQuery::RenewSession(request) => {

@@ -32,6 +32,8 @@ pub struct Probe {
     quota_manager: QuotaManager,
     freshness: Arc<Freshness>,
     providers: Providers,
+    /// The peer address in the node file.
+    advertise: Arc<str>,
     data_plane: Arc<Mutex<DataPlane>>,
 }
 
@@ -57,8 +59,18 @@ impl Probe {
         quota_manager: QuotaManager,
         freshness: Arc<Freshness>,
         providers: Providers,
+        advertise: Arc<str>,
     ) -> Self {
-        Self { world, replica, routes, quota_manager, freshness, providers, data_plane: Arc::default() }
+        Self {
+            world,
+            replica,
+            routes,
+            quota_manager,
+            freshness,
+            providers,
+            advertise,
+            data_plane: Arc::default(),
+        }
     }
 
     /// Records that the client listeners have reached this state.
@@ -159,9 +171,19 @@ impl Probe {
             )
         } else if !self.replica.quorum(now).is_held() {
             degraded("no-quorum", "no quorum; check that the leader can reach a majority of the nodes")
+        } else if self.has_new_address(view) {
+            degraded(
+                "address-unconfirmed",
+                format!("the cluster has not stored this node's new address{joining}"),
+            )
         } else {
             ready()
         }
+    }
+
+    /// Whether the node file has another peer address than the membership.
+    pub(super) fn has_new_address(&self, view: &View) -> bool {
+        view.members.iter().any(|it| Some(it.raft_id) == view.raft_id && it.address != *self.advertise)
     }
 
     fn view_lease(&self, view: &View) -> ComponentHealth {

@@ -115,6 +115,7 @@ impl Monitor {
             quorum: Some(quorum.is_held()),
             applied_index: Some(view.applied_index),
             revision: node.routes.load().map(|published| published.revision.0),
+            config_drift: self.config_drift(),
             connections: Some(node.telemetry.connections()),
             capacity: capacity.map(|(resource, usage)| (resource.name.to_owned(), usage.into())).collect(),
             foreign_peers: foreign_nodes.iter().map(|peer| peer.name.as_str().to_owned()).collect(),

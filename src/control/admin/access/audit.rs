@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::config::{APPLY_CONFIG, ROLL_BACK_CONFIG};
+use api::config::{APPLY_CONFIG, REPORT_SOURCE, ROLL_BACK_CONFIG};
 use api::operators::Role;
 use api::revocations::REVOKE;
 use api::tenants::SET_TENANTS;
@@ -160,7 +160,8 @@ async fn try_handle(
         return Err(rejection);
     }
     let is_adjustment = path.starts_with(QUOTAS_PREFIX) || head.method == Method::PATCH;
-    let is_recorded = !is_plan && !path.starts_with("/v1/test/");
+    let is_apply = APPLY_CONFIG.has_path(path);
+    let is_recorded = !is_plan && !REPORT_SOURCE.has_path(path) && !path.starts_with("/v1/test/");
     if is_recorded {
         entry.record(None).await.map_err(unavailable)?;
     }
@@ -168,6 +169,8 @@ async fn try_handle(
     let status = response.status();
     let can_amend = is_recorded && admin.replica.view().protocol >= AuditEntry::FAIR_SHARE_PROTOCOL;
     let rejection = response.extensions().get::<AdminRejection>().cloned();
+    // `apply --watch` repeats a breaking change, which would otherwise displace the changes that were made.
+    let is_rejected = REJECTED.contains(&status) || (is_apply && status == StatusCode::CONFLICT);
     match rejection {
         Some(denied) if status == StatusCode::FORBIDDEN => entry.record_rejection(&denied.detail).await,
         // Without this, a grant or a tenant update that conflicts or names an unknown quota would look like one that was made.
@@ -175,7 +178,7 @@ async fn try_handle(
             entry.record_rejection(&failed.detail).await;
         }
         // Other error messages may quote a secret from the body.
-        _ if can_amend && REJECTED.contains(&status) => entry.record_rejection(&status.to_string()).await,
+        _ if can_amend && is_rejected => entry.record_rejection(&status.to_string()).await,
         _ => {}
     }
     Ok(response)

@@ -110,7 +110,7 @@ impl Change {
         loop {
             let (slot, checked) = attempts.check().await?;
             let breaking: Vec<_> = checked.operations.iter().filter(|it| it.is_breaking()).cloned().collect();
-            if !breaking.is_empty() && !attempts.change.options.allow_breaking {
+            if !breaking.is_empty() && !attempts.change.may_break(&checked.view) {
                 drop(slot);
                 return Err(contracts::rejection(admin, breaking).await);
             }
@@ -118,6 +118,14 @@ impl Change {
                 return Ok(applied);
             }
         }
+    }
+
+    /// Content that a deployment tool has applied before is a rollback, such as `helm rollback`, and nothing may delay a rollback.
+    fn may_break(&self, view: &View) -> bool {
+        let mut notes = view.history.iter().filter_map(|stored| stored.note.as_ref());
+        self.options.allow_breaking
+            || (matches!(self.lasting, ChangeKind::Tracked(_))
+                && notes.any(|note| note.lasting == self.lasting))
     }
 
     fn is_canary(&self) -> bool {
@@ -225,6 +233,15 @@ impl<'a> Attempts<'a> {
         // A node never proposes a configuration that it cannot use itself.
         let document =
             self.admin.routes.prepare(document, contracts.clone()).await.map_err(AdminRejection::invalid)?;
+        if self.change.options.require_secrets {
+            let gaps = self.admin.monitor.secret_gaps(&view, &document).await;
+            if !gaps.is_empty() {
+                let lines: String = gaps.iter().map(|gap| format!("\n  {gap}")).collect();
+                return Err(AdminRejection::invalid(format!(
+                    "Every node needs the new secrets first:{lines}"
+                )));
+            }
+        }
         // Those steps can be slow, and tenants and operators change without a new revision.
         let view = self.admin.replica.view();
         if view.revision != base {

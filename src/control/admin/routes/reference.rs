@@ -26,7 +26,7 @@ curl http://127.0.0.1:9101/v1/keys -d '{\"name\": \"ci\", \"tenant\": \"acme\"}'
 - **Errors** are [`ProblemDetails`](#problemdetails) with the media type `application/problem+json`. After a 504, the change may or
   may not have been made.
 - **Request bodies** are limited to 4 MiB for configurations and tenant imports, and to 64 KiB otherwise.
-- **Not listed here:** the health checks `/livez`, `/readyz` and `/readyz/tokens`, and the console with its event stream
+- **Not listed here:** the health checks `/livez`, `/readyz`, `/readyz/tokens` and `/readyz/startup`, and the console with its event stream
   `/v1/overview/live`. See [monitoring](../operate/monitoring.md).
 ";
 

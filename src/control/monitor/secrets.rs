@@ -1,0 +1,184 @@
+//! Compares the secrets of the members, which a rolling restart changes one node at a time.
+//!
+//! A new secret can be used once every member has it. A replaced HS256 secret gets its new fingerprint once every voter has it. A
+//! majority is not enough: after an operator has replaced a leaked secret on one node, the others would bring it back.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use auth::secrets::{self, Secret, SecretError};
+use config::gateway::GatewayConfiguration;
+use config::identity::{Issuer, KeyMaterial, SecretSource};
+use state::proposal::ProposeError;
+use state::revisions::{ChangeKind, RevisionNote};
+use state::view::View;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use tracing::{info, warn};
+use world::BoxFuture;
+
+use super::Monitor;
+use super::fan_out::MonitorQuery;
+
+/// Shorter than the timeout of a peer's query.
+const READ_TIMEOUT: Duration = Duration::from_millis(800);
+const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Why a member may be unable to use a configuration.
+#[derive(Debug, thiserror::Error)]
+pub enum SecretGap {
+    #[error("{node} cannot read the {}", secrets::describe(secret))]
+    Missing { node: String, secret: SecretSource },
+    #[error("{node} has not reported its secrets; it may be down, or run an older version")]
+    Unknown { node: String },
+}
+
+impl SecretGap {
+    /// `missing` is `None` if the node has not reported.
+    fn of(node: String, missing: Option<Vec<SecretSource>>) -> Option<Self> {
+        match missing {
+            Some(missing) => missing.into_iter().next().map(|secret| Self::Missing { node, secret }),
+            None => Some(Self::Unknown { node }),
+        }
+    }
+}
+
+type ReadSecret<'a> = &'a dyn Fn(&SecretSource) -> Result<Secret, SecretError>;
+
+impl Monitor {
+    /// The members that lack a secret which `next` adds to the active configuration.
+    pub async fn secret_gaps(&self, view: &View, next: &GatewayConfiguration) -> Vec<SecretGap> {
+        let active = view.configuration.as_deref().map(sources).unwrap_or_default();
+        let added = &sources(next) - &active;
+        if added.is_empty() {
+            return Vec::new();
+        }
+        let local = self.missing_secrets(added.clone()).await;
+        let responses = self.fan_out(&MonitorQuery::MissingSecrets(added), local).await;
+        responses
+            .into_iter()
+            .filter_map(|(node, missing)| SecretGap::of(node, missing.ok().flatten()))
+            .collect()
+    }
+
+    /// A secret of the active configuration that this node lacks.
+    pub(super) async fn own_secret_gap(&self, view: &View) -> Option<SecretGap> {
+        let missing = self.missing_secrets(sources(view.configuration.as_deref()?)).await;
+        SecretGap::of(self.node.name.to_string(), missing)
+    }
+
+    pub(super) async fn missing_secrets(&self, wanted: BTreeSet<SecretSource>) -> Option<Vec<SecretSource>> {
+        self.read_secrets(|read| wanted.into_iter().filter(|source| read(source).is_err()).collect()).await
+    }
+
+    /// The fingerprints of this node's HS256 secrets, in the order of the keys of `revision`. `None` unless that revision is active.
+    pub(super) async fn own_fingerprints(&self, revision: u64) -> Option<Vec<Option<String>>> {
+        let view = self.node.replica.view();
+        let active = view.configuration.as_deref().filter(|_| view.revision.0 == revision)?;
+        Some(fingerprints(&self.with_own_fingerprints(active).await?))
+    }
+
+    /// A secret that cannot be used keeps its stored fingerprint.
+    async fn with_own_fingerprints(&self, active: &GatewayConfiguration) -> Option<Vec<Issuer>> {
+        let mut document = GatewayConfiguration { issuers: active.issuers.clone(), ..Default::default() };
+        self.read_secrets(|read| {
+            secrets::fill_fingerprints(&mut document, read);
+            document.issuers
+        })
+        .await
+    }
+
+    /// Runs `work` on a blocking thread. `None` after a timeout. A disk that hangs blocks only one thread.
+    async fn read_secrets<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(ReadSecret<'_>) -> T + Send + 'static,
+    ) -> Option<T> {
+        let disk = Arc::clone(&self.node.world.disk);
+        let folder = self.node.folder.clone();
+        let (sender, result) = oneshot::channel();
+        let read = async {
+            let reading = Arc::clone(&self.reading_secrets).lock_owned().await;
+            let work = move || {
+                drop(sender.send(work(&|source| secrets::load(source, &folder, disk.as_ref()))));
+                drop(reading);
+            };
+            self.node.world.domains.blocking(Box::new(work)).await;
+            result.await.ok()
+        };
+        timeout(READ_TIMEOUT, read).await.ok()?
+    }
+
+    /// Activates HS256 secrets that were replaced on every voter, once this node cannot use the previous ones. Runs until dropped.
+    pub fn activate_rotated_secrets(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            loop {
+                self.node.world.clock.sleep(ROTATION_CHECK_INTERVAL).await;
+                let view = self.node.replica.view();
+                if self.node.routes.problem().is_some()
+                    && let Some(next) = self.rotated_configuration(&view).await
+                {
+                    self.propose_rotation(&view, next).await;
+                }
+            }
+        })
+    }
+
+    async fn rotated_configuration(&self, view: &View) -> Option<GatewayConfiguration> {
+        let active = view.configuration.as_deref()?;
+        let issuers =
+            self.with_own_fingerprints(active).await.filter(|issuers| *issuers != active.issuers)?;
+        let own = fingerprints(&issuers);
+        let responses = self.fan_out(&MonitorQuery::SecretFingerprints(view.revision.0), own.clone()).await;
+        let agrees = |name: &str| {
+            responses.iter().any(|(node, found)| node == name && found.as_ref().ok() == Some(&own))
+        };
+        let mut voters = view.members.iter().filter(|member| member.voter);
+        voters
+            .all(|voter| agrees(voter.name.as_str()))
+            .then(|| GatewayConfiguration { issuers, ..active.clone() })
+    }
+
+    async fn propose_rotation(&self, view: &View, next: GatewayConfiguration) {
+        let note = RevisionNote {
+            at: self.node.world.clock.wall(),
+            by: "quorumgate".to_owned(),
+            message: "secret rotation: every voter has the same new HS256 secret".to_owned(),
+            text: view.history.back().and_then(|revision| revision.note.as_ref()?.text.clone()),
+            lasting: ChangeKind::KeyRefresh,
+        };
+        match self.node.replica.apply_configuration(Arc::new(next), Some(view.revision), Some(note)).await {
+            Ok(applied) => info!(revision = applied.revision.0, "activated a rotated secret"),
+            // Another voter was faster.
+            Err(ProposeError::Rejected(_)) => {}
+            Err(error) => warn!(%error, "a rotated secret could not be activated yet"),
+        }
+    }
+}
+
+/// Each HS256 secret with its stored fingerprint.
+fn signing_secrets(issuers: &[Issuer]) -> impl Iterator<Item = (&SecretSource, &Option<String>)> {
+    issuers.iter().flat_map(|issuer| &issuer.keys).filter_map(|key| match &key.material {
+        KeyMaterial::Secret { source, fingerprint } => Some((source, fingerprint)),
+        _ => None,
+    })
+}
+
+fn fingerprints(issuers: &[Issuer]) -> Vec<Option<String>> {
+    signing_secrets(issuers).map(|(_, fingerprint)| fingerprint.clone()).collect()
+}
+
+/// Every secret that a configuration names.
+fn sources(document: &GatewayConfiguration) -> BTreeSet<SecretSource> {
+    let issuers = &document.issuers;
+    let clients = issuers.iter().flat_map(|issuer| &issuer.login).flat_map(|login| login.all_clients());
+    let mut sources: BTreeSet<_> = clients.filter_map(|(_, client)| client.client_secret.clone()).collect();
+    sources.extend(signing_secrets(issuers).map(|(source, _)| source.clone()));
+    sources.extend(issuers.iter().flat_map(|it| &it.introspection).map(|it| it.client_secret.clone()));
+    sources.extend(document.upstreams.iter().flat_map(|it| &it.credential).map(|it| it.source.clone()));
+    for credentials in issuers.iter().flat_map(|issuer| &issuer.credentials) {
+        sources.extend(credentials.bearer_token.iter().chain(credentials.headers.values()).cloned());
+        sources.extend(credentials.basic_auth.iter().map(|basic| basic.password.clone()));
+    }
+    sources
+}

@@ -1,0 +1,67 @@
+//! `/readyz/startup`: whether a restarted node has taken its place again, so that a rolling restart may stop the next one.
+//!
+//! `/readyz` cannot tell, because a node without a quorum or without a secret stays in the load balancer.
+
+use api::cluster::{ComponentHealth, Health, Readiness};
+use state::members::VOTERS_MAX;
+
+use super::Monitor;
+use super::secrets::SecretGap;
+
+#[derive(Debug, thiserror::Error)]
+enum StartupObstacle {
+    #[error("no leader has confirmed this node; check its certificate and its connections to the peers")]
+    Unconfirmed,
+    #[error("the cluster has not stored this node's new address; check `cluster.advertise`")]
+    NewAddress,
+    #[error("this node has not become a voter yet")]
+    Learner,
+    #[error("{0}")]
+    Secret(SecretGap),
+    #[error("{0}")]
+    Incomplete(String),
+}
+
+impl Monitor {
+    /// The readiness, with an unready component `startup` if there is an obstacle. A new obstacle is logged, because the health listener
+    /// does not show components.
+    pub async fn startup_readiness(&self) -> Readiness {
+        let mut readiness = self.node.probe.read();
+        if !readiness.serves() {
+            return readiness;
+        }
+        let detail = self.startup_obstacle(&readiness).await.map(|obstacle| obstacle.to_string());
+        let previous = std::mem::replace(&mut *self.last_startup_obstacle.lock(), detail.clone());
+        if let Some(reason) = &detail {
+            if previous != detail {
+                tracing::warn!(reason, "the startup probe fails");
+            }
+            readiness.status = Health::Unready;
+            let component = ComponentHealth { status: Health::Unready, detail, ..ComponentHealth::default() };
+            readiness.components.insert("startup".to_owned(), component);
+        }
+        readiness
+    }
+
+    async fn startup_obstacle(&self, readiness: &Readiness) -> Option<StartupObstacle> {
+        let view = self.node.replica.view();
+        let mut voters = view.members.iter().filter(|member| member.voter);
+        if !readiness.serves_tokens() {
+            return Some(StartupObstacle::Unconfirmed);
+        }
+        if self.node.probe.has_new_address(&view) {
+            return Some(StartupObstacle::NewAddress);
+        }
+        if self.node.replica.is_non_voter() {
+            // A voter must pass with a replaced secret, which is activated only after the last voter has restarted.
+            if let Some(problem) = self.node.routes.problem() {
+                return Some(StartupObstacle::Incomplete(problem));
+            }
+        } else if voters.clone().filter(|voter| voter.name != self.node.name).count() < VOTERS_MAX
+            && !voters.any(|voter| Some(voter.raft_id) == view.raft_id)
+        {
+            return Some(StartupObstacle::Learner);
+        }
+        self.own_secret_gap(&view).await.map(StartupObstacle::Secret)
+    }
+}
