@@ -205,6 +205,14 @@ groups:
           summary: "Upstream {{ $labels.upstream }} has no healthy endpoint"
           description: Its routes return their fallback responses, or 502 and 503.
 
+      - alert: QuorumgateConfigurationDrift
+        expr: max by (cluster) (quorumgate_configuration_drift) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The active revision differs from the deployed configuration files
+          description: The files are invalid or were rejected, or `quorumgate history` shows a later change. See the log of `apply --watch`.
+
       - alert: QuorumgateConfigurationIncomplete
         expr: quorumgate_configuration_incomplete == 1
         for: 1m

@@ -12,22 +12,25 @@ image:
 imagePullSecrets: []
 
 gateway:
-  # The gateway configuration, as a map or a string (`--set-file gateway.config=gateway.yaml`). Default: a placeholder route.
+  # The gateway configuration, as a map or a string (`--set-file gateway.config=gateway.yaml`).
+  # Without one, a new cluster responds with 404, and an existing cluster keeps its active revision.
   config:
   # More files in the same directory, by name: other parts of the configuration, and public keys.
   files: {}
   # An existing ConfigMap whose keys are the files of the configuration. It replaces `config` and `files`.
   existingConfigMap: ""
+  # Apply changes that break the clients of an OpenAPI contract. A rollback always may. Changing this value restarts the voters.
+  allowBreaking: false
   # How long a release waits until the cluster has accepted the configuration. Kubernetes can take 90 s to update a mounted ConfigMap.
   timeout: 4m
-  # Of the container that applies the configuration, and of the hook Jobs.
+  # Of the container that applies the configuration, and of hook and backup Jobs.
   resources:
     requests: {cpu: 10m, memory: 32Mi}
     limits: {memory: 256Mi}
 
 # Settings that are merged into the node file, such as `log`, `limits`, `alerts` or `http.trusted_proxies`. `${NAME}` is expanded.
-node:
-  http: {workers: 2}
+# `http.workers` defaults to the CPU request, rounded up, and is at least 2.
+node: {}
 
 # The certificates for connections between nodes: Secrets with the keys ca.crt, tls.crt and tls.key.
 certificates:
@@ -90,6 +93,13 @@ service:
   annotations: {}
   # `Local` preserves the client address behind a NodePort or LoadBalancer.
   externalTrafficPolicy: ""
+  # With 0, Kubernetes chooses the port.
+  nodePort: 0
+  httpsNodePort: 0
+  loadBalancerClass: ""
+  loadBalancerSourceRanges: []
+  # SingleStack, PreferDualStack or RequireDualStack.
+  ipFamilyPolicy: ""
 
 https:
   # TLS Secrets with the certificates for clients, selected by SNI. Without one, there is no HTTPS port.
@@ -98,6 +108,26 @@ https:
 admin:
   # A TLS Secret for the remote admin API and console. With it, the Service FULLNAME-admin has port 9443.
   tlsSecret: ""
+
+# Scheduled backups. They need `admin.tlsSecret`.
+backup:
+  # A cron schedule in UTC, such as "0 2 * * *". Without one, there are no backups.
+  schedule: ""
+  # An existing PersistentVolumeClaim for the files.
+  claimName: ""
+  # The number of backups to keep.
+  keep: 14
+  # A Secret whose key `token` belongs to an operator with the role `owner`.
+  tokenSecret: ""
+  # Its host must be a name in the admin certificate. Default: https://FULLNAME-admin:9443.
+  adminUrl: ""
+  # A Secret whose key ca.crt verifies that certificate. Default: `admin.tlsSecret`.
+  caSecret: ""
+
+# Only for `helm template --show-only templates/restore.yaml`.
+restore:
+  # A file in `backup.claimName`, or `-` for standard input.
+  file: ""
 
 # The listener for Envoy's rate limit service, forward auth and /v1/check, on port 8081 of the Service FULLNAME-quota-service.
 quotaService:
@@ -140,8 +170,9 @@ ipFamily: IPv4
 serviceAccountName: ""
 podAnnotations: {}
 podLabels: {}
-# For example, to keep the sidecar of a service mesh out of the hook Jobs.
+# For the pods of hooks, backups and restores, for example to keep the sidecar of a service mesh out.
 hookPodAnnotations: {}
+hookPodLabels: {}
 # For the nodes and the configuration check, such as secrets that the gateway configuration refers to.
 extraEnv: []
 extraVolumes: []

@@ -8,6 +8,8 @@
 {{- $ := first . -}}
 {{- $isIPv6 := eq $.Values.ipFamily "IPv6" -}}
 {{- $any := ternary "[::]" "0.0.0.0" $isIPv6 -}}
+{{- /* A dual-stack Service also sends clients to the pods' other address. */ -}}
+{{- $clients := ternary "[::]" $any (hasSuffix "DualStack" ($.Values.service.ipFamilyPolicy | default "")) -}}
 {{- $domain := include "quorumgate.votersDomain" $ -}}
 name: ${POD_NAME}
 # A subdirectory, because a node must own its directory and the root of a volume belongs to root.
@@ -26,11 +28,14 @@ cluster:
     {{ . }}: {{ . }}.{{ $domain }}:7100
     {{- end }}
   tls: {ca: /tls/cluster/ca.crt, certificate: /tls/cluster/tls.crt, key: /tls/cluster/tls.key}
-http: {listen: "{{ $any }}:8080"}
+{{- $resources := (ternary $.Values.voters $.Values.nonVoters (eq (last .) "voter")).resources | default dict }}
+{{- $cpu := ($resources.requests).cpu | default ($resources.limits).cpu | default 0 | toString }}
+{{- $cores := divf (trimSuffix "m" $cpu) (ternary 1000 1 (hasSuffix "m" $cpu)) | ceil }}
+http: {listen: "{{ $clients }}:8080", workers: {{ max 2 $cores }}}
 health: {listen: "{{ $any }}:9102", metrics: true}
 {{- with $.Values.https.secrets }}
 https:
-  listen: "{{ $any }}:8443"
+  listen: "{{ $clients }}:8443"
   certificates:
     {{- range $index, $_ := . }}
     - {certificate: /tls/https-{{ $index }}/tls.crt, key: /tls/https-{{ $index }}/tls.key}
@@ -70,11 +75,11 @@ quota_service:
 {{- end }}
 {{- end }}
 
-{{/* The files of the gateway configuration, as the data of a ConfigMap. */}}
+{{/* The files of the gateway configuration, as the data of a ConfigMap. The placeholder is hidden, so it is not one of them. */}}
 {{- define "quorumgate.gatewayFiles" -}}
 {{- $files := deepCopy .Values.gateway.files -}}
 {{- with .Values.gateway.config -}}
 {{- $_ := set $files "gateway.yaml" (ternary . (toYaml .) (kindIs "string" .)) -}}
 {{- end -}}
-{{- $files | default (dict "gateway.yaml" (.Files.Get "files/placeholder.yaml")) | toYaml -}}
+{{- $files | default (dict ".placeholder" (.Files.Get "files/placeholder.yaml")) | toYaml -}}
 {{- end }}

@@ -10,7 +10,7 @@ app.kubernetes.io/name: quorumgate
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
-{{/* Selects the pods of the hook Jobs, which no Service may match. */}}
+{{/* Selects the pods of hooks, backups and restores, which no Service may match. */}}
 {{- define "quorumgate.hookSelector" -}}
 app.kubernetes.io/name: quorumgate-hook
 app.kubernetes.io/instance: {{ .Release.Name | quote }}

@@ -13,10 +13,46 @@ serviceAccountName: {{ . }}
 
 {{/* The fields that all containers share. */}}
 {{- define "quorumgate.containerDefaults" -}}
-image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+{{- $tag := .Values.image.tag | default .Chart.AppVersion -}}
+image: "{{ .Values.image.repository }}:{{ ternary $tag (int64 $tag) (kindIs "string" $tag) }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 securityContext: {{ toJson .Values.securityContext }}
 terminationMessagePolicy: FallbackToLogsOnError
+{{- end }}
+
+{{/* The start of a pod that runs once. Takes the root context and more annotations. */}}
+{{- define "quorumgate.jobPod" -}}
+{{- $ := first . -}}
+metadata:
+  labels: {{ merge (include "quorumgate.hookSelector" $ | fromYaml) ($.Values.hookPodLabels | default dict) | toJson }}
+  annotations: {{ merge (last .) $.Values.hookPodAnnotations | toJson }}
+spec:
+  {{- include "quorumgate.podDefaults" $ | nindent 2 }}
+  restartPolicy: Never
+  nodeSelector: {{ toJson $.Values.voters.nodeSelector }}
+  tolerations: {{ toJson $.Values.voters.tolerations }}
+{{- end }}
+
+{{/*
+The volume with the node files of a list of roles. Each is an annotation of the pod, because a ConfigMap would also change under the pods
+that a rolling update has not reached.
+*/}}
+{{- define "quorumgate.nodeFileVolume" -}}
+- name: node-file
+  downwardAPI:
+    items:
+      {{- range . }}
+      - {path: {{ . }}.yaml, fieldRef: {fieldPath: "metadata.annotations['quorumgate/{{ . }}.yaml']"}}
+      {{- end }}
+{{- end }}
+
+{{/* The spec of a voter's claim. */}}
+{{- define "quorumgate.dataClaim" -}}
+accessModes: [ReadWriteOnce]
+resources: {requests: {storage: {{ .Values.voters.storage.size }}}}
+{{- with .Values.voters.storage.className }}
+storageClassName: {{ . }}
+{{- end }}
 {{- end }}
 
 {{/* The pod template of a member. Takes the root context and the role: `voter` or `non-voter`. */}}
@@ -38,8 +74,8 @@ metadata:
     {{- merge (dict) $labels $.Values.podLabels | toYaml | nindent 4 }}
   annotations:
     kubectl.kubernetes.io/default-container: node
-    # A node reads its file only at startup. The gateway configuration needs no restart.
-    checksum/node-file: {{ include "quorumgate.nodeFile" . | sha256sum | quote }}
+    quorumgate/{{ $role }}.yaml: |
+      {{- include "quorumgate.nodeFile" . | nindent 6 }}
     {{- with $.Values.podAnnotations }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
@@ -83,8 +119,8 @@ spec:
         {{- if $.Values.quotaService.enabled }}
         - {name: quota-service, containerPort: 8081}
         {{- end }}
-      # The health port responds once the stored state is loaded.
-      startupProbe: {httpGet: {path: /livez, port: health}, periodSeconds: 1, timeoutSeconds: 3, failureThreshold: 300}
+      # Holds a rolling update until the node has rejoined. The threshold is high, because a restart does not bring its peers back.
+      startupProbe: {httpGet: {path: /readyz/startup, port: health}, periodSeconds: 1, timeoutSeconds: 3, failureThreshold: 3600}
       livenessProbe: {httpGet: {path: /livez, port: health}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
       readinessProbe: {httpGet: {path: /readyz, port: health}, periodSeconds: 2, timeoutSeconds: 3, failureThreshold: 2}
       resources: {{ toJson $workload.resources }}
@@ -100,7 +136,20 @@ spec:
     {{- if $isVoter }}
     - name: apply
       {{- include "quorumgate.containerDefaults" $ | nindent 6 }}
-      args: [apply, /gateway, --watch, 2s, --if-changed, --message, ConfigMap {{ include "quorumgate.gatewayConfigMap" $ }}]
+      args:
+        - apply
+        - /gateway
+        - --watch=2s
+        - --if-changed
+        - --require-secrets
+        - --report-drift
+        - --message=ConfigMap {{ include "quorumgate.gatewayConfigMap" $ }}
+        {{- if not $.Values.gateway.existingConfigMap }}
+        - --initial=/gateway/.placeholder
+        {{- end }}
+        {{- if $.Values.gateway.allowBreaking }}
+        - --allow-breaking
+        {{- end }}
       resources: {{ toJson $.Values.gateway.resources }}
       volumeMounts:
         - {name: gateway, mountPath: /gateway, readOnly: true}
@@ -111,7 +160,7 @@ spec:
     {{- else }}
     - {name: data, emptyDir: {}}
     {{- end }}
-    - {name: node-file, configMap: {name: {{ include "quorumgate.fullname" $ }}-node}}
+    {{- include "quorumgate.nodeFileVolume" (list $role) | nindent 4 }}
     {{- range $name, $secret := $secrets }}
     - {name: tls-{{ $name }}, secret: {secretName: {{ $secret }}}}
     {{- end }}

@@ -1,14 +1,4 @@
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  {{- include "quorumgate.metadata" (list . "-node") | nindent 2 }}
-data:
-  {{- range list "voter" "non-voter" }}
-  {{ . }}.yaml: |
-    {{- include "quorumgate.nodeFile" (list $ .) | nindent 4 }}
-  {{- end }}
 {{- if not .Values.gateway.existingConfigMap }}
----
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -1,21 +1,17 @@
-{{- $before := "pre-install,pre-upgrade,pre-rollback" }}
+{{- /* At the first install, a parent chart has not created its service account or its pull secret yet. */}}
+{{- $before := ternary "pre-install,pre-upgrade,pre-rollback" "pre-upgrade,pre-rollback" .Chart.IsRoot }}
+{{- $fullname := include "quorumgate.fullname" . }}
 {{- $health := printf "%s:9102" (include "quorumgate.votersDomain" .) }}
+{{- $hasFiles := or .Values.gateway.config .Values.gateway.files }}
+{{- $extras := include "quorumgate.optionalExtras" . | fromJson }}
+{{- $roles := ternary (list "voter" "non-voter") (list "voter") .Values.nonVoters.enabled }}
+{{- $nodeFiles := dict }}
+{{- range $roles }}{{ $_ := set $nodeFiles (printf "quorumgate/%s.yaml" .) (include "quorumgate.nodeFile" (list $ .)) }}{{ end }}
+{{- /* For scheduling a pod and pulling its image. Less than Helm's default timeout. */}}
+{{- $startSeconds := 280 }}
+{{- $waitSeconds := toDate "2006Z07" "1970Z" | mustDateModify .Values.gateway.timeout | unixEpoch }}
 
-{{- define "quorumgate.hookJob" -}}
-backoffLimit: 0
-template:
-  metadata:
-    labels:
-      {{- include "quorumgate.hookSelector" . | nindent 6 }}
-    annotations: {{ toJson .Values.hookPodAnnotations }}
-  spec:
-    {{- include "quorumgate.podDefaults" . | nindent 4 }}
-    restartPolicy: Never
-    nodeSelector: {{ toJson .Values.voters.nodeSelector }}
-    tolerations: {{ toJson .Values.voters.tolerations }}
-{{- end }}
-
-{{- if not .Values.gateway.existingConfigMap }}
+{{- if $hasFiles }}
 # A copy to check, because the voters would apply the ConfigMap itself at once.
 apiVersion: v1
 kind: ConfigMap
@@ -29,7 +25,7 @@ data:
   {{- include "quorumgate.gatewayFiles" . | nindent 2 }}
 {{- end }}
 ---
-# Fails the release before it changes anything, if the configuration is invalid or a voter would be stopped for good.
+# Fails the release before it changes anything, if a configuration is invalid or a voter would be stopped for good.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -39,28 +35,50 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
 spec:
-  {{- include "quorumgate.hookJob" . | nindent 2 }}
+  backoffLimit: 0
+  activeDeadlineSeconds: {{ $startSeconds }}
+  template:
+    {{- include "quorumgate.jobPod" (list . $nodeFiles) | nindent 4 }}
       containers:
+        {{- if $hasFiles }}
         - name: configuration
           {{- include "quorumgate.containerDefaults" . | nindent 10 }}
           args: [check, /gateway]
-          env: {{ toJson .Values.extraEnv }}
+          env: {{ toJson $extras.env }}
           resources: {{ toJson .Values.gateway.resources }}
           volumeMounts:
             - {name: gateway, mountPath: /gateway, readOnly: true}
-            {{- with .Values.extraVolumeMounts }}
-            {{- toYaml . | nindent 12 }}
+            {{- range $extras.mounts }}
+            - {{ toJson . }}
             {{- end }}
+        {{- end }}
+        {{- range $roles }}
+        - name: {{ . }}-file
+          {{- include "quorumgate.containerDefaults" $ | nindent 10 }}
+          args: [cluster, verify, --node-file, /etc/quorumgate/{{ . }}.yaml{{ range $extras.variables }}, --optional-variable={{ . }}{{ end }}]
+          env:
+            - {name: POD_NAME, value: {{ $fullname }}-{{ ternary "0" . (eq . "voter") }}}
+            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            {{- range $extras.env }}
+            - {{ toJson . }}
+            {{- end }}
+          resources: {{ toJson $.Values.gateway.resources }}
+          volumeMounts:
+            - {name: node-file, mountPath: /etc/quorumgate, readOnly: true}
+        {{- end }}
         - name: voters
           {{- include "quorumgate.containerDefaults" . | nindent 10 }}
           args: [cluster, verify, --health, {{ quote $health }}, --voters, {{ include "quorumgate.voterNames" . | quote }}]
           resources: {{ toJson .Values.gateway.resources }}
       volumes:
-        - name: gateway
-          configMap: {name: {{ .Values.gateway.existingConfigMap | default (printf "%s-check" (include "quorumgate.fullname" .)) }}}
-        {{- with .Values.extraVolumes }}
-        {{- toYaml . | nindent 8 }}
+        {{- include "quorumgate.nodeFileVolume" $roles | nindent 8 }}
+        {{- if $hasFiles }}
+        - {name: gateway, configMap: {name: {{ $fullname }}-check}}
+        {{- range $extras.volumes }}
+        - {{ toJson . }}
         {{- end }}
+        {{- end }}
+{{- if or $hasFiles .Values.gateway.existingConfigMap }}
 ---
 # Fails the release unless the cluster accepts the configuration.
 apiVersion: batch/v1
@@ -72,7 +90,10 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
 spec:
-  {{- include "quorumgate.hookJob" . | nindent 2 }}
+  backoffLimit: 0
+  activeDeadlineSeconds: {{ add $startSeconds $waitSeconds }}
+  template:
+    {{- include "quorumgate.jobPod" (list . dict) | nindent 4 }}
       containers:
         - name: applied
           {{- include "quorumgate.containerDefaults" . | nindent 10 }}
@@ -82,3 +103,4 @@ spec:
             - {name: gateway, mountPath: /gateway, readOnly: true}
       volumes:
         - {name: gateway, configMap: {name: {{ include "quorumgate.gatewayConfigMap" . }}}}
+{{- end }}

@@ -12,7 +12,7 @@ spec:
   ingress:
     - ports: [{port: 7100}]
       from: [{podSelector: {matchLabels: {{ include "quorumgate.selector" . | fromYaml | toJson }}}}]
-    - ports: [{port: 9102}]
+    - ports: [{port: 9102}, {port: 9443}]
       from: [{podSelector: {matchLabels: {{ include "quorumgate.hookSelector" . | fromYaml | toJson }}}}]
     {{- range $port, $peers := dict "8080" $policy.clients "8443" $policy.clients "8081" $policy.quotaService "9102" $policy.monitoring "9443" $policy.admin }}
     - ports: [{port: {{ $port }}}]

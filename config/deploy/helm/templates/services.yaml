@@ -7,15 +7,17 @@ metadata:
   {{- end }}
 spec:
   type: {{ .Values.service.type }}
-  {{- with .Values.service.externalTrafficPolicy }}
-  externalTrafficPolicy: {{ . }}
+  {{- range $key, $value := pick .Values.service "externalTrafficPolicy" "ipFamilyPolicy" "loadBalancerClass" "loadBalancerSourceRanges" }}
+  {{- if $value }}
+  {{ $key }}: {{ toJson $value }}
+  {{- end }}
   {{- end }}
   selector:
     {{- include "quorumgate.selector" . | nindent 4 }}
   ports:
-    - {name: http, port: {{ .Values.service.port }}, targetPort: http}
+    - {name: http, port: {{ .Values.service.port }}, targetPort: http{{ with .Values.service.nodePort }}, nodePort: {{ . }}{{ end }}}
     {{- if .Values.https.secrets }}
-    - {name: https, port: {{ .Values.service.httpsPort }}, targetPort: https}
+    - {name: https, port: {{ .Values.service.httpsPort }}, targetPort: https{{ with .Values.service.httpsNodePort }}, nodePort: {{ . }}{{ end }}}
     {{- end }}
 {{- if .Values.admin.tlsSecret }}
 ---

@@ -20,11 +20,7 @@ spec:
       kind: PersistentVolumeClaim
       metadata: {name: data}
       spec:
-        accessModes: [ReadWriteOnce]
-        resources: {requests: {storage: {{ .Values.voters.storage.size }}}}
-        {{- with .Values.voters.storage.className }}
-        storageClassName: {{ . }}
-        {{- end }}
+        {{- include "quorumgate.dataClaim" . | nindent 8 }}
 ---
 apiVersion: v1
 kind: Service

@@ -1,0 +1,54 @@
+{{- /* Not part of a release, in which a forgotten value could restore an old backup a second time. */}}
+{{- with (.Values.restore).file }}
+{{- if or $.Release.IsUpgrade (lookup "v1" "ServiceAccount" $.Release.Namespace "default") }}
+{{- fail "restore.file is only for `helm template --show-only templates/restore.yaml`. See docs/operate/kubernetes.md." }}
+{{- end }}
+{{- $pod := printf "%s-0" (include "quorumgate.fullname" $) }}
+{{- $isStreamed := eq . "-" }}
+# The StatefulSet adopts this claim by its name.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: data-{{ $pod }}
+  namespace: {{ quote $.Release.Namespace }}
+  labels:
+    {{- include "quorumgate.selector" $ | nindent 4 }}
+    app.kubernetes.io/component: voter
+spec:
+  {{- include "quorumgate.dataClaim" $ | nindent 2 }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "quorumgate.metadata" (list $ "-restore") | nindent 2 }}
+spec:
+  backoffLimit: 0
+  activeDeadlineSeconds: 3600
+  template:
+    {{- /* The values under `node` do not affect the data, and may need Secrets that do not exist yet. */}}
+    {{- include "quorumgate.jobPod" (list $ (dict "quorumgate/voter.yaml" (include "quorumgate.nodeDefaults" (list $ "voter")))) | nindent 4 }}
+      # The volume is created where this pod runs.
+      affinity: {{ pick $.Values.voters.affinity "nodeAffinity" | toJson }}
+      containers:
+        - name: restore
+          {{- include "quorumgate.containerDefaults" $ | nindent 10 }}
+          args: [cluster, restore, {{ ternary . (printf "/backups/%s" (base .)) $isStreamed | quote }}, --config, /etc/quorumgate/voter.yaml]
+          stdin: {{ $isStreamed }}
+          stdinOnce: {{ $isStreamed }}
+          env: [{name: POD_NAME, value: {{ $pod }}}]
+          resources: {{ toJson $.Values.voters.resources }}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: node-file, mountPath: /etc/quorumgate, readOnly: true}
+            - {name: tls-cluster, mountPath: /tls/cluster, readOnly: true}
+            {{- if not $isStreamed }}
+            - {name: backups, mountPath: /backups, readOnly: true}
+            {{- end }}
+      volumes:
+        - {name: data, persistentVolumeClaim: {claimName: data-{{ $pod }}}}
+        {{- include "quorumgate.nodeFileVolume" (list "voter") | nindent 8 }}
+        - {name: tls-cluster, secret: {secretName: {{ include "quorumgate.votersSecret" $ }}, optional: true}}
+        {{- if not $isStreamed }}
+        - {name: backups, persistentVolumeClaim: {claimName: {{ required "Set backup.claimName." $.Values.backup.claimName | quote }}}}
+        {{- end }}
+{{- end }}
