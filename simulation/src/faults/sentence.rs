@@ -416,7 +416,7 @@ fn word<'w, T: PartialEq>(words: &[(&'w str, T)], value: T) -> &'w str {
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::super::draw;
+    use super::super::draw::draw;
     use super::*;
 
     fn error(text: &str) -> (String, String) {
