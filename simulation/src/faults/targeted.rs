@@ -13,7 +13,7 @@ const OUTAGE_ROUND_MS: u64 = 10_500;
 /// A slow snapshot, a restart, and the time to catch up.
 const SNAPSHOT_ROUND_MS: u64 = 10_500;
 
-/// Cuts off or pauses a node until its slots have expired, removes a node that is cut off, or lowers the limit.
+/// Cuts off or pauses a node until its slots have expired, removes a node that may be cut off, or lowers the limit.
 pub fn with_held_slots(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
     let mut random = Random::new(seed, "held slot faults");
     let mut faults = Vec::new();
@@ -30,7 +30,9 @@ pub fn with_held_slots(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]
         if round + 1 == rounds && setup.nodes >= 3 && random.one_in(2) {
             // Not the first node, to which the operator sends the request first.
             let node = WhichNode::Node(setup.nodes);
-            faults.push(Fault { at_ms, for_ms, kind: FaultKind::Isolate { node } });
+            if random.one_in(2) {
+                faults.push(Fault { at_ms, for_ms, kind: FaultKind::Isolate { node } });
+            }
             let at_ms = at_ms + random.within(100..=1_500);
             faults.push(Fault { at_ms, for_ms: 0, kind: FaultKind::Leave { node } });
         } else {
