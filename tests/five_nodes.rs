@@ -28,12 +28,14 @@ fn three_tokens_on_five_nodes_are_all_used_by_whichever_nodes_get_requests() {
 
 #[test]
 fn a_tenant_that_swings_to_one_node_finds_its_tokens_there() {
-    // given a burst of 100, of which every node has leased some
+    // given a burst of 100, of which every node has used some and another node than the first holds some
     let cluster = start();
     let token = cluster.token("acme", &[]);
     let full = Instant::now();
-    let spent: usize = (0..NODES).map(|node| cluster.hold_some_stock(node, &token)).sum();
-    // when all further requests go to one node
+    // Only one node is certain to get a lease, because all leases of a slow bucket share one cap.
+    let spent = cluster.hold_some_stock(1, &token) + NODES;
+    cluster.spend(NODES, "/stock", &token);
+    // when all further requests go to the first node
     let mut admitted = spent;
     while admitted < 100 {
         assert!(full.elapsed() < support::TIMEOUT, "only {admitted} of 100 were admitted");
