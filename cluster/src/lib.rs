@@ -8,6 +8,7 @@
 //! replica         starts the tasks; the handle that a gateway uses
 //! recover         a new cluster from one surviving data directory
 //! backup          online backups, and a new cluster from one
+//! last_reports    usage that a stopping node could not report
 //! ```
 
 mod blocking;
@@ -20,6 +21,7 @@ pub mod tls;
 pub mod backup;
 mod context;
 pub mod credentials;
+pub mod last_reports;
 mod membership;
 pub mod recover;
 pub mod replica;

@@ -78,6 +78,8 @@ pub enum Kind {
     Backup = 7,
     /// A backup's trailer.
     BackupEnd = 8,
+    /// [`crate::holder::LastReports`].
+    LastReports = 9,
 }
 
 /// Encodes a versioned struct.

@@ -17,10 +17,12 @@
 //! | `waiters` | requests that wait for a lease |
 //! | `review` | decides when a cell must be reported or dropped |
 //! | `reporting` | registers, builds reports, and applies their results |
+//! | `last_reports` | what a process that stops without a quorum leaves to the next one |
 
 mod admission;
 mod cell;
 mod cells;
+mod last_reports;
 mod reporting;
 mod request;
 mod review;
@@ -35,6 +37,7 @@ use world::BootNs;
 use world::capacity::Usage;
 
 use self::cells::Cells;
+pub use self::last_reports::LastReports;
 pub use self::reporting::Poll;
 use self::reporting::Reporter;
 pub use self::request::{
@@ -69,6 +72,8 @@ pub struct Holder {
     cells: Cells,
     waiters: Waiters,
     reporter: Reporter,
+    /// What the node's previous process could not deliver.
+    inherited: Option<LastReports>,
     scan: Scan,
     counters: BTreeMap<LimitId, QuotaCounters>,
 }
@@ -91,6 +96,7 @@ impl Holder {
             cells: Cells::new(bounds.keys_max),
             waiters: Waiters::new(bounds.waiters_max),
             reporter: Reporter::default(),
+            inherited: None,
             scan: Scan::default(),
             counters: BTreeMap::new(),
         }

@@ -37,7 +37,7 @@ use control::monitor::notify;
 use futures_util::FutureExt;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
-use tracing::info;
+use tracing::{info, warn};
 use world::fatal::Fatal;
 use world::{BoxFuture, World};
 
@@ -129,6 +129,12 @@ async fn run_as_member(
     let Started { replica, pushes, peer_queries: looks, fatal } =
         Replica::start(world.clone(), file.clone()).await?;
     let services = Services::new(world, file, descriptors, replica, pushes, certificates.listeners());
+    match cluster::last_reports::load(&services.world).await {
+        Ok(reports) => reports.into_iter().for_each(|reports| services.accounts.inherit(reports)),
+        Err(error) => {
+            warn!(%error, "cannot read the usage that the previous process saved; it counts as crashed")
+        }
+    }
     let mut children = jobs::actors(&services);
     children.extend(jobs::admin_listeners(&services, admin_sockets, &certificates));
     children.extend(jobs::certificate_reload(&services, certificates, &reloads));

@@ -41,6 +41,7 @@ impl Node {
         // A failed replica cannot reach the leader, and the leader ignores a removed node. Their leases count as spent.
         if self.fatal.borrow().is_none() && leave_state != LeaveState::Removed {
             self.return_leases().await;
+            self.save_last_reports().await;
         }
         let removed = match leave_state {
             LeaveState::No => Ok(()),
@@ -92,9 +93,24 @@ impl Node {
             biased;
             ((), ()) = returned => {}
             () = self.services.replica.majority_stops() => {
-                info!("a majority of the nodes is stopping; leases cannot be returned and count as spent");
+                info!("a majority of the nodes is stopping; leased tokens cannot be returned and count as spent");
             }
-            () = sleep(STEP_TIMEOUT) => warn!("returning the leases timed out; they count as spent"),
+            () = sleep(STEP_TIMEOUT) => warn!("returning the leases timed out; leased tokens count as spent"),
+        }
+    }
+
+    /// Leaves what the accounts could not report to this node's next process.
+    async fn save_last_reports(&self) {
+        const CONSEQUENCE: &str =
+            "recent usage of calendar quotas is not billed, and this stop counts as a crash";
+        let Some(reports) = self.services.accounts.take_last_reports() else { return };
+        if self.services.file.is_non_voter() {
+            return warn!("no quorum: {CONSEQUENCE}. Stop non-voters before the voters");
+        }
+        match timeout(STEP_TIMEOUT, cluster::last_reports::store(&self.services.world, &reports)).await {
+            Ok(Ok(())) => info!("saved the unreported usage; it is billed when this node starts again"),
+            Ok(Err(error)) => warn!(%error, "cannot write to the data directory: {CONSEQUENCE}"),
+            Err(_) => warn!("writing to the data directory timed out: {CONSEQUENCE}"),
         }
     }
 

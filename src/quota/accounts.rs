@@ -20,7 +20,7 @@ use config::node::Limits;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use state::accounts::{AccountCommand, Accounts, Label, UsageRow};
-use state::holder::{Bounds, Charge, Decision, Holder, Request, Status, WaiterId};
+use state::holder::{Bounds, Charge, Decision, Holder, LastReports, Request, Status, WaiterId};
 pub use state::holder::{QuotaCounters, RejectionReason};
 use state::ids::{Key, RaftId};
 use state::lease::LeaseError;
@@ -336,6 +336,16 @@ impl AccountManager {
     /// How full `limits.quota_waiters_max` is with requests that wait for accounts.
     pub fn waiter_usage(&self) -> Usage {
         self.shared.state.lock().holder.waiter_usage()
+    }
+
+    /// See [`Holder::take_last_reports`].
+    pub fn take_last_reports(&self) -> Option<LastReports> {
+        self.shared.update(|state| state.holder.take_last_reports(self.shared.clock.boot()))
+    }
+
+    /// See [`Holder::inherit`]. Must precede [`AccountManager::run`].
+    pub fn inherit(&self, reports: LastReports) {
+        self.shared.update(|state| state.holder.inherit(reports));
     }
 
     /// Reports all usage, returns all leases and deregisters, so that this process does not count as crashed. No request is

@@ -147,7 +147,8 @@ impl<'a> Context<'a> {
         let is_recalled = constrained_since.is_some_and(|since| self.now.since(since) >= ns(RECALL_TIME));
         if (is_obtainable || !is_recalled) && self.now < since.plus(wait.max(FAILOVER_MAX)) {
             Check::Blocked(self.now.plus(OVERDUE_RECHECK))
-        } else if is_obtainable && self.is_ledger_silent {
+        } else if !position.balance.is_constrained || (is_obtainable && self.is_ledger_silent) {
+            // Nothing shows that the client is near its limit, so the delay is the cluster's fault.
             Check::HolderRejection(RejectionReason::Undecided)
         } else {
             Check::HolderRejection(if position.is_slots {

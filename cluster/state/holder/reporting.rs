@@ -61,10 +61,10 @@ impl Reporter {
 
     /// Whether the ledger has no holder of this process, and will not get one.
     pub fn has_nothing_registered(&self, id: Option<HolderId>) -> bool {
-        self.is_deregistered || (id.is_none() && !self.is_pending())
+        self.is_deregistered || (id.is_none() && !matches!(self.pending, Some(AccountCommand::Register(_))))
     }
 
-    fn pending_report(&self) -> Option<&Report> {
+    pub(super) fn pending_report(&self) -> Option<&Report> {
         match &self.pending {
             Some(AccountCommand::Report(report)) => Some(report),
             _ => None,
@@ -91,14 +91,14 @@ impl Holder {
     pub fn on_sent(&mut self, now: BootNs, is_committed: bool) {
         self.needs_poll = true;
         match self.reporter.pending_report() {
-            Some(report) if is_committed && report.is_last => self.deregistered(),
+            Some(report) if is_committed && report.is_last && self.id.is_some() => self.deregistered(),
             Some(_) if is_committed => self.reporter.resend_at = now.plus(RESEND_AFTER_COMMIT),
             None if is_committed => {}
             _ => self.reporter.resend_at = self.reporter.resend_at.min(now.plus(RESEND_AFTER_FAILURE)),
         }
     }
 
-    fn deregistered(&mut self) {
+    pub(super) fn deregistered(&mut self) {
         self.id = None;
         self.reporter = Reporter { is_deregistered: true, ..Reporter::default() };
     }
@@ -120,7 +120,7 @@ impl Holder {
         Some(times.into_iter().flatten().fold(now.plus(interval), BootNs::min))
     }
 
-    fn record(&self) -> Option<&HolderRecord> {
+    pub(super) fn record(&self) -> Option<&HolderRecord> {
         self.accounts.holder_on(self.node?).filter(|record| record.nonce == self.nonce)
     }
 
@@ -141,12 +141,17 @@ impl Holder {
         self.reporter.pending.clone()
     }
 
-    /// Needs the view lease, so that it names the holder that it really replaces.
+    /// Needs the view lease, so that it names the holder that it really replaces. The inherited reports come first, because the
+    /// ledger ignores those of a replaced holder.
     fn registration(&self, now: BootNs) -> Option<AccountCommand> {
         let node = self
             .node
             .filter(|_| now < self.view_until && self.accounts.calendar().is_some() && !self.is_draining)?;
-        let replaces = self.accounts.holder_on(node).map(|holder| holder.id);
+        let previous = self.accounts.holder_on(node);
+        if let Some(report) = previous.and_then(|holder| self.inherited.as_ref()?.next_for(holder)) {
+            return Some(AccountCommand::Report(report));
+        }
+        let replaces = previous.map(|holder| holder.id);
         Some(AccountCommand::Register(Registration { node, nonce: self.nonce, replaces }))
     }
 
@@ -189,7 +194,7 @@ impl Holder {
         })
     }
 
-    fn take_items(&mut self, now: BootNs) -> Vec<ReportItem> {
+    pub(super) fn take_items(&mut self, now: BootNs) -> Vec<ReportItem> {
         let (context, cells, _) = self.split(now);
         let mut items = Vec::new();
         let mut name_bytes = 0;
@@ -215,6 +220,7 @@ impl Holder {
             (None, Some(record)) if !self.reporter.is_deregistered => {
                 self.id = Some(record.id);
                 self.reporter.pending = None;
+                self.inherited = None;
             }
             (Some(_), Some(record)) if pending.is_some_and(|report| report.seq <= record.seq) => {
                 self.complete(now)

@@ -45,12 +45,13 @@ fn random_call(rig: &mut Rig) -> Call {
 fn inject_fault(rig: &mut Rig, main_limit: u64) {
     let node = rig.rng.below(rig.nodes.len() as u64) as usize;
     let duration_ms = 200 + rig.rng.below(10_000);
-    match rig.rng.below(7) {
+    match rig.rng.below(9) {
         0 | 1 => rig.crash(node, duration_ms),
         2 => rig.restart(node),
         3 => rig.nodes[node].cut_until = rig.now_ms + duration_ms,
         4 => rig.nodes[node].lags_until = rig.now_ms + duration_ms,
         5 => rig.ledger.configure(&quotas(rig.rng.pick(&[main_limit / 2, main_limit])), ""),
+        6 | 7 => rig.stop(node, duration_ms),
         _ => {
             let kind = rig.rng.pick(&[AdjustmentKind::Grant(20), AdjustmentKind::Reset]);
             let quota = rig.rng.pick(&["main", "credit"]);

@@ -10,7 +10,7 @@ use world::BootNs;
 use crate::accounts::fixture::{Ledger, START};
 use crate::accounts::{AccountCommand, AccountId, Accounts, CalendarChange, Label, UsageRow};
 use crate::holder::{
-    Bounds, Charge, Decision, Holder, RejectionReason, Request, Settlement, Tickets, WaiterId,
+    Bounds, Charge, Decision, Holder, LastReports, RejectionReason, Request, Settlement, Tickets, WaiterId,
 };
 use crate::ids::Key;
 
@@ -66,6 +66,7 @@ struct Process {
 #[derive(Default)]
 pub struct Node {
     process: Option<Process>,
+    saved: Option<LastReports>,
     /// No message reaches it or leaves it before this time.
     pub cut_until: u64,
     /// Its commands commit, but its replica stands still.
@@ -207,7 +208,8 @@ impl Rig {
                 self.step(node);
             }
             Event::Start(node) => {
-                let holder = Holder::new(u128::from(self.rng.below(u64::MAX)) << 64, self.bounds);
+                let mut holder = Holder::new(u128::from(self.rng.below(u64::MAX)) << 64, self.bounds);
+                self.nodes[node].saved.iter().for_each(|saved| holder.inherit(saved.clone()));
                 let process =
                     Process { holder, waiting: BTreeMap::new(), running: BTreeMap::new(), poll_at: None };
                 self.nodes[node].process = Some(process);
@@ -360,6 +362,15 @@ impl Rig {
         for id in self.truth.keys() {
             let unbooked = process.holder.cells.get(*id).into_iter().flat_map(|cell| cell.unbooked());
             *self.unreported.entry(*id).or_default() += unbooked.map(|usage| usage.used).sum::<u64>();
+        }
+        self.schedule(down_ms, Event::Start(node));
+    }
+
+    /// Stops a node's process without waiting for the ledger, and starts another after `down_ms`.
+    pub fn stop(&mut self, node: usize, down_ms: u64) {
+        let Some(mut process) = self.nodes[node].process.take() else { return };
+        if let Some(reports) = process.holder.take_last_reports(self.now()) {
+            self.nodes[node].saved = Some(reports);
         }
         self.schedule(down_ms, Event::Start(node));
     }

@@ -177,3 +177,39 @@ fn waiting_requests_are_bounded_and_time_out_without_a_quorum() {
     send(&mut rig, 8, 0);
     assert_eq!((rig.denied(RejectionReason::Overloaded), rig.denied(RejectionReason::Undecided)), (3, 5));
 }
+
+#[test]
+fn a_stop_without_a_quorum_loses_nothing_even_if_it_needs_several_reports() {
+    // given the usage of more tenants than one report holds, on a node that is cut off
+    let mut rig = Rig::new(0, 3, &monthly("100000"));
+    let tenants: Vec<String> = (0..1_300).map(|number| format!("tenant-{number}")).collect();
+    rig.nodes[0].cut_until = rig.now_ms + 3_000;
+    tenants.iter().for_each(|tenant| rig.call(0, Call::new(tenant, "q")));
+    // when it stops twice before it reaches the ledger again
+    for _ in 0..2 {
+        rig.run(1_200);
+        rig.stop(0, 100);
+    }
+    rig.run(5_000);
+    // then every request is billed once, and no tenant has lost anything
+    for row in tenants.iter().map(|tenant| rig.ledger.row("q", tenant)) {
+        assert_eq!((row.used, row.lost, row.reserved), (1, 0, 0), "{row:?}");
+    }
+    assert_eq!(rig.ledger.row("q", "idle").lost, 0);
+}
+
+#[test]
+fn a_slow_replica_does_not_blame_a_tenant_that_is_far_below_its_limit() {
+    // given a replica that takes 2 s to show each report, one of which is pending
+    let mut rig = Rig::new(0, 3, "q: {key: tenant, concurrent: 50}");
+    rig.nodes[0].lags_until = rig.now_ms + 2_000;
+    rig.call(0, Call::new("earlier", "q"));
+    rig.call(0, slot_call(1));
+    while rig.admitted() == 0 {
+        rig.run(1);
+    }
+    rig.nodes[0].lags_until = rig.now_ms + 2_000;
+    // when the request gives up, its own report is recent
+    rig.run(1_000);
+    assert_eq!(Vec::from_iter(rig.denials), [(RejectionReason::Undecided, 1)]);
+}
