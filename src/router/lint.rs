@@ -4,6 +4,7 @@
 //! and every warning comes with a request that shows the problem. The examples are a sample: a conflict on an unusual path can
 //! go unnoticed.
 
+mod detours;
 mod example;
 mod protection;
 mod subject;
@@ -38,6 +39,7 @@ struct Analysis<'a> {
     subjects: Vec<Subject<'a>>,
     /// Its values are indexes in `subjects`.
     table: Table<usize>,
+    rewriters: detours::Rewriters<'a>,
     steps_left: Cell<usize>,
 }
 
@@ -46,6 +48,7 @@ impl<'a> Analysis<'a> {
         Self {
             subjects: routes.iter().enumerate().map(|(index, route)| Subject::new(index, route)).collect(),
             table: Table::new(routes.iter().zip(0..)),
+            rewriters: detours::rewriters(routes),
             steps_left: Cell::new(steps),
         }
     }
@@ -59,6 +62,8 @@ impl<'a> Analysis<'a> {
             let own = self
                 .never_wins(subject)
                 .or_else(|| self.stops_short(subject))
+                .or_else(|| self.open_over_http(subject))
+                .or_else(|| self.open_through_rewrite(subject))
                 .or_else(|| self.loops(subject));
             found.extend(own.map(|warning| (subject.index, warning)));
             let differs = |other: &Route| {

@@ -104,6 +104,23 @@ fn a_regex_that_misses_the_paths_below_it_is_reported() {
 }
 
 #[test]
+fn a_detour_to_a_protected_path_is_reported_until_it_is_closed() {
+    for (protected, open, example, fix) in [
+        ("/admin; KEY", "/v1; strip_prefix: true", "/v1/admin`", "/v1/admin; BLOCK"),
+        ("/api/admin; KEY", "/v1; rewrite: {prefix: /api}", "/v1/admin`", "/v1/admin; BLOCK"),
+        (
+            "/admin, scheme: https; KEY",
+            "/",
+            "http://any.example/admin`",
+            "/, scheme: http; redirect: {status: 308, scheme: https}",
+        ),
+    ] {
+        assert_warns(&[protected, open], &[example, "requires no credential"]);
+        assert_eq!(warnings(&routes(&[protected, open, fix])), []);
+    }
+}
+
+#[test]
 fn a_redirect_to_itself_is_reported() {
     let help = assert_warns(&["/; redirect: {status: 308, scheme: https}"], &["forever"]);
     assert!(help.contains("`scheme: http`"), "{help}");
@@ -122,6 +139,8 @@ fn exceptions_and_partial_overlaps_are_not_reported() {
         &["/, hosts: a.test; KEY", "/robots.txt; respond: {status: 200}", "/api; KEY"],
         &["{regex: '/v[1-3]/.*'}", "/v1", "/v3"],
         &["{regex: '/a/.+'}", "{template: '/a/{id}'}"],
+        &["/paid; KEY, strip_prefix: true", "/free; strip_prefix: true"],
+        &["/admin; KEY", "/old; rewrite: {path: /}", "/v1; rewrite: {prefix: /public}"],
         &["/a", "{exact: /a}", "{template: '/a/{id}'}"],
         &["/a", "/a, methods: [GET, POST]", "/a, scheme: http"],
         &["/a", "/a, headers: {x: {present: false}}"],
