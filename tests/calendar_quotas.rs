@@ -96,6 +96,29 @@ routes:
     }
 }
 
+#[test]
+fn stopping_all_nodes_takes_nothing_from_a_quota() {
+    let gateway = format!(
+        "upstreams: {{echo: {{endpoints: \"http://@UPSTREAM@\"}}}}
+{ISSUERS}
+quotas: {{monthly: {{key: tenant, limit: 100000, period: month, time_zone: {}}}}}
+routes: [{{name: orders, match: {{path: /orders}}, upstream: echo, access: {{issuers: [dev]}}, quotas: [monthly]}}]
+",
+        zone_at_noon()
+    );
+    let mut cluster = Cluster::start(3, &gateway);
+    let token = cluster.token("acme", &[]);
+    cluster.spend(30, "/orders", &token);
+    (0..3).for_each(|node| assert!(cluster.terminate(node).success()));
+    (0..3).for_each(|node| cluster.start_node(node));
+    cluster.wait_until_ready();
+    // Once a node serves, its previous process has either deregistered or counts as crashed.
+    cluster.spend(3, "/orders", &token);
+    let row = || cluster.admin(0, "/v1/usage?tenant=acme").json()["usage"][0].clone();
+    wait_until("every request is billed", || row()["used"] == "33");
+    assert_eq!(row()["lost"], "0");
+}
+
 /// An upstream that responds with a head and no end, and accepts WebSockets.
 struct StreamingUpstream {
     address: SocketAddr,

@@ -3,17 +3,23 @@
 //! The limits refill slowly, so these tests count requests and need no spare CPU. The simulator's scenarios check utilization and
 //! latency in the same situations.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::support::{self, Cluster, gateway_with_stock};
 
 const NODES: usize = 5;
 
-/// [`gateway_with_stock`] with `/three`, which has a burst of 3 per tenant and refills one token per hour.
+/// [`gateway_with_stock`] with `/three`, which has a burst of 3 per tenant and refills one token per hour, as `/stock` does here.
 fn start() -> Cluster {
     let quotas = "quotas:\n  three: {key: tenant, limit: {rate: 1/h, burst: 3}}\n";
     let routes = "routes:\n  - {name: three, match: {path: /three}, upstream: echo, access: {issuers: [dev]}, quotas: [three]}\n";
-    Cluster::start(NODES, &gateway_with_stock().replace("quotas:\n", quotas).replace("routes:\n", routes))
+    Cluster::start(
+        NODES,
+        &gateway_with_stock()
+            .replace("1/min, burst: 100", "1/h, burst: 100")
+            .replace("quotas:\n", quotas)
+            .replace("routes:\n", routes),
+    )
 }
 
 #[test]
@@ -41,9 +47,8 @@ fn a_tenant_that_swings_to_one_node_finds_its_tokens_there() {
         assert!(full.elapsed() < support::TIMEOUT, "only {admitted} of 100 were admitted");
         admitted += cluster.rest_of_stock(0, &token);
     }
-    // then it gets the whole rest, before refills could make up for the other nodes' leases, and no more
-    let refilled = support::refilled(full, Duration::from_secs(60));
-    assert!(admitted <= 100 + refilled, "{admitted} were admitted, and {refilled} refilled");
+    // then it gets the whole rest, and no more
+    assert_eq!(admitted, 100);
 }
 
 #[test]

@@ -18,6 +18,7 @@ mod configuration_changes;
 mod configuration_warnings;
 mod connection_limits;
 mod contracts;
+mod copied_machines;
 mod cors;
 mod debian_package;
 mod deployment;

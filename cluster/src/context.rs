@@ -111,7 +111,7 @@ pub(crate) struct Context {
     pub membership: tokio::sync::Mutex<()>,
     /// Set before a deliberate shutdown of the Raft core.
     pub is_shutting_down: AtomicBool,
-    log_writes: Arc<Mutex<WriteStats>>,
+    pub log_writes: Arc<Mutex<WriteStats>>,
     identity: Arc<Mutex<Identity>>,
     raft_node: Mutex<Option<Arc<RaftNode>>>,
     start_tasks: StartTasks,
@@ -243,7 +243,7 @@ impl Context {
         let raft_node = Arc::new(RaftNode {
             raft_id: RaftId(identity.raft_id),
             cluster_id: identity.cluster_id,
-            service: Service::new(raft.clone(), self.world.clone(), self.signal.clone()),
+            service: Service::new(raft.clone(), log.clone(), self.world.clone(), self.signal.clone()),
             raft,
             log,
             shared,
@@ -256,6 +256,8 @@ impl Context {
             transfers,
             lost_leader: Mutex::default(),
             candidacy: Mutex::default(),
+            is_reached: AtomicBool::new(false),
+            contested_at: Mutex::default(),
             introductions: Mutex::default(),
             introducing: tokio::sync::Mutex::default(),
         });

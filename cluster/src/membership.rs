@@ -25,6 +25,8 @@
 //! removal       the side of the removed node       drive         executes an operation
 //! bootstrap     probes peers before a new cluster  split_brain   detects a second cluster
 //! catch_up      learner progress (pure)            non_voters    members that join and leave without an operation
+//! address       tries a new address                duplicate     two machines with one node name
+//! reverted      a disk that was rolled back
 //! ```
 
 mod address;
@@ -32,6 +34,7 @@ pub(crate) mod bootstrap;
 mod catch_up;
 pub(crate) mod create;
 pub(crate) mod drive;
+pub(crate) mod duplicate;
 pub(crate) mod identity;
 pub(crate) mod introduction;
 pub(crate) mod join;
@@ -39,6 +42,7 @@ pub(crate) mod non_voters;
 pub(crate) mod operations;
 mod plan;
 mod removal;
+pub(crate) mod reverted;
 pub(crate) mod split_brain;
 
 use crate::context::raft_node::CommitError;

@@ -12,10 +12,11 @@
 //! appends    ordering of AppendEntries requests
 //! serve      incoming RPCs
 //! check      validation of incoming RPCs (pure)
-//! non_voter_responses  validation of a non-voter's responses (pure)
+//! acknowledged  validation of the members' responses (pure)
 //! offline    access to a stopped node's data directory
 //! ```
 
+mod acknowledged;
 mod appends;
 pub mod backend;
 pub(crate) mod check;
@@ -23,7 +24,6 @@ pub mod incoming;
 pub mod log;
 pub mod machine;
 pub(crate) mod network;
-mod non_voter_responses;
 pub mod offline;
 pub(crate) mod serve;
 pub mod snapshot;

@@ -10,6 +10,7 @@
 //! accounts      the handle's methods for accounts       account_rpc account commands to the leader
 //! non_voter_access  the RPCs that a non-voter may send
 //! tenant_update     forwards a partial update of a tenant
+//! stalled_disk      a leader resigns when its disk hangs
 //! ```
 
 mod account_rpc;
@@ -24,6 +25,7 @@ mod rpc_error;
 mod run;
 mod service;
 mod slot;
+mod stalled_disk;
 mod stopping;
 mod tenant_update;
 mod view_lease;
@@ -31,7 +33,7 @@ mod views;
 
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -53,7 +55,7 @@ use state::view::{Serving, View};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 use world::fatal::{Fatal, FatalSignal};
-use world::{BootNs, BoxFuture, World};
+use world::{BootNs, BoxFuture, MonoNs, World};
 
 pub use self::accounts::AdjustResponse;
 pub use self::change::Applied;
@@ -376,6 +378,16 @@ impl Replica {
     /// How long this node's writes to the Raft log have taken since startup.
     pub fn log_writes(&self) -> WriteStats {
         *self.log_writes.lock()
+    }
+
+    /// Whether this process started on a data directory that was reverted to an earlier copy.
+    pub fn was_reverted(&self) -> bool {
+        self.lifecycle.was_reverted.load(Ordering::Relaxed)
+    }
+
+    /// The duration of a write to the log, if that keeps this node too far behind the leader to obtain leases in time.
+    pub fn disk_lag(&self, now: MonoNs) -> Option<Duration> {
+        view_lease::disk_lag(&self.log_writes(), *self.serving.lagged_at.lock(), now)
     }
 
     /// Replaces the gateway configuration. Returns when every member's gateway serves it, or can no longer

@@ -21,6 +21,9 @@ pub enum Fatal {
     /// The disk failed, is full, or holds corrupt data.
     #[error("{0}")]
     Storage(String),
+    /// The next process repairs the fault by itself.
+    #[error("{0}")]
+    Restart(String),
     /// A bug.
     #[error("{0}")]
     Internal(String),

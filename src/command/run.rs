@@ -86,6 +86,7 @@ pub async fn node(file: NodeFile, reloads: watch::Receiver<()>) -> ExitCode {
                 Fatal::Setup(_) => 2,
                 Fatal::Internal(_) => EX_SOFTWARE,
                 Fatal::Storage(_) => EX_IOERR,
+                Fatal::Restart(_) => EX_TEMPFAIL,
             })
         }
     }
@@ -95,6 +96,8 @@ pub async fn node(file: NodeFile, reloads: watch::Receiver<()>) -> ExitCode {
 const EX_SOFTWARE: u8 = 70;
 /// As in BSD's sysexits.h.
 const EX_IOERR: u8 = 74;
+/// As in BSD's sysexits.h.
+const EX_TEMPFAIL: u8 = 75;
 
 /// Reads and validates a node configuration. Warnings go to standard error.
 pub fn read_node_file(path: &Path, overlays: &OverlayArgs) -> Result<NodeFile, CommandError> {

@@ -27,6 +27,8 @@ pub(crate) struct Lifecycle {
     leaving: watch::Sender<LeaveState>,
     is_drained: AtomicBool,
     is_stopping: AtomicBool,
+    /// This process started on a data directory that was retired as reverted.
+    pub was_reverted: AtomicBool,
     /// The result of the last join request. `None` once the membership is up to date.
     joining: Mutex<Option<String>>,
     /// Rejected RPCs of other nodes.

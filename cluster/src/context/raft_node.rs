@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use config::ids::NodeName;
@@ -62,6 +63,10 @@ pub(crate) struct RaftNode {
     pub lost_leader: Mutex<Option<LeaderV1>>,
     /// The lost leader that this node is about to succeed, and the time until which other voters defer to it.
     pub candidacy: Mutex<Option<(LeaderV1, Instant)>>,
+    /// Whether a leader has reached this process at the member's stored address.
+    pub is_reached: AtomicBool,
+    /// When each member was last found running while another machine requested its place.
+    pub contested_at: Mutex<BTreeMap<NodeName, Instant>>,
     pub introductions: Mutex<Introductions>,
     /// Held while the other members are queried about a caller.
     pub introducing: tokio::sync::Mutex<()>,
@@ -99,8 +104,11 @@ impl RaftNode {
     }
 
     /// The RPC target of the leader. `None` if it is unknown or this node.
+    ///
+    /// Also `None` until a leader has reached this process. Until then it may be a clone of the member, and would take over the
+    /// member's leases.
     pub fn leader(&self) -> Option<Target> {
-        let leader = self.role.borrow().leader?;
+        let leader = self.role.borrow().leader.filter(|_| self.is_reached.load(Ordering::Relaxed))?;
         self.member(leader)
     }
 

@@ -1,9 +1,10 @@
 //! The configuration revision that this node's gateway serves. The replica publishes a revision first; the
 //! gateway activates it shortly afterwards.
 
+use parking_lot::Mutex;
 use state::view::Serving;
 use tokio::sync::watch;
-use world::{BootNs, UnixMs};
+use world::{BootNs, MonoNs, UnixMs};
 
 use super::quorum::ViewLease;
 
@@ -26,6 +27,8 @@ pub(crate) struct ServingState {
     serving: watch::Sender<Serving>,
     /// Until when the gateway may accept tokens under the revision that it serves.
     pub lease: ViewLease,
+    /// When this node was last slow to apply an entry that the leader had already committed.
+    pub lagged_at: Mutex<Option<MonoNs>>,
 }
 
 impl ServingState {

@@ -37,6 +37,12 @@ pub enum BootstrapError {
     /// This node is a member.
     #[error("this node already belongs to cluster {cluster_id:032x}")]
     AlreadyMember { cluster_id: u128 },
+    /// This node was a member, and its data is still on disk.
+    #[error(
+        "this node's data directory was reverted to an earlier copy, so it waits to rejoin its cluster. If the other nodes \
+         have lost their majority, run `quorumgate cluster recover` on the node with the newest data"
+    )]
+    Reverted,
     /// A peer is a member.
     #[error(
         "peer {peer} already belongs to cluster {cluster_id:032x}. A node with an empty data directory joins the cluster of its \

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use config::ids::NodeName;
@@ -13,7 +14,7 @@ use world::HISTORY;
 use world::fatal::Fatal;
 
 use super::bootstrap::{self, BootstrapError, BootstrapOptions};
-use super::identity;
+use super::{identity, reverted};
 use crate::blocking::blocking;
 use crate::context::Context;
 use crate::context::raft_node::RaftNode;
@@ -35,6 +36,9 @@ pub(crate) async fn create_cluster(
         if raft_node.raft_id != RaftId::BOOTSTRAP || is_founded || raft_node.members().len() > 1 {
             return Err(BootstrapError::AlreadyMember { cluster_id: raft_node.cluster_id });
         }
+    }
+    if context.lifecycle.was_reverted.load(Ordering::Relaxed) {
+        return Err(BootstrapError::Reverted);
     }
     let unverified = bootstrap::check_peers(context, options).await?;
     if !unverified.is_empty() {
@@ -102,6 +106,9 @@ pub(super) async fn become_member(
     let name = context.file.name.as_str().to_owned();
     let identity = IdentityV1 { cluster_id, raft_id: raft_id.0, name, removed: false };
     let started = async {
+        let world = context.world.clone();
+        let discarded = blocking(&context.world, move || reverted::discard(&world)).await;
+        discarded.map_err(|error| context.signal.storage("deleting the reverted data", &error))?;
         let world = context.world.clone();
         let created = blocking(&context.world, move || offline::create(&world)).await;
         created.map_err(|error| context.signal.storage("creating the log", &error))?;

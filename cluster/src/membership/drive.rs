@@ -55,6 +55,8 @@ enum StepError {
 /// The leader's unreplicated state of an operation.
 struct OperationState {
     id: u64,
+    /// When this leader learned of the operation.
+    since: Instant,
     step: &'static str,
     /// When the current step started.
     step_since: Instant,
@@ -77,6 +79,7 @@ impl OperationState {
         let now = Instant::now();
         Self {
             id,
+            since: now,
             step: "",
             step_since: now,
             views_end: None,
@@ -138,6 +141,7 @@ async fn lead(context: &Arc<Context>, raft_node: &Arc<RaftNode>, term: u64) {
                 caught_up: memo.caught_up,
                 handed_back: memo.handed_back,
                 view_ended: memo.view_ended || no_removals,
+                responsive: raft_node.responsive_members(memo.since.elapsed()),
                 failed: memo.failed.as_deref(),
                 ..PlanInput::of(role.membership.membership(), raft_node.raft_id.0)
             };
@@ -220,10 +224,7 @@ fn publish_progress(
             tracing::info!(kind = change.kind(), %node, by = ?by.as_ref().map(|by| by.as_str()), step = name, "membership operation in progress");
         }
     }
-    let mut progress = raft_node.progress.lock();
-    let since =
-        progress.as_ref().filter(|held| held.id == memo.id).map_or_else(Instant::now, |held| held.since);
-    *progress = Some(Progress { id: memo.id, step: name, since, entries: None });
+    *raft_node.progress.lock() = Some(Progress { id: memo.id, step: name, since: memo.since, entries: None });
 }
 
 async fn execute(

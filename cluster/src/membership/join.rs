@@ -16,7 +16,7 @@ use state::times::FAILOVER_MAX;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::create::become_member;
-use super::{address, non_voters, removal};
+use super::{address, duplicate, non_voters, removal};
 use crate::context::Context;
 use crate::context::lifecycle::LeaveState;
 use crate::context::raft_node::RaftNode;
@@ -231,6 +231,15 @@ pub(crate) async fn serve_join(context: &Arc<Context>, kind: u16, join: JoinV1) 
     {
         return JoinResponseV1::Removed;
     }
+    if !is_address(&join.address) {
+        let found: String = join.address.chars().take(64).collect();
+        return JoinResponseV1::Refused(format!("address {found:?} is not of the form host:port"));
+    }
+    if kind == kind::JOIN
+        && let Err(error) = duplicate::check_join(context, &raft_node, &join).await
+    {
+        return JoinResponseV1::Refused(error.to_string());
+    }
     if !raft_node.is_leader() {
         let Some(leader) = raft_node.leader().filter(|_| join.forward) else { return JoinResponseV1::Retry };
         let join = JoinV1 { forward: false, ..join };
@@ -239,10 +248,6 @@ pub(crate) async fn serve_join(context: &Arc<Context>, kind: u16, join: JoinV1) 
     let Ok(name) = config::ids::NodeName::parse(&join.name) else {
         return JoinResponseV1::Refused(format!("{:?} is not a valid node name", join.name));
     };
-    if !is_address(&join.address) {
-        let found: String = join.address.chars().take(64).collect();
-        return JoinResponseV1::Refused(format!("address {found:?} is not of the form host:port"));
-    }
     if name == context.file.name {
         return JoinResponseV1::Refused(format!(
             "{name} is the leader's own name: two nodes are configured with the same name"

@@ -30,6 +30,8 @@ pub(crate) struct PlanInput<'a> {
     pub handed_back: bool,
     /// No removed member serves requests: it confirmed that, its view lease expired, or none was removed.
     pub view_ended: bool,
+    /// The members that have responded to the leader since the operation began.
+    pub responsive: BTreeSet<u64>,
     /// Why the operation failed.
     pub failed: Option<&'a str>,
 }
@@ -72,6 +74,7 @@ impl<'a> PlanInput<'a> {
             caught_up: false,
             handed_back: false,
             view_ended: false,
+            responsive: BTreeSet::new(),
             failed: None,
         }
     }
@@ -121,6 +124,9 @@ fn join(id: u64, node: PeerNode, now: &PlanInput<'_>) -> Step {
     }
     let same_name = |other: &(&u64, &PeerNode)| *other.0 != id && other.1.name == node.name;
     let old: BTreeSet<u64> = now.nodes.iter().filter(same_name).map(|(other, _)| *other).collect();
+    if !voters.contains(&id) && old.iter().any(|old| *old == now.leader || now.responsive.contains(old)) {
+        return Step::Fail("a member of the same name is running");
+    }
     let mut target: BTreeSet<u64> = voters.difference(&old).copied().collect();
     if target.len() < VOTERS_MAX {
         target.insert(id);
@@ -179,7 +185,16 @@ mod tests {
         let caught_up = false;
         let handed_back = false;
         let view_ended = false;
-        PlanInput { configs, nodes, leader: 1, caught_up, handed_back, view_ended, failed: None }
+        PlanInput {
+            configs,
+            nodes,
+            leader: 1,
+            caught_up,
+            handed_back,
+            view_ended,
+            responsive: BTreeSet::new(),
+            failed: None,
+        }
     }
 
     fn operation(node: &str, change: MemberChange) -> Operation {
@@ -238,6 +253,16 @@ mod tests {
         assert!(steps.contains(&Step::SetVoters(set(&[1, 3, 4, 5, 7]))), "{steps:?}");
         assert_eq!(after.configs, [set(&[1, 3, 4, 5, 7])]);
         assert_eq!(after.nodes.keys().copied().collect::<Vec<_>>(), [1, 3, 4, 5, 7]);
+    }
+
+    #[test]
+    fn a_member_that_returns_while_its_namesake_catches_up_keeps_its_vote() {
+        let before =
+            PlanInput { responsive: set(&[2]), ..now(&[1, 2, 3], &[(1, "n1"), (2, "n2"), (3, "n3")]) };
+        let join = MemberChange::Join { id: RaftId(7), address: "elsewhere:1".to_owned() };
+        let (_, after) = run(&operation("n2", join), before.clone());
+        assert!(after.failed.is_some());
+        assert_eq!((after.configs, after.nodes), (before.configs, before.nodes));
     }
 
     #[test]

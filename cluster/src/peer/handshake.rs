@@ -72,7 +72,8 @@ pub(crate) enum HandshakeError {
         found.map_or("no Raft ID".to_owned(), |found| format!("Raft ID {found}"))
     )]
     RaftId { name: NodeName, found: Option<u64>, wanted: u64 },
-    /// A connection from this node to itself, or two nodes with the same name.
+    /// A connection from this node to itself, or two nodes with the same name. Its message is part of the protocol: see
+    /// `probe::has_own_name`.
     #[error(
         "the peer has this node's name, {0}: a peer address points to this node, or two nodes share a name"
     )]
@@ -263,6 +264,12 @@ mod tests {
         );
         let twin = HelloV1::of(&identity("n1", Some(1), Some(3)), Lane::Raft);
         assert_eq!(twin.check_caller(&me, anyone), Err(HandshakeError::SameNode(name("n1"))));
+        let released = "the peer has this node's name, n1: a peer address points to this node, or two nodes share a name";
+        assert_eq!(
+            HandshakeError::SameNode(name("n1")).to_string(),
+            released,
+            "other releases compare this message"
+        );
         let mut newer = HelloV1::of(&identity("n2", Some(1), Some(2)), Lane::Raft);
         newer.protocol = (9, 10);
         assert_eq!(

@@ -25,7 +25,7 @@ use tokio::time::{Instant, timeout};
 use world::World;
 
 use super::link_task::{Call, LastSeen, LinkKey, LinkState, LinkTask};
-use super::probe::{PeerState, probe};
+use super::probe::{PeerState, has_own_name, probe};
 use super::{CallError, IN_FLIGHT_BYTES_MAX, IdentitySource, Lane, PAYLOAD_BYTES_MAX, Target};
 use crate::tls::Tls;
 
@@ -118,6 +118,12 @@ impl Peers {
     pub(crate) async fn probe(&self, to: &Target) -> PeerState {
         let tls = self.0.tls.borrow().clone();
         probe(&self.0.world, &tls, (self.0.me)(), to).await
+    }
+
+    /// Whether a node with this node's name runs at `to`.
+    pub(crate) async fn has_own_name(&self, to: &Target) -> bool {
+        let tls = self.0.tls.borrow().clone();
+        has_own_name(&self.0.world, &tls, (self.0.me)(), to).await
     }
 
     /// Like [`Peers::call`], but never relayed.

@@ -101,4 +101,6 @@ pub mod kind {
     pub const BOOTSTRAP: u16 = 57;
     /// [`state::contracts::ContractChunk`] → `super::control::ApplyResponseV1`.
     pub const CONTRACT: u16 = 60;
+    /// Nothing → the `cluster.advertise` of the receiver's node file. Older releases reject it.
+    pub const ADVERTISED: u16 = 61;
 }

@@ -22,6 +22,8 @@ use crate::tls::{Tls, TlsError};
 
 /// Longer than Linux takes to report a host on the local network as unreachable, which is 3 s.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Short, because every start waits this long if the node's former address drops packets.
+const OWN_ADDRESS_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The result of a probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,8 +44,8 @@ pub(crate) enum PeerState {
 enum ProbeError {
     #[error("{0}")]
     Connect(io::Error),
-    #[error("the connection attempt timed out after {PROBE_TIMEOUT:?}")]
-    ConnectTimeout,
+    #[error("the connection attempt timed out after {0:?}")]
+    ConnectTimeout(Duration),
     #[error("it accepted the connection, but did not respond within {PROBE_TIMEOUT:?}")]
     Silent,
     #[error("its address is not of the form host:port")]
@@ -73,26 +75,44 @@ impl From<ProbeError> for PeerState {
 
 /// Returns within [`PROBE_TIMEOUT`].
 pub(crate) async fn probe(world: &World, tls: &Tls, me: Identity, target: &Target) -> PeerState {
+    try_probe(world, tls, me, target, PROBE_TIMEOUT).await.unwrap_or_else(PeerState::from)
+}
+
+/// Whether the node at `target` has the name of `me`. A rejected handshake carries only a message, so this compares that message.
+pub(crate) async fn has_own_name(world: &World, tls: &Tls, me: Identity, target: &Target) -> bool {
+    let expected = HandshakeError::SameNode(me.name.clone()).to_string();
+    let probed = try_probe(world, tls, me, target, OWN_ADDRESS_CONNECT_TIMEOUT).await;
+    matches!(probed, Err(ProbeError::Rejected(reason)) if reason == expected)
+}
+
+async fn try_probe(
+    world: &World,
+    tls: &Tls,
+    me: Identity,
+    target: &Target,
+    connect_timeout: Duration,
+) -> Result<PeerState, ProbeError> {
     let me = Identity { cluster: None, raft_id: None, protocol_max: PROTOCOL_MAX, ..me };
     let deadline = Instant::now() + PROBE_TIMEOUT;
-    let probed = async {
-        let (host, stream) = connect(world, &target.address).await?;
-        let state = timeout_at(deadline, exchange(tls, stream, host, &me, target)).await;
-        state.map_err(|_| ProbeError::Silent)?
-    };
-    probed.await.unwrap_or_else(PeerState::from)
+    let (host, stream) = connect(world, &target.address, connect_timeout).await?;
+    let state = timeout_at(deadline, exchange(tls, stream, host, &me, target)).await;
+    state.map_err(|_| ProbeError::Silent)?
 }
 
 /// Checks only that `address` accepts connections, for a caller that cannot complete a handshake.
 pub(crate) async fn check_listening(world: &World, address: &str) -> Result<(), PeerState> {
-    connect(world, address).await.map(drop).map_err(PeerState::from)
+    connect(world, address, PROBE_TIMEOUT).await.map(drop).map_err(PeerState::from)
 }
 
 /// Also returns the host.
-async fn connect<'a>(world: &World, address: &'a str) -> Result<(&'a str, Box<dyn Stream>), ProbeError> {
+async fn connect<'a>(
+    world: &World,
+    address: &'a str,
+    within: Duration,
+) -> Result<(&'a str, Box<dyn Stream>), ProbeError> {
     let (host, port) = host_and_port(address).map_err(|_| ProbeError::Address)?;
-    let connected = timeout(PROBE_TIMEOUT, world.net.connect(host, port)).await;
-    Ok((host, connected.map_err(|_| ProbeError::ConnectTimeout)?.map_err(ProbeError::Connect)?))
+    let connected = timeout(within, world.net.connect(host, port)).await;
+    Ok((host, connected.map_err(|_| ProbeError::ConnectTimeout(within))?.map_err(ProbeError::Connect)?))
 }
 
 /// The resolver's errors have no kind of their own, so this lists the errors that a running peer can cause.

@@ -79,6 +79,12 @@ pub(crate) fn append(request: &AppendV1, from: RaftId, ours: u64) -> Verdict {
     Ok(())
 }
 
+/// Whether the current leader has replaced an entry up to `committed`. That takes a majority that has lost the entry.
+pub(crate) fn replaces_committed(request: &AppendV1, committed: LogIdV1, ours: u64) -> bool {
+    let mut ids = request.prev.into_iter().chain(request.entries.iter().map(|entry| entry.id));
+    request.vote.term >= ours && ids.any(|id| id.index <= committed.index && id.term > committed.term)
+}
+
 /// Validates a snapshot chunk.
 pub fn snapshot(piece: &SnapshotChunkV1, from: RaftId, ours: u64) -> Verdict {
     own_vote(&piece.vote, from, ours, true)?;

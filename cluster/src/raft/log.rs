@@ -46,6 +46,9 @@ const COMMITTED_WITHIN: Duration = Duration::from_secs(1);
 /// Maximum bytes of entries per message to a follower, regardless of the range that openraft requests.
 const READ_BYTES_MAX: usize = 1 << 20;
 
+/// A write that takes this long counts as hung.
+pub const WRITE_STALLED: Duration = Duration::from_secs(5);
+
 /// The bucket bounds of [`WriteDurations`].
 pub const WRITE_BOUNDS_US: [u64; 12] = [
     1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000, 10_000_000,
@@ -59,6 +62,27 @@ pub struct WriteStats {
     pub completed: WriteDurations,
     /// When the write in progress began. A write that hangs appears only here.
     pub pending_since: Option<MonoNs>,
+    /// The durations of the last two completed writes.
+    last: [Duration; 2],
+}
+
+impl WriteStats {
+    /// How long the write in progress has taken so far.
+    pub fn pending(&self, now: MonoNs) -> Duration {
+        Duration::from_nanos(self.pending_since.map_or(0, |since| now.since(since)))
+    }
+
+    /// How long a write takes at present. One slow write in the past does not count.
+    pub(crate) fn latency(&self, now: MonoNs) -> Duration {
+        self.last[0].min(self.last[1]).max(self.pending(now))
+    }
+
+    fn complete(&mut self, now: MonoNs) {
+        let duration = self.pending(now);
+        self.last = [self.last[1], duration];
+        self.pending_since = None;
+        self.completed.record(&WRITE_BOUNDS_US, duration.as_micros() as u64);
+    }
 }
 
 /// The Raft log. Cheap to clone; clones share one log.
@@ -173,6 +197,11 @@ impl Log {
     /// The last entry's ID, or `None` if the log is empty and was never purged.
     pub fn last_id(&self) -> Option<LogId> {
         self.image.lock().last()
+    }
+
+    /// The last entry that this node knows to be committed.
+    pub(super) fn committed(&self) -> Option<LogId> {
+        self.image.lock().committed
     }
 
     /// The term of this node's last vote, or 0.
@@ -393,14 +422,9 @@ impl Writer {
                 continue;
             }
             let backend = self.backend.clone();
-            let began = self.world.clock.mono();
-            self.stats.lock().pending_since = Some(began);
+            self.stats.lock().pending_since = Some(self.world.clock.mono());
             let result = blocking(&self.world, move || backend.write(&writes)).await;
-            self.stats.lock().pending_since = None;
-            self.stats
-                .lock()
-                .completed
-                .record(&WRITE_BOUNDS_US, self.world.clock.mono().since(began) / 1_000);
+            self.stats.lock().complete(self.world.clock.mono());
             let failed = result.err().map(|error| {
                 // Raise this first, because any error that the Raft core reports next is a consequence of it.
                 self.signal.raise(self.signal.storage("writing the log", &error));

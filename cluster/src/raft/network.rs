@@ -26,8 +26,8 @@ use state::codec;
 use state::ids::RaftId;
 use world::{BoxFuture, HISTORY, World};
 
+use super::acknowledged::{Acknowledged, is_valid_for_non_voter};
 use super::machine::Shared;
-use super::non_voter_responses::Acknowledged;
 use super::snapshot::{Snapshot, SnapshotData};
 use super::types::{PeerNode, StoredMembership, TypeConfig, Vote};
 use super::{appends, check, wire};
@@ -121,8 +121,8 @@ pub struct Network {
     addresses: Addresses,
     transfers: Transfers,
     world: World,
-    /// Shared by the clients of each non-voter.
-    non_voters: BTreeMap<u64, Arc<Mutex<Acknowledged>>>,
+    /// Shared by the clients of each member.
+    acknowledged: BTreeMap<u64, Arc<Mutex<Acknowledged>>>,
 }
 
 impl Network {
@@ -134,18 +134,18 @@ impl Network {
         transfers: Transfers,
         world: World,
     ) -> Self {
-        Self { me, peers, addresses, transfers, world, non_voters: BTreeMap::new() }
+        Self { me, peers, addresses, transfers, world, acknowledged: BTreeMap::new() }
     }
 
     fn client(&mut self, id: u64, node: &PeerNode, lane: Lane) -> Client {
-        self.non_voters.retain(|_, acknowledged| Arc::strong_count(acknowledged) > 1);
-        let non_voter = RaftId(id).is_non_voter().then(|| self.non_voters.entry(id).or_default().clone());
+        self.acknowledged.retain(|_, acknowledged| Arc::strong_count(acknowledged) > 1);
+        let acknowledged = self.acknowledged.entry(id).or_default().clone();
         let peers = self.peers.clone();
         let addresses = self.addresses.clone();
         let transfers = self.transfers.clone();
         let me = self.me.clone();
         let world = self.world.clone();
-        Client { me, peers, addresses, transfers, world, id, node: node.clone(), lane, non_voter }
+        Client { me, peers, addresses, transfers, world, id, node: node.clone(), lane, acknowledged }
     }
 }
 
@@ -183,8 +183,7 @@ pub struct Client {
     /// The address when this client was created. Used once the node is no longer a member.
     node: PeerNode,
     lane: Lane,
-    /// Set if the node is a non-voter.
-    non_voter: Option<Arc<Mutex<Acknowledged>>>,
+    acknowledged: Arc<Mutex<Acknowledged>>,
 }
 
 type Failed = RPCError<TypeConfig>;
@@ -229,8 +228,13 @@ impl Client {
         let within = if self.lane == Lane::Heartbeat { within } else { within.max(APPEND_TIMEOUT) };
         let request = AppendV1::from(&rpc);
         let reply: AppendReplyV1 = self.call(kind::APPEND, &request, within).await?;
-        if self.non_voter.as_ref().is_some_and(|acknowledged| !acknowledged.lock().accept(&request, &reply)) {
+        if RaftId(self.id).is_non_voter() && !is_valid_for_non_voter(&reply) {
             return Err(invalid_for_non_voter().into());
+        }
+        if !self.acknowledged.lock().accept(&request, &reply) {
+            return Err(
+                Unreachable::new(&AnyError::error("the member has lost an acknowledged entry")).into()
+            );
         }
         if let AppendReplyV1::HigherVote(vote) = reply {
             self.check(vote, rpc.vote)?;
@@ -323,11 +327,10 @@ impl RaftNetworkV2<TypeConfig> for Client {
             };
             match reply {
                 SnapshotReplyV1::Done(answered) => {
-                    if let Some(acknowledged) = &self.non_voter {
-                        if answered != vote.into() {
-                            return Err(invalid_for_non_voter().into());
-                        }
-                        acknowledged.lock().advance(answered.term, last.map(|id| id.index));
+                    if answered == vote.into() {
+                        self.acknowledged.lock().advance(answered.term, last.map(|id| id.index));
+                    } else if RaftId(self.id).is_non_voter() {
+                        return Err(invalid_for_non_voter().into());
                     }
                     self.check(answered, vote)?;
                     tracing::debug!(target: HISTORY, "snapshots sent");

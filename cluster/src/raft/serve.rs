@@ -6,15 +6,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use state::codec::{self, CodecError};
 use state::ids::RaftId;
-use world::fatal::FatalSignal;
+use world::fatal::{Fatal, FatalSignal};
 use world::{HISTORY, World};
 
 use super::check::InvalidRpc;
 use super::incoming::{ChunkResult, SnapshotReceiver, TransferError};
+use super::log::Log;
 use super::machine::Raft;
 use super::snapshot::{Snapshot, SnapshotData};
 use super::types::WatchReceiver;
 use super::{check, wire};
+use crate::peer::Lane;
 use crate::peer::message::kind;
 use crate::peer::message::raft::{
     AppendReplyV1, AppendV1, SnapshotChunkV1, SnapshotReplyV1, TransferV1, VoteReplyV1, VoteRequestV1,
@@ -35,6 +37,14 @@ pub(crate) enum RaftRpcError {
     Transfer(#[from] TransferError),
     #[error("message kind {0} is not a Raft RPC")]
     UnknownKind(u16),
+    #[error("this node has lost an entry that it had acknowledged")]
+    Reverted,
+    #[error(
+        "the leader lacks changes that this node has committed, so other nodes were probably reverted to a snapshot. To keep those \
+         changes, stop all nodes and run `quorumgate cluster recover` on this one. To discard them, start this node with an empty \
+         data directory"
+    )]
+    Diverged,
     /// The Raft core has stopped. openraft's error type depends on the RPC.
     #[error("{0}")]
     Core(Box<dyn std::error::Error + Send + Sync>),
@@ -54,26 +64,50 @@ impl RaftRpcError {
 #[derive(Clone)]
 pub(crate) struct Service {
     raft: Raft,
+    log: Log,
+    signal: FatalSignal,
     incoming: Arc<SnapshotReceiver>,
 }
 
 impl Service {
-    /// `signal` is raised if an incoming snapshot cannot be written.
-    pub fn new(raft: Raft, world: World, signal: FatalSignal) -> Self {
-        Self { raft, incoming: Arc::new(SnapshotReceiver::new(world, signal, CHUNK_TIMEOUT)) }
+    /// `signal` is raised if an incoming snapshot cannot be written, or if the leader lacks committed entries.
+    pub fn new(raft: Raft, log: Log, world: World, signal: FatalSignal) -> Self {
+        Self {
+            raft,
+            log,
+            signal: signal.clone(),
+            incoming: Arc::new(SnapshotReceiver::new(world, signal, CHUNK_TIMEOUT)),
+        }
     }
 
     /// Serves one RPC of member `from`.
-    pub async fn serve(&self, from: RaftId, kind: u16, payload: &[u8]) -> Result<Bytes, RaftRpcError> {
+    pub async fn serve(
+        &self,
+        from: RaftId,
+        lane: Lane,
+        kind: u16,
+        payload: &[u8],
+    ) -> Result<Bytes, RaftRpcError> {
         let term = self.raft.server_metrics().borrow_watched().vote.leader_id.term;
         let answer = match kind {
             kind::APPEND => {
                 let request: AppendV1 = codec::decode(payload)?;
                 check::append(&request, from, term)?;
+                if self
+                    .log
+                    .committed()
+                    .is_some_and(|id| check::replaces_committed(&request, id.into(), self.log.term()))
+                {
+                    self.signal.raise(Fatal::Storage(RaftRpcError::Diverged.to_string()));
+                    return Err(RaftRpcError::Diverged);
+                }
                 let request = request.try_into()?;
-                codec::encode(&AppendReplyV1::from(
-                    self.raft.append_entries(request).await.map_err(core_error)?,
-                ))
+                let reply = AppendReplyV1::from(self.raft.append_entries(request).await.map_err(core_error)?);
+                // The previous entry of a heartbeat is the last one that this node has acknowledged.
+                if lane == Lane::Heartbeat && reply == AppendReplyV1::Conflict {
+                    return Err(RaftRpcError::Reverted);
+                }
+                codec::encode(&reply)
             }
             kind::VOTE => {
                 let request: VoteRequestV1 = codec::decode(payload)?;

@@ -34,7 +34,7 @@ use super::account_rpc::{self, Proposal};
 use super::change::{Applied, Change};
 use super::service::PeerService;
 use super::stopping::{majority_stops, others_staying};
-use super::{calendar, change, compaction, leader_watch, lease_rpc, slot, view_lease, views};
+use super::{calendar, change, compaction, leader_watch, lease_rpc, slot, stalled_disk, view_lease, views};
 use crate::blocking::blocking;
 use crate::context::lifecycle::LeaveState;
 use crate::context::pushes::Pushes;
@@ -44,7 +44,9 @@ use crate::context::{Context, Published, jwks_refresh};
 use crate::credentials::{self, CertificateStatus};
 use crate::membership::bootstrap::{BootstrapError, BootstrapOptions};
 use crate::membership::operations::OperationError;
-use crate::membership::{create, drive, identity, join, non_voters, operations, split_brain};
+use crate::membership::{
+    create, drive, duplicate, identity, join, non_voters, operations, reverted, split_brain,
+};
 use crate::peer::handshake::PROTOCOL_MIN;
 use crate::peer::message::accounts::CommittedV1;
 use crate::peer::message::kind;
@@ -184,14 +186,14 @@ async fn start(
     room.await.map_err(|error| signal.storage("checking for free space", &error))?;
     let disk = world.clone();
     let files = file.clone();
-    let (tls, unfinished, member) = blocking(&world, move || {
+    let (tls, unfinished, member, is_retired) = blocking(&world, move || {
         let tls = credentials::secure(&disk, &files, certificate);
         let unfinished = disk.disk.read(&Path::new(recover::FOLDER).join(recover::IDENTITY))?.is_some();
         let member = match files.is_non_voter() {
             true => identity::discard_non_voter(&disk)?.map(|()| None),
             false => identity::read(&disk, files.name.as_str())?,
         };
-        Ok((tls, unfinished, member))
+        Ok((tls, unfinished, member, reverted::is_retired(&disk)?))
     })
     .await
     .map_err(|error| signal.storage("reading the identity file", &error))?;
@@ -213,9 +215,13 @@ async fn start(
     }
     let (tls, credentials) = tls.map_err(|error| Fatal::Setup(error.to_string()))?;
     let member = member?;
+    // A retired node still names its cluster, so that no peer takes it for empty and no other cluster admits it.
+    let cluster = member.as_ref().map(|member| member.cluster_id);
+    let member = member.filter(|_| !is_retired);
+    let file = if is_retired { reverted::with_former_peers(&world, file).await } else { file };
     let identity = Arc::new(Mutex::new(Identity {
         name: file.name.clone(),
-        cluster: member.as_ref().map(|member| member.cluster_id),
+        cluster,
         raft_id: member.as_ref().map(|member| RaftId(member.raft_id)),
         protocol_max,
     }));
@@ -224,9 +230,11 @@ async fn start(
     let peers = Peers::new(world.clone(), tls.clone(), me.clone());
     let listen = file.cluster.listen;
     let context = Context::new(world.clone(), file, peers, identity, published, pushes, start_tasks);
+    context.lifecycle.was_reverted.store(is_retired, Ordering::Relaxed);
     if let Some(member) = &member {
         context.start_raft_node(member).await?;
     }
+    duplicate::check_at_start(&context).await?;
     let service = Arc::new(PeerService(Arc::downgrade(&context)));
     let listener = PeerListener::open(&world, listen, tls, me, service, &signal)
         .map_err(|e| Fatal::Setup(format!("cannot listen for peers on {listen}: {e}")))?;
@@ -250,6 +258,7 @@ fn start_tasks(context: &Arc<Context>, raft_node: &Arc<RaftNode>, questions: mps
     spawn("split-brain detection", Box::pin(split_brain::run(context.clone(), raft_node.clone())));
     spawn("the view publisher", Box::pin(views::run(context.clone(), raft_node.clone())));
     spawn("leader failure detection", Box::pin(leader_watch::run(context.clone(), raft_node.clone())));
+    spawn("stalled disk detection", Box::pin(stalled_disk::run(context.clone(), raft_node.clone())));
     spawn("log compaction", Box::pin(compaction::run(raft_node.clone())));
     spawn("view lease renewal", Box::pin(view_lease::run(context.clone(), raft_node.clone())));
 }

@@ -1,5 +1,6 @@
 //! Authorizes and dispatches the RPCs of other nodes.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -23,12 +24,13 @@ use super::{calendar, leader_watch, non_voter_access, tenant_update, view_lease}
 use crate::context::raft_node::RaftNode;
 use crate::context::slot_requests::SlotRequest;
 use crate::context::{Context, PeerQuery};
-use crate::membership::{bootstrap, introduction, join, non_voters, operations, split_brain};
+use crate::membership::{bootstrap, introduction, join, non_voters, operations, reverted, split_brain};
 use crate::peer::message::accounts::ProbeV2;
 use crate::peer::message::control::{ApplyResponseV1, ApplyV1, JoinV1, ProbeResponseV1, ProbeV1, StaysV1};
 use crate::peer::message::kind;
 use crate::peer::message::quota::{LeaseRequestV1, LeaseResponseV1, PushV1, RegisterResponseV1, RegisterV1};
 use crate::peer::{Caller, Lane, Serve, ServeError};
+use crate::raft::serve::RaftRpcError;
 
 /// Longer than the callers' timeouts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -81,7 +83,7 @@ impl Serve for PeerService {
             }
             let response = match lane {
                 Lane::Raft | Lane::Heartbeat | Lane::Snapshot => {
-                    let answer = consensus(&context, &from, kind, &payload).await;
+                    let answer = consensus(&context, &from, lane, kind, &payload).await;
                     answer.map_err(|refused| note(&context, &from, refused))
                 }
                 Lane::Quota => quota(&context, from, kind, &payload).await,
@@ -113,7 +115,13 @@ fn note(context: &Context, from: &Caller, error: RpcError) -> RpcError {
 }
 
 /// Serves Raft RPCs, to members only. Every RPC is authorized, because a connection may outlive a membership.
-async fn consensus(context: &Context, from: &Caller, kind: u16, payload: &[u8]) -> Result<Bytes, RpcError> {
+async fn consensus(
+    context: &Arc<Context>,
+    from: &Caller,
+    lane: Lane,
+    kind: u16,
+    payload: &[u8],
+) -> Result<Bytes, RpcError> {
     let id = from.raft_id.ok_or_else(|| RpcError::NotMember(from.name.clone()))?;
     let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
     // A vote in this node's own name would make it an unelected leader.
@@ -129,10 +137,21 @@ async fn consensus(context: &Context, from: &Caller, kind: u16, payload: &[u8]) 
     {
         return Err(RpcError::NotMemberAs { node: from.name.clone(), id: id.0 });
     }
+    if matches!(kind, kind::APPEND | kind::SNAPSHOT) && !raft_node.is_reached.swap(true, Ordering::Relaxed) {
+        context.serving.trigger_probe();
+    }
     match kind {
         kind::WATCH => Ok(codec::encode(&leader_watch::serve_watch(&raft_node, read(payload)?).await).into()),
         kind::LOST => Ok(codec::encode(&leader_watch::serve_lost(&raft_node, read(payload)?)).into()),
-        _ => Ok(raft_node.service.serve(id, kind, payload).await?),
+        _ => {
+            let response = raft_node.service.serve(id, lane, kind, payload).await;
+            if let Err(RaftRpcError::Reverted) = response {
+                // In a task, because this future is dropped with its connection.
+                let context = context.clone();
+                tokio::spawn(async move { reverted::retire(&context).await });
+            }
+            Ok(response?)
+        }
     }
 }
 
@@ -350,6 +369,7 @@ async fn control(context: &Arc<Context>, from: Caller, kind: u16, payload: &[u8]
             codec::encode(&introduction::serve_query(context.raft_node().as_deref(), &read(payload)?)?)
         }
         kind::BOOTSTRAP => codec::encode(&bootstrap::state(context)),
+        kind::ADVERTISED => codec::encode(&context.file.cluster.advertise),
         kind::STAYS => codec::encode(&StaysV1(!context.lifecycle.is_stopping())),
         _ => return Err(RpcError::UnknownKind { kind, lane: Lane::Control }),
     };

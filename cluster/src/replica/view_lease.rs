@@ -18,11 +18,11 @@ use bytes::Bytes;
 use state::codec;
 use state::command::{ACCOUNTS_SINCE, Command};
 use state::ids::{RaftId, Revision};
-use state::times::FAILOVER_MAX;
+use state::times::{FAILOVER_MAX, ns};
 use state::view::Serving;
 use tokio::time::{sleep, timeout};
 use world::hooks::panic_point;
-use world::{BootNs, UnixMs};
+use world::{BootNs, MonoNs, UnixMs};
 
 use super::calendar;
 use super::views::publish;
@@ -35,6 +35,7 @@ use crate::peer::handshake::PROTOCOL_MIN;
 use crate::peer::message::accounts::ProbeV2;
 use crate::peer::message::control::{ProbeResponseV1, ProbeV1};
 use crate::peer::message::kind;
+use crate::raft::log::{WRITE_STALLED, WriteStats};
 use crate::raft::snapshot::Content;
 use crate::raft::types::ReadPolicy;
 
@@ -42,6 +43,10 @@ use crate::raft::types::ReadPolicy;
 const REPORT_VALID_FOR: Duration = Duration::from_secs(2);
 /// Timeout of a linearizable read. Longer than a failover.
 const READ_TIMEOUT: Duration = Duration::from_secs(4);
+/// A request for a lease can wait for four writes of its node, and gives up after 2.5 s.
+const SLOW_WRITE: Duration = Duration::from_millis(500);
+/// A node stops lagging when it gets no traffic, so a shorter time would make it flap in a load balancer.
+const LAG_REMEMBERED_FOR: Duration = Duration::from_secs(90);
 const READ_RETRY: Duration = Duration::from_millis(100);
 
 /// Runs until the Raft core stops.
@@ -57,10 +62,10 @@ pub(crate) async fn run(context: Arc<Context>, raft_node: Arc<RaftNode>) {
         changes.mark_unchanged();
         let sent = context.world.clock.boot();
         if let Ok(Some(index)) = timeout(PROBE_TIMEOUT, probe(&context, &raft_node)).await {
-            let mut applied = raft_node.shared.applied.clone();
-            let shows = async { applied.wait_for(|applied| *applied >= index).await.is_ok() };
             // A new leader may respond to a non-voter whose removal it has not applied yet.
-            if timeout(PROBE_TIMEOUT, shows).await == Ok(true) && !raft_node.is_removed(raft_node.raft_id) {
+            if wait_until_applied(&context, &raft_node, index).await
+                && !raft_node.is_removed(raft_node.raft_id)
+            {
                 publish(&context, &raft_node, false);
                 context.view_lease.renew(sent.plus(VIEW_LEASE));
                 let shown = context.view.borrow().revision;
@@ -79,6 +84,26 @@ pub(crate) async fn run(context: Arc<Context>, raft_node: Arc<RaftNode>) {
             () = sleep(PROBE_INTERVAL) => {}
         }
     }
+}
+
+/// Whether this node applies the read index in time. Also records if it lags.
+async fn wait_until_applied(context: &Context, raft_node: &RaftNode, index: u64) -> bool {
+    let clock = &context.world.clock;
+    let began = clock.mono();
+    let mut applied = raft_node.shared.applied.clone();
+    let is_applied =
+        matches!(timeout(PROBE_TIMEOUT, applied.wait_for(|applied| *applied >= index)).await, Ok(Ok(_)));
+    if clock.mono().since(began) >= ns(SLOW_WRITE) / 2 {
+        *context.serving.lagged_at.lock() = Some(clock.mono());
+    }
+    is_applied
+}
+
+/// The duration of a write, if the disk hangs or keeps this node behind the majority. A disk that is as slow as the others does not.
+pub(super) fn disk_lag(writes: &WriteStats, lagged_at: Option<MonoNs>, now: MonoNs) -> Option<Duration> {
+    let lags = writes.pending(now) >= WRITE_STALLED
+        || lagged_at.is_some_and(|at| now.since(at) <= ns(LAG_REMEMBERED_FOR));
+    Some(writes.latency(now)).filter(|latency| lags && *latency >= SLOW_WRITE)
 }
 
 /// A clone of the state that includes every entry committed before this call. `None` if no leader confirms that in time.
@@ -191,5 +216,22 @@ async fn upgrade_protocol(raft_node: &RaftNode, protocol_max: u16, now: BootNs) 
         && raft_node.propose(Command::SetProtocol(protocol)).await.is_ok()
     {
         tracing::info!(protocol, "all members support a newer protocol; the cluster now uses it");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_is_blamed_only_if_it_is_slow_and_the_node_lags() {
+        let at = |seconds| MonoNs(ns(Duration::from_secs(seconds)));
+        let mut writes = WriteStats::default();
+        assert_eq!(disk_lag(&writes, Some(at(100)), at(101)), None);
+        writes.pending_since = Some(at(100));
+        assert_eq!(disk_lag(&writes, Some(at(100)), at(101)), Some(Duration::from_secs(1)));
+        assert_eq!(disk_lag(&writes, Some(at(1)), at(101)), None);
+        assert_eq!(disk_lag(&writes, None, at(101)), None);
+        assert_eq!(disk_lag(&writes, None, at(105)), Some(WRITE_STALLED));
     }
 }

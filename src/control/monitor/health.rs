@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::cluster::{ComponentHealth, Health, Readiness};
-use cluster::replica::{LeaveState, Replica};
+use cluster::replica::{BootstrapError, LeaveState, Replica};
 use parking_lot::Mutex;
 use quota::QuotaManager;
 use router::Routes;
@@ -157,6 +157,8 @@ impl Probe {
             self.replica.join_status().map(|state| format!(" (join request: {state})")).unwrap_or_default();
         if view.raft_id.is_none() && self.replica.is_non_voter() {
             unready("not-a-member", format!("waiting for the voters to admit this non-voter{joining}"))
+        } else if view.raft_id.is_none() && self.replica.was_reverted() {
+            unready("not-a-member", format!("{}{joining}", BootstrapError::Reverted))
         } else if view.raft_id.is_none() {
             unready(
                 "not-a-member",
@@ -188,7 +190,10 @@ impl Probe {
 
     fn view_lease(&self, view: &View) -> ComponentHealth {
         match self.freshness.age() {
-            Age::Fresh => ready(),
+            Age::Fresh => self.replica.disk_lag(self.world.clock.mono()).map_or_else(ready, |write| {
+                let ms = write.as_millis();
+                degraded("disk-slow", format!("this node lags because a write to its disk takes {ms} ms; routes with quotas may return 503"))
+            }),
             Age::Stale(ago) => degraded(
                 "view-lease-expired",
                 format!(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::monitoring::{Alert, AlertRule, MachineStatus, NodeOverview};
-use cluster::raft::log::WriteDurations;
+use cluster::raft::log::{WRITE_STALLED, WriteDurations};
 use config::node::Severity;
 use config::units::show_duration;
 use futures_util::future::join;
@@ -25,15 +25,13 @@ const WINDOW_WRITES_MIN: u64 = 3;
 const SKEW_CRITICAL: Duration = Duration::from_secs(60);
 /// The shortest default `wait` of a quota.
 const WRITE_SLOW_MS: u64 = 250;
-const WRITE_STALLED_MS: u64 = 5_000;
 const FREE_WARNING_BYTES: u64 = 512 << 20;
 const FREE_CRITICAL_BYTES: u64 = 128 << 20;
 
 impl Monitor {
     pub(super) fn machine_status(&self) -> MachineStatus {
-        let pending_since = self.node.replica.log_writes().pending_since;
-        let pending_ns = pending_since.map_or(0, |since| self.node.world.clock.mono().since(since));
-        MachineStatus { log_write_pending_ms: pending_ns / 1_000_000, ..*self.machine.lock() }
+        let pending = self.node.replica.log_writes().pending(self.node.world.clock.mono());
+        MachineStatus { log_write_pending_ms: pending.as_millis() as u64, ..*self.machine.lock() }
     }
 
     /// Runs until dropped. Free space has its own loop, because that call can hang with the disk.
@@ -119,7 +117,7 @@ fn clock_skew(node: &str, status: &MachineStatus) -> Option<Alert> {
 }
 
 fn slow_disk(node: &str, status: &MachineStatus) -> Option<Alert> {
-    let (severity, summary) = if status.log_write_pending_ms >= WRITE_STALLED_MS {
+    let (severity, summary) = if Duration::from_millis(status.log_write_pending_ms) >= WRITE_STALLED {
         let seconds = status.log_write_pending_ms / 1_000;
         (Severity::Critical, format!("The disk of {node} has not completed a write for {seconds} s"))
     } else {

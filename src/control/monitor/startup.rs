@@ -12,6 +12,10 @@ use super::secrets::SecretGap;
 enum StartupObstacle {
     #[error("no leader has confirmed this node; check its certificate and its connections to the peers")]
     Unconfirmed,
+    #[error(
+        "this node lags behind the leader because its disk is slow; move the data directory to a faster one"
+    )]
+    SlowDisk,
     #[error("the cluster has not stored this node's new address; check `cluster.advertise`")]
     NewAddress,
     #[error("this node has not become a voter yet")]
@@ -46,6 +50,9 @@ impl Monitor {
     async fn startup_obstacle(&self, readiness: &Readiness) -> Option<StartupObstacle> {
         let view = self.node.replica.view();
         let mut voters = view.members.iter().filter(|member| member.voter);
+        if self.node.replica.disk_lag(self.node.world.clock.mono()).is_some() {
+            return Some(StartupObstacle::SlowDisk);
+        }
         if !readiness.serves_tokens() {
             return Some(StartupObstacle::Unconfirmed);
         }
