@@ -115,6 +115,7 @@ impl Plan {
             Workload::HeldSlots => faults::with_held_slots,
             Workload::SlotQueues => faults::with_slot_queues,
             Workload::Snapshots => faults::with_snapshots,
+            Workload::Machines => faults::with_machines,
             _ if setup.has_accounts() => faults::with_accounts,
             _ => faults::with_rate_limits,
         };
@@ -133,7 +134,13 @@ impl Plan {
     /// The fewest members that the cluster can have, at least 1, if every fault that may remove one does.
     pub fn members_min(&self) -> u64 {
         let takes = |fault: &&Fault| {
-            matches!(fault.kind, FaultKind::Leave { .. } | FaultKind::Replace { .. } | FaultKind::Wipe { .. })
+            matches!(
+                fault.kind,
+                FaultKind::Leave { .. }
+                    | FaultKind::Replace { .. }
+                    | FaultKind::Wipe { .. }
+                    | FaultKind::Revert { .. }
+            )
         };
         let taken = self.faults.iter().filter(takes).count() as u64;
         u64::from(self.setup.nodes).saturating_sub(taken).max(1)
@@ -233,7 +240,7 @@ mod tests {
     #[test]
     fn targeted_plans_round_trip_and_are_part_of_a_default_sweep() {
         for workload in Workload::TARGETED {
-            let seeds: Vec<u64> = (0..100).filter(|seed| Workload::of_seed(*seed) == workload).collect();
+            let seeds: Vec<u64> = (0..150).filter(|seed| Workload::of_seed(*seed) == workload).collect();
             assert!(seeds.len() >= 4, "{workload:?}: {seeds:?}");
             for plan in seeds.into_iter().map(|seed| Plan::generate(seed, workload)) {
                 let text = plan.text();

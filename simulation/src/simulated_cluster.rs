@@ -4,11 +4,14 @@
 mod billing;
 mod bodies;
 mod clients;
+mod crash_loop;
+mod extra_hosts;
 mod faults;
 mod http;
 mod majority;
 mod members;
 mod metered;
+mod node_file;
 mod non_member;
 mod non_voters;
 mod operator;
@@ -19,12 +22,10 @@ mod trials;
 mod upstream;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use config::node::NodeFile;
 use tokio::sync::{mpsc, watch};
 use world::fatal::Fatal;
 use world::hooks;
@@ -34,8 +35,7 @@ use crate::history::event::Event;
 use crate::history::recorder::{self, Recorder};
 use crate::history::request::{Protocol, Token};
 use crate::machine::addresses::{
-    ADMIN_PORT, CLIENTS, CLUSTER_PORT, FIRST_CLIENT, HTTP_PORT, HostNumber, NODES_MAX, NON_VOTERS, OPERATOR,
-    PROVIDER, SECRET_FILE, upstream_host,
+    CLIENTS, FIRST_CLIENT, HostNumber, NODES_MAX, NON_VOTERS, OPERATOR, PROVIDER, upstream_host,
 };
 use crate::machine::clock::{self, MS_NS, TrueNs};
 use crate::machine::disk::SimDisk;
@@ -52,6 +52,8 @@ use clients::{Behaviour, Kind, NewClient, REQUEST_TIMEOUT, Shared};
 use faults::ActiveFaults;
 use http::SECRET;
 use members::Members;
+pub use node_file::HEAD_TIMEOUT_S;
+use node_file::secret_file;
 use non_voters::{Deployment, Fleet};
 use operator::Operator;
 use provider::{Provider, ProviderKeys};
@@ -64,8 +66,6 @@ const FORM_MS_MAX: u64 = 30_000;
 const CONVERGE_MS_MAX: u64 = 20_000;
 /// Clients that may start within a millisecond.
 const NEW_CLIENTS_MAX: usize = 64;
-/// The folder of node files.
-const FOLDER: &str = "/etc";
 /// How often to recompute which nodes can reach a majority.
 const MAJORITIES_EVERY_MS: u64 = 10;
 /// A node that has changed its version has restarted and contacted the leader by then.
@@ -414,25 +414,21 @@ impl SimulatedCluster {
 
     fn start_node(&mut self, number: HostNumber) {
         let members = self.operator.members.all();
-        let host = self.hosts.get_mut(&number).expect("a node's host");
         let non_voter = NON_VOTERS.contains(&number).then(|| self.deployment.name(number));
-        if host.is_up() || (non_voter.is_some() && !self.operator.fleet.wanted.contains(number)) {
+        if self.hosts[&number].is_up()
+            || (non_voter.is_some() && !self.operator.fleet.wanted.contains(number))
+        {
             return;
         }
+        let file = self.node_file(number, non_voter);
+        let host = self.hosts.get_mut(&number).expect("a node's host");
         self.network.power_on(number);
         let random = Random::new(self.plan.seed, &format!("node {number} life {}", host.processes()));
         let world =
             world(number, self.network.clone(), host.clock().clone(), self.disks[&number].attach(), random);
         let (stop, stop_signal) = watch::channel(0);
         self.stops.insert(number, stop);
-        self.peers.insert(number, members.clone());
-        let file = node_file(
-            number,
-            non_voter,
-            &members,
-            self.plan.setup.snapshot_after,
-            self.older.contains(&number),
-        );
+        self.peers.insert(number, members);
         recorder::now_runs(number, self.now);
         // Simulated threads share a runtime, so a removed non-voter starts over in a new process.
         let node = node::run_once(world, Arc::new(file), stop_signal, watch::channel(()).1);
@@ -574,49 +570,5 @@ impl SimulatedCluster {
             self.recorder.count("writes to a full disk", disk.full);
             self.recorder.count("disk errors", disk.errors);
         }
-    }
-}
-
-/// How long a draining node keeps accepting connections: long enough for some to arrive.
-const DRAIN_DELAY_MS: u64 = 300;
-
-/// Where nodes find the secret of all issuers: in the folder of their files.
-fn secret_file() -> PathBuf {
-    Path::new(FOLDER).join(SECRET_FILE)
-}
-
-/// How long nodes wait for complete request headers.
-pub const HEAD_TIMEOUT_S: u64 = 3;
-
-/// Nodes differ in how many data-plane threads they have.
-const WORKERS_MAX: u8 = 3;
-
-/// The node file of node `number`, with the current `members` as its peers. `non_voter` is the name of a non-voter.
-fn node_file(
-    number: HostNumber,
-    non_voter: Option<String>,
-    members: &[HostNumber],
-    snapshot_after: u64,
-    is_older: bool,
-) -> NodeFile {
-    let peers: String = members
-        .iter()
-        .filter(|peer| **peer != number)
-        .map(|peer| format!("    node-{peer}: 127.0.0.{peer}:{CLUSTER_PORT}\n"))
-        .collect();
-    let peers = if peers.is_empty() { String::new() } else { format!("  peers:\n{peers}") };
-    let version = if is_older { "  protocol_max: 3\n" } else { "" };
-    let role = if non_voter.is_some() { "  role: non-voter\n" } else { "" };
-    let name = non_voter.unwrap_or_else(|| format!("node-{number}"));
-    let workers = 1 + number % WORKERS_MAX;
-    let text = format!(
-        "name: {name}\ndata: /data\ncluster:\n  listen: 127.0.0.{number}:{CLUSTER_PORT}\n  plaintext: true\n{role}{version}{peers}\
-         limits: {{header_timeout: {HEAD_TIMEOUT_S}s, drain_delay: {DRAIN_DELAY_MS}ms}}\n\
-         http: {{listen: \"127.0.0.{number}:{HTTP_PORT}\", workers: {workers}}}\nadmin: {{listen: \"127.0.0.{number}:{ADMIN_PORT}\"}}\n\
-         debug: {{stamp_admissions: true, snapshot_after_entries: {snapshot_after}}}\n"
-    );
-    match config::node::parse(&text, Path::new(FOLDER)) {
-        Ok(checked) => checked.value,
-        Err(diagnostics) => panic!("{}", config::diagnostic::render("node file", &text, &diagnostics)),
     }
 }

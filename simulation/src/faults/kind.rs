@@ -160,6 +160,14 @@ pub enum FaultKind {
     Replace { node: WhichNode },
     /// A node loses its disk and starts with an empty one, and `cluster init` is run on it. Once in a run: two could lose a majority.
     Wipe { node: WhichNode },
+    /// Copies a node's data directory. When the fault ends, the node loses power and starts from that copy.
+    Revert { node: WhichNode },
+    /// A second machine runs with a node's name and a copy of its data directory.
+    Clone { node: WhichNode },
+    /// A second machine runs with a node's name and an empty data directory.
+    EmptyClone { node: WhichNode },
+    /// Restarts a node with an advertised address at which nothing listens, and with the right one when the fault ends.
+    WrongAddress { node: WhichNode },
     /// One tenant sends requests as fast as it can.
     HotKey { every_ms: u64 },
     /// Every request comes from a new tenant and client.
@@ -230,6 +238,10 @@ impl FaultKind {
             | Self::Replace { node }
             | Self::Upgrade { node }
             | Self::AccountPanic { node }
+            | Self::Revert { node }
+            | Self::Clone { node }
+            | Self::EmptyClone { node }
+            | Self::WrongAddress { node }
             | Self::Wipe { node } => match node {
                 WhichNode::Node(number) => vec![*number],
                 WhichNode::Leader | WhichNode::Holder | WhichNode::Follower => Vec::new(),
@@ -298,6 +310,10 @@ impl FaultKind {
             Self::Leave { .. } => "leave",
             Self::Replace { .. } => "replace",
             Self::Wipe { .. } => "wipe",
+            Self::Revert { .. } => "revert",
+            Self::Clone { .. } => "clone",
+            Self::EmptyClone { .. } => "empty-clone",
+            Self::WrongAddress { .. } => "wrong-address",
             Self::HotKey { .. } => "hot-key",
             Self::KeyFlood { .. } => "key-flood",
             Self::HangUps { .. } => "hang-ups",
@@ -316,7 +332,7 @@ impl FaultKind {
 }
 
 /// The names of all kinds.
-pub const NAMES: [&str; 50] = [
+pub const NAMES: [&str; 54] = [
     "kill",
     "power-cut",
     "cut-commit",
@@ -367,10 +383,15 @@ pub const NAMES: [&str; 50] = [
     "account-panic",
     "scale",
     "non-voters",
+    "revert",
+    "clone",
+    "empty-clone",
+    "wrong-address",
 ];
 
-/// The kinds that are generated only for the workload `non-voters` or `snapshots`.
-pub const OF_ONE_WORKLOAD: [&str; 3] = ["scale", "non-voters", "slow-snapshot"];
+/// The kinds that are generated only for the workload `non-voters`, `snapshots` or `machines`.
+pub const OF_ONE_WORKLOAD: [&str; 7] =
+    ["scale", "non-voters", "slow-snapshot", "revert", "clone", "empty-clone", "wrong-address"];
 
 /// The kinds that are generated only for plans with accounts.
 pub const OF_ACCOUNTS: [&str; 3] = ["quota-grant", "quota-reset", "account-panic"];

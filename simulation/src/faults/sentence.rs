@@ -142,6 +142,10 @@ impl fmt::Display for Fault {
             | FaultKind::Replace { node }
             | FaultKind::Upgrade { node }
             | FaultKind::AccountPanic { node }
+            | FaultKind::Revert { node }
+            | FaultKind::Clone { node }
+            | FaultKind::EmptyClone { node }
+            | FaultKind::WrongAddress { node }
             | FaultKind::Wipe { node } => write!(f, " {node}")?,
             FaultKind::PowerCut { node, unsynced } => write!(f, " {node}, {},", word(&UNSYNCED, *unsynced))?,
             FaultKind::CutCommit { node, after_ops, unsynced } => {
@@ -384,6 +388,10 @@ impl<'a> Words<'a> {
             }
             "leave" => FaultKind::Leave { node: self.which_node()? },
             "replace" => FaultKind::Replace { node: self.which_node()? },
+            "revert" => FaultKind::Revert { node: self.which_node()? },
+            "clone" => FaultKind::Clone { node: self.which_node()? },
+            "empty-clone" => FaultKind::EmptyClone { node: self.which_node()? },
+            "wrong-address" => FaultKind::WrongAddress { node: self.which_node()? },
             "wipe" => FaultKind::Wipe { node: self.which_node()? },
             "hot-key" => FaultKind::HotKey { every_ms: self.after("every", Self::time)? },
             "key-flood" => FaultKind::KeyFlood { every_ms: self.after("every", Self::time)? },

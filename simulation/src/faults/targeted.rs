@@ -78,6 +78,31 @@ pub fn with_snapshots(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str])
     with_general(faults, seed, setup, until_ms, allowed)
 }
 
+/// A node is cloned. Then a follower is reverted, all nodes get wrong addresses, all nodes stop, or the leader's disk hangs.
+///
+/// There are no general faults, because together with a reverted disk they could lose a majority of the copies of an entry.
+pub fn with_machines(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
+    let mut random = Random::new(seed, "machine faults");
+    let node = which_node(setup.nodes, &mut random);
+    let clone = random.pick(&[FaultKind::Clone { node }, FaultKind::EmptyClone { node }]).clone();
+    let mut faults = vec![Fault { at_ms: random.within(500..=1_500), for_ms: 5_000, kind: clone }];
+    let nodes = (1..=setup.nodes).map(WhichNode::Node);
+    let choices = [
+        Vec::from_iter((setup.nodes >= 3).then_some(FaultKind::Revert { node: WhichNode::Follower })),
+        nodes.clone().map(|node| FaultKind::WrongAddress { node }).collect(),
+        nodes.map(|node| FaultKind::Stop { node }).collect(),
+        vec![FaultKind::SlowDisk { node: WhichNode::Leader, by_ms: 4_000 }],
+    ];
+    let mut at_ms = random.within(7_000..=8_000);
+    let pause_ms_max = *random.pick(&[0, 300, 1_200]);
+    for kind in random.pick(&choices).clone() {
+        faults.push(Fault { at_ms, for_ms: random.within(4_000..=6_000), kind });
+        at_ms += random.within(0..=pause_ms_max);
+    }
+    faults.retain(|fault| allowed.contains(&fault.kind.name()) && fault.at_ms + fault.for_ms <= until_ms);
+    faults
+}
+
 fn with_general(
     mut faults: Vec<Fault>,
     seed: u64,

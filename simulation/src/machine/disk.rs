@@ -42,6 +42,12 @@ pub struct SimDisk {
     inner: Arc<Mutex<Inner>>,
 }
 
+/// A copy of a data directory.
+pub struct DiskImage {
+    files: BTreeMap<PathBuf, Vec<u8>>,
+    stores: BTreeMap<PathBuf, Store>,
+}
+
 struct Inner {
     files: BTreeMap<PathBuf, Vec<u8>>,
     stores: BTreeMap<PathBuf, Store>,
@@ -183,6 +189,23 @@ impl SimDisk {
         let root = inner.root.clone();
         inner.files.retain(|path, _| !path.starts_with(&root));
         inner.stores.clear();
+    }
+
+    /// Copies the data directory, as a volume snapshot does.
+    pub fn image(&self) -> DiskImage {
+        let inner = self.inner();
+        let mut image = DiskImage { files: inner.files.clone(), stores: inner.stores.clone() };
+        image.files.retain(|path, _| path.starts_with(&inner.root));
+        image.stores.values_mut().for_each(Store::sync);
+        image
+    }
+
+    /// Replaces the data directory.
+    pub fn restore(&self, image: DiskImage) {
+        self.wipe();
+        let mut inner = self.inner();
+        inner.files.extend(image.files);
+        inner.stores = image.stores;
     }
 
     /// Writes a file, as an operator does.

@@ -65,6 +65,13 @@ pub fn snapshots(seed: u64, machines: Setup) -> Setup {
     }
 }
 
+/// One tenant that stays far below its limits, so that any rejection or loss is the cluster's fault.
+pub fn steady(seed: u64, machines: Setup) -> Setup {
+    let quotas = "rate: {key: tenant, limit: {rate: 100/s, burst: 100}}, calls: {key: tenant, limit: 100000, period: month}";
+    let clients = vec![client(60, Spread::Turns, (0, 50), &mut Random::new(seed, "steady"))];
+    Setup { gateway: vec![document(quotas, "rate, calls")], clients, ..machines }
+}
+
 fn concurrency_limit(slots: u64) -> Revision {
     document(&format!("parallel: {{key: tenant, concurrent: {slots}}}"), "parallel")
 }

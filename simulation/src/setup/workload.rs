@@ -18,24 +18,28 @@ pub enum Workload {
     Overruns,
     /// A node builds a snapshot while it installs one from the leader.
     Snapshots,
+    /// Machines are cloned, reverted, given wrong addresses or all stopped, or a disk hangs.
+    Machines,
     /// Up to 25 non-voters that come and go. No seed has it by default.
     NonVoters,
 }
 
 impl Workload {
     /// The names in plan files.
-    pub const WORDS: [(&str, Self); 7] = [
+    pub const WORDS: [(&str, Self); 8] = [
         ("rate-limits", Self::RateLimits),
         ("accounts", Self::Accounts),
         ("held-slots", Self::HeldSlots),
         ("slot-queues", Self::SlotQueues),
         ("overruns", Self::Overruns),
         ("snapshots", Self::Snapshots),
+        ("machines", Self::Machines),
         ("non-voters", Self::NonVoters),
     ];
 
     /// Each aims at one situation that the other workloads rarely reach.
-    pub const TARGETED: [Self; 4] = [Self::HeldSlots, Self::SlotQueues, Self::Overruns, Self::Snapshots];
+    pub const TARGETED: [Self; 5] =
+        [Self::HeldSlots, Self::SlotQueues, Self::Overruns, Self::Snapshots, Self::Machines];
 
     /// The workload of a seed whose plan is generated entirely.
     pub fn of_seed(seed: u64) -> Self {
@@ -56,6 +60,7 @@ impl Workload {
             Self::SlotQueues => targeted::slot_queues(seed, three_or_more()),
             Self::Overruns => targeted::overruns(seed, machines),
             Self::Snapshots => targeted::snapshots(seed, three_or_more()),
+            Self::Machines => targeted::steady(seed, three_or_more()),
             Self::NonVoters => non_voters::draw(seed, machines),
         }
     }

@@ -3,23 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use super::clients::Kind;
+use super::crash_loop::CrashLoop;
 use super::http::SECRET;
-use super::non_member::{self, NonMember};
 use super::non_voters::links_to_voters;
 use super::operator::{Order, revoked_tenant};
 use super::upstream::UpstreamFaults;
 use super::{RESTART_MS, SimulatedCluster, UPGRADE_EVERY_MS, secret_file};
 use crate::faults::{Fault, FaultKind, NonVoterFault, ProviderFault, Unsynced, UpstreamFault, WhichNode};
 use crate::history::event::{Adjustment, Event};
-use crate::machine::addresses::{CLIENTS, FIRST_CLIENT, FIRST_NON_MEMBER, HostNumber, NODES_MAX};
+use crate::machine::addresses::{FIRST_CLIENT, HostNumber, NODES_MAX};
 use crate::machine::clock::{MS_NS, TrueNs};
-use crate::machine::disk::SimDisk;
-use crate::machine::host::Host;
+use crate::machine::disk::DiskImage;
 use crate::machine::random::Random;
-use crate::machine::world::world;
 
 /// A cluster has 5 voters at most; one more member may wait.
 const MEMBERS_MAX: usize = 5;
@@ -30,30 +27,18 @@ pub struct ActiveFaults {
     all: Vec<(TrueNs, String, Undo)>,
     /// How many faults keep a node from being started.
     kept_down: BTreeMap<HostNumber, u32>,
-    crash_loops: BTreeMap<HostNumber, CrashLoop>,
+    pub(super) crash_loops: BTreeMap<HostNumber, CrashLoop>,
     /// Nodes that the operator was asked to remove.
     leaving: BTreeSet<HostNumber>,
     /// Wiped nodes on which the operator runs `cluster init` when they start.
-    init_at_start: BTreeSet<HostNumber>,
+    pub(super) init_at_start: BTreeSet<HostNumber>,
     /// Nodes whose account actor panics at its next message.
     pub(super) panics: BTreeSet<HostNumber>,
+    /// Nodes whose file advertises a wrong address.
+    pub(super) wrong_addresses: BTreeSet<HostNumber>,
     /// The number of grants and resets so far.
     adjustments: u64,
 }
-
-/// A node that repeatedly loses power while it starts.
-struct CrashLoop {
-    /// The number of power cuts that remain.
-    left: u64,
-    within_ms: u64,
-    unsynced: Unsynced,
-    /// When it loses its power next, unless its disk decides that.
-    cut_at: Option<TrueNs>,
-    random: Random,
-}
-
-/// A starting node performs more mutating disk operations than this.
-const STARTING_OPS: u64 = 40;
 
 impl ActiveFaults {
     /// Whether a node must not be started.
@@ -86,6 +71,9 @@ enum Undo {
     KillHost(HostNumber),
     EndCrashLoop(HostNumber),
     PutSecret(HostNumber),
+    Revert(HostNumber, DiskImage),
+    CorrectAddress(HostNumber),
+    Both(Box<[Undo; 2]>),
     /// The turn of a node in a rolling restart.
     Restart(HostNumber),
 }
@@ -128,8 +116,7 @@ impl SimulatedCluster {
         if !self.older.remove(&number) && self.an_older_node_stays() {
             self.older.insert(number);
         }
-        self.kill(number);
-        self.start_again_after(number, RESTART_MS);
+        self.restart(number);
         Some(())
     }
 
@@ -295,6 +282,24 @@ impl SimulatedCluster {
                 self.faults.init_at_start.insert(number);
                 self.keep_down(vec![number])
             }
+            FaultKind::Revert { node } => {
+                let number = self.running(node)?;
+                Undo::Revert(number, self.disks[&number].image())
+            }
+            FaultKind::Clone { node } | FaultKind::EmptyClone { node } => {
+                let original = self.running(node)?;
+                let image = matches!(kind, FaultKind::Clone { .. }).then(|| self.disks[&original].image());
+                let clone = self.start_clone(original, image, until)?;
+                // A clone that reaches the original exits at once, which would leave the members' checks untested.
+                let unblock = self.block(both(original, clone)?);
+                Undo::Both(Box::new([Undo::KillHost(clone), unblock]))
+            }
+            FaultKind::WrongAddress { node } => {
+                let number = self.running(node)?;
+                self.faults.wrong_addresses.insert(number);
+                self.restart(number);
+                Undo::CorrectAddress(number)
+            }
             FaultKind::HotKey { every_ms } => {
                 // The last client of the setup has a competitor with the same tenant.
                 let tenant = self.plan.setup.clients.last()?.tenant.clone();
@@ -316,7 +321,7 @@ impl SimulatedCluster {
             FaultKind::CrashLoop { node, times, within_ms, unsynced } => {
                 let number = self.running(node)?;
                 let random = Random::new(self.plan.seed, &format!("crash loop until {until}"));
-                let again = CrashLoop { left: times, within_ms, unsynced, cut_at: None, random };
+                let again = CrashLoop::new(times, within_ms, unsynced, random);
                 self.faults.crash_loops.insert(number, again);
                 self.cut_power(number, unsynced);
                 self.start_again_after(number, RESTART_MS);
@@ -431,52 +436,18 @@ impl SimulatedCluster {
             Undo::StopClients(stop) => stop.store(true, Ordering::Relaxed),
             Undo::KillHost(number) => self.hosts.get_mut(&number).expect("its host").kill(),
             Undo::EndCrashLoop(number) => drop(self.faults.crash_loops.remove(&number)),
+            Undo::Revert(number, image) => {
+                self.cut_power(number, Unsynced::Lost);
+                self.disks[&number].restore(image);
+                self.start_again_after(number, RESTART_MS);
+            }
+            Undo::CorrectAddress(number) => {
+                self.faults.wrong_addresses.remove(&number);
+                self.restart(number);
+            }
+            Undo::Both(both) => both.into_iter().for_each(|undo| self.undo(undo)),
             Undo::PutSecret(number) => self.disks[&number].put(&secret_file(), SECRET),
         }
-    }
-
-    /// A node was started. In a crash loop it loses its power again: a while later, or in the middle of a disk operation.
-    pub(super) fn process_started(&mut self, number: HostNumber) {
-        if self.faults.init_at_start.remove(&number) {
-            self.operator.wiped.send_replace(Some(number));
-        }
-        let Some(again) = self.faults.crash_loops.get_mut(&number).filter(|it| it.left > 0) else { return };
-        again.left -= 1;
-        again.cut_at = None;
-        if again.random.one_in(2) {
-            self.disks[&number].cut_after(again.random.within(0..=STARTING_OPS), again.unsynced);
-        } else {
-            again.cut_at = Some(self.now + again.random.within(1..=again.within_ms) * MS_NS);
-        }
-    }
-
-    /// Cuts the power of nodes in a crash loop whose time is up.
-    pub(super) fn continue_crash_loops(&mut self) {
-        let now = self.now;
-        let loops = self.faults.crash_loops.iter_mut();
-        let due: Vec<(HostNumber, Unsynced)> = loops
-            .filter_map(|(number, it)| it.cut_at.take_if(|at| *at <= now).map(|_| (*number, it.unsynced)))
-            .collect();
-        for (number, unsynced) in due {
-            if !self.hosts[&number].is_up() {
-                continue;
-            }
-            self.recorder.count("power cuts soon after a start", 1);
-            self.cut_power(number, unsynced);
-            self.start_again_after(number, RESTART_MS);
-        }
-    }
-
-    /// The node's power was cut in the middle of an operation of its disk.
-    pub(super) fn power_was_cut(&mut self, number: HostNumber) {
-        let unsynced = self.disks[&number].cut_leaves();
-        let starting = self.faults.crash_loops.contains_key(&number);
-        self.recorder.count("power cuts in the middle of a start", u64::from(starting));
-        let joining = number > self.plan.setup.nodes && self.hosts[&number].processes() == 1;
-        self.recorder.count("power cuts in the middle of a join", u64::from(joining));
-        self.recorder.count("power cuts in the middle of a commit", 1);
-        self.cut_power(number, unsynced);
-        self.start_again_after(number, RESTART_MS);
     }
 
     /// Cuts the disk first, so that writes during the teardown of the process do not reach it.
@@ -489,6 +460,11 @@ impl SimulatedCluster {
     pub(super) fn kill(&mut self, number: HostNumber) {
         self.disks[&number].process_ended();
         self.end_process(number);
+    }
+
+    fn restart(&mut self, number: HostNumber) {
+        self.kill(number);
+        self.start_again_after(number, RESTART_MS);
     }
 
     fn end_process(&mut self, number: HostNumber) {
@@ -542,27 +518,6 @@ impl SimulatedCluster {
         }
         self.operator.members.add(number);
         self.start_node(number);
-        Some(number)
-    }
-
-    /// Starts a non-member that calls nodes. Returns `None` if all such hosts are in use.
-    fn start_non_member(&mut self, until: TrueNs, every_ms: u64) -> Option<HostNumber> {
-        let number =
-            (FIRST_NON_MEMBER..CLIENTS).find(|number| !self.hosts.get(number).is_some_and(Host::is_up))?;
-        let seed = self.plan.seed;
-        let host = self.hosts.entry(number).or_insert_with(|| Host::new(number, seed));
-        let random = |what: &str| Random::new(seed, &format!("{what} of stranger {number} until {until}"));
-        let disk = SimDisk::new(random("disk"), (0, 0)).attach();
-        let world = world(number, self.network.clone(), host.clock().clone(), disk, random("node"));
-        let non_member = NonMember {
-            world,
-            recorder: self.recorder.clone(),
-            members: self.operator.members.clone(),
-            ever: (1..=NODES_MAX).filter(|number| self.peers.contains_key(number)).collect(),
-            random: random("words"),
-            every: Duration::from_millis(every_ms.max(1)),
-        };
-        host.start(self.now, non_member::call_nodes(non_member));
         Some(number)
     }
 

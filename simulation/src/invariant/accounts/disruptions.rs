@@ -11,6 +11,9 @@ use crate::plan::Plan;
 
 /// The slots of a dead node are back within this time.
 const SLOTS_RETURN_NS: TrueNs = 7_000 * MS_NS;
+/// After these faults, a node that stopped gracefully may be unable to save or deliver its last reports.
+const LOSE_LAST_REPORTS: [&str; 8] =
+    ["leave", "replace", "wipe", "revert", "disk-full", "disk-error", "slow-disk", "pause"];
 /// The end of an interval that is still open.
 pub const NEVER: TrueNs = TrueNs::MAX / 2;
 
@@ -44,6 +47,10 @@ pub struct Disruptions {
     /// When the operator began to remove a node that the fault names by its number.
     pub removals: Vec<(HostNumber, TrueNs)>,
     is_formed: bool,
+    /// Whether the plan has none of [`LOSE_LAST_REPORTS`].
+    keeps_last_reports: bool,
+    /// The index in `disrupted` for each stopped node whose last reports may be on its disk.
+    undelivered: BTreeMap<HostNumber, usize>,
     /// When the cluster may not have committed reports promptly.
     disrupted: Vec<Interval>,
     /// The indexes in `disrupted` that end when the cluster has recovered.
@@ -61,7 +68,9 @@ pub struct Disruptions {
 impl Disruptions {
     pub fn new(plan: &Plan) -> Self {
         let running = (1..=plan.setup.nodes).collect();
-        Self { report_ns: plan.setup.report_ms() * MS_NS, running, ..Self::default() }
+        let keeps_last_reports =
+            plan.faults.iter().all(|fault| !LOSE_LAST_REPORTS.contains(&fault.kind.name()));
+        Self { report_ns: plan.setup.report_ms() * MS_NS, running, keeps_last_reports, ..Self::default() }
     }
 
     pub fn observe(&mut self, at: TrueNs, event: &Event) {
@@ -125,7 +134,7 @@ impl Disruptions {
     fn process_started(&mut self, node: HostNumber, at: TrueNs) {
         if node <= NODES_MAX {
             self.running.insert(node);
-            if let Some(index) = self.outage.take() {
+            for index in [self.outage.take(), self.undelivered.remove(&node)].into_iter().flatten() {
                 self.disrupted[index].until = at;
             }
         }
@@ -140,6 +149,10 @@ impl Disruptions {
         self.down.entry(node).or_default().push(Interval { from: at, until: NEVER });
         if is_graceful && self.is_healthy(at.saturating_sub(self.report_ns), at) {
             self.disrupt(at, at + SETTLE_NS);
+        } else if is_graceful && self.keeps_last_reports {
+            self.disrupt(at, at + SLOTS_RETURN_NS);
+            let index = self.disrupt(at, NEVER);
+            self.undelivered.insert(node, index);
         } else {
             let unreported = Interval { from: self.reported_until(at), until: at };
             self.crashes.push(Crash { node, unreported });

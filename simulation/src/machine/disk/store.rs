@@ -9,7 +9,7 @@ use crate::machine::random::Random;
 
 const SECTOR_BYTES: usize = 512;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Store {
     /// As the process reads it.
     view: Vec<u8>,
@@ -18,6 +18,7 @@ pub struct Store {
     cache: Vec<Op>,
 }
 
+#[derive(Clone)]
 enum Op {
     Write { offset: usize, bytes: Vec<u8> },
     Length(usize),
