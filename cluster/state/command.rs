@@ -9,6 +9,7 @@ use super::ids::{ClusterTime, Key, LeaseId, RaftId, Revision, SessionId, Tokens}
 use super::limits::InvalidLimit;
 pub use super::members::Member;
 use super::members::{MemberChange, StartOutcome};
+use super::rate_shares::{RATE_SHARES_SINCE, ShareBatch, ShareOutcome};
 use super::records::audit::AuditEntry;
 use super::records::contracts::ContractChunk;
 use super::records::idempotency::{IdempotencyChange, IdempotencyStatus};
@@ -71,6 +72,7 @@ impl Command {
     pub fn protocol(&self) -> u16 {
         match self {
             Self::Keyring(change) => change.protocol(),
+            Self::Stamped(stamped) if stamped.has_shares() => RATE_SHARES_SINCE,
             Self::Stamped(Stamped { accounts: Some(_), .. }) => ACCOUNTS_SINCE,
             Self::Stamped(Stamped { document: Some(ConfigChange { note: Some(note), .. }), .. })
                 if matches!(note.lasting, ChangeKind::Tracked(_)) =>
@@ -110,6 +112,12 @@ pub struct Stamped {
     pub batches: Vec<Batch>,
 }
 
+impl Stamped {
+    pub fn has_shares(&self) -> bool {
+        self.batches.iter().any(|batch| batch.shares.is_some())
+    }
+}
+
 /// A new gateway configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigChange {
@@ -139,6 +147,14 @@ pub struct Batch {
     pub seq: u64,
     /// In request order, without the items that needed no log entry.
     pub items: Vec<Item>,
+    /// Applied before `items`.
+    pub shares: Option<ShareBatch>,
+}
+
+impl Batch {
+    pub(super) fn item_count(&self) -> usize {
+        self.items.len() + self.shares.as_ref().map_or(0, |shares| shares.items.len())
+    }
 }
 
 /// One key's report, and the leader's decision on it (docs/internals/quota-algorithm.md).
@@ -222,7 +238,7 @@ pub enum ConfigChangeError {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BatchOutcome {
-    Applied(Vec<ItemOutcome>),
+    Applied(Vec<ItemOutcome>, Option<ShareOutcome>),
     UnknownSession,
     /// A later batch of the session was already applied, so this one had no effect.
     Stale,

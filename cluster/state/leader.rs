@@ -34,6 +34,7 @@ use crate::clock::ClusterClock;
 use crate::command::{Batch, ConfigChange, ConfigChangeError, Register, Stamped, StampedOutcome};
 use crate::ids::{RaftId, Revision, SessionId};
 use crate::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
+use crate::rate_shares::RATE_SHARES_SINCE;
 use crate::tenants::{TenantWrite, TenantsChange, TenantsError};
 use crate::times::{FAILOVER_MAX, ns};
 
@@ -170,7 +171,7 @@ impl Lender {
         now: MonoNs,
     ) -> Option<TicketReply> {
         let void = |ticket| Some((ticket, Reply::Batch(Err(LeaseError::Overloaded))));
-        if ask.items.len() > LeaseRequest::ITEMS_MAX {
+        if ask.item_count() > LeaseRequest::ITEMS_MAX {
             return void(ticket);
         }
         // The node must match too: a batch for another node's session voids nothing, and is rejected later.
@@ -181,17 +182,17 @@ impl Lender {
             if ask.seq <= older.ask.seq {
                 return void(ticket);
             }
-            self.queued_items = self.queued_items - older.ask.items.len() + ask.items.len();
+            self.queued_items = self.queued_items - older.ask.item_count() + ask.item_count();
             let voided = older.ticket;
             *older = QueuedBatch { ticket, from, since: now, ask };
             return void(voided);
         }
         if self.asks.len() >= Self::BATCHES_MAX
-            || self.queued_items + ask.items.len() > Self::QUEUED_ITEMS_MAX
+            || self.queued_items + ask.item_count() > Self::QUEUED_ITEMS_MAX
         {
             return void(ticket);
         }
-        self.queued_items += ask.items.len();
+        self.queued_items += ask.item_count();
         self.asks.push_back(QueuedBatch { ticket, from, since: now, ask });
         None
     }
@@ -309,13 +310,17 @@ impl Lender {
         };
         let asks = self.filter_batches(state, asks, now, &mut closed.replies);
         let mut sizing = Sizing::new(state, &mut self.demands, stamp, now);
+        for QueuedBatch { ask, .. } in &asks {
+            sizing.return_shares(ask.session, ask.shares.as_deref().unwrap_or_default());
+        }
         let reports: Vec<Vec<_>> = asks
             .iter()
             .map(|w| w.ask.items.iter().map(|item| sizing.report(w.ask.session, item)).collect())
             .collect();
         let mut batches = Vec::new();
         for (waiting, reported) in asks.into_iter().zip(reports) {
-            let LeaseRequest { session, seq, items } = waiting.ask;
+            let LeaseRequest { session, seq, items, shares } = waiting.ask;
+            let shares = shares.map(|requests| sizing.decide_shares(session, &requests));
             let decided: Vec<Decided> = items
                 .iter()
                 .zip(reported)
@@ -323,11 +328,11 @@ impl Lender {
                 .collect();
             let logged: Vec<_> = decided.iter().filter_map(|decided| decided.item.clone()).collect();
             let batch = PendingBatch::new(waiting.ticket, session, seq, decided);
-            if logged.is_empty() {
+            if logged.is_empty() && shares.is_none() {
                 closed.replies.push(batch.immediate_reply());
             } else {
                 pending.batches.push(batch);
-                batches.push(Batch { session, seq, items: logged });
+                batches.push(Batch { session, seq, items: logged, shares });
             }
         }
         closed.pushes = sizing.recalls;
@@ -379,7 +384,7 @@ impl Lender {
     fn take_asks(&mut self) -> Vec<QueuedBatch> {
         let mut asks = Vec::new();
         let mut items = 0;
-        while let Some(next) = self.asks.front().map(|waiting| waiting.ask.items.len()) {
+        while let Some(next) = self.asks.front().map(|waiting| waiting.ask.item_count()) {
             if !asks.is_empty() && items + next > Self::ENTRY_ITEMS_MAX {
                 break;
             }
@@ -401,11 +406,15 @@ impl Lender {
     ) -> Vec<QueuedBatch> {
         let mut valid = Vec::with_capacity(asks.len());
         for waiting in asks {
-            let LeaseRequest { session, seq, ref items } = waiting.ask;
+            let LeaseRequest { session, seq, ref items, ref shares } = waiting.ask;
             let refused = match state.sessions().get(session) {
                 None => Some(LeaseError::UnknownSession),
                 Some(known) if known.node != waiting.from => Some(LeaseError::UnknownSession),
                 Some(known) if seq <= known.last_seq => Some(LeaseError::NotLeader),
+                // Some member could not read the entry.
+                Some(_) if shares.is_some() && state.protocol() < RATE_SHARES_SINCE => {
+                    Some(LeaseError::NotLeader)
+                }
                 // Its gateway has timed out, so a grant would go unused.
                 Some(_) if now.since(waiting.since) > ns(FAILOVER_MAX) => Some(LeaseError::Overloaded),
                 Some(_) => None,
@@ -413,6 +422,9 @@ impl Lender {
             if let Some(error) = refused {
                 answers.push((waiting.ticket, Reply::Batch(Err(error))));
                 continue;
+            }
+            for returned in shares.iter().flatten().filter(|request| request.parts_max == 0) {
+                self.demands.forget(returned.key, session);
             }
             for item in items {
                 self.demands.record(item.key, session, item.demand_per_ks, now);

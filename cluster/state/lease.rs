@@ -6,8 +6,10 @@
 //! decision.
 
 use config::quota::Limit;
+use serde::{Deserialize, Serialize};
 
 use crate::ids::{Key, LeaseId, LimitId, SessionId, Tokens};
+use crate::rate_shares::ShareOutcome;
 
 /// One batch of a gateway's session. Only one is outstanding at a time, and a batch that has timed out stays
 /// void.
@@ -17,14 +19,32 @@ pub struct LeaseRequest {
     pub session: SessionId,
     /// Increases with every batch of the session.
     pub seq: u64,
-    /// At most [`LeaseRequest::ITEMS_MAX`].
+    /// At most [`LeaseRequest::ITEMS_MAX`], together with `shares`.
     pub items: Vec<LeaseRequestItem>,
+    /// If present, even without items, the batch renews all rate shares of the session.
+    pub shares: Option<Vec<ShareRequest>>,
 }
 
 impl LeaseRequest {
     /// Maximum number of items per batch. Applying one takes about 2 µs, or 7 µs while a snapshot shares its
     /// page, and no entry may block the Raft core for 5 ms (`cargo bench --bench a_million_keys`).
     pub const ITEMS_MAX: usize = 512;
+
+    pub fn item_count(&self) -> usize {
+        self.items.len() + self.shares.as_ref().map_or(0, Vec::len)
+    }
+}
+
+/// States that the gateway spends no rate share of a key, and may request one. This is also its wire layout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShareRequest {
+    pub key: Key,
+    /// Tokens that the previous share lacked when it was closed, or 0.
+    pub spent: Tokens,
+    /// The smallest share that is of use.
+    pub parts_min: u8,
+    /// The preferred share, or 0 for none.
+    pub parts_max: u8,
 }
 
 /// One key of a batch (docs/internals/quota-algorithm.md).
@@ -54,6 +74,8 @@ pub struct LeaseResponse {
     pub seq: u64,
     /// One per item, in the batch's order.
     pub items: Vec<Granted>,
+    /// The reply to [`LeaseRequest::shares`].
+    pub shares: Option<ShareOutcome>,
 }
 
 /// The reply to one item.
@@ -79,6 +101,8 @@ pub struct Granted {
     pub plenty: bool,
     /// Tokens left in the bucket after this grant, for `RateLimit`. May be negative (debt).
     pub left: i64,
+    /// The bursts of the key's rate shares, which `left` does not include.
+    pub in_shares: Tokens,
     /// The key's effective limit at the leader.
     pub limit: Limit,
     /// The quota does not exist: drop the lease, and do not admit waiters.
@@ -107,7 +131,7 @@ pub enum LeaseError {
 /// An unsolicited message from the leader. Losing one is harmless.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Push {
-    /// Another gateway needs tokens: report this key, and return spare ones.
+    /// Another gateway needs tokens: report this key, and return spare ones and the rate share.
     Recall(Key),
     /// This quota's limits have changed: drop cached rejections, and report its keys.
     Changed(LimitId),

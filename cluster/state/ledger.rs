@@ -7,6 +7,7 @@
 //! | [`bucket`] | refill, report and grant for one bucket |
 //! | [`limits`] | effective limits, and their history as tables |
 //! | [`allowance`] | the part of a limit that each node may spend without a lease |
+//! | [`rate_shares`] | a larger part of one key's limit, for a node on which the key is busy |
 //! | `limit_change`, `removed_quotas` | what a changed or removed limit does to a bucket |
 //! | `default_buckets` | the starting level of a new key |
 //! | `client_keys` | migration of per-client buckets to protocol 4 |
@@ -27,6 +28,7 @@ pub mod key;
 pub(super) mod limit_change;
 pub mod limits;
 pub(super) mod pages;
+pub mod rate_shares;
 pub(super) mod removed_quotas;
 pub(super) mod rules;
 pub(crate) mod sessions;
@@ -44,6 +46,7 @@ use self::default_buckets::DefaultBuckets;
 use self::limit_change::ChangeRule;
 use self::limits::{EffectiveLimits, Tables};
 use self::pages::{PAGES, Pages};
+use self::rate_shares::ShareGroups;
 use self::rules::{Rule, all_hold, holds};
 use self::sessions::Sessions;
 use self::shadow::BucketView;
@@ -76,6 +79,7 @@ pub struct Ledger {
     pub(super) cluster_time: ClusterTime,
     pub(super) next_lid: u64,
     pub(super) sessions: Sessions,
+    pub(super) share_groups: ShareGroups,
     pub(super) tables: Tables,
     pub(super) default_buckets: DefaultBuckets,
     pub(super) pages: Pages,
@@ -98,6 +102,7 @@ impl Ledger {
             cluster_time: ClusterTime(0),
             next_lid: 0,
             sessions: Sessions::default(),
+            share_groups: ShareGroups::default(),
             tables: Tables::default(),
             default_buckets: DefaultBuckets::default(),
             pages: Pages::new(pages),
@@ -187,9 +192,10 @@ impl Ledger {
         }
         session.last_seq = batch.seq;
         session.heard = tau;
+        let shares = batch.shares.as_ref().map(|shares| self.share_batch(batch.session, shares));
         let mut seen = BTreeSet::new();
         let outcomes = batch.items.iter().map(|item| self.item(batch.session, item, seen.insert(item.key)));
-        BatchOutcome::Applied(outcomes.collect())
+        BatchOutcome::Applied(outcomes.collect(), shares)
     }
 
     /// Applies one item. A key that appears twice in a batch, which no correct gateway sends, voids the
@@ -263,7 +269,8 @@ impl Ledger {
     /// A new bucket at `to`: a copy of the key's predecessor, or else of its default bucket. A lease in it
     /// has the next ID.
     fn new_bucket(&self, key: Key, to: ClusterTime) -> Option<Bucket> {
-        let Some(mut inherited) = self.client_keys.inherit(&self.pages, key, LeaseId(self.next_lid + 1))
+        let Some(mut inherited) =
+            self.client_keys.inherit(&self.pages, &self.share_groups, key, LeaseId(self.next_lid + 1))
         else {
             return self.default_buckets.copy(&self.tables, key, to);
         };
@@ -275,7 +282,7 @@ impl Ledger {
     /// the quota does not exist, or there is no room for another key.
     fn open(&mut self, key: Key, tally: &mut Tally) -> Option<(Bucket, Limit)> {
         let limit = self.tables.newest().limit(key).filter(|_| !self.is_superseded(key))?;
-        if let Some(mut bucket) = self.pages.get(&key).cloned() {
+        if let Some(mut bucket) = self.pages.get(&key).map(|stored| self.share_groups.renewed(stored)) {
             if holds(Rule::RefillBeforeReport) {
                 self.tables.advance(key, &mut bucket, self.cluster_time, tally);
             }
@@ -313,7 +320,7 @@ impl Ledger {
         let limit = self.tables.newest().limit(key).filter(|_| !self.is_superseded(key))?;
         let bucket = match self.pages.get(&key) {
             Some(bucket) => {
-                let mut bucket = bucket.clone();
+                let mut bucket = self.share_groups.renewed(bucket);
                 self.tables.advance(key, &mut bucket, to, &mut Tally::default());
                 bucket
             }
@@ -334,6 +341,7 @@ impl Ledger {
     /// SWEEP_BUCKETS`.
     pub(super) fn sweep(&mut self, items: usize) -> usize {
         self.sessions.sweep(self.cluster_time, SWEEP_SESSIONS);
+        self.sweep_share_groups();
         self.prune_removed_quotas();
         // Old tables can be dropped only after every default bucket has passed them, so sweep faster while
         // they exist.
@@ -378,7 +386,7 @@ impl Ledger {
     /// Drops a bucket that equals a new one. Otherwise writes it back only if it lagged behind a table or a
     /// lease expiry.
     fn sweep_bucket(&mut self, key: Key, before: &Bucket) {
-        let mut bucket = before.clone();
+        let mut bucket = self.share_groups.renewed(before);
         let mut tally = Tally::default();
         let limit = self.tables.advance(key, &mut bucket, self.cluster_time, &mut tally);
         let same = match limit {
@@ -388,11 +396,14 @@ impl Ledger {
                 .advanced(&self.tables, key, self.cluster_time)
                 .is_some_and(|default| (default.central, default.rem) == (bucket.central, bucket.rem)),
         };
-        if bucket.leases.is_empty() && same {
+        if bucket.out_total() == 0 && same {
             tally.forgotten += i128::from(bucket.total());
             self.pages.remove(&key);
             self.census.remove(key);
-        } else if bucket.revision != before.revision || bucket.leases != before.leases {
+        } else if bucket.revision != before.revision
+            || bucket.leases != before.leases
+            || bucket.shares.len() != before.shares.len()
+        {
             self.pages.set(key, bucket);
         } else {
             return;
@@ -410,7 +421,7 @@ impl Ledger {
         debug_assert!(self.sessions.last >= self.sessions.by_id.keys().last().map_or(0, |id| id.0));
     }
 
-    /// Checks invariants I1, I2, I8 and I12 over all buckets, and the running sums and counts.
+    /// Checks invariants I1, I2, I8, I12 and I13 over all buckets, and the running sums and counts.
     ///
     /// # Panics
     /// If an invariant is violated.
@@ -422,7 +433,9 @@ impl Ledger {
         let mut lids = BTreeSet::new();
         for (key, bucket) in self.pages.iter() {
             total += i128::from(bucket.total());
-            let mut bucket = bucket.clone();
+            let has_groups = bucket.shares.iter().all(|share| self.share_groups.0.contains_key(&share.group));
+            assert!(has_groups, "I13: the expiry of every rate share is known: {bucket:?}");
+            let mut bucket = self.share_groups.renewed(bucket);
             let limit = self.tables.advance(*key, &mut bucket, self.cluster_time, &mut Tally::default());
             bucket.verify(limit.as_ref());
             for lease in &bucket.leases {
@@ -448,6 +461,7 @@ impl Ledger {
     pub(super) fn digest(&self, into: &mut Digester) {
         into.number(self.cluster_time.0).number(self.next_lid);
         self.sessions.digest(into);
+        self.share_groups.digest(into);
         for table in &self.tables.0 {
             into.number(table.revision.0).number(table.from.0).number(table.nodes);
             if table.rule == ChangeRule::KeepSpent {

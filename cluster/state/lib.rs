@@ -56,7 +56,9 @@ use config::gateway::GatewayConfiguration;
 use config::ids::{PlanName, TenantId};
 use config::quota::{Limit, Plan, Tenant};
 
-use self::command::{Command, ConfigChange, ConfigChangeError, Member, Outcome, Stamped, StampedOutcome};
+use self::command::{
+    Batch, Command, ConfigChange, ConfigChangeError, Member, Outcome, Stamped, StampedOutcome,
+};
 use self::digest::Digester;
 use self::ids::{ClusterTime, Key, LimitId, RaftId, Revision};
 use self::ledger::Ledger;
@@ -66,7 +68,7 @@ use self::ledger::limits::{EffectiveLimits, InvalidLimit};
 use self::ledger::sessions::Sessions;
 pub(crate) use self::ledger::shadow;
 use self::ledger::shadow::BucketView;
-pub use self::ledger::{allowance, key, limits};
+pub use self::ledger::{allowance, key, limits, rate_shares};
 use self::members::Members;
 use self::records::audit::AuditTrail;
 use self::records::contracts::ContractStore;
@@ -83,7 +85,8 @@ use crate::secret::SecretKey;
 /// - 2: idempotency keys; author and reason of configuration changes; trial and canary rollouts.
 /// - 3: tenant records.
 /// - 4: limit changes that keep what was spent; per-tenant shares of replicated stores.
-pub const PROTOCOL_MAX: u16 = 4;
+/// - 5: rate shares.
+pub const PROTOCOL_MAX: u16 = 5;
 
 /// Extra items that a tenant change adds to the sweep's budget, on top of one per tenant.
 const TENANT_CHANGE_SWEEP_ITEMS: usize = 256;
@@ -222,7 +225,7 @@ impl State {
         // Each tenant change leaves an old table behind, which only a complete sweep removes.
         let changed =
             stamped.tenants.as_ref().map_or(0, |change| TENANT_CHANGE_SWEEP_ITEMS + change.ids().len());
-        self.ledger.sweep(changed + stamped.batches.iter().map(|batch| batch.items.len()).sum::<usize>());
+        self.ledger.sweep(changed + stamped.batches.iter().map(Batch::item_count).sum::<usize>());
         StampedOutcome { document, tenants, accounts, sessions, batches }
     }
 

@@ -7,6 +7,7 @@
 //! Lists are in ascending key order, or in that order within each page.
 
 pub(super) mod format1;
+mod share_parts;
 mod table_parts;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use world::UnixMs;
 
+use self::share_parts::SharePartV1;
 use self::table_parts::TablePartV1;
 use super::accounts::AccountsPartV1;
 use super::command::Member;
@@ -121,6 +123,8 @@ pub enum PartV1 {
     ContractChunk(Arc<ContractChunk>),
     /// The hash of the preceding contract, and the revisions that refer to it.
     ContractRevisions(String, BTreeSet<Revision>),
+    /// From protocol 5: rate shares of the preceding buckets.
+    RateShares(SharePartV1),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -182,7 +186,14 @@ impl From<BucketV1> for Bucket {
     fn from(it: BucketV1) -> Self {
         let lease = |(session, lid, out, exp, booked)| Lease { session, lid, out, exp, booked };
         let leases: SmallVec<_> = it.leases.into_iter().map(lease).collect();
-        Self { central: it.central, rem: it.rem, at: it.at, revision: it.revision, leases }
+        Self {
+            central: it.central,
+            rem: it.rem,
+            at: it.at,
+            revision: it.revision,
+            leases,
+            shares: Box::default(),
+        }
     }
 }
 
@@ -252,6 +263,7 @@ pub fn parts(state: &State) -> impl Iterator<Item = PartV1> {
         .chain(table_parts::parts(&ledger.tables).map(|(table, part)| PartV1::TablePart(table, part)))
         .chain(in_parts(default_buckets, PART_MAX).map(PartV1::DefaultBuckets))
         .chain(in_parts(buckets, PART_MAX).map(PartV1::Buckets))
+        .chain(share_parts::parts(ledger).map(PartV1::RateShares))
         .chain(state.records.parts(agreed))
         .chain(std::iter::once_with(end))
 }
@@ -375,6 +387,7 @@ impl StateBuilder {
                     ledger.census.add(key);
                 }
             }
+            PartV1::RateShares(part) => share_parts::restore(ledger, part),
             PartV1::Nodes(count) => {
                 let (_, _, _, nodes) = self.tables.last_mut().ok_or(SnapshotError::NoTable)?;
                 *nodes = count;

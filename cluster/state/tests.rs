@@ -6,3 +6,4 @@ mod floods;
 mod limit_changes;
 mod model_check;
 mod properties;
+mod rate_shares;

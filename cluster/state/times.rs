@@ -26,6 +26,8 @@ pub(crate) const TTL_NODE: Duration = Duration::from_millis(5_000);
 /// rate difference of any working clocks.
 pub(crate) const TTL: Duration = Duration::from_millis(6_250);
 
+/// How often a gateway renews its rate shares, which have the TTL of a lease.
+pub const SHARES_RENEWED_EVERY: Duration = Duration::from_secs(2);
 /// How long the ledger keeps an idle session, in cluster time.
 pub(crate) const SESSION_TTL: Duration = Duration::from_secs(60);
 /// How long a gateway may spend allowances after it sent the last message that the ledger has applied, by its own clock.
@@ -62,4 +64,8 @@ const _: () =
 const _: () = assert!(
     HOLD_MAX.as_millis() <= FAILOVER_MAX.as_millis() + 500,
     "a gateway holds about one failover of demand"
+);
+const _: () = assert!(
+    SHARES_RENEWED_EVERY.as_millis() + FAILOVER_MAX.as_millis() < TTL_NODE.as_millis(),
+    "rate shares outlive a failover"
 );

@@ -44,7 +44,7 @@ impl Leader {
     }
 
     fn ask(&mut self, ticket: u64, node: u64, seq: u64, items: Vec<LeaseRequestItem>) -> Option<TicketReply> {
-        let ask = LeaseRequest { session: SessionId(node), seq, items };
+        let ask = LeaseRequest { session: SessionId(node), seq, items, shares: None };
         self.lender.submit_batch(RaftId(node), Ticket(ticket), ask, MonoNs(self.now))
     }
 
@@ -208,7 +208,8 @@ fn a_batch_of_another_node_voids_nothing() {
     let mut leader = Leader::new();
     assert_eq!(leader.ask(1, 1, 1, vec![waiting(1, 1)]), None);
     // when another node sends a later one under the same session
-    let theirs = LeaseRequest { session: SessionId(1), seq: u64::MAX, items: vec![waiting(1, 9)] };
+    let theirs =
+        LeaseRequest { session: SessionId(1), seq: u64::MAX, items: vec![waiting(1, 9)], shares: None };
     assert_eq!(leader.lender.submit_batch(RaftId(2), Ticket(2), theirs, MonoNs(leader.now)), None);
     // then it is rejected, and the first batch and the next one get their tokens
     let mut answers = leader.round().replies;

@@ -186,7 +186,7 @@ async fn token(replica: &Replica, session: SessionId, seq: &mut u64) -> LeaseRes
             want: 1,
             demand_per_ks: 1000,
         };
-        let ask = LeaseRequest { session, seq: *seq, items: vec![item] };
+        let ask = LeaseRequest { session, seq: *seq, items: vec![item], shares: None };
         match tokio::time::timeout(Duration::from_secs(1), replica.request_leases(ask)).await {
             Ok(Ok(reply)) => return reply,
             other => assert!(began.elapsed() < LONG, "no token: {other:?}"),

@@ -1,8 +1,10 @@
-//! The per-key state that requests read: the lease cell, and what the quota manager publishes beside it.
+//! The per-key state that requests read: the lease cell, the rate share, and what the quota manager publishes.
 //!
-//! Tokens are spent only from the cell. While a [`LeaderRejection`] is cached, it rejects the requests that it
+//! Tokens are spent only from the first two. While a [`LeaderRejection`] is cached, it rejects the requests that it
 //! applies to. All other values are hints: they determine when to contact the leader, or are shown to
 //! clients.
+
+mod share;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering::Relaxed};
@@ -12,6 +14,7 @@ use config::quota::Limit;
 use state::ids::Key;
 use world::BootNs;
 
+use self::share::PublishedShare;
 use super::lease_cell::LeaseCell;
 use super::rejection::LeaderRejection;
 use super::rule::{Charge, QuotaStats, QuotaStatus, Usage};
@@ -71,6 +74,7 @@ impl Counts {
 #[derive(Debug)]
 pub struct Entry {
     pub cell: LeaseCell,
+    pub share: PublishedShare,
     /// The counters of its quota.
     pub counts: Arc<Counts>,
     /// Number of waiting requests. New ones queue behind them.
@@ -92,7 +96,7 @@ pub struct Entry {
     rejection: [AtomicU64; 3],
     /// Demand, in tokens per 1000 s.
     wanted_per_ks: AtomicU64,
-    /// Tokens in the ledger's bucket at the last reply.
+    /// Tokens in the ledger's bucket at the last reply, with the bursts of its rate shares.
     left: AtomicI64,
     /// The effective limit. For an instant its three fields may be of different limits, which only affects
     /// response headers.
@@ -104,6 +108,7 @@ impl Entry {
     pub fn new(limit: Limit, counts: Arc<Counts>) -> Self {
         Self {
             cell: LeaseCell::new(),
+            share: PublishedShare::default(),
             counts,
             waiting: AtomicU32::new(0),
             missed: AtomicU64::new(0),
@@ -138,7 +143,8 @@ impl Entry {
 
     fn left(&self, limit: Limit) -> u64 {
         let central = u64::try_from(self.left.load(Relaxed)).unwrap_or(0);
-        self.cell.free().saturating_add(central).saturating_sub(self.cell.debt()).min(limit.burst)
+        let left = self.cell.free().saturating_add(central).saturating_sub(self.cell.debt()).min(limit.burst);
+        left.saturating_sub(self.share.spent())
     }
 
     /// How much of its limit is in use here.
@@ -151,7 +157,7 @@ impl Entry {
         self.waiting.load(Relaxed) > 0
     }
 
-    /// Whether an allowance may pay `charge`. It cannot hold a reservation, and an overrun is paid first.
+    /// Whether an allowance or a rate share may pay `charge`. They cannot hold a reservation, and an overrun is paid first.
     pub fn permits_allowance(&self, charge: &Charge) -> bool {
         !charge.is_late && self.cell.debt() == 0
     }
@@ -198,11 +204,19 @@ impl Entry {
     /// Whether a request that an allowance has paid for must wake the manager, so that a busy key gets a
     /// larger lease. A key without a lease is left to expire while its allowance suffices.
     pub fn was_allowed(&self, cost: u32, now: BootNs) -> bool {
+        self.show_allowed(cost);
         if self.cell.deadline_ns() == 0 {
             return false;
         }
         self.missed(cost, now);
         !self.woken.swap(true, Relaxed)
+    }
+
+    /// Keeps the remaining count falling while an allowance pays for what exceeds the rate share.
+    pub fn show_allowed(&self, cost: u32) {
+        if self.share.is_open() {
+            self.left.fetch_sub(cost.into(), Relaxed);
+        }
     }
 
     /// Whether a request that has settled a late cost must wake the manager.

@@ -5,10 +5,12 @@
 //! [`Output`]s, and a request that waited gets a [`Reservation`], which it commits itself.
 
 mod allowances;
+mod key_share;
 mod key_state;
 mod pace;
 mod session;
 mod share;
+mod share_group;
 mod waiter;
 
 #[cfg(test)]
@@ -26,6 +28,7 @@ use state::ids::Key;
 use state::leader::is_scarce;
 use state::lease::{LeaseRequest, Push};
 use state::limits::EffectiveLimits;
+use state::rate_shares::RATE_SHARES_SINCE;
 use state::times::ELECTED_WITHIN;
 use world::BootNs;
 
@@ -33,6 +36,7 @@ pub use allowances::{Allowances, SharedAllowances};
 use key_state::{KeyState, ReplyEffect};
 use session::Session;
 use share::Share;
+use share_group::HeldShares;
 pub use waiter::{Charges, Payment, Verdict, WaiterId};
 use waiter::{Waiter, Waiters};
 
@@ -91,6 +95,9 @@ pub struct LeaseClient {
     /// Keys without a lease whose allowance the leader has recalled.
     recalled: BTreeSet<Key>,
     session: Session,
+    shares: HeldShares,
+    /// Whether the cluster's protocol has rate shares.
+    may_share: bool,
     keys: BTreeMap<Key, KeyState>,
     counts: BTreeMap<QuotaName, Arc<Counts>>,
     waiters: Waiters,
@@ -117,6 +124,8 @@ impl LeaseClient {
             allowances,
             recalled: BTreeSet::new(),
             session: Session::new(now, nonce),
+            shares: HeldShares::default(),
+            may_share: false,
             keys: BTreeMap::new(),
             counts: BTreeMap::new(),
             waiters: Waiters::default(),
@@ -225,8 +234,13 @@ impl LeaseClient {
     /// Sets the limits from the cluster's view. Until a leader has reported a key's limit, this node on its
     /// own admits no more than these.
     pub fn set_limits(&mut self, now: BootNs, amounts: Arc<EffectiveLimits>) {
-        let changes = self.allowances.lock().change(now, amounts);
+        let changes = self.allowances.lock().change(now, Arc::clone(&amounts));
         for keys in changes.keys() {
+            for (key, state) in self.keys.range_mut(keys.clone()) {
+                if state.rate_share.limit().as_ref() != amounts.limit(*key) {
+                    state.rate_share.close(&state.entry, now);
+                }
+            }
             self.report_changed(keys);
         }
     }
@@ -237,6 +251,13 @@ impl LeaseClient {
             state.changed();
             self.dirty.insert(*key);
         }
+    }
+
+    /// Sets the cluster's protocol.
+    pub fn set_protocol(&mut self, now: BootNs, protocol: u16) {
+        // Protocol 1 has no allowances.
+        self.allowances.lock().set_reserved(protocol != 1, now);
+        self.may_share = protocol >= RATE_SHARES_SINCE;
     }
 
     /// Sets until when the view's limits are known to be effective.
@@ -274,6 +295,7 @@ impl LeaseClient {
     /// Voids all tokens, because the process exits or another lease client replaces this one.
     pub fn drop_all(&mut self) {
         self.keys.values_mut().for_each(KeyState::forget_lease);
+        self.forget_shares();
     }
 
     /// Starts tracking the keys of `charges`. Returns false if there is no room.
@@ -337,7 +359,11 @@ impl LeaseClient {
         let Some(waiter) = self.waiters.by_id.get_mut(&id) else { return };
         waiter.counted = true;
         for charge in &waiter.charges {
-            self.keys[&charge.key].entry.missed(charge.cost, now);
+            let state = &self.keys[&charge.key];
+            // Otherwise the wait for one key would make the request's other keys lease tokens beside their shares.
+            if !state.can_defer_to_share(id, charge, now) {
+                state.entry.missed(charge.cost, now);
+            }
         }
     }
 
@@ -349,6 +375,7 @@ impl LeaseClient {
         let mut lacking = smallvec::SmallVec::new();
         let mut shared = Vec::new();
         let mut allowed = Vec::new();
+        let mut deferred = Vec::new();
         // Hold the lock until everything is taken or put back. Otherwise a request could see too few tokens,
         // or refill the room that returned tokens need.
         let allowances = Arc::clone(&self.allowances);
@@ -367,6 +394,11 @@ impl LeaseClient {
                     shared.push((charge.key, charge.cost));
                 }
                 taken
+            } else if state.can_defer_to_share(id, charge, now) && now < allowances.spend_until(now) {
+                hold.defer_to_rate_share(Arc::clone(&state.entry), charge.cost);
+                hold.allow(index, allowances.spend_until(now));
+                deferred.push(charge.key);
+                true
             } else if first && state.is_alive(now) && state.reserve(&mut hold, index, charge) {
                 true
             } else {
@@ -384,7 +416,7 @@ impl LeaseClient {
         }
         if lacking.is_empty() {
             drop(allowances);
-            for charge in &waiter.charges {
+            for charge in waiter.charges.iter().filter(|charge| !deferred.contains(&charge.key)) {
                 let Some(state) = self.keys.get_mut(&charge.key) else { continue };
                 if allowed.iter().all(|(key, _)| *key != charge.key) {
                     state.served(charge.cost, waiter.counted);
@@ -394,6 +426,7 @@ impl LeaseClient {
                     // Demand is normally measured in the cell, which this request bypasses.
                     state.entry.missed(charge.cost, now);
                 }
+                state.entry.show_allowed(charge.cost);
                 // A busy key gets a lease, which requests spend without the actor.
                 state.served_from_allowance(now);
             }
@@ -501,10 +534,12 @@ impl LeaseClient {
         });
         let rejected: Vec<_> = rejected.collect();
         let blocks_cheaper = rejected.len() < state.queue.len();
+        // Recalled rate shares have unspent tokens, so they are worth any number of replies.
+        let holds = u8::from(!state.has_shares_out);
         let mut ahead = 0;
         for (id, index, cost, retry) in rejected {
             let Some(waiter) = self.waiters.by_id.get_mut(&id) else { continue };
-            waiter.held_on = waiter.held_on.saturating_add(1);
+            waiter.held_on = waiter.held_on.saturating_add(holds);
             waiter.rejected = Some((index, now.plus(retry)));
             // A recall returns at most one burst.
             let is_futile = ahead + cost > limit.burst

@@ -6,14 +6,15 @@
 //! cost                     what a meter reserves and measures
 //! named_key     (pure)     a key that an operator or the quota service gives by name
 //! lease_cell    (atomics)  one lease: its tokens and its deadline          reserve -> commit | return
+//! share_cell    (atomics)  one rate share, which refills on this node      take | undo
 //! open_costs    (pure)     a lease's reservations for late costs          settle -> refund | debt
-//! entry         (atomics)  one key: its cell, and what the manager publishes
+//! entry         (atomics)  one key: its cells, and what the manager publishes
 //! rejection     (pure)     a rejection by the leader                       cost -> Retry-After | not rejected
 //! late_cost                one request's reservation on one key, until its cost is known
 //! reservation              one request's tokens, on all its keys or none   -> admitted at one instant
 //! shares                   per-tenant shares of this node's keys and waiting requests
 //! lease_client  (sans-IO)  the session with the ledger                     events -> outputs
-//! manager       (actor)    runs the lease client; requests need it only if leases and allowances lack tokens
+//! manager       (actor)    runs the lease client; requests need it only if this node lacks tokens
 //! ```
 
 pub mod accounts;
@@ -29,6 +30,7 @@ mod open_costs;
 mod rejection;
 mod reservation;
 pub mod rule;
+mod share_cell;
 mod shares;
 mod sync;
 pub mod testing;

@@ -1,6 +1,6 @@
 //! The quota manager's handle: admits or rate-limits a request.
 //!
-//! The hot path spends tokens from published leases or from this node's allowances, without a message. Only a
+//! The hot path spends tokens from published rate shares and leases, or from this node's allowances, without a message. Only a
 //! request that lacks tokens goes to the actor, which runs the lease client against the cluster's ledger.
 
 mod actor;
@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use config::ids::{QuotaName, TenantId};
 use config::node::Limits;
 use ractor::{Actor, ActorCell, ActorRef, SpawnErr};
@@ -71,6 +71,8 @@ struct Shared {
     entries: papaya::HashMap<Key, Arc<Entry>, FxBuildHasher>,
     counts: papaya::HashMap<QuotaName, Arc<Counts>, FxBuildHasher>,
     allowances: SharedAllowances,
+    /// The limits that the actor has applied to allowances and rate shares.
+    limits: ArcSwap<EffectiveLimits>,
     /// See [`QuotaManager::keys_have_origin`].
     keys_have_origin: AtomicBool,
     /// Since when the ledger has not responded, or 0 if no request is outstanding.
@@ -137,6 +139,7 @@ impl QuotaManager {
             entries: papaya::HashMap::default(),
             counts: papaya::HashMap::default(),
             allowances: Allowances::shared(bounds.keys_max),
+            limits: ArcSwap::default(),
             keys_have_origin: AtomicBool::new(false),
             silent_since_ns: AtomicU64::new(0),
             asked: AtomicU64::new(0),

@@ -17,9 +17,11 @@ pub struct Reservation<E: Deref<Target = Entry>> {
     /// With the index of its charge.
     parts: SmallVec<[(usize, E, Reserved); 3]>,
     late: Vec<LateCost>,
+    /// Costs that rate shares are to pay. They are taken only at the commit, because a share refills meanwhile.
+    rate_shares: SmallVec<[(E, u32); 3]>,
     /// Indexes of the charges that the node's local share has paid.
     shared: ChargeIndexes,
-    /// Indexes of the charges that the node's allowances have paid.
+    /// Indexes of the charges that the node's allowances and rate shares pay.
     allowed: ChargeIndexes,
     /// When these allowances expire.
     allowed_until: Option<BootNs>,
@@ -30,6 +32,7 @@ impl<E: Deref<Target = Entry>> Default for Reservation<E> {
         Self {
             parts: SmallVec::new(),
             late: Vec::new(),
+            rate_shares: SmallVec::new(),
             shared: ChargeIndexes::new(),
             allowed: ChargeIndexes::new(),
             allowed_until: None,
@@ -65,13 +68,18 @@ impl<E: Deref<Target = Entry>> Reservation<E> {
         &self.shared
     }
 
-    /// Records that the node's allowance, which expires at `until`, has paid the charge at this index.
+    /// Records that the node's allowance or rate share, which is valid until `until`, pays the charge at this index.
     pub fn allow(&mut self, index: usize, until: BootNs) {
         self.allowed.push(index);
         self.allowed_until = Some(until);
     }
 
-    /// Indexes of the charges that the node's allowances have paid.
+    /// Charges `cost` to the key's rate share at the commit. The caller must also call [`Reservation::allow`].
+    pub fn defer_to_rate_share(&mut self, entry: E, cost: u32) {
+        self.rate_shares.push((entry, cost));
+    }
+
+    /// Indexes of the charges that the node's allowances and rate shares pay.
     pub fn allowed(&self) -> &ChargeIndexes {
         &self.allowed
     }
@@ -83,15 +91,28 @@ impl<E: Deref<Target = Entry>> Reservation<E> {
             && self.parts.iter().all(|(.., reserved)| now.0 < reserved.deadline_ns)
     }
 
+    /// Takes the costs of all rate shares if `pay_others` succeeds too, or else none.
+    pub fn take_rate_shares(&mut self, now: BootNs, pay_others: &mut dyn FnMut() -> bool) -> bool {
+        match self.rate_shares.pop() {
+            Some((entry, cost)) => {
+                entry.share.take_with(cost, now, &mut || self.take_rate_shares(now, pay_others))
+            }
+            None => pay_others(),
+        }
+    }
+
     /// Spends the fixed costs, and returns the late ones. `now`, read after the last reservation, is the instant of the admission. Calls `low` with the index
     /// of each charge whose manager should be woken.
     ///
-    /// Returns `None` if a lease has expired, and the request is not admitted. If a lease is dropped between
+    /// Returns `None` if a lease has expired or a rate share lacks tokens, and the request is not admitted. If a lease is dropped between
     /// the check and its commit, the tokens committed before it are lost. The ledger counts them as spent,
     /// which is safe.
     #[inline]
     pub fn commit(mut self, now: BootNs, mut low: impl FnMut(usize)) -> Option<Vec<LateCost>> {
-        if !self.is_alive(now) || !self.late.iter().all(LateCost::confirm) {
+        if !self.is_alive(now)
+            || !self.take_rate_shares(now, &mut || true)
+            || !self.late.iter().all(LateCost::confirm)
+        {
             return None;
         }
         while let Some((index, entry, reserved)) = self.parts.pop() {

@@ -49,14 +49,14 @@ pub struct Admission {
     pub statuses: QuotaStatuses,
     /// Charges that were paid from this node's local share and not from a lease.
     pub shared: ChargeIndexes,
-    /// Charges that were paid from this node's allowance and not from a lease.
+    /// Charges that were paid from this node's allowance or rate share, and not from a lease.
     pub allowed: ChargeIndexes,
     /// The reservations of the charges with a late cost, if there are any.
     pub late: Option<Box<LateCosts>>,
 }
 
 /// Indexes of a request's charges.
-pub type ChargeIndexes = SmallVec<[usize; 2]>;
+pub type ChargeIndexes = SmallVec<[usize; 3]>;
 
 /// The state of a key for the `RateLimit` headers. An estimate: only the decision is exact.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -95,11 +95,12 @@ impl Leader {
                 tight: false,
                 plenty: false,
                 left: (central - grant) as i64,
+                in_shares: 0,
                 limit,
                 unknown: false,
                 full: false,
             }
         });
-        Some(LeaseResponse { session: ask.session, seq: ask.seq, items: items.collect() })
+        Some(LeaseResponse { session: ask.session, seq: ask.seq, items: items.collect(), shares: None })
     }
 }

@@ -171,7 +171,7 @@ impl Ledger {
             max: 1,
             ttl_ns: if n % 10 == 0 { 3600 * SECOND } else { 1 },
         });
-        let batch = Batch { session: self.session, seq: self.seq, items: items.collect() };
+        let batch = Batch { session: self.session, seq: self.seq, items: items.collect(), shares: None };
         Command::Stamped(Stamped { batches: vec![batch], ..stamped(self.tau) })
     }
 

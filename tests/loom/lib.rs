@@ -1,4 +1,4 @@
-//! loom tests of the lease cell. Each explores every interleaving of its threads.
+//! loom tests of the lease cell and the share cell. Each explores every interleaving of its threads.
 //!
 //! `RUSTFLAGS="--cfg loom" cargo test --release --manifest-path tests/loom/Cargo.toml`
 #![cfg(loom)]
@@ -7,6 +7,8 @@
 pub mod lease_cell;
 #[path = "../../src/quota/open_costs.rs"]
 pub mod open_costs;
+#[path = "../../src/quota/share_cell.rs"]
+pub mod share_cell;
 #[path = "../../src/quota/sync.rs"]
 pub mod sync;
 
@@ -15,6 +17,40 @@ mod tests {
     use super::lease_cell::LeaseCell;
     use loom::sync::Arc;
     use loom::thread;
+
+    use super::share_cell::ShareCell;
+
+    /// Two tokens, each of which refills in 10 ns.
+    fn share() -> Arc<ShareCell> {
+        Arc::new(ShareCell::new(10, 2, 0, super::sync::AtomicU64::new(1_000).into()))
+    }
+
+    #[test]
+    fn a_token_of_a_share_is_never_both_spent_and_returned() {
+        loom::model(|| {
+            // given a full share, when a request races with its return
+            let cell = share();
+            let other = Arc::clone(&cell);
+            let taker = thread::spawn(move || other.take(1, 5).is_some());
+            let reported = cell.close(5);
+            // then the report has the token exactly if the request has it
+            assert_eq!(reported, u64::from(taker.join().unwrap()));
+        });
+    }
+
+    #[test]
+    fn an_undone_take_never_adds_to_the_burst_of_a_share() {
+        loom::model(|| {
+            // given a request that takes a token at 0 and returns it much later
+            let cell = share();
+            let other = Arc::clone(&cell);
+            let paused = thread::spawn(move || other.take(1, 0).map(|taken| other.undo(taken)));
+            // when three requests arrive at 100, then two are admitted
+            assert_eq!((0..3).filter_map(|_| cell.take(1, 100)).count(), 2);
+            paused.join().unwrap();
+            assert_eq!(cell.available(100), 0);
+        });
+    }
 
     #[test]
     fn two_requests_never_spend_one_token_twice() {

@@ -20,6 +20,7 @@ pub mod log;
 pub mod members;
 pub mod quota;
 pub mod raft;
+pub(crate) mod rate_shares;
 pub mod relay;
 
 #[cfg(test)]
@@ -55,6 +56,8 @@ pub mod kind {
     pub const ACCOUNTS: u16 = 19;
     /// Nothing → `super::accounts::AccountResponseV1`. Sets the calendar back to the voters' clocks.
     pub const SET_BACK: u16 = 20;
+    /// `super::rate_shares::LeaseRequestV2` → `super::rate_shares::LeaseResponseV2`. Replaces [`ASK`] from protocol 5.
+    pub const ASK_V2: u16 = 21;
     /// [`super::control::ApplyV1`] → `super::control::ApplyResponseV1`.
     pub const APPLY: u16 = 32;
     /// [`super::control::JoinV1`] → [`super::control::JoinResponseV1`].

@@ -196,7 +196,7 @@ fn log_outcome(outcome: &Outcome, ended: i128) {
         Outcome::Stamped(stamped) => {
             for batch in &stamped.batches {
                 match batch {
-                    BatchOutcome::Applied(_) => {}
+                    BatchOutcome::Applied(..) => {}
                     BatchOutcome::UnknownSession => {
                         tracing::debug!(target: HISTORY, "batches of unknown sessions");
                     }

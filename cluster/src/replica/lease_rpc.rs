@@ -7,12 +7,14 @@ use state::codec;
 use state::command::Register;
 use state::ids::SessionId;
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse};
+use state::rate_shares::RATE_SHARES_SINCE;
 
 use crate::context::Context;
 use crate::context::raft_node::RaftNode;
 use crate::context::slot_requests::SlotRequest;
 use crate::peer::message::kind;
 use crate::peer::message::quota::{LeaseRequestV1, LeaseResponseV1, RegisterResponseV1, RegisterV1};
+use crate::peer::message::rate_shares::{LeaseRequestV2, LeaseResponseV2};
 use crate::peer::{CallError, Lane};
 
 /// The gateway times out long before this.
@@ -25,6 +27,10 @@ pub(crate) async fn request_leases(
     let raft_node = context.raft_node().ok_or(LeaseError::Unreachable)?;
     if raft_node.is_leader() {
         return raft_node.call_slot(|reply| SlotRequest::Ask(raft_node.raft_id, ask, reply)).await;
+    }
+    if raft_node.shared.replicated.lock().state.protocol() >= RATE_SHARES_SINCE {
+        let request = codec::encode(&LeaseRequestV2::from(ask));
+        return call::<LeaseResponseV2>(context, &raft_node, kind::ASK_V2, request).await?.into();
     }
     let answer: LeaseResponseV1 =
         call(context, &raft_node, kind::ASK, codec::encode(&LeaseRequestV1::from(&ask))).await?;

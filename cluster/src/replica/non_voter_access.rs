@@ -41,6 +41,7 @@ pub(super) fn check_request(kind: u16, payload: &[u8]) -> Result<(), RpcError> {
         | kind::PROBE_V2
         | kind::PROBE
         | kind::REGISTER
+        | kind::ASK_V2
         | kind::ASK => true,
         // Queries, and a refresh that only the leader performs.
         kind::CLOCKS | kind::KNOWN | kind::BOOTSTRAP | kind::STAYS | kind::JWKS_REFRESH => true,

@@ -29,6 +29,7 @@ use crate::peer::message::accounts::ProbeV2;
 use crate::peer::message::control::{ApplyResponseV1, ApplyV1, JoinV1, ProbeResponseV1, ProbeV1, StaysV1};
 use crate::peer::message::kind;
 use crate::peer::message::quota::{LeaseRequestV1, LeaseResponseV1, PushV1, RegisterResponseV1, RegisterV1};
+use crate::peer::message::rate_shares::{LeaseRequestV2, LeaseResponseV2};
 use crate::peer::{Caller, Lane, Serve, ServeError};
 use crate::raft::serve::RaftRpcError;
 
@@ -165,6 +166,11 @@ async fn quota(context: &Context, from: Caller, kind: u16, payload: &[u8]) -> Re
             let ask: LeaseRequest = read::<LeaseRequestV1>(payload)?.try_into()?;
             let answer = call_own_slot(context, |reply| SlotRequest::Ask(member, ask, reply)).await;
             codec::encode(&LeaseResponseV1::from(&answer))
+        }
+        kind::ASK_V2 => {
+            let ask: LeaseRequest = read::<LeaseRequestV2>(payload)?.try_into()?;
+            let answer = call_own_slot(context, |reply| SlotRequest::Ask(member, ask, reply)).await;
+            codec::encode(&LeaseResponseV2::from(answer))
         }
         kind::REGISTER => {
             let register: RegisterV1 = read(payload)?;

@@ -1,5 +1,7 @@
 //! Decides the grants of one log entry, on copies of the buckets, before the entry is proposed.
 
+mod shares;
+
 use std::collections::BTreeMap;
 
 use config::quota::Limit;
@@ -65,13 +67,15 @@ impl<'a> Sizing<'a> {
         Self { state, demands, stamp, now, shadows: BTreeMap::new(), recalls: Vec::new() }
     }
 
+    fn shadow(&mut self, key: Key) -> Option<&mut BucketView> {
+        self.shadows.entry(key).or_insert_with(|| self.state.shadow(key, self.stamp)).as_mut()
+    }
+
     /// Books an item's report. All reports of an entry come before its first grant. `None` if the key has no
     /// bucket.
     pub fn report(&mut self, session: SessionId, item: &LeaseRequestItem) -> Option<Reported> {
-        let state = self.state;
         let stamp = self.stamp;
-        let shadow =
-            self.shadows.entry(item.key).or_insert_with(|| state.shadow(item.key, stamp)).as_mut()?;
+        let shadow = self.shadow(item.key)?;
         let gives = item.lid.is_none() && item.spent > 0;
         if gives {
             shadow.add(item.spent);
@@ -113,6 +117,7 @@ impl<'a> Sizing<'a> {
             shadow.grant(session, grant, grant, ns(TTL));
         }
         let level = Level::of(shadow);
+        let in_shares = shadow.bucket.in_shares();
 
         // Recall allowances before tokens run out, so that clients below the limit do not wait for them. A
         // costly request may need them even if the bucket is more than half full.
@@ -124,9 +129,13 @@ impl<'a> Sizing<'a> {
         };
         let expects_allowances =
             wants_allowances && self.recall_allowances(item.key, session, &level, &others);
+        let wants_shares = in_shares > 0
+            && (request.is_short(grant) || shares::falls_behind(&level, in_shares, request.demand_all));
+        let expects_shares = wants_shares && self.recall_shares(item.key, 0);
         let refused = request.is_short(grant).then(|| {
             let urgent = level.tight() || !request.saturates(&level.limit) || sizing::is_scarce(&level.limit);
-            let recalled = self.recall(item.key, session, &others, urgent) || expects_allowances;
+            let recalled =
+                self.recall(item.key, session, &others, urgent) || expects_allowances || expects_shares;
             sizing::rejection(&level, &request, grant, recalled)
         });
         let granted = Granted {
@@ -140,6 +149,7 @@ impl<'a> Sizing<'a> {
             tight: level.tight(),
             plenty: level.plenty(),
             left: level.central,
+            in_shares,
             limit: self.state.limit(item.key).unwrap_or(level.limit),
             unknown: false,
             full: false,
@@ -177,17 +187,19 @@ impl<'a> Sizing<'a> {
             if !(spare || is_slow || (urgent && age_ns >= SILENT_NS)) {
                 continue;
             }
-            let Some(info) = self.state.sessions().get(session) else { continue };
-            match self.demands.recall(key, session, self.now) {
-                Recalled::Now => {
-                    self.recalls.push((info.node, Push::Recall(key)));
-                    awaited = true;
-                }
-                Recalled::Before => awaited = true,
-                Recalled::Dead => {}
-            }
+            awaited |= self.recall_from(key, session);
         }
         awaited
+    }
+
+    /// Recalls a key from one gateway, unless that was just done. Returns whether it is expected to respond.
+    fn recall_from(&mut self, key: Key, session: SessionId) -> bool {
+        let Some(info) = self.state.sessions().get(session) else { return false };
+        let recalled = self.demands.recall(key, session, self.now);
+        if recalled == Recalled::Now {
+            self.recalls.push((info.node, Push::Recall(key)));
+        }
+        recalled != Recalled::Dead
     }
 
     /// Recalls the allowances of nodes without a lease, if they are probably half full. Returns whether any
@@ -205,7 +217,7 @@ impl<'a> Sizing<'a> {
         let has_room = level.room() >= part.burst;
         let mut awaited = false;
         let half_ns = u128::from(part.burst.div_ceil(2)) * u128::from(part.per_ns) / u128::from(part.tokens);
-        for (node, session) in self.state.sessions().newest() {
+        for session in self.state.sessions().newest().into_values() {
             let has_lease = leases.iter().any(|(holder, _)| *holder == session);
             let age_ns = self.demands.last(key, session, self.now).map_or(u64::MAX, |(age_ns, _)| age_ns);
             let is_empty = u128::from(age_ns) < half_ns && !self.demands.is_recalled(key, session);
@@ -215,14 +227,7 @@ impl<'a> Sizing<'a> {
             if !has_room {
                 return true;
             }
-            match self.demands.recall(key, session, self.now) {
-                Recalled::Now => {
-                    self.recalls.push((node, Push::Recall(key)));
-                    awaited = true;
-                }
-                Recalled::Before => awaited = true,
-                Recalled::Dead => {}
-            }
+            awaited |= self.recall_from(key, session);
         }
         awaited
     }
@@ -241,6 +246,7 @@ impl<'a> Sizing<'a> {
             tight: false,
             plenty: false,
             left: 0,
+            in_shares: 0,
             // A placeholder: the gateway checks `unknown` first.
             limit: limit.unwrap_or(Limit { tokens: 1, per_ns: 1, burst: 1 }),
             unknown: limit.is_none(),

@@ -77,6 +77,12 @@ impl Demands {
         sessions.insert(session, Report { demand_per_ks, at: now, recalled_at, unanswered_since: None });
     }
 
+    /// Drops a session's report for `key`, and with it any unanswered recall.
+    pub fn forget(&mut self, key: Key, session: SessionId) {
+        let report = self.keys.get_mut(&key).and_then(|sessions| sessions.remove(&session));
+        self.reported -= usize::from(report.is_some());
+    }
+
     /// Demand of all sessions for `key`, per 1000 s.
     pub fn total_per_ks(&self, key: Key, now: MonoNs) -> u64 {
         let sessions = self.keys.get(&key).into_iter().flat_map(BTreeMap::values);

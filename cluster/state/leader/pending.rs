@@ -7,6 +7,7 @@ use super::{ChangeError, Reply, Ticket, TicketReply};
 use crate::command::{BatchOutcome, ItemOutcome, StampedOutcome};
 use crate::ids::{SessionId, Tokens};
 use crate::lease::{Granted, LeaseError, LeaseResponse};
+use crate::rate_shares::ShareOutcome;
 
 /// The tickets that wait for the entry.
 #[derive(Debug)]
@@ -92,13 +93,12 @@ impl PendingBatch {
     /// The reply to a batch that has no logged item.
     pub fn immediate_reply(self) -> TicketReply {
         debug_assert!(self.items.iter().all(|item| !item.logged), "logged items wait for the commit");
-        let items = self.items.into_iter().map(|item| item.granted).collect();
-        (self.ticket, Reply::Batch(Ok(LeaseResponse { session: self.session, seq: self.seq, items })))
+        self.reply(None)
     }
 
     fn applied(mut self, outcome: &BatchOutcome) -> TicketReply {
-        let outcomes = match outcome {
-            BatchOutcome::Applied(outcomes) => outcomes,
+        let (outcomes, shares) = match outcome {
+            BatchOutcome::Applied(outcomes, shares) => (outcomes, shares),
             BatchOutcome::UnknownSession => {
                 return (self.ticket, Reply::Batch(Err(LeaseError::UnknownSession)));
             }
@@ -109,8 +109,12 @@ impl PendingBatch {
         for (item, outcome) in logged.into_iter().zip(outcomes) {
             item.applied(outcome);
         }
+        self.reply(shares.clone())
+    }
+
+    fn reply(self, shares: Option<ShareOutcome>) -> TicketReply {
         let items = self.items.into_iter().map(|item| item.granted).collect();
-        (self.ticket, Reply::Batch(Ok(LeaseResponse { session: self.session, seq: self.seq, items })))
+        (self.ticket, Reply::Batch(Ok(LeaseResponse { session: self.session, seq: self.seq, items, shares })))
     }
 }
 

@@ -30,7 +30,7 @@ const RECALL_RETRY_NS: u64 = 4 * MS;
 /// A bucket as the leader predicts it at the stamp of the next entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Level {
-    /// The ledger's part of the effective limit.
+    /// The ledger's part of the effective limit, without allowances and rate shares.
     pub limit: Limit,
     /// Tokens that are not leased. Negative for debt.
     pub central: i64,
@@ -42,7 +42,14 @@ pub(crate) struct Level {
 
 impl Level {
     pub fn of(view: &BucketView) -> Self {
-        Self { limit: *view.limit(), central: view.central(), out: view.out_total(), rem: view.rem() }
+        let in_shares = view.bucket.in_shares();
+        // After a lowering, the shares may exceed the limit.
+        let limit = Limit {
+            tokens: view.bucket.unshared_rate(view.limit()).max(1),
+            per_ns: view.limit().per_ns,
+            burst: view.limit().burst.saturating_sub(in_shares).max(1),
+        };
+        Self { limit, central: view.central(), out: view.out_total() - in_shares, rem: view.rem() }
     }
 
     /// Whether refill is about to stop because spends are not yet reported, so that reports are urgent.

@@ -11,6 +11,7 @@
 use config::quota::Limit;
 use smallvec::SmallVec;
 
+use super::rate_shares::RateShare;
 use super::rules::{Rule, all_hold, holds};
 use crate::digest::Digester;
 use crate::ids::{ClusterTime, LeaseId, Revision, SessionId, Tokens};
@@ -44,6 +45,8 @@ pub struct Bucket {
     pub(crate) revision: Revision,
     /// At most one per session.
     pub(crate) leases: SmallVec<[Lease; 1]>,
+    /// At most one per session. Their bursts count as leased tokens.
+    pub(crate) shares: Box<[RateShare]>,
 }
 
 /// Token movements summed over all buckets, for the conservation invariant I8.
@@ -91,7 +94,7 @@ pub struct GrantResult {
 impl Bucket {
     pub(crate) fn full(limit: &Limit, at: ClusterTime, revision: Revision) -> Self {
         let central = i64::try_from(limit.burst).expect("a burst fits 32 bits");
-        Self { central, rem: 0, at, revision, leases: SmallVec::new() }
+        Self { central, rem: 0, at, revision, leases: SmallVec::new(), shares: Box::default() }
     }
 
     /// Tokens that are not leased. Negative for debt.
@@ -104,9 +107,14 @@ impl Bucket {
         self.rem
     }
 
-    /// Tokens in leases.
+    /// Tokens in leases and rate shares.
     pub(crate) fn out_total(&self) -> Tokens {
-        self.leases.iter().map(|lease| lease.out).sum()
+        self.leases.iter().map(|lease| lease.out).sum::<Tokens>() + self.in_shares()
+    }
+
+    /// When its leases and rate shares expire.
+    pub(super) fn expiries(&self) -> impl Iterator<Item = ClusterTime> {
+        self.leases.iter().map(|lease| lease.exp).chain(self.shares.iter().map(|share| share.exp))
     }
 
     /// All leases, in no particular order.
@@ -126,11 +134,12 @@ impl Bucket {
     /// Advances the bucket to `to`: expires leases in order, and refills up to each expiry. Without a limit
     /// (the quota was removed), leases expire and nothing is refilled.
     pub(super) fn advance(&mut self, limit: Option<&Limit>, to: ClusterTime, tally: &mut Tally) {
-        while let Some(end) = self.leases.iter().map(|lease| lease.exp).filter(|exp| *exp <= to).min() {
+        while let Some(end) = self.expiries().filter(|exp| *exp <= to).min() {
             self.refill(limit, end, tally);
             let expired: Tokens =
                 self.leases.iter().filter(|lease| lease.exp <= end).map(|lease| lease.out).sum();
             self.leases.retain(|lease| lease.exp > end);
+            let expired = expired + self.remove_shares(|share| share.exp <= end);
             if holds(Rule::ExpiredIsSpent) {
                 tally.deemed_spent += i128::from(expired);
             } else {
@@ -152,7 +161,7 @@ impl Bucket {
             return;
         }
         // (2^64 − 1)² + 2^64 − 1 < 2^128.
-        let x = u128::from(dt_ns) * u128::from(limit.tokens) + u128::from(self.rem);
+        let x = u128::from(dt_ns) * u128::from(self.unshared_rate(limit)) + u128::from(self.rem);
         let per = u128::from(limit.per_ns);
         let add = if x / per >= room.unsigned_abs().into() {
             self.rem = 0;
@@ -315,6 +324,10 @@ impl Bucket {
         for lease in &self.leases {
             into.number(lease.session.0).number(lease.lid.0).number(lease.out);
             into.number(lease.exp.0).number(lease.booked);
+        }
+        for RateShare { group, parts, limit, exp } in &self.shares {
+            into.number(group.session.0).number(group.since.0).number(u64::from(*parts)).number(exp.0);
+            into.number(limit.tokens).number(limit.per_ns).number(limit.burst);
         }
     }
 }

@@ -15,6 +15,7 @@ use config::quota::Quota;
 use super::bucket::{Bucket, Lease};
 use super::key::{ClientOrigin, is_per_origin, limit_id};
 use super::pages::Pages;
+use super::rate_shares::ShareGroups;
 use crate::ids::{Key, LeaseId, LimitId, SessionId};
 
 /// Holds the copy of a predecessor's leases. The ledger numbers sessions from 1.
@@ -57,10 +58,13 @@ impl ClientKeys {
     /// as spent.
     ///
     /// - `lid`: the id of the one lease that stands for them.
-    pub fn inherit(&self, pages: &Pages, key: Key, lid: LeaseId) -> Option<Bucket> {
-        let mut bucket = self.related(key, u64::wrapping_sub).find_map(|old| pages.get(&old))?.clone();
+    pub fn inherit(&self, pages: &Pages, groups: &ShareGroups, key: Key, lid: LeaseId) -> Option<Bucket> {
+        let mut bucket =
+            groups.renewed(self.related(key, u64::wrapping_sub).find_map(|old| pages.get(&old))?);
         let out = bucket.out_total();
-        let last_expiry = bucket.leases.drain(..).map(|lease| lease.exp).max();
+        let last_expiry = bucket.expiries().max();
+        bucket.leases.clear();
+        bucket.shares = Box::default();
         bucket.leases.extend(last_expiry.map(|exp| Lease { session: NO_SESSION, lid, out, exp, booked: 0 }));
         Some(bucket)
     }

@@ -1,6 +1,9 @@
 //! Bucket storage, with running sums of the buckets' digests and leased tokens.
 
+use std::collections::BTreeMap;
+
 use super::bucket::Bucket;
+use super::rate_shares::ShareGroup;
 use crate::digest::Digester;
 use crate::ids::{Key, Tokens};
 use crate::paged::{PageKey, Paged};
@@ -23,11 +26,13 @@ pub(crate) struct Pages {
     digest: u64,
     /// Tokens in leases.
     out: Tokens,
+    /// The number of rate shares in each group that has any.
+    shares: BTreeMap<ShareGroup, u64>,
 }
 
 impl Pages {
     pub fn new(count: usize) -> Self {
-        Self { buckets: Paged::new(count), digest: 0, out: 0 }
+        Self { buckets: Paged::new(count), digest: 0, out: 0, shares: BTreeMap::new() }
     }
 
     pub fn count(&self) -> usize {
@@ -42,6 +47,9 @@ impl Pages {
     pub fn set(&mut self, key: Key, bucket: Bucket) -> bool {
         self.digest = self.digest.wrapping_add(digest(&key, &bucket));
         self.out += bucket.out_total();
+        for share in &bucket.shares {
+            *self.shares.entry(share.group).or_default() += 1;
+        }
         let before = self.buckets.set(key, bucket);
         if let Some(bucket) = &before {
             self.subtract(&key, bucket);
@@ -58,6 +66,17 @@ impl Pages {
     fn subtract(&mut self, key: &Key, bucket: &Bucket) {
         self.digest = self.digest.wrapping_sub(digest(key, bucket));
         self.out -= bucket.out_total();
+        for share in &bucket.shares {
+            let count = self.shares.get_mut(&share.group).expect("every stored share is counted");
+            *count -= 1;
+            if *count == 0 {
+                self.shares.remove(&share.group);
+            }
+        }
+    }
+
+    pub fn has_shares_in(&self, group: &ShareGroup) -> bool {
+        self.shares.contains_key(group)
     }
 
     /// Tokens in the leases of all buckets, including expired leases whose bucket has not been advanced yet.

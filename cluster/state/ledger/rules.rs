@@ -20,6 +20,14 @@ pub(crate) enum Rule {
     LoweringKeepsSpent,
     /// Leases that were outstanding while their quota was removed expire as spent.
     RestoredLeasesExpire,
+    /// A rate share is granted only if the bucket holds its burst.
+    ShareNeedsTokens,
+    /// A bucket refills without the rates of its shares.
+    ShareTakesRate,
+    /// A returned share brings back only the tokens that it still had.
+    ShareReturnsUnspent,
+    /// A renewal that comes too late does not revive the expired shares.
+    ExpiredGroupEnds,
 }
 
 #[cfg(not(test))]

@@ -38,7 +38,7 @@ impl BucketView {
         self.bucket.rem()
     }
 
-    /// Tokens in leases.
+    /// Tokens in leases and rate shares.
     pub(crate) fn out_total(&self) -> Tokens {
         self.bucket.out_total()
     }

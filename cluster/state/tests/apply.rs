@@ -75,16 +75,16 @@ fn a_late_report_does_not_revive_an_expired_lease() {
 #[test]
 fn a_batch_is_applied_once_and_in_order() {
     let (mut cluster, session, _) = fully_leased();
-    let batch = Batch { session, seq: 1, items: Vec::new() };
+    let batch = Batch { session, seq: 1, items: Vec::new(), shares: None };
     let mut again = || cluster.apply(Stamped { batches: vec![batch.clone()], ..stamped(S) }).batches;
     assert_eq!(again(), [BatchOutcome::Stale]);
-    assert_eq!(without(Rule::SeqRises, again), [BatchOutcome::Applied(Vec::new())]);
+    assert_eq!(without(Rule::SeqRises, again), [BatchOutcome::Applied(Vec::new(), None)]);
 }
 
 #[test]
 fn a_batch_of_an_unknown_session_is_rejected() {
     let mut cluster = Cluster::with(10, 10);
-    let batch = Batch { session: SessionId(9), seq: 1, items: Vec::new() };
+    let batch = Batch { session: SessionId(9), seq: 1, items: Vec::new(), shares: None };
     let outcome = cluster.apply(Stamped { batches: vec![batch], ..stamped(0) });
     assert_eq!(outcome.batches, [BatchOutcome::UnknownSession]);
 }

@@ -9,6 +9,7 @@ use crate::ids::*;
 use crate::ledger::SWEEP_PAGES;
 use crate::ledger::key::{KeyValues, key};
 use crate::ledger::pages::PAGES;
+use crate::rate_shares::{ShareBatch, ShareOutcome};
 use crate::records::tenants::{TenantRecord, TenantsChange, TenantsError};
 use crate::snapshot::{HeadV1, PartV1, StateBuilder, parts};
 use crate::{PROTOCOL_MAX, State, codec};
@@ -129,11 +130,21 @@ impl Cluster {
     }
 
     pub fn batch(&mut self, at: u64, session: SessionId, items: Vec<Item>) -> Vec<ItemOutcome> {
+        self.batch_with_shares(at, session, items, None).0
+    }
+
+    pub fn batch_with_shares(
+        &mut self,
+        at: u64,
+        session: SessionId,
+        items: Vec<Item>,
+        shares: Option<ShareBatch>,
+    ) -> (Vec<ItemOutcome>, Option<ShareOutcome>) {
         let seq = self.seqs.entry(session).or_default();
         *seq += 1;
-        let batch = Batch { session, seq: *seq, items };
+        let batch = Batch { session, seq: *seq, items, shares };
         match self.apply(Stamped { batches: vec![batch], ..stamped(at) }).batches.remove(0) {
-            BatchOutcome::Applied(outcomes) => outcomes,
+            BatchOutcome::Applied(outcomes, shares) => (outcomes, shares),
             other => panic!("unexpected {other:?}"),
         }
     }

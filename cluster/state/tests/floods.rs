@@ -69,7 +69,8 @@ fn a_flood_of_200_000_keys_uses_bounded_memory_and_leaves_nothing_behind() {
     let before = cluster.one(S, session, item(old, None, 0, 0, 2, 3600 * S));
     assert_eq!(before.grant, 2);
     let apply = |cluster: &mut Cluster, at: u64, seq: u64, items: Vec<Item>| {
-        let batches = if items.is_empty() { vec![] } else { vec![Batch { session, seq, items }] };
+        let batches =
+            if items.is_empty() { vec![] } else { vec![Batch { session, seq, items, shares: None }] };
         let entry = Command::Stamped(Stamped { batches, ..stamped(at) });
         match cluster.state.apply(100 + seq, 1, &entry) {
             Outcome::Stamped(outcome) => outcome,
@@ -86,7 +87,7 @@ fn a_flood_of_200_000_keys_uses_bounded_memory_and_leaves_nothing_behind() {
         let items = (0..BATCH).map(|n| item(minted("acme", entry * BATCH + n), None, 0, 0, 1, MS)).collect();
         let outcome = apply(&mut cluster, at, 10 + entry, items);
         assert!(
-            matches!(&outcome.batches[0], BatchOutcome::Applied(items) if items.iter().all(|i| i.grant == 1))
+            matches!(&outcome.batches[0], BatchOutcome::Applied(items, _) if items.iter().all(|i| i.grant == 1))
         );
         most = most.max(cluster.state.ledger().buckets());
     }

@@ -6,6 +6,8 @@
 //! in flight is lost or kept, and the new leader's clock starts from the last stamp, which it applied either
 //! at once or late. The burst may change between any two entries.
 
+mod rate_shares;
+
 use std::collections::{BTreeSet, VecDeque};
 
 use config::quota::Limit;
@@ -247,11 +249,11 @@ impl Model {
         let item = Item { key: KEY, lid, held, spent, min: 0, max: u64::MAX, ttl_ns: TTL };
         self.ledger.advance_time(stamp);
         let session = self.gateways[gateway].session;
-        let outcome = self.ledger.batch(&Batch { session, seq, items: vec![item] });
+        let outcome = self.ledger.batch(&Batch { session, seq, items: vec![item], shares: None });
         self.ledger.sweep(1);
         self.ledger.check_all();
         self.committed = self.now;
-        if let (true, BatchOutcome::Applied(mut outcomes)) = (answer, outcome) {
+        if let (true, BatchOutcome::Applied(mut outcomes, _)) = (answer, outcome) {
             self.net.push(Message::Reply { gateway, seq, outcome: outcomes.remove(0) });
         }
     }
@@ -326,19 +328,27 @@ impl Model {
 }
 
 /// Explores all states, breadth first or depth first, and counts them.
-fn search(bounds: &Bounds, breadth_first: bool) -> Result<usize, OverAdmission> {
-    let start = Model::new(bounds);
-    let mut seen = BTreeSet::from([start.fingerprint()]);
+fn explore<M>(
+    start: M,
+    successors: impl Fn(&M) -> Result<Vec<M>, OverAdmission>,
+    fingerprint: impl Fn(&M) -> u64,
+    breadth_first: bool,
+) -> Result<usize, OverAdmission> {
+    let mut seen = BTreeSet::from([fingerprint(&start)]);
     let mut open = VecDeque::from([start]);
     while let Some(state) = if breadth_first { open.pop_front() } else { open.pop_back() } {
-        for next in state.next(bounds)? {
-            if seen.insert(next.fingerprint()) {
+        for next in successors(&state)? {
+            if seen.insert(fingerprint(&next)) {
                 open.push_back(next);
             }
         }
-        assert!(seen.len() <= STATES_MAX, "too large for every run of the tests: {bounds:?}");
+        assert!(seen.len() <= STATES_MAX, "too large for every run of the tests");
     }
     Ok(seen.len())
+}
+
+fn search(bounds: &Bounds, breadth_first: bool) -> Result<usize, OverAdmission> {
+    explore(Model::new(bounds), |state| state.next(bounds), Model::fingerprint, breadth_first)
 }
 
 const ONE_GATEWAY: Bounds = Bounds {

@@ -50,7 +50,7 @@ impl Gateway {
             want: 1,
             demand_per_ks: 1000,
         };
-        let ask = LeaseRequest { session: self.session, seq: self.seq, items: vec![item] };
+        let ask = LeaseRequest { session: self.session, seq: self.seq, items: vec![item], shares: None };
         let answer = tokio::time::timeout(Duration::from_secs(1), self.replica.request_leases(ask)).await;
         let Ok(Ok(reply)) = answer else { return 0 };
         let granted = &reply.items[0];

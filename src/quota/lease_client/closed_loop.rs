@@ -4,6 +4,7 @@
 
 mod busy_tenants;
 mod late_costs;
+mod rate_shares;
 mod rig;
 mod voters;
 

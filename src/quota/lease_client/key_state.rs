@@ -8,9 +8,10 @@ use std::time::Duration;
 use config::quota::OnQuorumLoss;
 use state::ids::{Key, LeaseId, Tokens};
 use state::leader::lease_cap;
-use state::lease::{Granted, LeaseRequestItem};
+use state::lease::{Granted, LeaseRequestItem, ShareRequest};
 use world::{BootNs, HISTORY};
 
+use super::key_share::KeyShare;
 use super::pace::{Cycle, Demand};
 use super::share::Share;
 use super::waiter::WaiterId;
@@ -19,6 +20,7 @@ use crate::lease_cell::Held;
 use crate::rejection::LeaderRejection;
 use crate::reservation::Reservation;
 use crate::rule::{Charge, QuotaRule};
+use crate::share_cell::ShareCell;
 
 /// How long a rejection is cached. It is short because the limit may be raised meanwhile.
 const REJECTION_TTL: Duration = Duration::from_secs(1);
@@ -54,6 +56,12 @@ pub struct KeyState {
     /// Cost of the requests in the queue.
     pub(crate) queued_cost: Tokens,
     pub(crate) share: Option<Share>,
+    pub(crate) rate_share: KeyShare,
+    /// At the last reply, some node had a rate share of the key.
+    pub(crate) has_shares_out: bool,
+    /// A rate share has replaced the lease, which is still to be returned.
+    is_lease_replaced: bool,
+    has_late_costs: bool,
     /// When its next check is scheduled.
     pub(crate) check_at: Option<BootNs>,
     pub(crate) recalled: bool,
@@ -109,6 +117,10 @@ impl KeyState {
             wanted_by: 0,
             queued_cost: 0,
             share: None,
+            rate_share: KeyShare::new(now),
+            has_shares_out: false,
+            is_lease_replaced: false,
+            has_late_costs: false,
             check_at: None,
             recalled: false,
             must_report: false,
@@ -141,9 +153,9 @@ impl KeyState {
         now.0 < self.entry.cell.deadline_ns()
     }
 
-    /// Whether the ledger may still have a lease of this node.
+    /// Whether the ledger may still have a lease or a rate share of this node.
     pub(crate) fn has_lease(&self) -> bool {
-        self.lid.is_some()
+        self.lid.is_some() || self.rate_share.is_outstanding()
     }
 
     /// Whether the local share may be spent. `silent` is the time since which no leader has responded.
@@ -151,11 +163,50 @@ impl KeyState {
         self.rule.on_quorum_loss == OnQuorumLoss::LocalShare
             && silent.is_some_and(|since| now >= since.plus(Cycle::FAILOVER_MAX))
             && !self.is_alive(now)
+            && !self.entry.share.is_alive(now)
+    }
+
+    /// Whether a waiting request can count on the rate share. Those in this key's queue cannot: all would count on the same tokens.
+    pub(crate) fn can_defer_to_share(&self, id: WaiterId, charge: &Charge, now: BootNs) -> bool {
+        self.entry.share.is_open()
+            && self.entry.permits_allowance(charge)
+            && !self.queue.contains(&id)
+            && self.entry.share.has_plenty(charge.cost, now)
+    }
+
+    pub(crate) fn open_share(&mut self, cell: ShareCell) {
+        self.entry.share.open(cell);
+        self.is_lease_replaced = true;
+    }
+
+    /// The key's rate share item for the next batch, if any. Call [`KeyState::observe`] first.
+    pub(crate) fn share_request(
+        &mut self,
+        key: Key,
+        gateways: u64,
+        drain: bool,
+        now: BootNs,
+    ) -> Option<ShareRequest> {
+        if (drain || self.recalled) && self.rate_share.is_outstanding() {
+            self.rate_share.close(&self.entry, now);
+            // The allowance waits for another recall, because the ledger's bucket may have no room for it yet.
+            self.recalled &= self.lid.is_some();
+        }
+        let is_in_use = now < self.last_wanted.plus(IDLE_LEASE_MIN);
+        let is_eligible = is_in_use && self.plenty && !(drain || self.recalled || self.has_late_costs);
+        self.rate_share.review(&self.entry, is_eligible, gateways, now);
+        self.rate_share.request(key)
     }
 
     /// Reserves the tokens of `charge` in the lease. Returns false if it has too few.
-    pub(crate) fn reserve(&self, hold: &mut Reservation<Arc<Entry>>, index: usize, charge: &Charge) -> bool {
+    pub(crate) fn reserve(
+        &mut self,
+        hold: &mut Reservation<Arc<Entry>>,
+        index: usize,
+        charge: &Charge,
+    ) -> bool {
         if charge.is_late {
+            self.has_late_costs = true;
             hold.reserve_late(index, &self.entry, charge)
         } else {
             hold.reserve(index, Arc::clone(&self.entry), charge.cost)
@@ -223,7 +274,9 @@ impl KeyState {
             self.last_wanted = self.last_wanted.max(missed_at);
         }
         self.demand.record(taken + missed, now.0);
-        self.steady.record(taken + missed, now.0);
+        let from_share = self.entry.share.poll_taken();
+        self.rate_share.record(from_share, taken + missed, now);
+        self.steady.record(taken + missed + from_share, now.0);
         self.entry.set_wanted(self.steady.per_ks());
         self.free_seen = free;
         let from = if self.tight { BootNs(0) } else { self.prefetch_from };
@@ -297,7 +350,7 @@ impl KeyState {
         now >= self.renew_from && (reserves || held.tokens > 0 && !idle && left < self.ttl_node / 2)
     }
 
-    /// The key's item for the next batch, if there is anything to report.
+    /// The key's item for the next batch, if there is anything to report. Call [`KeyState::observe`] first.
     pub(crate) fn close(
         &mut self,
         key: Key,
@@ -306,7 +359,10 @@ impl KeyState {
         cycle: Cycle,
         drain: bool,
     ) -> Option<LeaseRequestItem> {
-        self.observe(now, cycle);
+        if std::mem::take(&mut self.is_lease_replaced) {
+            // The lease counts as idle at once.
+            self.last_wanted = BootNs(now.0.saturating_sub(IDLE_LEASE_MAX.as_nanos() as u64));
+        }
         self.update_cell(now, drain);
         let held = self.entry.cell.held();
         let burst = self.entry.limit().burst;
@@ -413,7 +469,13 @@ impl KeyState {
         }
         self.take_refunded();
         self.free_seen = self.entry.cell.held().without_late();
-        self.entry.set_reported(reply.left, reply.limit);
+        if reply.grant > 0 {
+            self.rate_share.on_lease();
+        }
+        self.has_shares_out = reply.in_shares > 0;
+        // A rejection means that the shares cannot be recalled.
+        let recallable = if reply.retry_after_ns == 0 || reply.hold { reply.in_shares } else { 0 };
+        self.entry.set_reported(reply.left.saturating_add_unsigned(recallable), reply.limit);
         (self.tight, self.plenty) = (reply.tight, reply.plenty);
         self.blocks_refill = reply.tight;
         if self.entry.cell.free() > reply.limit.burst {
@@ -502,6 +564,7 @@ impl KeyState {
             && self.entry.cell.is_settled()
             && self.spent() == self.spent_reported
             && !self.must_report
+            && !self.rate_share.is_outstanding()
             && u128::from(now.since(self.last_wanted)) >= LINGER.as_nanos()
     }
 
@@ -516,7 +579,8 @@ impl KeyState {
     pub(crate) fn next_check(&self, now: BootNs, cycle: Cycle) -> BootNs {
         let held = self.entry.cell.held();
         let soonest = if self.entry.cell.is_settled() { Duration::from_millis(10) } else { LINGER };
-        let mut at = next_tick(self.last_wanted.plus(LINGER).max(now.plus(soonest)));
+        let forgotten_at = next_tick(self.last_wanted.plus(LINGER).max(now.plus(soonest)));
+        let mut at = self.rate_share.next_review().unwrap_or(forgotten_at);
         if held.total() > 0 || self.spent() != self.spent_reported {
             let interval = self.report_interval().min(self.idle_return());
             at = at.min(if self.is_relaxed() {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use state::ids::{Key, SessionId, Tokens};
-use state::lease::{LeaseError, LeaseRequest, LeaseRequestItem, LeaseResponse};
+use state::lease::{LeaseError, LeaseRequest, LeaseRequestItem, LeaseResponse, ShareRequest};
 use state::times::ALLOWANCE_TTL;
 use world::{BootNs, HISTORY};
 
@@ -159,7 +159,7 @@ impl LeaseClient {
     }
 
     fn take(&mut self, batch: Outstanding, reply: LeaseResponse, now: BootNs) {
-        if reply.items.iter().any(|granted| granted.ttl_ns > 0) {
+        if reply.shares.is_some() || reply.items.iter().any(|granted| granted.ttl_ns > 0) {
             // The ledger has applied the batch, which renews the session.
             self.allowances.lock().keep_session(batch.sent.plus(ALLOWANCE_TTL));
         }
@@ -192,10 +192,14 @@ impl LeaseClient {
             self.serve_queue(item.key, now);
             self.reject_queue(item.key, effect, now);
         }
+        if let Some((requests, outcome)) = batch.ask.shares.as_ref().zip(reply.shares.as_ref()) {
+            self.take_shares(requests, outcome, batch.sent, now);
+        }
     }
 
     /// Abandons a batch. Its keys report again, with current numbers.
     fn void(&mut self, ask: &LeaseRequest) {
+        self.dirty.extend(ask.shares.iter().flatten().map(|request| request.key));
         for item in &ask.items {
             if let Some(state) = self.keys.get_mut(&item.key) {
                 state.must_report = true;
@@ -259,8 +263,10 @@ impl LeaseClient {
         if self.session.outstanding.is_some() {
             return;
         }
-        let items = self.close(now);
-        if items.is_empty() {
+        let (items, shares) = self.close(now);
+        let renews = self.shares.renew_from().is_some_and(|from| now >= from);
+        let shares = (renews || !shares.is_empty()).then_some(shares);
+        if items.is_empty() && shares.is_none() {
             if self.draining && self.keys.values().all(|state| !state.has_lease()) {
                 self.finish();
             }
@@ -268,7 +274,7 @@ impl LeaseClient {
         }
         self.session.seq += 1;
         self.session.on_request(now);
-        let ask = LeaseRequest { session: id, seq: self.session.seq, items };
+        let ask = LeaseRequest { session: id, seq: self.session.seq, items, shares };
         self.session.outstanding =
             Some(Outstanding { ask: ask.clone(), sent: now, void_at: now.plus(within) });
         self.outputs.push_back(Output::Send { ask, within });
@@ -282,11 +288,13 @@ impl LeaseClient {
     }
 
     /// Collects the reports of the dirty keys, and schedules the next check of those that have none.
-    fn close(&mut self, now: BootNs) -> Vec<LeaseRequestItem> {
+    fn close(&mut self, now: BootNs) -> (Vec<LeaseRequestItem>, Vec<ShareRequest>) {
         let mut items = Vec::new();
+        let mut shares = Vec::new();
         let mut closed = BTreeSet::new();
         let mut again = BTreeSet::new();
-        while items.len() < LeaseRequest::ITEMS_MAX
+        // With rate shares, a key can have two items.
+        while items.len() + shares.len() + usize::from(self.may_share) < LeaseRequest::ITEMS_MAX
             && let Some(key) = self.dirty.pop_first()
         {
             if closed.contains(&key) {
@@ -299,6 +307,13 @@ impl LeaseClient {
             let drain = self.draining;
             let gateways = self.gateways;
             let Some(state) = self.keys.get_mut(&key) else { continue };
+            state.observe(now, cycle);
+            if self.may_share
+                && let Some(request) = state.share_request(key, gateways, drain, now)
+            {
+                shares.push(request);
+                closed.insert(key);
+            }
             if let Some(mut item) = state.close(key, first_cost, now, cycle, drain) {
                 if item.lid.is_none() && (item.need > 0 || item.want == 0) {
                     // The allowance was recalled, or is too small for a waiting request. Return it to the
@@ -318,7 +333,7 @@ impl LeaseClient {
                 self.schedule_check(key, at);
             }
         }
-        while items.len() < LeaseRequest::ITEMS_MAX
+        while items.len() + shares.len() < LeaseRequest::ITEMS_MAX
             && let Some(key) = self.recalled.pop_first()
         {
             if !closed.contains(&key) {
@@ -338,7 +353,7 @@ impl LeaseClient {
         // Serving another key's queue may have marked a reported key dirty again. It is checked after the
         // reply.
         self.dirty.append(&mut again);
-        items
+        (items, shares)
     }
 
     pub(super) fn first_cost(&self, key: Key) -> Tokens {
@@ -372,7 +387,11 @@ impl LeaseClient {
         let is_idle = self.session.id.is_some() && self.session.registering.is_none() && !self.draining;
         let renews =
             is_idle.then(|| self.allowances.lock().renew_session_from().max(self.session.quiet_until));
-        let Some(next) = [checks, waits, sends, renews].into_iter().flatten().min() else { return };
+        let renews_shares = self.shares.renew_from().filter(|_| self.session.outstanding.is_none());
+        let renews_shares = renews_shares.map(|from| from.max(self.session.quiet_until));
+        let Some(next) = [checks, waits, sends, renews, renews_shares].into_iter().flatten().min() else {
+            return;
+        };
         let next = next.max(now.plus(Duration::from_micros(100)));
         if self.armed.is_none_or(|armed| next < armed) {
             self.armed = Some(next);

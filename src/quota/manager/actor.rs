@@ -74,6 +74,7 @@ impl Actor for QuotaManagerActor {
         let entries = shared.entries.pin_owned();
         for entry in entries.values() {
             entry.cell.new_lease(0, 0);
+            entry.share.close(BootNs(0));
         }
         entries.clear();
         drop(entries);
@@ -110,9 +111,11 @@ impl Actor for QuotaManagerActor {
         // Read the view lease first: it must not belong to a later view than the limits do.
         let lease = state.shared.ledger.view_lease();
         let view = Arc::clone(&state.shared.views.borrow());
-        // Protocol 1 has no allowances.
-        state.shared.allowances.lock().set_reserved(view.protocol != 1, now);
+        state.lease_client.set_protocol(now, view.protocol);
         state.lease_client.set_limits(now, Arc::clone(&view.amounts));
+        if !Arc::ptr_eq(&state.shared.limits.load(), &view.amounts) {
+            state.shared.limits.store(Arc::clone(&view.amounts));
+        }
         if let Some(until) = lease {
             state.lease_client.set_view_lease(until);
         }

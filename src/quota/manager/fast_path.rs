@@ -1,4 +1,4 @@
-//! Decisions that need no message: from leases, from this node's allowances, and from cached rejections.
+//! Decisions that need no message: from rate shares and leases, from this node's allowances, and from cached rejections.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +11,18 @@ use world::BootNs;
 use super::{LateCosts, QuotaManager, over, unused};
 use crate::entry::{Counts, Entry};
 use crate::reservation::Reservation;
-use crate::rule::{Admission, Charge, ChargeIndexes, QuotaError, QuotaStatuses, Violation};
+use crate::rule::{Admission, Charge, ChargeIndexes, QuotaError, QuotaStatus, QuotaStatuses, Violation};
 
 /// How long a request waits for the allowance lock before it falls back to the actor. Its thread is blocked
 /// meanwhile.
 const LOCK_TIMEOUT: Duration = Duration::from_micros(100);
+
+/// One charge of a request, and what this node has of its key.
+struct ChargedKey<'a> {
+    charge: &'a Charge,
+    entry: Option<&'a Arc<Entry>>,
+    uses_share: bool,
+}
 
 impl QuotaManager {
     /// Rejects a request if a cached rejection applies to it. Spends nothing.
@@ -25,7 +32,7 @@ impl QuotaManager {
         reject(found, self.shared.world.clock.boot(), Counts::rejected)
     }
 
-    /// The hot path: no mailbox, and if leases have all tokens, no lock and one clock read. `None` if the
+    /// The hot path: no mailbox, and if rate shares and leases have all tokens, no exclusive lock and one clock read. `None` if the
     /// request has to wait.
     ///
     /// - `rejected`: the counter of rejections.
@@ -35,12 +42,52 @@ impl QuotaManager {
         rejected: fn(&Counts),
     ) -> Option<Result<Admission, QuotaError>> {
         let entries = self.shared.entries.pin();
-        let mut found: SmallVec<[Option<&Entry>; 4]> = SmallVec::new();
+        let mut keys: SmallVec<[ChargedKey<'_>; 4]> = SmallVec::new();
+        for charge in charges {
+            let entry = entries.get(&charge.key);
+            let uses_share =
+                entry.is_some_and(|entry| entry.share.is_open() && entry.permits_allowance(charge));
+            keys.push(ChargedKey { charge, entry, uses_share });
+        }
+        let has_shares = keys.iter().any(|key| key.uses_share);
+        let valid_until = if has_shares { self.limits_valid_until() } else { None };
+        let decision = self.pay(&keys, valid_until, rejected);
+        if decision.is_some() || !has_shares {
+            return decision;
+        }
+        // Only the clock shows that a share is empty, and a lease must be reserved before the clock is read.
+        let now = self.shared.world.clock.boot();
+        for key in &mut keys {
+            key.uses_share &= key.entry.is_some_and(|entry| entry.share.has(key.charge.cost, now));
+        }
+        self.pay(&keys, valid_until.filter(|until| now < *until), rejected)
+    }
+
+    /// Until when allowances and rate shares belong to the effective limits. `None` if the actor has to process new limits first.
+    fn limits_valid_until(&self) -> Option<BootNs> {
+        // Read the view lease first: it must not belong to a later view than the limits do.
+        let until = self.shared.ledger.view_lease()?;
+        Arc::ptr_eq(&self.shared.views.borrow().amounts, &self.shared.limits.load()).then_some(until)
+    }
+
+    /// - `valid_until`: from [`QuotaManager::limits_valid_until`]. Without it, no rate share is used.
+    fn pay(
+        &self,
+        keys: &[ChargedKey<'_>],
+        valid_until: Option<BootNs>,
+        rejected: fn(&Counts),
+    ) -> Option<Result<Admission, QuotaError>> {
         let mut hold: Reservation<&Entry> = Reservation::default();
         let mut lacking = ChargeIndexes::new();
+        let mut allowed = ChargeIndexes::new();
         let mut must_wait = false;
-        for (index, charge) in charges.iter().enumerate() {
-            let entry = entries.get(&charge.key);
+        for (index, &ChargedKey { charge, entry, uses_share }) in keys.iter().enumerate() {
+            if uses_share && let Some((entry, until)) = entry.zip(valid_until) {
+                hold.defer_to_rate_share(entry, charge.cost);
+                hold.allow(index, until);
+                allowed.push(index);
+                continue;
+            }
             must_wait |= entry.is_some_and(|entry| entry.has_waiters());
             let is_reserved = match entry {
                 Some(entry) if !must_wait && charge.is_late => hold.reserve_late(index, entry, charge),
@@ -49,27 +96,11 @@ impl QuotaManager {
             };
             if !is_reserved {
                 lacking.push(index);
+                allowed.push(index);
             }
-            found.push(entry.map(|entry| &**entry));
         }
-        if lacking.is_empty() {
-            // After the last reservation: the instant of the admission.
-            let at = self.shared.world.clock.boot();
-            let late = LateCosts::of(self, hold.commit(at, |index| self.wake(charges[index].key))?);
-            let mut statuses = QuotaStatuses::new();
-            for (entry, charge) in found.iter().flatten().zip(charges) {
-                entry.counts.admitted();
-                statuses.push(entry.status(charge));
-            }
-            return Some(Ok(Admission {
-                at,
-                statuses,
-                shared: ChargeIndexes::new(),
-                allowed: lacking,
-                late,
-            }));
-        }
-        let known = || lacking.iter().filter_map(|index| Some((&charges[*index], found[*index]?)));
+        let lacking = || lacking.iter().map(|index| &keys[*index]);
+        let known = || lacking().filter_map(|key| Some((key.charge, &**key.entry?)));
         if known().next().is_some()
             && let Some(error) = reject(known(), self.shared.world.clock.boot(), rejected)
         {
@@ -78,20 +109,35 @@ impl QuotaManager {
         if must_wait {
             return None;
         }
-        self.allow(charges, &found, lacking, hold).map(Ok)
+        let at = if lacking().len() == 0 {
+            // After the last reservation: the instant of the admission.
+            self.shared.world.clock.boot()
+        } else {
+            self.allow(lacking(), &mut hold, valid_until.or_else(|| self.limits_valid_until())?)?
+        };
+        let late = LateCosts::of(self, hold.commit(at, |index| self.wake(keys[index].charge.key))?);
+        for (charge, entry) in known() {
+            if entry.was_allowed(charge.cost, at) {
+                self.wake(charge.key);
+            }
+        }
+        let mut statuses = QuotaStatuses::new();
+        for key in keys {
+            statuses.push(self.admitted(key));
+        }
+        Some(Ok(Admission { at, statuses, shared: ChargeIndexes::new(), allowed, late }))
     }
 
     /// Pays from this node's allowances what its leases lack, so that tenants that use little of their limit
-    /// need neither a lease nor the actor.
-    fn allow(
+    /// need neither a lease nor the actor. Returns the instant of the admission.
+    fn allow<'a>(
         &self,
-        charges: &[Charge],
-        found: &[Option<&Entry>],
-        lacking: ChargeIndexes,
-        hold: Reservation<&Entry>,
-    ) -> Option<Admission> {
+        lacking: impl Iterator<Item = &'a ChargedKey<'a>>,
+        hold: &mut Reservation<&Entry>,
+        valid_until: BootNs,
+    ) -> Option<BootNs> {
         let mut costs: SmallVec<[(Key, u32); 4]> = SmallVec::new();
-        for (entry, charge) in lacking.iter().map(|index| (found[*index], &charges[*index])) {
+        for ChargedKey { charge, entry, .. } in lacking {
             // Without a quorum, the local share replaces the allowances. Only the actor knows when that is.
             if charge.quota.on_quorum_loss == OnQuorumLoss::LocalShare {
                 return None;
@@ -101,37 +147,24 @@ impl QuotaManager {
             }
             costs.push((charge.key, charge.cost));
         }
-        // Read the view lease first: it must not belong to a later view than the limits do.
-        let view_until = self.shared.ledger.view_lease()?;
-        let amounts = Arc::clone(&self.shared.views.borrow().amounts);
-        let at = {
-            // The actor holds this lock for longer when many limits change.
-            let mut allowances = self.shared.allowances.try_lock_for(LOCK_TIMEOUT)?;
-            // The actor has to process new limits first.
-            if !Arc::ptr_eq(&amounts, allowances.amounts()) {
-                return None;
-            }
-            allowances.keep_view(view_until);
-            // Read after the last reservation. This is the instant of the admission, from which the allowance
-            // refills.
-            let now = self.shared.world.clock.boot();
-            if !hold.is_alive(now) || !allowances.take_each(&costs, now) {
-                return None;
-            }
-            now
+        // The actor holds this lock for longer when many limits change.
+        let mut allowances = self.shared.allowances.try_lock_for(LOCK_TIMEOUT)?;
+        allowances.keep_view(valid_until);
+        // Read after the last reservation. The allowance refills from this instant.
+        let now = self.shared.world.clock.boot();
+        let is_paid =
+            hold.is_alive(now) && hold.take_rate_shares(now, &mut || allowances.take_each(&costs, now));
+        is_paid.then_some(now)
+    }
+
+    /// Counts an admission, and returns the state of its key.
+    fn admitted(&self, key: &ChargedKey<'_>) -> QuotaStatus {
+        let Some(entry) = key.entry else {
+            self.count([&key.charge.quota], Counts::admitted);
+            return unused(key.charge, &self.shared.limits.load());
         };
-        let late = LateCosts::of(self, hold.commit(at, |index| self.wake(charges[index].key))?);
-        for (entry, charge) in lacking.iter().map(|index| (found[*index], &charges[*index])) {
-            if entry.is_some_and(|entry| entry.was_allowed(charge.cost, at)) {
-                self.wake(charge.key);
-            }
-        }
-        self.count(charges.iter().map(|charge| &charge.quota), Counts::admitted);
-        let mut statuses = QuotaStatuses::new();
-        for (entry, charge) in found.iter().zip(charges) {
-            statuses.push(entry.map_or_else(|| unused(charge, &amounts), |entry| entry.status(charge)));
-        }
-        Some(Admission { at, statuses, shared: ChargeIndexes::new(), allowed: lacking, late })
+        entry.counts.admitted();
+        entry.status(key.charge)
     }
 }
 

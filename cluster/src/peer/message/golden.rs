@@ -10,8 +10,10 @@ use state::accounts::{
 use state::calendar::{MajorityTime, VoterClocks};
 use state::codec::{decode, encode};
 use state::idempotency::{IdempotencyChange, IdempotencyKey, IdempotencyStatus, Origin, Selection};
-use state::ids::{Key, LimitId, RaftId};
+use state::ids::{ClusterTime, Key, LimitId, RaftId, SessionId};
 use state::keyring::KeyringChange;
+use state::lease::ShareRequest;
+use state::rate_shares::{ShareBatch, ShareGroup, ShareItem};
 use state::secret::SecretKey;
 use state::snapshot::PartV1;
 use world::UnixMs;
@@ -20,7 +22,8 @@ use world::capacity::Owner;
 use super::accounts::{AccountResponseV1, CommittedV1, ProbeV2};
 use super::control::ProbeV1;
 use super::log::{CommandV1, StampedV1};
-use super::quota::LeaseErrorV1;
+use super::quota::{LeaseErrorV1, LeaseRequestV1, LeaseResponseV1, LimitV1};
+use super::rate_shares::{LeaseRequestV2, LeaseResponseV2, ShareOutcomeV1};
 
 pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -143,4 +146,30 @@ fn clock_reports_keep_their_bytes() {
     let majority = Some(MajorityTime { reached: 1, not_passed: 2 });
     let clocks = VoterClocks { majority, voters: vec![("n".into(), Some(UnixMs(3)))] };
     frozen!(Some(clocks), Option<VoterClocks>, "01 010102 01 016e 0103");
+}
+
+#[test]
+fn rate_shares_keep_their_bytes() {
+    let key = Key { limit: LimitId(1), tenant: 2, value: 3 };
+    let leases = LeaseRequestV1 { session: 1, seq: 2, items: vec![] };
+    let shares = Some(vec![ShareRequest { key, spent: 4, parts_min: 5, parts_max: 6 }]);
+    frozen!(LeaseRequestV2 { leases, shares }, LeaseRequestV2, "010200 0101 010203 040506");
+
+    let leases = LeaseResponseV1::Reply { session: 1, seq: 2, items: vec![] };
+    let group = ShareGroup { session: SessionId(1), since: ClusterTime(2) };
+    let grants = vec![None, Some((4, LimitV1 { tokens: 5, per_ns: 6, burst: 7 }))];
+    let shares = Some(ShareOutcomeV1 { group, ttl_ns: 3, grants });
+    frozen!(
+        LeaseResponseV2 { leases, in_shares: vec![9], shares },
+        LeaseResponseV2,
+        "00010200 0109 01 010203 02 00 0104050607"
+    );
+
+    let stamped = StampedV1 { term: 1, stamp: 2, document: None, registers: vec![], batches: vec![] };
+    let shares = ShareBatch { ttl_ns: 9, items: vec![ShareItem { key, spent: 4, parts: 5 }] };
+    frozen!(
+        CommandV1::RateShares(stamped, None, vec![Some(shares)]),
+        CommandV1,
+        "10 0102000000 00 0101 09 01 0102030405"
+    );
 }

@@ -14,6 +14,7 @@ use state::idempotency::IdempotencyChange;
 use state::ids::{ClusterTime, Key, LeaseId, LimitId, RaftId, Revision, SessionId};
 use state::keyring::KeyringChange;
 use state::members::MemberChange;
+use state::rate_shares::ShareBatch;
 use state::revisions::RevisionNote;
 use state::secret::SecretKey;
 use state::tenants::TenantsChange;
@@ -114,6 +115,8 @@ pub enum CommandV1 {
     RemoveNonVoters(Vec<RaftId>),
     /// [`Command::Contract`].
     Contract(Arc<ContractChunk>),
+    /// [`Command::Stamped`] with its change of accounts, if any, and the rate shares of each batch.
+    RateShares(StampedV1, Option<AccountsChange>, Vec<Option<ShareBatch>>),
 }
 
 /// [`MemberChange`].
@@ -267,6 +270,10 @@ impl From<MemberChangeV1> for MemberChange {
 impl From<&Command> for CommandV1 {
     fn from(command: &Command) -> Self {
         match command {
+            Command::Stamped(stamped) if stamped.has_shares() => {
+                let shares = stamped.batches.iter().map(|batch| batch.shares.clone()).collect();
+                Self::RateShares(stamped.into(), stamped.accounts.clone(), shares)
+            }
             Command::Stamped(stamped) => {
                 let note = stamped.document.as_ref().and_then(|document| document.note.as_deref());
                 match (&stamped.accounts, &stamped.tenants, note) {
@@ -321,6 +328,13 @@ impl TryFrom<CommandV1> for Command {
             }
             CommandV1::Accounts(stamped, change) => {
                 Self::Stamped(Stamped { accounts: Some(change), ..stamped.into() })
+            }
+            CommandV1::RateShares(stamped, accounts, shares) => {
+                let mut stamped = Stamped { accounts, ..stamped.into() };
+                for (batch, shares) in stamped.batches.iter_mut().zip(shares) {
+                    batch.shares = shares;
+                }
+                Self::Stamped(stamped)
             }
             CommandV1::Noted(stamped, note) => {
                 let mut stamped = Stamped::from(stamped);
@@ -398,7 +412,7 @@ impl From<BatchV1> for Batch {
             max: item.max,
             ttl_ns: item.ttl_ns,
         });
-        Self { session: SessionId(batch.session), seq: batch.seq, items: items.collect() }
+        Self { session: SessionId(batch.session), seq: batch.seq, items: items.collect(), shares: None }
     }
 }
 

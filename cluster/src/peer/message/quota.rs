@@ -159,7 +159,7 @@ impl TryFrom<LeaseRequestV1> for LeaseRequest {
             want: item.want,
             demand_per_ks: item.demand_per_ks,
         });
-        Ok(Self { session: SessionId(ask.session), seq: ask.seq, items: items.collect() })
+        Ok(Self { session: SessionId(ask.session), seq: ask.seq, items: items.collect(), shares: None })
     }
 }
 
@@ -183,6 +183,7 @@ impl From<LeaseResponseV1> for Result<LeaseResponse, LeaseError> {
                 session: SessionId(session),
                 seq,
                 items: items.into_iter().map(Granted::from).collect(),
+                shares: None,
             }),
             LeaseResponseV1::Error(error) => Err(error.into()),
         }
@@ -226,6 +227,7 @@ impl From<GrantedV1> for Granted {
             tight: granted.tight,
             plenty: granted.plenty,
             left: granted.left,
+            in_shares: 0,
             limit: Limit {
                 tokens: granted.limit.tokens,
                 per_ns: granted.limit.per_ns,

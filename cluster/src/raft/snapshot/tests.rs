@@ -93,7 +93,7 @@ fn content(keys: u64) -> Content {
         max: 1 + n % 3,
         ttl_ns: 1 + n % 2 * 100 * SECOND,
     });
-    let batches = vec![Batch { session: outcome.sessions[0], seq: 1, items: items.collect() }];
+    let batches = vec![Batch { session: outcome.sessions[0], seq: 1, items: items.collect(), shares: None }];
     apply(Command::Stamped(Stamped { batches, ..stamped(2) }));
     apply(Command::Stamped(stamped(3)));
     assert_eq!(state.ledger().buckets(), keys);
@@ -253,6 +253,7 @@ fn parts_of_two_snapshots_cannot_be_mixed() {
             accounts: None,
             registers: Vec::new(),
             batches: vec![Batch {
+                shares: None,
                 session: state::ids::SessionId(1),
                 seq: 2,
                 items: vec![Item {

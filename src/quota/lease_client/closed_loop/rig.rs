@@ -202,6 +202,7 @@ impl Node {
         let allowances = Allowances::shared(bounds.keys_max);
         let mut lease_client = LeaseClient::new(now, nonce, bounds, Arc::clone(&allowances));
         lease_client.set_limits(now, Arc::new(EffectiveLimits::of(rule.limit_id, rule.limit)));
+        lease_client.set_protocol(now, state::PROTOCOL_MAX);
         lease_client.set_view_lease(BootNs(u64::MAX));
         Self {
             clock,
@@ -226,7 +227,7 @@ pub struct Rig {
     pub messages: u64,
     /// Requests that the lease client decided on.
     pub waits: u64,
-    /// Requests that took from an allowance directly. The others spent a lease.
+    /// Requests that took from an allowance directly. The others spent a rate share or a lease.
     pub allowed: u64,
     charge: Charge,
     pub(super) dice: Dice,
@@ -305,6 +306,16 @@ impl Rig {
     /// The keys that the nodes hold.
     pub fn keys(&self) -> usize {
         self.nodes.iter().map(|node| node.entries.len()).sum()
+    }
+
+    /// The rate shares that the nodes hold.
+    pub fn shares(&self) -> usize {
+        self.nodes.iter().flat_map(|node| node.entries.values()).filter(|entry| entry.share.is_open()).count()
+    }
+
+    /// The remaining count that a node shows for the usual key.
+    pub fn remaining(&self, node: usize) -> u64 {
+        self.nodes[node].entries[&self.charge.key].status(&self.charge).left
     }
 
     /// Sends a request to a node now, and waits for the result.
@@ -432,6 +443,10 @@ impl Rig {
         let now = self.local_time(at);
         let entry = self.nodes[at].entries.get(&key).cloned();
         if let Some(entry) = &entry {
+            if entry.permits_allowance(&charge) && entry.share.take_with(1, now, &mut || true) {
+                self.end(number, End::Admitted);
+                return number;
+            }
             let mut hold: Reservation<&Entry> = Reservation::default();
             let mut low = false;
             let reserved = !entry.has_waiters()

@@ -38,7 +38,7 @@ impl Voter {
             1,
             &Command::Bootstrap { cluster_id: 1, secret: state::secret::SecretKey::new([1; 16]), founder },
         );
-        state.apply(1, 1, &Command::SetProtocol(4));
+        state.apply(1, 1, &Command::SetProtocol(state::PROTOCOL_MAX));
         let document =
             GatewayConfiguration { quotas: vec![quota.clone()], ..GatewayConfiguration::default() };
         let json = serde_json::to_string(&document).expect("a document can be written").into();

@@ -1,0 +1,86 @@
+//! When the leader grants and recalls rate shares (docs/internals/quota-algorithm.md).
+//!
+//! A full share discards its refill. That costs nothing while the ledger's bucket is full too, so shares are recalled as soon as
+//! that bucket falls behind.
+
+use std::collections::BTreeSet;
+
+use super::{KILOSECOND_NS, Sizing};
+use crate::ids::{ClusterTime, Key, SessionId, Tokens};
+use crate::leader::sizing::{Level, is_scarce};
+use crate::lease::ShareRequest;
+use crate::ledger::bucket::Tally;
+use crate::rate_shares::{RateShare, SHARED_PARTS_MAX, ShareBatch, ShareGroup, ShareItem, share_limit};
+use crate::times::{TTL, ns};
+
+/// Whether the ledger's bucket needs the rate that is in shares: it lacks an eighth of the burst, or has begun to drain.
+///
+/// - `demand_per_ks`: the demand for leases.
+pub(super) fn falls_behind(level: &Level, in_shares: Tokens, demand_per_ks: u64) -> bool {
+    let burst = level.limit.burst + in_shares;
+    level.room() > burst / 8 || level.room() > burst / 32 && exceeds_rate(level, demand_per_ks)
+}
+
+/// False for a low rate, where a few requests in a row look like a high demand.
+fn exceeds_rate(level: &Level, demand_per_ks: u64) -> bool {
+    let demand = u128::from(demand_per_ks) * u128::from(level.limit.per_ns);
+    demand > u128::from(level.limit.tokens) * KILOSECOND_NS && !is_scarce(&level.limit)
+}
+
+impl Sizing<'_> {
+    /// Books the shares that a session returns. Like reports, these come before an entry's first grant.
+    pub fn return_shares(&mut self, session: SessionId, requests: &[ShareRequest]) {
+        for request in requests {
+            if let Some(shadow) = self.shadow(request.key) {
+                shadow.bucket.return_share(session, request.spent, &mut Tally::default());
+            }
+        }
+    }
+
+    pub fn decide_shares(&mut self, session: SessionId, requests: &[ShareRequest]) -> ShareBatch {
+        let item = |request: &ShareRequest| ShareItem {
+            key: request.key,
+            spent: request.spent,
+            parts: self.grant_share(session, request).unwrap_or(0),
+        };
+        ShareBatch { ttl_ns: ns(TTL), items: requests.iter().map(item).collect() }
+    }
+
+    /// The parts to grant: at most an equal part for each gateway that uses the key.
+    fn grant_share(&mut self, session: SessionId, request: &ShareRequest) -> Option<u8> {
+        let key = request.key;
+        let mut shadow = self.shadow(key)?.clone();
+        let leasing = shadow.leases().iter().map(|lease| lease.session);
+        let sharing = shadow.bucket.shares.iter().map(|share| share.group.session);
+        let gateways: BTreeSet<SessionId> = leasing.chain(sharing).chain([session]).collect();
+        let equal = (SHARED_PARTS_MAX / u8::try_from(gateways.len()).ok()?).max(1);
+        let parts = request.parts_max.min(equal).min(shadow.bucket.free_parts());
+        if parts < request.parts_min {
+            if request.parts_min <= equal {
+                self.recall_shares(key, equal);
+            }
+            return None;
+        }
+        let limit = share_limit(&self.state.limit(key)?, parts)?;
+        // The copy is not advanced again, so the share's times do not matter.
+        let group = ShareGroup { session, since: self.stamp };
+        let fits = shadow.bucket.grant_share(RateShare { group, parts, limit, exp: ClusterTime(u64::MAX) });
+        let level = Level::of(&shadow);
+        let demand = self.demands.total_per_ks(key, self.now);
+        if !fits || exceeds_rate(&level, demand) || falls_behind(&level, shadow.bucket.in_shares(), demand) {
+            return None;
+        }
+        self.shadows.insert(key, Some(shadow));
+        Some(parts)
+    }
+
+    /// Recalls the shares of a key that have more than `parts` parts. Returns whether any gateway is expected to respond.
+    pub(super) fn recall_shares(&mut self, key: Key, parts: u8) -> bool {
+        let shares = self.shadow(key).map(|shadow| shadow.bucket.shares.clone()).unwrap_or_default();
+        let mut awaited = false;
+        for share in shares.iter().filter(|share| share.parts > parts) {
+            awaited |= self.recall_from(key, share.group.session);
+        }
+        awaited
+    }
+}

@@ -1,0 +1,216 @@
+//! Rate shares: a part of one key's rate and burst, which a node refills by its own clock
+//! (docs/internals/quota-algorithm.md).
+//!
+//! With a limit of 320/s and a burst of 640, a share of 5 parts refills at 50/s up to 100 tokens. The ledger's bucket then refills
+//! 50/s slower, and counts the 100 tokens as leased. Nothing is logged while the node spends them.
+//!
+//! The shares of a session form a group with one expiry, so one log entry renews them all. Buckets learn of that expiry only when
+//! they are next used. An expired group is therefore never renewed, because some buckets may have taken their shares back already.
+
+use std::collections::BTreeMap;
+
+use config::quota::Limit;
+use serde::{Deserialize, Serialize};
+
+use super::Ledger;
+use super::allowance::allowance;
+use super::bucket::{Bucket, Tally, signed};
+use super::rules::{Rule, holds};
+use crate::digest::Digester;
+use crate::ids::{ClusterTime, Key, SessionId, Tokens};
+
+/// The protocol that introduced rate shares.
+pub const RATE_SHARES_SINCE: u16 = 5;
+/// A limit is divided into this many parts.
+pub const PARTS: u8 = 32;
+/// The most parts that the shares of one key have together.
+pub const SHARED_PARTS_MAX: u8 = PARTS / 2;
+
+/// The rate and burst of a share with `parts` parts of `limit`. `None` if there is no such share, as for a limit without allowances.
+pub fn share_limit(limit: &Limit, parts: u8) -> Option<Limit> {
+    // This also rules out an overflow below.
+    allowance(limit)?;
+    (1..=SHARED_PARTS_MAX).contains(&parts).then(|| Limit {
+        tokens: limit.tokens * u64::from(parts),
+        per_ns: limit.per_ns * u64::from(PARTS),
+        burst: (limit.burst * u64::from(parts)).div_ceil(u64::from(PARTS)),
+    })
+}
+
+/// Identifies the shares that expire together. This is also its stored layout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ShareGroup {
+    pub session: SessionId,
+    /// The stamp of the batch that began the group.
+    pub since: ClusterTime,
+}
+
+/// One session's share of a bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RateShare {
+    pub group: ShareGroup,
+    pub parts: u8,
+    /// As it was granted. It does not follow a limit change, of which the node learns later.
+    pub limit: Limit,
+    /// The group's expiry when the bucket was last used.
+    pub exp: ClusterTime,
+}
+
+/// The part of a logged batch that renews, returns and grants shares. This is also its stored layout.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShareBatch {
+    /// Time to live of the session's group from the stamp.
+    pub ttl_ns: u64,
+    pub items: Vec<ShareItem>,
+}
+
+/// Returns the session's share of a key, if it has one, and grants another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShareItem {
+    pub key: Key,
+    /// Tokens that the share lacked when the node closed it. 0 if the node never received it.
+    pub spent: Tokens,
+    /// The size of the new share, or 0.
+    pub parts: u8,
+}
+
+/// The result of a [`ShareBatch`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShareOutcome {
+    /// The session's shares from any other group have expired.
+    pub group: ShareGroup,
+    pub ttl_ns: u64,
+    /// One per item.
+    pub grants: Vec<Option<ShareGrant>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShareGrant {
+    pub parts: u8,
+    /// The key's effective limit at the grant.
+    pub of: Limit,
+}
+
+/// The expiry of each group. An expired group is kept until no bucket has a share in it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ShareGroups(pub(crate) BTreeMap<ShareGroup, ClusterTime>);
+
+impl ShareGroups {
+    /// Extends the session's group to `exp`, or begins a new one if that has expired.
+    fn renew(&mut self, session: SessionId, now: ClusterTime, exp: ClusterTime) -> ShareGroup {
+        let new = ShareGroup { session, since: now };
+        match self.0.range_mut(ShareGroup { session, since: ClusterTime(0) }..=new).next_back() {
+            Some((group, old)) if now < *old || !holds(Rule::ExpiredGroupEnds) => {
+                *old = exp.max(*old);
+                *group
+            }
+            _ => {
+                self.0.insert(new, exp);
+                new
+            }
+        }
+    }
+
+    /// A copy of a stored bucket whose shares have their current expiry. Only such a copy may be advanced.
+    pub(super) fn renewed(&self, stored: &Bucket) -> Bucket {
+        let mut bucket = stored.clone();
+        for share in &mut bucket.shares {
+            share.exp = self.0.get(&share.group).copied().unwrap_or(share.exp);
+        }
+        bucket
+    }
+
+    /// Adds nothing if there are none, as before protocol 5.
+    pub(super) fn digest(&self, into: &mut Digester) {
+        for (group, exp) in &self.0 {
+            into.number(group.session.0).number(group.since.0).number(exp.0);
+        }
+    }
+}
+
+impl Bucket {
+    /// The bursts of all shares.
+    pub(crate) fn in_shares(&self) -> Tokens {
+        self.shares.iter().map(|share| share.limit.burst).sum()
+    }
+
+    /// The parts that more shares may have.
+    pub(crate) fn free_parts(&self) -> u8 {
+        self.shares.iter().fold(SHARED_PARTS_MAX, |free, share| free.saturating_sub(share.parts))
+    }
+
+    /// The tokens per `limit.per_ns` that the shares leave to the ledger, rounded down.
+    pub(crate) fn unshared_rate(&self, limit: &Limit) -> u64 {
+        let withheld = self.shares.iter().filter(|_| holds(Rule::ShareTakesRate));
+        withheld.fold(limit.tokens, |left, RateShare { limit: share, .. }| {
+            let rate =
+                (u128::from(share.tokens) * u128::from(limit.per_ns)).div_ceil(share.per_ns.max(1).into());
+            left.saturating_sub(u64::try_from(rate).unwrap_or(u64::MAX))
+        })
+    }
+
+    /// Removes some shares, and returns the sum of their bursts.
+    pub(super) fn remove_shares(&mut self, is_removed: impl Fn(&RateShare) -> bool) -> Tokens {
+        let before = self.in_shares();
+        self.shares = self.shares.iter().filter(|share| !is_removed(share)).copied().collect();
+        before - self.in_shares()
+    }
+
+    /// Takes back a session's share, with its unspent tokens. The bucket must be advanced.
+    pub(crate) fn return_share(&mut self, session: SessionId, spent: Tokens, tally: &mut Tally) {
+        let burst = self.remove_shares(|share| share.group.session == session);
+        let spent = if holds(Rule::ShareReturnsUnspent) { spent.min(burst) } else { 0 };
+        self.central += signed(burst - spent);
+        tally.spent += i128::from(spent);
+    }
+
+    /// Adds a share if the bucket has its tokens and its parts. The bucket must be advanced.
+    pub(crate) fn grant_share(&mut self, share: RateShare) -> bool {
+        let has_tokens = self.central >= signed(share.limit.burst) || !holds(Rule::ShareNeedsTokens);
+        let fits = has_tokens && share.parts <= self.free_parts();
+        if fits {
+            self.central -= signed(share.limit.burst);
+            self.shares = self.shares.iter().copied().chain([share]).collect();
+        }
+        fits
+    }
+}
+
+impl Ledger {
+    pub(super) fn share_batch(&mut self, session: SessionId, batch: &ShareBatch) -> ShareOutcome {
+        let exp = ClusterTime(self.cluster_time.0.saturating_add(batch.ttl_ns));
+        let group = self.share_groups.renew(session, self.cluster_time, exp);
+        let grants = batch.items.iter().map(|item| {
+            self.return_share(session, item);
+            self.grant_share(group, exp, item)
+        });
+        ShareOutcome { group, ttl_ns: batch.ttl_ns, grants: grants.collect() }
+    }
+
+    /// Works for a removed quota too. Otherwise the session's renewals would keep its share forever.
+    fn return_share(&mut self, session: SessionId, item: &ShareItem) {
+        let Some(stored) = self.pages.get(&item.key).filter(|bucket| !bucket.shares.is_empty()) else {
+            return;
+        };
+        let mut bucket = self.share_groups.renewed(stored);
+        self.tables.advance(item.key, &mut bucket, self.cluster_time, &mut self.tally);
+        bucket.return_share(session, item.spent, &mut self.tally);
+        self.pages.set(item.key, bucket);
+    }
+
+    fn grant_share(&mut self, group: ShareGroup, exp: ClusterTime, item: &ShareItem) -> Option<ShareGrant> {
+        let ShareItem { key, parts, .. } = *item;
+        let of = self.limit(key)?;
+        let limit = share_limit(&of, parts)?;
+        let mut tally = Tally::default();
+        let (mut bucket, _) = self.open(key, &mut tally)?;
+        let is_granted = bucket.grant_share(RateShare { group, parts, limit, exp });
+        self.pages.set(key, bucket);
+        self.tally.add(&tally);
+        is_granted.then_some(ShareGrant { parts, of })
+    }
+
+    pub(super) fn sweep_share_groups(&mut self) {
+        self.share_groups.0.retain(|group, exp| self.cluster_time < *exp || self.pages.has_shares_in(group));
+    }
+}
