@@ -3,6 +3,7 @@
 
 pub mod bounded_read;
 pub mod fair_semaphore;
+pub mod lazy_timer;
 pub mod os;
 pub mod outbound;
 pub mod print;

@@ -14,6 +14,7 @@ use http::{HeaderMap, HeaderValue, Method, Uri, Version};
 use quota::cost::Measurement;
 use router::message::body::{BodyError, RequestEnd};
 use router::message::content_coding::AcceptsGzip;
+use router::message::header_set::HeaderSet;
 use router::message::received::Arrival;
 use router::message::request_id::RequestId;
 use router::message::trace_context;
@@ -189,10 +190,12 @@ impl Exchange {
         arrival: Arrival,
         method: Method,
         headers: &HeaderMap,
+        present: HeaderSet,
         request_end: RequestEnd,
     ) -> Box<Self> {
         let trace = around.traces.as_ref().map(|traces| traces.begin(headers, &arrival));
-        let context = trace_context::context(headers);
+        let context =
+            if present.has(HeaderSet::TRACE_CONTEXT) { trace_context::context(headers) } else { None };
         Box::new(Self {
             keyring_checked_at: around.keyring_changed_at.load(Ordering::Acquire),
             observers: around,

@@ -20,6 +20,7 @@ from cluster import PATIENCE_S, free_ports, run, until
 
 REGRESSION = 1.03
 DEFAULT_WORKLOADS = ["plain", "new-connection", "jwt", "jwt-3-quotas", "jwt-3-quotas-monthly", "1000-tenants"]
+DEFAULT_WORKLOADS += ["1000-tenants-usual", "ten-headers"]
 # A node records its first few thousand requests for `explain`, and later only a sample.
 WARM_UP_REQUESTS = 8000
 REQUESTS = 2000

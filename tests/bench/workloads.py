@@ -14,10 +14,12 @@ class Workload:
     tenants: int = 0
     keep_alive: bool = True
     http2_over_tls: bool = False
+    headers: tuple[str, ...] = ()
 
     def requests(self, secret):
         """One HTTP/1.1 request per tenant."""
         head = f"GET {self.path} HTTP/1.1\r\nhost: localhost\r\n".encode()
+        head += "".join(f"{header}\r\n" for header in self.headers).encode()
         if not self.keep_alive:
             head += b"connection: close\r\n"
         now = int(time.time())
@@ -25,15 +27,36 @@ class Workload:
         return [head + credential + b"\r\n" for credential in credentials or [b""]]
 
 
+# With `host`, a request has ten headers. So has the response, with nginx's own five.
+REQUEST_HEADERS = (
+    "user-agent: orders-sdk/4.2.1 (python 3.12; linux)",
+    "accept: application/json",
+    "accept-encoding: gzip, deflate, br",
+    "accept-language: en-US,en;q=0.9",
+    "cache-control: no-cache",
+    "referer: https://app.example.com/orders",
+    "x-client-version: 4.2.1",
+    "x-correlation-id: 7f3c2a9e-51b4-4d0c-9a66-0e8d1c5b7a42",
+    "cookie: theme=dark; region=eu-west",
+)
+RESPONSE_HEADERS = (
+    "Cache-Control no-store",
+    "Vary Accept-Encoding",
+    "X-Content-Type-Options nosniff",
+    "Strict-Transport-Security max-age=31536000",
+    "X-Served-By orders-7d9f",
+)
+
 WORKLOADS = {
     "plain": Workload("/plain"),
+    "ten-headers": Workload("/plain/headers", headers=REQUEST_HEADERS),
     "new-connection": Workload("/plain", keep_alive=False),
     "http2-tls": Workload("/plain", http2_over_tls=True),
     "jwt": Workload("/jwt", tenants=1),
     "jwt-3-quotas": Workload("/quotas", tenants=1),
     "jwt-3-quotas-monthly": Workload("/monthly", tenants=1),
     "1000-tenants": Workload("/quotas", tenants=1000),
-    "1000-tenants-leases": Workload("/leases", tenants=1000),
+    "1000-tenants-usual": Workload("/usual", tenants=1000),
     "100000-tenants": Workload("/quotas", tenants=100_000),
 }
 
@@ -57,8 +80,8 @@ quotas:
     text += route("plain", "access: public")
     text += route("jwt", "access: {issuers: [dev]}")
     text += route("quotas", "access: {issuers: [dev]}, quotas: [per-tenant, per-client, per-route]")
-    # Busy tenants exceed the allowance of this limit, so each needs a lease.
-    text += route("leases", "access: {issuers: [dev]}, quotas: [modest, per-client, per-route]")
+    # Busy tenants exceed the allowance of this limit, so each needs a rate share.
+    text += route("usual", "access: {issuers: [dev]}, quotas: [modest, per-client, per-route]")
     text += route("small", "access: {issuers: [dev]}, quotas: [small]")
     if has_monthly:
         text += route("monthly", "access: {issuers: [dev]}, quotas: [per-tenant, per-client, per-route, monthly]")
@@ -74,6 +97,8 @@ def nginx(folder, listen, upstream_port=None, access_lua=None):
     """One nginx process. It proxies to `upstream_port`, or else responds with 100 bytes. `listen` has its `listen` directives."""
     folder.mkdir()
     location = f"return 200 {100 * 'x'};"
+    added = " ".join(f"add_header {header};" for header in RESPONSE_HEADERS)
+    location = f"location /plain/headers {{ {added} {location} }} {location}"
     upstream = ""
     if upstream_port:
         location = 'proxy_pass http://service; proxy_http_version 1.1; proxy_set_header Connection "";'

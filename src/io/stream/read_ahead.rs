@@ -54,6 +54,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for ReadAhead<S> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if self.bytes.is_empty() {
+            return Pin::new(&mut self.stream).poll_read(cx, buf);
+        }
         let count = buf.remaining().min(self.bytes.len());
         buf.put_slice(&self.bytes.split_to(count));
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);

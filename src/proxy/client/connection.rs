@@ -18,6 +18,7 @@ use config::action::Scheme;
 use config::node::Limits;
 use futures_util::FutureExt;
 use futures_util::task::AtomicWaker;
+use gateway_io::lazy_timer::LazyTimer;
 use gateway_io::proxy_protocol;
 use gateway_io::stream::connection_limit::Activity;
 use gateway_io::stream::read_ahead::ReadAhead;
@@ -131,12 +132,12 @@ pub(super) enum Connection {
 }
 
 impl Connection {
-    /// Serves it until it closes or becomes idle.
+    /// Serves it until it closes or can be parked.
     pub(super) async fn serve(
         self,
         gateway: &Arc<Gateway>,
         drain: &Arc<Drain>,
-    ) -> ControlFlow<CloseReason, Idle> {
+    ) -> ControlFlow<CloseReason, Parked> {
         let (idle, begun) = match self {
             Self::Accepted(accepted) => open(accepted, gateway, drain).await?,
             Self::Woken(idle, begun) => (idle, begun),
@@ -147,6 +148,13 @@ impl Connection {
             Some(_) => Box::pin(http1::<true>(idle, begun, gateway, drain)).await,
         }
     }
+}
+
+/// A connection that stays open without a handler.
+pub(super) enum Parked {
+    Idle(Idle),
+    /// With the client's stream, and what the client sent right after its handshake.
+    Tunnel(Box<Tunnel>, Box<dyn Stream>, Bytes),
 }
 
 /// An HTTP/1.1 connection without hyper and its buffers.
@@ -249,7 +257,7 @@ async fn open(
 /// How long an idle HTTP/1.1 connection keeps its handler and hyper's buffers.
 pub(super) const PARK_AFTER: Duration = Duration::from_secs(2);
 
-/// Serves HTTP/1.1 until the connection closes, or has been idle for [`PARK_AFTER`]. `begun`: when the first request head began.
+/// Serves HTTP/1.1 until the connection closes, becomes a tunnel, or has been idle for [`PARK_AFTER`]. `begun`: when the first request head began.
 ///
 /// The kind of port is a constant, so that requests do not test it.
 async fn http1<const IS_QUOTA_SERVICE: bool>(
@@ -257,7 +265,7 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
     begun: Instant,
     gateway: &Arc<Gateway>,
     drain: &Drain,
-) -> ControlFlow<CloseReason, Idle> {
+) -> ControlFlow<CloseReason, Parked> {
     let Idle { stream, caller } = idle;
     let limits = &gateway.limits;
     let idle_timeout = limits.idle_timeout.min(PARK_AFTER);
@@ -327,7 +335,7 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
         builder.max_headers(limits.headers_max);
     }
     let mut connection = builder.serve_connection(TokioIo::new(stream), service);
-    let mut timer = std::pin::pin!(tokio::time::sleep(limits.head_timeout));
+    let mut timer = LazyTimer::default();
     let mut draining = false;
     let end = poll_fn(|cx| {
         loop {
@@ -338,7 +346,7 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
                 drain.activity.set_waiting();
             }
             if draining || !drain.is_requested(cx) {
-                return pace.poll_timeout(timer.as_mut(), cx).map(CloseReason::TimedOut);
+                return pace.poll_timeout(&mut timer, cx).map(CloseReason::TimedOut);
             }
             // Only after a poll, so that a request that has already arrived gets its response.
             draining = true;
@@ -353,21 +361,18 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
     // hyper has written its last response and releases the stream.
     let parts = connection.into_parts();
     let mut stream = parts.io.into_inner();
-    if let CloseReason::TimedOut(TimeoutKind::Idle) = end {
-        let stream = stream.into_inner().into_inner().into_inner().into_inner();
-        return ControlFlow::Continue(Idle {
-            stream: ReadAhead::new(stream, parts.read_buf),
-            caller: caller.clone(),
-        });
+    let tunnel = upgrade.lock().take().filter(|_| matches!(end, CloseReason::Closed));
+    if tunnel.is_some() && control.has_rejected() {
+        return ControlFlow::Break(CloseReason::WrongProtocol("unclear-before-its-upgrade"));
     }
-    let tunnel = upgrade.lock().take();
-    if let (CloseReason::Closed, Some(tunnel)) = (&end, tunnel) {
-        if control.has_rejected() {
-            return ControlFlow::Break(CloseReason::WrongProtocol("unclear-before-its-upgrade"));
-        }
-        drain.activity.set_busy();
-        Box::pin(tunnel.run(&gateway.recorder, stream, parts.read_buf)).await;
-        return ControlFlow::Break(end);
+    if tunnel.is_some() || matches!(end, CloseReason::TimedOut(TimeoutKind::Idle)) {
+        let stream = stream.into_inner().into_inner().into_inner().into_inner();
+        // A copy, because even an empty rest keeps hyper's buffer alive.
+        let unread = Bytes::copy_from_slice(&parts.read_buf);
+        return ControlFlow::Continue(match tunnel {
+            Some(tunnel) => Parked::Tunnel(tunnel, stream, unread),
+            None => Parked::Idle(Idle { stream: ReadAhead::new(stream, unread), caller: caller.clone() }),
+        });
     }
     drain.activity.set_waiting();
     if let CloseReason::TimedOut(TimeoutKind::Head) = end {

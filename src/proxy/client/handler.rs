@@ -3,7 +3,7 @@
 //! A panic while serving a request fails that handler and closes its connection, and no other. Killing a handler does the same.
 //!
 //! An actor costs more time and memory than the rest of a connection. Handlers are therefore pooled, and an idle HTTP/1.1
-//! connection is parked without a handler until its client sends again.
+//! connection is parked without a handler until its client sends again. A tunnel needs no handler either.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -11,14 +11,17 @@ use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use gateway_io::stream::connection_limit::Slot;
 use parking_lot::Mutex;
 use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef};
 use tokio::sync::watch;
 use tracing::{debug, warn};
+use world::Stream;
 
-use super::connection::{Accepted, CloseReason, Connection, Drain, Idle};
+use super::connection::{Accepted, CloseReason, Connection, Drain, Idle, Parked};
 use crate::pipeline::Gateway;
+use crate::upstream::tunnel::Tunnel;
 
 /// Size of one thread's pool of spare handlers. A handler that does not fit stops.
 pub(super) const SPARE_MAX: usize = 128;
@@ -33,6 +36,7 @@ pub(crate) struct Handlers {
     busy: Mutex<BTreeMap<ActorId, Arc<Drain>>>,
     open: watch::Sender<u32>,
     draining: watch::Sender<bool>,
+    stopped: watch::Sender<bool>,
 }
 
 impl Handlers {
@@ -46,6 +50,7 @@ impl Handlers {
             busy: Mutex::default(),
             open,
             draining,
+            stopped: watch::Sender::new(false),
         })
     }
 
@@ -61,8 +66,9 @@ impl Handlers {
         self.busy.lock().values().for_each(|drain| drain.request());
     }
 
-    /// Kills all handlers, which closes their connections. Idle connections close as in a drain.
+    /// Kills all handlers, which closes their connections. Tunnels and idle connections close too.
     pub(crate) fn stop(&self) {
+        self.stopped.send_replace(true);
         self.draining.send_replace(true);
         self.supervisor.get_children().iter().for_each(ActorCell::kill);
     }
@@ -103,7 +109,7 @@ impl Open {
         Self { handlers, peer: accepted.peer, drain, slot }
     }
 
-    /// Serves the connection until it closes or becomes idle.
+    /// Serves the connection until it closes or can be parked.
     async fn serve(self, connection: Connection) {
         let served = tokio::select! {
             biased;
@@ -111,7 +117,11 @@ impl Open {
             end = self.evicted() => ControlFlow::Break(end),
         };
         match served {
-            ControlFlow::Continue(idle) => drop(tokio::spawn(self.park(idle))),
+            ControlFlow::Continue(Parked::Idle(idle)) => drop(tokio::spawn(self.park(idle))),
+            ControlFlow::Continue(Parked::Tunnel(tunnel, client, early)) => {
+                self.drain.activity.set_busy();
+                tokio::spawn(self.run_tunnel(tunnel, client, early));
+            }
             ControlFlow::Break(end) => self.closed(&end),
         }
     }
@@ -135,6 +145,17 @@ impl Open {
             Ok(connection) => handlers.assign(connection, self).await,
             Err(end) => self.closed(&end),
         }
+    }
+
+    async fn run_tunnel(self, tunnel: Box<Tunnel>, client: Box<dyn Stream>, early: Bytes) {
+        let mut stopped = self.handlers.stopped.subscribe();
+        let end = tokio::select! {
+            biased;
+            _ = stopped.wait_for(|stopped| *stopped) => CloseReason::Closed,
+            () = tunnel.run(&self.handlers.gateway.recorder, client, early) => CloseReason::Closed,
+            end = self.evicted() => end,
+        };
+        self.closed(&end);
     }
 
     async fn evicted(&self) -> CloseReason {

@@ -19,6 +19,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use config::node::{Http2Limits, Limits};
+use gateway_io::lazy_timer::LazyTimer;
 use gateway_io::stream::read_ahead::ReadAhead;
 use h2::server::Builder;
 use h2::{Ping, PingPong, Reason};
@@ -48,8 +49,7 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
     };
     let mut pings = connection.ping_pong().map(|pings| Pings::new(pings, has_received, &limits.http2));
     let mut running = Running::default();
-    let mut timer = std::pin::pin!(tokio::time::sleep(limits.idle_timeout));
-    let mut idle = Idle { since: None, closing: false };
+    let mut idle = Idle { since: None, closing: false, timer: LazyTimer::default() };
     poll_fn(|cx| {
         if drain.is_requested(cx) && idle.close() {
             connection.graceful_shutdown();
@@ -84,7 +84,7 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
                 connection.abrupt_shutdown(Reason::NO_ERROR);
                 continue;
             }
-            ready!(idle.poll_late(running.is_empty(), limits, timer.as_mut(), cx));
+            ready!(idle.poll_late(running.is_empty(), limits, cx));
             if !idle.close() {
                 return Poll::Ready(CloseReason::TimedOut(TimeoutKind::Idle));
             }
@@ -159,6 +159,7 @@ impl Pings {
 struct Idle {
     since: Option<Instant>,
     closing: bool,
+    timer: LazyTimer,
 }
 
 impl Idle {
@@ -169,29 +170,13 @@ impl Idle {
     }
 
     /// Ready if there was no stream for too long.
-    fn poll_late(
-        &mut self,
-        is_empty: bool,
-        limits: &Limits,
-        mut timer: Pin<&mut Sleep>,
-        cx: &mut Context<'_>,
-    ) -> Poll<()> {
+    fn poll_late(&mut self, is_empty: bool, limits: &Limits, cx: &mut Context<'_>) -> Poll<()> {
         if !is_empty {
             self.since = None;
             return Poll::Pending;
         }
         let timeout = if self.closing { limits.head_timeout } else { limits.idle_timeout };
         let deadline = *self.since.get_or_insert_with(Instant::now) + timeout;
-        if timer.deadline() > deadline {
-            timer.as_mut().reset(deadline);
-        }
-        // The timer may fire early, because it was set before the last stream ended.
-        loop {
-            ready!(timer.as_mut().poll(cx));
-            if Instant::now() >= deadline {
-                return Poll::Ready(());
-            }
-            timer.as_mut().reset(deadline);
-        }
+        self.timer.poll_until(deadline, cx)
     }
 }

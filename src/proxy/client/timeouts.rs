@@ -4,18 +4,18 @@
 //! response is being written, other deadlines apply. All of this runs in one task, and the clock is only read when that task
 //! is about to wait.
 
-use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use gateway_io::lazy_timer::LazyTimer;
 use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Instant, Sleep};
+use tokio::time::Instant;
 
 /// Which timeout expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,20 +99,10 @@ impl Timeouts {
         }
     }
 
-    /// Ready when a timeout has expired. To save work on busy connections, the timer is only moved if it would fire too late.
-    /// If it fires too early, it is reset.
-    pub(crate) fn poll_timeout(&self, mut timer: Pin<&mut Sleep>, cx: &mut Context<'_>) -> Poll<TimeoutKind> {
+    /// Ready when a timeout has expired.
+    pub(crate) fn poll_timeout(&self, timer: &mut LazyTimer, cx: &mut Context<'_>) -> Poll<TimeoutKind> {
         let Some((late, deadline)) = self.deadline(Instant::now) else { return Poll::Pending };
-        if timer.deadline() > deadline {
-            timer.as_mut().reset(deadline);
-        }
-        loop {
-            ready!(timer.as_mut().poll(cx));
-            if Instant::now() >= deadline {
-                return Poll::Ready(late);
-            }
-            timer.as_mut().reset(deadline);
-        }
+        timer.poll_until(deadline, cx).map(|()| late)
     }
 }
 
@@ -260,15 +250,5 @@ mod tests {
         let _ = pace.wrote(Poll::Ready(()));
         let later = begin + IDLE;
         assert_eq!(pace.deadline(|| later), Some((TimeoutKind::Head, later + HEAD)));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_timer_that_fires_early_does_not_shorten_the_timeout() {
-        let begin = Instant::now();
-        let pace = Timeouts::begun(begin, HEAD, IDLE);
-        pace.response_finished();
-        let mut timer = std::pin::pin!(tokio::time::sleep(Duration::from_secs(1)));
-        let late = std::future::poll_fn(|cx| pace.poll_timeout(timer.as_mut(), cx)).await;
-        assert_eq!((late, begin.elapsed()), (TimeoutKind::Idle, IDLE));
     }
 }

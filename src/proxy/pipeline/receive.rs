@@ -8,6 +8,7 @@ use http::{HeaderValue, Method, header};
 use router::message::body::{ClientBody, Incoming};
 use router::message::caller::Caller;
 use router::message::grpc;
+use router::message::header_set::HeaderSet;
 use router::message::received::{Arrival, Received};
 use router::rejection::Rejection;
 use telemetry::access_log;
@@ -31,7 +32,7 @@ pub fn begin(
     caller: &Arc<Caller>,
     request: http::Request<Option<Incoming>>,
 ) -> PendingRequest {
-    begin_with(gateway, caller, request, Received::check)
+    begin_with(gateway, caller, request, Received::check_classified)
 }
 
 /// [`begin`] with another validation.
@@ -40,33 +41,35 @@ pub(super) fn begin_with(
     gateway: &Gateway,
     caller: &Arc<Caller>,
     request: http::Request<Option<Incoming>>,
-    validate: impl FnOnce(Parts, ClientBody, Arrival) -> Result<Received, Rejection>,
+    validate: impl FnOnce(HeaderSet, Parts, ClientBody, Arrival) -> Result<Received, Rejection>,
 ) -> PendingRequest {
     let arrival = Arrival { id: gateway.ids.next(), caller: caller.clone(), at: Instant::now() };
     gateway.recorder.received();
     let limits = &gateway.limits;
     let (parts, incoming) = request.into_parts();
     let method = parts.method.clone();
+    let present = HeaderSet::of(&parts.headers);
     // A rejected gRPC call gets status 200, which would open a tunnel in response to CONNECT.
-    let grpc = grpc::content_type(&parts.headers).filter(|_| method != Method::CONNECT).cloned();
+    let may_be_grpc = present.has(HeaderSet::CONTENT_TYPE) && method != Method::CONNECT;
+    let grpc = if may_be_grpc { grpc::content_type(&parts.headers).cloned() } else { None };
     let credit = Credit::new(limits.body_rate_min);
     let body = ClientBody::new(incoming, limits.body_bytes_max, limits.body_idle_timeout, credit);
     let end = body.request_end();
     let mut exchange =
-        Exchange::begin(gateway.observers.clone(), arrival.clone(), method, &parts.headers, end);
+        Exchange::begin(gateway.observers.clone(), arrival.clone(), method, &parts.headers, present, end);
     if let Some(trace) = &mut exchange.attempts.trace {
         trace.received(&parts, caller);
     }
     exchange.target = access_log::capture(&parts);
-    exchange.origin = parts.headers.get(header::ORIGIN).cloned();
-    if exchange.origin.is_some() {
+    if present.has(HeaderSet::ORIGIN) {
+        exchange.origin = parts.headers.get(header::ORIGIN).cloned();
         exchange.cors_target = Some((parts.uri.clone(), parts.headers.get(header::HOST).cloned()));
     }
     let received = if parts.headers.len() > limits.headers_max {
         // Only HTTP/2 gets here: hyper enforces the limit for HTTP/1.1.
         Err(Rejection::TooManyHeaders { fields_max: limits.headers_max })
     } else {
-        validate(parts, body, arrival)
+        validate(present, parts, body, arrival)
     };
     if let Some(target) = &mut exchange.target {
         access_log::redact(target, || {

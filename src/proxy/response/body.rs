@@ -340,8 +340,14 @@ mod tests {
             let caller = Arc::new(Caller::plain(([127, 0, 0, 1], 1).into()));
             let arrival = Arrival { id: RequestId(1), caller, at: Instant::now() };
             let end = ClientBody::empty().request_end();
-            let mut exchange =
-                Exchange::begin(Arc::new(around), arrival, Method::GET, &HeaderMap::new(), end);
+            let mut exchange = Exchange::begin(
+                Arc::new(around),
+                arrival,
+                Method::GET,
+                &HeaderMap::new(),
+                Default::default(),
+                end,
+            );
             exchange.identity = identity;
             let mut body = ResponseBody::from(BodySource::Local(Some(Bytes::from_static(b"event"))));
             body.carry(exchange);

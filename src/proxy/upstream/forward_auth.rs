@@ -86,7 +86,7 @@ Rejection::ProviderDown
 }
 
 /// Returns the service's decision. A 5xx response is an error, not a denial.
-async fn call(pool: &Pool, outgoing: Outgoing) -> Result<Response<Bytes>, SubrequestError> {
+async fn call(pool: &Pool, outgoing: Box<Outgoing>) -> Result<Response<Bytes>, SubrequestError> {
     let (mut parts, body) = subrequest::send(pool, outgoing).await?.into_parts();
     if parts.status.is_server_error() {
         return Err(SubrequestError::Status(parts.status));

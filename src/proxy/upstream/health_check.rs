@@ -1,13 +1,12 @@
 //! Active health checks over HTTP and gRPC: the request, and the evaluation of its response.
 
 use bytes::Bytes;
-use config::upstream::{HealthCheck, Protocol, Upstream};
+use config::upstream::HealthCheck;
 use http::header::{self, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use http_body::Body;
 use http_body_util::BodyExt;
 use router::message::body::ClientBody;
-use router::message::head;
 
 use super::endpoints::Address;
 
@@ -38,22 +37,12 @@ pub fn request(check: &HealthCheck) -> Option<Request<ClientBody>> {
     Some(request)
 }
 
-/// Adds the check's `Host`, or else that of `target`. `None`: the host is not valid in a request.
-pub fn addressed(
-    mut request: Request<ClientBody>,
-    check: &HealthCheck,
-    upstream: &Upstream,
-    target: &Address,
-) -> Option<Request<ClientBody>> {
-    let host = match &check.host {
-        Some(host) => HeaderValue::try_from(host).ok()?,
-        None => target.host_header.clone()?,
-    };
-    match upstream.protocol {
-        Protocol::Http1 => drop(request.headers_mut().insert(header::HOST, host)),
-        Protocol::Http2 => head::to_http2(&mut request, &host, upstream.tls.is_some())?,
+/// The check's `Host`, or else that of `target`. `None`: the host is not valid in a request.
+pub fn host(check: &HealthCheck, target: &Address) -> Option<HeaderValue> {
+    match &check.host {
+        Some(host) => HeaderValue::try_from(host).ok(),
+        None => target.host_header.clone(),
     }
-    Some(request)
 }
 
 /// A gRPC frame with a `HealthCheckRequest`. The service name is shorter than 128 bytes.
@@ -94,6 +83,7 @@ async fn body_prefix(response: Response<impl Body<Data = Bytes> + Unpin>) -> Vec
 
 #[cfg(test)]
 mod tests {
+    use config::upstream::Upstream;
     use http_body_util::Full;
 
     use super::*;

@@ -88,10 +88,10 @@ impl IdempotentRequest {
         self,
         pool: &Arc<Pool>,
         checks: &StepServices,
-        mut outgoing: Outgoing,
+        mut outgoing: Box<Outgoing>,
         attempts: &mut Attempts,
     ) -> Result<IdempotentResponse, Rejection> {
-        let body = ReplayableBody::buffer(outgoing.request.body_mut(), BODY_BYTES_MAX as u64).await?;
+        let body = ReplayableBody::buffer(&mut outgoing.body, BODY_BYTES_MAX as u64).await?;
         let pool = Arc::clone(pool);
         let store = Arc::clone(&checks.idempotency);
         let mut attempt = [0; 16];
@@ -116,7 +116,7 @@ impl IdempotentRequest {
         pool: &Pool,
         store: IdempotencyStore,
         attempt: [u8; 16],
-        outgoing: Outgoing,
+        outgoing: Box<Outgoing>,
         body: ReplayableBody,
         attempts: &mut Attempts,
     ) -> Result<IdempotentResponse, Rejection> {
@@ -146,15 +146,16 @@ impl IdempotentRequest {
                 return Err(IdempotencyConflict::Undecided.into());
             }
         }
-        let reply = match forward(pool, Outgoing { is_at_most_once: true, ..outgoing }, attempts).await {
-            Ok(reply) => reply,
-            Err(rejection) => {
-                if attempts.count == 0 {
-                    drop(tokio::spawn(records.release()));
+        let reply =
+            match forward(pool, Box::new(Outgoing { is_at_most_once: true, ..*outgoing }), attempts).await {
+                Ok(reply) => reply,
+                Err(rejection) => {
+                    if attempts.count == 0 {
+                        drop(tokio::spawn(records.release()));
+                    }
+                    return Err(rejection);
                 }
-                return Err(rejection);
-            }
-        };
+            };
         let (parts, Content::Body(body)) = reply.response.into_parts() else {
             return Err(Rejection::Internal { why: "an idempotent request switched protocols" });
         };

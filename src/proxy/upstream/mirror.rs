@@ -53,7 +53,7 @@ impl Mirrors {
         let takes_trailers = outgoing.takes_trailers && mirror.upstream.protocol == Protocol::Http2;
         let mut parts = super::stamp::mirrored(&outgoing.request, takes_trailers);
         mirror.untrusted.remove(&mut parts.headers);
-        let body = outgoing.request.body_mut();
+        let body = &mut outgoing.body;
         let pending_body = (!body.is_empty()).then(|| {
             let (tee, receiver) = Tee::new(mirror.mirror.body_bytes_max, Arc::clone(&permit));
             body.copy_to(tee);
@@ -80,7 +80,7 @@ impl Mirrors {
 
     /// A permit for the copy, or the `outcome` label that says why it is skipped.
     fn permit(&self, mirror: &MirrorRule, outgoing: &Outgoing) -> Result<Permit<Owner>, &'static str> {
-        if outgoing.request.body().size_hint().lower() > mirror.mirror.body_bytes_max {
+        if outgoing.body.size_hint().lower() > mirror.mirror.body_bytes_max {
             return Err("too-large");
         }
         self.permits.try_acquire_share(&outgoing.owner).ok_or("busy")
@@ -90,12 +90,12 @@ impl Mirrors {
 /// Waits for the request body, sends the copy, and returns its `outcome` label.
 async fn send(
     pool: &Pool,
-    mut copy: Outgoing,
+    mut copy: Box<Outgoing>,
     pending_body: Option<oneshot::Receiver<TeeResult>>,
 ) -> &'static str {
     if let Some(pending_body) = pending_body {
         match pending_body.await {
-            Ok(TeeResult::Complete(body)) => *copy.request.body_mut() = body.replay(),
+            Ok(TeeResult::Complete(body)) => copy.body = body.replay(),
             Ok(TeeResult::TooLarge) => return "too-large",
             Err(_) => return "incomplete",
         }
@@ -109,7 +109,7 @@ async fn send(
 }
 
 /// Sends the copy, discards the response body, and returns the class of the status.
-async fn status_class(pool: &Pool, copy: Outgoing) -> Result<&'static str, SubrequestError> {
+async fn status_class(pool: &Pool, copy: Box<Outgoing>) -> Result<&'static str, SubrequestError> {
     let (parts, mut body) = subrequest::send(pool, copy).await?.into_parts();
     while let Some(frame) = body.frame().await {
         frame?;

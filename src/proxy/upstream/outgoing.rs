@@ -13,8 +13,10 @@ use http::{Method, Request};
 use http_body::Body;
 use router::RouteRule;
 use router::message::body::ClientBody;
+use router::message::header_set::HeaderSet;
 use router::message::interim::Interim;
 use router::message::named_values::cookies;
+use router::message::proxy_headers::ProxyHeaders;
 use router::message::received::Arrival;
 use router::message::upgrade::{self, Upgrade};
 use router::message::{credential, grpc, head, paths};
@@ -35,7 +37,10 @@ pub struct Outgoing {
     pub(super) traffic: Traffic,
     /// Whose share of the upstream's connections it counts against.
     pub(super) owner: Owner,
-    pub(super) request: Box<Request<ClientBody>>,
+    pub(super) request: Request<()>,
+    pub(super) body: ClientBody,
+    /// `None`: they are in `request`, or it gets none.
+    pub(super) proxy_headers: Option<ProxyHeaders>,
     /// From the route's `timeout` or a shorter `grpc-timeout`: the instant, and its distance from the arrival.
     pub(super) deadline: Option<(Instant, Duration)>,
     pub(super) arrival: Arrival,
@@ -66,7 +71,7 @@ impl Outgoing {
         stamp: bool,
         aimed: UpstreamBound,
         interim: Option<Arc<Interim>>,
-    ) -> Result<Self, Rejection> {
+    ) -> Result<Box<Self>, Rejection> {
         let (admitted, place) = aimed.into_parts();
         let rule = admitted.rule().clone();
         let flags = admitted.flags();
@@ -87,10 +92,12 @@ impl Outgoing {
             ),
             _ => None,
         };
+        let present = admitted.received().present();
         let (mut parts, mut body, arrival, spent) = admitted.into_parts();
-        let takes_trailers = head::accepts_trailers(&parts.headers);
+        let takes_trailers = present.has(HeaderSet::HOP_BY_HOP) && head::accepts_trailers(&parts.headers);
         let route_timeout = rule.route.timeout.unwrap_or(upstream.response_timeout);
-        let grpc_timeout = grpc::timeout(&parts.headers).filter(|timeout| *timeout < route_timeout);
+        let grpc_timeout = if present.has(HeaderSet::GRPC) { grpc::timeout(&parts.headers) } else { None };
+        let grpc_timeout = grpc_timeout.filter(|timeout| *timeout < route_timeout);
         let nonce = || {
             let mut nonce = [0; router::message::websocket::NONCE_BYTES];
             world.rng.fill(&mut nonce);
@@ -102,7 +109,16 @@ impl Outgoing {
         if is_of_stream && upstream.protocol == Protocol::Http2 {
             return Err(Rejection::NotSupported { what: "the upstream does not support protocol upgrades" });
         }
-        head::prepare(&mut parts, &arrival, rule.route.prefix_to_strip(), &rule.lookalikes);
+        let mut proxy_headers = Some(head::prepare(
+            &mut parts,
+            present,
+            &arrival,
+            rule.route.prefix_to_strip(),
+            &rule.lookalikes,
+        ));
+        if let Some(proxy_headers) = proxy_headers.take_if(|_| needs_all_headers(&rule)) {
+            proxy_headers.insert(&arrival, &mut parts.headers);
+        }
         if let (AccessRule::Token(access), Some(asked)) = (&rule.access, rule.route.access.token()) {
             credential::remove(&access.locations, forwarded_place, &mut parts);
             let token = session_token.filter(|_| asked.forward_credential);
@@ -132,28 +148,29 @@ impl Outgoing {
         }
         let deadline = grpc_timeout.or(rule.route.timeout).map(|timeout| (arrival.at + timeout, timeout));
         if body.size_hint().exact().is_some() {
-            // A body of known length has no trailers.
-            parts.headers.remove(header::TRAILER);
+            if present.has(HeaderSet::FRAMING) {
+                // A body of known length has no trailers.
+                parts.headers.remove(header::TRAILER);
+            }
             if body.is_empty() && matches!(parts.method, Method::POST | Method::PUT | Method::PATCH) {
                 // An HTTP/2 client may omit the length, but some HTTP/1.1 servers require it.
                 parts.headers.entry(header::CONTENT_LENGTH).or_insert(HeaderValue::from_static("0"));
             }
-        } else if upstream.protocol == Protocol::Http1 {
-            // Without this header, hyper would drop a GET or HEAD body of unknown length.
-            parts.headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
         if upstream.protocol == Protocol::Http2 && grpc::content_type(&parts.headers).is_some() {
             body.set_grpc(rule.route.stream_idle_timeout);
         }
         body.set_trailer_edits(&rule.edits);
-        Ok(Self {
+        Ok(Box::new(Self {
             upstream: Arc::clone(upstream),
             // A second attempt would cost what no quota has reserved.
             is_at_most_once: rule.meter.is_some(),
             rule,
             traffic: Traffic::Requests,
             owner,
-            request: Box::new(Request::from_parts(parts, body)),
+            request: Request::from_parts(parts, ()),
+            body,
+            proxy_headers,
             deadline,
             arrival,
             client_scheme,
@@ -162,7 +179,7 @@ impl Outgoing {
             interim,
             is_forward_auth: false,
             key,
-        })
+        }))
     }
 
     /// A mirror or forward-auth request. The caller applies the timeout.
@@ -173,13 +190,16 @@ impl Outgoing {
         owner: Owner,
         arrival: Arrival,
         request: Request<ClientBody>,
-    ) -> Self {
-        Self {
+    ) -> Box<Self> {
+        let (parts, body) = request.into_parts();
+        Box::new(Self {
             rule,
             upstream,
             traffic,
             owner,
-            request: Box::new(request),
+            request: Request::from_parts(parts, ()),
+            body,
+            proxy_headers: None,
             deadline: None,
             client_scheme: arrival.caller.scheme,
             arrival,
@@ -189,8 +209,16 @@ impl Outgoing {
             is_forward_auth: traffic == Traffic::Requests,
             key: None,
             is_at_most_once: false,
-        }
+        })
     }
+}
+
+/// Whether the route may read or change the [`ProxyHeaders`] of a request.
+fn needs_all_headers(rule: &RouteRule) -> bool {
+    rule.mirror.is_some()
+        || rule.forward_auth.is_some()
+        || rule.route.stale_if_error.is_some()
+        || rule.edits.request.names().chain(rule.identity_headers.names()).any(ProxyHeaders::may_include)
 }
 
 /// The key for consistent hashing. `None`: the request lacks the header or cookie.

@@ -3,12 +3,12 @@
 
 mod connect;
 mod discovery;
-mod early_close;
 mod http2;
 mod idle;
 mod long_lived;
 mod maintenance;
 mod pooled;
+mod transport;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -23,11 +23,8 @@ use config::upstream::{Protocol, Upstream};
 use gateway_io::fair_semaphore::{FairSemaphore, Permit, QueueFull};
 use gateway_io::stream::tls_client::TlsClient;
 use http::HeaderMap;
-use hyper::client::conn::http1::SendRequest;
 use parking_lot::Mutex;
-use router::message::body::ClientBody;
 use router::rejection::Rejection;
-use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 use world::capacity::{Owner, Usage};
 use world::{BootNs, World};
@@ -35,7 +32,9 @@ use world::{BootNs, World};
 use self::http2::{Http2Connections, Http2Stream};
 use self::idle::Idle;
 use self::long_lived::{LongLivedLimit, WorkerLimit};
-pub(super) use self::pooled::{PooledConnection, ResponseWait, is_failure};
+pub(super) use self::pooled::{PooledConnection, ResponseWait};
+pub(super) use self::transport::SendError;
+use self::transport::{Http1Connection, Transport};
 use super::credential::CredentialCache;
 use super::endpoints::{Address, AllEndpoints, EndpointConstraints, Endpoints};
 
@@ -90,31 +89,8 @@ struct Group {
     survives_streams: AtomicBool,
 }
 
-/// An HTTP/1.1 connection. Dropping it closes the connection.
-#[derive(Debug)]
-struct Http1Connection {
-    sender: SendRequest<ClientBody>,
-    opened: Instant,
-    task: AbortHandle,
-}
-
-impl Drop for Http1Connection {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
 /// The length of the wait queue, per unit of `connections_max`.
 const WAITERS_PER_CONNECTION: usize = 4;
-
-/// What a request is sent on.
-#[derive(Debug)]
-enum Transport {
-    /// An exclusive HTTP/1.1 connection.
-    Http1(Http1Connection),
-    /// A stream of an HTTP/2 connection. Boxed, because it is much larger.
-    Http2(Box<Http2Stream>),
-}
 
 impl Group {
     fn new(upstream: Arc<Upstream>, endpoints: Arc<Endpoints>, pool: &Pool) -> Self {
@@ -176,9 +152,16 @@ impl Group {
     }
 
     /// A connection to `address` that is available now, and whether it was used before.
-    fn ready(&self, address: &Address, wish: &EndpointConstraints) -> Option<(Transport, bool)> {
+    fn ready(
+        &self,
+        address: &Address,
+        wish: &EndpointConstraints,
+        now: Instant,
+    ) -> Option<(Transport, bool)> {
         match self.upstream.protocol {
-            Protocol::Http1 => self.take_idle(address.id, wish).map(|link| (Transport::Http1(link), true)),
+            Protocol::Http1 => {
+                self.take_idle(address.id, wish, now).map(|link| (Transport::Http1(link), true))
+            }
             Protocol::Http2 => self.shared(address).stream().map(http2_transport),
         }
     }
@@ -191,8 +174,8 @@ impl Group {
             has(*address) || shared.count() > 0
         });
         let is_usable =
-            |it: &Idle| !it.link.sender.is_closed() && it.since.elapsed() < idle_timeout && has(it.address);
-        self.idle.lock().retain(is_usable);
+            |it: &mut Idle| it.link.client.is_quiet() && it.since.elapsed() < idle_timeout && has(it.address);
+        self.idle.lock().retain_mut(is_usable);
     }
 
     /// Time since the group was last used.
@@ -249,11 +232,12 @@ impl Pool {
         traffic: Traffic,
         owner: &Owner,
         wish: &EndpointConstraints,
+        now: Instant,
     ) -> Option<Box<PooledConnection>> {
         let group = self.group(upstream, traffic);
         let permit = group.permits.try_acquire(owner)?;
         let address = group.endpoints.pick(wish, || self.world.clock.boot())?;
-        let wire = group.ready(&address, wish)?;
+        let wire = group.ready(&address, wish, now)?;
         group.endpoints.advance();
         Some(PooledConnection::new(group, address, wire, permit))
     }
@@ -280,7 +264,7 @@ impl Pool {
         let mut is_first = true;
         while let Some(address) = group.endpoints.pick(&wish, || self.world.clock.boot()) {
             group.endpoints.advance();
-            let opened = match (!fresh).then(|| group.ready(&address, &wish)).flatten() {
+            let opened = match (!fresh).then(|| group.ready(&address, &wish, Instant::now())).flatten() {
                 Some(ready) => Ok(ready),
                 None => {
                     if wish.is_unrepeatable {

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::upstream::Protocol;
-use gateway_io::stream::rate::Credit;
 use http_body::{Body, Frame, SizeHint};
-use router::message::body::{BodyError, ReadTimeout, RequestEnd, cleaned};
+use router::message::body::{BodyError, RequestEnd, cleaned};
 use router::message::head;
 use router::message::upload::Upload;
 use tokio::time::Instant;
@@ -22,12 +21,15 @@ use super::streaming::STREAM_AFTER;
 /// body, and is closed if the body is dropped earlier.
 #[derive(Debug)]
 pub struct UpstreamBody {
-    incoming: hyper::body::Incoming,
-    silence: ReadTimeout,
+    idle_timeout: Duration,
+    /// Set while the reader waits for data, so that a slow client does not count against the upstream.
+    idle_at: Option<Instant>,
+    /// `None`: the body has ended.
     lease: Option<(Box<PooledConnection>, RequestEnd)>,
     /// Set if the response is being stored for `stale_if_error`.
     cache_writer: Option<Box<CacheWriter>>,
     kind: BodyKind,
+    error: Option<BodyError>,
 }
 
 /// Whether a response body is a stream.
@@ -48,16 +50,20 @@ impl BodyKind {
 
 impl UpstreamBody {
     pub(super) fn new(
-        incoming: hyper::body::Incoming,
-        idle_timeout: Duration,
         lease: Box<PooledConnection>,
+        idle_timeout: Duration,
         request_end: RequestEnd,
         kind: BodyKind,
     ) -> Self {
-        let silence = ReadTimeout::new(idle_timeout, Credit::unlimited());
-        let mut body =
-            Self { incoming, silence, lease: Some((lease, request_end)), cache_writer: None, kind };
-        if body.incoming.is_end_stream() {
+        let mut body = Self {
+            idle_timeout,
+            idle_at: None,
+            error: None,
+            lease: Some((lease, request_end)),
+            cache_writer: None,
+            kind,
+        };
+        if body.is_end_stream() {
             body.release();
         }
         body
@@ -65,7 +71,7 @@ impl UpstreamBody {
 
     /// Stores the body in the stale-if-error cache if it completes.
     pub(super) fn store_in(&mut self, cache_writer: Box<CacheWriter>) {
-        if self.incoming.is_end_stream() {
+        if self.is_end_stream() {
             cache_writer.commit();
         } else {
             self.cache_writer = Some(cache_writer);
@@ -78,10 +84,10 @@ impl UpstreamBody {
     /// arrived or, if there is none, the request body was still being sent.
     fn is_reset(&self) -> bool {
         let is_http2 = self.lease.as_ref().is_some_and(|(lease, _)| lease.protocol().0 == Protocol::Http2);
-        if !is_http2 || self.incoming.is_end_stream() {
+        if !is_http2 || self.is_end_stream() {
             return false;
         }
-        match self.incoming.size_hint().exact() {
+        match self.size_hint().exact() {
             Some(left_bytes) => left_bytes > 0,
             None => self.lease.as_ref().is_some_and(|(_, end)| end.result() == Some(Ok(()))),
         }
@@ -107,11 +113,17 @@ impl UpstreamBody {
     }
 
     /// Counts the incomplete body as a failure of the endpoint.
-    fn fail(&mut self) {
+    ///
+    /// The next poll returns the error. A client connection discards what it has buffered at an error, so it must first write the
+    /// head and the data that arrived in the same read.
+    fn fail<T>(&mut self, error: BodyError, cx: &Context<'_>) -> Poll<T> {
+        self.error = Some(error);
         self.cache_writer = None;
         if let Some((mut lease, _)) = self.lease.take() {
             lease.failed();
         }
+        cx.waker().wake_by_ref();
+        Poll::Pending
     }
 
     /// Completes the response. The connection is reused only if the request was sent completely, too.
@@ -135,20 +147,22 @@ impl Body for UpstreamBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let Poll::Ready(next) = Pin::new(&mut self.incoming).poll_frame(cx) else {
+        let Self { lease: Some((lease, _)), idle_at, idle_timeout, .. } = &mut *self else {
+            return Poll::Ready(self.error.map(Err));
+        };
+        let Poll::Ready(next) = Pin::new(&mut **lease).poll_frame(cx) else {
+            let expiry = lease.poll_until(*idle_at.get_or_insert_with(|| Instant::now() + *idle_timeout), cx);
             if self.is_upload_timed_out(cx) {
-                self.fail();
-                return Poll::Ready(Some(Err(BodyError::Broken)));
+                return self.fail(BodyError::Broken, cx);
             }
-            ready!(self.silence.poll(cx));
+            ready!(expiry);
             if matches!(self.kind, BodyKind::Stream) {
                 // A healthy endpoint may have nothing to send.
                 self.lease = None;
             }
-            self.fail();
-            return Poll::Ready(Some(Err(BodyError::TimedOut)));
+            return self.fail(BodyError::TimedOut, cx);
         };
-        self.silence.on_frame(0);
+        *idle_at = None;
         match next {
             Some(Ok(frame)) => {
                 self.detect_stream();
@@ -157,19 +171,13 @@ impl Body for UpstreamBody {
                 {
                     self.cache_writer = None;
                 }
-                if self.incoming.is_end_stream() {
+                if self.is_end_stream() {
                     self.release();
                 }
                 Poll::Ready(Some(Ok(cleaned(frame, head::clean_trailers))))
             }
-            Some(Err(_)) => {
-                self.fail();
-                Poll::Ready(Some(Err(BodyError::Broken)))
-            }
-            None if self.is_reset() => {
-                self.fail();
-                Poll::Ready(Some(Err(BodyError::Broken)))
-            }
+            Some(Err(error)) => self.fail(error, cx),
+            None if self.is_reset() => self.fail(BodyError::Broken, cx),
             None => {
                 self.release();
                 Poll::Ready(None)
@@ -178,10 +186,14 @@ impl Body for UpstreamBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.incoming.is_end_stream()
+        self.lease.as_ref().map_or(self.error.is_none(), |(lease, _)| lease.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.incoming.size_hint()
+        match &self.lease {
+            Some((lease, _)) => lease.size_hint(),
+            None if self.error.is_none() => SizeHint::with_exact(0),
+            None => SizeHint::default(),
+        }
     }
 }

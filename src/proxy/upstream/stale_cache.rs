@@ -21,7 +21,7 @@ use router::rule::Choice;
 use world::BootNs;
 use world::capacity::{self, Holdings, Usage};
 
-use super::pool::is_failure;
+use super::response_head::is_failure;
 use super::{Content, Outgoing, Reply};
 use crate::steps::UpstreamBound;
 
@@ -162,7 +162,7 @@ impl StaleCache {
         let headers = request.headers();
         let is_delete = request.method() == Method::DELETE;
         let is_plain_get = request.method() == Method::GET
-            && request.body().is_empty()
+            && outgoing.body.is_empty()
             && !headers.contains_key(header::RANGE)
             && outgoing.upgrade.is_none();
         if !is_plain_get && !is_delete {
@@ -250,7 +250,7 @@ impl CacheAccess {
         }
         let why = match replied {
             replied if self.is_delete => return replied,
-            Ok(mut reply) if !is_failure(&reply.response) => {
+            Ok(mut reply) if !is_failure(reply.response.status(), reply.response.headers()) => {
                 self.store(&mut reply.response);
                 return Ok(reply);
             }

@@ -24,7 +24,10 @@ pub(super) enum SubrequestError {
     Timeout,
 }
 
-pub(super) async fn send(pool: &Pool, outgoing: Outgoing) -> Result<Response<UpstreamBody>, SubrequestError> {
+pub(super) async fn send(
+    pool: &Pool,
+    outgoing: Box<Outgoing>,
+) -> Result<Response<UpstreamBody>, SubrequestError> {
     match forward(pool, outgoing, &mut Attempts::default()).await?.response.into_parts() {
         (parts, Content::Body(body)) => Ok(Response::from_parts(parts, body)),
         (_, Content::Tunnel(_)) => Err(SubrequestError::SwitchedProtocols),

@@ -1,44 +1,48 @@
 //! Tunnels for WebSocket and other protocol upgrades: copies bytes in both directions until both sides have closed.
 //!
-//! The bytes are not inspected. The client's connection task drives the tunnel, so the tunnel ends with it and keeps
-//! counting against the connection limit. The upstream connection counts against `long_lived_max`.
+//! The bytes are not inspected. The client's connection keeps counting against the connection limit.
+//! The upstream connection counts against `long_lived_max`.
 
+use std::future::poll_fn;
 use std::io;
+use std::mem::MaybeUninit;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
 use config::ids::{RouteName, UpstreamName};
 use futures_util::future::OptionFuture;
-use hyper::upgrade::Upgraded;
-use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use telemetry::Recorder;
 use telemetry::exchange::{Exchange, ResponseEnd};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::debug;
+use world::Stream;
 
 use super::pool::PooledConnection;
 
-/// The buffer size of each direction.
-const BUFFER_BYTES: usize = 8 << 10;
+/// The most that each direction holds in memory.
+const BUFFER_BYTES: usize = 16 << 10;
 
 /// How often a silent tunnel checks for revocation. Data is never forwarded without a check.
 const REVOCATION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// An upstream connection that has switched protocols.
-#[derive(Debug)]
 pub struct SwitchedConnection {
-    stream: Upgraded,
-    lease: Box<PooledConnection>,
-    idle_timeout: Duration,
+    pub(super) stream: Box<dyn Stream>,
+    /// What the upstream sent right after its handshake.
+    pub(super) early: Bytes,
+    /// Held until the tunnel closes.
+    pub(super) lease: Box<PooledConnection>,
+    pub(super) idle_timeout: Duration,
 }
 
-impl SwitchedConnection {
-    /// `lease` is that of the connection behind `stream`, and is held until the tunnel closes.
-    pub fn new(stream: Upgraded, lease: Box<PooledConnection>, idle_timeout: Duration) -> Self {
-        Self { stream, lease, idle_timeout }
+impl std::fmt::Debug for SwitchedConnection {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.lease.fmt(f)
     }
 }
 
@@ -65,8 +69,10 @@ impl Tunnel {
     ///
     /// `early` is what the client sent right after its handshake.
     pub async fn run(self, recorder: &Arc<Recorder>, client: impl AsyncRead + AsyncWrite, early: Bytes) {
-        let Self { upstream: SwitchedConnection { stream, lease: _lease, idle_timeout }, mut exchange } =
-            self;
+        let Self {
+            upstream: SwitchedConnection { stream, early: upstream_early, lease: _lease, idle_timeout },
+            mut exchange,
+        } = self;
         let opened = Instant::now();
         recorder.tunnel_opened();
         let recorder = Arc::clone(recorder);
@@ -74,13 +80,13 @@ impl Tunnel {
         let slot_expiry = exchange.settlement.as_ref().and_then(|settlement| settlement.slot_expiry());
         let mut open = Open { exchange, meter: Meter::new(opened) };
         let (from_client, to_client) = tokio::io::split(client);
-        let (from_upstream, to_upstream) = tokio::io::split(TokioIo::new(stream));
+        let (from_upstream, to_upstream) = tokio::io::split(stream);
         let meter = &open.meter;
         let is_revoked = || open.exchange.is_revoked();
         let both = async {
             tokio::try_join!(
                 copy(early.chain(from_client), to_upstream, meter, Direction::Up, &is_revoked),
-                copy(from_upstream, to_client, meter, Direction::Down, &is_revoked)
+                copy(upstream_early.chain(from_upstream), to_client, meter, Direction::Down, &is_revoked)
             )
         };
         let end = tokio::select! {
@@ -114,19 +120,25 @@ async fn copy(
 ) -> io::Result<()> {
     let mut from = std::pin::pin!(from);
     let mut to = std::pin::pin!(to);
-    let mut buffer = vec![0; BUFFER_BYTES];
     loop {
-        let count = from.read(&mut buffer).await?;
-        if count == 0 {
+        let data = poll_fn(|cx| poll_data(from.as_mut(), cx)).await?;
+        if data.is_empty() {
             return to.shutdown().await;
         }
         if is_revoked() {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
-        meter.record(direction, count);
-        to.write_all(&buffer[..count]).await?;
+        meter.record(direction, data.len());
+        to.write_all(&data).await?;
         to.flush().await?;
     }
+}
+
+/// Reads through the stack, so that a quiet tunnel holds no buffer.
+fn poll_data(from: Pin<&mut impl AsyncRead>, cx: &mut Context<'_>) -> Poll<io::Result<Vec<u8>>> {
+    let mut buffer = [MaybeUninit::uninit(); BUFFER_BYTES];
+    let mut buffer = ReadBuf::uninit(&mut buffer);
+    from.poll_read(cx, &mut buffer).map_ok(|()| buffer.filled().to_vec())
 }
 
 #[derive(Clone, Copy, Debug)]

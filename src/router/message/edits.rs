@@ -87,6 +87,11 @@ impl HeaderEdits {
         Ok(Self { remove: remove.into(), ..self })
     }
 
+    /// The headers that it changes.
+    pub fn names(&self) -> impl Iterator<Item = &HeaderName> {
+        self.remove.iter().chain(self.set.iter().chain(&self.add).map(|(name, _)| name))
+    }
+
     /// Whether the header of this name is removed.
     pub fn removes(&self, name: &str) -> bool {
         self.remove.iter().any(|removed| removed == name)

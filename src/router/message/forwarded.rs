@@ -11,6 +11,7 @@ use config::action::Scheme;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 
 use super::caller::Caller;
+use super::header_set::HeaderSet;
 use super::header_values;
 
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -20,7 +21,7 @@ const X_FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port")
 
 /// Whether this is a forwarding header, which only a trusted proxy may set.
 pub fn is_forwarding_header(name: &HeaderName) -> bool {
-    *name == header::FORWARDED || name.as_str().starts_with("x-forwarded-") || name.as_str() == "x-real-ip"
+    HeaderSet::of_name(name).has(HeaderSet::FORWARDING)
 }
 
 /// The client's address.

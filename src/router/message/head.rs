@@ -10,27 +10,14 @@ use http::{Method, Request, StatusCode, Version};
 use smallvec::SmallVec;
 
 use super::header_names::{Lookalikes, lookalike_of};
+use super::header_set::HeaderSet;
 use super::named_values::remove_cookies;
+use super::proxy_headers::ProxyHeaders;
 use super::received::{Arrival, plain_length};
 use super::request_id::X_REQUEST_ID;
 use super::{forwarded, grpc, max_forwards, trace_context};
 use crate::message::paths;
 use crate::rejection::Rejection;
-
-/// Headers of a single connection (RFC 9110 section 7.6.1), besides those that `Connection` names.
-fn is_hop_by_hop(name: &str) -> bool {
-    matches!(
-        name,
-        "connection"
-            | "keep-alive"
-            | "proxy-connection"
-            | "proxy-authentication-info"
-            | "proxy-authenticate"
-            | "te"
-            | "transfer-encoding"
-            | "upgrade"
-    )
-}
 
 /// Headers that are not allowed in trailers, because they control framing, routing, authorization or caching (RFC 9110
 /// section 6.5.1).
@@ -65,7 +52,7 @@ const GATEWAY_PREFIX: &str = "quorumgate-";
 /// Removes hop-by-hop headers.
 pub fn strip_hop_by_hop(headers: &mut HeaderMap) {
     strip_named_by_connection(headers);
-    remove(headers, |name| is_hop_by_hop(name.as_str()));
+    remove(headers, |name| HeaderSet::of_name(name).has(HeaderSet::HOP_BY_HOP));
 }
 
 fn strip_named_by_connection(headers: &mut HeaderMap) {
@@ -133,7 +120,7 @@ pub fn normalize_length(status: StatusCode, headers: &mut HeaderMap) -> Result<(
 }
 
 /// The length, if all `Content-Length` values are equal.
-fn same_length(headers: &HeaderMap) -> Option<u64> {
+pub fn same_length(headers: &HeaderMap) -> Option<u64> {
     let mut same = None;
     for value in headers.get_all(header::CONTENT_LENGTH) {
         for item in value.to_str().ok()?.split(',') {
@@ -151,7 +138,9 @@ fn same_length(headers: &HeaderMap) -> Option<u64> {
 pub fn clean_trailers(trailers: &mut HeaderMap) {
     remove(trailers, |name| {
         let ours = [GATEWAY_PREFIX, "x-forwarded-"].iter().any(|prefix| name.as_str().starts_with(prefix));
-        ours || *name == X_REQUEST_ID || NO_TRAILERS.contains(name) || is_hop_by_hop(name.as_str())
+        ours || *name == X_REQUEST_ID
+            || NO_TRAILERS.contains(name)
+            || HeaderSet::of_name(name).has(HeaderSet::HOP_BY_HOP)
     });
 }
 
@@ -176,20 +165,21 @@ pub fn set_te_trailers(headers: &mut HeaderMap) {
 ///
 /// - `received`: the HTTP version of the received message.
 pub fn add_via(headers: &mut HeaderMap, received: Version) {
-    let via = match received {
-        Version::HTTP_10 => "1.0 quorumgate",
-        Version::HTTP_2 => "2 quorumgate",
-        _ => "1.1 quorumgate",
-    };
-    headers.append(header::VIA, HeaderValue::from_static(via));
+    headers.append(header::VIA, via(received));
 }
 
-/// Whether a request authenticates its whole connection, as NTLM and Negotiate do.
-pub fn has_connection_auth(headers: &HeaderMap) -> bool {
-    headers.get_all(header::AUTHORIZATION).iter().any(|field| {
-        let scheme = field.as_bytes().split(|byte| *byte == b' ').next().unwrap_or_default();
-        [&b"ntlm"[..], b"negotiate"].iter().any(|it| scheme.eq_ignore_ascii_case(it))
-    })
+pub(super) fn via(received: Version) -> HeaderValue {
+    match received {
+        Version::HTTP_10 => const { HeaderValue::from_static("1.0 quorumgate") },
+        Version::HTTP_2 => const { HeaderValue::from_static("2 quorumgate") },
+        _ => const { HeaderValue::from_static("1.1 quorumgate") },
+    }
+}
+
+/// Whether an `Authorization` value authenticates the whole connection, as NTLM and Negotiate do.
+pub fn is_connection_auth(value: &HeaderValue) -> bool {
+    let scheme = value.as_bytes().split(|byte| *byte == b' ').next().unwrap_or_default();
+    [&b"ntlm"[..], b"negotiate"].iter().any(|it| scheme.eq_ignore_ascii_case(it))
 }
 
 /// The requested host, as the client wrote it.
@@ -201,34 +191,49 @@ pub fn requested_host(uri: &Uri, headers: &HeaderMap) -> Option<HeaderValue> {
 }
 
 /// Prepares a request head for the upstream. `Host` stays the client's until an endpoint is chosen.
-pub fn prepare(parts: &mut Parts, arrival: &Arrival, prefix_to_strip: Option<&str>, lookalikes: &Lookalikes) {
-    let asked_host = requested_host(&parts.uri, &parts.headers);
+pub fn prepare(
+    parts: &mut Parts,
+    present: HeaderSet,
+    arrival: &Arrival,
+    prefix_to_strip: Option<&str>,
+    lookalikes: &Lookalikes,
+) -> ProxyHeaders {
+    let caller = &arrival.caller;
+    let host = requested_host(&parts.uri, &parts.headers);
+    let is_absolute = parts.uri.authority().is_some();
     let headers = &mut parts.headers;
-    strip_named_by_connection(headers);
-    remove(headers, |name| {
-        let text = name.as_str();
-        is_hop_by_hop(text)
-            || matches!(text, "expect" | "proxy-authorization")
-            || lookalikes.drops(name)
-            || text.starts_with(GATEWAY_PREFIX)
-            || (!arrival.caller.is_trusted && forwarded::is_forwarding_header(name))
-    });
-    trace_context::drop_invalid(headers);
-    if let Some(host) = &asked_host
-        && !headers.contains_key(header::HOST)
-    {
-        headers.insert(header::HOST, host.clone());
+    let dropped = HeaderSet::HOP_BY_HOP
+        | HeaderSet::FOR_GATEWAY
+        | HeaderSet::FROM_GATEWAY
+        | HeaderSet::FORWARDING.only_if(!caller.is_trusted);
+    if present.has(dropped | HeaderSet::LOOKALIKE) {
+        strip_named_by_connection(headers);
+        remove(headers, |name| {
+            let kind = HeaderSet::of_name(name);
+            kind.has(dropped) || kind.has(HeaderSet::LOOKALIKE) && lookalikes.drops(name)
+        });
     }
-    forwarded::set_headers(headers, &arrival.caller, asked_host);
-    if let Some(certificate) = &arrival.caller.certificate {
+    if present.has(HeaderSet::TRACE_CONTEXT) {
+        trace_context::drop_invalid(headers);
+    }
+    // `Connection` may have named it.
+    if let Some(host) = host.as_ref().filter(|_| is_absolute || present.has(HeaderSet::HOP_BY_HOP)) {
+        headers.entry(header::HOST).or_insert_with(|| host.clone());
+    }
+    if caller.is_trusted {
+        forwarded::set_headers(headers, caller, host.clone());
+    }
+    if let Some(certificate) = &caller.certificate {
         headers.insert(CLIENT_CERTIFICATE, certificate.description.clone());
     }
-    remove_sessions(headers);
-    headers.insert(X_REQUEST_ID, arrival.id.header_value());
+    if present.has(HeaderSet::COOKIE) {
+        remove_sessions(headers);
+    }
     max_forwards::decrement(&parts.method, headers);
-    add_via(headers, parts.version);
-    parts.uri = target(&parts.uri, prefix_to_strip);
-    parts.version = Version::HTTP_11;
+    if is_absolute || prefix_to_strip.is_some() {
+        parts.uri = target(&parts.uri, prefix_to_strip);
+    }
+    ProxyHeaders { host, version: std::mem::replace(&mut parts.version, Version::HTTP_11) }
 }
 
 /// Removes the gateway's session cookies, with which an upstream could impersonate the user.
@@ -278,8 +283,10 @@ fn target(uri: &Uri, prefix_to_strip: Option<&str>) -> Uri {
         }
         _ => whole,
     };
-    if rest.len() == whole.len() && uri.authority().is_none() {
-        return uri.clone();
+    if let Some(unchanged) =
+        uri.path_and_query().filter(|_| rest.len() == whole.len() && rest.starts_with('/'))
+    {
+        return unchanged.clone().into();
     }
     let text = if rest.starts_with('/') { rest.to_owned() } else { format!("/{rest}") };
     text.parse().unwrap_or_else(|_| Uri::from_static("/"))
@@ -367,7 +374,15 @@ mod tests {
         let (mut parts, ()) = request.body(()).expect("well-formed").into_parts();
         let caller = Arc::new(Caller::plain(([192, 0, 2, 9], 1).into()));
         let arrival = Arrival { id: RequestId(7), caller, at: Instant::now() };
-        prepare(&mut parts, &arrival, prefix, &Lookalikes::default());
+        let present = HeaderSet::of(&parts.headers);
+        let added = prepare(&mut parts, present, &arrival, prefix, &Lookalikes::default());
+        let mut encoded = Vec::new();
+        added.encode(&arrival, &mut encoded);
+        let mut inserted = HeaderMap::new();
+        added.clone().insert(&arrival, &mut inserted);
+        let lines = inserted.iter().map(|(name, value)| format!("{name}: {}\r\n", value.to_str().unwrap()));
+        assert_eq!(lines.collect::<String>().as_bytes(), encoded, "both forms add the same headers");
+        added.insert(&arrival, &mut parts.headers);
         parts
     }
 

@@ -19,12 +19,15 @@ const IS_PLAIN: [bool; 256] = {
     table
 };
 
+pub(super) fn is_plain(name: &str) -> bool {
+    name.bytes().all(|byte| IS_PLAIN[usize::from(byte)])
+}
+
 /// The name that a service may read instead of this one. `None`: it is unambiguous.
 ///
 /// - `name`: in lower case.
 pub fn lookalike_of(name: &str) -> Option<String> {
-    (!name.bytes().all(|byte| IS_PLAIN[usize::from(byte)]))
-        .then(|| name.replace(|char: char| !char.is_ascii_alphanumeric(), "-"))
+    (!is_plain(name)).then(|| name.replace(|char: char| !char.is_ascii_alphanumeric(), "-"))
 }
 
 /// Decides which client headers are removed because a service may mistake them for others.

@@ -4,15 +4,13 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::task::AtomicWaker;
 use http::header::{self, HeaderMap};
-use http::{Request, Response, StatusCode};
+use http::{Response, StatusCode};
 use parking_lot::Mutex;
 
-use super::body::ClientBody;
 use super::edits::RouteEdits;
 use super::head;
 
@@ -27,16 +25,8 @@ impl Interim {
     /// Further ones are dropped.
     const WAITING_MAX: usize = 8;
 
-    /// Collects the upstream's interim responses to `request`.
-    pub fn subscribe(self: &Arc<Self>, request: &mut Request<ClientBody>, edits: &Arc<RouteEdits>) {
-        let interim = Arc::clone(self);
-        let edits = Arc::clone(edits);
-        hyper::ext::on_informational(request, move |response| {
-            interim.forward(response.status(), response.headers().clone(), &edits);
-        });
-    }
-
-    fn forward(&self, status: StatusCode, mut headers: HeaderMap, edits: &RouteEdits) {
+    /// Queues an interim response of the upstream.
+    pub fn forward(&self, status: StatusCode, mut headers: HeaderMap, edits: &RouteEdits) {
         // The gateway itself sends `100 Continue` to the client.
         if status == StatusCode::CONTINUE {
             return;

@@ -19,7 +19,8 @@ use tokio::time::Instant;
 use super::body::ClientBody;
 use super::caller::Caller;
 use super::header_names::lookalike_of;
-use super::request_id::{RequestId, X_REQUEST_ID};
+use super::header_set::HeaderSet;
+use super::request_id::RequestId;
 use super::{forwarded, head, max_forwards, named_values, paths};
 use crate::rejection::Rejection;
 
@@ -41,6 +42,7 @@ pub struct Received(Box<Inner>);
 #[derive(Debug)]
 struct Inner {
     parts: Parts,
+    present: HeaderSet,
     body: ClientBody,
     /// The `Content-Length`, or 0.
     declared_bytes: u64,
@@ -59,9 +61,21 @@ impl Received {
     ///
     /// # Errors
     /// A [`Rejection`] if the request is ambiguous or uses something that is not supported.
-    pub fn check(mut parts: Parts, body: ClientBody, arrival: Arrival) -> Result<Self, Rejection> {
+    pub fn check(parts: Parts, body: ClientBody, arrival: Arrival) -> Result<Self, Rejection> {
+        Self::check_classified(HeaderSet::of(&parts.headers), parts, body, arrival)
+    }
+
+    /// [`Received::check`] for a request whose headers are of the kinds in `present`.
+    pub fn check_classified(
+        present: HeaderSet,
+        mut parts: Parts,
+        body: ClientBody,
+        arrival: Arrival,
+    ) -> Result<Self, Rejection> {
         check_method(&parts)?;
-        check_names(&parts.headers)?;
+        if present.has(HeaderSet::LOOKALIKE) {
+            check_names(&parts.headers)?;
+        }
         check_values(&parts.headers)?;
         let host = host(&parts)?;
         let spelled =
@@ -71,8 +85,11 @@ impl Received {
                 why: "the query contains a byte that must be percent-encoded",
             });
         }
-        let declared_bytes = declared_length(&parts.headers)?;
-        check_expectation(&parts.headers)?;
+        let declared_bytes =
+            if present.has(HeaderSet::FRAMING) { declared_length(&parts.headers)? } else { 0 };
+        if present.has(HeaderSet::FOR_GATEWAY) {
+            check_expectation(&parts.headers)?;
+        }
         max_forwards::left(&parts.method, &parts.headers)?;
         if parts.method == Method::CONNECT {
             if parts.headers.contains_key(header::CONTENT_LENGTH) {
@@ -81,21 +98,32 @@ impl Received {
             // The HTTP/1.1 equivalent is a GET, and must match the same route.
             parts.method = Method::GET;
         }
-        remove_gateway_headers(&mut parts.headers, &arrival.caller);
+        remove_gateway_headers(&mut parts.headers, present, &arrival.caller);
         let address = forwarded::client(&parts.headers, &arrival.caller);
         let scheme = forwarded::scheme(&parts.headers, &arrival.caller);
         let is_preflight = parts.method == Method::OPTIONS
             && parts.headers.contains_key(header::ORIGIN)
             && parts.headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
-        let inner =
-            Inner { parts, body, declared_bytes, host, spelled, address, scheme, arrival, is_preflight };
+        let inner = Inner {
+            parts,
+            present,
+            body,
+            declared_bytes,
+            host,
+            spelled,
+            address,
+            scheme,
+            arrival,
+            is_preflight,
+        };
         Ok(Self(Box::new(inner)))
     }
 
     /// A call that is neither routed nor forwarded, so its head needs no validation. It has no host.
-    pub fn unrouted(parts: Parts, body: ClientBody, arrival: Arrival) -> Self {
+    pub fn unrouted(present: HeaderSet, parts: Parts, body: ClientBody, arrival: Arrival) -> Self {
         Self(Box::new(Inner {
             parts,
+            present,
             body,
             declared_bytes: 0,
             host: Box::default(),
@@ -142,6 +170,7 @@ impl Received {
     }
 
     pub fn set_header(&mut self, name: HeaderName, value: HeaderValue) {
+        self.0.present |= HeaderSet::of_name(&name);
         self.0.parts.headers.insert(name, value);
     }
 
@@ -194,6 +223,11 @@ impl Received {
     /// The headers as they were sent, without those that only the gateway or a trusted proxy may set.
     pub fn headers(&self) -> &HeaderMap {
         &self.0.parts.headers
+    }
+
+    /// The kinds of [`Received::headers`].
+    pub fn present(&self) -> HeaderSet {
+        self.0.present
     }
 
     /// The protocol of an extended CONNECT (RFC 8441).
@@ -263,7 +297,9 @@ fn check_method(parts: &Parts) -> Result<(), Rejection> {
     const WELL_KNOWN: [&str; 9] =
         ["GET", "POST", "PUT", "DELETE", "HEAD", "OPTIONS", "PATCH", "TRACE", "CONNECT"];
     let method = parts.method.as_str();
-    if WELL_KNOWN.iter().any(|known| known.eq_ignore_ascii_case(method) && *known != method) {
+    if method.bytes().any(|byte| byte.is_ascii_lowercase())
+        && WELL_KNOWN.iter().any(|known| known.eq_ignore_ascii_case(method))
+    {
         return Err(Rejection::Malformed {
             why: "methods are case-sensitive; this one must be in upper case",
         });
@@ -280,12 +316,11 @@ fn check_method(parts: &Parts) -> Result<(), Rejection> {
 }
 
 /// Removes the headers that the gateway replaces in any case, so that no route matches on a client's value of one.
-fn remove_gateway_headers(headers: &mut HeaderMap, caller: &Caller) {
-    head::remove(headers, |name| {
-        *name == X_REQUEST_ID
-            || name.as_str().starts_with("quorumgate-")
-            || (!caller.is_trusted && forwarded::is_forwarding_header(name))
-    });
+fn remove_gateway_headers(headers: &mut HeaderMap, present: HeaderSet, caller: &Caller) {
+    let replaced = HeaderSet::FROM_GATEWAY | HeaderSet::FORWARDING.only_if(!caller.is_trusted);
+    if present.has(replaced) {
+        head::remove(headers, |name| HeaderSet::of_name(name).has(replaced));
+    }
 }
 
 /// Rejects names that a service may mistake for framing headers or for headers that only the gateway sets.

@@ -119,7 +119,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Strict<S> {
         }
         let before = buf.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(cx, buf);
-        if self.control.0.disabled.load(Ordering::Acquire) {
+        if polled.is_pending() || self.control.0.disabled.load(Ordering::Acquire) {
             return polled;
         }
         let scanned = self.scan.feed(&buf.filled()[before..]);

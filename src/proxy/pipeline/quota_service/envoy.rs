@@ -62,9 +62,9 @@ pub async fn serve(
 ) {
     let (parts, mut body) = request.into_parts();
     let PendingRequest { received, mut exchange, .. } =
-        begin_with(&gateway, &caller, Request::from_parts(parts, None), |parts, body, arrival| {
+        begin_with(&gateway, &caller, Request::from_parts(parts, None), |present, parts, body, arrival| {
             authenticate_caller(&caller, own_token(&parts.headers))?;
-            Ok(Received::unrouted(parts, body, arrival))
+            Ok(Received::unrouted(present, parts, body, arrival))
         });
     let decision = {
         let mut decision = pin!(decide(&gateway, received, &mut body, &mut exchange));

@@ -113,9 +113,9 @@ pub(super) async fn handle(
         .and_then(|()| convention.restore(&mut parts));
     let request = Request::from_parts(parts, None);
     let PendingRequest { received, mut exchange, .. } =
-        begin_with(gateway, caller, request, |parts, body, arrival| {
+        begin_with(gateway, caller, request, |present, parts, body, arrival| {
             restored?;
-            Received::check(parts, body, arrival)
+            Received::check_classified(present, parts, body, arrival)
         });
     // Even for a gRPC request, whose errors would have status 200.
     let mut context = ResponseContext { quotas: QuotaStatuses::new(), grpc: None };

@@ -78,9 +78,9 @@ pub(super) async fn handle(
     request: Request<Option<Incoming>>,
 ) -> Response<ResponseBody> {
     let PendingRequest { received, mut exchange, .. } =
-        begin_with(gateway, caller, request, |parts, body, arrival| {
+        begin_with(gateway, caller, request, |present, parts, body, arrival| {
             authenticate_caller(caller, own_token(&parts.headers))?;
-            Received::check(parts, body, arrival)
+            Received::check_classified(present, parts, body, arrival)
         });
     // Never a gRPC error: a proxy that sends forward auth to the wrong path would take its status 200 for an approval.
     let mut context = ResponseContext { quotas: QuotaStatuses::new(), grpc: None };

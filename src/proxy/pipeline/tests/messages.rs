@@ -104,7 +104,8 @@ async fn trace_context_and_via_are_forwarded() {
     client.request(GET).await;
     let seen = client.seen();
     assert!(seen[0].contains(&format!("traceparent: {parent}\r\ntracestate: a=1\r\n")), "{}", seen[0]);
-    assert!(seen[0].contains("via: 1.0 a\r\nvia: 1.1 quorumgate\r\n"), "{}", seen[0]);
+    let via: Vec<_> = seen[0].lines().filter(|line| line.starts_with("via:")).collect();
+    assert_eq!(via, ["via: 1.0 a", "via: 1.1 quorumgate"]);
     assert!(!seen[1].contains("traceparent"), "{}", seen[1]);
 }
 

@@ -1,22 +1,20 @@
-//! Opens connections to endpoints: TCP, TLS, and the HTTP/1.1 or HTTP/2 handshake.
+//! Opens connections to endpoints: TCP, TLS, and the HTTP/2 handshake.
 
 use std::io;
 use std::time::Duration;
 
 use config::upstream::Protocol;
+use gateway_io::lazy_timer::LazyTimer;
 use gateway_io::stream::stall::WriteTimeout;
 use gateway_io::stream::tls_client::TlsClientError;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
-use router::message::HYPER_HEADERS_MAX;
 use tokio::time::{Instant, timeout};
 use world::Stream;
 
-use super::early_close::EarlyCloseStream;
 use super::http2::{self, Http2Stream};
 use super::{Group, Http1Connection, Pool, Transport, http2_transport};
 use crate::upstream::endpoints::Address;
 use crate::upstream::endpoints::outlier::Outcome;
+use crate::upstream::http1::Http1Client;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectError {
@@ -63,20 +61,16 @@ impl Pool {
         opened
     }
 
-    async fn open_http1(&self, group: &Group, address: &Address) -> Result<Http1Connection, ConnectError> {
+    async fn open_http1(
+        &self,
+        group: &Group,
+        address: &Address,
+    ) -> Result<Box<Http1Connection>, ConnectError> {
         group.make_room(&mut group.idle.lock());
         let stream = self.connect(group, address).await?;
-        let stream = EarlyCloseStream::new(WriteTimeout::new(stream, group.upstream.body_idle_timeout));
-        let mut builder = http1::Builder::new();
-        let headers_max = group.upstream.response_headers_max as usize;
-        if headers_max != HYPER_HEADERS_MAX {
-            builder.max_headers(headers_max);
-        }
-        let (sender, connection) = builder.handshake(TokioIo::new(stream)).await?;
-        // A request sees a connection error through the sender. The close of an idle connection needs no
-        // handling.
-        let task = tokio::spawn(async move { drop(connection.with_upgrades().await) }).abort_handle();
-        Ok(Http1Connection { sender, opened: Instant::now(), task })
+        let stream = Box::new(WriteTimeout::new(stream, group.upstream.body_idle_timeout));
+        let client = Http1Client::new(stream, group.upstream.response_headers_max as usize);
+        Ok(Box::new(Http1Connection { client, opened: Instant::now(), timer: LazyTimer::default() }))
     }
 
     async fn open_http2(
@@ -116,7 +110,7 @@ impl Pool {
         let mut stream = connect().await;
         if stream.as_ref().is_err_and(is_at_limit) {
             self.close_idle();
-            // A connection closes when its task has run.
+            // An HTTP/2 connection closes when its task has run.
             tokio::task::yield_now().await;
             stream = connect().await;
         }

@@ -5,12 +5,16 @@
 //! streams continue, and new requests go to a new connection.
 
 use std::convert::Infallible;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use config::upstream::Upstream;
 use futures_util::FutureExt;
+use gateway_io::lazy_timer::LazyTimer;
+use http::response::Parts;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::TrySendError;
@@ -62,9 +66,14 @@ impl Drop for Connection {
     }
 }
 
+type SendResult<T> = Result<T, TrySendError<Request<ClientBody>>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = SendResult<Response<Incoming>>> + Send + Sync>>;
+
 /// One request's stream on a connection.
-#[derive(Debug)]
 pub(crate) struct Http2Stream {
+    response: Option<ResponseFuture>,
+    pub(crate) body: Option<Incoming>,
+    pub(crate) timer: LazyTimer,
     sender: SendRequest<ClientBody>,
     /// Whether the connection served another request before.
     pub(crate) reused: bool,
@@ -78,21 +87,28 @@ pub(crate) struct Http2Stream {
 }
 
 impl Http2Stream {
-    /// Sends the stream's only request, and returns the response head.
-    pub(crate) fn send(
-        &mut self,
-        mut request: Request<ClientBody>,
-    ) -> impl Future<Output = Result<Response<Incoming>, TrySendError<Request<ClientBody>>>> + use<> {
+    /// Sends the stream's only request.
+    pub(crate) fn start(&mut self, mut request: Request<ClientBody>) {
         if let Some(courier) = self.courier.take() {
             request.body_mut().set_upload_tracker(courier);
         }
-        let connection = Arc::clone(&self.connection);
-        self.sent = Some((Instant::now(), connection.responses.load(Ordering::Relaxed)));
-        self.sender.try_send_request(request).inspect(move |response| {
-            if response.is_ok() {
-                connection.responses.fetch_add(1, Ordering::Relaxed);
-            }
-        })
+        self.sent = Some((Instant::now(), self.connection.responses.load(Ordering::Relaxed)));
+        self.response = Some(Box::pin(self.sender.try_send_request(request)));
+    }
+
+    /// Polls for the response head, and sets `body`.
+    pub(crate) fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<SendResult<Parts>> {
+        let response = self.response.as_mut().expect("a request was started");
+        let (parts, body) = ready!(response.as_mut().poll(cx))?.into_parts();
+        self.connection.responses.fetch_add(1, Ordering::Relaxed);
+        self.body = Some(body);
+        Poll::Ready(Ok(parts))
+    }
+}
+
+impl std::fmt::Debug for Http2Stream {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.connection.fmt(f)
     }
 }
 
@@ -178,6 +194,9 @@ impl Connection {
         let (wanted, unwanted) = oneshot::channel();
         let courier = Some(UploadTracker::new(upload.clone(), self.tasks.clone(), unwanted));
         Some(Http2Stream {
+            response: None,
+            body: None,
+            timer: LazyTimer::default(),
             sender: self.sender.clone(),
             reused,
             upload,

@@ -20,7 +20,7 @@ const CLOSE_ARRIVES_WITHIN: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
 pub(super) struct Idle {
-    pub(super) link: Http1Connection,
+    pub(super) link: Box<Http1Connection>,
     /// The id of its address.
     pub(super) address: u64,
     pub(super) since: Instant,
@@ -45,21 +45,24 @@ impl Group {
     }
 
     /// Takes the most recently used idle connection to an address.
-    pub(super) fn take_idle(&self, address: u64, wish: &EndpointConstraints) -> Option<Http1Connection> {
-        let now = Instant::now();
+    pub(super) fn take_idle(
+        &self,
+        address: u64,
+        wish: &EndpointConstraints,
+        now: Instant,
+    ) -> Option<Box<Http1Connection>> {
         let mut idle = self.idle.lock();
         for at in (0..idle.len()).rev() {
-            if idle[at].address != address || (wish.is_unrepeatable && self.may_be_closing(&idle[at], now)) {
+            if idle[at].address != address
+                || (wish.is_unrepeatable && self.may_be_closing(&mut idle[at], now))
+            {
                 continue;
             }
             if wish.is_unrepeatable && now - idle[at].since >= SURELY_OPEN_FOR {
                 return None;
             }
-            let Idle { link, since, .. } = idle.remove(at)?;
-            if link.sender.is_ready()
-                && !link.sender.is_closed()
-                && now - since < self.upstream.idle_timeout
-                && self.is_young(&link, now)
+            let Idle { mut link, since, .. } = idle.remove(at)?;
+            if link.client.is_quiet() && now - since < self.upstream.idle_timeout && self.is_young(&link, now)
             {
                 return Some(link);
             }
@@ -68,9 +71,9 @@ impl Group {
     }
 
     /// Whether a close after a stream may be on its way. Not once the upstream has been seen to keep such a connection open.
-    fn may_be_closing(&self, idle: &Idle, now: Instant) -> bool {
+    fn may_be_closing(&self, idle: &mut Idle, now: Instant) -> bool {
         if !idle.follows_stream
-            || idle.link.sender.is_closed()
+            || !idle.link.client.is_quiet()
             || self.survives_streams.load(Ordering::Relaxed)
         {
             return false;

@@ -1,15 +1,18 @@
 //! Background work of the pool: DNS refresh, active health checks, reconnection probes, and closing idle connections.
 
+use std::future::poll_fn;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use http::{Request, Response};
 use tokio::time::timeout;
 
 use super::connect::ConnectError;
 use super::{Group, Pool, PooledConnection, Traffic, discovery};
 use crate::upstream::endpoints::{Address, DueTasks};
 use crate::upstream::health_check;
+use crate::upstream::http1::RequestHead;
 
 /// How long DNS refresh continues for an upstream that gets no requests.
 const UNUSED_RETENTION: Duration = Duration::from_secs(600);
@@ -80,11 +83,7 @@ impl Pool {
             return group.endpoints.reschedule_probe(&address, self.now());
         };
         match self.open(&group, &address, false).await {
-            Ok(wire) => {
-                // A connection is ready once its own task has run.
-                tokio::task::yield_now().await;
-                PooledConnection::new(group, address, wire, permit).put_back();
-            }
+            Ok(wire) => PooledConnection::new(group, address, wire, permit).put_back(),
             Err(ConnectError::AtCapacity) => group.endpoints.reschedule_probe(&address, self.now()),
             Err(_) => {}
         }
@@ -105,10 +104,18 @@ impl Pool {
         let checking = async {
             let (mut transport, _) = self.open(&group, &target, false).await?;
             let Some(request) = request else { return Ok(true) };
-            let Some(request) = health_check::addressed(request, check, &group.upstream, &target) else {
+            let (parts, body) = request.into_parts();
+            let host = health_check::host(check, &target);
+            let head = RequestHead {
+                request: &Request::from_parts(parts, ()),
+                host: host.as_ref(),
+                proxy_headers: None,
+            };
+            let Some(()) = transport.start(&head, body, group.upstream.tls.is_some()) else {
                 return Ok(false);
             };
-            let Ok(response) = transport.send(request).await else { return Ok(false) };
+            let Ok(head) = poll_fn(|cx| transport.poll_head(cx, drop)).await else { return Ok(false) };
+            let response = Response::from_parts(head.parts, transport);
             Ok::<_, ConnectError>(health_check::is_healthy(check, response).await)
         };
         match timeout(check.timeout, checking).await {

@@ -1,27 +1,30 @@
 //! One request's use of a pooled connection or HTTP/2 stream. It reports the outcome to outlier detection.
 
 use std::num::NonZeroU32;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::Bytes;
 use config::upstream::Protocol;
-use futures_util::future::Either;
 use gateway_io::fair_semaphore::Permit;
-use http::{HeaderValue, Request, Response, StatusCode, Version};
-use hyper::body::Incoming;
-use hyper::client::conn::TrySendError;
-use router::message::body::{ClientBody, RequestEnd};
-use router::message::grpc;
+use http::response::Parts;
+use http_body::{Body, Frame, SizeHint};
+use router::message::body::{BodyError, ClientBody, RequestEnd};
 use router::message::upload::Upload;
 use router::rejection::Rejection;
 use telemetry::exchange::Attempts;
 use tokio::time::Instant;
+use world::Stream;
 use world::capacity::Owner;
 
 use super::long_lived::LongLivedPermit;
-use super::{Group, Idle, Transport};
+use super::{Group, Idle, SendError, Transport};
 use crate::upstream::endpoints::outlier::Outcome;
 use crate::upstream::endpoints::{Address, Load, PathHash};
+use crate::upstream::http1::RequestHead;
+use crate::upstream::response_head::ResponseHead;
 
 /// The connection or stream of one request. [`PooledConnection::release`] returns it to the pool. Dropping it closes an
 /// HTTP/1.1 connection, or frees an HTTP/2 stream.
@@ -37,8 +40,6 @@ pub struct PooledConnection {
     /// Time until the response head, once it has arrived.
     waited_us: Option<NonZeroU32>,
     is_reported: bool,
-    /// The connection must not be reused.
-    is_last: bool,
     /// The response is a stream.
     is_stream: bool,
     slot: Slot,
@@ -70,7 +71,6 @@ impl PooledConnection {
             path: None,
             waited_us: None,
             is_reported: false,
-            is_last: false,
             is_stream: false,
             slot: Slot::Request { _permit: permit },
         })
@@ -86,11 +86,6 @@ impl PooledConnection {
         attempts.endpoint = Some(Arc::clone(&self.address().text));
     }
 
-    /// The endpoint's `Host` header.
-    pub fn host(&self) -> Option<HeaderValue> {
-        self.address().host_header.clone()
-    }
-
     /// The HTTP version, and whether the connection uses TLS.
     pub fn protocol(&self) -> (Protocol, bool) {
         (self.group.upstream.protocol, self.group.upstream.tls.is_some())
@@ -98,24 +93,36 @@ impl PooledConnection {
 
     /// The state of the request body on an HTTP/2 connection.
     pub(crate) fn upload(&self) -> Option<&Upload> {
-        match &self.wire {
-            Transport::Http1(_) => None,
-            Transport::Http2(place) => Some(&place.upload),
-        }
+        self.wire.upload()
     }
 
-    /// Sends a request and returns the response head.
-    pub fn send(
+    /// Begins to send a request.
+    pub(crate) fn start(&mut self, head: &RequestHead<'_>, body: ClientBody) -> Result<(), Rejection> {
+        self.path = Some(PathHash::of(head.request.uri().path()));
+        let started = self.wire.start(head, body, self.group.upstream.tls.is_some());
+        started.ok_or(Rejection::Internal { why: "the endpoint's host is not a valid URI authority" })
+    }
+
+    /// Polls for the response head. `on_interim` gets the 1xx responses before it.
+    pub(crate) fn poll_head(
         &mut self,
-        request: Request<ClientBody>,
-    ) -> impl Future<Output = Result<Response<Incoming>, TrySendError<Request<ClientBody>>>> + use<> {
-        self.path = Some(PathHash::of(request.uri().path()));
-        self.wire.send(request)
+        cx: &mut Context<'_>,
+        on_interim: impl FnMut(Parts),
+    ) -> Poll<Result<ResponseHead, SendError>> {
+        self.wire.poll_head(cx, on_interim)
     }
 
-    /// Closes the connection after the response, because the request has changed its state (NTLM, Negotiate).
-    pub fn is_last(&mut self) {
-        self.is_last = true;
+    /// Ready once `deadline` has passed.
+    pub(crate) fn poll_until(&mut self, deadline: Instant, cx: &mut Context<'_>) -> Poll<()> {
+        self.wire.poll_until(deadline, cx)
+    }
+
+    /// After a 101 response: the stream, and the first bytes of the new protocol. `None` for HTTP/2.
+    pub(crate) fn take_upgraded(&mut self) -> Option<(Box<dyn Stream>, Bytes)> {
+        let Transport::Http1(connection) = std::mem::replace(&mut self.wire, Transport::Upgraded) else {
+            return None;
+        };
+        Some(connection.client.into_upgraded())
     }
 
     /// Moves an HTTP/1.1 connection from `connections_max` to `long_lived_max`. If the owner has no share left
@@ -160,13 +167,10 @@ impl PooledConnection {
     }
 
     /// Records the response head. A failure status counts against the endpoint immediately.
-    pub fn on_response<B>(&mut self, response: &Response<B>, waited: Duration) {
+    pub fn on_response(&mut self, head: &ResponseHead, waited: Duration) {
         self.waited_us = NonZeroU32::new(u32::try_from(waited.as_micros()).unwrap_or(u32::MAX).max(1));
         self.load.is_answered();
-        // hyper would continue in HTTP/1.0, which has no chunked encoding, and would drop a body of unknown
-        // length.
-        self.is_last |= response.version() == Version::HTTP_10;
-        if is_failure(response) {
+        if head.is_failure() {
             self.report(Outcome::Failed);
         }
     }
@@ -203,10 +207,10 @@ impl PooledConnection {
     /// Returns the connection to the pool after a complete exchange, or closes it if it cannot be reused.
     pub fn release(mut self) {
         self.report(Outcome::Good);
-        let Self { wire, group, load, is_last, is_stream, slot, .. } = self;
-        let Transport::Http1(link) = wire else { return };
+        let Self { wire, group, load, is_stream, slot, .. } = self;
+        let Transport::Http1(mut link) = wire else { return };
         let now = Instant::now();
-        if !is_last && link.sender.is_ready() && group.is_young(&link, now) {
+        if link.client.finish() && group.is_young(&link, now) {
             let mut idle = group.idle.lock();
             idle.push_back(Idle { link, address: load.address().id, since: now, follows_stream: is_stream });
             drop(slot);
@@ -215,50 +219,39 @@ impl PooledConnection {
     }
 }
 
-impl Transport {
-    /// Sends a request and returns the response head.
-    pub(super) fn send(
-        &mut self,
-        request: Request<ClientBody>,
-    ) -> impl Future<Output = Result<Response<Incoming>, TrySendError<Request<ClientBody>>>> + use<> {
-        match self {
-            Self::Http1(link) => Either::Left(link.sender.try_send_request(request)),
-            Self::Http2(place) => Either::Right(place.send(request)),
-        }
+/// The body of the response.
+impl Body for PooledConnection {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        Pin::new(&mut self.wire).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.wire.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.wire.size_hint()
     }
 }
 
-/// Guards the wait for a response head. If it is dropped early, the client has disconnected.
+/// Guards the wait for a response head. If it is dropped with an `end`, the client has disconnected.
 pub struct ResponseWait<'w> {
-    lease: &'w PooledConnection,
-    end: &'w RequestEnd,
-    since: Instant,
-}
-
-impl<'w> ResponseWait<'w> {
-    /// A client that disconnects before `end`, the end of its request, does not count against the endpoint.
-    pub fn begin(lease: &'w PooledConnection, end: &'w RequestEnd, since: Instant) -> Self {
-        Self { lease, end, since }
-    }
-
-    /// The wait ended with a response, an error or a timeout.
-    pub fn ended(self) {
-        std::mem::forget(self);
-    }
+    pub lease: &'w mut PooledConnection,
+    /// A client that disconnects before the end of its request does not count against the endpoint.
+    pub end: Option<&'w RequestEnd>,
+    pub since: Instant,
 }
 
 impl Drop for ResponseWait<'_> {
     fn drop(&mut self) {
-        if self.end.result() == Some(Ok(())) {
+        if self.end.is_some_and(|end| end.result() == Some(Ok(()))) {
             self.lease.on_client_abort(self.since.elapsed());
         }
     }
-}
-
-/// Whether a response indicates a failure of the endpoint, so that another one may succeed.
-pub fn is_failure<B>(response: &Response<B>) -> bool {
-    let status = response.status();
-    let is_error = status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED;
-    // Only a gRPC call that fails immediately has its status in the head. 14 is UNAVAILABLE.
-    is_error || response.headers().get(grpc::GRPC_STATUS).is_some_and(|code| code == "14")
 }

@@ -12,6 +12,7 @@ use world::testing::TestWorld;
 use world::{BoxFuture, Listener, Net, Share, Stream};
 
 use super::*;
+use crate::upstream::http1::RequestHead;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -52,8 +53,13 @@ fn tenant(name: &str) -> Owner {
 
 /// Takes a connection as a request does, releases it, and returns the endpoint's host.
 async fn send_request(pool: &Pool, upstream: &Arc<Upstream>) -> String {
-    let lease = match pool.idle(upstream, Traffic::Requests, &tenant("acme"), &EndpointConstraints::default())
-    {
+    let lease = match pool.idle(
+        upstream,
+        Traffic::Requests,
+        &tenant("acme"),
+        &EndpointConstraints::default(),
+        Instant::now(),
+    ) {
         Some(lease) => lease,
         None => pool
             .checkout(upstream, Traffic::Requests, &tenant("acme"), false, &EndpointConstraints::default())
@@ -200,7 +206,9 @@ async fn a_quiet_http2_connection_is_pinged_no_sooner_than_grpc_servers_permit()
     let wish = EndpointConstraints::default();
     let mut lease =
         pool.checkout(&upstream, Traffic::Requests, &tenant("acme"), false, &wish).await.expect("a stream");
-    let _response = lease.send(http::Request::get("http://a/").body(ClientBody::empty()).expect("a request"));
+    let host = http::HeaderValue::from_static("a");
+    let head = RequestHead { request: &http::Request::new(()), host: Some(&host), proxy_headers: None };
+    lease.start(&head, Default::default()).expect("a valid host");
     let (_, mut endpoint) = hosts.made.lock().remove(0);
     endpoint.write_all(&EMPTY_SETTINGS).await.expect("it is open");
     // when the endpoint reads frames until the first ping

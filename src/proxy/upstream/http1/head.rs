@@ -1,0 +1,180 @@
+//! Parses a response head, and determines how its body is framed (RFC 9112 section 6.3). Pure.
+
+use std::mem::MaybeUninit;
+
+use bytes::{Buf, Bytes, BytesMut};
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::response::Parts;
+use http::{Response, StatusCode, Version};
+use hyper::ext::ReasonPhrase;
+use memchr::memmem;
+use router::message::head::same_length;
+use router::message::header_set::HeaderSet;
+use router::message::received::plain_length;
+
+use super::Http1Error::{self, Malformed};
+use super::body::BodyDecoder;
+use crate::upstream::response_head::ResponseHead;
+
+const HEAD_BYTES_MAX: usize = 408 << 10;
+/// Up to this `headers_max`, parsing needs no allocation.
+const STACK_HEADERS: usize = 256;
+/// Room for `Via`, `X-Request-Id` and the two `RateLimit` headers.
+const ADDED_HEADERS: usize = 4;
+
+pub(super) struct HeadParser {
+    headers_max: usize,
+    /// The request was `HEAD`.
+    pub is_bodiless: bool,
+    /// The bytes at the start of the buffer that are known to be an incomplete head.
+    incomplete: usize,
+}
+
+pub(super) struct ParsedHead {
+    pub head: ResponseHead,
+    pub body: BodyDecoder,
+    pub keeps_alive: bool,
+}
+
+/// What one pass over the headers finds.
+#[derive(Default)]
+struct Summary {
+    present: HeaderSet,
+    /// The first `Content-Length` that is a plain number.
+    length: Option<u64>,
+    closes: bool,
+}
+
+impl HeadParser {
+    pub fn new(headers_max: usize) -> Self {
+        Self { headers_max, is_bodiless: false, incomplete: 0 }
+    }
+
+    /// Takes a head from the buffer. `None`: it needs more bytes.
+    #[inline]
+    pub fn parse(&mut self, buffer: &mut BytesMut) -> Result<Option<ParsedHead>, Http1Error> {
+        if buffer.len() == self.incomplete {
+            return Ok(None);
+        }
+        // Parsing again after every read would take quadratic time for a head that arrives slowly.
+        let new = &buffer[self.incomplete.saturating_sub(2)..];
+        let may_end = self.incomplete == 0
+            || [&b"\n\r\n"[..], b"\n\n"].iter().any(|end| memmem::find(new, end).is_some());
+        let parsed = if may_end { self.parse_complete(buffer)? } else { None };
+        self.incomplete = if parsed.is_some() { 0 } else { buffer.len() };
+        if self.incomplete >= HEAD_BYTES_MAX {
+            return Err(Malformed("the head is larger than 408 KiB"));
+        }
+        Ok(parsed)
+    }
+
+    fn parse_complete(&self, buffer: &mut BytesMut) -> Result<Option<ParsedHead>, Http1Error> {
+        let mut on_stack = [const { MaybeUninit::uninit() }; STACK_HEADERS];
+        let mut on_heap = Vec::new();
+        let fields = on_stack.get_mut(..self.headers_max).unwrap_or_else(|| {
+            on_heap.reserve(self.headers_max);
+            &mut on_heap.spare_capacity_mut()[..self.headers_max]
+        });
+        let mut raw = httparse::Response::new(&mut []);
+        let input = &buffer[..buffer.len().min(HEAD_BYTES_MAX)];
+        let parsed =
+            httparse::ParserConfig::default().parse_response_with_uninit_headers(&mut raw, input, fields)?;
+        let httparse::Status::Complete(len) = parsed else { return Ok(None) };
+
+        let (mut parts, ()) = Response::new(()).into_parts();
+        parts.status =
+            StatusCode::from_u16(raw.code.unwrap_or(0)).map_err(|_| Malformed("invalid status code"))?;
+        parts.version = if raw.version == Some(1) { Version::HTTP_11 } else { Version::HTTP_10 };
+        if raw.reason != parts.status.canonical_reason()
+            && let Ok(reason) = ReasonPhrase::try_from(raw.reason.unwrap_or_default().as_bytes())
+        {
+            parts.extensions.insert(reason);
+        }
+        let summary = collect(&input[..len], raw.headers, &mut parts.headers)?;
+        buffer.advance(len);
+
+        let body = self.body_of(&parts, &summary)?;
+        let is_delimited = match body {
+            BodyDecoder::Length(_) => parts.status != StatusCode::SWITCHING_PROTOCOLS,
+            // With both, the server may have meant either.
+            BodyDecoder::Chunked(_) => !parts.headers.contains_key(header::CONTENT_LENGTH),
+            BodyDecoder::UntilClose { .. } => false,
+        };
+        let keeps_alive = is_delimited && parts.version == Version::HTTP_11 && !summary.closes;
+        Ok(Some(ParsedHead { head: ResponseHead { parts, present: summary.present }, body, keeps_alive }))
+    }
+
+    fn body_of(&self, parts: &Parts, summary: &Summary) -> Result<BodyDecoder, Http1Error> {
+        if self.is_bodiless || matches!(parts.status.as_u16(), ..200 | 204 | 304) {
+            return Ok(BodyDecoder::Length(0));
+        }
+        let until_close = BodyDecoder::UntilClose { is_closed: false };
+        if !summary.present.has(HeaderSet::FRAMING) {
+            return Ok(summary.length.map_or(until_close, BodyDecoder::Length));
+        }
+        if let Some(codings) = parts.headers.get_all(header::TRANSFER_ENCODING).iter().next_back() {
+            if parts.version == Version::HTTP_10 {
+                return Err(Malformed("HTTP/1.0 has no Transfer-Encoding"));
+            }
+            let is_chunked = codings.to_str().is_ok()
+                && list(codings.as_bytes())
+                    .next_back()
+                    .is_some_and(|last| last.eq_ignore_ascii_case(b"chunked"));
+            return Ok(if is_chunked { BodyDecoder::chunked(self.headers_max) } else { until_close });
+        }
+        if !parts.headers.contains_key(header::CONTENT_LENGTH) {
+            return Ok(until_close);
+        }
+        // hyper's server reserves the two largest values.
+        let length = same_length(&parts.headers).filter(|length| *length < u64::MAX - 1);
+        length.map(BodyDecoder::Length).ok_or(Malformed("invalid or conflicting Content-Length"))
+    }
+}
+
+/// Fills `headers` with the `fields` of `head`. It leaves out the usual headers about keep-alive, which would only be removed again.
+fn collect(
+    head: &[u8],
+    fields: &[httparse::Header<'_>],
+    headers: &mut HeaderMap,
+) -> Result<Summary, Http1Error> {
+    // The values share one copy, so that they do not keep the connection's read buffer alive.
+    let copy = Bytes::copy_from_slice(head);
+    let mut summary = Summary::default();
+    *headers =
+        HeaderMap::try_with_capacity(fields.len() + ADDED_HEADERS).map_err(|_| Http1Error::TooManyHeaders)?;
+    for field in fields {
+        let is_named = |name: &str| field.name.eq_ignore_ascii_case(name);
+        if is_named("keep-alive") || is_named("connection") && field.value.eq_ignore_ascii_case(b"keep-alive")
+        {
+            continue;
+        }
+        let name = header_name(field)?;
+        if name == header::CONTENT_LENGTH
+            && summary.length.is_none()
+            && let Some(length) = plain_length(field.value)
+        {
+            summary.length = Some(length);
+        } else {
+            summary.present |= HeaderSet::of_name(&name);
+            summary.closes |=
+                name == header::CONNECTION && list(field.value).any(|it| it.eq_ignore_ascii_case(b"close"));
+        }
+        let start = field.value.as_ptr().addr() - head.as_ptr().addr();
+        let value = header_value(copy.slice(start..start + field.value.len()))?;
+        headers.try_append(name, value).map_err(|_| Http1Error::TooManyHeaders)?;
+    }
+    Ok(summary)
+}
+
+pub(super) fn header_name(field: &httparse::Header<'_>) -> Result<HeaderName, Http1Error> {
+    HeaderName::from_bytes(field.name.as_bytes()).map_err(|_| Malformed("invalid header name"))
+}
+
+pub(super) fn header_value(value: Bytes) -> Result<HeaderValue, Http1Error> {
+    HeaderValue::from_maybe_shared(value).map_err(|_| Malformed("invalid header value"))
+}
+
+/// The items of a comma-separated value.
+fn list(value: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
+    value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii)
+}

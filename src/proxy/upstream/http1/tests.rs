@@ -1,0 +1,88 @@
+use std::future::poll_fn;
+
+use bytes::Bytes;
+use http::{Method, Request};
+use router::message::body::ClientBody;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+
+use super::fuzz::{Script, read};
+use super::{Http1Client, RequestHead};
+
+const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
+const CHUNKED: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
+
+/// Whether a connection that stays open is used again after this response.
+async fn is_reused(response: &str, method: Method, piece_bytes: usize) -> bool {
+    let mut client = Http1Client::new(Box::new(Script::new(&[response.as_bytes(), b""], piece_bytes)), 100);
+    read(&mut client, &method).await.unwrap();
+    client.finish() && client.is_quiet()
+}
+
+#[tokio::test]
+async fn a_connection_with_bytes_left_over_is_never_reused() {
+    for piece_bytes in [1, 1_000] {
+        assert!(is_reused(OK, Method::GET, piece_bytes).await);
+        assert!(!is_reused(OK, Method::HEAD, piece_bytes).await);
+        for response in [
+            format!("{OK}{OK}"),
+            format!("{OK}\r\n"),
+            format!("{CHUNKED}0\r\n\r\nx"),
+            OK.replace("200 OK", "204 No Content"),
+            OK.replace("HTTP/1.1", "HTTP/1.0"),
+            OK.replace("OK\r\n", "OK\r\nconnection: x, Close\r\n"),
+            CHUNKED.replace("OK\r\n", "OK\r\ncontent-length: 9\r\n") + "0\r\n\r\n",
+        ] {
+            assert!(!is_reused(&response, Method::GET, piece_bytes).await, "{response}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn endless_heads_chunk_lines_and_trailers_are_rejected() {
+    let long = "0".repeat(500_000);
+    for (response, why) in [
+        (format!("HTTP/1.1 200 OK\r\na: {long}\r\n\r\n"), "larger than"),
+        (format!("HTTP/1.1 200 OK\r\n{}", "a: b\r\n".repeat(301)), "response_headers_max"),
+        (format!("{CHUNKED}{long}"), "too long"),
+        (format!("{CHUNKED}0\r\na: {long}"), "too long"),
+        (format!("{CHUNKED}{}", "1;extension\r\nx\r\n".repeat(2_000)), "chunk size line"),
+    ] {
+        let mut client = Http1Client::new(Box::new(Script::new(&[response.as_bytes()], 5_000)), 300);
+        let error = read(&mut client, &Method::GET).await.unwrap_err().to_string();
+        assert!(error.contains(why), "{error}");
+    }
+}
+
+/// A client whose upload is stuck when `response` arrives, and the server's side.
+async fn early_response(response: &str) -> (Http1Client, DuplexStream) {
+    let (stream, mut server) = duplex(100);
+    let mut client = Http1Client::new(Box::new(stream), 100);
+    let request = Request::post("/a?b").header("content-length", "1").body(()).unwrap();
+    let body = ClientBody::from_bytes(Bytes::from(vec![b'x'; 10_000]));
+    client.start(&RequestHead { request: &request, host: None, proxy_headers: None }, body);
+    server.write_all(response.as_bytes()).await.unwrap();
+    poll_fn(|cx| client.poll_head(cx, drop)).await.unwrap();
+    (client, server)
+}
+
+#[tokio::test]
+async fn an_upload_continues_while_nothing_reads_the_early_response() {
+    let (mut client, mut server) = early_response(OK).await;
+
+    let expected = format!("POST /a?b HTTP/1.1\r\ncontent-length: 10000\r\n\r\n{}", "x".repeat(10_000));
+    let mut request = vec![0; expected.len()];
+    server.read_exact(&mut request).await.unwrap();
+
+    assert_eq!(request, expected.as_bytes());
+    poll_fn(|cx| client.poll_frame(cx)).await.unwrap();
+    assert!(client.finish());
+}
+
+#[tokio::test]
+async fn a_connection_with_an_unfinished_upload_is_never_reused() {
+    let (mut client, _server) = early_response(OK).await;
+
+    poll_fn(|cx| client.poll_frame(cx)).await.unwrap();
+
+    assert!(client.is_end_stream() && !client.finish());
+}

@@ -1,0 +1,173 @@
+//! What a request is sent on: an HTTP/1.1 connection or an HTTP/2 stream. It is also the response's body.
+
+use std::io::{self, ErrorKind};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use gateway_io::lazy_timer::LazyTimer;
+use http::Request;
+use http::response::Parts;
+use http_body::{Body, Frame, SizeHint};
+use hyper::client::conn::TrySendError;
+use router::message::body::{BodyError, ClientBody};
+use router::message::head::to_http2;
+use router::message::upload::Upload;
+use tokio::time::Instant;
+
+use super::http2::Http2Stream;
+use crate::upstream::http1::{Http1Client, Http1Error, RequestHead};
+use crate::upstream::response_head::ResponseHead;
+
+#[derive(Debug)]
+pub(super) struct Http1Connection {
+    pub client: Http1Client,
+    pub opened: Instant,
+    /// Serves the response timeouts of all its requests.
+    pub timer: LazyTimer,
+}
+
+#[derive(Debug)]
+pub(super) enum Transport {
+    Http1(Box<Http1Connection>),
+    Http2(Box<Http2Stream>),
+    /// The connection has become a tunnel.
+    Upgraded,
+}
+
+/// Why there is no response head.
+#[derive(Debug)]
+pub struct SendError {
+    pub why: String,
+    /// The request's body, if nothing was written.
+    pub unsent: Option<ClientBody>,
+    /// The endpoint has closed the connection, or reports that it did not process the request.
+    pub is_closed: bool,
+}
+
+impl Transport {
+    /// Begins an exchange. `None`: HTTP/2 needs a host that is a valid URI authority.
+    pub(super) fn start(&mut self, head: &RequestHead<'_>, body: ClientBody, is_tls: bool) -> Option<()> {
+        match self {
+            Self::Http1(connection) => connection.client.start(head, body),
+            Self::Http2(stream) => {
+                let mut request = head.request.clone().map(|()| body);
+                if let Some((proxy_headers, arrival)) = head.proxy_headers {
+                    proxy_headers.clone().insert(arrival, request.headers_mut());
+                }
+                to_http2(&mut request, head.host?, is_tls)?;
+                stream.start(request);
+            }
+            Self::Upgraded => {}
+        }
+        Some(())
+    }
+
+    /// `on_interim` gets the 1xx responses of an HTTP/1.1 upstream.
+    pub(super) fn poll_head(
+        &mut self,
+        cx: &mut Context<'_>,
+        on_interim: impl FnMut(Parts),
+    ) -> Poll<Result<ResponseHead, SendError>> {
+        match self {
+            Self::Http1(connection) => connection.client.poll_head(cx, on_interim).map_err(SendError::from),
+            Self::Http2(stream) => stream.poll_head(cx).map_ok(ResponseHead::new).map_err(SendError::from),
+            Self::Upgraded => Poll::Ready(Err(Http1Error::Closed.into())),
+        }
+    }
+
+    pub(super) fn poll_until(&mut self, deadline: Instant, cx: &mut Context<'_>) -> Poll<()> {
+        match self {
+            Self::Http1(connection) => connection.timer.poll_until(deadline, cx),
+            Self::Http2(stream) => stream.timer.poll_until(deadline, cx),
+            Self::Upgraded => Poll::Ready(()),
+        }
+    }
+
+    pub(super) fn upload(&self) -> Option<&Upload> {
+        if let Self::Http2(stream) = self { Some(&stream.upload) } else { None }
+    }
+}
+
+impl Body for Transport {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        match self.get_mut() {
+            Self::Http1(connection) => {
+                connection.client.poll_frame(cx).map_err(|_| BodyError::Broken).map(Result::transpose)
+            }
+            Self::Http2(stream) => match &mut stream.body {
+                Some(body) => Pin::new(body).poll_frame(cx).map_err(|_| BodyError::Broken),
+                None => Poll::Ready(None),
+            },
+            Self::Upgraded => Poll::Ready(None),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Http1(connection) => connection.client.is_end_stream(),
+            Self::Http2(stream) => stream.body.as_ref().is_none_or(Body::is_end_stream),
+            Self::Upgraded => true,
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Http1(connection) => connection.client.size_hint(),
+            Self::Http2(stream) => stream.body.as_ref().map(Body::size_hint).unwrap_or_default(),
+            Self::Upgraded => SizeHint::default(),
+        }
+    }
+}
+
+impl From<Http1Error> for SendError {
+    fn from(error: Http1Error) -> Self {
+        let is_closed = match &error {
+            Http1Error::Io(io) => is_disconnect(io),
+            other => matches!(other, Http1Error::Closed),
+        };
+        Self { why: error.to_string(), unsent: None, is_closed }
+    }
+}
+
+impl From<TrySendError<Request<ClientBody>>> for SendError {
+    fn from(mut failed: TrySendError<Request<ClientBody>>) -> Self {
+        let unsent = failed.take_message().map(Request::into_body);
+        let error = failed.into_error();
+        let is_closed = unsent.is_some() || error.is_canceled() || error.is_closed() || is_reset(&error);
+        Self { why: error.to_string(), unsent, is_closed }
+    }
+}
+
+/// Whether the endpoint had closed the connection, or reports that it did not process the request.
+fn is_reset(error: &hyper::Error) -> bool {
+    let mut source = std::error::Error::source(error);
+    while let Some(error) = source {
+        if let Some(stream) = error.downcast_ref::<h2::Error>() {
+            // GOAWAY names the last stream that was processed. Later streams fail with it as their error.
+            let unseen = stream.reason() == Some(h2::Reason::REFUSED_STREAM) || stream.is_go_away();
+            return (unseen && stream.is_remote()) || stream.get_io().is_some_and(is_disconnect);
+        }
+        if let Some(io) = error.downcast_ref::<io::Error>() {
+            return is_disconnect(io);
+        }
+        source = error.source();
+    }
+    false
+}
+
+fn is_disconnect(error: &io::Error) -> bool {
+    let kinds = [
+        ErrorKind::ConnectionReset,
+        ErrorKind::BrokenPipe,
+        ErrorKind::UnexpectedEof,
+        ErrorKind::ConnectionAborted,
+    ];
+    kinds.contains(&error.kind())
+}
