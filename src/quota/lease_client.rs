@@ -49,6 +49,7 @@ const HOLDS_MAX: u8 = 6;
 
 /// What the caller has to do next. Poll with [`LeaseClient::poll_output`] after every event.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a box would add an allocation to each waiting request")]
 pub enum Output {
     /// Register a session in the ledger, and pass the reply to [`LeaseClient::on_registered`]. Time out after
     /// `within`.

@@ -239,7 +239,8 @@ mod tests {
 
     #[test]
     fn the_layout_never_changes() {
-        let hello = HelloV1::of(&identity("n1", Some(0x0a), Some(7)), Lane::Quota);
+        let released = Identity { protocol_max: 4, ..identity("n1", Some(0x0a), Some(7)) };
+        let hello = HelloV1::of(&released, Lane::Quota);
         let mut golden = vec![1, 2, 0, 4, 0, 4, 1, 0x0a];
         golden.extend([0; 15]);
         golden.extend([1, 7, 0, 0, 0, 0, 0, 0, 0, 2, b'n', b'1']);

@@ -31,6 +31,7 @@ pub enum Payment {
 
 /// The result of a wait.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "the large variant is the usual one")]
 pub enum Verdict {
     /// Tokens are reserved on every key. The receiver reads the clock and commits, which admits the request.
     Ready(Reservation<Arc<Entry>>),
