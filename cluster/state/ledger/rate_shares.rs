@@ -156,7 +156,7 @@ impl Bucket {
         before - self.in_shares()
     }
 
-    /// Takes back a session's share, with its unspent tokens. The bucket must be advanced.
+    /// Reclaims a session's share, with its unspent tokens. The bucket must be advanced.
     pub(crate) fn return_share(&mut self, session: SessionId, spent: Tokens, tally: &mut Tally) {
         let burst = self.remove_shares(|share| share.group.session == session);
         let spent = if holds(Rule::ShareReturnsUnspent) { spent.min(burst) } else { 0 };

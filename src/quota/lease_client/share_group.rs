@@ -18,7 +18,7 @@ use crate::share_cell::ShareCell;
 #[derive(Debug, Default)]
 pub(super) struct HeldShares {
     group: Option<ShareGroup>,
-    /// Keys whose share the ledger has granted, and not yet taken back.
+    /// Keys whose share the ledger has granted, and not yet reclaimed.
     keys: BTreeSet<Key>,
     /// Each group has its own, so that a new group cannot extend the cells of an expired one.
     deadline_ns: Arc<AtomicU64>,
