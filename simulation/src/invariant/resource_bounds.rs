@@ -5,7 +5,7 @@
 //!   silence.
 //! * After recovery, waiting requests: at most those recently sent to the node, since no wait exceeds 2.5 s.
 //! * After recovery, cells: at most the recently charged buckets. An unused cell lingers for 5 s, or until
-//!   its local share has refilled.
+//!   its local share has refilled. With a rate share, it stays for as long as it was in use, up to 30 s.
 //! * After recovery, log entries: those between two snapshots, those retained behind one, and those that
 //!   arrive while one is written.
 //!
@@ -13,10 +13,11 @@
 //! nothing. Unread bytes are not checked: like a kernel, the simulated network buffers at most one window.
 //! Source: `docs/internals/quota-algorithm.md`, forgetting idle state.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use config::quota::{Limit, OnQuorumLoss};
 use config::route::Access;
+use state::allowance::allowance;
 
 use super::{Invariant, Verdict};
 use crate::history::event::{Event, Holdings, Request};
@@ -31,6 +32,10 @@ use crate::revision::bucket::{Bucket, Requester, charged_keys};
 const WAITS_NS: TrueNs = 4_000 * MS_NS;
 /// The time that an unused cell lingers on the slowest clock, and its last report.
 const LINGERS_NS: TrueNs = 8_500 * MS_NS;
+/// The longest time that a node keeps an unused rate share.
+const SHARE_IDLE_NS: TrueNs = 30_000 * MS_NS;
+/// A node notices the last use of a rate share up to 3 s late, and likewise that the share is idle.
+const SHARE_REVIEWS_NS: TrueNs = 6_000 * MS_NS;
 /// The longest scripted response, during which a reservation keeps its cell.
 const RESPONSE_NS: TrueNs = 15_000 * MS_NS;
 /// The ledger forgets a session after this silence, and its gateway registers again.
@@ -43,7 +48,8 @@ pub struct ResourceBounds {
     snapshot_after: u64,
     has_upgrades: bool,
     starts: u64,
-    buckets: BTreeSet<Bucket>,
+    /// The time of each bucket's first request.
+    buckets: BTreeMap<Bucket, TrueNs>,
     /// The send times of recent requests to each node.
     sent: BTreeMap<HostNumber, VecDeque<TrueNs>>,
     /// Until when a node may have a cell for a bucket.
@@ -59,7 +65,7 @@ impl ResourceBounds {
             snapshot_after: plan.setup.snapshot_after,
             has_upgrades: plan.has_upgrades(),
             starts: 0,
-            buckets: BTreeSet::new(),
+            buckets: BTreeMap::new(),
             sent: BTreeMap::new(),
             cells: BTreeMap::new(),
             recovered_at: None,
@@ -100,9 +106,16 @@ impl ResourceBounds {
         LINGERS_NS + u64::from(is_settled_later) * RESPONSE_NS + burst.saturating_mul(token_ns)
     }
 
+    /// How much longer a rate share may keep the cell of a bucket that has been in use for `in_use_ns`, on the slowest clock.
+    fn rate_share_lingers_ns(&self, bucket: &Bucket, in_use_ns: TrueNs) -> TrueNs {
+        let mut limits = self.gateway.iter().filter_map(|revision| bucket.limit(revision));
+        let may_have_share = in_use_ns > 0 && limits.any(|limit| allowance(&limit).is_some());
+        if may_have_share { in_use_ns.min(SHARE_IDLE_NS) * 3 / 2 + SHARE_REVIEWS_NS } else { 0 }
+    }
+
     fn check(&mut self, at: TrueNs, held: &Holdings) -> Verdict {
         let starts = self.starts + (self.starts + 1) * (at / SESSION_NS);
-        below("buckets", held, held.buckets, key_count(self.buckets.iter(), self.has_upgrades))?;
+        below("buckets", held, held.buckets, key_count(self.buckets.keys(), self.has_upgrades))?;
         below("sessions", held, held.sessions, starts)?;
         let Some(recovered) = self.recovered_at else { return Ok(()) };
         let sent = self.sent.entry(held.host).or_default();
@@ -148,9 +161,10 @@ impl Invariant for ResourceBounds {
                 let requested = self.requested(request);
                 self.sent.entry(request.node).or_default().push_back(at);
                 for bucket in requested {
-                    let until = at.saturating_add(self.lingers_ns(&bucket));
-                    self.cells.entry(request.node).or_default().insert(bucket.clone(), until);
-                    self.buckets.insert(bucket);
+                    let first_at = *self.buckets.entry(bucket.clone()).or_insert(at);
+                    let share_ns = self.rate_share_lingers_ns(&bucket, at.saturating_sub(first_at));
+                    let until = at.saturating_add(self.lingers_ns(&bucket)).saturating_add(share_ns);
+                    self.cells.entry(request.node).or_default().insert(bucket, until);
                 }
             }
             Event::Converged { .. } => {
