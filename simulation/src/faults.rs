@@ -16,4 +16,4 @@ pub use kind::{
 };
 pub use non_voters::with_non_voters;
 pub use sentence::manual;
-pub use targeted::{with_held_slots, with_machines, with_slot_queues, with_snapshots};
+pub use targeted::{with_held_slots, with_machines, with_rate_shares, with_slot_queues, with_snapshots};

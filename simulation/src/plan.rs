@@ -21,7 +21,7 @@ use crate::error::{FileError, PlanError};
 use crate::faults::{self, Fault, FaultKind};
 use crate::plan::expectation::Expectation;
 use crate::setup::client::ClientPlan;
-use crate::setup::{DEFAULT_START, Setup, Workload};
+use crate::setup::{DEFAULT_START, Setup, UPGRADE_FROM_MIN, Workload};
 use yaml::{block, list, word};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,6 +116,7 @@ impl Plan {
             Workload::SlotQueues => faults::with_slot_queues,
             Workload::Snapshots => faults::with_snapshots,
             Workload::Machines => faults::with_machines,
+            Workload::RateShares => faults::with_rate_shares,
             _ if setup.has_accounts() => faults::with_accounts,
             _ => faults::with_rate_limits,
         };
@@ -162,6 +163,9 @@ impl Plan {
         if setup.start != DEFAULT_START {
             text += &format!("start: {}\n", word(&setup.start.to_string()));
         }
+        if setup.upgrade_from != UPGRADE_FROM_MIN {
+            text += &format!("upgrade_from: {}\n", setup.upgrade_from);
+        }
         list(&mut text, "faults", faults.iter().map(ToString::to_string));
         list(&mut text, "traffic", setup.clients.iter().map(client));
         list(&mut text, "expect", expect.iter().map(Expectation::yaml));
@@ -187,10 +191,14 @@ fn client(client: &ClientPlan) -> String {
         protocol,
         tenants,
         responses,
+        during_ms,
     } = client;
     let mut optional = String::new();
     if *tenants > 1 {
         optional += &format!(", tenants: {tenants}");
+    }
+    if let Some(during_ms) = during_ms {
+        optional += &format!(", during: {}", range(*during_ms));
     }
     if responses.time_ms != (0, 0) {
         optional += &format!(", response_time: {}", range(responses.time_ms));
@@ -239,7 +247,7 @@ mod tests {
 
     #[test]
     fn targeted_plans_round_trip_and_are_part_of_a_default_sweep() {
-        for workload in Workload::TARGETED {
+        for workload in Workload::TARGETED.into_iter().chain([Workload::RateShares]) {
             let seeds: Vec<u64> = (0..150).filter(|seed| Workload::of_seed(*seed) == workload).collect();
             assert!(seeds.len() >= 4, "{workload:?}: {seeds:?}");
             for plan in seeds.into_iter().map(|seed| Plan::generate(seed, workload)) {

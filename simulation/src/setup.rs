@@ -8,6 +8,7 @@ pub mod client;
 mod mixed_costs;
 mod non_voters;
 mod quotas;
+mod rate_shares;
 mod targeted;
 mod workload;
 
@@ -36,6 +37,10 @@ pub const CLIENTS_MAX: usize = 150;
 /// The wall clock at the start of a run, unless its plan sets another.
 pub const DEFAULT_START: Timestamp = Timestamp::constant(EPOCH_UNIX_S as i64, 0);
 
+/// The default of [`Setup::upgrade_from`], and the oldest protocol that is simulated.
+pub const UPGRADE_FROM_MIN: u64 = 3;
+pub const UPGRADE_FROM_MAX: u64 = state::PROTOCOL_MAX as u64 - 1;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setup {
     /// The initial number of nodes.
@@ -48,6 +53,8 @@ pub struct Setup {
     pub snapshot_after: u64,
     /// The wall clock of every machine when the nodes start.
     pub start: Timestamp,
+    /// In a plan with `upgrade` faults, the newest protocol of the nodes that are not upgraded.
+    pub upgrade_from: u64,
     /// The revisions of the gateway configuration, at least one. The first is active when the clients start.
     pub gateway: Vec<Revision>,
     pub clients: Vec<ClientPlan>,
@@ -79,6 +86,7 @@ impl Setup {
             protocol: Protocol::Http1,
             tenants: 1,
             responses: ResponsePlan::default(),
+            during_ms: None,
         };
         let rate = *random.pick(&[5, 10]);
         let burst = *random.pick(&[10, 20]);
@@ -123,6 +131,7 @@ impl Setup {
             sync_ms: *random.pick(&[(0, 1), (1, 4), (2, 9), (4, 40)]),
             snapshot_after: *random.pick(&[30, 100, 300, 20_000]),
             start: DEFAULT_START,
+            upgrade_from: UPGRADE_FROM_MIN,
             gateway: Vec::new(),
             clients: Vec::new(),
         }
@@ -239,6 +248,7 @@ fn client(nodes: u8, random: &mut Random) -> (Vec<String>, ClientPlan) {
         protocol: *random.pick(&[Protocol::Http1, Protocol::Http2]),
         tenants: 1,
         responses: ResponsePlan::default(),
+        during_ms: None,
     };
     (limits, client)
 }
@@ -280,6 +290,7 @@ fn steady_and_bursty(burst: u64) -> [ClientPlan; 2] {
         protocol: Protocol::Http1,
         tenants: 1,
         responses: ResponsePlan::default(),
+        during_ms: None,
     };
     let at_once = 2 * burst;
     let bursty =

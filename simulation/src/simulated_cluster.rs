@@ -503,6 +503,7 @@ impl SimulatedCluster {
             kind: Kind::Normal,
             tenants: client.tenants,
             responses: client.responses.clone(),
+            during_ms: client.during_ms,
             costs: CostSources::of(&self.plan.setup.gateway, &client.route),
         }
     }
@@ -544,6 +545,7 @@ impl SimulatedCluster {
             protocol: if number.is_multiple_of(2) { Protocol::Http1 } else { Protocol::Http2 },
             tenants: 1,
             responses: ResponsePlan::default(),
+            during_ms: None,
         });
         let stop = Arc::new(AtomicBool::new(false));
         let clients: Vec<ClientPlan> = clients.collect();

@@ -51,7 +51,7 @@ fn momentary(at_ms: u64, kind: FaultKind) -> Fault {
 }
 
 /// Upgrades every node, and then applies the next revision, which may need the new protocol.
-fn upgrades(nodes: u8) -> Vec<Fault> {
+pub(super) fn upgrades(nodes: u8) -> Vec<Fault> {
     let at_ms = |node: u8| u64::from(node - 1) * UPGRADE_EVERY_MS;
     let upgrade = |node| momentary(at_ms(node), FaultKind::Upgrade { node: WhichNode::Node(node) });
     (1..=nodes).map(upgrade).chain([momentary(at_ms(nodes) + 1_000, FaultKind::Revision)]).collect()

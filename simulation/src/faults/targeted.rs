@@ -2,7 +2,7 @@
 //!
 //! Each function returns faults of the kinds in `allowed` that end by `until_ms`, sorted by start time.
 
-use crate::faults::accounts::OMITTED;
+use crate::faults::accounts::{OMITTED, upgrades};
 use crate::faults::draw::{draw, which_node};
 use crate::faults::kind::{Fault, FaultKind, Unsynced, WhichNode};
 use crate::machine::random::Random;
@@ -47,6 +47,49 @@ pub fn with_held_slots(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]
             ];
             faults.push(Fault { at_ms, for_ms, kind: random.pick(&kinds).clone() });
         }
+    }
+    with_general(faults, seed, setup, until_ms, allowed)
+}
+
+/// Shortly before the first surge, the last node fails while it has rate shares. The leader may fail and the limit may be lowered too.
+///
+/// A quarter of the plans instead upgrade every node to the protocol that has rate shares.
+pub fn with_rate_shares(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
+    let mut random = Random::new(seed, "rate share faults");
+    if random.one_in(4) && allowed.contains(&"upgrade") {
+        let mut faults = upgrades(setup.nodes);
+        faults.retain(|fault| allowed.contains(&fault.kind.name()) && fault.at_ms <= until_ms);
+        return faults;
+    }
+    let surges = setup.clients.iter().filter_map(|client| client.during_ms);
+    let surge_ms = surges.map(|(from_ms, _)| from_ms).min().unwrap_or(until_ms / 3);
+    let start_ms = surge_ms.saturating_sub(random.within(0..=1_000));
+    let mut faults = Vec::new();
+    if !random.one_in(5) {
+        let node = WhichNode::Node(setup.nodes);
+        let kinds = [
+            FaultKind::Pause { node },
+            FaultKind::Isolate { node },
+            FaultKind::Deaf { node },
+            FaultKind::Mute { node },
+            FaultKind::Kill { node },
+        ];
+        // The ledger takes a share back 6.25 s after its last renewal, which was up to 2 s before the fault.
+        let for_ms = random.within(4_000..=8_500);
+        faults.push(Fault { at_ms: start_ms, for_ms, kind: random.pick(&kinds).clone() });
+    }
+    if faults.is_empty() || random.one_in(4) {
+        let node = WhichNode::Leader;
+        let kinds = [FaultKind::Kill { node }, FaultKind::Stop { node }, FaultKind::Isolate { node }];
+        let at_ms = start_ms + random.within(0..=1_500);
+        faults.push(Fault { at_ms, for_ms: random.within(1_000..=3_000), kind: random.pick(&kinds).clone() });
+    }
+    // The first revision lowers the limit, and the second restores it.
+    let revisions: u8 = *random.pick(&[0, 0, 1, 2]);
+    let mut at_ms = start_ms.saturating_sub(1_000);
+    for _ in 0..revisions {
+        at_ms += random.within(100..=3_000);
+        faults.push(Fault { at_ms, for_ms: 0, kind: FaultKind::Revision });
     }
     with_general(faults, seed, setup, until_ms, allowed)
 }

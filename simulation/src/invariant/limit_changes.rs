@@ -39,7 +39,8 @@ impl LimitChanges {
             gateway: plan.setup.gateway.clone(),
             revisions: ActiveRevisions::new(0),
             slack,
-            keeps_spent_from: (!plan.has_upgrades()).then_some(0),
+            keeps_spent_from: (!plan.has_upgrades() || plan.setup.upgrade_from >= KEEPS_SPENT_PROTOCOL)
+                .then_some(0),
             // The session of a node that was wiped or replaced outlives it.
             allowances_max: if plan.has_non_voters() { 31 } else { 2 * u64::from(NODES_MAX) },
         }

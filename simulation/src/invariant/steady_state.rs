@@ -176,6 +176,7 @@ fn exceeded_limits(
         (per_s(client) - may(it)) * for_ms as f64 / 1e3 >= it.limit.burst as f64 / it.cost as f64
     };
     let fits = client.token == Token::Good
+        && client.during_ms.is_none()
         && charges.iter().any(is_exhausted)
         && route.access != Access::Public
         && !matches!(client.spread, Spread::HopsEachMs(_))

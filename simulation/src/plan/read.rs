@@ -23,7 +23,7 @@ use crate::plan::{FOR_MS, Plan};
 use crate::revision;
 use crate::revision::Revision;
 use crate::setup::client::{ClientPlan, ResponsePlan, Spread};
-use crate::setup::{CLIENTS_MAX, Setup, Workload};
+use crate::setup::{CLIENTS_MAX, Setup, UPGRADE_FROM_MAX, UPGRADE_FROM_MIN, Workload};
 
 /// Options of the command line, which take precedence over the plan file.
 #[derive(Clone, Debug)]
@@ -55,7 +55,7 @@ impl Default for Flags {
 }
 
 const OLD_FAULTS: &str = "weather"; // The released alias of `faults`.
-const FIELDS: [&str; 14] = [
+const FIELDS: [&str; 15] = [
     "seed",
     "workload",
     "start",
@@ -65,13 +65,14 @@ const FIELDS: [&str; 14] = [
     "network",
     "disk",
     "snapshot_after_entries",
+    "upgrade_from",
     "gateway",
     "traffic",
     "faults",
     OLD_FAULTS,
     "expect",
 ];
-const CLIENT_FIELDS: [&str; 12] = [
+const CLIENT_FIELDS: [&str; 13] = [
     "route",
     "tenant",
     "client",
@@ -84,6 +85,7 @@ const CLIENT_FIELDS: [&str; 12] = [
     "tenants",
     "response_time",
     "failures",
+    "during",
 ];
 /// Longer runs would take hours.
 const FOR_MS_MAX: u64 = 86_400_000;
@@ -160,6 +162,10 @@ impl Reader<'_> {
         // The bounds of the node file.
         if let Some(entries) = whole(self, &mut fields, "snapshot_after_entries", 8..=1_000_000) {
             setup.snapshot_after = entries;
+        }
+        if let Some(protocol) = whole(self, &mut fields, "upgrade_from", UPGRADE_FROM_MIN..=UPGRADE_FROM_MAX)
+        {
+            setup.upgrade_from = protocol;
         }
         if let Some(range) = self.range(&mut fields, "network", "delay") {
             setup.delay_ms = range;
@@ -359,6 +365,7 @@ impl Reader<'_> {
             Some(items.iter().filter_map(|item| item.word(diagnostics, &Failure::WORDS)).collect())
         });
         let responses = ResponsePlan { time_ms, failures };
+        let during_ms = fields.optional("during").and_then(|entry| entry.parse(diagnostics, interval));
         let method = fields.optional("method");
         let route = route?;
         let first = revision::first_with(&setup.gateway, &route).map(|(revision, _)| revision)?;
@@ -387,6 +394,7 @@ impl Reader<'_> {
             protocol,
             tenants,
             responses,
+            during_ms,
         })
     }
 
@@ -455,6 +463,14 @@ fn time_range(text: &str) -> Result<(u64, u64), Expected> {
     let both = duration::parse(low.trim()).ok().zip(duration::parse(high.trim()).ok());
     both.filter(|(low, high)| low <= high && *high <= DELAY_MS_MAX)
         .ok_or(Expected::from("the shortest and the longest time, up to 10s, such as `1ms to 4ms`"))
+}
+
+fn interval(text: &str) -> Result<(u64, u64), Expected> {
+    let expected = || Expected::from("a start and a later end, such as `8s to 10s`");
+    let (from, until) = text.split_once(" to ").ok_or_else(expected)?;
+    let from_ms = time(from.trim())?;
+    let until_ms = time(until.trim())?;
+    if from_ms < until_ms { Ok((from_ms, until_ms)) } else { Err(expected()) }
 }
 
 fn start(text: &str) -> Result<Timestamp, Expected> {
@@ -530,6 +546,15 @@ mod tests {
         let clients = plan(own).setup.clients;
         assert_eq!((clients.len(), clients[0].method.as_str()), (1, "GET"));
         assert_eq!((clients[0].tenant.as_str(), clients[0].at_once), ("tenant-0", 1));
+    }
+
+    #[test]
+    fn a_client_stops_later_than_it_starts() {
+        let text = |during: &str| format!("traffic: [{{route: orders, rate: 5/s, during: {during}}}]");
+        assert_eq!(plan(&text("8s to 12.500s")).setup.clients[0].during_ms, Some((8_000, 12_500)));
+        for during in ["8s", "8s to 8s", "9s to 8s", "8s to never"] {
+            assert!(read_as(&text(during), &Flags::default()).is_err(), "{during}");
+        }
     }
 
     #[test]

@@ -14,7 +14,7 @@ use crate::history::script::Failure;
 use crate::machine::addresses::NODES_MAX;
 use crate::plan::Plan;
 use crate::plan::expectation::{EXPECTATIONS_MAX, Measure};
-use crate::setup::Workload;
+use crate::setup::{UPGRADE_FROM_MAX, UPGRADE_FROM_MIN, Workload};
 
 fn schema() -> Value {
     let time = || json!({"type": "string", "pattern": "^([0-9]+(ms|s|m|min|h|d)|[0-9]+\\.[0-9]{1,3}s)$"});
@@ -28,6 +28,11 @@ fn schema() -> Value {
         ("client", text(), "The client in its token; by default the same as the tenant."),
         ("rate", rate(), "The average rate of its requests, such as `800/s` or `1/25ms`."),
         ("at_once", integer(1, 1_000), "How many requests it sends together before it pauses; by default 1."),
+        (
+            "during",
+            json!({"type": "string", "pattern": "^[0-9.]+[a-z]+ to [0-9.]+[a-z]+$"}),
+            "When it starts and stops sending, such as `8s to 10s`; by default the whole run.",
+        ),
         ("spread", spread, "How each request selects a node. Default: round robin."),
         ("method", text(), "The method, in upper case; by default the first one that the route matches."),
         ("token", json!({"enum": tokens}), "The token that it sends; by default a valid one."),
@@ -114,6 +119,11 @@ fn schema() -> Value {
             "gateway",
             gateway,
             "Gateway configurations, as strings or files. If there are several, the `revision` fault applies them in order.",
+        ),
+        (
+            "upgrade_from",
+            integer(UPGRADE_FROM_MIN, UPGRADE_FROM_MAX),
+            "The protocol that nodes start on in a plan with `upgrade` faults; by default 3, or 4 for `rate-shares`.",
         ),
         ("traffic", traffic, "The clients."),
         ("weather", faults.clone(), "A deprecated alias of `faults`."),

@@ -63,6 +63,7 @@ pub fn draw(seed: u64, nodes: u8, revision: &Revision) -> Vec<ClientPlan> {
                 protocol: *random.pick(&[Protocol::Http1, Protocol::Http2]),
                 tenants: 1,
                 responses: responses(revision, route),
+                during_ms: None,
             });
         }
     }
@@ -81,6 +82,7 @@ pub fn draw(seed: u64, nodes: u8, revision: &Revision) -> Vec<ClientPlan> {
             protocol: Protocol::Http1,
             tenants: 1,
             responses: ResponsePlan::default(),
+            during_ms: None,
         });
     }
     clients

@@ -290,6 +290,7 @@ impl Generator {
             protocol: *self.random.pick(&[Protocol::Http1, Protocol::Http2]),
             tenants: 1,
             responses: ResponsePlan::default(),
+            during_ms: None,
         });
         self.document.clients.last_mut().expect("it was pushed just now")
     }

@@ -84,6 +84,7 @@ pub fn clients(random: &mut Random) -> [ClientPlan; 4] {
         protocol: *random.pick(&[Protocol::Http1, Protocol::Http2]),
         tenants: 1,
         responses: ResponsePlan::default(),
+        during_ms: None,
     };
     let mut client = |route: &str, tokens: &[Token]| ClientPlan {
         route: route.to_owned(),
@@ -97,6 +98,7 @@ pub fn clients(random: &mut Random) -> [ClientPlan; 4] {
         protocol: *random.pick(&[Protocol::Http1, Protocol::Http2]),
         tenants: 1,
         responses: ResponsePlan::default(),
+        during_ms: None,
     };
     [
         client("files", &[Token::Good, Token::Good, Token::None]),

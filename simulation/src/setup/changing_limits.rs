@@ -99,6 +99,7 @@ pub fn clients() -> [ClientPlan; 2] {
         protocol: Protocol::Http1,
         tenants: 1,
         responses: ResponsePlan::default(),
+        during_ms: None,
     })
 }
 

@@ -31,6 +31,8 @@ pub struct ClientPlan {
     /// If more than 1, requests come from the tenants `{tenant}-1`, `{tenant}-2` and so on, in turn.
     pub tenants: u64,
     pub responses: ResponsePlan,
+    /// When it starts and stops sending, from the start of the traffic. `None` means the whole run.
+    pub during_ms: Option<(u64, u64)>,
 }
 
 /// How upstreams respond to a client's requests.

@@ -38,6 +38,7 @@ impl MixedCosts {
             protocol: Protocol::Http1,
             tenants: 1,
             responses: ResponsePlan::default(),
+            during_ms: None,
         };
         Self {
             quota: format!("  credits: {{key: all, limit: {{rate: 1/h, burst: {burst}}}}}\n"),

@@ -29,6 +29,7 @@ pub fn draw(seed: u64, machines: Setup) -> Setup {
         protocol: Protocol::Http1,
         tenants: 1,
         responses: ResponsePlan::default(),
+        during_ms: None,
     };
     Setup { gateway, clients: clients.into_iter().enumerate().map(client).collect(), ..machines }
 }

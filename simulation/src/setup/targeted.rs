@@ -77,7 +77,7 @@ fn concurrency_limit(slots: u64) -> Revision {
 }
 
 /// A configuration with one route, which has these `charges`.
-fn document(quotas: &str, charges: &str) -> Revision {
+pub(super) fn document(quotas: &str, charges: &str) -> Revision {
     let text = format!(
         "upstreams:
   api: {{endpoints: [\"http://api.example\"], response_timeout: 4s, body_idle_timeout: 6s, connect_timeout: 1s}}
@@ -91,7 +91,7 @@ routes:
     Revision::parse("generated gateway document", &text).unwrap_or_else(|diagnostics| panic!("{diagnostics}"))
 }
 
-fn client(every_ms: u64, spread: Spread, time_ms: (u64, u64), random: &mut Random) -> ClientPlan {
+pub(super) fn client(every_ms: u64, spread: Spread, time_ms: (u64, u64), random: &mut Random) -> ClientPlan {
     ClientPlan {
         route: "jobs".to_owned(),
         tenant: "acme".to_owned(),
@@ -104,5 +104,6 @@ fn client(every_ms: u64, spread: Spread, time_ms: (u64, u64), random: &mut Rando
         protocol: *random.pick(&[Protocol::Http1, Protocol::Http2]),
         tenants: 1,
         responses: ResponsePlan { time_ms, failures: Vec::new() },
+        during_ms: None,
     }
 }

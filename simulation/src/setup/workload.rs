@@ -1,6 +1,6 @@
 //! The kinds of plans that a seed can generate.
 
-use super::{Setup, accounts, non_voters, targeted};
+use super::{Setup, accounts, non_voters, rate_shares, targeted};
 use crate::machine::random::Random;
 
 /// The kind of gateway configuration, clients and faults that a seed generates.
@@ -8,6 +8,8 @@ use crate::machine::random::Random;
 pub enum Workload {
     /// Token buckets, authentication and routing.
     RateLimits,
+    /// Tenants get rate shares and then exceed their limit, while a node with shares fails or the limit is lowered.
+    RateShares,
     /// Calendar quotas, budgets, concurrency limits and late costs.
     Accounts,
     /// Slots that are in use while their node is cut off, paused or removed, or their limit is lowered.
@@ -26,8 +28,9 @@ pub enum Workload {
 
 impl Workload {
     /// The names in plan files.
-    pub const WORDS: [(&str, Self); 8] = [
+    pub const WORDS: [(&str, Self); 9] = [
         ("rate-limits", Self::RateLimits),
+        ("rate-shares", Self::RateShares),
         ("accounts", Self::Accounts),
         ("held-slots", Self::HeldSlots),
         ("slot-queues", Self::SlotQueues),
@@ -44,7 +47,9 @@ impl Workload {
     /// The workload of a seed whose plan is generated entirely.
     pub fn of_seed(seed: u64) -> Self {
         let mut random = Random::new(seed, "workload");
-        let general = if random.one_in(3) { Self::Accounts } else { Self::RateLimits };
+        let has_shares = Random::new(seed, "rate share workload").one_in(3);
+        let buckets = if has_shares { Self::RateShares } else { Self::RateLimits };
+        let general = if random.one_in(3) { Self::Accounts } else { buckets };
         if random.one_in(3) { *random.pick(&Self::TARGETED) } else { general }
     }
 
@@ -55,6 +60,7 @@ impl Workload {
         let three_or_more = || Setup { nodes: nodes.unwrap_or(machines.nodes.max(3)), ..machines.clone() };
         match self {
             Self::RateLimits => Setup::draw(seed, nodes),
+            Self::RateShares => rate_shares::draw(seed, three_or_more()),
             Self::Accounts => accounts::draw(seed, machines),
             Self::HeldSlots => targeted::held_slots(seed, three_or_more()),
             Self::SlotQueues => targeted::slot_queues(seed, three_or_more()),

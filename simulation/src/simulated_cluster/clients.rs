@@ -41,6 +41,8 @@ const IN_FLIGHT_MAX: usize = 48;
 const NOT_FINAL: [&str; 4] =
     ["request-under-way", "idempotency-undecided", "stale-view", "incomplete-configuration"];
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// How often a client that has not started checks whether the run is over.
+const STOP_POLL_MS: u64 = 100;
 /// The interval between bytes of slowly sent headers.
 const SLOW_BYTE_EVERY: Duration = Duration::from_millis(200);
 
@@ -63,6 +65,8 @@ pub struct Behaviour {
     /// The number of tenants that it sends for.
     pub tenants: u64,
     pub responses: ResponsePlan,
+    /// When it starts and stops sending, from the start of the traffic. `None` means the whole run.
+    pub during_ms: Option<(u64, u64)>,
     pub costs: CostSources,
 }
 
@@ -134,16 +138,24 @@ async fn run(shared: Shared, host: HostNumber, behaviour: Behaviour) {
         in_flight: Mutex::default(),
     });
     let begun = tokio::time::Instant::now();
+    let passed_ms = || u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
+    let (from_ms, until_ms) = client.behaviour.during_ms.unwrap_or((0, u64::MAX));
+    while passed_ms() < from_ms && !client.shared.stop.load(Ordering::Relaxed) {
+        let wait_ms = from_ms.saturating_sub(passed_ms()).min(STOP_POLL_MS);
+        tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+    }
     let at_once = u32::try_from(client.behaviour.at_once.max(1)).unwrap_or(u32::MAX);
     let mut tick = tokio::time::interval(client.behaviour.every.saturating_mul(at_once));
     let mut requests = JoinSet::new();
     let mut sent = 0;
     while !client.shared.stop.load(Ordering::Relaxed) {
         tick.tick().await;
+        if passed_ms() >= until_ms {
+            break;
+        }
         while requests.try_join_next().is_some() {}
         for _ in 0..at_once {
-            let passed_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
-            let node = client.choose_node(sent, passed_ms);
+            let node = client.choose_node(sent, passed_ms());
             sent += 1;
             if client.may_send(node) {
                 requests.spawn(client.clone().send(node, sent));

@@ -37,7 +37,11 @@ impl SimulatedCluster {
             .map(|peer| format!("    node-{peer}: 127.0.0.{peer}:{CLUSTER_PORT}\n"))
             .collect();
         let peers = if peers.is_empty() { String::new() } else { format!("  peers:\n{peers}") };
-        let version = if self.older.contains(&number) { "  protocol_max: 3\n" } else { "" };
+        let version = if self.older.contains(&number) {
+            format!("  protocol_max: {}\n", self.plan.setup.upgrade_from)
+        } else {
+            String::new()
+        };
         let role = if non_voter.is_some() { "  role: non-voter\n" } else { "" };
         let name = non_voter.unwrap_or_else(|| format!("node-{number}"));
         let workers = 1 + number % WORKERS_MAX;
