@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
 
@@ -76,11 +77,16 @@ const CACHE_BYTES: usize = 2 << 20;
 
 /// The magic number of a store. Source: redb's description of its file format, "Super-header".
 const MAGIC: [u8; 9] = *b"redb\x1a\x0a\xa9\x0d\x0a";
+/// The offset of the header's flags, which that description calls the "god byte".
+const FLAGS_OFFSET: u64 = MAGIC.len() as u64;
+/// The flag by which redb knows that all pages of the last commit were durable when the flag was written.
+const TWO_PHASE_COMMIT: u8 = 4;
 
 /// A redb database on the [`World`]'s disk.
 #[derive(Debug)]
 pub struct Redb {
     database: Database,
+    storage: Arc<dyn StorageBackend>,
 }
 
 impl Redb {
@@ -127,8 +133,20 @@ impl Redb {
         builder.set_cache_size(CACHE_BYTES);
         // By default, redb verifies its checksums only after a crash.
         builder.set_check_integrity_on_open(true);
-        let database = builder.create_with_backend(Boxed(storage)).map_err(other)?;
-        Ok(Self { database })
+        let storage: Arc<dyn StorageBackend> = storage.into();
+        let database = builder.create_with_backend(SharedStorage(storage.clone())).map_err(other)?;
+        Ok(Self { database, storage })
+    }
+
+    /// Marks the last commit, which must be durable, as complete.
+    ///
+    /// Without the mark, a damaged commit looks like one that a crash interrupted, and redb silently rolls it back although it was
+    /// acknowledged. redb's two-phase commit writes the same mark, but waits for a second sync. An intact commit is recovered with
+    /// or without the mark, so this write is not synced.
+    fn mark_complete(&self) -> io::Result<()> {
+        let mut flags = [0];
+        self.storage.read(FLAGS_OFFSET, &mut flags)?;
+        self.storage.write(FLAGS_OFFSET, &[flags[0] | TWO_PHASE_COMMIT])
     }
 }
 
@@ -159,9 +177,6 @@ impl Backend for Redb {
     fn write(&self, batch: &[Write]) -> io::Result<()> {
         let mut transaction = self.database.begin_write().map_err(other)?;
         transaction.set_durability(Durability::Immediate).map_err(other)?;
-        // With a single sync, a damaged commit looks like one that a crash interrupted, and redb silently rolls it back although
-        // it was acknowledged. The second sync marks the commit as complete.
-        transaction.set_two_phase_commit(true);
         {
             let mut entries = transaction.open_table(ENTRIES).map_err(other)?;
             let mut facts = transaction.open_table(FACTS).map_err(other)?;
@@ -178,7 +193,8 @@ impl Backend for Redb {
                 }
             }
         }
-        transaction.commit().map_err(other)
+        transaction.commit().map_err(other)?;
+        self.mark_complete()
     }
 }
 
@@ -200,9 +216,9 @@ fn other(error: impl Into<redb::Error>) -> io::Error {
 }
 
 #[derive(Debug)]
-struct Boxed(Box<dyn StorageBackend>);
+struct SharedStorage(Arc<dyn StorageBackend>);
 
-impl StorageBackend for Boxed {
+impl StorageBackend for SharedStorage {
     fn len(&self) -> io::Result<u64> {
         self.0.len()
     }
@@ -262,6 +278,13 @@ mod tests {
             bytes[position.expect("the record is in the file")] ^= 1;
             assert_eq!(load(&bytes).expect_err("it is damaged").kind(), io::ErrorKind::InvalidData);
         }
+    }
+
+    #[test]
+    fn a_commit_survives_the_loss_of_its_mark() {
+        let [mut bytes, _] = stores();
+        bytes[MAGIC.len()] &= !TWO_PHASE_COMMIT;
+        assert_eq!(load(&bytes).expect("it is intact").entries.len(), 2);
     }
 
     #[test]
