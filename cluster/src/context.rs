@@ -229,6 +229,7 @@ impl Context {
             raft_id: RaftId(identity.raft_id),
             name: identity.name.clone(),
             shared: Some(shared.clone()),
+            log: Some(log.clone()),
             refusals: self.lifecycle.refusals.clone(),
         };
         let peers = self.peers.clone();

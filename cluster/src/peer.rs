@@ -47,7 +47,7 @@ pub use listener::PeerListener;
 /// snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
-    /// Log replication and votes. Served sequentially, in order.
+    /// Log replication and votes.
     Raft,
     Heartbeat,
     Snapshot,
@@ -71,14 +71,6 @@ impl Lane {
             Self::Snapshot => 4,
             Self::Quota => 256,
             Self::Relay => 1,
-        }
-    }
-
-    /// Maximum requests served concurrently per connection.
-    pub(crate) const fn concurrency(self) -> usize {
-        match self {
-            Self::Raft => 1,
-            _ => self.calls_max(),
         }
     }
 

@@ -22,6 +22,7 @@
 //! | [`view`] | the state as a gateway sees it |
 //! | [`leader`] | how the leader divides tokens |
 //! | [`holder`] | how a gateway admits requests from accounts |
+//! | [`pipeline`] | the pace of messages that overlap |
 //! | [`perfect_bucket`] | an exact token bucket, for checking what a cluster admitted |
 
 pub mod accounts;
@@ -39,6 +40,7 @@ pub(crate) mod ledger;
 pub mod members;
 mod paged;
 pub mod perfect_bucket;
+pub mod pipeline;
 pub mod proposal;
 mod records;
 pub mod revisions;
@@ -85,7 +87,7 @@ use crate::secret::SecretKey;
 /// - 2: idempotency keys; author and reason of configuration changes; trial and canary rollouts.
 /// - 3: tenant records.
 /// - 4: limit changes that keep what was spent; per-tenant shares of replicated stores.
-/// - 5: rate shares.
+/// - 5: rate shares; pipelined reports and appends.
 pub const PROTOCOL_MAX: u16 = 5;
 
 /// Extra items that a tenant change adds to the sweep's budget, on top of one per tenant.

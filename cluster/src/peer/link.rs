@@ -91,8 +91,8 @@ impl Peers {
     }
 
     /// Sends a request and waits up to `deadline` for the response. Requests on one lane to one node are sent
-    /// in the order in which their futures are first polled; on [`Lane::Raft`] they are also served in that
-    /// order. While `to` is unreachable, the request is relayed through another member.
+    /// in the order in which their futures are first polled, and are served concurrently.
+    /// While `to` is unreachable, the request is relayed through another member.
     ///
     /// # Errors
     /// [`CallError`]. After [`CallError::Unreachable`] and [`CallError::Timeout`] the request may have been served.

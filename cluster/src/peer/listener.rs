@@ -9,7 +9,6 @@
 //! connections, the requests and bytes in flight per connection, and unread response bytes. An error closes
 //! only that connection, and is logged at most once per second for each kind of error.
 
-use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -299,31 +298,29 @@ struct Requests {
     service: Arc<dyn Serve>,
     caller: Caller,
     lane: Lane,
-    /// At most `Lane::concurrency`.
+    /// First polled in order of arrival.
     serving: FuturesUnordered<BoxFuture<'static, Done>>,
-    /// In order of arrival.
-    waiting: VecDeque<(u64, u16, Bytes)>,
     bytes: usize,
 }
 
 impl Requests {
     fn new(service: Arc<dyn Serve>, caller: Caller, lane: Lane) -> Self {
         let serving = FuturesUnordered::new();
-        let waiting = VecDeque::new();
-        Self { service, caller, lane, serving, waiting, bytes: 0 }
+        Self { service, caller, lane, serving, bytes: 0 }
     }
 
     fn take(&mut self, frame: Frame, wire: &mut Wire) -> Result<(), WireError> {
         match frame {
             Frame::Ping => Ok(wire.push(&Frame::Pong)?),
             Frame::Request { id, kind, payload } => {
-                let full = self.serving.len() + self.waiting.len() >= self.lane.calls_max();
+                let full = self.serving.len() >= self.lane.calls_max();
                 if full || self.bytes + payload.len() > IN_FLIGHT_BYTES_MAX {
                     return Ok(wire.push(&Frame::Overload { id })?);
                 }
-                self.bytes += payload.len();
-                self.waiting.push_back((id, kind, payload));
-                self.begin();
+                let bytes = payload.len();
+                self.bytes += bytes;
+                let answer = self.service.serve(self.caller.clone(), self.lane, kind, payload);
+                self.serving.push(Box::pin(async move { Done { id, bytes, answer: answer.await } }));
                 Ok(())
             }
             Frame::Hello(_) => Err(WireError::Unexpected("a second hello")),
@@ -331,18 +328,8 @@ impl Requests {
         }
     }
 
-    fn begin(&mut self) {
-        while self.serving.len() < self.lane.concurrency() {
-            let Some((id, kind, payload)) = self.waiting.pop_front() else { return };
-            let bytes = payload.len();
-            let answer = self.service.serve(self.caller.clone(), self.lane, kind, payload);
-            self.serving.push(Box::pin(async move { Done { id, bytes, answer: answer.await } }));
-        }
-    }
-
     fn answer(&mut self, done: Done, wire: &mut Wire) -> Result<(), WireError> {
         self.bytes -= done.bytes;
-        self.begin();
         let id = done.id;
         let frame = match done.answer {
             Ok(payload) if payload.len() <= PAYLOAD_BYTES_MAX => Frame::Response { id, payload },

@@ -24,9 +24,12 @@ use serde::de::DeserializeOwned;
 use state::blob::Blob;
 use state::codec;
 use state::ids::RaftId;
+use state::pipeline::PIPELINING_SINCE;
+use tokio::sync::watch;
 use world::{BoxFuture, HISTORY, World};
 
 use super::acknowledged::{Acknowledged, is_valid_for_non_voter};
+use super::log::Log;
 use super::machine::Shared;
 use super::snapshot::{Snapshot, SnapshotData};
 use super::types::{PeerNode, StoredMembership, TypeConfig, Vote};
@@ -44,6 +47,8 @@ use crate::refusals::Refusals;
 
 /// A busy follower's fsync may take longer than the heartbeat interval. Heartbeats use their own lane.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
+/// No append follows while this much is unacknowledged, so that appends do not time out behind each other on a slow link.
+const PIPELINE_BYTES_MAX: u64 = 256 << 10;
 /// Timeout for one snapshot chunk. For the last one, that includes the installation.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -101,11 +106,20 @@ pub struct LocalNode {
     pub name: String,
     /// The state that holds the cluster secret. Without it, the node cannot introduce itself.
     pub shared: Option<Shared>,
+    /// Without it, appends are not pipelined.
+    pub log: Option<Log>,
     /// Counts invalid responses.
     pub refusals: Refusals,
 }
 
 impl LocalNode {
+    /// Whether another append may follow while the entries after index `after`, up to and including `through`, are in flight.
+    fn may_pipeline(&self, after: u64, through: u64) -> bool {
+        let Some((shared, log)) = self.shared.as_ref().zip(self.log.as_ref()) else { return false };
+        let protocol = shared.replicated.lock().state.protocol();
+        protocol >= PIPELINING_SINCE && log.bytes_between(after, through) < PIPELINE_BYTES_MAX
+    }
+
     /// Proves to `other` that this node is a member.
     fn introduction(&self, other: u64) -> Option<IntroductionV1> {
         let secret = self.shared.as_ref()?.replicated.lock().state.secret()?;
@@ -272,7 +286,13 @@ impl RaftNetworkV2<TypeConfig> for Client {
     {
         let client = &*self;
         let within = option.hard_ttl();
-        let answers = appends::responses(requests, move |request| client.append(request, within));
+        let tail = client.me.log.as_ref().map_or_else(|| watch::Sender::default().subscribe(), Log::tail);
+        let answers = appends::responses(
+            requests,
+            tail,
+            move |after, through| client.me.may_pipeline(after, through),
+            move |request| client.append(request, within),
+        );
         Box::pin(std::future::ready(Ok(answers.boxed())))
     }
 

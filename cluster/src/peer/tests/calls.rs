@@ -98,7 +98,7 @@ async fn traffic_on_one_lane_reduces_pings_on_the_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_raft_lane_is_sequential_and_the_others_are_concurrent() {
+async fn a_slow_call_does_not_delay_the_next_one() {
     let (_listener, to) = n2(plaintext());
     let peers = n1(plaintext());
     let order_on = async |lane| {
@@ -111,11 +111,11 @@ async fn the_raft_lane_is_sequential_and_the_others_are_concurrent() {
         // when both are sent at once
         tokio::join!(call(200), call(1))
     };
-    // then the fast one waits only on the Raft lane
-    let (slow, fast) = order_on(Lane::Raft).await;
-    assert!(fast >= slow, "{fast:?} after {slow:?}");
-    let (slow, fast) = order_on(Lane::Quota).await;
-    assert!(fast < slow, "{fast:?} before {slow:?}");
+    // then the fast one does not wait
+    for lane in Lane::ALL {
+        let (slow, fast) = order_on(lane).await;
+        assert!(fast < slow, "{fast:?} before {slow:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
