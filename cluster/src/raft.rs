@@ -9,7 +9,7 @@
 //! incoming   receives snapshots
 //! machine    applies entries
 //! network    outgoing RPCs
-//! appends    ordering of AppendEntries requests
+//! appends    pipelining of AppendEntries requests
 //! serve      incoming RPCs
 //! check      validation of incoming RPCs (pure)
 //! acknowledged  validation of the members' responses (pure)
@@ -76,6 +76,11 @@ pub(crate) fn heard(metrics: &types::Metrics, within: Duration) -> BTreeSet<u64>
     let all = metrics.heartbeat.iter().flatten();
     let recent = all.filter(|(_, at)| at.is_some_and(|at| at.elapsed() <= within));
     recent.map(|(id, _)| *id).collect()
+}
+
+/// Whether this leader rejects proposals, because no majority has acknowledged a recent request.
+pub(crate) fn is_leader_lease_expired(metrics: &types::Metrics) -> bool {
+    metrics.last_quorum_acked.is_some_and(|at| at.elapsed() >= ELECTION_MAX)
 }
 
 /// Time since each other member last responded to this leader, or `None` if it never did. Empty on a

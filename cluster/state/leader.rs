@@ -1,8 +1,8 @@
 //! The leader's quota service: queues the gateways' batches, sizes grants, and forms log entries.
 //!
 //! ```text
-//! ask / register / changes   ->  queue                             bounded; a newer batch voids the older
-//! wants_close                ->  Now, At(instant) or Nothing       one entry in flight, at most 500 per second
+//! ask / register / changes   ->  queue                             bounded
+//! next_close                 ->  Now, At(instant) or Idle          pipelined, at most 500 entries per second
 //! close                      ->  entry to propose, replies, pushes
 //! applied / failed / end     ->  replies, pushes
 //! ```
@@ -11,6 +11,7 @@
 //! ([`crate`]) alone makes quotas exact. It performs no I/O and has no clock of its own.
 
 mod accounts;
+mod batches;
 mod decide;
 mod demand;
 mod lease_cap;
@@ -23,6 +24,7 @@ use world::MonoNs;
 
 use self::accounts::AccountQueue;
 pub use self::accounts::AccountRequest;
+use self::batches::{BatchQueue, QueuedBatch};
 use self::decide::{Decided, Sizing};
 use self::demand::Demands;
 pub use self::lease_cap::lease_cap;
@@ -34,6 +36,7 @@ use crate::clock::ClusterClock;
 use crate::command::{Batch, ConfigChange, ConfigChangeError, Register, Stamped, StampedOutcome};
 use crate::ids::{RaftId, Revision, SessionId};
 use crate::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
+use crate::pipeline;
 use crate::rate_shares::RATE_SHARES_SINCE;
 use crate::tenants::{TenantWrite, TenantsChange, TenantsError};
 use crate::times::{FAILOVER_MAX, ns};
@@ -87,7 +90,8 @@ pub enum NextClose {
 /// Actions for the caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LenderOutput {
-    /// Propose this with the lender's term, then call [`Lender::applied`] or [`Lender::failed`].
+    /// Propose this with the lender's term, then call [`Lender::applied`] or [`Lender::failed`], all in the order
+    /// of the entries.
     pub entry: Option<Stamped>,
     pub replies: Vec<TicketReply>,
     /// Best effort: losing one is harmless.
@@ -98,8 +102,7 @@ pub struct LenderOutput {
 #[derive(Debug)]
 pub struct Lender {
     term: u64,
-    asks: VecDeque<QueuedBatch>,
-    queued_items: usize,
+    asks: BatchQueue,
     registers: VecDeque<(Ticket, Register)>,
     documents: VecDeque<(Ticket, ConfigChange)>,
     tenants: VecDeque<(Ticket, TenantWrite)>,
@@ -107,22 +110,15 @@ pub struct Lender {
     /// The last entry changed the configuration or tenants, so queued batches go before the next tenant
     /// change.
     has_changed: bool,
-    pending: Option<PendingEntry>,
+    /// The entries in flight, oldest first.
+    pending: VecDeque<PendingEntry>,
     demands: Demands,
     /// When the next entry would be due at the sustained pace.
     due: MonoNs,
 }
 
-#[derive(Debug)]
-struct QueuedBatch {
-    ticket: Ticket,
-    from: RaftId,
-    since: MonoNs,
-    ask: LeaseRequest,
-}
-
 impl Lender {
-    /// Maximum number of queued batches. Each session has at most one.
+    /// Maximum number of queued batches.
     pub const BATCHES_MAX: usize = 64;
     /// Maximum number of items in all queued batches.
     pub(crate) const QUEUED_ITEMS_MAX: usize = 8 * LeaseRequest::ITEMS_MAX;
@@ -142,14 +138,13 @@ impl Lender {
     pub fn new(term: u64) -> Self {
         Self {
             term,
-            asks: VecDeque::new(),
-            queued_items: 0,
+            asks: BatchQueue::default(),
             registers: VecDeque::new(),
             documents: VecDeque::new(),
             tenants: VecDeque::new(),
             accounts: AccountQueue::default(),
             has_changed: false,
-            pending: None,
+            pending: VecDeque::new(),
             demands: Demands::default(),
             due: MonoNs::default(),
         }
@@ -170,31 +165,8 @@ impl Lender {
         ask: LeaseRequest,
         now: MonoNs,
     ) -> Option<TicketReply> {
-        let void = |ticket| Some((ticket, Reply::Batch(Err(LeaseError::Overloaded))));
-        if ask.item_count() > LeaseRequest::ITEMS_MAX {
-            return void(ticket);
-        }
-        // The node must match too: a batch for another node's session voids nothing, and is rejected later.
-        let same = |waiting: &&mut QueuedBatch| (waiting.ask.session, waiting.from) == (ask.session, from);
-        let older = self.asks.iter_mut().find(same);
-        if let Some(older) = older {
-            // The network has delayed this batch, and its gateway has already replaced it.
-            if ask.seq <= older.ask.seq {
-                return void(ticket);
-            }
-            self.queued_items = self.queued_items - older.ask.item_count() + ask.item_count();
-            let voided = older.ticket;
-            *older = QueuedBatch { ticket, from, since: now, ask };
-            return void(voided);
-        }
-        if self.asks.len() >= Self::BATCHES_MAX
-            || self.queued_items + ask.item_count() > Self::QUEUED_ITEMS_MAX
-        {
-            return void(ticket);
-        }
-        self.queued_items += ask.item_count();
-        self.asks.push_back(QueuedBatch { ticket, from, since: now, ask });
-        None
+        let void = self.asks.push(QueuedBatch { ticket, from, since: now, ask })?;
+        Some((void, Reply::Batch(Err(LeaseError::Overloaded))))
     }
 
     /// Queues a session registration, which gets its reply after commit. Replies immediately if the queue is
@@ -239,22 +211,35 @@ impl Lender {
 
     /// Sets the minute that a majority of the voters has reached, if that is known. Call it before [`Lender::next_close`].
     pub fn observe_clocks(&mut self, state: &State, reached: Option<Minute>) {
-        self.accounts.observe_clocks(state, reached);
+        let is_changing = self.pending.iter().any(|entry| entry.accounts.changes_calendar);
+        self.accounts.observe_clocks(state, reached.filter(|_| !is_changing));
     }
 
     /// Whether an entry is in flight.
     pub fn in_flight(&self) -> bool {
-        self.pending.is_some()
+        !self.pending.is_empty()
+    }
+
+    /// When another entry may follow those in flight. `None` if one of them must be applied first.
+    fn pipeline_opens_at(&self) -> Option<MonoNs> {
+        let Some(newest) = self.pending.back() else { return Some(MonoNs(0)) };
+        // Batches are sized, and tenant changes are resolved, by the result of a change.
+        let is_change = newest.document.is_some() || newest.tenants.is_some();
+        let gap = pipeline::gap(self.pending.len()).filter(|_| !is_change)?;
+        Some(MonoNs(newest.closed_at.0 + ns(gap)))
+    }
+
+    /// Registrations wait for those in flight, because [`cap_sessions`] counts only applied ones.
+    fn are_registers_due(&self) -> bool {
+        !self.registers.is_empty() && self.pending.iter().all(|entry| entry.registers.is_empty())
     }
 
     /// When to call [`Lender::close`].
     pub fn next_close(&self, now: MonoNs) -> NextClose {
         let changes_nothing = self.documents.is_empty() && self.tenants.is_empty() && !self.accounts.is_due();
-        let idle = self.asks.is_empty() && self.registers.is_empty() && changes_nothing;
-        if idle || self.pending.is_some() {
-            return NextClose::Idle;
-        }
-        let earliest = MonoNs(self.due.0.saturating_sub(Self::ENTRY_AHEAD_NS));
+        let idle = !self.asks.is_due() && !self.are_registers_due() && changes_nothing;
+        let Some(opens_at) = self.pipeline_opens_at().filter(|_| !idle) else { return NextClose::Idle };
+        let earliest = MonoNs(self.due.0.saturating_sub(Self::ENTRY_AHEAD_NS)).max(opens_at);
         if now >= earliest { NextClose::Now } else { NextClose::At(earliest) }
     }
 
@@ -265,28 +250,27 @@ impl Lender {
     /// `clock` may not stamp for this term (rule C3), this does nothing, and the requests stay queued.
     ///
     /// # Panics
-    /// If an entry is in flight.
+    /// If no entry may follow those in flight; see [`Lender::next_close`].
     pub fn close(
         &mut self,
         state: &State,
         clock: &mut ClusterClock,
         mono: impl FnOnce() -> MonoNs,
     ) -> LenderOutput {
-        assert!(
-            self.pending.is_none(),
-            "one entry is in flight at a time, or stamps could overtake each other"
-        );
+        assert!(self.pipeline_opens_at().is_some(), "an entry in flight must be applied first");
         if !clock.may_stamp(self.term) {
             return LenderOutput::default();
         }
         // A bulk import of tenants must not delay batches.
-        let others_first = self.has_changed && (!self.asks.is_empty() || self.accounts.is_due());
+        let others_first = self.has_changed && (self.asks.is_due() || self.accounts.is_due());
         let document = self.documents.pop_front();
         let tenants = if document.is_some() || others_first { None } else { self.tenants.pop_front() };
         self.has_changed = document.is_some() || tenants.is_some();
+        let is_in_flight = |key| self.pending.iter().any(|entry| entry.keys.contains(&key));
         // Batches and reports wait for the next entry, so that they are sized by the new limits.
-        let asks = if self.has_changed { Vec::new() } else { self.take_asks() };
-        let registers: Vec<(Ticket, Register)> = self.registers.drain(..).collect();
+        let asks = if self.has_changed { Vec::new() } else { self.asks.take(is_in_flight) };
+        let registers =
+            if self.are_registers_due() { self.registers.drain(..).collect() } else { Vec::new() };
         let (accounts, account_tickets) =
             if self.has_changed { Default::default() } else { self.accounts.take() };
 
@@ -307,6 +291,8 @@ impl Lender {
             registers: register_tickets,
             batches: Vec::new(),
             accounts: account_tickets,
+            keys: BTreeSet::new(),
+            closed_at: now,
         };
         let asks = self.filter_batches(state, asks, now, &mut closed.replies);
         let mut sizing = Sizing::new(state, &mut self.demands, stamp, now);
@@ -331,6 +317,8 @@ impl Lender {
             if logged.is_empty() && shares.is_none() {
                 closed.replies.push(batch.immediate_reply());
             } else {
+                pending.keys.extend(logged.iter().map(|item| item.key));
+                pending.keys.extend(shares.iter().flat_map(|shares| &shares.items).map(|item| item.key));
                 pending.batches.push(batch);
                 batches.push(Batch { session, seq, items: logged, shares });
             }
@@ -342,33 +330,35 @@ impl Lender {
             self.has_changed || accounts.is_some() || !registers.is_empty() || !batches.is_empty();
         if has_content || is_any_refused {
             self.due = MonoNs(self.due.0.max(now.0) + Self::ENTRY_EVERY_NS);
-            self.pending = Some(pending);
+            self.pending.push_back(pending);
             closed.entry =
                 Some(Stamped { term: self.term, stamp, document, tenants, accounts, registers, batches });
         }
         closed
     }
 
-    /// Call when the entry in flight has been applied here. `state` is the resulting state.
+    /// Call when the oldest entry in flight has been applied here. `state` includes that entry.
     ///
     /// # Panics
     /// If no entry is in flight, or the outcome is another entry's.
     pub fn applied(&mut self, outcome: &StampedOutcome, state: &State) -> LenderOutput {
-        let pending = self.pending.take().expect("only the entry in flight can be applied");
+        let pending = self.pending.pop_front().expect("only an entry in flight can be applied");
+        self.asks.unblock();
         let pushes = if matches!(outcome.document, Some(Ok(_))) { changed(state) } else { Vec::new() };
         LenderOutput { entry: None, replies: pending.applied(outcome), pushes }
     }
 
-    /// Call when the proposal was rejected or lost, or the entry was fenced. Everything in it is void, and
+    /// Call when the oldest entry in flight was rejected, lost or fenced. Everything in it is void, and
     /// the term is about to finish.
     pub fn failed(&mut self) -> Vec<TicketReply> {
-        self.pending.take().map(PendingEntry::lost).unwrap_or_default()
+        self.asks.unblock();
+        self.pending.pop_front().map(PendingEntry::lost).unwrap_or_default()
     }
 
     /// Call when leadership is lost. Replies to every pending ticket.
-    pub fn end(mut self) -> Vec<TicketReply> {
-        let mut answers = self.failed();
-        answers.extend(self.asks.into_iter().map(|w| (w.ticket, Reply::Batch(Err(LeaseError::NotLeader)))));
+    pub fn end(self) -> Vec<TicketReply> {
+        let mut answers: Vec<_> = self.pending.into_iter().flat_map(PendingEntry::lost).collect();
+        answers.extend(self.asks.into_tickets().map(|t| (t, Reply::Batch(Err(LeaseError::NotLeader)))));
         answers
             .extend(self.registers.into_iter().map(|(t, _)| (t, Reply::Session(Err(LeaseError::NotLeader)))));
         let not_proposed = |(ticket, _)| (ticket, Reply::Document(Err(ChangeError::NotProposed)));
@@ -377,23 +367,6 @@ impl Lender {
         answers.extend(self.tenants.into_iter().map(not_proposed));
         answers.extend(self.accounts.end());
         answers
-    }
-
-    /// The oldest batches that fit into one entry. Those without waiters are sorted first, so that the tokens
-    /// they return are available to the others.
-    fn take_asks(&mut self) -> Vec<QueuedBatch> {
-        let mut asks = Vec::new();
-        let mut items = 0;
-        while let Some(next) = self.asks.front().map(|waiting| waiting.ask.item_count()) {
-            if !asks.is_empty() && items + next > Self::ENTRY_ITEMS_MAX {
-                break;
-            }
-            items += next;
-            asks.extend(self.asks.pop_front());
-        }
-        self.queued_items -= items;
-        asks.sort_by_key(|waiting| waiting.ask.items.iter().any(|item| item.need > 0));
-        asks
     }
 
     /// Rejects invalid and stale batches, and records the demand of the others.

@@ -30,6 +30,12 @@ impl LeaseRequest {
     /// page, and no entry may block the Raft core for 5 ms (`cargo bench --bench a_million_keys`).
     pub const ITEMS_MAX: usize = 512;
 
+    /// The keys of the items and of the rate shares.
+    pub fn keys(&self) -> impl Iterator<Item = Key> {
+        let shares = self.shares.iter().flatten().map(|request| request.key);
+        self.items.iter().map(|item| item.key).chain(shares)
+    }
+
     pub fn item_count(&self) -> usize {
         self.items.len() + self.shares.as_ref().map_or(0, Vec::len)
     }

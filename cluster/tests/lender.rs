@@ -402,3 +402,51 @@ fn an_expired_lease_is_reported_through_the_log() {
     let message = &batch(&answers[0]).items[0];
     assert_eq!((message.lid, message.keep, message.grant), (None, true, 0));
 }
+
+#[test]
+fn only_batches_with_a_key_in_flight_wait_for_its_entry() {
+    // given an entry in flight that grants all of key 7
+    let mut leader = Leader::new();
+    assert_eq!(leader.ask(1, 1, 1, vec![waiting(7, 10)]), None);
+    let first = leader.close().entry.expect("a grant is logged");
+    // when another gateway requests keys 7 and 9, and then the first requests key 8
+    assert_eq!(leader.ask(2, 2, 1, vec![waiting(7, 1)]), None);
+    assert_eq!(leader.ask(3, 2, 2, vec![waiting(9, 1)]), None);
+    assert_eq!(leader.ask(4, 1, 2, vec![waiting(8, 1)]), None);
+    // then key 8 follows after a gap
+    assert_eq!(leader.lender.next_close(MonoNs(leader.now)), NextClose::At(MonoNs(leader.now + 9 * MS)));
+    leader.now += 9 * MS;
+    let second = leader.close().entry.expect("a grant is logged");
+    for (entry, ticket) in [(first, 1), (second, 4)] {
+        let outcome = leader.ledger.apply(&entry);
+        let replies = leader.lender.applied(&outcome, &leader.ledger.state).replies;
+        assert_eq!((replies.len(), replies[0].0), (1, Ticket(ticket)));
+    }
+    // and the other gateway's batches are decided afterwards, in order
+    let grants: Vec<_> =
+        leader.round().replies.iter().map(|reply| (reply.0, batch(reply).items[0].grant)).collect();
+    assert_eq!(grants, [(Ticket(2), 0), (Ticket(3), 1)]);
+}
+
+#[test]
+fn entries_in_flight_are_bounded() {
+    let mut leader = Leader::new();
+    let most = state::pipeline::IN_FLIGHT_MAX;
+    for seq in 1..=most as u64 {
+        assert_eq!(leader.ask(seq, 1, seq, vec![waiting(seq, 1)]), None);
+        assert!(leader.close().entry.is_some());
+    }
+    assert_eq!(leader.ask(0, 2, 1, vec![waiting(0, 1)]), None);
+    assert_eq!(leader.lender.next_close(MonoNs(leader.now)), NextClose::Idle);
+    assert_eq!(leader.lender.end().len(), most + 1);
+}
+
+#[test]
+fn no_entry_follows_a_configuration_change_in_flight() {
+    let mut leader = Leader::new();
+    let raised = document(Limit { tokens: 20, per_ns: 1_000 * MS, burst: 20 });
+    assert_eq!(leader.lender.document(Ticket(1), raised), None);
+    assert!(leader.close().entry.is_some());
+    assert_eq!(leader.ask(2, 1, 1, vec![waiting(7, 1)]), None);
+    assert_eq!(leader.lender.next_close(MonoNs(leader.now)), NextClose::Idle);
+}

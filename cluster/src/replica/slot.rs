@@ -1,4 +1,4 @@
-//! The leader slot: proposes all timestamped entries, with at most one in flight.
+//! The leader slot: proposes all timestamped entries, in the order of their stamps.
 //!
 //! ```text
 //! requests ─▶ lender ─▶ close (batches first, then the clock) ─▶ propose in this term ─▶ applied ─▶ responses
@@ -8,7 +8,7 @@
 //! term, and the clock stamps nothing until all entries that the log held at that time are applied
 //! (docs/internals/quota-algorithm.md).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ use crate::context::Context;
 use crate::context::raft_node::RaftNode;
 use crate::context::slot_requests::SlotRequest;
 use crate::raft::machine::Replicated;
-use crate::raft::types::{Local, ProgressResponder, ReadPolicy, WriteResult};
+use crate::raft::types::{Local, ProgressResponder, ReadPolicy, WatchReceiver, WriteResult};
 
 const RECV_BATCH_MAX: usize = 64;
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -66,7 +66,7 @@ pub(crate) async fn run(
     }
 }
 
-/// The result of the entry in flight.
+/// The result of an entry in flight.
 type Committed = oneshot::Receiver<WriteResult>;
 
 struct Slot<'a> {
@@ -85,6 +85,10 @@ impl<'a> Slot<'a> {
 
     fn leads(&self) -> bool {
         self.raft_node.role.borrow().leading == Some(self.term)
+    }
+
+    fn is_leader_lease_expired(&self) -> bool {
+        crate::raft::is_leader_lease_expired(&self.raft_node.raft.metrics().borrow_watched())
     }
 
     async fn serve(mut self, questions: &mut mpsc::Receiver<SlotRequest>) {
@@ -109,33 +113,35 @@ impl<'a> Slot<'a> {
     async fn lend(&mut self, questions: &mut mpsc::Receiver<SlotRequest>) {
         let mut role = self.raft_node.role.clone();
         let mut applied = self.raft_node.shared.applied.clone();
-        let mut in_flight: Option<Committed> = None;
+        let mut in_flight: VecDeque<Committed> = VecDeque::new();
         let mut taken = Vec::with_capacity(RECV_BATCH_MAX);
         while self.leads() {
             let mut pause = None;
             let clock_reported = self.raft_node.served_changed.notified();
-            if in_flight.is_none() {
-                applied.borrow_and_update();
-                self.observe_clocks();
-                match self.lender.next_close(self.context.world.clock.mono()) {
-                    NextClose::Now => {
-                        if let Some(entry) = self.close() {
-                            in_flight = self.propose(entry).await;
-                            continue;
-                        }
-                    }
-                    NextClose::At(then) => {
-                        let now = self.context.world.clock.mono();
-                        pause = Some(Duration::from_nanos(then.since(now)).max(Duration::from_micros(100)));
-                    }
-                    NextClose::Idle => {}
+            applied.borrow_and_update();
+            self.observe_clocks();
+            match self.lender.next_close(self.context.world.clock.mono()) {
+                // Raft would reject the entry, and the ledger would then ignore the reports that follow it.
+                NextClose::Now if !in_flight.is_empty() && self.is_leader_lease_expired() => {
+                    pause = Some(RETRY_INTERVAL)
                 }
+                NextClose::Now => {
+                    if let Some(entry) = self.close() {
+                        in_flight.push_back(self.propose(entry).await);
+                        continue;
+                    }
+                }
+                NextClose::At(then) => {
+                    let now = self.context.world.clock.mono();
+                    pause = Some(Duration::from_nanos(then.since(now)).max(Duration::from_micros(100)));
+                }
+                NextClose::Idle => {}
             }
-            let idle = in_flight.is_none();
+            let idle = in_flight.is_empty();
             tokio::select! {
                 biased;
-                result = async { in_flight.as_mut().expect("guarded by the branch's condition").await }, if !idle => {
-                    in_flight = None;
+                result = async { in_flight.front_mut().expect("guarded by the branch's condition").await }, if !idle => {
+                    in_flight.pop_front();
                     let written = result.ok().and_then(Result::ok).map(|response| response.data.0);
                     self.committed(written).await;
                 }
@@ -202,18 +208,14 @@ impl<'a> Slot<'a> {
         closed.entry
     }
 
-    async fn propose(&mut self, entry: Stamped) -> Option<Committed> {
+    async fn propose(&mut self, entry: Stamped) -> Committed {
         let (responder, done) = ProgressResponder::complete_only();
         let request = self.raft_node.raft.write(Local(Command::Stamped(entry))).with_leader(self.term);
-        match request.responder(responder).await {
-            Ok(()) => Some(done),
-            Err(fatal) => {
-                tracing::error!(%fatal, "the Raft core does not accept proposals");
-                let answers = self.lender.failed();
-                self.deliver(answers);
-                None
-            }
+        // A failure drops the responder, so the entry counts as lost.
+        if let Err(fatal) = request.responder(responder).await {
+            tracing::error!(%fatal, "the Raft core does not accept proposals");
         }
+        done
     }
 
     async fn committed(&mut self, outcome: Option<Outcome>) {
@@ -221,7 +223,9 @@ impl<'a> Slot<'a> {
             // Rejected, fenced, or lost in a leader change.
             let answers = self.lender.failed();
             self.deliver(answers);
-            sleep(RETRY_INTERVAL).await;
+            if !self.lender.in_flight() {
+                sleep(RETRY_INTERVAL).await;
+            }
             return;
         };
         let closed = {

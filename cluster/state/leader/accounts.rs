@@ -9,9 +9,12 @@ use super::{Reply, Ticket, TicketReply};
 use crate::State;
 use crate::accounts::{AccountCommand, AccountOutcome, AccountsChange, CalendarChange, Minute};
 use crate::lease::LeaseError;
+use crate::pipeline::IN_FLIGHT_MAX;
 
-/// Queued registrations and reports per member. A holder has one outstanding, but its predecessor's may arrive late.
-const HOLDER_COMMANDS_MAX: usize = 4;
+/// Queued registrations and reports per member. Those of a holder's predecessor may arrive late.
+const HOLDER_COMMANDS_MAX: usize = IN_FLIGHT_MAX + 4;
+/// The items in those commands.
+const HOLDER_ITEMS_MAX: usize = 4 * AccountCommand::ITEMS_MAX;
 /// Queued commands that belong to no holder.
 const OTHER_COMMANDS_MAX: usize = 128;
 
@@ -31,16 +34,25 @@ pub(super) struct AccountQueue {
     advance: Option<Minute>,
 }
 
-/// The tickets that wait for the accounts part of the entry in flight.
+/// The tickets that wait for the accounts part of an entry in flight.
 #[derive(Debug, Default)]
 pub(crate) struct PendingAccounts {
     /// In the entry's order.
     commands: Vec<Ticket>,
     set_back: Option<Ticket>,
+    pub changes_calendar: bool,
 }
 
 fn failure(ticket: Ticket, error: LeaseError) -> TicketReply {
     (ticket, Reply::Accounts(Err(error)))
+}
+
+/// The ledger ignores a report that comes before its predecessor.
+fn must_precede(first: &AccountCommand, second: &AccountCommand) -> bool {
+    let (AccountCommand::Report(first), AccountCommand::Report(second)) = (first, second) else {
+        return false;
+    };
+    (first.node, first.holder) == (second.node, second.holder) && first.seq < second.seq
 }
 
 impl AccountQueue {
@@ -58,12 +70,17 @@ impl AccountQueue {
         if let Some((older, _)) = self.commands.iter_mut().find(|(_, queued)| is_resent(queued)) {
             return overloaded(std::mem::replace(older, ticket));
         }
-        let queued = self.commands.iter().filter(|(_, queued)| queued.node() == node).count();
-        let queued_max = if node.is_some() { HOLDER_COMMANDS_MAX } else { OTHER_COMMANDS_MAX };
-        if queued >= queued_max || !command.is_within_limits() {
+        let queued = self.commands.iter().map(|(_, queued)| queued).filter(|queued| queued.node() == node);
+        let items: usize = queued.clone().chain([&command]).map(AccountCommand::items).sum();
+        let has_room = match node {
+            Some(_) => queued.count() < HOLDER_COMMANDS_MAX && items <= HOLDER_ITEMS_MAX,
+            None => queued.count() < OTHER_COMMANDS_MAX,
+        };
+        if !has_room || !command.is_within_limits() {
             return overloaded(ticket);
         }
-        self.commands.push_back((ticket, command));
+        let successor = self.commands.iter().position(|(_, queued)| must_precede(&command, queued));
+        self.commands.insert(successor.unwrap_or(self.commands.len()), (ticket, command));
         None
     }
 
@@ -94,13 +111,15 @@ impl AccountQueue {
         };
         let count = self.commands.iter().take_while(fits).count();
         let (tickets, commands) = self.commands.drain(..count).unzip();
-        (Some(AccountsChange { calendar, commands }), PendingAccounts { commands: tickets, set_back })
+        let pending = PendingAccounts { commands: tickets, set_back, changes_calendar: calendar.is_some() };
+        (Some(AccountsChange { calendar, commands }), pending)
     }
 
     /// The replies when leadership is lost.
     pub fn end(self) -> impl Iterator<Item = TicketReply> {
         let commands = self.commands.into_iter().map(|(ticket, _)| ticket).collect();
-        PendingAccounts { commands, set_back: self.set_back.map(|(ticket, _)| ticket) }.lost()
+        let set_back = self.set_back.map(|(ticket, _)| ticket);
+        PendingAccounts { commands, set_back, changes_calendar: false }.lost()
     }
 }
 
@@ -162,6 +181,15 @@ mod tests {
         assert_eq!(queue.push(Ticket(2), report(2, 1, 1)), None);
         assert_eq!(queue.push(Ticket(3), report(1, 1, 1)), overloaded(1));
         assert_eq!(queue.take().1.commands, [Ticket(3), Ticket(2)]);
+    }
+
+    #[test]
+    fn the_reports_of_a_holder_are_logged_in_sequence() {
+        let mut queue = AccountQueue::default();
+        for seq in [2, 3, 1] {
+            assert_eq!(queue.push(Ticket(seq), report(1, seq, 1)), None);
+        }
+        assert_eq!(queue.take().1.commands, [1, 2, 3].map(Ticket));
     }
 
     #[test]

@@ -1,11 +1,15 @@
-//! The entry in flight, and the replies that are due when it is applied.
+//! An entry in flight, and the replies that are due when it is applied.
+
+use std::collections::BTreeSet;
+
+use world::MonoNs;
 
 use super::accounts::PendingAccounts;
 use super::decide::Decided;
 use super::sizing::OUTRUN;
 use super::{ChangeError, Reply, Ticket, TicketReply};
 use crate::command::{BatchOutcome, ItemOutcome, StampedOutcome};
-use crate::ids::{SessionId, Tokens};
+use crate::ids::{Key, SessionId, Tokens};
 use crate::lease::{Granted, LeaseError, LeaseResponse};
 use crate::rate_shares::ShareOutcome;
 
@@ -19,6 +23,9 @@ pub(crate) struct PendingEntry {
     /// In the entry's order.
     pub batches: Vec<PendingBatch>,
     pub accounts: PendingAccounts,
+    /// The buckets that the entry changes.
+    pub keys: BTreeSet<Key>,
+    pub closed_at: MonoNs,
 }
 
 impl PendingEntry {

@@ -2,8 +2,8 @@
 //! key (docs/internals/quota-algorithm.md).
 //!
 //! Clocks are perfect and time moves in ticks. A lost message is never delivered, and a late one is delivered
-//! after others. A gateway may void its batch at any time by closing another. At a leader change, the entry
-//! in flight is lost or kept, and the new leader's clock starts from the last stamp, which it applied either
+//! after others. A gateway may void its batch at any time by closing another. At a leader change, the entries
+//! in flight are lost or kept, and the new leader's clock starts from the last stamp, which it applied either
 //! at once or late. The burst may change between any two entries.
 
 mod rate_shares;
@@ -29,6 +29,7 @@ const STATES_MAX: usize = 250_000;
 struct Bounds {
     gateways: usize,
     batches: u8,
+    entries_in_flight: usize,
     duplicates: u8,
     leader_changes: u8,
     burst: u64,
@@ -75,7 +76,7 @@ struct Model {
     lag: u64,
     /// When the last entry was committed.
     committed: u64,
-    in_flight: Option<(ClusterTime, Ask)>,
+    in_flight: VecDeque<(ClusterTime, Ask)>,
     net: Vec<Message>,
     gateways: Vec<Gateway>,
     duplicates: u8,
@@ -109,7 +110,7 @@ impl Model {
             ledger,
             lag: 0,
             committed: 0,
-            in_flight: None,
+            in_flight: VecDeque::new(),
             net: Vec::new(),
             gateways: sessions.into_iter().map(gateway).collect(),
             duplicates: bounds.duplicates,
@@ -141,7 +142,7 @@ impl Model {
         }
         for (place, message) in self.net.iter().enumerate() {
             match message {
-                Message::Ask(ask) if self.in_flight.is_none() => {
+                Message::Ask(ask) if self.in_flight.len() < bounds.entries_in_flight => {
                     add(&|it| {
                         it.net.remove(place);
                         it.propose(*ask);
@@ -162,7 +163,7 @@ impl Model {
                 }
             }
         }
-        if self.in_flight.is_some() {
+        if !self.in_flight.is_empty() {
             add(&|it| it.commit(true));
         } else if !self.later_bursts.is_empty() {
             add(&Self::change_burst);
@@ -171,9 +172,9 @@ impl Model {
             // The tail is lost, and the new leader applied the last entry at once or just now.
             add(&|it| it.lead(it.committed));
             add(&|it| it.lead(it.now));
-            if self.in_flight.is_some() {
+            for kept in 1..=self.in_flight.len() {
                 add(&|it| {
-                    it.commit(false);
+                    (0..kept).for_each(|_| it.commit(false));
                     it.lead(it.now);
                 });
             }
@@ -240,11 +241,11 @@ impl Model {
 
     fn propose(&mut self, ask: Ask) {
         let stamp = ClusterTime(self.now - self.lag).max(self.ledger.cluster_time());
-        self.in_flight = Some((stamp, ask));
+        self.in_flight.push_back((stamp, ask));
     }
 
     fn commit(&mut self, answer: bool) {
-        let (stamp, ask) = self.in_flight.take().expect("the caller saw an entry in flight");
+        let (stamp, ask) = self.in_flight.pop_front().expect("the caller saw an entry in flight");
         let Ask { gateway, seq, lid, held, spent } = ask;
         let item = Item { key: KEY, lid, held, spent, min: 0, max: u64::MAX, ttl_ns: TTL };
         self.ledger.advance_time(stamp);
@@ -260,7 +261,7 @@ impl Model {
 
     fn lead(&mut self, applied: u64) {
         self.leader_changes -= 1;
-        self.in_flight = None;
+        self.in_flight.clear();
         self.lag = applied - self.ledger.cluster_time().0;
     }
 
@@ -292,7 +293,7 @@ impl Model {
             digester.number(ask.gateway as u64).number(ask.seq).number(ask.lid.map_or(0, |lid| lid.0));
             digester.number(ask.held).number(ask.spent);
         };
-        if let Some((stamp, asked)) = &self.in_flight {
+        for (stamp, asked) in &self.in_flight {
             digester.number(1).number(stamp.0);
             ask(&mut digester, asked);
         }
@@ -354,6 +355,7 @@ fn search(bounds: &Bounds, breadth_first: bool) -> Result<usize, OverAdmission> 
 const ONE_GATEWAY: Bounds = Bounds {
     gateways: 1,
     batches: 2,
+    entries_in_flight: 1,
     duplicates: 1,
     leader_changes: 1,
     burst: 2,
@@ -388,6 +390,14 @@ fn all_faults_combined_never_admit_too_much() {
 fn two_gateways_and_a_leader_change_never_admit_too_much() {
     let bounds = Bounds { gateways: 2, batches: 1, duplicates: 0, burst: 1, ..ONE_GATEWAY };
     assert_eq!(search(&bounds, true), Ok(47_476));
+}
+
+/// The leader keeps such entries apart to size its grants, but the bound must not depend on that.
+#[test]
+fn two_entries_in_flight_for_one_key_never_admit_too_much() {
+    let one = Bounds { entries_in_flight: 2, duplicates: 0, ..ONE_GATEWAY };
+    let two = Bounds { gateways: 2, batches: 1, burst: 1, ..one };
+    assert_eq!([search(&one, true), search(&two, true)], [Ok(36_792), Ok(52_675)]);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The simulation: gateways with real lease clients, voters with real lenders, and a network between them, in one thread.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use config::ids::QuotaName;
@@ -173,7 +173,7 @@ pub enum Event {
     Answered { node: usize, session: SessionId, seq: u64, answer: Result<LeaseResponse, LeaseError> },
     Pushed { node: usize, push: Push },
     Pump { voter: usize },
-    Committed { term: u64, entry: Stamped },
+    Committed { term: u64 },
     Apply { voter: usize },
     Noticed { voter: usize, term: u64 },
     Elect { voter: usize },
@@ -238,7 +238,7 @@ pub struct Rig {
     pub(super) voters: Vec<Voter>,
     pub(super) log: Vec<(u64, Option<Stamped>)>,
     pub(super) term: u64,
-    pub(super) in_flight: Option<(u64, Stamped)>,
+    pub(super) in_flight: VecDeque<Stamped>,
     pub(super) tickets: BTreeMap<Ticket, Requester>,
 }
 
@@ -273,7 +273,7 @@ impl Rig {
             voters,
             log: Vec::new(),
             term: 1,
-            in_flight: None,
+            in_flight: VecDeque::new(),
             tickets: BTreeMap::new(),
         };
         rig.elect(0);
@@ -402,7 +402,7 @@ impl Rig {
             Event::Registers { voter, node, nonce } => self.registers(voter, node, nonce),
             Event::Asks { voter, node, ask } => self.asked(voter, node, ask),
             Event::Pump { voter } => self.pump(voter),
-            Event::Committed { term, entry } => self.committed(term, entry),
+            Event::Committed { term } => self.committed(term),
             Event::Apply { voter } => self.apply(voter),
             Event::Noticed { voter, term } => self.step_down(voter, term),
             Event::Elect { voter } => self.elect(voter),

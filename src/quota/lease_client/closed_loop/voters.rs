@@ -107,10 +107,11 @@ impl Rig {
         chosen.lender = Some(Lender::new(self.term));
     }
 
-    /// Kills the leader. Its queued requests and its entry in flight are lost. There is no leader until
+    /// Kills the leader. Its queued requests and its entries in flight are lost. There is no leader until
     /// [`Rig::elect`].
     pub fn kill_leader(&mut self) {
-        (self.term, self.in_flight) = (self.term + 1, None);
+        self.term += 1;
+        self.in_flight.clear();
         self.voters.iter_mut().for_each(|voter| voter.lender = None);
         self.tickets.clear();
     }
@@ -121,11 +122,12 @@ impl Rig {
         let term = self.term;
         let Some(old) = self.voters.iter().position(|voter| voter.leads(term)) else { return };
         self.term += 1;
-        if let Some((term, entry)) = self.in_flight.take()
+        while let Some(entry) = self.in_flight.pop_front()
             && self.dice.chance(500)
         {
             self.append(term, Some(entry));
         }
+        self.in_flight.clear();
         if self.dice.chance(300) {
             self.voters[old].restart(self.now, &mut self.dice);
         } else {
@@ -153,8 +155,11 @@ impl Rig {
         }
     }
 
-    pub fn committed(&mut self, term: u64, entry: Stamped) {
-        if self.term == term && self.in_flight.take().is_some() {
+    /// Commits the oldest entry in flight.
+    pub fn committed(&mut self, term: u64) {
+        if self.term == term
+            && let Some(entry) = self.in_flight.pop_front()
+        {
             self.append(term, Some(entry));
         }
     }
@@ -208,10 +213,10 @@ impl Rig {
             self.entries += 1;
             let term = entry.term;
             if term == self.term {
-                self.in_flight = Some((term, entry.clone()));
+                self.in_flight.push_back(entry);
             }
             let at = self.now + self.commit();
-            self.at(at, Event::Committed { term, entry });
+            self.at(at, Event::Committed { term });
         }
         self.answer(closed.replies);
         for (node, push) in closed.pushes {
