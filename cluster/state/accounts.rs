@@ -179,7 +179,7 @@ impl Record for Accounts {
                     self.holders.register(registration, self.version, minute, entry.now);
                 }
             }
-            AccountCommand::Report(report) => self.apply_report(report),
+            AccountCommand::Report(report) => self.apply_report(report, entry.protocol),
             AccountCommand::Adjust(adjustment) => return AccountOutcome::Adjusted(self.adjust(adjustment)),
             AccountCommand::MarkNotified(marks) => {
                 marks.iter().for_each(|(id, share)| self.mark_notified(*id, *share));

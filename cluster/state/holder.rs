@@ -17,12 +17,14 @@
 //! | `waiters` | requests that wait for a lease |
 //! | `review` | decides when a cell must be reported or dropped |
 //! | `reporting` | registers, builds reports, and applies their results |
+//! | `outbox` | the pending reports, and when they are resent |
 //! | `last_reports` | what a process that stops without a quorum leaves to the next one |
 
 mod admission;
 mod cell;
 mod cells;
 mod last_reports;
+mod outbox;
 mod reporting;
 mod request;
 mod review;
@@ -49,6 +51,7 @@ pub use self::waiters::WaiterId;
 use self::waiters::Waiters;
 use crate::accounts::{Accounts, HolderId, UsageRow};
 use crate::ids::{Key, LimitId, RaftId};
+use crate::pipeline::PIPELINING_SINCE;
 
 /// The accounts of one process.
 #[derive(Debug)]
@@ -67,6 +70,8 @@ pub struct Holder {
     slots_until: Option<BootNs>,
     /// Increases whenever they do.
     slot_epoch: u64,
+    /// Whether several reports may be pending.
+    may_pipeline: bool,
     is_draining: bool,
     needs_poll: bool,
     cells: Cells,
@@ -91,6 +96,7 @@ impl Holder {
             view_until: BootNs(0),
             slots_until: None,
             slot_epoch: 0,
+            may_pipeline: false,
             is_draining: false,
             needs_poll: false,
             cells: Cells::new(bounds.keys_max),
@@ -129,6 +135,11 @@ impl Holder {
             self.view_until = until;
             self.waiters.recheck_unready();
         }
+    }
+
+    /// Sets the cluster's protocol, as far as this node's replica has applied it.
+    pub fn set_protocol(&mut self, protocol: u16) {
+        self.may_pipeline = protocol >= PIPELINING_SINCE;
     }
 
     /// Gives up everything, and registers as a new holder. For the ledger, this is a crash.

@@ -45,6 +45,8 @@ pub trait AccountLedger: Send + Sync + 'static {
     fn view_lease(&self) -> Option<BootNs>;
     /// `None` until this node has joined.
     fn node(&self) -> Option<RaftId>;
+    /// The cluster's protocol, as far as the replica has applied it.
+    fn protocol(&self) -> u16;
 }
 
 /// Account statistics of this node.

@@ -69,6 +69,11 @@ impl AccountCommand {
                 }
             }
     }
+
+    /// The sequence number of a report, or 0 for any other command.
+    pub fn seq(&self) -> u64 {
+        if let Self::Report(report) = self { report.seq } else { 0 }
+    }
 }
 
 /// Registers a gateway process as its node's holder.

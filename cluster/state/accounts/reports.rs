@@ -7,6 +7,7 @@ use super::account::{Account, Constraint, Lease};
 use super::change::{Report, ReportItem};
 use super::ids::{AccountId, HolderId, Minute};
 use super::quotas::AccountQuota;
+use crate::pipeline::PIPELINING_SINCE;
 use crate::times::ns;
 
 /// An account becomes constrained when fewer allowances than this are free, and stays so until twice as many are. Any value
@@ -16,10 +17,14 @@ const MARGIN_ALLOWANCES: u64 = 8;
 const CONSTRAINED_MIN: Duration = Duration::from_secs(2);
 
 impl Accounts {
-    pub(super) fn apply_report(&mut self, report: &Report) {
+    pub(super) fn apply_report(&mut self, report: &Report, protocol: u16) {
         let minute = self.calendar.minute;
         let Some(holder) = self.holders.get_mut(report.holder) else { return };
         if holder.has_crashed || holder.node != report.node || report.seq <= holder.seq {
+            return;
+        }
+        // Its predecessor is lost or late. The holder sends both again.
+        if protocol >= PIPELINING_SINCE && report.seq != holder.seq + 1 {
             return;
         }
         holder.seq = report.seq;

@@ -327,7 +327,10 @@ impl Holder {
     pub(super) fn note_queue(&mut self) {
         let queue = self.cells.queue();
         let is_due = queue.has_immediate() || queue.len() >= AccountCommand::ITEMS_MAX;
-        self.needs_poll |= is_due && !self.reporter.is_pending();
+        self.needs_poll |= match self.reporter.outbox.is_empty() {
+            true => is_due,
+            false => queue.has_immediate() && !self.reporter.is_report_deferred,
+        };
     }
 
     /// Ends a reservation, and books its cost to the period that admitted it. Call [`Holder::serve`] afterwards if

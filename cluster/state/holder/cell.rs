@@ -110,7 +110,7 @@ pub(super) struct Cell {
     /// The lease in the ledger, as of the last applied report.
     pub leased: u64,
     pub unreported: Unbooked,
-    /// What the pending report says about this cell, if it includes it.
+    /// What a pending report says about this cell. At most one includes it.
     pub in_flight: Option<Unbooked>,
     pub urgency: Urgency,
     /// The total of all waiting requests that charge this account, even if they wait for another one.

@@ -12,7 +12,7 @@ use super::request::Owner;
 use crate::accounts::{AccountId, Label, Minute, Position};
 use crate::ids::Key;
 
-/// Cells in the order in which they became due. An entry is stale if its cell has another urgency.
+/// Cells in the order in which they became due. An entry is stale if its cell has another urgency, or is in a pending report.
 #[derive(Debug, Default)]
 pub(super) struct ReportQueue {
     immediate: VecDeque<AccountId>,
@@ -20,12 +20,21 @@ pub(super) struct ReportQueue {
 }
 
 impl ReportQueue {
-    /// Raises the urgency of a cell.
+    /// Raises the urgency of a cell. One that is in a pending report joins the queue at [`ReportQueue::release`].
     pub fn push(&mut self, id: AccountId, cell: &mut Cell, urgency: Urgency) {
         if urgency > cell.urgency {
             cell.urgency = urgency;
-            self.of(urgency).push_back(id);
+            if cell.in_flight.is_none() {
+                self.of(urgency).push_back(id);
+            }
         }
+    }
+
+    /// Takes a cell out of its pending report, so that it can be reported again.
+    pub fn release(&mut self, id: AccountId, cell: &mut Cell) {
+        cell.in_flight = None;
+        let urgency = std::mem::take(&mut cell.urgency);
+        self.push(id, cell, urgency);
     }
 
     fn of(&mut self, urgency: Urgency) -> &mut VecDeque<AccountId> {
@@ -164,7 +173,7 @@ impl Cells {
     pub fn pop_due(&mut self, urgency: Urgency) -> Option<(AccountId, &mut Cell)> {
         let id = loop {
             let id = self.queue.of(urgency).pop_front()?;
-            if self.get(id).is_some_and(|cell| cell.urgency == urgency) {
+            if self.get(id).is_some_and(|cell| cell.urgency == urgency && cell.in_flight.is_none()) {
                 break id;
             }
         };

@@ -55,10 +55,11 @@ impl Holder {
             if !cell.is_slots {
                 cell.unreported.lost = cell.unreported.lost.saturating_add(reserved);
             }
+            queue.release(id, cell);
             queue.push(id, cell, Urgency::Immediate);
         }
-        // The pending report may have been committed, so it must not change.
-        let mut reports = Vec::from_iter(self.reporter.pending_report().cloned());
+        // The pending reports may have been committed, so they must not change.
+        let mut reports = Vec::from_iter(self.reporter.outbox.reports().cloned());
         while let Some(record) = self.record().filter(|_| !self.cells.queue().is_empty()) {
             let report = empty_report(record, reports.last().map_or(record.seq, |report| report.seq) + 1);
             reports.push(Report { items: self.take_items(now), ..report });

@@ -1,6 +1,7 @@
 //! Registers the holder, builds its reports, and applies their results.
 //!
-//! One report is pending at a time. It is resent unchanged until the replica shows it, so its usage is booked exactly once.
+//! An urgent report does not wait for the pending ones. The ledger applies them in sequence, and each account is in at most one of
+//! them, so its usage is booked exactly once.
 
 use std::time::Duration;
 
@@ -8,18 +9,15 @@ use world::BootNs;
 
 use super::Holder;
 use super::cell::{Cell, Urgency};
+use super::outbox::Outbox;
 use super::review::Context;
 use crate::accounts::{
     AccountCommand, AccountId, HolderId, HolderRecord, Minute, Registration, Report, ReportItem,
 };
-use crate::times::{ELECTED_WITHIN, TTL_NODE, ns};
+use crate::times::TTL_NODE;
 
 /// Usage is reported, and slots are renewed, this long after the last report.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// When a command is sent again: without a response, after a failure, and if the replica does not show it after its commit.
-const RESEND_AFTER: Duration = Duration::from_millis(500);
-const RESEND_AFTER_FAILURE: Duration = Duration::from_millis(50);
-const RESEND_AFTER_COMMIT: Duration = Duration::from_secs(2);
 /// How long a cell waits after a report that leased nothing.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// How long it waits after a report that leased less than its prefetch.
@@ -32,43 +30,34 @@ const REPORT_NAME_BYTES: usize = 32 << 10;
 /// The result of [`Holder::poll`].
 #[derive(Debug)]
 pub struct Poll {
-    /// To be sent to the leader. It replaces any command that is still being sent.
-    pub command: Option<AccountCommand>,
+    /// To be sent to the leader, in order. Each replaces the commands still being sent whose [`AccountCommand::seq`] is not lower.
+    pub commands: Vec<AccountCommand>,
     /// When to poll again. `None` while no quota has accounts.
     pub next_at: Option<BootNs>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Reporter {
-    /// The command that the replica does not show yet.
-    pending: Option<AccountCommand>,
+    pub outbox: Outbox,
+    /// The last poll left an urgent report for later, so further urgent cells need no poll of their own.
+    pub is_report_deferred: bool,
     /// When the last command was first sent.
     first_sent_at: BootNs,
-    resend_at: BootNs,
     /// When contended cells are reviewed next.
     review_at: BootNs,
     is_deregistered: bool,
 }
 
 impl Reporter {
-    pub fn is_pending(&self) -> bool {
-        self.pending.is_some()
-    }
-
-    pub fn is_overdue(&self, now: BootNs) -> bool {
-        self.is_pending() && now.since(self.first_sent_at) >= ns(ELECTED_WITHIN)
-    }
-
     /// Whether the ledger has no holder of this process, and will not get one.
     pub fn has_nothing_registered(&self, id: Option<HolderId>) -> bool {
-        self.is_deregistered || (id.is_none() && !matches!(self.pending, Some(AccountCommand::Register(_))))
+        self.is_deregistered
+            || (id.is_none() && !matches!(self.outbox.oldest(), Some(AccountCommand::Register(_))))
     }
 
-    pub(super) fn pending_report(&self) -> Option<&Report> {
-        match &self.pending {
-            Some(AccountCommand::Report(report)) => Some(report),
-            _ => None,
-        }
+    /// The sequence number of the pending report that deregisters the holder.
+    fn deregistration(&self) -> Option<u64> {
+        self.outbox.reports().find(|report| report.is_last).map(|report| report.seq)
     }
 }
 
@@ -82,19 +71,22 @@ impl Holder {
             self.waiters.contended().into_iter().for_each(|id| self.review(now, id));
         }
         self.continue_scan(now);
-        let command = self.next_command(now);
+        if let Some(command) = self.next_command(now) {
+            self.reporter.outbox.push(now, command);
+            self.reporter.first_sent_at = now;
+        }
+        let commands = self.reporter.outbox.send_due(now);
+        self.reporter.is_report_deferred = self.cells.queue().has_immediate();
         self.needs_poll = false;
-        Poll { command, next_at: self.next_poll_at(now) }
+        Poll { commands, next_at: self.next_poll_at(now) }
     }
 
-    /// Records the result of sending the last command from [`Holder::poll`].
-    pub fn on_sent(&mut self, now: BootNs, is_committed: bool) {
+    /// Records the result of sending the command from [`Holder::poll`] that has this [`AccountCommand::seq`].
+    pub fn on_sent(&mut self, now: BootNs, seq: u64, is_committed: bool) {
         self.needs_poll = true;
-        match self.reporter.pending_report() {
-            Some(report) if is_committed && report.is_last && self.id.is_some() => self.deregistered(),
-            Some(_) if is_committed => self.reporter.resend_at = now.plus(RESEND_AFTER_COMMIT),
-            None if is_committed => {}
-            _ => self.reporter.resend_at = self.reporter.resend_at.min(now.plus(RESEND_AFTER_FAILURE)),
+        self.reporter.outbox.on_sent(now, seq, is_committed);
+        if is_committed && self.reporter.deregistration() == Some(seq) && self.id.is_some() {
+            self.deregistered();
         }
     }
 
@@ -108,12 +100,11 @@ impl Holder {
             return None;
         }
         let interval = if self.waiters.is_empty() { POLL_INTERVAL } else { POLL_INTERVAL_WHILE_WAITING };
-        let report_at = match self.reporter.is_pending() {
-            true => self.reporter.resend_at,
-            false => self.reporter.first_sent_at.plus(REPORT_INTERVAL),
-        };
+        let report_at =
+            self.reporter.outbox.resend_at().unwrap_or(self.reporter.first_sent_at.plus(REPORT_INTERVAL));
         let times = [
             Some(report_at).filter(|at| *at > now),
+            self.pipelined_report_at().filter(|at| *at > now),
             self.slots_until,
             Some(self.scan.due_at(self.cells.count())),
         ];
@@ -124,21 +115,28 @@ impl Holder {
         self.accounts.holder_on(self.node?).filter(|record| record.nonce == self.nonce)
     }
 
+    /// When the next report is due although others are pending.
+    fn pipelined_report_at(&self) -> Option<BootNs> {
+        let is_urgent = self.may_pipeline && self.cells.queue().has_immediate();
+        self.reporter.outbox.pipeline_opens_at().filter(|_| is_urgent)
+    }
+
     fn next_command(&mut self, now: BootNs) -> Option<AccountCommand> {
-        let new = match self.id {
-            _ if self.reporter.is_deregistered => return None,
-            None => self.registration(now).filter(|new| self.reporter.pending.as_ref() != Some(new)),
-            Some(_) if self.reporter.is_pending() => None,
-            Some(_) => self.report_if_due(now).map(AccountCommand::Report),
-        };
-        if new.is_some() {
-            self.reporter.pending = new;
-            self.reporter.first_sent_at = now;
-        } else if now < self.reporter.resend_at || !self.reporter.is_pending() {
-            return None;
+        let outbox = &self.reporter.outbox;
+        match self.id {
+            _ if self.reporter.is_deregistered => None,
+            None => {
+                let new = self.registration(now).filter(|new| outbox.oldest() != Some(new))?;
+                self.reporter.outbox = Outbox::default();
+                Some(new)
+            }
+            Some(_) if outbox.is_empty() => self.report_if_due(now).map(AccountCommand::Report),
+            Some(_) if now < self.pipelined_report_at()? => None,
+            // The queue may have had only stale entries.
+            Some(_) => {
+                self.report_if_due(now).filter(|report| !report.items.is_empty()).map(AccountCommand::Report)
+            }
         }
-        self.reporter.resend_at = now.plus(RESEND_AFTER);
-        self.reporter.pending.clone()
     }
 
     /// Needs the view lease, so that it names the holder that it really replaces. The inherited reports come first, because the
@@ -177,12 +175,12 @@ impl Holder {
             return None;
         }
         let items = self.take_items(now);
-        // Every draw puts its cell into the queue.
-        let has_reported_all_draws = self.cells.queue().is_empty();
+        // Every draw puts its cell into the queue, unless the cell is in a pending report.
+        let has_reported_all_draws = self.cells.queue().is_empty() && !self.has_withheld_draws();
         Some(Report {
             node: record.node,
             holder: record.id,
-            seq: record.seq + 1,
+            seq: self.reporter.outbox.reports().last().map_or(record.seq, |report| report.seq) + 1,
             synced_version: if has_reported_all_draws {
                 self.accounts.version()
             } else {
@@ -192,6 +190,17 @@ impl Holder {
             items,
             is_last,
         })
+    }
+
+    /// Whether an account that may be constrained has draws that wait for its pending report. The synced version says nothing about
+    /// accounts that become constrained later, so busy ones cannot hold it back.
+    fn has_withheld_draws(&self) -> bool {
+        let has_draws = |id| self.cells.get(id).is_some_and(|cell| cell.unreported.drawn > 0);
+        let is_unconstrained = |id: AccountId| {
+            self.accounts.position(id.key).is_some_and(|it| it.id == id && !it.balance.is_constrained)
+        };
+        let mut items = self.reporter.outbox.reports().flat_map(|report| &report.items);
+        items.any(|item| has_draws(item.account) && !is_unconstrained(item.account))
     }
 
     pub(super) fn take_items(&mut self, now: BootNs) -> Vec<ReportItem> {
@@ -215,30 +224,32 @@ impl Holder {
 
     /// Reacts to what the replica shows about this holder.
     pub(super) fn follow_ledger(&mut self, now: BootNs) {
-        let pending = self.reporter.pending_report();
         match (self.id, self.record()) {
             (None, Some(record)) if !self.reporter.is_deregistered => {
                 self.id = Some(record.id);
-                self.reporter.pending = None;
+                self.reporter.outbox = Outbox::default();
                 self.inherited = None;
             }
-            (Some(_), Some(record)) if pending.is_some_and(|report| report.seq <= record.seq) => {
-                self.complete(now)
+            (Some(_), Some(&HolderRecord { seq, .. })) => {
+                while let Some((report, first_sent_at)) = self.reporter.outbox.pop_applied(seq) {
+                    self.complete(now, &report, first_sent_at);
+                    // The next report must not extend slots that have expired in between.
+                    self.expire_slots(now);
+                }
             }
-            (Some(_), None) if pending.is_some_and(|report| report.is_last) => self.deregistered(),
+            (Some(_), None) if self.reporter.deregistration().is_some() => self.deregistered(),
             (Some(_), None) => self.restart(),
             _ => {}
         }
     }
 
-    /// Takes the leases of the pending report from the replica. No other report can have changed them since.
-    fn complete(&mut self, now: BootNs) {
-        let Some(AccountCommand::Report(report)) = self.reporter.pending.take() else { return };
+    /// Takes the leases of an applied report from the replica. No other report can have changed them since.
+    fn complete(&mut self, now: BootNs, report: &Report, first_sent_at: BootNs) {
         // The ledger counts from when it applied the report, which is after any of its copies was sent.
-        self.slots_until = Some(self.reporter.first_sent_at.plus(TTL_NODE));
+        self.slots_until = Some(first_sent_at.plus(TTL_NODE));
         for item in &report.items {
-            let Some((cell, _)) = self.cells.get_mut(item.account) else { continue };
-            cell.in_flight = None;
+            let Some((cell, queue)) = self.cells.get_mut(item.account) else { continue };
+            queue.release(item.account, cell);
             // The ledger has less than the retained amount only if it no longer keeps the account.
             cell.leased = self.accounts.lease(item.account, report.holder).max(item.retained);
             let gained = cell.leased - item.retained;

@@ -143,7 +143,7 @@ impl Holder {
             has_view_lease: now < self.view_until,
             is_ready: self.ready_id(now).is_some(),
             is_draining: self.is_draining,
-            is_ledger_silent: self.reporter.is_overdue(now),
+            is_ledger_silent: self.reporter.outbox.is_overdue(now),
             generation: self.generation,
             slot_epoch: self.slot_epoch,
         };

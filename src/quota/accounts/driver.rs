@@ -1,37 +1,62 @@
 //! The account actor's loop: polls the holder when a timer expires, the replica changes or a request needs a report.
 
-use std::future::pending;
+use std::collections::VecDeque;
+use std::future::{pending, poll_fn};
+use std::task;
 use std::time::Duration;
 
 use state::holder::Poll;
 use state::lease::LeaseError;
+use state::pipeline::IN_FLIGHT_MAX;
 use world::{BootNs, BoxFuture};
 
 use super::{AccountManager, NS_PER_MS};
 
+type Response = BoxFuture<'static, Result<(), LeaseError>>;
+
+/// The commands that wait for the leader's response, in the order of their sequence numbers.
+#[derive(Default)]
+struct Sending(VecDeque<(u64, Response)>);
+
+impl Sending {
+    fn push(&mut self, seq: u64, response: Response) {
+        self.0.retain(|(earlier, _)| *earlier < seq);
+        // The holder has no more than this pending, so the replica already shows the oldest.
+        if self.0.len() == IN_FLIGHT_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back((seq, response));
+    }
+
+    /// The sequence number of the oldest command that has a response, and whether it was committed.
+    fn poll_response(&mut self, context: &mut task::Context<'_>) -> task::Poll<(u64, bool)> {
+        for (position, (seq, response)) in self.0.iter_mut().enumerate() {
+            if let task::Poll::Ready(result) = response.as_mut().poll(context) {
+                let seq = *seq;
+                self.0.remove(position);
+                return task::Poll::Ready((seq, result.is_ok()));
+            }
+        }
+        task::Poll::Pending
+    }
+}
+
 impl AccountManager {
-    /// Runs forever. It can be dropped and called again: the holder resends the command that was in flight.
+    /// Runs forever. It can be dropped and called again: the holder resends the commands that were in flight.
     pub async fn run(&self) {
         let shared = &*self.shared;
         let mut changes = shared.ledger.accounts();
-        let mut sending: Option<BoxFuture<'static, Result<(), LeaseError>>> = None;
+        let mut sending = Sending::default();
         loop {
             changes.mark_unchanged();
-            let Poll { command, next_at } = self.poll();
-            if let Some(command) = command {
-                sending = Some(shared.ledger.send(command));
+            let Poll { commands, next_at } = self.poll();
+            for command in commands {
+                sending.push(command.seq(), shared.ledger.send(command));
             }
-            let sent = async {
-                match &mut sending {
-                    Some(sending) => sending.await,
-                    None => pending().await,
-                }
-            };
             tokio::select! {
                 biased;
-                result = sent => {
-                    sending = None;
-                    shared.update(|state| state.holder.on_sent(shared.clock.boot(), result.is_ok()));
+                (seq, is_committed) = poll_fn(|context| sending.poll_response(context)) => {
+                    shared.update(|state| state.holder.on_sent(shared.clock.boot(), seq, is_committed));
                 }
                 Ok(()) = changes.changed() => {}
                 () = shared.wake.notified() => {}
@@ -50,8 +75,9 @@ impl AccountManager {
             // The node's ID can become known without a change of the accounts.
             state.accounts.mark_changed();
             state.follow_replica(&*shared.ledger, now);
+            state.holder.set_protocol(shared.ledger.protocol());
             let poll = state.holder.poll(now);
-            state.reports_sent += u64::from(poll.command.is_some());
+            state.reports_sent += poll.commands.len() as u64;
             if state.holder.is_drained() {
                 shared.is_drained.send_replace(true);
             }

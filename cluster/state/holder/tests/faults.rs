@@ -68,7 +68,12 @@ fn run(seed: u64) {
     rig.minute_ms = MINUTE_MS;
     rig.loss_percent = rig.rng.pick(&[0, 2, 20]);
     rig.late_percent = rig.rng.pick(&[0, 2, 20]);
+    rig.delay_ms = rig.rng.pick(&[1, 30, 200]);
+    let upgrade_step = rig.rng.pick(&[0, 0, 500]);
     for step in 0..1_000 {
+        if step == upgrade_step {
+            rig.enable_pipelining();
+        }
         let node = rig.rng.below(nodes as u64) as usize;
         let call = random_call(&mut rig);
         rig.call(node, call);
@@ -84,6 +89,7 @@ fn run(seed: u64) {
 
     // Once all is quiet, the bills are exact but for what crashed processes had not reported, and no node holds anything.
     (rig.loss_percent, rig.late_percent) = (0, 0);
+    rig.delay_ms = 1;
     rig.run(3 * MINUTE_MS);
     rig.check_rows();
     assert_eq!(rig.cells(), 0);

@@ -9,10 +9,12 @@ use world::BootNs;
 
 use crate::accounts::fixture::{Ledger, START};
 use crate::accounts::{AccountCommand, AccountId, Accounts, CalendarChange, Label, UsageRow};
+use crate::command::Command;
 use crate::holder::{
     Bounds, Charge, Decision, Holder, LastReports, RejectionReason, Request, Settlement, Tickets, WaiterId,
 };
 use crate::ids::Key;
+use crate::pipeline::PIPELINING_SINCE;
 
 const MS: u64 = 1_000_000;
 const PROBE_INTERVAL_MS: u64 = 500;
@@ -99,6 +101,8 @@ pub struct Rig {
     pub now_ms: u64,
     /// The length of a calendar minute.
     pub minute_ms: u64,
+    /// The least delay of a message.
+    pub delay_ms: u64,
     pub loss_percent: u64,
     /// The chance that a message is duplicated, and that a copy is seconds late.
     pub late_percent: u64,
@@ -124,6 +128,7 @@ impl Rig {
             nodes: (0..nodes).map(|_| Node::default()).collect(),
             now_ms: 0,
             minute_ms: 60_000,
+            delay_ms: 1,
             loss_percent: 0,
             late_percent: 0,
             bounds: Bounds { keys_max: 100_000, waiters_max: 10_000 },
@@ -142,6 +147,11 @@ impl Rig {
         rig
     }
 
+    /// Switches the ledger from protocol 4 to one with several pending reports.
+    pub fn enable_pipelining(&mut self) {
+        self.ledger.apply(&Command::SetProtocol(PIPELINING_SINCE));
+    }
+
     fn now(&self) -> BootNs {
         BootNs(self.now_ms * MS)
     }
@@ -157,7 +167,7 @@ impl Rig {
         }
         for _ in 0..1 + u64::from(self.rng.percent(self.late_percent)) {
             let delay_max = if self.rng.percent(self.late_percent) { 9_000 } else { 3 };
-            let delay = 1 + self.rng.below(delay_max);
+            let delay = self.delay_ms + self.rng.below(delay_max);
             self.schedule(delay, event());
         }
     }
@@ -237,6 +247,7 @@ impl Rig {
     fn poll(&mut self, node: usize) {
         let now = self.now();
         let Some(process) = &mut self.nodes[node].process else { return };
+        process.holder.set_protocol(self.ledger.state.protocol());
         let poll = process.holder.poll(now);
         let poll_at = poll.next_at.map(|at| at.0.div_ceil(MS).max(self.now_ms));
         let is_new =
@@ -244,7 +255,7 @@ impl Rig {
         if let Some(at) = poll_at.filter(|_| is_new) {
             self.schedule(at - self.now_ms, Event::Poll(node));
         }
-        if let Some(command) = poll.command {
+        for command in poll.commands {
             assert!(command.is_within_limits());
             self.send(node, || Event::Commit(command.clone()));
         }

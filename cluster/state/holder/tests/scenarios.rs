@@ -213,3 +213,62 @@ fn a_slow_replica_does_not_blame_a_tenant_that_is_far_below_its_limit() {
     rig.run(1_000);
     assert_eq!(Vec::from_iter(rig.denials), [(RejectionReason::Undecided, 1)]);
 }
+
+/// One node whose reports take 200 ms, and that may have several pending.
+fn distant_node(quotas: &str) -> Rig {
+    let mut rig = Rig::new(0, 1, quotas);
+    rig.enable_pipelining();
+    rig.delay_ms = 100;
+    rig
+}
+
+#[test]
+fn a_request_does_not_wait_for_the_reports_of_other_accounts() {
+    let mut rig = distant_node(&monthly("10"));
+    for tenant in ["a", "b", "c"] {
+        rig.call(0, Call::new(tenant, "q"));
+        rig.run(20);
+    }
+    rig.run(190);
+    assert_eq!(rig.admitted(), 3);
+}
+
+#[test]
+fn a_lost_report_is_booked_although_its_successor_arrives_first() {
+    // given usage whose report is lost
+    let mut rig = distant_node(&monthly("10"));
+    rig.call(0, Call::new("a", "q"));
+    rig.run(300);
+    rig.nodes[0].cut_until = rig.now_ms + 10;
+    rig.call(0, Call::new("b", "q"));
+    rig.run(20);
+    // when the next report reaches the ledger
+    rig.call(0, Call::new("c", "q"));
+    rig.run(3_000);
+    // then everything is booked once
+    assert_eq!(["a", "b", "c"].map(|tenant| rig.ledger.row("q", tenant).used), [1; 3]);
+}
+
+#[test]
+fn a_holder_is_not_synced_while_a_pending_report_withholds_a_draw() {
+    // given two nodes with an allowance of 1 each, and a lease that constrains the account
+    let mut rig = Rig::new(0, 2, &monthly("1000"));
+    rig.enable_pipelining();
+    rig.delay_ms = 100;
+    let call =
+        |tenant, amount| Call { charges: vec![("q", amount)], lasts_ms: 9_000, ..Call::new(tenant, "q") };
+    rig.call(1, call("a", 996));
+    rig.run(150);
+    // and a node that does not know that yet, and draws while the account is in its pending report
+    rig.call(0, call("a", 2));
+    rig.call(0, call("a", 1));
+    rig.run(70);
+    // when that node has seen the constraint, and reports another account
+    rig.call(0, call("b", 2));
+    rig.run(110);
+    // then the ledger still sets its allowance aside
+    let accounts = rig.ledger.accounts();
+    let holder = accounts.holder_on(rig.ledger.nodes[0]).expect("it has registered");
+    assert_eq!(rig.ledger.row("q", "b").reserved, 2);
+    assert!(holder.synced_version < accounts.constrained_version());
+}
