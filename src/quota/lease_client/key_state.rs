@@ -79,7 +79,7 @@ pub struct KeyState {
     first_wanted: BootNs,
     last_wanted: BootNs,
     last_report: BootNs,
-    ask_at: BootNs,
+    pub(crate) ask_at: BootNs,
     /// Tokens that the leader rejected last. A request that lacks fewer does not wait for `ask_at`.
     rejected: Tokens,
     prefetch_from: BootNs,

@@ -1,13 +1,15 @@
-//! The protocol with the ledger: one session, one batch in flight, timeouts and backoff.
+//! The protocol with the ledger: one session, its batches in flight, timeouts and backoff.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use state::ids::{Key, SessionId, Tokens};
 use state::lease::{LeaseError, LeaseRequest, LeaseRequestItem, LeaseResponse, ShareRequest};
+use state::pipeline;
 use state::times::ALLOWANCE_TTL;
 use world::{BootNs, HISTORY};
 
+use super::key_state::KeyState;
 use super::pace::Cycle;
 use super::{LeaseClient, Output};
 
@@ -30,7 +32,8 @@ pub struct Session {
     registering: Option<BootNs>,
     /// When the oldest outstanding registration was sent.
     registered_at: Option<BootNs>,
-    outstanding: Option<Outstanding>,
+    /// Oldest first. At most one is a regular batch, and no two share a key.
+    outstanding: Vec<Outstanding>,
     /// Nothing is sent before this.
     quiet_until: BootNs,
     backoff: Duration,
@@ -41,6 +44,8 @@ pub struct Session {
 #[derive(Debug)]
 struct Outstanding {
     ask: LeaseRequest,
+    keys: BTreeSet<Key>,
+    is_express: bool,
     sent: BootNs,
     void_at: BootNs,
 }
@@ -54,7 +59,7 @@ impl Session {
             seq: 0,
             registering: None,
             registered_at: None,
-            outstanding: None,
+            outstanding: Vec::new(),
             quiet_until: now,
             backoff: BACKOFF_MIN,
             unanswered: None,
@@ -72,7 +77,9 @@ impl Session {
     }
 
     fn on_response(&mut self, now: BootNs) {
-        (self.unanswered, self.backoff, self.quiet_until) = (None, BACKOFF_MIN, now);
+        self.unanswered = (!self.outstanding.is_empty()).then_some(now);
+        self.backoff = BACKOFF_MIN;
+        self.quiet_until = now;
     }
 
     fn failed(&mut self, now: BootNs) {
@@ -85,11 +92,31 @@ impl Session {
         (self.backoff, self.quiet_until) = (BACKOFF_MIN, now);
     }
 
+    fn has_regular_batch(&self) -> bool {
+        self.outstanding.iter().any(|batch| !batch.is_express)
+    }
+
+    pub(super) fn is_in_flight(&self, key: Key) -> bool {
+        self.outstanding.iter().any(|batch| batch.keys.contains(&key))
+    }
+
+    /// When an express batch may follow the regular one. `None` if there is none, or if too much is in flight.
+    pub(super) fn pipeline_opens_at(&self) -> Option<BootNs> {
+        let opens_at = self.outstanding.last()?.sent.plus(pipeline::gap(self.outstanding.len())?);
+        let items: usize = self.outstanding.iter().map(|batch| batch.ask.item_count()).sum();
+        (self.has_regular_batch() && items < LeaseRequest::ITEMS_MAX)
+            .then_some(opens_at.max(self.quiet_until))
+    }
+
+    fn take_batch_if(&mut self, condition: impl Fn(&Outstanding) -> bool) -> Option<Outstanding> {
+        let position = self.outstanding.iter().position(condition)?;
+        Some(self.outstanding.remove(position))
+    }
+
     fn next_wake(&self, has_work: bool) -> Option<BootNs> {
-        let is_free = self.outstanding.is_none() && (self.id.is_some() || self.registering.is_none());
+        let is_free = !self.has_regular_batch() && (self.id.is_some() || self.registering.is_none());
         let sends = (is_free && (has_work || self.id.is_none())).then_some(self.quiet_until);
-        let ends = [self.outstanding.as_ref().map(|batch| batch.void_at), self.registering];
-        ends.into_iter().flatten().chain(sends).min()
+        self.outstanding.iter().map(|batch| batch.void_at).chain(self.registering).chain(sends).min()
     }
 }
 
@@ -117,8 +144,8 @@ impl LeaseClient {
         self.pump(now);
     }
 
-    /// Handles the ledger's reply to [`Output::Send`]. Ignored unless it is for the batch in flight: earlier
-    /// ones are void.
+    /// Handles the ledger's reply to [`Output::Send`]. Ignored unless it is for a batch in flight: all others
+    /// are void.
     pub fn on_reply(
         &mut self,
         now: BootNs,
@@ -126,9 +153,8 @@ impl LeaseClient {
         seq: u64,
         answer: Result<LeaseResponse, LeaseError>,
     ) {
-        let awaited = |o: &mut super::session::Outstanding| o.ask.session == session && o.ask.seq == seq;
-        let in_time = self.session.outstanding.as_ref().is_some_and(|o| now < o.void_at);
-        if in_time && let Some(batch) = self.session.outstanding.take_if(awaited) {
+        let awaited = |batch: &Outstanding| batch.ask.session == session && batch.ask.seq == seq;
+        if let Some(batch) = self.session.take_batch_if(|batch| awaited(batch) && now < batch.void_at) {
             match answer {
                 Ok(reply) => self.take(batch, reply, now),
                 Err(error) => {
@@ -149,6 +175,9 @@ impl LeaseClient {
 
     /// The ledger has dropped the session and its leases. Their tokens are voided, and a new session starts.
     fn lose_session(&mut self, now: BootNs) {
+        for batch in std::mem::take(&mut self.session.outstanding) {
+            self.void(&batch.ask);
+        }
         self.drop_all();
         self.allowances.lock().end();
         self.session.id = None;
@@ -164,7 +193,9 @@ impl LeaseClient {
             self.allowances.lock().keep_session(batch.sent.plus(ALLOWANCE_TTL));
         }
         let took = Duration::from_nanos(now.since(batch.sent));
-        self.session.cycle.answered(took);
+        if !batch.is_express {
+            self.session.cycle.answered(took);
+        }
         self.session.on_response(now);
         if took >= Cycle::LONG && self.waiting() > 0 {
             self.session.quiet_until = now.plus(SPENT_WITHIN);
@@ -217,7 +248,7 @@ impl LeaseClient {
                 state.check_at = None;
             }
         }
-        if let Some(batch) = self.session.outstanding.take_if(|o| o.void_at <= now) {
+        while let Some(batch) = self.session.take_batch_if(|batch| batch.void_at <= now) {
             tracing::debug!(target: HISTORY, "batches timed out");
             self.session.cycle.timed_out();
             self.void(&batch.ask);
@@ -260,23 +291,49 @@ impl LeaseClient {
         {
             self.register(now, within);
         }
-        if self.session.outstanding.is_some() {
+        if self.session.has_regular_batch() {
+            if self.express_at().is_some_and(|at| now >= at) {
+                let items = self.close_express(now);
+                if !items.is_empty() {
+                    self.send(id, items, None, now);
+                }
+            }
             return;
         }
         let (items, shares) = self.close(now);
+        self.express.clear();
         let renews = self.shares.renew_from().is_some_and(|from| now >= from);
         let shares = (renews || !shares.is_empty()).then_some(shares);
         if items.is_empty() && shares.is_none() {
-            if self.draining && self.keys.values().all(|state| !state.has_lease()) {
+            if self.draining
+                && self.session.outstanding.is_empty()
+                && self.keys.values().all(|state| !state.has_lease())
+            {
                 self.finish();
             }
             return;
         }
+        self.send(id, items, shares, now);
+    }
+
+    fn send(
+        &mut self,
+        session: SessionId,
+        items: Vec<LeaseRequestItem>,
+        shares: Option<Vec<ShareRequest>>,
+        now: BootNs,
+    ) {
         self.session.seq += 1;
         self.session.on_request(now);
-        let ask = LeaseRequest { session: id, seq: self.session.seq, items, shares };
-        self.session.outstanding =
-            Some(Outstanding { ask: ask.clone(), sent: now, void_at: now.plus(within) });
+        let ask = LeaseRequest { session, seq: self.session.seq, items, shares };
+        let within = self.session.cycle.batch_timeout();
+        self.session.outstanding.push(Outstanding {
+            ask: ask.clone(),
+            keys: ask.keys().collect(),
+            is_express: self.session.has_regular_batch(),
+            sent: now,
+            void_at: now.plus(within),
+        });
         self.outputs.push_back(Output::Send { ask, within });
     }
 
@@ -297,12 +354,15 @@ impl LeaseClient {
         while items.len() + shares.len() + usize::from(self.may_share) < LeaseRequest::ITEMS_MAX
             && let Some(key) = self.dirty.pop_first()
         {
+            // It becomes dirty again with its reply, or when its batch is void.
+            if self.session.is_in_flight(key) {
+                continue;
+            }
             if closed.contains(&key) {
                 again.insert(key);
                 continue;
             }
             self.serve_queue(key, now);
-            let first_cost = self.first_cost(key);
             let cycle = self.session.cycle;
             let drain = self.draining;
             let gateways = self.gateways;
@@ -314,16 +374,12 @@ impl LeaseClient {
                 shares.push(request);
                 closed.insert(key);
             }
-            if let Some(mut item) = state.close(key, first_cost, now, cycle, drain) {
-                if item.lid.is_none() && (item.need > 0 || item.want == 0) {
-                    // The allowance was recalled, or is too small for a waiting request. Return it to the
-                    // ledger's bucket.
-                    item.spent = self.allowances.lock().take_all(key, now);
-                }
+            if let Some(item) = self.close_key(key, now) {
                 items.push(item);
                 closed.insert(key);
                 continue;
             }
+            let Some(state) = self.keys.get_mut(&key) else { continue };
             let limit = state.entry.limit();
             let share_unused = state.share.as_mut().is_none_or(|share| share.is_full(now, limit, gateways));
             if state.is_forgettable(now) && share_unused && state.wanted_by == 0 {
@@ -336,7 +392,9 @@ impl LeaseClient {
         while items.len() + shares.len() < LeaseRequest::ITEMS_MAX
             && let Some(key) = self.recalled.pop_first()
         {
-            if !closed.contains(&key) {
+            // An express batch may have leased tokens since the recall, and an item without their `lid` would return them.
+            let has_lease = self.keys.get(&key).is_some_and(KeyState::has_lease);
+            if !closed.contains(&key) && !self.session.is_in_flight(key) && !has_lease {
                 let spent = self.allowances.lock().take_all(key, now);
                 items.push(LeaseRequestItem {
                     key,
@@ -354,6 +412,18 @@ impl LeaseClient {
         // reply.
         self.dirty.append(&mut again);
         (items, shares)
+    }
+
+    /// The item of a key that is in no batch in flight, if it has anything to report.
+    pub(super) fn close_key(&mut self, key: Key, now: BootNs) -> Option<LeaseRequestItem> {
+        let first_cost = self.first_cost(key);
+        let mut item =
+            self.keys.get_mut(&key)?.close(key, first_cost, now, self.session.cycle, self.draining)?;
+        if item.lid.is_none() && (item.need > 0 || item.want == 0) {
+            // The allowance was recalled, or is too small for a waiting request. Return it to the ledger's bucket.
+            item.spent = self.allowances.lock().take_all(key, now);
+        }
+        Some(item)
     }
 
     pub(super) fn first_cost(&self, key: Key) -> Tokens {
@@ -387,9 +457,10 @@ impl LeaseClient {
         let is_idle = self.session.id.is_some() && self.session.registering.is_none() && !self.draining;
         let renews =
             is_idle.then(|| self.allowances.lock().renew_session_from().max(self.session.quiet_until));
-        let renews_shares = self.shares.renew_from().filter(|_| self.session.outstanding.is_none());
+        let renews_shares = self.shares.renew_from().filter(|_| !self.session.has_regular_batch());
         let renews_shares = renews_shares.map(|from| from.max(self.session.quiet_until));
-        let Some(next) = [checks, waits, sends, renews, renews_shares].into_iter().flatten().min() else {
+        let times = [checks, waits, sends, renews, renews_shares, self.express_at()];
+        let Some(next) = times.into_iter().flatten().min() else {
             return;
         };
         let next = next.max(now.plus(Duration::from_micros(100)));

@@ -16,6 +16,7 @@ use crate::rule::{Charge, QuotaRule};
 use crate::testing::Leader;
 
 mod costs;
+mod express;
 mod flood;
 mod loss;
 

@@ -86,7 +86,7 @@ fn a_costly_request_that_waits_for_a_recall_does_not_block_a_cheap_one_until_its
         bench.collect();
     }
     // then the costly one gives way after a few rounds
-    assert_eq!(holds, HOLDS_MAX);
+    assert_eq!(holds, queues::HOLDS_MAX);
     assert_eq!(bench.admitted(), [cheap]);
 }
 

@@ -1,0 +1,37 @@
+//! Express batches, which spare an infrequent caller the wait for the regular batch in flight.
+//!
+//! A key is in at most one batch in flight, so each key still alternates between one report and its reply. Rate shares, which are
+//! renewed together, stay in regular batches.
+
+use std::time::Duration;
+
+use state::lease::{LeaseRequest, LeaseRequestItem};
+use world::BootNs;
+
+use super::LeaseClient;
+
+/// A key whose requests wait more often than this is busy, and does better in the larger regular batches.
+const QUIET_MIN: Duration = Duration::from_millis(500);
+
+impl LeaseClient {
+    /// When the next express batch is due.
+    pub(super) fn express_at(&self) -> Option<BootNs> {
+        if self.express.is_empty() { None } else { self.session.pipeline_opens_at() }
+    }
+
+    /// The items of an express batch. Keys that do not qualify stay dirty, for the next regular batch.
+    pub(super) fn close_express(&mut self, now: BootNs) -> Vec<LeaseRequestItem> {
+        let mut items = Vec::new();
+        while items.len() < LeaseRequest::ITEMS_MAX
+            && let Some(key) = self.express.pop_first()
+        {
+            let Some(state) = self.keys.get_mut(&key) else { continue };
+            let is_busy = now < state.ask_at.plus(QUIET_MIN) || state.rate_share.is_outstanding();
+            if !is_busy && !state.queue.is_empty() && !self.session.is_in_flight(key) {
+                state.observe(now, self.session.cycle);
+                items.extend(self.close_key(key, now));
+            }
+        }
+        items
+    }
+}

@@ -1,0 +1,60 @@
+//! Batches that are sent while the regular one is in flight.
+
+use super::*;
+
+fn request(value: u64) -> [Charge; 1] {
+    [charge(value, 1, limit(1, 4), OnQuorumLoss::Deny)]
+}
+
+/// A lease client whose batch for key 1 has been in flight for 20 ms.
+fn busy(protocol: u16) -> Bench {
+    let mut bench = Bench::new(limit(1, 4));
+    bench.lease_client.set_protocol(bench.now, protocol);
+    bench.admit(&request(1));
+    bench.pass(20 * MS);
+    bench
+}
+
+/// The keys of each batch in flight.
+fn in_flight(bench: &Bench) -> Vec<Vec<u64>> {
+    bench.asks.iter().map(|ask| ask.keys().map(|key| key.value).collect()).collect()
+}
+
+#[test]
+fn an_infrequent_caller_does_not_wait_for_the_batch_in_flight() {
+    for (protocol, expected) in [(4, vec![vec![1]]), (5, vec![vec![1], vec![2], vec![3, 4]])] {
+        let mut bench = busy(protocol);
+        for value in 1..=4 {
+            bench.admit(&request(value));
+        }
+        bench.pass(10 * MS);
+        assert_eq!(in_flight(&bench), expected);
+    }
+}
+
+#[test]
+fn a_key_is_in_at_most_one_batch_in_flight() {
+    // given an express batch for key 2, and another request for that key
+    let mut bench = busy(5);
+    bench.admit(&request(2));
+    bench.admit(&request(2));
+    // when the regular batch gets its reply, then the next one omits the key
+    bench.answer(20 * MS);
+    assert_eq!(in_flight(&bench).concat().iter().filter(|value| **value == 2).count(), 1);
+}
+
+#[test]
+fn an_earlier_recall_does_not_return_the_lease_of_an_express_batch() {
+    // given a recall of an unknown key, which then gets a lease before the regular batch has its reply
+    let mut bench = busy(5);
+    let key = request(2)[0].key;
+    bench.lease_client.on_pushed(bench.now, Push::Recall(key));
+    bench.admit(&request(2));
+    bench.asks.swap(0, 1);
+    bench.answer(MS);
+    // when the next regular batch is sent, then it does not deny that lease
+    bench.answer(MS);
+    bench.pass(20 * MS);
+    let mut items = bench.asks.iter().flat_map(|ask| &ask.items);
+    assert!(items.all(|item| item.key != key || item.lid.is_some()));
+}
