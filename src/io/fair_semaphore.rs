@@ -8,13 +8,14 @@
 //! - [`FairSemaphore::try_acquire_share`] is for limits without a queue. It applies the share rule of
 //!   [`world::capacity`], which keeps permits free for other owners.
 //!
-//! Without contention, acquiring and releasing take one lock each, and do not allocate for a recently seen owner.
+//! While most permits are free, a permit only remembers its owner. Owners are looked up and counted once that matters.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::{self, Display};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use slab::Slab;
 use tokio::sync::oneshot;
 use world::capacity::{ShareUsage, Usage, is_within_share};
 
@@ -34,13 +35,23 @@ pub struct FairSemaphore<O>(Arc<Mutex<State<O>>>);
 /// Returns to its semaphore when dropped.
 pub struct Permit<O> {
     state: Arc<Mutex<State<O>>>,
-    slot: usize,
+    /// Its index in [`State::holders`].
+    index: usize,
+}
+
+/// The owner of one permit.
+enum Holder<O> {
+    Uncounted(O),
+    /// The slot whose share includes the permit.
+    Counted(usize),
 }
 
 struct State<O> {
     permits: usize,
-    /// Zero while anything waits, so a new arrival cannot overtake the queue.
-    free: usize,
+    /// Has all permits while anything waits, so a new arrival cannot overtake the queue.
+    holders: Slab<Holder<O>>,
+    /// Whether a holder may be uncounted. Never while anything waits.
+    has_uncounted: bool,
     queue_max: usize,
     queued: usize,
     next_ticket: u64,
@@ -66,7 +77,8 @@ impl<O: Clone + Ord> FairSemaphore<O> {
     pub fn new(permits: usize, queue_max: usize) -> Self {
         Self(Arc::new(Mutex::new(State {
             permits,
-            free: permits,
+            holders: Slab::new(),
+            has_uncounted: false,
             queue_max,
             queued: 0,
             next_ticket: 0,
@@ -87,6 +99,7 @@ impl<O: Clone + Ord> FairSemaphore<O> {
         let (sender, receiver) = oneshot::channel();
         let _waiter = {
             let mut state = self.0.lock();
+            state.count_holders();
             let slot = state.slot_of(owner);
             if let Some(permit) = self.take(&mut state, slot) {
                 return Ok(permit);
@@ -99,6 +112,11 @@ impl<O: Clone + Ord> FairSemaphore<O> {
     /// Takes any free permit, like [`Self::acquire`] without the wait.
     pub fn try_acquire(&self, owner: &O) -> Option<Permit<O>> {
         let mut state = self.0.lock();
+        if state.free() > state.permits / 2 {
+            state.has_uncounted = true;
+            let index = state.holders.insert(Holder::Uncounted(owner.clone()));
+            return Some(Permit { state: Arc::clone(&self.0), index });
+        }
         let slot = state.slot_of(owner);
         self.take(&mut state, slot)
     }
@@ -106,8 +124,9 @@ impl<O: Clone + Ord> FairSemaphore<O> {
     /// Takes a permit only while `owner` holds fewer than are free, so one owner gets at most half (rounded up).
     pub fn try_acquire_share(&self, owner: &O) -> Option<Permit<O>> {
         let mut state = self.0.lock();
+        state.count_holders();
         let slot = state.slot_of(owner);
-        let used = state.permits - state.free;
+        let used = state.holders.len();
         if !is_within_share(state.shares[slot].held as u64, used as u64, state.permits as u64) {
             return None;
         }
@@ -120,23 +139,26 @@ impl<O: Clone + Ord> FairSemaphore<O> {
     }
 
     pub fn available_permits(&self) -> usize {
-        self.0.lock().free
+        self.0.lock().free()
     }
 
     fn take(&self, state: &mut State<O>, slot: usize) -> Option<Permit<O>> {
-        state.free = state.free.checked_sub(1)?;
+        if state.free() == 0 {
+            return None;
+        }
         // A permit was free, so nothing waits and the indexes need no update.
         state.shares[slot].held += 1;
-        Some(Permit { state: Arc::clone(&self.0), slot })
+        Some(Permit { state: Arc::clone(&self.0), index: state.holders.insert(Holder::Counted(slot)) })
     }
 }
 
-impl<O: Display> FairSemaphore<O> {
+impl<O: Clone + Ord + Display> FairSemaphore<O> {
     /// Permits in use, and the owner that holds the most.
     pub fn usage(&self) -> Usage {
-        let state = self.0.lock();
+        let mut state = self.0.lock();
+        state.count_holders();
         let limit = state.permits as u64;
-        let used = limit - state.free as u64;
+        let used = state.holders.len() as u64;
         let holders = state.slots.iter().map(|(owner, slot)| (owner, state.shares[*slot].held as u64));
         let largest = holders.filter(|(_, held)| *held > 0).max_by_key(|(_, held)| *held);
         if state.queue_max == 0 {
@@ -153,6 +175,22 @@ impl<O: Display> FairSemaphore<O> {
 }
 
 impl<O: Clone + Ord> State<O> {
+    /// Adds the uncounted permits to the shares of their owners.
+    fn count_holders(&mut self) {
+        if !std::mem::take(&mut self.has_uncounted) {
+            return;
+        }
+        let mut holders = std::mem::take(&mut self.holders);
+        for (_, holder) in &mut holders {
+            if let Holder::Uncounted(owner) = holder {
+                let slot = self.slot_of(owner);
+                self.shares[slot].held += 1;
+                *holder = Holder::Counted(slot);
+            }
+        }
+        self.holders = holders;
+    }
+
     fn slot_of(&mut self, owner: &O) -> usize {
         if let Some(slot) = self.slots.get(owner) {
             return *slot;
@@ -182,6 +220,10 @@ impl<O: Clone + Ord> State<O> {
 }
 
 impl<O> State<O> {
+    fn free(&self) -> usize {
+        self.permits - self.holders.len()
+    }
+
     /// Queues a waiter and returns its ticket.
     fn enqueue(&mut self, slot: usize, sender: oneshot::Sender<Permit<O>>) -> Result<u64, QueueFull> {
         if self.queued >= self.queue_max {
@@ -197,18 +239,16 @@ impl<O> State<O> {
         Ok(ticket)
     }
 
-    /// Releases a permit of `slot`. Returns the waiter that now holds it, with its slot.
-    fn release(&mut self, slot: usize) -> Option<(usize, oneshot::Sender<Permit<O>>)> {
+    /// Releases a permit. Returns the waiter that now holds it, with its new index.
+    fn release(&mut self, index: usize) -> Option<(usize, oneshot::Sender<Permit<O>>)> {
+        let Holder::Counted(slot) = self.holders.remove(index) else { return None };
         self.update(slot, |share| share.held -= 1);
-        let Some(&(_, _, next)) = self.by_turn.first() else {
-            self.free += 1;
-            return None;
-        };
+        let &(_, _, next) = self.by_turn.first()?;
         let (_, sender) = self.update(next, |share| {
             share.held += 1;
             share.waiters.pop_front()
         })?;
-        Some((next, sender))
+        Some((self.holders.insert(Holder::Counted(next)), sender))
     }
 
     /// Changes a share and keeps the indexes in step.
@@ -231,10 +271,10 @@ impl<O> State<O> {
 
 impl<O> Drop for Permit<O> {
     fn drop(&mut self) {
-        let next = self.state.lock().release(self.slot);
+        let next = self.state.lock().release(self.index);
         // Sent without the lock: if the waiter was cancelled in the meantime, the permit is dropped here again.
-        if let Some((slot, sender)) = next {
-            drop(sender.send(Self { state: Arc::clone(&self.state), slot }));
+        if let Some((index, sender)) = next {
+            drop(sender.send(Self { state: Arc::clone(&self.state), index }));
         }
     }
 }
@@ -307,6 +347,18 @@ mod tests {
         assert!((&mut greedy).now_or_never().is_none());
         assert!(matches!(quiet.now_or_never(), Some(Ok(_))));
         assert!(matches!(greedy.now_or_never(), Some(Ok(_))));
+    }
+
+    #[test]
+    fn permits_that_were_taken_without_contention_count_too() {
+        let semaphore = Semaphore::new(5, 8);
+        let _early = hold(&semaphore, "early", 3);
+        let mut held = hold(&semaphore, "late", 2);
+        let mut early = enqueue(&semaphore, "early");
+        let late = enqueue(&semaphore, "late");
+        held.pop();
+        assert!((&mut early).now_or_never().is_none());
+        assert!(matches!(late.now_or_never(), Some(Ok(_))));
     }
 
     #[test]
