@@ -20,7 +20,7 @@ pub fn is_within_share(held: u64, used: u64, limit: u64) -> bool {
 }
 
 /// The owner whose share a request counts against.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Owner {
     /// The caller's tenant.

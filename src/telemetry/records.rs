@@ -5,7 +5,7 @@
 //! counted. Sampling drops the requests of the tenants with the most records, so a flood from one tenant does
 //! not hide the others.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,7 +78,8 @@ pub struct Records([Ring<Record>; 3]);
 struct Ring<R> {
     /// By sequence number, so oldest first.
     records: BTreeMap<u64, Entry<R>>,
-    by_owner: BTreeSet<(Option<Owner>, u64)>,
+    /// The sequence numbers of each owner's records, oldest first.
+    by_owner: HashMap<Option<Owner>, VecDeque<u64>, foldhash::fast::RandomState>,
     holdings: Holdings<Option<Owner>>,
     next: u64,
     capacity: usize,
@@ -153,7 +154,7 @@ impl<R> Ring<R> {
     fn new(capacity: usize) -> Self {
         Self {
             records: BTreeMap::new(),
-            by_owner: BTreeSet::new(),
+            by_owner: HashMap::default(),
             holdings: Holdings::default(),
             next: 0,
             capacity,
@@ -170,21 +171,29 @@ impl<R> Ring<R> {
     /// as the largest owner. Returns whether it was stored.
     fn offer(&mut self, owner: Option<Owner>, now: UnixMs, record: impl FnOnce() -> R) -> bool {
         let largest = self.holdings.largest().map_or(0, |(_, count)| count);
-        let is_admitted = self.capacity > 0 && (self.is_due(now) || self.holdings.held(&owner) < largest / 2);
+        let held = self.by_owner.get(&owner).map_or(0, |numbers| numbers.len() as u64);
+        let is_admitted = self.capacity > 0 && (self.is_due(now) || held < largest / 2);
         if !is_admitted {
             self.skipped += 1;
             return false;
         }
-        while let Some(evicted) =
-            self.next_to_evict(now).and_then(|number| self.records.remove_entry(&number))
+        while let Some(Entry { owner, .. }) =
+            self.next_to_evict(now).and_then(|number| self.records.remove(&number))
         {
-            let (number, Entry { owner, .. }) = evicted;
             self.holdings.release(&owner, 1);
-            self.by_owner.remove(&(owner, number));
+            match self.by_owner.get_mut(&owner) {
+                Some(numbers) if numbers.len() > 1 => {
+                    numbers.pop_front();
+                    if numbers.len() < numbers.capacity() / 4 {
+                        numbers.shrink_to_fit();
+                    }
+                }
+                _ => drop(self.by_owner.remove(&owner)),
+            }
         }
         self.next += 1;
         self.holdings.add(&owner, 1);
-        self.by_owner.insert((owner.clone(), self.next));
+        self.by_owner.entry(owner.clone()).or_default().push_back(self.next);
         self.records.insert(self.next, Entry { owner, at: now, record: record() });
         true
     }
@@ -212,7 +221,7 @@ impl<R> Ring<R> {
             return Some(*oldest);
         }
         let (largest, _) = self.holdings.largest().filter(|_| self.records.len() >= self.capacity)?;
-        self.by_owner.range((largest.clone(), 0)..).next().map(|(_, number)| *number)
+        self.by_owner.get(largest)?.front().copied()
     }
 }
 

@@ -7,12 +7,13 @@
 //! Requests and the lease client both spend them, under the lock of [`SharedAllowances`].
 
 use std::collections::BTreeMap;
-use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use std::time::Duration;
 
 use config::quota::Limit;
+use indexmap::IndexMap;
 use parking_lot::Mutex;
+use rustc_hash::{FxBuildHasher, FxHashSet};
 use state::allowance::{FULL_AFTER_NS, allowance};
 use state::ids::{Key, LimitId, Tokens};
 use state::limits::{EffectiveLimits, LimitChanges, TenantLimitKey};
@@ -38,7 +39,7 @@ const SWEEP_COUNT: usize = 2;
 /// They are also swept this often while stored ones are used, so that those of a past flood are released.
 const SWEEP_EVERY: Duration = Duration::from_millis(1);
 /// While there is room, an allowance stays stored for this long after a direct use, because another may follow.
-const RETAIN: Duration = Duration::from_millis(500);
+const RETAIN: Duration = Duration::from_secs(5);
 
 /// An allowance that may not be full.
 #[derive(Clone, Copy, Debug)]
@@ -61,11 +62,12 @@ pub struct Allowances {
     changed_tenants: BTreeMap<TenantLimitKey, BootNs>,
     /// The size at which `changed_tenants` is pruned next.
     changed_tenants_max: usize,
-    used: BTreeMap<Key, Used>,
+    used: IndexMap<Key, Used, FxBuildHasher>,
     used_max: usize,
     is_reserved: bool,
     rekeyed_at: BootNs,
-    cursor: Option<Key>,
+    /// The index in `used` that is swept next.
+    cursor: usize,
     next_sweep: BootNs,
     /// The ledger reserves this node's allowances at least until then.
     session_until: BootNs,
@@ -84,11 +86,11 @@ impl Allowances {
             changed: BTreeMap::new(),
             changed_tenants: BTreeMap::new(),
             changed_tenants_max: 1_000,
-            used: BTreeMap::new(),
+            used: IndexMap::default(),
             used_max,
             is_reserved: true,
             rekeyed_at: BootNs(0),
-            cursor: None,
+            cursor: 0,
             next_sweep: BootNs(0),
             session_until: BootNs(0),
             view_until: BootNs(0),
@@ -183,12 +185,10 @@ impl Allowances {
             self.changed_tenants_max = 1_000 + 2 * self.changed_tenants.len();
         }
         self.changed_tenants.extend(changes.tenants.iter().map(|tenant| (*tenant, now)));
-        for keys in changes.keys() {
-            let keys: Vec<Key> = self.used.range(keys).map(|(key, _)| *key).collect();
-            for key in keys {
-                self.used.remove(&key);
-            }
-        }
+        let tenants: FxHashSet<&TenantLimitKey> = changes.tenants.iter().collect();
+        self.used.retain(|key, _| {
+            !changes.limits.contains(&key.limit) && !tenants.contains(&(key.limit, key.tenant))
+        });
         self.amounts = amounts;
         changes
     }
@@ -267,16 +267,16 @@ impl Allowances {
     fn sweep(&mut self, now: BootNs) {
         self.next_sweep = now.plus(SWEEP_EVERY);
         let retain = if self.used.len() < self.used_max / 2 { RETAIN } else { Duration::ZERO };
-        let from = self.cursor.take().map_or(Unbounded, Excluded);
-        let mut unused = [None; SWEEP_COUNT];
-        for (slot, (key, used)) in unused.iter_mut().zip(self.used.range_mut((from, Unbounded))) {
-            self.cursor = Some(*key);
-            if used.direct_until.plus(retain) <= now && used.share.is_full(now, used.limit, 1) {
-                *slot = Some(*key);
+        for _ in 0..SWEEP_COUNT {
+            if self.cursor >= self.used.len() {
+                self.cursor = 0;
             }
-        }
-        for key in unused.iter().flatten() {
-            self.used.remove(key);
+            let Some((_, used)) = self.used.get_index_mut(self.cursor) else { return };
+            if used.direct_until.plus(retain) <= now && used.share.is_full(now, used.limit, 1) {
+                self.used.swap_remove_index(self.cursor);
+            }
+            // Also after a removal: the allowance that has moved here is the newest.
+            self.cursor += 1;
         }
     }
 }

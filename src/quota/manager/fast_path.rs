@@ -11,7 +11,7 @@ use world::BootNs;
 use super::{LateCosts, QuotaManager, over, unused};
 use crate::entry::{Counts, Entry};
 use crate::reservation::Reservation;
-use crate::rule::{Admission, Charge, ChargeIndexes, QuotaError, QuotaStatus, QuotaStatuses, Violation};
+use crate::rule::{Admission, Charge, ChargeIndexes, QuotaError, QuotaStatuses, Violation};
 
 /// How long a request waits for the allowance lock before it falls back to the actor. Its thread is blocked
 /// meanwhile.
@@ -49,10 +49,12 @@ impl QuotaManager {
                 entry.is_some_and(|entry| entry.share.is_open() && entry.permits_allowance(charge));
             keys.push(ChargedKey { charge, entry, uses_share });
         }
-        let has_shares = keys.iter().any(|key| key.uses_share);
-        let valid_until = if has_shares { self.limits_valid_until() } else { None };
+        if !keys.iter().any(|key| key.uses_share) {
+            return self.pay(&keys, None, rejected);
+        }
+        let valid_until = self.limits_valid_until();
         let decision = self.pay(&keys, valid_until, rejected);
-        if decision.is_some() || !has_shares {
+        if decision.is_some() {
             return decision;
         }
         // Only the clock shows that a share is empty, and a lease must be reserved before the clock is read.
@@ -121,10 +123,7 @@ impl QuotaManager {
                 self.wake(charge.key);
             }
         }
-        let mut statuses = QuotaStatuses::new();
-        for key in keys {
-            statuses.push(self.admitted(key));
-        }
+        let statuses = self.admitted(keys);
         Some(Ok(Admission { at, statuses, shared: ChargeIndexes::new(), allowed, late }))
     }
 
@@ -157,14 +156,25 @@ impl QuotaManager {
         is_paid.then_some(now)
     }
 
-    /// Counts an admission, and returns the state of its key.
-    fn admitted(&self, key: &ChargedKey<'_>) -> QuotaStatus {
-        let Some(entry) = key.entry else {
-            self.count([&key.charge.quota], Counts::admitted);
-            return unused(key.charge, &self.shared.limits.load());
-        };
-        entry.counts.admitted();
-        entry.status(key.charge)
+    /// Counts an admission, and returns the state of its keys.
+    #[inline]
+    fn admitted(&self, keys: &[ChargedKey<'_>]) -> QuotaStatuses {
+        let mut statuses = QuotaStatuses::new();
+        let mut limits = None;
+        for ChargedKey { charge, entry, .. } in keys {
+            statuses.push(match entry {
+                Some(entry) => {
+                    entry.counts.admitted();
+                    entry.status(charge)
+                }
+                None => unused(charge, limits.get_or_insert_with(|| self.shared.limits.load())),
+            });
+        }
+        if limits.is_some() {
+            let without_entry = keys.iter().filter(|key| key.entry.is_none());
+            self.count(without_entry.map(|key| &key.charge.quota), Counts::admitted);
+        }
+        statuses
     }
 }
 
