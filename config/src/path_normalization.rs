@@ -51,7 +51,11 @@ pub fn read(path: &str) -> Result<Option<Box<NormalizedPath>>, &'static str> {
         last = byte;
     }
     if is_plain {
-        return if path.split('/').any(is_dots) { Err(DOTS) } else { Ok(None) };
+        return if path.as_bytes().contains(&b'.') && path.split('/').any(is_dots) {
+            Err(DOTS)
+        } else {
+            Ok(None)
+        };
     }
     check_codes(path)?;
     let as_sent = Interpreter {

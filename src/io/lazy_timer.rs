@@ -2,22 +2,29 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 /// The runtime's timer is moved only if it would fire too late, or has fired too early.
 #[derive(Debug, Default)]
-pub struct LazyTimer(Option<Pin<Box<Sleep>>>);
+pub struct LazyTimer {
+    timer: Option<Pin<Box<Sleep>>>,
+    /// The task that the timer wakes.
+    task: Option<Waker>,
+}
 
 impl LazyTimer {
     /// Ready once `deadline` has passed, even if other work has used up the task's budget.
     pub fn poll_until(&mut self, deadline: Instant, cx: &mut Context<'_>) -> Poll<()> {
-        let timer = self.0.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
         if timer.deadline() > deadline {
             timer.as_mut().reset(deadline);
+        } else if !timer.is_elapsed() && self.task.as_ref().is_some_and(|task| task.will_wake(cx.waker())) {
+            return Poll::Pending;
         }
+        self.task = Some(cx.waker().clone());
         let expiry = poll_fn(|cx| {
             loop {
                 ready!(timer.as_mut().poll(cx));

@@ -22,11 +22,12 @@
 //! and a host, but not with the number of routes.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 
 use config::path::{Path, Segment};
 use config::path_normalization::decoded;
 use config::route::Route;
+use rustc_hash::FxHashMap;
 
 use super::entry::{Candidate, Entry, HostFit};
 use super::match_input::MatchInput;
@@ -44,7 +45,7 @@ pub struct Table<T> {
 #[derive(Debug, Default)]
 struct Node {
     /// Child nodes by normalized segment.
-    children: HashMap<Box<str>, usize>,
+    children: FxHashMap<Box<str>, usize>,
     /// The node for any next segment.
     capture: Option<usize>,
     /// Routes for paths that end here.
@@ -58,9 +59,9 @@ struct Node {
 /// Indexes in `entries`, by host. They are sorted, so the preferred routes come first.
 #[derive(Debug, Default)]
 pub(crate) struct Bucket {
-    by_host: HashMap<Box<str>, Vec<usize>>,
+    by_host: FxHashMap<Box<str>, Vec<usize>>,
     /// By the text after the star, including the dot.
-    by_wildcard: HashMap<Box<str>, Vec<usize>>,
+    by_wildcard: FxHashMap<Box<str>, Vec<usize>>,
     any_host: Vec<usize>,
 }
 

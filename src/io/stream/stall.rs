@@ -34,6 +34,7 @@ impl<S> WriteTimeout<S> {
     }
 
     /// `bytes` extracts the number of bytes written from a successful result.
+    #[inline]
     fn check_deadline<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -45,6 +46,11 @@ impl<S> WriteTimeout<S> {
             self.credit.record_transfer(waited, done.as_ref().map_or(0, bytes) as u64);
             return polled;
         }
+        self.poll_timeout(cx).map(Err)
+    }
+
+    #[cold]
+    fn poll_timeout(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         let timeout = self.credit.remaining(self.timeout);
         let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout)));
         if self.since.is_none() {
@@ -52,12 +58,7 @@ impl<S> WriteTimeout<S> {
             self.since = Some(now);
             timer.as_mut().reset(now + timeout);
         }
-        match timer.as_mut().poll(cx) {
-            Poll::Ready(()) => {
-                Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer stopped reading")))
-            }
-            Poll::Pending => Poll::Pending,
-        }
+        timer.as_mut().poll(cx).map(|()| io::Error::new(io::ErrorKind::TimedOut, "the peer stopped reading"))
     }
 }
 

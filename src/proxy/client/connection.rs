@@ -25,6 +25,7 @@ use gateway_io::stream::read_ahead::ReadAhead;
 use gateway_io::stream::stall::WriteTimeout;
 use http::header::{self, HeaderValue};
 use http::{StatusCode, Version};
+use http_body::Body;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -286,7 +287,7 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
             pace.request();
             drain.activity.set_busy();
             let number = requests.fetch_add(1, Ordering::Relaxed) + 1;
-            let is_chunked = request.headers().contains_key(header::TRANSFER_ENCODING);
+            let is_chunked = request.body().size_hint().exact().is_none();
             // HTTP/1.0 has no interim responses.
             let interim = (request.version() == Version::HTTP_11).then(Arc::<Interim>::default);
             async move {

@@ -256,11 +256,12 @@ async fn accept(accept_loop: AcceptLoop) {
     let mut socket = accept_loop.port.socket.lock().await;
     let Some(listening) = socket.as_mut() else { return };
     let mut back_off = BACK_OFF_MIN;
+    // On an error the actor has stopped.
+    let mut closed = std::pin::pin!(closing.wait_for(|closing| *closing).map(drop));
     loop {
         let accepted = tokio::select! {
             biased;
-            // On an error the actor has stopped.
-            _ = closing.wait_for(|closing| *closing) => break,
+            () = &mut closed => break,
             accepted = listening.accept() => accepted,
         };
         match accepted {
@@ -271,7 +272,9 @@ async fn accept(accept_loop: AcceptLoop) {
             Err(error) if is_connection_error(&error) => {}
             Err(error) => {
                 warn!(%error, back_off_ms = back_off.as_millis() as u64, "accept failed");
-                let _ = timeout(back_off, closing.wait_for(|closing| *closing)).await;
+                if timeout(back_off, &mut closed).await.is_ok() {
+                    break;
+                }
                 back_off = (back_off * 2).min(BACK_OFF_MAX);
             }
         }

@@ -152,13 +152,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ProtocolDetector<S> {
                 Ok(_) => {}
                 Err(error) => return Poll::Ready(Err(CloseReason::IoError(error))),
             }
-            if begun.is_none() {
-                let now = Instant::now();
-                *begun = Some(now);
-                timer.as_mut().reset(now + self.head_timeout);
-            }
+            let begun = *begun.get_or_insert_with(Instant::now);
             match self.expected.detect(self.ahead.bytes()) {
-                Detected::More => {}
+                Detected::More => timer.as_mut().reset(begun + self.head_timeout),
                 known => return Poll::Ready(Ok(known)),
             }
         }

@@ -63,7 +63,7 @@ impl Caller {
     /// A peer that connected to `port`.
     pub fn new(peer: SocketAddr, scheme: Scheme, port: u16, proxies: Arc<Proxies>) -> Self {
         let address = peer.ip().to_canonical();
-        let field = HeaderValue::try_from(address.to_string());
+        let field = HeaderValue::try_from(text_of(address));
         Self {
             peer,
             scheme,
@@ -80,4 +80,16 @@ impl Caller {
     pub fn plain(peer: SocketAddr) -> Self {
         Self::new(peer, Scheme::Http, Scheme::Http.port(), Arc::default())
     }
+}
+
+/// The same as `to_string`, which takes several times as long for IPv4.
+fn text_of(address: IpAddr) -> String {
+    let IpAddr::V4(address) = address else { return address.to_string() };
+    let mut text = String::with_capacity("255.255.255.255.".len());
+    for octet in address.octets() {
+        text.push_str(itoa::Buffer::new().format(octet));
+        text.push('.');
+    }
+    text.pop();
+    text
 }

@@ -86,8 +86,14 @@ fn authorization(headers: &HeaderMap) -> Result<Option<Credential<'_>>, AuthErro
         }
     };
     // Tokens are long, and `to_str` checks one byte at a time. A header value never has control characters.
-    let text = std::str::from_utf8(field.as_bytes()).ok().filter(|text| text.is_ascii());
-    let text = text.ok_or(AuthError::Malformed { reason: "not visible ASCII" })?;
+    let text = std::str::from_utf8(field.as_bytes()).ok();
+    if let Some(token) =
+        text.and_then(|text| text.strip_prefix("Bearer ")).filter(|token| is_long_token(token))
+    {
+        return Ok(Some(Credential { text: token.into(), user: None }));
+    }
+    let text =
+        text.filter(|text| text.is_ascii()).ok_or(AuthError::Malformed { reason: "not visible ASCII" })?;
     let (scheme, rest) = text.split_once(' ').unwrap_or((text, ""));
     let value = rest.trim_matches(' ');
     if scheme.eq_ignore_ascii_case("basic") {
@@ -100,6 +106,14 @@ fn authorization(headers: &HeaderMap) -> Result<Option<Credential<'_>>, AuthErro
         return Err(AuthError::Malformed { reason: "Bearer must be followed by exactly one token" });
     }
     Ok(Some(Credential { text: value.into(), user: None }))
+}
+
+/// Whether `text` has at least 32 bytes, all from `-` to the end of ASCII, as a JWT does. Whole blocks are checked in parallel.
+fn is_long_token(text: &str) -> bool {
+    let is_plain = |block: &[u8; 32]| {
+        block.iter().fold(true, |all, byte| all & (byte.cast_signed() > b','.cast_signed()))
+    };
+    text.as_bytes().last_chunk().is_some_and(is_plain) && text.as_bytes().as_chunks().0.iter().all(is_plain)
 }
 
 fn basic(value: &str) -> Result<Credential<'static>, AuthError> {

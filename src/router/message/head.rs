@@ -186,7 +186,8 @@ pub fn is_connection_auth(value: &HeaderValue) -> bool {
 pub fn requested_host(uri: &Uri, headers: &HeaderMap) -> Option<HeaderValue> {
     match uri.authority() {
         Some(authority) => HeaderValue::from_str(authority.as_str()).ok(),
-        None => headers.get(header::HOST).cloned(),
+        // It is usually the first header, so a search is cheaper than a lookup.
+        None => headers.iter().find(|(name, _)| **name == header::HOST).map(|(_, host)| host.clone()),
     }
 }
 

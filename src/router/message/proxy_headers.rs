@@ -52,7 +52,7 @@ impl ProxyHeaders {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn line(head: &mut Vec<u8>, start: &str, value: &[u8]) {
     head.extend_from_slice(start.as_bytes());
     head.extend_from_slice(value);

@@ -244,15 +244,12 @@ impl Scan {
 impl Framing {
     /// Adds one header. An invalid one is left for hyper to reject.
     fn with(mut self, line: &[u8]) -> Result<Self, &'static str> {
-        let Some(colon) = memchr::memchr(b':', line) else { return Ok(self) };
-        let name = &line[..colon];
-        let value = trim(&line[colon + 1..]);
-        if name.eq_ignore_ascii_case(b"content-length") {
+        if let Some(value) = value_after(b"content-length:", line) {
             if self.length.is_some() {
                 return Err("more than one Content-Length");
             }
             self.length = Some(plain_length(value).ok_or("the Content-Length is not a plain number")?);
-        } else if name.eq_ignore_ascii_case(b"transfer-encoding") {
+        } else if let Some(value) = value_after(b"transfer-encoding:", line) {
             if self.is_chunked {
                 return Err("more than one Transfer-Encoding");
             }
@@ -273,6 +270,13 @@ impl Framing {
             Self { length: Some(left), .. } => Ok(State::Data { left, then: After::Request }),
         }
     }
+}
+
+/// The value of a header line that begins with this name and colon.
+#[inline]
+fn value_after<'l>(name: &[u8], line: &'l [u8]) -> Option<&'l [u8]> {
+    let (start, value) = line.split_at_checked(name.len())?;
+    (start.ends_with(b":") && start.eq_ignore_ascii_case(name)).then(|| trim(value))
 }
 
 /// Which bytes of `more` are part of the target's query.

@@ -22,6 +22,7 @@ use http_body::Body;
 use router::message::body::Incoming;
 use router::message::caller::Caller;
 use router::message::head;
+use router::message::header_set::HeaderSet;
 use router::message::interim::Interim;
 use tokio::time::timeout;
 use tracing::{debug, error};
@@ -133,7 +134,9 @@ fn poll_response<F: Future>(
 /// Turns response headers into those of HTTP/2.
 fn finish_head(gateway: &Gateway, headers: &mut HeaderMap) {
     // `connection: close` of an early response is not needed: the stream ends anyway.
-    head::strip_hop_by_hop(headers);
+    if HeaderSet::of(headers).has(HeaderSet::HOP_BY_HOP) {
+        head::strip_hop_by_hop(headers);
+    }
     headers.entry(header::DATE).or_insert_with(|| {
         let now = SystemTime::UNIX_EPOCH + Duration::from_millis(gateway.services.world.clock.wall().0);
         HeaderValue::try_from(httpdate::fmt_http_date(now)).expect("a date is a valid header value")
