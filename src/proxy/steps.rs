@@ -210,6 +210,9 @@ impl PreAuthLimited {
             return Err(Rejection::VersionGone { version: lifecycle.version.clone() });
         }
         let phase = &rule.pre_auth_charges;
+        if phase.is_empty() {
+            return Ok(Self { routed, charged: None });
+        }
         let charging =
             Charging { services: checks, rule, phase, received, auth: AuthResult::default(), metered: None };
         let charged = charging.charge(receipt).await?;
@@ -280,7 +283,7 @@ impl Admitted {
         let worst_case = metered.as_ref().map(|metered| &metered.reservation);
         let charging =
             Charging { services: checks, rule, phase: &rule.charges, received, auth, metered: worst_case };
-        let charged = charging.charge(receipt).await?;
+        let charged = if rule.charges.is_empty() { None } else { charging.charge(receipt).await? };
         if let Some(metered) = metered {
             receipt.settlement_of(received).set_meter(*metered);
         }

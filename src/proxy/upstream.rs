@@ -49,7 +49,7 @@ use self::tunnel::SwitchedConnection;
 #[derive(Debug)]
 pub struct Reply {
     /// Without hop-by-hop headers.
-    pub response: Response<Content>,
+    pub response: Box<Response<Content>>,
 }
 
 /// What follows the head of an upstream's response.
@@ -205,7 +205,7 @@ fn reply(
     };
     head.prepare_for_client();
     let body = UpstreamBody::new(lease, stream_idle_timeout.unwrap_or(upstream.body_idle_timeout), end, kind);
-    Ok(Reply { response: Response::from_parts(head.parts, Content::Body(body)) })
+    Ok(Reply { response: Box::new(Response::from_parts(*head.parts, Content::Body(body))) })
 }
 
 /// Completes a protocol switch after a 101 response. The connection leaves the pool.
@@ -225,7 +225,7 @@ fn switch(
     let idle_timeout =
         outgoing.rule.route.stream_idle_timeout.unwrap_or(outgoing.upstream.tunnel_idle_timeout);
     let tunnel = SwitchedConnection { stream, early, lease, idle_timeout };
-    Ok(Reply { response: Response::from_parts(head.parts, Content::Tunnel(Box::new(tunnel))) })
+    Ok(Reply { response: Box::new(Response::from_parts(*head.parts, Content::Tunnel(Box::new(tunnel)))) })
 }
 
 fn broken(outgoing: &Outgoing, why: &str) -> Rejection {

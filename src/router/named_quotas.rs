@@ -2,6 +2,8 @@
 //!
 //! A [`Check`] is the [`ChargePhase`] of a single call, so it is charged by the same code as a route's quotas.
 
+mod cache;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -18,6 +20,7 @@ use smallvec::SmallVec;
 use state::ids::LimitId;
 use state::key::limit_id;
 
+pub use self::cache::CheckCache;
 use super::RouteRule;
 use super::charges::{ChargePhase, ChargeRule, CostRule, CostSource};
 use super::compile::Source;
@@ -28,6 +31,7 @@ use crate::rejection::{CallError, Rejection};
 pub struct NamedQuotas {
     /// The route under which calls appear in metrics, logs and `explain`. It matches no request.
     pub rule: Arc<RouteRule>,
+    pub cache: CheckCache,
     quotas: BTreeMap<Box<str>, NamedQuota>,
 }
 
@@ -86,17 +90,17 @@ impl NamedQuotas {
             }
             quotas.insert(quota.name.as_str().into(), named);
         }
-        Self { rule: Arc::new(rule), quotas }
+        Self { rule: Arc::new(rule), cache: CheckCache::default(), quotas }
     }
 
     /// An empty check. For `with_origin`, see [`KeyResolver::resolve`].
-    pub fn check(&self, with_origin: bool) -> Check<'_> {
+    pub fn check(&self, with_origin: bool) -> Check {
         Check {
-            quotas: self,
+            rule: Arc::clone(&self.rule),
             with_origin,
             names: SmallVec::new(),
             phase: ChargePhase::default(),
-            identity: Identity::default(),
+            identity: Arc::default(),
             costly: Vec::new(),
         }
     }
@@ -132,45 +136,47 @@ impl NamedQuota {
 }
 
 /// The quotas of one call, which are charged together or not at all.
-pub struct Check<'q> {
-    quotas: &'q NamedQuotas,
+pub struct Check {
+    /// See [`NamedQuotas::rule`].
+    pub rule: Arc<RouteRule>,
     with_origin: bool,
     /// In the caller's order.
-    pub names: SmallVec<[&'q QuotaName; 4]>,
+    pub names: SmallVec<[QuotaName; 2]>,
     pub phase: ChargePhase,
     /// The first tenant and the first client among the keys.
-    pub identity: Identity,
+    pub identity: Arc<Identity>,
     /// The enforced charges of more than one token, which may exceed their bucket.
     pub costly: Vec<Charge>,
 }
 
-impl Check<'_> {
+impl Check {
     /// As many as a route can have.
     pub const QUOTAS_MAX: usize = 8;
 
-    /// See [`NamedQuotas::rule`].
-    pub fn rule(&self) -> &RouteRule {
-        &self.quotas.rule
-    }
-
-    /// Adds a quota. `cost` is in its unit.
+    /// Adds one of `all` quotas. `cost` is in its unit.
     ///
     /// # Errors
     /// A [`CallError`], or [`Rejection::ReservationTooLarge`] for a cost that no token bucket admits.
-    pub fn add(&mut self, name: &str, key: &[KeyEntry<'_>], cost: Decimal) -> Result<(), Rejection> {
+    pub fn add(
+        &mut self,
+        all: &NamedQuotas,
+        name: &str,
+        key: &[KeyEntry<'_>],
+        cost: Decimal,
+    ) -> Result<(), Rejection> {
         if self.names.len() == Self::QUOTAS_MAX {
             return Err(CallError::QuotaCount(Self::QUOTAS_MAX).into());
         }
-        let named = self.quotas.quotas.get(name).ok_or_else(|| CallError::UnknownQuota(name.to_owned()))?;
+        let named = all.quotas.get(name).ok_or_else(|| CallError::UnknownQuota(name.to_owned()))?;
         let Quota { name, unit, mode, .. } = &*named.quota;
-        if self.names.contains(&name) {
+        if self.names.contains(name) {
             return Err(CallError::RepeatedQuota(name.clone()).into());
         }
-        self.names.push(name);
+        self.names.push(name.clone());
 
         let resolved = named.resolver.resolve(key, self.with_origin);
         let resolved = resolved.map_err(|error| CallError::Key { quota: name.clone(), error })?;
-        let identity = &mut self.identity;
+        let identity = Arc::make_mut(&mut self.identity);
         identity.tenant = identity.tenant.take().or(resolved.tenant);
         identity.client = identity.client.take().or_else(|| resolved.client.map(Arc::from));
         let key = named.key.with_constant(resolved.key, resolved.label);

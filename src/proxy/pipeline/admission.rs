@@ -52,34 +52,25 @@ pub(super) async fn authenticate(
 /// Monitoring reports go to the other nodes, which before protocol 4 cannot decode an extended tenant ID. Quota keys get their
 /// origin with the same protocol.
 pub(super) fn for_monitoring(gateway: &Gateway, identity: Arc<Identity>) -> Arc<Identity> {
-    if identity.tenant.as_ref().is_some_and(TenantId::is_extended)
-        && !gateway.services.quotas.keys_have_origin()
+    if !gateway.services.quotas.keys_have_origin()
+        && identity.tenant.as_ref().is_some_and(TenantId::is_extended)
     {
         return Arc::new(Identity { tenant: None, ..Identity::clone(&identity) });
     }
     identity
 }
 
-/// Validates the request against the contract of its route, if that has one.
-pub(super) async fn validate(
+/// Applies the route's contract and its meter, which computes the worst-case cost. Both may read the body.
+pub(super) async fn inspect(
     gateway: &Gateway,
     authenticated: Authenticated,
     exchange: &mut Exchange,
-) -> Result<Validated, Rejection> {
+) -> Result<Estimated, Rejection> {
     let validated =
         Validated::check(authenticated, &gateway.metered_bodies, &mut exchange.validation).await?;
     if exchange.validation.is_some() {
         exchange.step("validate");
     }
-    Ok(validated)
-}
-
-/// Computes the worst-case cost of the request, if its route has a meter.
-pub(super) async fn meter(
-    gateway: &Gateway,
-    validated: Validated,
-    exchange: &mut Exchange,
-) -> Result<Estimated, Rejection> {
     let estimated = Estimated::meter(&gateway.services, validated, &gateway.metered_bodies).await?;
     if estimated.is_metered() {
         exchange.step("meter");

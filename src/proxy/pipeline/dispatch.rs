@@ -36,9 +36,9 @@ pub(super) async fn dispatch(
                     Some(usage) => super::usage::respond(&gateway.services, usage, &admitted),
                     None => direct::respond_directly(admitted.rule(), admitted.received()),
                 };
-                return response.map(Dispatched::Direct);
+                return response.map(Box::new).map(Dispatched::Direct);
             }
-            (Destination::Upstream(_), Some(options)) => return Ok(Dispatched::Direct(options)),
+            (Destination::Upstream(_), Some(options)) => return Ok(Dispatched::Direct(Box::new(options))),
             (Destination::Upstream(bound), None) => bound,
         };
         exchange.upstream_index = Some(bound.upstream_index());
@@ -66,11 +66,11 @@ pub(super) async fn dispatch(
             Box::pin(forward).await.map(|response| match response {
                 IdempotentResponse::First(response) => {
                     stale.into_iter().for_each(|stale| stale.invalidate_by(&response));
-                    Dispatched::Recorded(response)
+                    Dispatched::Recorded(Box::new(response))
                 }
                 IdempotentResponse::Replayed(response) => {
                     stale.into_iter().for_each(|stale| stale.invalidate_by(&response));
-                    Dispatched::Direct(response)
+                    Dispatched::Direct(Box::new(response))
                 }
             })
         }

@@ -30,8 +30,8 @@ pub(super) fn respond(
     let id = exchange.arrival.id;
     let (mut response, rejection) = match outcome {
         Ok(Dispatched::Upstream(reply)) => (response::reply(id, reply), None),
-        Ok(Dispatched::Recorded(recorded)) => (response::recorded(id, recorded), None),
-        Ok(Dispatched::Direct(direct)) => (response::direct(id, &exchange.method, direct), None),
+        Ok(Dispatched::Recorded(recorded)) => (response::recorded(id, *recorded), None),
+        Ok(Dispatched::Direct(direct)) => (response::direct(id, &exchange.method, *direct), None),
         Err(rejection) => {
             let response = match context.grpc.take() {
                 Some(content_type) => problem::grpc_response(id, content_type, &rejection),

@@ -13,7 +13,7 @@ use config::amount::Unit;
 use config::ids::QuotaName;
 use config::quota::{Limit, Mode};
 use config::response::{RateLimitHeaders, ResetFormat};
-use http::header::{Entry, HeaderMap, HeaderName, HeaderValue};
+use http::header::{HeaderMap, HeaderName, HeaderValue};
 use quota::QuotaStatus;
 use quota::accounts::{AccountRule, AccountStatus};
 use router::RouteRule;
@@ -25,8 +25,10 @@ use world::UnixMs;
 
 use self::policy::{AnnouncedRate, Policy};
 
-const RATE_LIMIT: HeaderName = HeaderName::from_static("ratelimit");
-const RATE_LIMIT_POLICY: HeaderName = HeaderName::from_static("ratelimit-policy");
+/// The names of [`Limits::lists`].
+pub const LIST_NAMES: [&str; 2] = ["ratelimit", "ratelimit-policy"];
+const RATE_LIMIT: HeaderName = HeaderName::from_static(LIST_NAMES[0]);
+const RATE_LIMIT_POLICY: HeaderName = HeaderName::from_static(LIST_NAMES[1]);
 const X_LIMIT: HeaderName = HeaderName::from_static("x-ratelimit-limit");
 const X_REMAINING: HeaderName = HeaderName::from_static("x-ratelimit-remaining");
 const X_RESET: HeaderName = HeaderName::from_static("x-ratelimit-reset");
@@ -140,12 +142,12 @@ impl<'q> Limits<'q> {
 
     /// Writes the headers that `settings` enables.
     pub fn write(&self, headers: &mut HeaderMap, settings: RateLimitHeaders, now: impl FnOnce() -> UnixMs) {
-        let Some(tightest) = self.0.iter().min_by_key(|limit| limit.slack()) else { return };
         if settings.ratelimit {
-            add_lists(headers, &self.0, tightest);
+            self.add_lists(headers);
         }
         // A client would take free slots for the requests that it has left.
         if settings.x_ratelimit
+            && let Some(tightest) = self.tightest()
             && (tightest.is_violated || !matches!(tightest.policy, Policy::Concurrency { .. }))
         {
             let origin_s = match settings.reset {
@@ -153,6 +155,47 @@ impl<'q> Limits<'q> {
                 ResetFormat::Timestamp => now().0.div_ceil(1_000),
             };
             add_x_headers(headers, tightest, origin_s);
+        }
+    }
+
+    /// The values of `RateLimit` and `RateLimit-Policy`. `None`: no limit is advertised.
+    pub fn lists(&self) -> Option<[HeaderValue; 2]> {
+        if self.0.is_empty() {
+            return None;
+        }
+        let states = header_values::value(|text| {
+            write_list(text, &self.0, |text, limit| {
+                parameter(text, ";r=", limit.left);
+                if let Some(reset_s) = limit.reset_s {
+                    parameter(text, ";t=", reset_s);
+                }
+            });
+            Ok(())
+        });
+        Some([states?, policy::header_value(&self.0)?])
+    }
+
+    fn tightest(&self) -> Option<&Advertised<'q>> {
+        self.0.iter().min_by_key(|limit| limit.slack())
+    }
+
+    fn add_lists(&self, headers: &mut HeaderMap) {
+        let Some([states, policies]) = self.lists() else { return };
+        if headers.append(RATE_LIMIT, states) {
+            let mut lines: Vec<HeaderValue> = headers.get_all(RATE_LIMIT).iter().cloned().collect();
+            if let Some((left, tightest)) = remaining_of_dictionary(&lines[0]).zip(self.tightest()) {
+                let ours = lines.split_off(lines.len() - 1);
+                if left <= tightest.left {
+                    return join(headers, RATE_LIMIT, lines);
+                }
+                lines = ours;
+                headers.remove(RATE_LIMIT_POLICY);
+            }
+            join(headers, RATE_LIMIT, lines);
+        }
+        if headers.append(RATE_LIMIT_POLICY, policies) {
+            let lines = headers.get_all(RATE_LIMIT_POLICY).iter().cloned().collect();
+            join(headers, RATE_LIMIT_POLICY, lines);
         }
     }
 }
@@ -173,43 +216,16 @@ impl Advertised<'_> {
     }
 }
 
-fn add_lists(headers: &mut HeaderMap, limits: &[Advertised<'_>], tightest: &Advertised<'_>) {
-    if let Some(left) = headers.get(RATE_LIMIT).and_then(remaining_of_dictionary) {
-        if left <= tightest.left {
-            return;
-        }
-        headers.remove(RATE_LIMIT);
-        headers.remove(RATE_LIMIT_POLICY);
-    }
-    let states = header_values::value(|text| {
-        write_list(text, limits, |text, limit| {
-            parameter(text, ";r=", limit.left);
-            if let Some(reset_s) = limit.reset_s {
-                parameter(text, ";t=", reset_s);
-            }
-        });
-        Ok(())
-    });
-    append(headers, RATE_LIMIT, states);
-    append(headers, RATE_LIMIT_POLICY, policy::header_value(limits));
-}
-
 /// The remaining count of draft 7's `limit=10, remaining=0, reset=30`, which cannot be merged with a list.
 fn remaining_of_dictionary(value: &HeaderValue) -> Option<u64> {
     value.to_str().ok()?.split(',').find_map(|member| member.trim().strip_prefix("remaining=")?.parse().ok())
 }
 
-/// Appends our list to the upstream's. The result is one line, because many clients read only one.
-fn append(headers: &mut HeaderMap, name: HeaderName, ours: Option<HeaderValue>) {
-    let Some(ours) = ours else { return };
-    match headers.entry(name) {
-        Entry::Vacant(entry) => drop(entry.insert(ours)),
-        Entry::Occupied(mut entry) => {
-            let lists = entry.iter().chain([&ours]).filter(|items| !items.is_empty());
-            let joined = lists.map(HeaderValue::as_bytes).collect::<Vec<_>>().join(b", ".as_slice());
-            entry.insert(HeaderValue::from_bytes(&joined).unwrap_or(ours));
-        }
-    }
+/// Sets a header to the upstream's list and ours. The result is one line, because many clients read only one.
+fn join(headers: &mut HeaderMap, name: HeaderName, lines: Vec<HeaderValue>) {
+    let lists: Vec<&[u8]> = lines.iter().map(HeaderValue::as_bytes).filter(|list| !list.is_empty()).collect();
+    let joined = HeaderValue::from_bytes(&lists.join(b", ".as_slice()));
+    headers.insert(name, joined.expect("joined header values are valid"));
 }
 
 /// Writes the quoted name of each limit, with its parameters.

@@ -28,7 +28,23 @@ impl Authenticated {
         cookies: &mut Vec<HeaderValue>,
         holder: &mut Option<Arc<Identity>>,
     ) -> Result<Self, Rejection> {
-        let mut who = limited.routed.identify(checks);
+        match limited.routed.identify(checks) {
+            Ok(identity) if limited.routed.rule.forward_auth.is_none() => {
+                holder.clone_from(&identity);
+                Ok(Self { limited, identity, forward_auth_headers: None })
+            }
+            who => Box::pin(Self::complete(checks, limited, who, cookies, holder)).await,
+        }
+    }
+
+    /// The parts of the step that may call another service. `who` is the result of verifying the request's own credential.
+    async fn complete(
+        checks: &StepServices,
+        mut limited: PreAuthLimited,
+        mut who: Result<Option<Arc<Identity>>, Rejection>,
+        cookies: &mut Vec<HeaderValue>,
+        holder: &mut Option<Arc<Identity>>,
+    ) -> Result<Self, Rejection> {
         // A browser may keep sending an outdated token that the user cannot remove, so fall back to its
         // session.
         let is_unauthenticated = matches!(&who, Err(Rejection::Auth(why)) if why.oauth_error() == Some("invalid_token") && !why.is_forbidden()

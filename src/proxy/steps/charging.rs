@@ -8,7 +8,7 @@ use auth::Identity;
 use config::ids::TenantId;
 use quota::accounts::{AccountCharge, AccountError, AccountReservation};
 use quota::cost::Cost;
-use quota::{Admission, Charge, QuotaError, QuotaRule, QuotaStatuses};
+use quota::{Admission, Charge, ChargeIndexes, QuotaError, QuotaRule, QuotaStatuses};
 use router::RouteRule;
 use router::charges::{ChargePhase, ChargeRule};
 use router::decision_headers::AuthResult;
@@ -18,6 +18,7 @@ use router::quota_key::KeySource;
 use router::rejection::{AccountRejection, Rejection};
 use router::settlement::Settlement;
 use smallvec::SmallVec;
+use world::BootNs;
 
 use super::StepServices;
 
@@ -30,7 +31,10 @@ type AccountCharges = SmallVec<[AccountCharge; 2]>;
 pub struct PaidCharges {
     /// In configuration order.
     pub charges: Charges,
-    pub admission: Admission,
+    /// These three are from the [`Admission`].
+    pub at: BootNs,
+    pub shared: ChargeIndexes,
+    pub allowed: ChargeIndexes,
 }
 
 /// Where the steps record what a request has been charged.
@@ -76,9 +80,6 @@ impl Charging<'_> {
     /// # Errors
     /// A quota is exhausted or undecided, or the node is overloaded. Nothing was charged.
     pub(super) async fn charge(&self, receipt: &mut Receipt<'_>) -> Charged {
-        if self.phase.is_empty() {
-            return Ok(None);
-        }
         let paid = match self.try_charge(receipt) {
             Ok(charged) => charged?,
             Err(lacking) => Box::pin(self.wait(lacking, receipt)).await?,
@@ -102,10 +103,11 @@ impl Charging<'_> {
             return Ok(Ok(None));
         }
         let charges = self.bucket_charges(&self.phase.buckets, &source);
-        Ok(match self.services.quotas.try_admit(&charges).ok_or(Lacking::Tokens)? {
-            Ok(admission) => Ok(self.admit(reservation, &charges, admission, receipt)),
-            Err(error) => Err(self.bucket_rejection(error, &charges)),
-        })
+        match self.services.quotas.try_admit(&charges) {
+            Some(Ok(ref mut admission)) => Ok(Ok(self.admit(reservation, &charges, admission, receipt))),
+            Some(Err(error)) => Ok(Err(self.bucket_rejection(error, &charges))),
+            None => Err(Lacking::Tokens),
+        }
     }
 
     /// Waits for the buckets without holding the accounts, or the reverse. Only a request that has to wait for both holds
@@ -124,7 +126,7 @@ impl Charging<'_> {
         } else if !self.phase.accounts.is_empty() {
             let pending = quotas.reserve_for(self.tenant(), &charges).await.map_err(rejection)?;
             if let Some(reservation) = self.try_reserve_accounts(&source).transpose()?
-                && let Some(admission) = pending.commit()
+                && let Some(admission) = &mut pending.commit()
             {
                 return Ok(self.admit(reservation, &charges, admission, receipt));
             }
@@ -134,7 +136,7 @@ impl Charging<'_> {
             self.admit_accounts(reservation, receipt);
             return Ok(None);
         }
-        let admission = quotas.admit_for(self.tenant(), &charges).await.map_err(rejection)?;
+        let admission = &mut quotas.admit_for(self.tenant(), &charges).await.map_err(rejection)?;
         Ok(self.admit(reservation, &charges, admission, receipt))
     }
 
@@ -147,6 +149,7 @@ impl Charging<'_> {
     }
 
     /// `None`: the request must wait. `Ok(None)`: the phase has no accounts.
+    #[inline]
     fn try_reserve_accounts(
         &self,
         source: &KeySource<'_>,
@@ -179,7 +182,7 @@ impl Charging<'_> {
         &self,
         reservation: Option<AccountReservation>,
         charges: &[Charge],
-        mut admission: Admission,
+        admission: &mut Admission,
         receipt: &mut Receipt<'_>,
     ) -> Option<Box<PaidCharges>> {
         self.admit_accounts(reservation, receipt);
@@ -190,10 +193,19 @@ impl Charging<'_> {
                 late,
             );
         }
-        receipt.statuses.append(&mut admission.statuses);
-        receipt
-            .is_stamped
-            .then(|| Box::new(PaidCharges { charges: charges.iter().cloned().collect(), admission }))
+        if receipt.statuses.is_empty() {
+            std::mem::swap(receipt.statuses, &mut admission.statuses);
+        } else {
+            receipt.statuses.append(&mut admission.statuses);
+        }
+        receipt.is_stamped.then(|| {
+            Box::new(PaidCharges {
+                charges: charges.into(),
+                at: admission.at,
+                shared: admission.shared.clone(),
+                allowed: admission.allowed.clone(),
+            })
+        })
     }
 
     fn admit_accounts(&self, reservation: Option<AccountReservation>, receipt: &mut Receipt<'_>) {
@@ -214,6 +226,7 @@ impl Charging<'_> {
         KeySource { headers, address: self.received.address(), identity, with_origin }
     }
 
+    #[inline]
     fn bucket_charges(&self, rules: &[ChargeRule<QuotaRule>], source: &KeySource<'_>) -> Charges {
         let charge = |rule: &ChargeRule<QuotaRule>| Charge {
             quota: rule.quota.clone(),
@@ -254,7 +267,7 @@ impl StepServices {
     /// A quota is exhausted or undecided, or the node is overloaded. Nothing was charged.
     pub async fn charge(
         &self,
-        check: &Check<'_>,
+        check: &Check,
         received: &Received,
         identity: &Identity,
         receipt: &mut Receipt<'_>,
@@ -262,7 +275,7 @@ impl StepServices {
         let auth = AuthResult { identity: Some(identity), forward_auth: None };
         let charging = Charging {
             services: self,
-            rule: check.rule(),
+            rule: &check.rule,
             phase: &check.phase,
             received,
             auth,

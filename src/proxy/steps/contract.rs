@@ -72,7 +72,7 @@ impl Validated {
         validation: &mut Option<Box<Validation>>,
     ) -> Result<Self, Rejection> {
         if request.limited.routed.rule.contract.is_some() {
-            Box::pin(request.validate(buffers, validation)).await?;
+            request.validate(buffers, validation).await?;
         }
         Ok(Self(request))
     }

@@ -22,6 +22,19 @@ pub struct Estimated {
 }
 
 impl Estimated {
+    /// Skips validation and metering.
+    ///
+    /// # Errors
+    /// The request, if its route has a contract or a meter.
+    pub fn without_inspection(request: Authenticated) -> Result<Self, Authenticated> {
+        let rule = &request.limited.routed.rule;
+        if rule.contract.is_none() && rule.meter.is_none() {
+            Ok(Self { request, metered: None })
+        } else {
+            Err(request)
+        }
+    }
+
     /// Applies the route's meter, if it has one.
     ///
     /// # Errors
@@ -32,10 +45,7 @@ impl Estimated {
         buffers: &BufferBudget,
     ) -> Result<Self, Rejection> {
         let mut request = validated.into_inner();
-        if request.limited.routed.rule.meter.is_none() {
-            return Ok(Self { request, metered: None });
-        }
-        let metered = Box::pin(request.meter(services, buffers)).await?;
+        let metered = request.meter(services, buffers).await?;
         Ok(Self { request, metered })
     }
 

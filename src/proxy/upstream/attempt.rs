@@ -38,13 +38,13 @@ pub(super) struct FailedAttempt {
     pub address: Option<u64>,
 }
 
-impl From<Rejection> for FailedAttempt {
+impl From<Rejection> for Box<FailedAttempt> {
     fn from(rejection: Rejection) -> Self {
-        Self { rejection, unsent: None, was_closed: false, is_final: true, address: None }
+        Self::new(FailedAttempt { rejection, unsent: None, was_closed: false, is_final: true, address: None })
     }
 }
 
-pub(super) type AttemptResult = Result<(ResponseHead, Box<PooledConnection>), FailedAttempt>;
+pub(super) type AttemptResult = Result<(ResponseHead, Box<PooledConnection>), Box<FailedAttempt>>;
 
 /// What all attempts of one request share.
 pub(super) struct AttemptContext<'t> {
@@ -186,7 +186,7 @@ impl AttemptContext<'_> {
         failure: Failure,
         begun: Instant,
         attempts: &mut Attempts,
-    ) -> FailedAttempt {
+    ) -> Box<FailedAttempt> {
         if let Some(trace) = &mut attempts.trace {
             trace.attempt_failed(if matches!(failure, Failure::Broken(_)) {
                 "connection-error"
@@ -205,7 +205,7 @@ impl AttemptContext<'_> {
                 }
                 let rejection =
                     Rejection::UpstreamBroken { upstream, why: format!("{}: {why}", lease.address()) };
-                FailedAttempt { rejection, unsent, was_closed, is_final: false, address }
+                Box::new(FailedAttempt { rejection, unsent, was_closed, is_final: false, address })
             }
             (Failure::TimedOut(waited), upload) => {
                 // A short client deadline or a slow upload is not the endpoint's failure.
@@ -215,7 +215,8 @@ impl AttemptContext<'_> {
                     lease.failed();
                 }
                 let is_final = self.deadline.is_some() || !lease.is_hanging(waited);
-                FailedAttempt { is_final, address, ..Rejection::UpstreamSlow { upstream, waited }.into() }
+                let rejection = Rejection::UpstreamSlow { upstream, waited };
+                Box::new(FailedAttempt { rejection, unsent: None, was_closed: false, is_final, address })
             }
         }
     }

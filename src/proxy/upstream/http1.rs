@@ -142,7 +142,8 @@ impl Http1Client {
     ) -> Poll<Result<ResponseHead, Http1Error>> {
         self.drive_upload(cx)?;
         loop {
-            let Some(parsed) = self.head.parse(&mut self.buffer)? else {
+            let parsed = if self.buffer.is_empty() { None } else { self.head.parse(&mut self.buffer)? };
+            let Some(parsed) = parsed else {
                 if ready!(self.poll_read(cx))? == 0 {
                     return Poll::Ready(Err(Http1Error::Closed));
                 }
@@ -150,7 +151,7 @@ impl Http1Client {
             };
             let status = parsed.head.parts.status;
             if status.is_informational() && status != StatusCode::SWITCHING_PROTOCOLS {
-                on_interim(parsed.head.parts);
+                on_interim(*parsed.head.parts);
                 continue;
             }
             self.body = parsed.body;

@@ -138,11 +138,6 @@ impl Group {
         self.shared.lock().values().map(|shared| shared.count()).sum()
     }
 
-    /// Whether a connection is within `connection_age_max`. Replacing old connections picks up DNS changes.
-    fn is_young(&self, link: &Http1Connection, now: Instant) -> bool {
-        now - link.opened < self.upstream.connection_age_max
-    }
-
     fn connections_max(&self) -> usize {
         self.upstream.connections_max as usize
     }

@@ -7,19 +7,20 @@ use router::message::{grpc, head};
 
 #[derive(Debug)]
 pub struct ResponseHead {
-    pub parts: Parts,
+    /// Boxed, because it is moved through several futures.
+    pub parts: Box<Parts>,
     /// The kinds of its headers. [`HeaderSet::FRAMING`] may be left out for a single, valid `Content-Length`.
     pub present: HeaderSet,
 }
 
 impl ResponseHead {
     pub fn new(parts: Parts) -> Self {
-        Self { present: HeaderSet::of(&parts.headers), parts }
+        Self { present: HeaderSet::of(&parts.headers), parts: Box::new(parts) }
     }
 
     /// See [`is_failure`].
     pub fn is_failure(&self) -> bool {
-        let Parts { status, headers, .. } = &self.parts;
+        let Parts { status, headers, .. } = &*self.parts;
         (status.is_server_error() || self.present.has(HeaderSet::GRPC)) && is_failure(*status, headers)
     }
 
@@ -33,7 +34,7 @@ impl ResponseHead {
 
     /// Removes hop-by-hop headers and forged session cookies, and adds `Via`.
     pub fn prepare_for_client(&mut self) {
-        let Parts { headers, version, .. } = &mut self.parts;
+        let Parts { headers, version, .. } = &mut *self.parts;
         if self.present.has(HeaderSet::HOP_BY_HOP) {
             head::strip_hop_by_hop(headers);
         }

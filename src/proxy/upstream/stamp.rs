@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use http::Request;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
-use quota::{Admission, ChargeIndexes};
+use quota::ChargeIndexes;
 use router::message::head::{remove, set_te_trailers};
 use world::BootNs;
 
@@ -60,16 +60,16 @@ pub fn stamp(headers: &mut HeaderMap, now: BootNs, spent: [Option<&PaidCharges>;
         )
         .expect("writing to a String cannot fail");
     }
-    let at = admitted.or(screened).map_or(now, |spent| spent.admission.at);
+    let at = admitted.or(screened).map_or(now, |spent| spent.at);
     headers.insert(ADMITTED_NS, HeaderValue::from(at.0));
     if let (Some(screened), Some(_)) = (screened, admitted) {
-        headers.insert(SCREENED_NS, HeaderValue::from(screened.admission.at.0));
+        headers.insert(SCREENED_NS, HeaderValue::from(screened.at.0));
     }
     headers.insert(CHARGES, HeaderValue::try_from(text).expect("names, digits and colons are a field value"));
-    let shared: fn(&Admission) -> &ChargeIndexes = |admission| &admission.shared;
-    for (header, paid) in [(SHARED, shared), (ALLOWED, |admission| &admission.allowed)] {
+    let shared: fn(&PaidCharges) -> &ChargeIndexes = |paid| &paid.shared;
+    for (header, paid) in [(SHARED, shared), (ALLOWED, |paid| &paid.allowed)] {
         let name = |spent: &PaidCharges| {
-            let places = paid(&spent.admission).iter();
+            let places = paid(spent).iter();
             places.map(|place| spent.charges[*place].quota.name.to_string()).collect::<Vec<_>>()
         };
         let names = spent.into_iter().flatten().flat_map(name).collect::<Vec<_>>().join(",");
@@ -84,7 +84,7 @@ pub fn stamp(headers: &mut HeaderMap, now: BootNs, spent: [Option<&PaidCharges>;
 mod tests {
     use std::sync::Arc;
 
-    use quota::{Admission, Charge, QuotaRule};
+    use quota::{Charge, QuotaRule};
     use smallvec::SmallVec;
     use state::ids::{Key, LimitId};
 
@@ -114,15 +114,12 @@ mod tests {
             limit,
         });
         let key = Key { limit: LimitId(1), tenant: 0xab, value: 0xcd };
-        let admission = Admission {
+        let spent = PaidCharges {
+            charges: vec![Charge { quota, key, cost: 3, is_late: false }].into(),
             at: BootNs(5),
-            statuses: SmallVec::new(),
             shared: SmallVec::new(),
             allowed: SmallVec::new(),
-            late: None,
         };
-        let spent =
-            PaidCharges { charges: vec![Charge { quota, key, cost: 3, is_late: false }].into(), admission };
         let mut headers = HeaderMap::new();
         stamp(&mut headers, BootNs(6), [None, Some(&spent)]);
         assert_eq!(headers["quorumgate-admitted-ns"], "5");

@@ -28,14 +28,14 @@ pub(super) fn revision(gateway: &Gateway, exchange: &mut Exchange) -> Result<Arc
 /// Charges all quotas of `check`, or none. `built` is the result of adding them to it.
 pub(super) async fn charge(
     gateway: &Gateway,
-    check: &mut Check<'_>,
+    check: &Check,
     built: Result<(), Rejection>,
     received: &Received,
     exchange: &mut Exchange,
     statuses: &mut QuotaStatuses,
 ) -> Result<(), Rejection> {
     // Also for an invalid check, so that `explain --tenant` finds it.
-    let identity = for_monitoring(gateway, Arc::new(std::mem::take(&mut check.identity)));
+    let identity = for_monitoring(gateway, Arc::clone(&check.identity));
     let identity = &**exchange.identity.insert(identity);
     built?;
     if check.names.is_empty() {

@@ -9,12 +9,13 @@ mod tests;
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use config::amount::Decimal;
+use config::response::RateLimitHeaders;
 use h2::RecvStream;
 use h2::server::SendResponse;
 use http::header::{self, HeaderMap, HeaderValue};
@@ -26,27 +27,32 @@ use router::Common;
 use router::message::caller::Caller;
 use router::message::received::Received;
 use router::message::{grpc, head};
-use router::named_quotas::Check;
+use router::named_quotas::{Check, NamedQuotas};
 use router::rejection::{CallError, Rejection};
 use smallvec::SmallVec;
 use telemetry::exchange::{Exchange, ResponseEnd};
 use tokio::time::timeout;
 
 use self::messages::{
-    Code, Descriptor, DescriptorStatus, Entry, RateLimit, RateLimitRequest, RateLimitResponse, TimeUnit,
+    Code, Descriptor, DescriptorStatus, Entry, Header, RateLimit, RateLimitRequest, RateLimitResponse,
+    TimeUnit,
 };
 use super::check::{self, MESSAGE_BYTES_MAX};
 use super::{authenticate_caller, invalid, own_token};
 use crate::pipeline::receive::begin_with;
 use crate::pipeline::{Gateway, PendingRequest};
 use crate::response::problem::{self, ErrorFormat};
-use crate::response::rate_limit::LimitState;
+use crate::response::rate_limit::{LIST_NAMES, LimitState};
 
 const PATH: &str = "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit";
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 /// The compression flag and the length of a gRPC message.
 const PREFIX_BYTES: usize = 5;
 const USUAL_RESPONSE_BYTES: usize = 512;
+
+static HEADERS: LazyLock<HeaderMap> = LazyLock::new(|| HeaderMap::from_iter([(header::CONTENT_TYPE, GRPC)]));
+static TRAILERS: LazyLock<HeaderMap> =
+    LazyLock::new(|| HeaderMap::from_iter([(grpc::GRPC_STATUS, HeaderValue::from_static("0"))]));
 
 /// Whether [`serve`] handles this HTTP/2 request.
 pub fn is_call<B>(request: &Request<B>) -> bool {
@@ -101,19 +107,44 @@ async fn decide(
     let revision = check::revision(gateway, exchange);
     let received = received?;
     let revision = revision?;
-    let request = decode(read(body, gateway.limits.body_idle_timeout).await?)?;
-    let mut check = revision.named_quotas.check(gateway.services.quotas.keys_have_origin());
-    let built = request.descriptors.iter().try_for_each(|it| add(&mut check, it, request.hits_addend));
+    let message = read(body, gateway.limits.body_idle_timeout).await?;
+    let with_origin = gateway.services.quotas.keys_have_origin();
+    let Call { check, built, descriptors } = Call::of(&revision.named_quotas, message, with_origin)?;
     let mut statuses = QuotaStatuses::new();
-    let denial = match check::charge(gateway, &mut check, built, &received, exchange, &mut statuses).await {
+    let denial = match check::charge(gateway, &check, built, &received, exchange, &mut statuses).await {
         Err(rejection) if !is_denial(&rejection) => return Err(rejection),
         charged => charged.err(),
     };
     let mut response = describe(gateway, &revision, &check, exchange, &statuses, denial.as_ref());
     // A cost that no bucket admits is denied before the later descriptors are read.
-    response.statuses.resize_with(request.descriptors.len(), || status(Code::Ok, "", None));
+    response.statuses.resize_with(descriptors, || status(Code::Ok, "", None));
     exchange.rejection = denial;
     Ok(response)
+}
+
+/// What a message asks for.
+struct Call {
+    check: Arc<Check>,
+    /// The result of adding the descriptors to `check`.
+    built: Result<(), Rejection>,
+    descriptors: usize,
+}
+
+impl Call {
+    fn of(quotas: &NamedQuotas, message: Bytes, with_origin: bool) -> Result<Self, Rejection> {
+        if let Some(check) = quotas.cache.get(&message, with_origin) {
+            return Ok(Self { descriptors: check.names.len(), check, built: Ok(()) });
+        }
+        let request = decode(message.clone())?;
+        let mut check = quotas.check(with_origin);
+        let built =
+            request.descriptors.iter().try_for_each(|it| add(quotas, &mut check, it, request.hits_addend));
+        let check = Arc::new(check);
+        if built.is_ok() {
+            quotas.cache.insert(&message, &check);
+        }
+        Ok(Self { check, built, descriptors: request.descriptors.len() })
+    }
 }
 
 /// An oversized cost is a denial too. The client may control it, and by default Envoy admits a request after an error.
@@ -159,7 +190,12 @@ fn decode(mut body: Bytes) -> Result<RateLimitRequest, Rejection> {
 }
 
 /// `generic_key` and `remote_address` are the keys that Envoy's actions of these names produce.
-fn add(check: &mut Check<'_>, descriptor: &Descriptor, hits_addend: u32) -> Result<(), Rejection> {
+fn add(
+    quotas: &NamedQuotas,
+    check: &mut Check,
+    descriptor: &Descriptor,
+    hits_addend: u32,
+) -> Result<(), Rejection> {
     if descriptor.limit.is_some() || descriptor.is_negative_hits {
         return Err(invalid("A descriptor cannot override the limit of its quota, or have negative hits."));
     }
@@ -174,14 +210,19 @@ fn add(check: &mut Check<'_>, descriptor: &Descriptor, hits_addend: u32) -> Resu
     }
     let quota =
         quota.ok_or_else(|| invalid("Each descriptor needs an entry `quota` with the name of a quota."))?;
-    check.add(quota, &key, Decimal::whole(descriptor.hits_addend.unwrap_or(hits_addend.max(1).into())))
+    check.add(
+        quotas,
+        quota,
+        &key,
+        Decimal::whole(descriptor.hits_addend.unwrap_or(hits_addend.max(1).into())),
+    )
 }
 
 /// The decision, with the headers and the error body that a route would send to the client.
 fn describe(
     gateway: &Gateway,
     revision: &Common,
-    check: &Check<'_>,
+    check: &Check,
     exchange: &Exchange,
     statuses: &QuotaStatuses,
     denial: Option<&Rejection>,
@@ -193,20 +234,31 @@ fn describe(
         (head.headers, body)
     });
     let limits = check::limits(exchange, statuses, denial);
-    limits.write(&mut headers, revision.responses.rate_limit_headers, || gateway.services.world.clock.wall());
-    let headers = headers.iter().filter_map(|(name, value)| {
-        Some(Entry { key: name.as_str().to_owned(), value: value.to_str().ok()?.to_owned() })
-    });
+    let settings = revision.responses.rate_limit_headers;
+    // The usual response has only the lists, which need no header map.
+    let others = RateLimitHeaders { ratelimit: false, ..settings };
+    limits.write(&mut headers, others, || gateway.services.world.clock.wall());
+    let header = |key, value: &HeaderValue| Header { key, value: value.as_bytes().to_vec() };
+    let texts = headers.iter().filter(|(_, value)| value.to_str().is_ok());
+    let mut headers = Vec::with_capacity(headers.len() + LIST_NAMES.len());
+    for (name, value) in texts {
+        headers.push(header(Bytes::copy_from_slice(name.as_ref()), value));
+    }
+    if settings.ratelimit
+        && let Some(lists) = limits.lists()
+    {
+        headers.extend(LIST_NAMES.into_iter().zip(&lists).map(|(name, value)| header(name.into(), value)));
+    }
     let violated = denial.map(Rejection::quotas).unwrap_or_default();
     let code = |is_over| if is_over { Code::OverLimit } else { Code::Ok };
     let statuses = check
         .names
         .iter()
-        .map(|name| status(code(violated.contains(name)), name.as_str(), limits.state_of(name)));
+        .map(|name| status(code(violated.contains(&name)), name.as_str(), limits.state_of(name)));
     RateLimitResponse {
         overall_code: code(denial.is_some()) as i32,
         statuses: statuses.collect(),
-        response_headers_to_add: headers.collect(),
+        response_headers_to_add: headers,
         raw_body,
     }
 }
@@ -257,11 +309,9 @@ fn send(stream: &mut SendResponse<Bytes>, response: &RateLimitResponse) -> Resul
     let body_bytes = body.len() as u64;
 
     let mut head = Response::new(());
-    head.headers_mut().insert(header::CONTENT_TYPE, GRPC);
-    let mut trailers = HeaderMap::new();
-    trailers.insert(grpc::GRPC_STATUS, HeaderValue::from_static("0"));
+    *head.headers_mut() = HEADERS.clone();
     let mut sender = stream.send_response(head, false)?;
     sender.send_data(body.into(), false)?;
-    sender.send_trailers(trailers)?;
+    sender.send_trailers(TRAILERS.clone())?;
     Ok(body_bytes)
 }

@@ -19,7 +19,7 @@ use router::{RouteRule, direct};
 use telemetry::exchange::Exchange;
 
 use super::{TOKEN, authenticate_caller, bill};
-use crate::pipeline::admission::{admit, authenticate, limit, meter, validate};
+use crate::pipeline::admission::{admit, authenticate, inspect, limit};
 use crate::pipeline::receive::begin_with;
 use crate::pipeline::respond::{ResponseContext, respond};
 use crate::pipeline::routing::route;
@@ -121,7 +121,8 @@ pub(super) async fn handle(
     let mut context = ResponseContext { quotas: QuotaStatuses::new(), grpc: None };
     let outcome = decide(gateway, received, &mut exchange, &mut context.quotas).await;
     let lacks_body = exchange.method == Method::HEAD && !is_head_call;
-    let mut response = respond(gateway, exchange, &mut context, outcome.map(Dispatched::Direct));
+    let mut response =
+        respond(gateway, exchange, &mut context, outcome.map(Box::new).map(Dispatched::Direct));
     if lacks_body {
         response.headers_mut().remove(header::CONTENT_LENGTH);
     }
@@ -144,8 +145,7 @@ async fn decide(
     check_route(routed.rule())?;
     let limited = limit(gateway, routed, exchange, quotas).await?;
     let authenticated = authenticate(gateway, limited, exchange).await?;
-    let validated = validate(gateway, authenticated, exchange).await?;
-    let estimated = meter(gateway, validated, exchange).await?;
+    let estimated = inspect(gateway, authenticated, exchange).await?;
     let admitted = admit(gateway, estimated, exchange, quotas).await?;
     if admitted.rule().direct.is_some() {
         let response = direct::respond_directly(admitted.rule(), admitted.received())?;

@@ -85,7 +85,7 @@ pub(super) async fn handle(
     // Never a gRPC error: a proxy that sends forward auth to the wrong path would take its status 200 for an approval.
     let mut context = ResponseContext { quotas: QuotaStatuses::new(), grpc: None };
     let outcome = decide(gateway, received, &mut exchange, &mut context.quotas).await;
-    respond(gateway, exchange, &mut context, outcome.map(Dispatched::Direct))
+    respond(gateway, exchange, &mut context, outcome.map(Box::new).map(Dispatched::Direct))
 }
 
 async fn decide(
@@ -101,9 +101,14 @@ async fn decide(
     let mut check = revision.named_quotas.check(gateway.services.quotas.keys_have_origin());
     let built = request.quotas.iter().try_for_each(|quota| {
         let key: Vec<_> = quota.key.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-        check.add(&quota.name, &key, quota.cost.as_ref().map_or(Decimal::ONE, |cost| cost.0))
+        check.add(
+            &revision.named_quotas,
+            &quota.name,
+            &key,
+            quota.cost.as_ref().map_or(Decimal::ONE, |cost| cost.0),
+        )
     });
-    check::charge(gateway, &mut check, built, &received, exchange, statuses).await?;
+    check::charge(gateway, &check, built, &received, exchange, statuses).await?;
 
     let limits = check::limits(exchange, statuses, None);
     let quotas =

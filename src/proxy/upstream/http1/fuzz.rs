@@ -1,7 +1,8 @@
 //! Fuzz target: this client and hyper's read the same response, in pieces of any size.
 //!
 //! They must agree on the interim responses, the head, the body, the trailers, and on whether it is all valid. A connection may
-//! count as reusable only if hyper, too, finds the next response exactly where this client has stopped.
+//! count as reusable only if hyper, too, finds the next response exactly where this client has stopped. An earlier response
+//! on the connection must make no difference.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -167,6 +168,13 @@ pub fn check(input: &[u8]) {
         return;
     }
     assert_eq!(ours.as_ref().ok(), last_by_hyper(&[response], &method).as_ref(), "{ours:?}");
+    for earlier in RESPONSES {
+        let mut used = Http1Client::new(Box::new(Script::new(&[response], usize::MAX)), HEADERS_MAX);
+        let _ = used.head.parse(&mut earlier.into());
+        let again = read(&mut used, &method).now_or_never().expect("the script never waits");
+        assert_eq!(again.as_ref().ok(), ours.as_ref().ok(), "after {earlier:?}");
+        assert!(ours.is_err() || used.keeps_alive == client.keeps_alive, "after {earlier:?}");
+    }
     if ours.is_ok() && client.finish() {
         let consumed = &response[..response.len() - unread.lock().len()];
         let next = last_by_hyper(&[consumed, NEXT_RESPONSE], &method);
@@ -174,25 +182,41 @@ pub fn check(input: &[u8]) {
     }
 }
 
+const RESPONSES: [&str; 11] = [
+    "HTTP/1.1 200 OK\r\nDate: today\r\nContent-Length: 2\r\nConnection: keep-alive\r\nX-Id: 7\r\n\r\nok",
+    "HTTP/1.1 200 OK\r\nconnection: clone\r\ncontent-length: 02\r\n\r\nok",
+    "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: keep-alive\r\nKeep-Alive: timeout=5\r\nEmpty:\r\n\r\nok",
+    "HTTP/1.1 200 Fine\r\ncontent-length: 02, 2\r\ncontent-length: 2\r\nconnection: a, close\r\na: b\r\n\r\nok",
+    "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2 ;a=b\r\nok\r\n00A\r\n0123456789\r\n0\r\nsum: 1\r\n\r\n",
+    "HTTP/1.1 200 OK\r\ntransfer-encoding: gzip, chunked\r\ncontent-length: 9\r\n\r\n0\r\n\r\n",
+    "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\nHTTP/1.1 204\r\ncontent-length: 1\r\n\r\nx",
+    "HTTP/1.1 304 Not Modified\ncontent-length: 18446744073709551615\nset-cookie: a=b\n\n",
+    "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\nframe",
+    "HTTP/1.0 500 Oops\r\ntrailer: a\r\n\r\nup to the close",
+    "HTTP/1.0 200 OK\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n",
+];
+
 pub fn seeds() -> Vec<Vec<u8>> {
-    let responses = [
-        "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: keep-alive\r\nKeep-Alive: timeout=5\r\nEmpty:\r\n\r\nok",
-        "HTTP/1.1 200 Fine\r\ncontent-length: 02, 2\r\ncontent-length: 2\r\nconnection: a, close\r\na: b\r\n\r\nok",
-        "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2 ;a=b\r\nok\r\n00A\r\n0123456789\r\n0\r\nsum: 1\r\n\r\n",
-        "HTTP/1.1 200 OK\r\ntransfer-encoding: gzip, chunked\r\ncontent-length: 9\r\n\r\n0\r\n\r\n",
-        "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\nHTTP/1.1 204\r\ncontent-length: 1\r\n\r\nx",
-        "HTTP/1.1 304 Not Modified\ncontent-length: 18446744073709551615\nset-cookie: a=b\n\n",
-        "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\nframe",
-        "HTTP/1.0 500 Oops\r\ntrailer: a\r\n\r\nup to the close",
-        "HTTP/1.0 200 OK\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n",
-    ];
     let variants = |response: &str| [0, 1, 2, 14].map(|selector| [&[selector], response.as_bytes()].concat());
-    responses.into_iter().flat_map(variants).collect()
+    RESPONSES.into_iter().flat_map(variants).collect()
 }
 
 #[test]
 fn the_seeds_and_their_truncations_pass() {
     for seed in seeds() {
         (0..=seed.len()).for_each(|len| check(&seed[..len]));
+    }
+}
+
+#[test]
+fn a_response_that_differs_from_the_last_in_one_byte_passes() {
+    for response in &RESPONSES[..2] {
+        for at in 1..=response.len() {
+            for byte in *b"01s \t\r\n\0\x7f\xff" {
+                let mut input = [&[0], response.as_bytes()].concat();
+                input[at] = byte;
+                check(&input);
+            }
+        }
     }
 }

@@ -1,5 +1,7 @@
 //! Parses a response head, and determines how its body is framed (RFC 9112 section 6.3). Pure.
 
+mod template;
+
 use std::mem::MaybeUninit;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -12,6 +14,7 @@ use router::message::head::same_length;
 use router::message::header_set::HeaderSet;
 use router::message::received::plain_length;
 
+use self::template::HeadTemplate;
 use super::Http1Error::{self, Malformed};
 use super::body::BodyDecoder;
 use crate::upstream::response_head::ResponseHead;
@@ -28,6 +31,7 @@ pub(super) struct HeadParser {
     pub is_bodiless: bool,
     /// The bytes at the start of the buffer that are known to be an incomplete head.
     incomplete: usize,
+    last: Option<HeadTemplate>,
 }
 
 pub(super) struct ParsedHead {
@@ -37,7 +41,7 @@ pub(super) struct ParsedHead {
 }
 
 /// What one pass over the headers finds.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 struct Summary {
     present: HeaderSet,
     /// The first `Content-Length` that is a plain number.
@@ -47,7 +51,7 @@ struct Summary {
 
 impl HeadParser {
     pub fn new(headers_max: usize) -> Self {
-        Self { headers_max, is_bodiless: false, incomplete: 0 }
+        Self { headers_max, is_bodiless: false, incomplete: 0, last: None }
     }
 
     /// Takes a head from the buffer. `None`: it needs more bytes.
@@ -56,6 +60,15 @@ impl HeadParser {
         if buffer.len() == self.incomplete {
             return Ok(None);
         }
+        if let Some(last) = &mut self.last
+            && let Some(len) = last.update(buffer)
+        {
+            buffer.advance(len);
+            let parts = Box::new(last.parts.clone());
+            let summary = last.summary;
+            return self.frame(parts, summary).map(Some);
+        }
+        self.last = None;
         // Parsing again after every read would take quadratic time for a head that arrives slowly.
         let new = &buffer[self.incomplete.saturating_sub(2)..];
         let may_end = self.incomplete == 0
@@ -68,7 +81,8 @@ impl HeadParser {
         Ok(parsed)
     }
 
-    fn parse_complete(&self, buffer: &mut BytesMut) -> Result<Option<ParsedHead>, Http1Error> {
+    #[inline(never)]
+    fn parse_complete(&mut self, buffer: &mut BytesMut) -> Result<Option<ParsedHead>, Http1Error> {
         let mut on_stack = [const { MaybeUninit::uninit() }; STACK_HEADERS];
         let mut on_heap = Vec::new();
         let fields = on_stack.get_mut(..self.headers_max).unwrap_or_else(|| {
@@ -90,9 +104,16 @@ impl HeadParser {
         {
             parts.extensions.insert(reason);
         }
-        let summary = collect(&input[..len], raw.headers, &mut parts.headers)?;
+        // The values share one copy, so that they do not keep the connection's read buffer alive.
+        let copy = Bytes::copy_from_slice(&input[..len]);
+        let summary = collect(input, &copy, raw.headers, &mut parts.headers)?;
         buffer.advance(len);
+        self.last = HeadTemplate::new(copy, &parts, summary);
+        self.frame(Box::new(parts), summary).map(Some)
+    }
 
+    /// Determines what follows a head.
+    fn frame(&self, parts: Box<Parts>, summary: Summary) -> Result<ParsedHead, Http1Error> {
         let body = self.body_of(&parts, &summary)?;
         let is_delimited = match body {
             BodyDecoder::Length(_) => parts.status != StatusCode::SWITCHING_PROTOCOLS,
@@ -101,7 +122,7 @@ impl HeadParser {
             BodyDecoder::UntilClose { .. } => false,
         };
         let keeps_alive = is_delimited && parts.version == Version::HTTP_11 && !summary.closes;
-        Ok(Some(ParsedHead { head: ResponseHead { parts, present: summary.present }, body, keeps_alive }))
+        Ok(ParsedHead { head: ResponseHead { parts, present: summary.present }, body, keeps_alive })
     }
 
     fn body_of(&self, parts: &Parts, summary: &Summary) -> Result<BodyDecoder, Http1Error> {
@@ -131,14 +152,14 @@ impl HeadParser {
     }
 }
 
-/// Fills `headers` with the `fields` of `head`. It leaves out the usual headers about keep-alive, which would only be removed again.
+/// Fills `headers` with the `fields` of `head`, as slices of its `copy`. It leaves out the usual headers about keep-alive, which would
+/// only be removed again.
 fn collect(
     head: &[u8],
+    copy: &Bytes,
     fields: &[httparse::Header<'_>],
     headers: &mut HeaderMap,
 ) -> Result<Summary, Http1Error> {
-    // The values share one copy, so that they do not keep the connection's read buffer alive.
-    let copy = Bytes::copy_from_slice(head);
     let mut summary = Summary::default();
     *headers =
         HeaderMap::try_with_capacity(fields.len() + ADDED_HEADERS).map_err(|_| Http1Error::TooManyHeaders)?;

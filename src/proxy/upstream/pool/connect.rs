@@ -70,7 +70,8 @@ impl Pool {
         let stream = self.connect(group, address).await?;
         let stream = Box::new(WriteTimeout::new(stream, group.upstream.body_idle_timeout));
         let client = Http1Client::new(stream, group.upstream.response_headers_max as usize);
-        Ok(Box::new(Http1Connection { client, opened: Instant::now(), timer: LazyTimer::default() }))
+        let retires = Instant::now() + group.upstream.connection_age_max;
+        Ok(Box::new(Http1Connection { client, retires, timer: LazyTimer::default() }))
     }
 
     async fn open_http2(

@@ -62,8 +62,7 @@ impl Group {
                 return None;
             }
             let Idle { mut link, since, .. } = idle.remove(at)?;
-            if link.client.is_quiet() && now - since < self.upstream.idle_timeout && self.is_young(&link, now)
-            {
+            if link.client.is_quiet() && now - since < self.upstream.idle_timeout && now < link.retires {
                 return Some(link);
             }
         }

@@ -115,7 +115,7 @@ impl Pool {
                 return Ok(false);
             };
             let Ok(head) = poll_fn(|cx| transport.poll_head(cx, drop)).await else { return Ok(false) };
-            let response = Response::from_parts(head.parts, transport);
+            let response = Response::from_parts(*head.parts, transport);
             Ok::<_, ConnectError>(health_check::is_healthy(check, response).await)
         };
         match timeout(check.timeout, checking).await {

@@ -210,7 +210,7 @@ impl PooledConnection {
         let Self { wire, group, load, is_stream, slot, .. } = self;
         let Transport::Http1(mut link) = wire else { return };
         let now = Instant::now();
-        if link.client.finish() && group.is_young(&link, now) {
+        if link.client.finish() && now < link.retires {
             let mut idle = group.idle.lock();
             idle.push_back(Idle { link, address: load.address().id, since: now, follows_stream: is_stream });
             drop(slot);

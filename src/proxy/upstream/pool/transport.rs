@@ -22,7 +22,8 @@ use crate::upstream::response_head::ResponseHead;
 #[derive(Debug)]
 pub(super) struct Http1Connection {
     pub client: Http1Client,
-    pub opened: Instant,
+    /// When it reaches `connection_age_max`. Replacing old connections picks up DNS changes.
+    pub retires: Instant,
     /// Serves the response timeouts of all its requests.
     pub timer: LazyTimer,
 }

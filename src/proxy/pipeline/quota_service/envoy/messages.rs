@@ -27,7 +27,6 @@ pub(super) struct Descriptor {
     pub(super) is_negative_hits: bool,
 }
 
-/// A descriptor's `Entry`, or a `HeaderValue`.
 #[derive(Message)]
 pub(super) struct Entry {
     #[prost(string, tag = "1")]
@@ -45,9 +44,18 @@ pub(super) struct RateLimitResponse {
     #[prost(message, repeated, tag = "2")]
     pub(super) statuses: Vec<DescriptorStatus>,
     #[prost(message, repeated, tag = "3")]
-    pub(super) response_headers_to_add: Vec<Entry>,
+    pub(super) response_headers_to_add: Vec<Header>,
     #[prost(bytes = "bytes", tag = "5")]
     pub(super) raw_body: Bytes,
+}
+
+/// A `HeaderValue`. Its fields are strings, which are encoded like bytes.
+#[derive(Message)]
+pub(super) struct Header {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(super) key: Bytes,
+    #[prost(bytes = "vec", tag = "2")]
+    pub(super) value: Vec<u8>,
 }
 
 #[derive(Clone, Copy)]
