@@ -59,6 +59,8 @@ def load(proxy, workload, requests_file, seconds, start):
     command = ["wrk", "-t1", f"-c{CONNECTIONS}", f"-d{seconds}", "--latency", "-s", script, f"http://127.0.0.1:{proxy.http}"]
     if workload.http2_over_tls:
         command = ["h2load", "-c8", f"-m{CONNECTIONS // 8}", f"-D{seconds}", f"https://127.0.0.1:{proxy.https}{workload.path}"]
+    if workload.lead_in_s and proxy.name != "nginx":
+        load(proxy, dataclasses.replace(workload, lead_in_s=0), requests_file, workload.lead_in_s, start)
     before = proxy.cpu_ns()
     report = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     used_ns = proxy.cpu_ns() - before

@@ -14,6 +14,8 @@ import subprocess
 import tempfile
 import time
 
+from rate_limit_service import Grpc
+
 from cluster import Connection, cluster, run, token
 from gateway import PATIENCE_S, Gateway, free_ports
 
@@ -27,6 +29,7 @@ quotas:
   per-route: {key: route, limit: 1000000/s}
   usual: {key: tenant, limit: 100/s, burst: 200}
   monthly: {key: tenant, limit: 1000000000, period: month}
+  keys-1000: {key: tenant, limit: 1000/s}
   small: {key: address, limit: 10/s}
 routes:
   - {name: plain, match: {path: /plain}, upstream: echo, access: public}
@@ -70,6 +73,15 @@ def train_cluster(nodes, secret, count):
             client.wait()
 
 
+def train_quota_service(port: int, count: int) -> None:
+    connection = Grpc(port)
+    for first in range(0, 10 * count, 10):
+        connection.send([Grpc.message(TENANTS, key % TENANTS) for key in range(first, first + 10)])
+        while connection.sent_at:
+            connection.receive()
+    connection.socket.close()
+
+
 def train_edge(binary, behind, count):
     """TLS, HTTP/2 on both sides, and an access log."""
     with tempfile.TemporaryDirectory() as folder:
@@ -93,12 +105,15 @@ def main():
     parser.add_argument("--requests", type=int, default=4000, help="of each kind, roughly")
     options = parser.parse_args()
     # Above those that the nodes take.
-    binary, port = options.binary.resolve(), free_ports(30)[-1]
+    port, service_port = free_ports(30)[-2:]
+    binary = options.binary.resolve()
+    service = f'quota_service: {{listen: "127.0.0.1:{service_port}", plaintext: true}}'
     # The upstream is no part of a gateway's work.
     echo = subprocess.Popen([binary, "echo", "--listen", f"127.0.0.1:{port}"], env={**os.environ, "LLVM_PROFILE_FILE": os.devnull})
     try:
-        with cluster(binary, CLUSTER.replace("ECHO", str(port))) as (nodes, secret):
+        with cluster(binary, CLUSTER.replace("ECHO", str(port)), last_node_settings=service) as (nodes, secret):
             train_cluster(nodes, secret, options.requests)
+            train_quota_service(service_port, options.requests)
             train_edge(binary, nodes[0].http, options.requests)
     finally:
         echo.kill()

@@ -15,6 +15,8 @@ class Workload:
     keep_alive: bool = True
     http2_over_tls: bool = False
     headers: tuple[str, ...] = ()
+    # Unmeasured load before each run. Tenants get rate shares after some seconds, and return them during the runs of other proxies.
+    lead_in_s: int = 0
 
     def requests(self, secret):
         """One HTTP/1.1 request per tenant."""
@@ -56,7 +58,7 @@ WORKLOADS = {
     "jwt-3-quotas": Workload("/quotas", tenants=1),
     "jwt-3-quotas-monthly": Workload("/monthly", tenants=1),
     "1000-tenants": Workload("/quotas", tenants=1000),
-    "1000-tenants-usual": Workload("/usual", tenants=1000),
+    "1000-tenants-usual": Workload("/usual", tenants=1000, lead_in_s=5),
     "100000-tenants": Workload("/quotas", tenants=100_000),
 }
 
