@@ -212,3 +212,14 @@ fn a_configuration_of_quotas_alone_is_enough() {
     let statuses = [(); 2].map(|()| service.check(json!([{"name": "jobs"}])).status);
     assert_eq!(statuses, [200, 429]);
 }
+
+#[test]
+fn a_repeated_message_is_charged_and_authenticated_each_time() {
+    let service = Service::start("quotas: {jobs: {key: tenant, limit: 2, period: never, wait: 10s}}");
+    let call = |token, tenant| service.should_rate_limit(token, &[("quota", "jobs"), ("tenant", tenant)], 1);
+
+    let codes = ["a", "a", "b", "a"].map(|tenant| call(&service.token, tenant));
+
+    assert_eq!(codes, [1, 1, 1, 2].map(Ok));
+    assert!(call("wrong", "b").is_err());
+}

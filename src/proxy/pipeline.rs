@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! Received -> Routed -> PreAuthLimited -> Authenticated -> Validated -> Estimated -> Admitted -> response
-//!        route     limit       authenticate               inspect              admit      dispatch
+//!        route     limit       authenticate        validate       meter        admit      dispatch
 //! ```
 //!
 //! Each step consumes the typed result of the previous one (see [`crate::steps`]) or rejects the request. A feature

@@ -177,6 +177,20 @@ mod tests {
         request.body(()).expect("a good request").into_parts().0
     }
 
+    #[test]
+    fn every_byte_of_a_long_bearer_token_is_checked() {
+        for at in 1..70 {
+            for (inserted, is_valid) in
+                [("-", true), ("+", true), (",", false), (" ", false), ("\t", false), ("ä", false)]
+            {
+                let mut token = "a".repeat(70);
+                token.insert_str(at, inserted);
+                let found = found("/", &[("authorization", &format!("Bearer {token}"))]);
+                assert_eq!(found.is_ok(), is_valid, "{token}");
+            }
+        }
+    }
+
     fn places() -> Vec<CredentialLocation> {
         vec![
             CredentialLocation::Authorization,
