@@ -49,7 +49,7 @@ impl Sizing<'_> {
     /// The parts to grant: at most an equal part for each gateway that uses the key.
     fn grant_share(&mut self, session: SessionId, request: &ShareRequest) -> Option<u8> {
         let key = request.key;
-        let mut shadow = self.shadow(key)?.clone();
+        let shadow = self.shadow(key)?;
         let leasing = shadow.leases().iter().map(|lease| lease.session);
         let sharing = shadow.bucket.shares.iter().map(|share| share.group.session);
         let gateways: BTreeSet<SessionId> = leasing.chain(sharing).chain([session]).collect();
@@ -61,7 +61,13 @@ impl Sizing<'_> {
             }
             return None;
         }
+        // Leases may hold too many of the bucket's tokens for the largest share.
+        (request.parts_min..=parts).rev().find_map(|parts| self.grant_parts(session, key, parts))
+    }
+
+    fn grant_parts(&mut self, session: SessionId, key: Key, parts: u8) -> Option<u8> {
         let limit = share_limit(&self.state.limit(key)?, parts)?;
+        let mut shadow = self.shadow(key)?.clone();
         // The copy is not advanced again, so the share's times do not matter.
         let group = ShareGroup { session, since: self.stamp };
         let fits = shadow.bucket.grant_share(RateShare { group, parts, limit, exp: ClusterTime(u64::MAX) });

@@ -117,6 +117,16 @@ fn a_large_share_makes_room_when_the_traffic_spreads() {
 }
 
 #[test]
+fn a_share_is_granted_at_once_although_a_lease_holds_much_of_the_burst() {
+    for per_s in 20..=30 {
+        let mut rig = Rig::new(per_s, Conditions::NEAR, per_second(100, 100), 3);
+        rig.run_to(10 * SECOND);
+        offer(&mut rig, per_s, 1, 4);
+        assert_eq!(rig.shares(), 1, "{per_s}/s");
+    }
+}
+
+#[test]
 fn calm_and_overload_in_turn_keep_the_bound_under_faults() {
     let mut shares = 0;
     for seed in 0..20 {
