@@ -112,6 +112,8 @@ pub struct Lender {
     has_changed: bool,
     /// The entries in flight, oldest first.
     pending: VecDeque<PendingEntry>,
+    /// Before protocol 5, appends are not pipelined, so a second entry would only delay the next one.
+    may_pipeline: bool,
     demands: Demands,
     /// When the next entry would be due at the sustained pace.
     due: MonoNs,
@@ -145,6 +147,7 @@ impl Lender {
             accounts: AccountQueue::default(),
             has_changed: false,
             pending: VecDeque::new(),
+            may_pipeline: false,
             demands: Demands::default(),
             due: MonoNs::default(),
         }
@@ -225,7 +228,7 @@ impl Lender {
         let Some(newest) = self.pending.back() else { return Some(MonoNs(0)) };
         // Batches are sized, and tenant changes are resolved, by the result of a change.
         let is_change = newest.document.is_some() || newest.tenants.is_some();
-        let gap = pipeline::gap(self.pending.len()).filter(|_| !is_change)?;
+        let gap = pipeline::gap(self.pending.len()).filter(|_| self.may_pipeline && !is_change)?;
         Some(MonoNs(newest.closed_at.0 + ns(gap)))
     }
 
@@ -261,6 +264,7 @@ impl Lender {
         if !clock.may_stamp(self.term) {
             return LenderOutput::default();
         }
+        self.may_pipeline = state.protocol() >= pipeline::PIPELINING_SINCE;
         // A bulk import of tenants must not delay batches.
         let others_first = self.has_changed && (self.asks.is_due() || self.accounts.is_due());
         let document = self.documents.pop_front();

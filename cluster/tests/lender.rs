@@ -83,7 +83,7 @@ impl Ledger {
             1,
             &Command::Bootstrap { cluster_id: 1, secret: state::secret::SecretKey::new([1; 16]), founder },
         );
-        ledger.command(1, &Command::SetProtocol(4));
+        ledger.command(1, &Command::SetProtocol(state::PROTOCOL_MAX));
         let change = document(limit);
         let entry = Stamped {
             term: 1,
@@ -449,4 +449,17 @@ fn no_entry_follows_a_configuration_change_in_flight() {
     assert!(leader.close().entry.is_some());
     assert_eq!(leader.ask(2, 1, 1, vec![waiting(7, 1)]), None);
     assert_eq!(leader.lender.next_close(MonoNs(leader.now)), NextClose::Idle);
+}
+
+#[test]
+fn a_retry_gets_the_tokens_of_its_void_batch() {
+    // given a void batch for all of key 7, an express batch, and the retry
+    let mut leader = Leader::new();
+    for (seq, key) in [(1, 7), (2, 8), (3, 7)] {
+        assert_eq!(leader.ask(seq, 1, seq, vec![waiting(key, 10)]), None);
+    }
+    // when the first two are committed
+    assert_eq!(leader.round().replies.len(), 2);
+    // then the retry is not rejected
+    assert_eq!(batch(&leader.round().replies[0]).items[0].grant, 10);
 }

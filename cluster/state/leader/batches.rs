@@ -76,10 +76,13 @@ impl BatchQueue {
         let mut items = 0;
         let mut blocked_keys = BTreeSet::new();
         let mut blocked_sessions = BTreeSet::new();
+        let mut taken_keys = BTreeSet::new();
         let mut position = 0;
-        while let Some(QueuedBatch { ask, .. }) = self.batches.get(position) {
+        while let Some(QueuedBatch { ask, from, .. }) = self.batches.get(position) {
             if blocked_sessions.contains(&ask.session)
                 || ask.keys().any(|key| is_in_flight(key) || blocked_keys.contains(&key))
+                // A retry must follow the entry of the void batch, so that its report returns what that batch is granted.
+                || ask.keys().any(|key| taken_keys.contains(&(*from, ask.session, key)))
             {
                 blocked_sessions.insert(ask.session);
                 blocked_keys.extend(ask.keys());
@@ -90,6 +93,7 @@ impl BatchQueue {
             if items > Lender::ENTRY_ITEMS_MAX {
                 break;
             }
+            taken_keys.extend(ask.keys().map(|key| (*from, ask.session, key)));
             taken.extend(self.batches.remove(position));
         }
         self.is_blocked = taken.is_empty();

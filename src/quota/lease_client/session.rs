@@ -250,7 +250,10 @@ impl LeaseClient {
         }
         while let Some(batch) = self.session.take_batch_if(|batch| batch.void_at <= now) {
             tracing::debug!(target: HISTORY, "batches timed out");
-            self.session.cycle.timed_out();
+            // One stall voids many express batches, and their replies never shorten the timeout again.
+            if !batch.is_express {
+                self.session.cycle.timed_out();
+            }
             self.void(&batch.ask);
         }
         while let Some((_, id)) = self.waiters.first_deadline().filter(|(at, _)| *at <= now) {
