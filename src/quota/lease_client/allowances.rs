@@ -13,7 +13,7 @@ use std::time::Duration;
 use config::quota::Limit;
 use indexmap::IndexMap;
 use parking_lot::Mutex;
-use rustc_hash::{FxBuildHasher, FxHashSet};
+use rustc_hash::FxBuildHasher;
 use state::allowance::{FULL_AFTER_NS, allowance};
 use state::ids::{Key, LimitId, Tokens};
 use state::limits::{EffectiveLimits, LimitChanges, TenantLimitKey};
@@ -45,8 +45,12 @@ const RETAIN: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug)]
 struct Used {
     share: Share,
-    /// The allowance's own rate and burst. It is dropped when its limit changes.
+    /// The allowance's own rate and burst.
     limit: Limit,
+    /// When it was last emptied by a new session or limit.
+    since: BootNs,
+    /// The [`Allowances::version`] that it was last compared with.
+    version: u64,
     /// Advances by [`DIRECT_EVERY`] with each request that takes from it directly.
     direct_until: BootNs,
 }
@@ -54,6 +58,8 @@ struct Used {
 #[derive(Debug)]
 pub struct Allowances {
     amounts: Arc<EffectiveLimits>,
+    /// Counts the changes of `amounts`. A stored allowance learns of one at its next use, so a change visits none of them.
+    version: u64,
     /// When all allowances started to fill from empty. `None` while this process has no session.
     since: Option<BootNs>,
     /// The same for quotas whose limit has changed since.
@@ -82,6 +88,7 @@ impl Allowances {
     fn new(used_max: usize) -> Self {
         Self {
             amounts: Arc::default(),
+            version: 0,
             since: None,
             changed: BTreeMap::new(),
             changed_tenants: BTreeMap::new(),
@@ -185,10 +192,7 @@ impl Allowances {
             self.changed_tenants_max = 1_000 + 2 * self.changed_tenants.len();
         }
         self.changed_tenants.extend(changes.tenants.iter().map(|tenant| (*tenant, now)));
-        let tenants: FxHashSet<&TenantLimitKey> = changes.tenants.iter().collect();
-        self.used.retain(|key, _| {
-            !changes.limits.contains(&key.limit) && !tenants.contains(&(key.limit, key.tenant))
-        });
+        self.version += 1;
         self.amounts = amounts;
         changes
     }
@@ -248,14 +252,20 @@ impl Allowances {
         if now >= self.next_sweep {
             self.sweep(now);
         }
-        if let Some(used) = self.used.get_mut(&key) {
+        if let Some(used) = self.used.get_mut(&key).filter(|used| used.version == self.version) {
             return take(used, now);
         }
         let Some(limit) = self.amounts.limit(key).and_then(allowance) else { return false };
         self.sweep(now);
         let changed = self.changed.get(&key.limit).max(self.changed_tenants.get(&(key.limit, key.tenant)));
-        let share = Share::new(changed.copied().unwrap_or(since));
-        let mut used = Used { share, limit, direct_until: BootNs(0) };
+        let since = changed.copied().unwrap_or(since);
+        let mut used =
+            Used { share: Share::new(since), limit, since, version: self.version, direct_until: BootNs(0) };
+        if let Some(stored) = self.used.get_mut(&key) {
+            let is_unchanged = stored.limit == limit && since <= stored.since;
+            *stored = if is_unchanged { Used { version: self.version, ..*stored } } else { used };
+            return take(stored, now);
+        }
         let taken = self.used.len() < self.used_max && take(&mut used, now);
         if taken {
             self.used.insert(key, used);
@@ -420,6 +430,21 @@ mod tests {
         allowances.change(BootNs(50 * S), Arc::new(amounts));
         assert_eq!([one, other].map(|key| allowances.take_all(key, BootNs(51 * S))), [5, 2]);
         assert_eq!([one, other].map(|key| allowances.take_all(key, BootNs(90 * S))), [20, 2]);
+    }
+
+    #[test]
+    fn a_stored_allowance_is_emptied_only_by_a_change_of_its_own_limit() {
+        let mut allowances = allowances(10);
+        let now = BootNs(10 * S);
+        allowances.change(BootNs(0), amounts(640, 640));
+        assert!(allowances.take(key(1), 4, now) && allowances.take(key(2), 4, now));
+
+        allowances.change(now, amounts(640, 640));
+        assert_eq!(allowances.take_all(key(1), now), 640 / 32 - 4);
+
+        allowances.change(now, amounts(64, 64));
+        allowances.change(now, amounts(640, 640));
+        assert_eq!(allowances.take_all(key(2), now), 0);
     }
 
     #[test]
