@@ -47,7 +47,7 @@ def load(connections: list[socket.socket], requests: list[bytes], per_s: float, 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--binary", required=True, type=os.path.abspath)
-    parser.add_argument("--limits", type=int, nargs="+", default=[30, 100, 300], help="per tenant and second; the burst is twice that")
+    parser.add_argument("--limits", type=int, nargs="+", default=[100, 300], help="per tenant and second; the burst is twice that")
     parser.add_argument("--seconds", type=float, default=15)
     options = parser.parse_args()
     print("| limit | requests per second | not admitted | log entries per second |\n|---|---|---|---|")

@@ -60,6 +60,28 @@ fn a_thousand_tenants_at_a_tenth_of_their_limit_cost_only_renewals() {
 }
 
 #[test]
+fn tenants_with_a_small_limit_cost_only_renewals() {
+    assert_eq!(steady_entries(100, per_second(50, 50), 3), 15);
+}
+
+#[test]
+fn a_small_limit_is_available_at_one_node_without_a_rejection() {
+    for conditions in [Conditions::NEAR, Conditions::FAR, Conditions::SLOW, Conditions::apart(40)] {
+        for is_burst in [false, true] {
+            let mut rig = Rig::new(1, conditions, per_second(50, 50), 3);
+            offer(&mut rig, 6, 3, 30);
+            assert_eq!(rig.shares(), 3, "{conditions:?}");
+            if is_burst {
+                (0..49).for_each(|_| rig.request(rig.now, 0));
+            } else {
+                offer(&mut rig, 49, 1, 20);
+            }
+            assert_eq!(failures(&mut rig), 0, "{conditions:?}");
+        }
+    }
+}
+
+#[test]
 fn ten_times_the_requests_add_no_entries() {
     let entries = [100, 1_000].map(|rate| steady_entries(100, per_second(rate, 2 * rate), 3));
     assert_eq!(entries, [15, 15]);
