@@ -17,6 +17,8 @@ use super::{LeaseClient, Output};
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// Short, because a key without tokens loses the refill of half this time at the end of a failover.
 const BACKOFF_MAX: Duration = Duration::from_millis(40);
+/// About how long a regular batch waits for express batches.
+const EXPRESS_WAIT_MAX: Duration = Duration::from_millis(100);
 /// Requests that waited for a reply spend its tokens within this time. A batch that closes sooner reports them as held, and they
 /// block the bucket's refill until the batch after it.
 const SPENT_WITHIN: Duration = Duration::from_millis(2);
@@ -46,6 +48,8 @@ struct Outstanding {
     ask: LeaseRequest,
     keys: BTreeSet<Key>,
     is_express: bool,
+    /// The next regular batch waits for this one.
+    is_awaited: bool,
     sent: BootNs,
     void_at: BootNs,
 }
@@ -92,8 +96,8 @@ impl Session {
         (self.backoff, self.quiet_until) = (BACKOFF_MIN, now);
     }
 
-    fn has_regular_batch(&self) -> bool {
-        self.outstanding.iter().any(|batch| !batch.is_express)
+    fn has_awaited_batch(&self) -> bool {
+        self.outstanding.iter().any(|batch| batch.is_awaited)
     }
 
     pub(super) fn is_in_flight(&self, key: Key) -> bool {
@@ -104,7 +108,7 @@ impl Session {
     pub(super) fn pipeline_opens_at(&self) -> Option<BootNs> {
         let opens_at = self.outstanding.last()?.sent.plus(pipeline::gap(self.outstanding.len())?);
         let items: usize = self.outstanding.iter().map(|batch| batch.ask.item_count()).sum();
-        (self.has_regular_batch() && items < LeaseRequest::ITEMS_MAX)
+        (self.has_awaited_batch() && items < LeaseRequest::ITEMS_MAX)
             .then_some(opens_at.max(self.quiet_until))
     }
 
@@ -114,7 +118,7 @@ impl Session {
     }
 
     fn next_wake(&self, has_work: bool) -> Option<BootNs> {
-        let is_free = !self.has_regular_batch() && (self.id.is_some() || self.registering.is_none());
+        let is_free = !self.has_awaited_batch() && (self.id.is_some() || self.registering.is_none());
         let sends = (is_free && (has_work || self.id.is_none())).then_some(self.quiet_until);
         self.outstanding.iter().map(|batch| batch.void_at).chain(self.registering).chain(sends).min()
     }
@@ -194,6 +198,7 @@ impl LeaseClient {
         }
         let took = Duration::from_nanos(now.since(batch.sent));
         if !batch.is_express {
+            self.await_busy_keys(batch.sent);
             self.session.cycle.answered(took);
         }
         self.session.on_response(now);
@@ -294,7 +299,7 @@ impl LeaseClient {
         {
             self.register(now, within);
         }
-        if self.session.has_regular_batch() {
+        if self.session.has_awaited_batch() {
             if self.express_at().is_some_and(|at| now >= at) {
                 let items = self.close_express(now);
                 if !items.is_empty() {
@@ -333,11 +338,24 @@ impl LeaseClient {
         self.session.outstanding.push(Outstanding {
             ask: ask.clone(),
             keys: ask.keys().collect(),
-            is_express: self.session.has_regular_batch(),
+            is_express: self.session.has_awaited_batch(),
+            is_awaited: !self.session.has_awaited_batch(),
             sent: now,
             void_at: now.plus(within),
         });
         self.outputs.push_back(Output::Send { ask, within });
+    }
+
+    /// Makes the next regular batch wait for express batches that closely followed the last one, if more requests wait for their keys
+    /// by now. Such a key is busy, and would otherwise miss a whole cycle.
+    fn await_busy_keys(&mut self, regular_sent: BootNs) {
+        let has_grown = |item: &LeaseRequestItem| {
+            self.keys.get(&item.key).is_some_and(|state| state.queued_cost > item.need)
+        };
+        for batch in &mut self.session.outstanding {
+            batch.is_awaited =
+                batch.sent < regular_sent.plus(EXPRESS_WAIT_MAX) && batch.ask.items.iter().any(has_grown);
+        }
     }
 
     /// Starts or renews the session.
@@ -460,7 +478,7 @@ impl LeaseClient {
         let is_idle = self.session.id.is_some() && self.session.registering.is_none() && !self.draining;
         let renews =
             is_idle.then(|| self.allowances.lock().renew_session_from().max(self.session.quiet_until));
-        let renews_shares = self.shares.renew_from().filter(|_| !self.session.has_regular_batch());
+        let renews_shares = self.shares.renew_from().filter(|_| !self.session.has_awaited_batch());
         let renews_shares = renews_shares.map(|from| from.max(self.session.quiet_until));
         let times = [checks, waits, sends, renews, renews_shares, self.express_at()];
         let Some(next) = times.into_iter().flatten().min() else {
