@@ -29,7 +29,7 @@ SHAPES = [(48, 1), (3, 16)]
 # Per second, divided among the keys. The load stays below it.
 TOTAL_RATE = 1_000_000
 # Until busy keys have their rate shares.
-WARM_UP_S = 6
+WARM_UP_S = 25
 SCRIPT = b"""
 local rate = tonumber(ARGV[1])
 local clock = redis.call('TIME')
