@@ -31,7 +31,7 @@ use state::lease::{LeaseRequest, Push};
 use state::limits::EffectiveLimits;
 use state::pipeline::PIPELINING_SINCE;
 use state::rate_shares::RATE_SHARES_SINCE;
-use state::times::ELECTED_WITHIN;
+use state::times::FAILOVER_MAX;
 use world::BootNs;
 
 pub use allowances::{Allowances, SharedAllowances};
@@ -173,8 +173,8 @@ impl LeaseClient {
             let configured = charges.iter().filter_map(|charge| charge.quota.wait).min();
             let usual = self.session.cycle.wait();
             let wait = configured.unwrap_or(usual);
-            // An unresponsive leader may be replaced soon. Distant nodes need longer for the election.
-            let elected = self.session.silent_since().unwrap_or(now).plus(usual.max(ELECTED_WITHIN));
+            // An unresponsive leader may be replaced. Nodes that are busy or distant take long to notice that it is gone.
+            let elected = self.session.silent_since().unwrap_or(now).plus(FAILOVER_MAX);
             let hold_until = now.plus(wait);
             let deadline = now.plus(wait.max(usual)).max(elected);
             let lacking = smallvec::SmallVec::new();
