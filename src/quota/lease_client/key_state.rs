@@ -1,5 +1,8 @@
-//! The lease client's state for one key: its lease, its waiting requests, and when to report
+//! The lease client's state for one key: its lease, its waiting requests, and its demand
 //! (docs/internals/quota-algorithm.md).
+
+mod reply;
+mod report;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,34 +11,24 @@ use std::time::Duration;
 use config::quota::OnQuorumLoss;
 use state::ids::{Key, LeaseId, Tokens};
 use state::leader::lease_cap;
-use state::lease::{Granted, LeaseRequestItem, ShareRequest};
-use world::{BootNs, HISTORY};
+use state::lease::ShareRequest;
+use world::BootNs;
 
+pub use self::reply::ReplyEffect;
 use super::key_share::KeyShare;
 use super::pace::{Cycle, Demand};
 use super::share::Share;
 use super::waiter::WaiterId;
 use crate::entry::Entry;
-use crate::lease_cell::Held;
-use crate::rejection::LeaderRejection;
 use crate::reservation::Reservation;
 use crate::rule::{Charge, QuotaRule};
 use crate::share_cell::ShareCell;
 
-/// How long a rejection is cached. It is short because the limit may be raised meanwhile.
-const REJECTION_TTL: Duration = Duration::from_secs(1);
 const PREFETCH_GAP: Duration = Duration::from_millis(10);
-/// The leader recalls tokens at most this often. Until the next recall, a gateway keeps as many as it expects to spend.
-const RECALL_EVERY: Duration = Duration::from_millis(20);
-const PLENTY_GAP: Duration = Duration::from_millis(100);
 /// A key that holds nothing is dropped after this time without a request.
 const LINGER: Duration = Duration::from_secs(5);
 /// Checks that are not urgent are rounded up to a multiple of this, so that many keys share one timer and one batch.
 const TICK: Duration = Duration::from_millis(25);
-/// In a bucket with plenty of tokens, spends below this fraction of the burst wait for the key's next item.
-const UNREPORTED_PARTS: u64 = 64;
-/// A debt is requested in parts of at most this fraction of the burst, so that other nodes cannot starve it.
-const DEBT_PARTS: u64 = 16;
 /// A key gets a lease once this many of its requests within [`BUSY_WINDOW`] needed the lease client to spend an
 /// allowance.
 const BUSY_REQUESTS: u8 = 3;
@@ -95,16 +88,6 @@ pub struct KeyState {
     /// Requests that the lease client has paid from the allowance since `allowed_since`.
     allowed: u8,
     allowed_since: BootNs,
-}
-
-/// What a reply means for waiting requests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReplyEffect {
-    /// Nothing was rejected.
-    NotRejected,
-    /// Rejected, but tokens are expected soon: keep waiting.
-    Held(LeaderRejection),
-    Rejected(LeaderRejection),
 }
 
 impl KeyState {
@@ -225,14 +208,6 @@ impl KeyState {
             && !self.is_slow()
     }
 
-    /// The tokens that are refilled between two reports.
-    fn refill_per_report(&self) -> Tokens {
-        let limit = self.entry.limit();
-        let tokens =
-            self.report_interval().as_nanos() * u128::from(limit.tokens) / u128::from(limit.per_ns.max(1));
-        u64::try_from(tokens).unwrap_or(u64::MAX)
-    }
-
     fn spent(&self) -> Tokens {
         let held = self.entry.cell.held().total();
         self.issued.checked_sub(held).expect("a cell holds only what it was given")
@@ -307,212 +282,6 @@ impl KeyState {
         } else {
             self.demand.within(cycle.get() * 2)
         }
-    }
-
-    /// Voids an expired lease, pays the debt, and keeps reservations from blocking the refill.
-    fn update_cell(&mut self, now: BootNs, drain: bool) {
-        let held = self.entry.cell.held();
-        if !self.is_alive(now) && held.total() > 0 {
-            let voided = self.void_tokens();
-            tracing::debug!(target: HISTORY, count = voided, "tokens that died at their deadline");
-            self.must_report = true;
-        } else if drain && held.late > 0 {
-            self.drop_tokens();
-        }
-        if self.entry.cell.debt() > 0 {
-            // A request that was not admitted returns its tokens without paying the debt.
-            self.entry.cell.add(0);
-        }
-        if std::mem::take(&mut self.blocks_refill) && held.late > 0 {
-            // The bucket replaces these tokens with refill that it would otherwise discard.
-            self.must_report |= self.entry.cell.spend_ahead(self.refill_per_report()) > 0;
-        }
-    }
-
-    /// Whether spends must be reported.
-    fn is_report_due(&self, held: Held, now: BootNs) -> bool {
-        let unreported = self.spent().saturating_sub(self.spent_reported);
-        if u128::from(now.since(self.last_report)) < self.report_interval().as_nanos() {
-            return unreported > 0 && self.tight && held.without_late() == 0;
-        }
-        if self.plenty {
-            let can_wait = held.tokens > 0 && unreported < self.entry.limit().burst / UNREPORTED_PARTS;
-            return unreported > 0 && !can_wait;
-        }
-        // Only a reply shows whether reservations have begun to block the refill.
-        unreported > 0 || held.late > 0 && self.refill_per_report() > 0
-    }
-
-    fn is_renewal_due(&self, held: Held, idle: bool, now: BootNs) -> bool {
-        let left = Duration::from_nanos(self.entry.cell.deadline_ns().saturating_sub(now.0));
-        // An expired lease refunds nothing, so reservations get more margin for a failover.
-        let reserves = held.late > 0 && left < self.ttl_node / 3 * 2;
-        now >= self.renew_from && (reserves || held.tokens > 0 && !idle && left < self.ttl_node / 2)
-    }
-
-    /// The key's item for the next batch, if there is anything to report. Call [`KeyState::observe`] first.
-    pub(crate) fn close(
-        &mut self,
-        key: Key,
-        first_cost: Tokens,
-        now: BootNs,
-        cycle: Cycle,
-        drain: bool,
-    ) -> Option<LeaseRequestItem> {
-        if std::mem::take(&mut self.is_lease_replaced) {
-            // The lease counts as idle at once.
-            self.last_wanted = BootNs(now.0.saturating_sub(IDLE_LEASE_MAX.as_nanos() as u64));
-        }
-        self.update_cell(now, drain);
-        let held = self.entry.cell.held();
-        let burst = self.entry.limit().burst;
-        let debt = self.entry.cell.debt();
-        let first_cost = if debt > 0 { debt.min(burst.div_ceil(DEBT_PARTS)) } else { first_cost };
-        let quiet = u128::from(now.since(self.last_wanted));
-        let idle = held.tokens > 0 && quiet >= self.idle_return().as_nanos();
-        let is_cheaper = first_cost.saturating_sub(held.tokens) < self.rejected;
-        let need = if (now >= self.ask_at || is_cheaper) && !drain { self.queued_cost + debt } else { 0 };
-        if need > 0 {
-            self.rejected = 0;
-        }
-        let prefetch = !drain
-            && !idle
-            && debt == 0
-            && held.tokens < self.low(cycle).max(u64::from(self.allowed >= BUSY_REQUESTS))
-            && now >= self.prefetch_from
-            && quiet < Duration::from_millis(500).as_nanos();
-        // A refund may exceed what the lease of a slow or lowered bucket may hold.
-        let has_surplus = self.has_refund && held.tokens > 0 && (self.is_slow() || held.tokens > burst);
-        let is_due = self.is_report_due(held, now) || self.is_renewal_due(held, idle, now);
-        let draining = drain && self.lid.is_some();
-        if !(need > 0
-            || prefetch
-            || idle
-            || is_due
-            || has_surplus
-            || draining
-            || self.recalled
-            || self.must_report)
-        {
-            return None;
-        }
-        let rest = self.demand.time_of(4, Duration::from_millis(1), Duration::from_millis(30));
-        let keep = match () {
-            () if drain || idle => 0,
-            () if has_surplus && need == 0 => 0,
-            () if self.recalled && quiet > rest.as_nanos() => 0,
-            () if self.recalled => {
-                let until_next = self.demand.within(RECALL_EVERY + cycle.get() * 2);
-                until_next.min(held.tokens / 2)
-            }
-            () => burst,
-        };
-        let (returned, held) = self.entry.cell.close(keep);
-        self.issued -= returned;
-        let spent = self.issued.checked_sub(held.total()).expect("a cell holds only what it was given");
-        self.free_seen = held.without_late();
-        let asks = need > 0 || prefetch;
-        let desired = self.demand.within(self.horizon()).max(held.without_late() + need);
-        let want = if asks { desired.min(burst.max(first_cost)) + held.late } else { held.total() };
-        let min = if need > 0 { first_cost.saturating_sub(held.tokens) } else { 0 };
-        if prefetch {
-            self.allowed = 0;
-            self.prefetch_from = now.plus(if self.plenty { PLENTY_GAP } else { PREFETCH_GAP });
-        }
-        self.ask_at = if need > 0 { now.plus(Duration::from_millis(1)) } else { self.ask_at };
-        self.renew_from = now.plus(self.ttl_node / 8);
-        (self.spent_reported, self.last_report) = (spent, now);
-        (self.recalled, self.must_report, self.has_refund) = (false, false, false);
-        self.has_requested = need > 0;
-        let demand_per_ks = self.demand.per_ks();
-        Some(LeaseRequestItem {
-            key,
-            lid: self.lid,
-            held: held.total(),
-            spent,
-            need: need + held.late,
-            min,
-            want,
-            demand_per_ks,
-        })
-    }
-
-    /// Handles the reply to an item of a batch that was sent at `sent`.
-    pub(crate) fn take(
-        &mut self,
-        item: &LeaseRequestItem,
-        reply: &Granted,
-        sent: BootNs,
-        now: BootNs,
-    ) -> ReplyEffect {
-        if !reply.keep {
-            tracing::debug!(target: HISTORY, "leases taken away");
-            self.void_tokens();
-        }
-        // Four fifths of the ledger's TTL, counted from the request, so that a slow reply cannot extend it.
-        let ttl_node = Duration::from_nanos(reply.ttl_ns / 5 * 4);
-        let deadline = sent.plus(ttl_node);
-        if reply.ttl_ns > 0 && reply.lid != self.lid {
-            let grant = if reply.lid.is_some() { reply.grant } else { 0 };
-            self.entry.cell.new_lease(grant, if reply.lid.is_some() { deadline.0 } else { 0 });
-            (self.lid, self.issued, self.spent_reported) = (reply.lid, grant, 0);
-        } else if reply.ttl_ns > 0 && reply.lid.is_some() {
-            self.entry.cell.renew(deadline.0);
-            self.entry.cell.add(reply.grant);
-            self.issued += reply.grant;
-        } else if reply.lid.is_none() && (!reply.keep || item.held == 0) {
-            self.entry.cell.new_lease(0, 0);
-            (self.lid, self.issued, self.spent_reported) = (None, 0, 0);
-        }
-        if reply.ttl_ns > 0 {
-            self.ttl_node = ttl_node;
-        }
-        self.take_refunded();
-        self.free_seen = self.entry.cell.held().without_late();
-        if reply.grant > 0 {
-            self.rate_share.on_lease();
-        }
-        self.has_shares_out = reply.in_shares > 0;
-        // A rejection means that the shares cannot be recalled.
-        let recallable = if reply.retry_after_ns == 0 || reply.hold { reply.in_shares } else { 0 };
-        self.entry.set_reported(reply.left.saturating_add_unsigned(recallable), reply.limit);
-        (self.tight, self.plenty) = (reply.tight, reply.plenty);
-        self.blocks_refill = reply.tight;
-        if self.entry.cell.free() > reply.limit.burst {
-            self.must_report = true;
-        }
-        if reply.retry_after_ns == 0 {
-            // The reply to a report that requested nothing clears a rejection only if there are tokens again.
-            // Otherwise requests would wait for a batch that is not sent until the rejection expires.
-            if self.has_requested || reply.left > 0 {
-                self.entry.clear_rejection();
-                self.ask_at = self.ask_at.min(now.plus(Duration::from_millis(1)));
-            }
-            return ReplyEffect::NotRejected;
-        }
-        let retry = Duration::from_nanos(reply.retry_after_ns);
-        let capped = retry.min(REJECTION_TTL);
-        // The next batch may leave early, by the time it takes to reach a distant leader.
-        let took = Duration::from_nanos(now.since(sent));
-        let early = if took >= Cycle::LONG { took / 2 } else { Duration::ZERO };
-        self.prefetch_from = now.plus(capped.max(PREFETCH_GAP).saturating_sub(early));
-        if !self.has_requested {
-            return ReplyEffect::NotRejected;
-        }
-        self.ask_at = now.plus(capped.saturating_sub(early).max(Duration::from_millis(1)));
-        // The leader returns the time at which it can pay the first waiter or, if it has paid that one, the
-        // next token.
-        self.rejected = if reply.grant < item.min { item.min } else { 1 };
-        let rejection = LeaderRejection {
-            tokens: self.rejected,
-            available: u64::try_from(reply.left).unwrap_or(0),
-            retry_at: now.plus(retry),
-        };
-        if reply.hold {
-            return ReplyEffect::Held(rejection);
-        }
-        self.entry.cache_rejection(rejection, now.plus(capped));
-        ReplyEffect::Rejected(rejection)
     }
 
     /// The limit has changed, so rejections under the old one no longer apply.
