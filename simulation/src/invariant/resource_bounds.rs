@@ -5,7 +5,7 @@
 //!   silence.
 //! * After recovery, waiting requests: at most those recently sent to the node, since no wait exceeds 2.5 s.
 //! * After recovery, cells: at most the recently charged buckets. An unused cell lingers for 5 s, or until
-//!   its local share has refilled. With a rate share, it stays for as long as it was in use, up to 30 s.
+//!   its local share has refilled. With a rate share, it stays for up to 30 s.
 //! * After recovery, log entries: those between two snapshots, those retained behind one, and those that
 //!   arrive while one is written.
 //!
@@ -110,7 +110,7 @@ impl ResourceBounds {
     fn rate_share_lingers_ns(&self, bucket: &Bucket, in_use_ns: TrueNs) -> TrueNs {
         let mut limits = self.gateway.iter().filter_map(|revision| bucket.limit(revision));
         let may_have_share = in_use_ns > 0 && limits.any(|limit| allowance(&limit).is_some());
-        if may_have_share { in_use_ns.min(SHARE_IDLE_NS) * 3 / 2 + SHARE_REVIEWS_NS } else { 0 }
+        if may_have_share { SHARE_IDLE_NS * 3 / 2 + SHARE_REVIEWS_NS } else { 0 }
     }
 
     fn check(&mut self, at: TrueNs, held: &Holdings) -> Verdict {

@@ -5,12 +5,13 @@
 use std::time::Duration;
 
 use config::quota::Limit;
+use state::allowance::allowance;
 use state::ids::{Key, Tokens};
 use state::lease::ShareRequest;
 use state::rate_shares::{PARTS, SHARED_PARTS_MAX, ShareGrant, share_limit};
 use world::{BootNs, HISTORY};
 
-use crate::entry::Entry;
+use crate::entry::{Entry, one_token};
 
 /// Demand is measured over at least this time.
 const WINDOW: Duration = Duration::from_secs(2);
@@ -47,6 +48,8 @@ pub(crate) struct KeyShare {
     /// A lease was needed in the window.
     has_leased: bool,
     last_used: BootNs,
+    /// Longer than [`IDLE_MIN`] if the allowance is far too small for the key, which would need a lease again after each pause.
+    idle_min: Duration,
     request_from: BootNs,
     backoff: Duration,
 }
@@ -59,6 +62,7 @@ impl KeyShare {
             demand: 0,
             has_leased: false,
             last_used: now,
+            idle_min: IDLE_MIN,
             request_from: now,
             backoff: WINDOW,
         }
@@ -110,6 +114,7 @@ impl KeyShare {
                     self.parts_for(250, &limit, now).clamp(equal.min(PARTS_USUAL), SHARED_PARTS_MAX);
                 if share_limit(&limit, parts_min).is_some() {
                     self.status = Status::Pending { spent: 0, parts_min, parts_max };
+                    self.idle_min = self.allowance_time(&limit).clamp(IDLE_MIN, IDLE_MAX);
                 }
             }
             Status::Held { grant, since } => {
@@ -117,7 +122,7 @@ impl KeyShare {
                 if in_use >= BACKOFF_MAX {
                     self.backoff = WINDOW;
                 }
-                let is_idle = now >= self.last_used.plus(in_use.clamp(IDLE_MIN, IDLE_MAX));
+                let is_idle = now >= self.last_used.plus(in_use.clamp(self.idle_min, IDLE_MAX));
                 if is_idle || self.has_leased && parts_min > grant.parts {
                     self.close(entry, now);
                 } else if !self.has_leased {
@@ -136,6 +141,12 @@ impl KeyShare {
             .saturating_mul(limit.per_ns.into());
         let refilled = (u128::from(now.since(self.window_start)) * 100).saturating_mul(limit.tokens.into());
         u8::try_from(wanted.div_ceil(refilled.max(1))).unwrap_or(u8::MAX)
+    }
+
+    /// How long the allowance would take to refill the window's demand.
+    fn allowance_time(&self, limit: &Limit) -> Duration {
+        let per_token = allowance(limit).map_or(Duration::ZERO, one_token);
+        per_token.saturating_mul(u32::try_from(self.demand).unwrap_or(u32::MAX))
     }
 
     fn begin_window(&mut self, now: BootNs) {

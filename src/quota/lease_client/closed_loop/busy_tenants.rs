@@ -38,7 +38,7 @@ fn work(limit: Limit, per_s: u64, nodes: u64) -> Work {
         waits: per_thousand(counted.iter().filter(|request| request.ended_at > request.at).count() as u64),
         entries_per_s: (rig.entries - entries) / 4,
     };
-    rig.run_to(rig.now + 15 * SECOND);
+    rig.run_to(rig.now + 40 * SECOND);
     assert_eq!(rig.keys(), 0, "the keys of tenants that have left are released");
     work
 }

@@ -37,7 +37,9 @@ fn steady_entries(tenants: u64, limit: Limit, nodes: u64) -> u64 {
     rig.run_to(10 * SECOND);
     let per_s = tenants * limit.tokens / 10;
     let mut entries = Vec::new();
-    for _ in 0..30 {
+    // Infrequent requests take longer to show their demand.
+    let warm_up_s = (1_500 / limit.tokens).max(20) as usize;
+    for _ in 0..warm_up_s + 10 {
         let before = rig.entries;
         for n in 0..per_s {
             rig.request_for(
@@ -50,7 +52,7 @@ fn steady_entries(tenants: u64, limit: Limit, nodes: u64) -> u64 {
         entries.push(rig.entries - before);
     }
     assert_eq!(failures(&mut rig), 0);
-    entries[20..].iter().sum()
+    entries[warm_up_s..].iter().sum()
 }
 
 #[test]
@@ -62,6 +64,7 @@ fn a_thousand_tenants_at_a_tenth_of_their_limit_cost_only_renewals() {
 #[test]
 fn tenants_with_a_small_limit_cost_only_renewals() {
     assert_eq!(steady_entries(100, per_second(50, 50), 3), 15);
+    assert_eq!(steady_entries(100, per_second(30, 60), 3), 15);
 }
 
 #[test]
