@@ -58,3 +58,26 @@ fn an_earlier_recall_does_not_return_the_lease_of_an_express_batch() {
     let mut items = bench.asks.iter().flat_map(|ask| &ask.items);
     assert!(items.all(|item| item.key != key || item.lid.is_some()));
 }
+
+#[test]
+fn one_stall_doubles_the_batch_timeout_only_once() {
+    let mut bench = busy(5);
+    let before = bench.lease_client.session.cycle;
+    bench.admit(&request(2));
+    bench.pass(before.batch_timeout().as_nanos() as u64 + MS);
+    assert_eq!(bench.lease_client.session.cycle.get(), before.get() * 2);
+}
+
+#[test]
+fn a_regular_batch_waits_only_for_an_express_batch_whose_key_has_become_busy() {
+    for (requests, batches) in [(1, 2), (2, 1)] {
+        // given an express batch for key 2, and a recall for the next regular batch
+        let mut bench = busy(5);
+        for _ in 0..requests {
+            bench.admit(&request(2));
+        }
+        bench.lease_client.on_pushed(bench.now, Push::Recall(request(3)[0].key));
+        bench.answer(MS);
+        assert_eq!(in_flight(&bench).len(), batches);
+    }
+}
