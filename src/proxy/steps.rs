@@ -33,7 +33,7 @@ use state::proposal::ProposeError;
 use world::capacity::Owner;
 use world::{BoxFuture, World};
 
-pub use self::authentication::RouteLogin;
+pub use self::authentication::{PendingAuthentication, RouteLogin};
 use self::charging::Charging;
 pub use self::charging::{Charges, PaidCharges, Receipt};
 pub use self::contract::Validated;
@@ -217,10 +217,6 @@ impl PreAuthLimited {
             Charging { services: checks, rule, phase, received, auth: AuthResult::default(), metered: None };
         let charged = charging.charge(receipt).await?;
         Ok(Self { routed, charged })
-    }
-
-    pub fn routed(&self) -> &Routed {
-        &self.routed
     }
 }
 

@@ -37,6 +37,6 @@ pub mod testing;
 
 pub use manager::{LateCosts, Ledger, PendingAdmission, QuotaManager, ShadowAdmission};
 pub use rule::{
-    Admission, Charge, ChargeIndexes, QuotaError, QuotaRule, QuotaStats, QuotaStatus, QuotaStatuses, Stats,
-    Usage, Violation,
+    Admission, CachedCounts, Charge, ChargeIndexes, QuotaError, QuotaRule, QuotaStats, QuotaStatus,
+    QuotaStatuses, Stats, Usage, Violation,
 };

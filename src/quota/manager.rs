@@ -88,6 +88,11 @@ struct Shared {
 }
 
 impl Shared {
+    fn counts_of<'q>(&self, quota: &'q QuotaRule) -> &'q Arc<Counts> {
+        let by_name = || Arc::clone(self.counts.pin().get_or_insert_with(quota.name.clone(), Arc::default));
+        quota.counts.0.get_or_init(by_name)
+    }
+
     /// Starts to include origins in keys once the cluster protocol has them. Returns whether it does.
     fn follow_protocol(&self) -> bool {
         if self.views.borrow().protocol < ClientOrigin::PROTOCOL {
@@ -218,13 +223,7 @@ impl QuotaManager {
     }
 
     fn count<'a>(&self, quotas: impl IntoIterator<Item = &'a Arc<QuotaRule>>, what: impl Fn(&Counts)) {
-        let counts = self.shared.counts.pin();
-        for quota in quotas {
-            match counts.get(&quota.name) {
-                Some(counts) => what(counts),
-                None => what(counts.get_or_insert_with(quota.name.clone(), Arc::default)),
-            }
-        }
+        quotas.into_iter().for_each(|quota| what(self.shared.counts_of(quota)));
     }
 
     fn wake(&self, key: Key) {

@@ -1,7 +1,7 @@
 //! Inputs and results of the quota manager.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use config::ids::QuotaName;
@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 use state::ids::{Key, LimitId};
 use world::BootNs;
 
+use super::entry::Counts;
 use super::manager::LateCosts;
 
 /// A quota, compiled once for each revision of the gateway configuration.
@@ -23,7 +24,26 @@ pub struct QuotaRule {
     pub on_quorum_loss: OnQuorumLoss,
     /// The limit that is shown until the leader has reported the key's own.
     pub limit: Limit,
+    pub counts: CachedCounts,
 }
+
+/// A quota's counters, once the quota manager has found them by name. They are not part of the rule's value.
+#[derive(Debug, Default)]
+pub struct CachedCounts(pub(crate) OnceLock<Arc<Counts>>);
+
+impl Clone for CachedCounts {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
+}
+
+impl PartialEq for CachedCounts {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for CachedCounts {}
 
 /// What a request costs in one quota.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -256,6 +256,7 @@ fn rule_of(quota: &Quota, last: Option<&Published>) -> Option<(LimitId, Arc<Quot
         wait: quota.wait,
         on_quorum_loss: quota.on_quorum_loss,
         limit: quota.limit.rate()?,
+        counts: Default::default(),
     };
     let kept = last.and_then(|last| last.quotas.get(&limit_id)).filter(|kept| ***kept == rule);
     Some((limit_id, kept.cloned().unwrap_or_else(|| Arc::new(rule))))

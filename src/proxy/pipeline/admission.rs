@@ -10,7 +10,9 @@ use router::rejection::Rejection;
 use telemetry::exchange::Exchange;
 
 use super::{Gateway, login};
-use crate::steps::{Admitted, Authenticated, Estimated, PreAuthLimited, Receipt, Routed, Validated};
+use crate::steps::{
+    Admitted, Authenticated, Estimated, PendingAuthentication, PreAuthLimited, Receipt, Routed, Validated,
+};
 
 /// Applies the IP lists and the body limit, and charges the quotas that need no identity.
 pub(super) async fn limit(
@@ -32,10 +34,24 @@ pub(super) async fn authenticate(
     limited: PreAuthLimited,
     exchange: &mut Exchange,
 ) -> Result<Authenticated, Rejection> {
-    let login = login::LoginRedirect::of(limited.routed());
+    let authenticated = match Authenticated::locally(&gateway.services, limited) {
+        Ok(authenticated) => authenticated,
+        Err(pending) => return Box::pin(complete_authentication(gateway, pending, exchange)).await,
+    };
+    exchange.identity =
+        authenticated.identity().map(|identity| for_monitoring(gateway, Arc::clone(identity)));
+    exchange.step("authenticate");
+    Ok(authenticated)
+}
+
+async fn complete_authentication(
+    gateway: &Gateway,
+    pending: Box<PendingAuthentication>,
+    exchange: &mut Exchange,
+) -> Result<Authenticated, Rejection> {
+    let login = login::LoginRedirect::of(pending.routed());
     let mut holder = None;
-    let result =
-        Authenticated::authenticate(&gateway.services, limited, &mut exchange.cookies, &mut holder).await;
+    let result = pending.complete(&gateway.services, &mut exchange.cookies, &mut holder).await;
     exchange.is_identity_rejected = result.is_err();
     exchange.identity = holder.map(|identity| for_monitoring(gateway, identity));
     let authenticated = result.map_err(|rejection| match login {

@@ -4,6 +4,7 @@
 //! Their figures are estimates; only the admission decision is exact. An upstream's own limit binds the client as well, so
 //! it is listed with ours. Where a header has room for one limit, the most restrictive one is reported.
 
+mod lists;
 mod policy;
 
 use std::cmp::Reverse;
@@ -160,19 +161,7 @@ impl<'q> Limits<'q> {
 
     /// The values of `RateLimit` and `RateLimit-Policy`. `None`: no limit is advertised.
     pub fn lists(&self) -> Option<[HeaderValue; 2]> {
-        if self.0.is_empty() {
-            return None;
-        }
-        let states = header_values::value(|text| {
-            write_list(text, &self.0, |text, limit| {
-                parameter(text, ";r=", limit.left);
-                if let Some(reset_s) = limit.reset_s {
-                    parameter(text, ";t=", reset_s);
-                }
-            });
-            Ok(())
-        });
-        Some([states?, policy::header_value(&self.0)?])
+        (!self.0.is_empty()).then(|| lists::values(&self.0))
     }
 
     fn tightest(&self) -> Option<&Advertised<'q>> {
@@ -226,24 +215,6 @@ fn join(headers: &mut HeaderMap, name: HeaderName, lines: Vec<HeaderValue>) {
     let lists: Vec<&[u8]> = lines.iter().map(HeaderValue::as_bytes).filter(|list| !list.is_empty()).collect();
     let joined = HeaderValue::from_bytes(&lists.join(b", ".as_slice()));
     headers.insert(name, joined.expect("joined header values are valid"));
-}
-
-/// Writes the quoted name of each limit, with its parameters.
-fn write_list(
-    text: &mut BytesMut,
-    limits: &[Advertised<'_>],
-    parameters: impl Fn(&mut BytesMut, &Advertised<'_>),
-) {
-    for (index, limit) in limits.iter().enumerate() {
-        if index > 0 {
-            text.extend_from_slice(b", ");
-        }
-        // A quota's name is plain ASCII without quotes.
-        text.extend_from_slice(b"\"");
-        text.extend_from_slice(limit.name.as_str().as_bytes());
-        text.extend_from_slice(b"\"");
-        parameters(text, limit);
-    }
 }
 
 /// - `prefix`: `;name=`.
@@ -306,6 +277,7 @@ pub(super) mod tests {
                 wait: None,
                 on_quorum_loss: OnQuorumLoss::Deny,
                 limit,
+                counts: Default::default(),
             }),
             limit,
             left,

@@ -13,38 +13,52 @@ use router::rejection::Rejection;
 pub use self::session::RouteLogin;
 use super::{Authenticated, PreAuthLimited, Routed, StepServices, UNACCEPTED_CREDENTIAL, owner_of};
 
+/// A request whose credential was not accepted, or whose route has forward auth.
+#[derive(Debug)]
+pub struct PendingAuthentication {
+    limited: PreAuthLimited,
+    /// The result of verifying the request's own credential.
+    who: Result<Option<Arc<Identity>>, Rejection>,
+}
+
 impl Authenticated {
-    /// Verifies the credential if the route requires one, then calls the route's forward-auth service. The
-    /// node's view of the cluster must be recent enough to include revocations.
+    /// Verifies the credential if the route requires one. The node's view of the cluster must be recent enough to include
+    /// revocations.
+    ///
+    /// # Errors
+    /// The decision may need another service.
+    pub fn locally(
+        checks: &StepServices,
+        mut limited: PreAuthLimited,
+    ) -> Result<Self, Box<PendingAuthentication>> {
+        match limited.routed.identify(checks) {
+            Ok(identity) if limited.routed.rule.forward_auth.is_none() => {
+                Ok(Self { limited, identity, forward_auth_headers: None })
+            }
+            who => Err(Box::new(PendingAuthentication { limited, who })),
+        }
+    }
+}
+
+impl PendingAuthentication {
+    pub fn routed(&self) -> &Routed {
+        &self.limited.routed
+    }
+
+    /// Tries the session, introspection and new keys, and then calls the route's forward-auth service.
     ///
     /// The cookies of a renewed session are added to `cookies`, even if the request is then rejected. Likewise, `holder` is
     /// set to the identity of a known credential.
     ///
     /// # Errors
     /// The view is stale, the credential is rejected, or forward auth denies the request.
-    pub async fn authenticate(
+    pub async fn complete(
+        self,
         checks: &StepServices,
-        mut limited: PreAuthLimited,
         cookies: &mut Vec<HeaderValue>,
         holder: &mut Option<Arc<Identity>>,
-    ) -> Result<Self, Rejection> {
-        match limited.routed.identify(checks) {
-            Ok(identity) if limited.routed.rule.forward_auth.is_none() => {
-                holder.clone_from(&identity);
-                Ok(Self { limited, identity, forward_auth_headers: None })
-            }
-            who => Box::pin(Self::complete(checks, limited, who, cookies, holder)).await,
-        }
-    }
-
-    /// The parts of the step that may call another service. `who` is the result of verifying the request's own credential.
-    async fn complete(
-        checks: &StepServices,
-        mut limited: PreAuthLimited,
-        mut who: Result<Option<Arc<Identity>>, Rejection>,
-        cookies: &mut Vec<HeaderValue>,
-        holder: &mut Option<Arc<Identity>>,
-    ) -> Result<Self, Rejection> {
+    ) -> Result<Authenticated, Rejection> {
+        let Self { mut limited, mut who } = self;
         // A browser may keep sending an outdated token that the user cannot remove, so fall back to its
         // session.
         let is_unauthenticated = matches!(&who, Err(Rejection::Auth(why)) if why.oauth_error() == Some("invalid_token") && !why.is_forbidden()
@@ -83,7 +97,7 @@ impl Authenticated {
                 Some(Box::new(checks.forward_auth.authorize(Arc::clone(rule), question, arrival).await?))
             }
         };
-        Ok(Self { limited, identity, forward_auth_headers: permitted })
+        Ok(Authenticated { limited, identity, forward_auth_headers: permitted })
     }
 }
 

@@ -112,6 +112,7 @@ mod tests {
             wait: None,
             on_quorum_loss: config::quota::OnQuorumLoss::Deny,
             limit,
+            counts: Default::default(),
         });
         let key = Key { limit: LimitId(1), tenant: 0xab, value: 0xcd };
         let spent = PaidCharges {

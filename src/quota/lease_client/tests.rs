@@ -25,7 +25,14 @@ const SECOND: u64 = 1_000_000_000;
 
 fn charge(value: u64, cost: u32, limit: Limit, loss: OnQuorumLoss) -> Charge {
     let name = QuotaName::parse("q").expect("a valid name");
-    let rule = QuotaRule { name, limit_id: LimitId(1), wait: None, on_quorum_loss: loss, limit };
+    let rule = QuotaRule {
+        name,
+        limit_id: LimitId(1),
+        wait: None,
+        on_quorum_loss: loss,
+        limit,
+        counts: Default::default(),
+    };
     Charge { quota: Arc::new(rule), key: Key { limit: LimitId(1), tenant: 0, value }, cost, is_late: false }
 }
 
@@ -251,10 +258,28 @@ fn without_any_leader_a_wait_ends_undecided() {
     // given a leader that does not respond
     let mut bench = Bench::new(limit(1, 1));
     bench.admit(&[charge(1, 1, limit(1, 1), OnQuorumLoss::Deny)]);
-    // when the default wait has passed
-    bench.pass(3 * SECOND / 2);
+    // when the longest failover has passed
+    bench.pass(2_500 * MS);
     // then the request is undecided, not rejected
     assert!(matches!(bench.verdicts[..], [(_, Verdict::Undecided { .. })]), "{:?}", bench.verdicts);
+}
+
+#[test]
+fn requests_wait_through_a_slow_failover() {
+    // given a leader that stops responding, and requests before and after that is noticed
+    let mut bench = Bench::new(limit(1, 2));
+    let ids = [1_500, 900].map(|ms| {
+        let id = bench.admit(&[charge(1, 1, limit(1, 2), OnQuorumLoss::Deny)]);
+        bench.pass(ms * MS);
+        id
+    });
+    // when a successor responds after 2.4 s, then both are admitted
+    let ask = bench.asks.split_off(0).pop().expect("a batch is in flight");
+    bench.lease_client.on_reply(bench.now, ask.session, ask.seq, Err(LeaseError::NotLeader));
+    bench.lease_client.on_leader_change(bench.now);
+    bench.collect();
+    bench.answer(MS);
+    assert_eq!(bench.admitted(), ids);
 }
 
 #[test]

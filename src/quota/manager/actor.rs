@@ -126,9 +126,9 @@ impl Actor for QuotaManagerActor {
             }
             Msg::Admit(tenant, charges, payment, reply, permit) => {
                 for charge in &charges {
-                    let counts = state.shared.counts.pin();
-                    let counts = counts.get_or_insert_with(charge.quota.name.clone(), Arc::default);
-                    state.lease_client.set_counters(&charge.quota.name, counts);
+                    state
+                        .lease_client
+                        .set_counters(&charge.quota.name, state.shared.counts_of(&charge.quota));
                 }
                 let id = state.lease_client.admit(now, charges.clone(), payment);
                 state.waiting.insert(id, (reply, permit));

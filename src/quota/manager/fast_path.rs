@@ -162,17 +162,11 @@ impl QuotaManager {
         let mut statuses = QuotaStatuses::new();
         let mut limits = None;
         for ChargedKey { charge, entry, .. } in keys {
+            self.shared.counts_of(&charge.quota).admitted();
             statuses.push(match entry {
-                Some(entry) => {
-                    entry.counts.admitted();
-                    entry.status(charge)
-                }
+                Some(entry) => entry.status(charge),
                 None => unused(charge, limits.get_or_insert_with(|| self.shared.limits.load())),
             });
-        }
-        if limits.is_some() {
-            let without_entry = keys.iter().filter(|key| key.entry.is_none());
-            self.count(without_entry.map(|key| &key.charge.quota), Counts::admitted);
         }
         statuses
     }

@@ -115,7 +115,14 @@ const SMALL: Limit = Limit { tokens: 1, per_ns: 1_000_000_000, burst: 3 };
 fn charge() -> Charge {
     let name = QuotaName::parse("q").expect("a valid name");
     let on_quorum_loss = OnQuorumLoss::Deny;
-    let rule = QuotaRule { name, limit_id: LimitId(1), wait: None, on_quorum_loss, limit: SMALL };
+    let rule = QuotaRule {
+        name,
+        limit_id: LimitId(1),
+        wait: None,
+        on_quorum_loss,
+        limit: SMALL,
+        counts: Default::default(),
+    };
     Charge {
         quota: Arc::new(rule),
         key: Key { limit: LimitId(1), tenant: 0, value: 1 },

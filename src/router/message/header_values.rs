@@ -1,7 +1,7 @@
 //! Creates header values without one allocation for each.
 //!
-//! Values are written to a thread-local buffer and share its memory. Each value keeps up to 4 KiB alive, so do not store
-//! them beyond their request.
+//! Values are written to a thread-local buffer and share its memory. Each value keeps up to 4 KiB alive, so only a few
+//! may outlive their requests.
 
 use std::cell::RefCell;
 use std::fmt::{self, Write as _};

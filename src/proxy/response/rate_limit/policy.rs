@@ -1,38 +1,12 @@
-//! The `RateLimit-Policy` header. It depends only on the quotas and the caller's limits, so each thread caches its values.
+//! A limit as the `RateLimit-Policy` header describes it.
 
 use std::borrow::Cow;
-use std::cell::RefCell;
-use std::hash::BuildHasher;
 
 use bytes::BytesMut;
 use config::amount::Unit;
-use config::ids::QuotaName;
 use config::quota::Limit;
-use http::HeaderValue;
-use rustc_hash::FxBuildHasher;
 
-use super::{Advertised, SECOND_NS, parameter, write_list};
-
-/// Values per thread. One replaces another that has the same slot.
-const CACHE_SLOTS: usize = 256;
-
-thread_local! {
-    static CACHE: RefCell<Vec<Option<CachedValue>>> = RefCell::new(vec![None; CACHE_SLOTS]);
-}
-
-#[derive(Clone)]
-struct CachedValue {
-    policies: Box<[(QuotaName, Policy)]>,
-    value: HeaderValue,
-}
-
-impl CachedValue {
-    fn describes(&self, limits: &[Advertised<'_>]) -> bool {
-        let mut pairs = self.policies.iter().zip(limits);
-        self.policies.len() == limits.len()
-            && pairs.all(|((name, policy), limit)| name == limit.name && *policy == limit.policy)
-    }
-}
+use super::{SECOND_NS, parameter};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Policy {
@@ -69,14 +43,14 @@ impl Policy {
         }
     }
 
-    fn amount(self) -> u64 {
+    pub(super) fn amount(self) -> u64 {
         match self {
             Self::Rate { limit, .. } => limit.tokens,
             Self::Calendar { limit, .. } | Self::Concurrency { limit } => limit,
         }
     }
 
-    fn write(self, text: &mut BytesMut) {
+    pub(super) fn write(self, text: &mut BytesMut) {
         match self {
             Self::Rate { limit, .. } => {
                 let rate = AnnouncedRate::of(limit);
@@ -98,26 +72,6 @@ impl Policy {
             text.extend_from_slice(format!(";qu=\"{unit}\"").as_bytes());
         }
     }
-}
-
-pub(super) fn header_value(limits: &[Advertised<'_>]) -> Option<HeaderValue> {
-    let hash = |hash: u64, limit: &Advertised<'_>| {
-        FxBuildHasher.hash_one((hash, limit.name.as_str(), limit.policy.amount()))
-    };
-    let slot = limits.iter().fold(0, hash) as usize % CACHE_SLOTS;
-    CACHE.with_borrow_mut(|cache| {
-        if let Some(cached) = &cache[slot]
-            && cached.describes(limits)
-        {
-            return Some(cached.value.clone());
-        }
-        let mut text = BytesMut::new();
-        write_list(&mut text, limits, |text, limit| limit.policy.write(text));
-        let value = HeaderValue::from_bytes(&text).ok()?;
-        let policies = limits.iter().map(|limit| (limit.name.clone(), limit.policy)).collect();
-        cache[slot] = Some(CachedValue { policies, value: value.clone() });
-        Some(value)
-    })
 }
 
 /// The sustained rate of a limit, over a window of whole seconds.

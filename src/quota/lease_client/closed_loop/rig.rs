@@ -249,7 +249,8 @@ impl Rig {
         let on_quorum_loss = OnQuorumLoss::Deny;
         let quota = Quota::new(name.clone(), Vec::new(), limit);
         let limit_id = limit_id(&quota);
-        let rule = QuotaRule { name, limit_id, wait: None, on_quorum_loss, limit };
+        let rule =
+            QuotaRule { name, limit_id, wait: None, on_quorum_loss, limit, counts: Default::default() };
         let key = Key { limit: limit_id, tenant: 0, value: 7 };
         let mut dice = Dice(seed);
         let mut clock = || OwnClock::draw(conditions.drift_ppm, &mut dice);

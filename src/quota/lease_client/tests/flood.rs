@@ -48,6 +48,7 @@ impl Harness {
             wait: None,
             on_quorum_loss: OnQuorumLoss::Deny,
             limit: limit(100, 100),
+            counts: Default::default(),
         };
         let document = GatewayConfiguration { quotas: vec![quota], ..GatewayConfiguration::default() };
         let json = document.to_canonical_json().into();
