@@ -90,6 +90,13 @@ pub struct QuotaStatus {
     pub reset_s: u64,
 }
 
+impl QuotaStatus {
+    /// The state just after `cost` was paid. The estimate alone lacks what an allowance pays.
+    pub(crate) fn after_paying(self, cost: u32) -> Self {
+        Self { left: self.left.min(self.limit.burst.saturating_sub(cost.into())), ..self }
+    }
+}
+
 /// How much of a key's limit this node's clients use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usage {

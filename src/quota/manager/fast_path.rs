@@ -163,10 +163,11 @@ impl QuotaManager {
         let mut limits = None;
         for ChargedKey { charge, entry, .. } in keys {
             self.shared.counts_of(&charge.quota).admitted();
-            statuses.push(match entry {
+            let status = match entry {
                 Some(entry) => entry.status(charge),
                 None => unused(charge, limits.get_or_insert_with(|| self.shared.limits.load())),
-            });
+            };
+            statuses.push(status.after_paying(charge.cost));
         }
         statuses
     }

@@ -169,6 +169,7 @@ async fn light_traffic_needs_neither_the_leader_nor_the_actor() {
     // then it is admitted at once, and is counted
     let admission = admit().expect("it does not wait").expect("there are two tokens");
     assert_eq!((admission.allowed.as_slice(), admission.statuses[1].limit), (&[0, 1][..], LARGE));
+    assert_eq!(admission.statuses[0].left, LARGE.burst - 1);
     let stats = fixture.quota_manager.stats();
     assert_eq!((stats.quotas[&charges[0].quota.name].admitted, stats.cells), (2, 0));
     assert_eq!(fixture.ledger.asked.load(SeqCst), asked);

@@ -45,7 +45,8 @@ impl PendingAdmission<'_> {
         // The actor has just polled these keys, so it need not be woken.
         let late = LateCosts::of(manager, hold.commit(at, |_| {})?);
         manager.count(charges.iter().map(|charge| &charge.quota), Counts::admitted);
-        let statuses = charges.iter().map(|charge| manager.status(charge)).collect();
+        let statuses =
+            charges.iter().map(|charge| manager.status(charge).after_paying(charge.cost)).collect();
         Some(Admission { at, statuses, shared, allowed, late })
     }
 }
