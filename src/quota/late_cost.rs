@@ -1,5 +1,5 @@
 //! One request's reservation on one key, which stays in the lease until the request's cost is known
-//! (docs/internals/quota-algorithm.md).
+//! (docs/internals/late-costs.md).
 
 use std::sync::Arc;
 
