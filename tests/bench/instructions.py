@@ -23,7 +23,7 @@ DEFAULT_WORKLOADS = ["plain", "new-connection", "jwt", "jwt-3-quotas", "jwt-3-qu
 DEFAULT_WORKLOADS += ["1000-tenants-usual", "ten-headers"]
 # A node records its first few thousand requests for `explain`, and later only a sample.
 WARM_UP_REQUESTS = 8000
-REQUESTS = 2000
+REQUESTS = 8192
 NODE = """
 name: node-1
 data: ./data
@@ -33,23 +33,24 @@ admin: {{listen: "127.0.0.1:{}"}}
 """
 
 
-def send(port, workload, requests, count):
-    """Sends one request at a time, so that every run batches alike."""
-    connection = None
-    for number in range(count):
-        connection = connection or socket.create_connection(("127.0.0.1", port), PATIENCE_S)
-        connection.sendall(requests[number % len(requests)])
-        response = connection.recv(65536)
-        if not response.startswith(b"HTTP/1.1 200"):
-            raise RuntimeError(f"{workload.path}: {response!r}")
-        while not response.endswith(100 * b"x"):
-            response += connection.recv(65536) or sys.exit(f"{workload.path}: truncated response {response!r}")
-        if not workload.keep_alive:
-            connection.close()
-            connection = None
+def send(port, workload, requests, count, connections):
+    """Sends rounds of one request per connection. `connections` has None for each that is not open."""
+    for first in range(0, count, len(connections)):
+        for index, connection in enumerate(connections):
+            connections[index] = connection or socket.create_connection(("127.0.0.1", port), PATIENCE_S)
+            connections[index].sendall(requests[(first + index) % len(requests)])
+        for index, connection in enumerate(connections):
+            response = connection.recv(65536)
+            if not response.startswith(b"HTTP/1.1 200"):
+                raise RuntimeError(f"{workload.path}: {response!r}")
+            while not response.endswith(100 * b"x"):
+                response += connection.recv(65536) or sys.exit(f"{workload.path}: truncated response {response!r}")
+            if not workload.keep_alive:
+                connection.close()
+                connections[index] = None
 
 
-def measure(binary, names, folder):
+def measure(binary, names, connection_count, folder):
     """Instructions per request, by workload. Leaves each workload's profile in `folder`."""
     upstream, peer, http, admin = free_ports(4)
     secret = secrets.token_hex(32).encode()
@@ -59,6 +60,7 @@ def measure(binary, names, folder):
     (folder / "gateway.yaml").write_text(configuration(upstream, has_monthly))
     callgrind = ["valgrind", "--tool=callgrind", "--separate-threads=yes", "--instr-atstart=no", "--callgrind-out-file=counts"]
     counts = {}
+    connections = connection_count * [None]
     with nginx(folder / "nginx", f"listen 127.0.0.1:{upstream};"), open(folder / "log", "w") as log:
         node = subprocess.Popen([*callgrind, binary, "run", "--config", "node.yaml"], cwd=folder, stdout=log, stderr=log)
 
@@ -68,17 +70,19 @@ def measure(binary, names, folder):
         try:
             until("the admin API", lambda: socket.create_connection(("127.0.0.1", admin)).close() or True)
             run([binary, "cluster", "init", "--apply", folder / "gateway.yaml", "--admin", f"127.0.0.1:{admin}"])
-            send(http, WORKLOADS["plain"], WORKLOADS["plain"].requests(secret), WARM_UP_REQUESTS)
+            send(http, WORKLOADS["plain"], WORKLOADS["plain"].requests(secret), WARM_UP_REQUESTS, connections)
             for name in names:
                 if "monthly" in name and not has_monthly:
                     continue
                 workload = WORKLOADS[name]
                 requests = workload.requests(secret)
                 # New tenants have all their requests recorded until they hold their share of the records.
-                send(http, workload, requests, max(REQUESTS, 12 * len(requests)))
+                send(http, workload, requests, max(REQUESTS, 12 * len(requests)), connections)
                 control("--instr=on")
+                # Valgrind is slow while it instruments new code, so that timers expire and connections fall idle.
+                send(http, workload, requests, REQUESTS // 8, connections)
                 control("--zero")
-                send(http, workload, requests, REQUESTS)
+                send(http, workload, requests, REQUESTS, connections)
                 control("--dump")
                 control("--instr=off")
                 counts[name] = keep_busiest_thread(folder, name) / REQUESTS
@@ -102,11 +106,12 @@ def main():
     parser.add_argument("--binary", type=pathlib.Path, required=True)
     parser.add_argument("--baseline", type=pathlib.Path)
     parser.add_argument("--workloads", nargs="+", choices=DEFAULT_WORKLOADS, default=DEFAULT_WORKLOADS)
+    parser.add_argument("--connections", type=int, choices=[1, 64], default=1, help="with 1, the worker sleeps twice per request")
     parser.add_argument("--profiles", type=pathlib.Path, help="a folder for the profiles of --binary, for callgrind_annotate")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as new, tempfile.TemporaryDirectory() as old:
-        counts = measure(options.binary.resolve(), options.workloads, pathlib.Path(new))
-        baseline = measure(options.baseline.resolve(), options.workloads, pathlib.Path(old)) if options.baseline else {}
+        counts = measure(options.binary.resolve(), options.workloads, options.connections, pathlib.Path(new))
+        baseline = measure(options.baseline.resolve(), options.workloads, options.connections, pathlib.Path(old)) if options.baseline else {}
         if options.profiles:
             options.profiles.mkdir(parents=True, exist_ok=True)
             for profile in pathlib.Path(new).glob("*.callgrind"):
