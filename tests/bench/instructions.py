@@ -59,6 +59,8 @@ def measure(binary, names, connection_count, folder):
     (folder / "node.yaml").write_text(NODE.format(peer, http, admin))
     (folder / "gateway.yaml").write_text(configuration(upstream, has_monthly))
     callgrind = ["valgrind", "--tool=callgrind", "--separate-threads=yes", "--instr-atstart=no", "--callgrind-out-file=counts"]
+    # Valgrind runs one thread at a time, and by default lets a busy worker starve the Raft thread.
+    callgrind.append("--fair-sched=yes")
     counts = {}
     connections = connection_count * [None]
     with nginx(folder / "nginx", f"listen 127.0.0.1:{upstream};"), open(folder / "log", "w") as log:
