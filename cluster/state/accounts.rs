@@ -6,34 +6,42 @@
 //! | --- | --- |
 //! | `change` | log commands |
 //! | `calendar`, `quotas`, `configuration` | the current minute; limits and periods; their source |
+//! | `overrides`, `anchors` | each tenant's limits; its periods |
 //! | `account`, `label`, `models`, `store`, `shares` | what is stored, and its bounds |
 //! | `holders` | the gateway processes that hold leases |
 //! | `balance`, `slots` | what is free, and for which holder |
 //! | `reports` | booking and leasing |
-//! | `adjustments` | grants and resets |
+//! | `terms`, `finality` | plans and overage; when a bill is complete |
+//! | `adjustments`, `receipts`, `grants` | grants, resets and voids; their table; what is left of them |
 //! | `usage`, `notices` | queries for the admin API and for webhooks |
 //! | `sweep` | expiry |
 
 mod account;
 mod adjustments;
+mod anchors;
 mod balance;
 mod calendar;
 mod change;
 mod configuration;
+mod finality;
 #[cfg(test)]
 pub(crate) mod fixture;
+mod grants;
 mod holders;
 mod ids;
 mod label;
 mod models;
 mod notices;
+mod overrides;
 mod quotas;
+mod receipts;
 mod reports;
 mod shares;
 mod slots;
 mod snapshot;
 mod store;
 mod sweep;
+mod terms;
 #[cfg(test)]
 mod tests;
 mod usage;
@@ -41,7 +49,6 @@ mod usage;
 use std::sync::Arc;
 
 use self::account::{Account, Lease};
-use self::adjustments::Receipts;
 pub(crate) use self::balance::Position;
 use self::calendar::Calendar;
 pub use self::calendar::CalendarJump;
@@ -49,18 +56,24 @@ pub use self::change::{
     AccountCommand, AccountOutcome, AccountsChange, AdjustError, Adjusted, Adjustment, AdjustmentKind,
     CalendarChange, Registration, Report, ReportItem,
 };
+pub use self::finality::Gap;
+pub use self::grants::GrantRow;
 pub(crate) use self::holders::HolderRecord;
 use self::holders::Holders;
 pub use self::ids::{AccountId, BadAccountId, HolderId, Minute, PeriodId};
 pub use self::label::{Label, LabelParts};
 pub use self::models::ModelUsage;
-pub use self::notices::Notice;
+pub use self::notices::{Delivered, Notice, UsageEvent};
 use self::quotas::{AccountQuota, Quotas};
+pub use self::receipts::AdjustmentId;
+use self::receipts::Receipts;
 pub(crate) use self::snapshot::AccountsPartV1;
 use self::store::Store;
 use self::sweep::{SWEEP_LARGE, SWEEP_MIN, Sweep};
+pub use self::terms::{EarlierTerms, Terms};
 pub use self::usage::UsageRow;
 use super::State;
+use super::command::BILLING_SINCE;
 use super::digest::Digester;
 use super::ids::{ClusterTime, RaftId};
 use super::records::{EntryContext, Parts, Record};
@@ -83,12 +96,19 @@ pub struct Accounts {
     store: Store,
     receipts: Receipts,
     sweep: Sweep,
+    /// Whether the rules of [`BILLING_SINCE`] apply. Older entries replay by the older rules.
+    has_billing: bool,
+    gaps: Vec<Gap>,
 }
 
 impl Accounts {
     /// Increases with every change. 0 until a quota needs accounts.
     pub fn version(&self) -> u64 {
         self.version
+    }
+
+    pub(crate) fn has_billing(&self) -> bool {
+        self.has_billing
     }
 
     pub(crate) fn constrained_version(&self) -> u64 {
@@ -100,13 +120,25 @@ impl Accounts {
         self.holders.live_on(node)
     }
 
-    /// A copy of an account, or a new one, with its current limit and without the leases of holders that are gone.
+    /// A copy of an account, or a new one, without the leases of holders that are gone. During its period it gets the effective
+    /// terms, and afterwards it keeps the recorded ones.
     fn open(&self, quota: &AccountQuota, id: AccountId, label: Option<&Label>) -> Account {
-        let stored = self.store.get(id);
-        let limit = self.limit_of(quota, id, stored);
-        let new = || Account::new(label.cloned().unwrap_or_default(), limit);
-        let mut account = stored.cloned().unwrap_or_else(new);
-        account.limit = limit;
+        let tenant = quota.overrides.of(id.key.tenant);
+        let period = tenant.bounds(id.period);
+        let mut account = self.store.get(id).cloned().unwrap_or_else(|| {
+            let previous = tenant.billing.previous.as_deref().filter(|(end, _)| period.has_ended_by(*end));
+            let terms = previous
+                .filter(|_| self.has_ended(id))
+                .map_or_else(|| quota.terms(tenant), |(_, terms)| terms.clone());
+            Account::new(label.cloned().unwrap_or_default(), terms)
+        });
+        if !period.has_ended_by(self.calendar.minute) {
+            let terms = quota.terms(tenant);
+            if self.has_billing && !quota.is_concurrency() {
+                account.end_terms(&terms, self.calendar.minute);
+            }
+            account.set_terms(terms);
+        }
         let is_gone = |lease: &Lease| match quota.is_concurrency() {
             true => !self.holders.holds_slots_at(lease.holder, self.now),
             false => !self.holders.is_live(lease.holder),
@@ -130,10 +162,7 @@ impl Accounts {
         }
         self.constrained_version =
             self.constrained_version.max(details.constraint.map_or(0, |it| it.version));
-        let reached = self.reached_share(quota, id, &account);
-        if reached > details.reached {
-            account.details_mut().reached = reached;
-        }
+        self.update_events(quota, id, &mut account);
         self.store.set(id, account);
     }
 
@@ -184,6 +213,8 @@ impl Record for Accounts {
             AccountCommand::MarkNotified(marks) => {
                 marks.iter().for_each(|(id, share)| self.mark_notified(*id, *share));
             }
+            AccountCommand::MarkDelivered(marks) => marks.iter().for_each(|mark| self.mark_delivered(mark)),
+            AccountCommand::Void(quota, id) => return AccountOutcome::Adjusted(self.void(*quota, id)),
         }
         AccountOutcome::None
     }
@@ -198,6 +229,7 @@ impl Record for Accounts {
         into.number(self.store.shares().total()).number(self.store.digest()).number(self.receipts.digest);
         self.quotas.digest(into);
         self.holders.digest(into);
+        into.unless_default(&self.has_billing).unless_default(&self.gaps);
     }
 
     fn parts(&self) -> Parts<'_> {
@@ -218,17 +250,22 @@ impl State {
 
     /// Starts the next version of the accounts.
     fn accounts_mut(&mut self) -> &mut Accounts {
+        let has_billing = self.protocol() >= BILLING_SINCE;
         let accounts = Arc::make_mut(&mut self.records.accounts);
         accounts.version += 1;
+        if has_billing && !accounts.has_billing {
+            accounts.has_billing = true;
+            accounts.order_grants();
+        }
         accounts
     }
 
     /// Returns one outcome per command.
     pub(super) fn change_accounts(&mut self, index: u64, change: &AccountsChange) -> Vec<AccountOutcome> {
         if self.accounts().version == 0 {
-            let outcome = |command: &AccountCommand| match command {
-                AccountCommand::Adjust(_) => AccountOutcome::Adjusted(Err(AdjustError::UnknownQuota)),
-                _ => AccountOutcome::None,
+            let outcome = |command: &AccountCommand| match command.is_adjustment() {
+                true => AccountOutcome::Adjusted(Err(AdjustError::UnknownQuota)),
+                false => AccountOutcome::None,
             };
             return change.commands.iter().map(outcome).collect();
         }
@@ -244,13 +281,24 @@ impl State {
             false => AccountOutcome::None,
         };
         let outcomes = change.commands.iter().zip(are_from_members).map(apply).collect();
+        let settled_before = accounts.settled_until();
         accounts.finalize_periods();
+        // The sweep finds the rows that have become final.
+        let is_large = is_new_minute || (accounts.has_billing && accounts.settled_until() > settled_before);
         let items: usize = change.commands.iter().map(AccountCommand::items).sum();
-        accounts.sweep(2 * items + if is_new_minute { SWEEP_LARGE } else { SWEEP_MIN });
+        accounts.sweep(2 * items + if is_large { SWEEP_LARGE } else { SWEEP_MIN });
         if is_new_minute && accounts.last_jump().is_none() {
-            accounts.receipts.sweep(accounts.calendar.minute, SWEEP_LARGE);
+            accounts.sweep_receipts(SWEEP_LARGE);
+            accounts.sweep_overrides();
         }
         outcomes
+    }
+
+    /// Records that the data is about to start a new cluster, and may lack usage.
+    pub(super) fn record_usage_gap(&mut self) {
+        if self.accounts().has_billing {
+            self.accounts_mut().open_gap();
+        }
     }
 
     /// Marks the holders of the nodes that `is_gone` selects as crashed.

@@ -20,6 +20,8 @@ use crate::secret::SecretKey;
 
 /// The protocol that introduced accounts and the calendar.
 pub const ACCOUNTS_SINCE: u16 = 4;
+/// The protocol that introduced soft limits, voids, finality by key, suspensions and scheduled changes.
+pub const BILLING_SINCE: u16 = 6;
 /// The protocol that introduced non-voters.
 pub const NON_VOTERS_SINCE: u16 = 4;
 
@@ -72,6 +74,7 @@ impl Command {
     pub fn protocol(&self) -> u16 {
         match self {
             Self::Keyring(change) => change.protocol(),
+            Self::Stamped(stamped) if stamped.needs_billing() => BILLING_SINCE,
             Self::Stamped(stamped) if stamped.has_shares() => RATE_SHARES_SINCE,
             Self::Stamped(Stamped { accounts: Some(_), .. }) => ACCOUNTS_SINCE,
             Self::Stamped(Stamped { document: Some(ConfigChange { note: Some(note), .. }), .. })
@@ -113,6 +116,15 @@ pub struct Stamped {
 }
 
 impl Stamped {
+    fn needs_billing(&self) -> bool {
+        self.tenants.as_ref().is_some_and(TenantsChange::needs_billing)
+            || self
+                .accounts
+                .iter()
+                .flat_map(|change| &change.commands)
+                .any(|it| it.protocol() >= BILLING_SINCE)
+    }
+
     pub fn has_shares(&self) -> bool {
         self.batches.iter().any(|batch| batch.shares.is_some())
     }

@@ -2,6 +2,7 @@
 
 use std::hash::Hasher;
 
+use serde::Serialize;
 use siphasher::sip::SipHasher24;
 
 /// Hashes numbers and bytes in a fixed order and width.
@@ -28,6 +29,12 @@ impl Digester {
         self.number(bytes.len() as u64);
         self.0.write(bytes);
         self
+    }
+
+    /// Hashes the stored form of a value. A default value adds nothing, so a state that does not use it keeps the digest that
+    /// older releases compute.
+    pub fn unless_default<T: Serialize + Default + PartialEq>(&mut self, value: &T) -> &mut Self {
+        if *value == T::default() { self } else { self.bytes(&crate::codec::encode(value)) }
     }
 
     pub fn finish(&self) -> u64 {

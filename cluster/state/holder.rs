@@ -14,6 +14,7 @@
 //! | `request` | inputs and results |
 //! | `cell`, `cells` | this node's figures for one account; their table, and the queue of the next report |
 //! | `admission` | reserves all charges of a request or none, and settles them |
+//! | `overflow` | charges that do not fit: lets prepaid credit pay, and reports the rejection |
 //! | `waiters` | requests that wait for a lease |
 //! | `review` | decides when a cell must be reported or dropped |
 //! | `reporting` | registers, builds reports, and applies their results |
@@ -25,6 +26,7 @@ mod cell;
 mod cells;
 mod last_reports;
 mod outbox;
+mod overflow;
 mod reporting;
 mod request;
 mod review;
@@ -43,13 +45,13 @@ pub use self::last_reports::LastReports;
 pub use self::reporting::Poll;
 use self::reporting::Reporter;
 pub use self::request::{
-    Bounds, Charge, Decision, HolderRejection, QuotaCounters, RejectionReason, Request, Settlement, Status,
-    Ticket, Tickets,
+    Bounds, Charge, Decision, HolderRejection, Included, QuotaCounters, RejectionReason, Request, Settlement,
+    Status, Ticket, Tickets,
 };
 use self::review::Scan;
 pub use self::waiters::WaiterId;
 use self::waiters::Waiters;
-use crate::accounts::{Accounts, HolderId, UsageRow};
+use crate::accounts::{AccountId, Accounts, HolderId, UsageRow};
 use crate::ids::{Key, LimitId, RaftId};
 use crate::pipeline::PIPELINING_SINCE;
 
@@ -122,6 +124,7 @@ impl Holder {
         if is_new_minute || old.constrained_version() != self.accounts.constrained_version() {
             self.scan.request();
         }
+        self.scan.set_back(self.accounts.calendar().unwrap_or(0));
         self.expire_slots(now);
         self.follow_ledger(now);
         self.waiters.recheck_all();
@@ -184,18 +187,9 @@ impl Holder {
 
     /// The current usage of a key, including what this node has not reported yet.
     pub fn usage(&self, key: Key) -> Option<UsageRow> {
-        let mut row = self.accounts.current_usage(key)?;
-        if let Some(cell) = self.cells.get(row.id) {
-            for usage in cell.unbooked() {
-                row.used = row.used.saturating_add(usage.used);
-                row.overage = row.overage.saturating_add(usage.overage);
-                row.lost = row.lost.saturating_add(usage.lost);
-                row.models.add_all(&usage.models);
-            }
-            row.remaining =
-                row.remaining.map(|remaining| remaining.saturating_sub(cell.consumed(&row.quota)));
-        }
-        Some(row)
+        let id = AccountId { key, period: self.accounts.period_of(key, 0)? };
+        let unbooked = self.cells.get(id).into_iter().flat_map(|cell| cell.unbooked());
+        self.accounts.usage_after(id, unbooked.map(|usage| usage.to_item(id)))
     }
 
     /// Counters since the process started.

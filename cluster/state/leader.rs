@@ -418,7 +418,11 @@ fn resolve_tenants(
     (ticket, write): (Ticket, TenantWrite),
     replies: &mut Vec<TicketReply>,
 ) -> Option<(Ticket, TenantsChange)> {
-    match write.resolve(state.tenants(), &state.configuration().cloned().unwrap_or_default()) {
+    match write.resolve(
+        state.tenants(),
+        &state.configuration().cloned().unwrap_or_default(),
+        state.protocol(),
+    ) {
         Ok(change) => Some((ticket, change)),
         Err(error) => {
             replies.push((ticket, Reply::Tenants(Err(error.into()))));

@@ -9,6 +9,7 @@
 //! | `ledger` | token buckets and leases for rate limits |
 //! | [`accounts`] | usage of calendar quotas, and concurrency slots |
 //! | `records` | API keys, revocations, operators, tenants, idempotency keys, audit trail, contracts; how to add a record type |
+//! | `tenant_limits` | applies the tenants' settings and scheduled changes to the ledger and the accounts |
 //! | [`snapshot`] | the whole state as plain data, in parts of bounded size |
 //! | `digest` | a fingerprint for detecting divergence between replicas |
 //! | `paged` | the copy-on-write map that makes cloning the state cheap |
@@ -46,27 +47,26 @@ mod records;
 pub mod revisions;
 pub mod secret;
 pub mod snapshot;
+mod tenant_limits;
 #[cfg(test)]
 mod tests;
 pub mod times;
 pub mod view;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
-use config::ids::{PlanName, TenantId};
-use config::quota::{Limit, Plan, Tenant};
+use config::quota::Limit;
 
+use self::accounts::CalendarChange;
 use self::command::{
-    Batch, Command, ConfigChange, ConfigChangeError, Member, Outcome, Stamped, StampedOutcome,
+    BILLING_SINCE, Batch, Command, ConfigChange, ConfigChangeError, Member, Outcome, Stamped, StampedOutcome,
 };
 use self::digest::Digester;
 use self::ids::{ClusterTime, Key, LimitId, RaftId, Revision};
 use self::ledger::Ledger;
 use self::ledger::client_keys::ClientKeys;
-use self::ledger::key::limit_id;
-use self::ledger::limits::{EffectiveLimits, InvalidLimit};
+use self::ledger::limits::EffectiveLimits;
 use self::ledger::sessions::Sessions;
 pub(crate) use self::ledger::shadow;
 use self::ledger::shadow::BucketView;
@@ -75,7 +75,7 @@ use self::members::Members;
 use self::records::audit::AuditTrail;
 use self::records::contracts::ContractStore;
 use self::records::keyring::Keyring;
-use self::records::tenants::{Tenants, TenantsChange, TenantsError};
+use self::records::tenants::Tenants;
 use self::records::{EntryContext, Record, Records};
 pub use self::records::{audit, contracts, idempotency, keyring, tenants};
 use self::revisions::RevisionHistory;
@@ -88,7 +88,8 @@ use crate::secret::SecretKey;
 /// - 3: tenant records.
 /// - 4: limit changes that keep what was spent; per-tenant shares of replicated stores.
 /// - 5: rate shares; pipelined reports and appends.
-pub const PROTOCOL_MAX: u16 = 5;
+/// - 6: soft limits, voids, finality by key, renamed quotas, suspensions and scheduled changes.
+pub const PROTOCOL_MAX: u16 = 6;
 
 /// Extra items that a tenant change adds to the sweep's budget, on top of one per tenant.
 const TENANT_CHANGE_SWEEP_ITEMS: usize = 256;
@@ -198,6 +199,10 @@ impl State {
             self.ledger.keep_spent();
         }
         self.records.upgrade(self.protocol());
+        if self.protocol() >= BILLING_SINCE && !self.accounts().has_billing() {
+            // Records the tenants' plans.
+            self.configure_accounts(None);
+        }
         self.derive_client_keys();
     }
 
@@ -216,37 +221,31 @@ impl State {
     fn stamped(&mut self, index: u64, stamped: &Stamped) -> StampedOutcome {
         self.ledger.advance_time(stamped.stamp);
         self.count_nodes();
-        let document = stamped.document.as_ref().map(|change| self.change_configuration(change));
+        let document = stamped.document.as_ref().map(|change| self.change_configuration(index, change));
         let tenants =
             stamped.tenants.as_ref().map(|change| self.change_tenants(index, change).map(|()| index));
         let accounts =
             stamped.accounts.as_ref().map_or_else(Vec::new, |change| self.change_accounts(index, change));
+        let calendar = stamped.accounts.as_ref().and_then(|change| change.calendar);
+        let scheduled = calendar.map_or(0, |_| self.apply_scheduled_changes(index));
+        if document.is_some() || matches!(calendar, Some(CalendarChange::SetBack(_))) {
+            self.follow_all_period_ends(index);
+        }
         let sessions = stamped.registers.iter().map(|register| self.ledger.register(register)).collect();
         self.count_nodes();
         let batches = stamped.batches.iter().map(|batch| self.ledger.batch(batch)).collect();
         // Each tenant change leaves an old table behind, which only a complete sweep removes.
         let changed =
             stamped.tenants.as_ref().map_or(0, |change| TENANT_CHANGE_SWEEP_ITEMS + change.ids().len());
-        self.ledger.sweep(changed + stamped.batches.iter().map(Batch::item_count).sum::<usize>());
+        self.ledger.sweep(changed + scheduled + stamped.batches.iter().map(Batch::item_count).sum::<usize>());
         StampedOutcome { document, tenants, accounts, sessions, batches }
     }
 
-    fn change_tenants(&mut self, index: u64, change: &TenantsChange) -> Result<(), TenantsError> {
-        let entry = self.entry_context(index);
-        Arc::make_mut(&mut self.records.tenants).apply(change, entry)?;
-        let (Some(founded), Some(document)) = (self.identity, self.revisions.configuration()) else {
-            return Ok(());
-        };
-        let mut amounts = EffectiveLimits::clone(self.ledger.effective_limits());
-        for id in change.ids() {
-            amounts.set_tenant(document, &self.records.tenants, &founded.secret, id);
-        }
-        self.ledger.set_limits(amounts);
-        self.configure_tenant_accounts(change.ids());
-        Ok(())
-    }
-
-    fn change_configuration(&mut self, change: &ConfigChange) -> Result<Revision, ConfigChangeError> {
+    fn change_configuration(
+        &mut self,
+        index: u64,
+        change: &ConfigChange,
+    ) -> Result<Revision, ConfigChangeError> {
         if let Some(revision) = self.revisions.revision_of_request(change.request_id) {
             return Ok(revision);
         }
@@ -270,10 +269,17 @@ impl State {
         if let Some(name) = self.contracts().missing(&document) {
             return Err(ConfigChangeError::ContractMissing(name.clone()));
         }
-        let amounts =
-            self.limits_under(&document, &founded.secret).map_err(ConfigChangeError::InvalidLimit)?;
-        let protocol = self.protocol();
         let previous = self.configuration().cloned();
+        let renamed = previous.as_ref().and_then(|it| self.tenants().with_renamed_quotas(it, &document));
+        let tenants = renamed.as_ref().unwrap_or(self.tenants());
+        let amounts = self
+            .limits_under(&document, tenants, &founded.secret)
+            .map_err(ConfigChangeError::InvalidLimit)?;
+        if let Some(mut tenants) = renamed {
+            tenants.changed_at = index;
+            self.records.tenants = Arc::new(tenants);
+        }
+        let protocol = self.protocol();
         let revision = self.revisions.push(change, document, self.ledger.cluster_time(), protocol);
         Arc::make_mut(&mut self.records.contracts).retain(&self.revisions);
         self.derive_client_keys();
@@ -284,58 +290,6 @@ impl State {
         Ok(revision)
     }
 
-    /// The limits under `document`, or `None` if they are unchanged. There may be many tenants, so only the
-    /// affected ones are recomputed.
-    fn limits_under(
-        &self,
-        document: &GatewayConfiguration,
-        secret: &[u8; 16],
-    ) -> Result<Option<EffectiveLimits>, InvalidLimit> {
-        let names = |it: &GatewayConfiguration| it.quotas.iter().map(limit_id).collect::<Vec<_>>();
-        let Some(active) = self.configuration().filter(|active| names(active) == names(document)) else {
-            return EffectiveLimits::compile(document, &self.records.tenants, secret).map(Some);
-        };
-        let is_same = (&active.quotas, &active.plans, &active.tenants)
-            == (&document.quotas, &document.plans, &document.tenants);
-        if is_same {
-            return Ok(None);
-        }
-        let mut amounts = self.ledger.effective_limits().with_limits_of(document)?;
-        for id in self.tenants_affected(active, document) {
-            amounts.set_tenant(document, &self.records.tenants, secret, &id);
-        }
-        Ok(Some(amounts))
-    }
-
-    /// The tenants whose entry or plan differs between two configurations.
-    fn tenants_affected(
-        &self,
-        active: &GatewayConfiguration,
-        document: &GatewayConfiguration,
-    ) -> Vec<TenantId> {
-        if (&active.plans, &active.tenants) == (&document.plans, &document.tenants) {
-            return Vec::new();
-        }
-        let differs = |plan: &&Plan| !active.plans.contains(plan) || !document.plans.contains(plan);
-        let plans = active.plans.iter().chain(&document.plans).filter(differs).map(|plan| &plan.name);
-        let plans: BTreeSet<&PlanName> = plans.collect();
-        let is_on = |plan: &Option<PlanName>| plan.as_ref().is_some_and(|plan| plans.contains(plan));
-        let named = |tenants: &'_ [Tenant], others: &'_ [Tenant]| {
-            let has_changed = |tenant: &Tenant| {
-                let position = others.binary_search_by(|other| other.id.cmp(&tenant.id));
-                position.map_or(true, |position| others[position] != *tenant) || is_on(&tenant.plan)
-            };
-            let changed = tenants.iter().filter(|tenant| has_changed(tenant));
-            changed.map(|tenant| tenant.id.clone()).collect::<Vec<_>>()
-        };
-        let recorded =
-            self.records.tenants.all().filter(|record| is_on(&record.plan)).map(|record| record.id.clone());
-        let changed = named(&active.tenants, &document.tenants)
-            .into_iter()
-            .chain(named(&document.tenants, &active.tenants));
-        changed.chain(recorded).collect()
-    }
-
     /// Turns this into the state of a new single-member cluster, for recovery. Only the cluster ID and the
     /// members change: the secret, the configuration, and all spent and leased tokens are kept.
     pub fn reset_membership(&mut self, cluster_id: u128, id: RaftId, member: Member) {
@@ -344,6 +298,7 @@ impl State {
         }
         self.members = Members::default();
         self.members.insert(id, member);
+        self.record_usage_gap();
         self.end_holders(|_| true);
     }
 

@@ -13,7 +13,7 @@ mod table_parts;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use config::ids::NodeName;
+use config::ids::{NodeName, TenantId};
 use config::quota::Limit;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -36,7 +36,7 @@ use super::records::contracts::ContractChunk;
 use super::records::idempotency::{IdempotencyKey, IdempotencyRecord, Origin};
 use super::records::keyring::operators::Operator;
 use super::records::keyring::{ApiKey, RevocationTarget};
-use super::records::tenants::TenantRecord;
+use super::records::tenants::{TenantRecord, TenantStatus};
 use super::revisions::{RevisionHistory, RevisionNote, StoredRevision, Trial};
 use super::{ClusterIdentity, State};
 use crate::secret::SecretKey;
@@ -125,6 +125,8 @@ pub enum PartV1 {
     ContractRevisions(String, BTreeSet<Revision>),
     /// From protocol 5: rate shares of the preceding buckets.
     RateShares(SharePartV1),
+    /// From protocol 6: the suspensions and scheduled changes of at most `PART_MAX` tenants.
+    TenantStatuses(Vec<(TenantId, TenantStatus)>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

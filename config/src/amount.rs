@@ -26,6 +26,10 @@ pub enum BadAmount {
     /// The unit is not a currency.
     #[error("the amount is not a whole number")]
     Fractional,
+    #[error("the amount is not a soft limit such as {{included: 10000, up_to: 50000}}")]
+    NotASoftLimit,
+    #[error("`up_to` is less than `included`")]
+    BelowIncluded,
 }
 
 impl From<BadAmount> for Expected {
@@ -36,6 +40,10 @@ impl From<BadAmount> for Expected {
             BadAmount::TooPrecise => format!("at most {PLACES_MAX} decimal places"),
             BadAmount::TooLarge { max } => format!("an amount of at most {max}"),
             BadAmount::Fractional => "a whole number, because only money has fractions".to_owned(),
+            BadAmount::NotASoftLimit => "a soft limit such as {included: 10000, up_to: 50000}".to_owned(),
+            BadAmount::BelowIncluded => {
+                "an `up_to` of at least `included`, because it bounds the whole usage".to_owned()
+            }
         };
         Self { expected, help: None }
     }
@@ -124,6 +132,47 @@ pub enum Amount {
     Finite(Decimal),
     /// Nothing is rejected, but usage is counted.
     Unlimited,
+    /// Only for calendar quotas.
+    Soft(SoftLimit),
+}
+
+/// A limit beyond which requests are admitted and billed as overage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct SoftLimit {
+    pub included: Decimal,
+    /// The bound of the whole usage, at least `included`. `None` if unlimited.
+    pub up_to: Option<Decimal>,
+}
+
+impl SoftLimit {
+    /// # Errors
+    /// `BelowIncluded`, or `NotASoftLimit` unless `included` is a number and `up_to` is a number or unlimited.
+    pub fn new(included: Amount, up_to: Amount) -> Result<Self, BadAmount> {
+        match (included, up_to) {
+            (Amount::Finite(included), Amount::Finite(up_to)) if up_to < included => {
+                Err(BadAmount::BelowIncluded)
+            }
+            (Amount::Finite(included), Amount::Finite(_) | Amount::Unlimited) => {
+                Ok(Self { included, up_to: up_to.finite() })
+            }
+            _ => Err(BadAmount::NotASoftLimit),
+        }
+    }
+
+    /// Reads `included: 10, up_to: 50`, in either order.
+    fn parse_fields(text: &str) -> Result<Self, BadAmount> {
+        let fields: [&str; 2] = text.split_once(',').ok_or(BadAmount::NotASoftLimit)?.into();
+        let field = |name: &str| {
+            let value = fields.iter().find_map(|field| field.trim().strip_prefix(name)?.strip_prefix(':'));
+            Amount::parse_hard(value.ok_or(BadAmount::NotASoftLimit)?)
+        };
+        Self::new(field("included")?, field("up_to")?)
+    }
+
+    /// `up_to` as a hard limit.
+    pub fn bound(self) -> Amount {
+        self.up_to.map_or(Amount::Unlimited, Amount::Finite)
+    }
 }
 
 impl Amount {
@@ -131,22 +180,39 @@ impl Amount {
         Self::Finite(Decimal::whole(whole))
     }
 
-    /// Reads a [`Decimal`] or `unlimited`.
+    /// Reads a [`Decimal`], `unlimited`, or `{included: 10, up_to: 50}`.
     ///
     /// # Errors
-    /// As for [`Decimal::parse`].
+    /// As for [`Decimal::parse`] and [`SoftLimit::new`].
     pub fn parse(text: &str) -> Result<Self, BadAmount> {
+        let Some(fields) = text.trim().strip_prefix('{') else { return Self::parse_hard(text) };
+        SoftLimit::parse_fields(fields.strip_suffix('}').ok_or(BadAmount::NotASoftLimit)?).map(Self::Soft)
+    }
+
+    fn parse_hard(text: &str) -> Result<Self, BadAmount> {
         if text.trim().eq_ignore_ascii_case("unlimited") {
             return Ok(Self::Unlimited);
         }
         Decimal::parse(text).map(Self::Finite)
     }
 
-    /// `None` if unlimited.
+    /// The included amount of a soft limit.
+    pub fn included(self) -> Option<Decimal> {
+        if let Self::Soft(soft) = self { Some(soft.included) } else { None }
+    }
+
+    /// # Errors
+    /// As for [`Unit::scale`], if one of its numbers is not valid in `unit`.
+    pub fn check_in(self, unit: Unit) -> Result<(), BadAmount> {
+        self.finite().into_iter().chain(self.included()).try_for_each(|amount| unit.scale(amount).map(drop))
+    }
+
+    /// The amount beyond which requests are rejected. `None` if unlimited.
     pub fn finite(self) -> Option<Decimal> {
         match self {
             Self::Finite(amount) => Some(amount),
             Self::Unlimited => None,
+            Self::Soft(soft) => soft.up_to,
         }
     }
 }
@@ -156,6 +222,7 @@ impl fmt::Display for Amount {
         match self {
             Self::Finite(amount) => amount.fmt(f),
             Self::Unlimited => f.write_str("unlimited"),
+            Self::Soft(soft) => write!(f, "{{included: {}, up_to: {}}}", soft.included, soft.bound()),
         }
     }
 }

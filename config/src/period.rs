@@ -2,6 +2,7 @@
 //!
 //! Instants are whole minutes since the Unix epoch.
 
+mod anchor;
 #[cfg(test)]
 mod tests;
 mod time_zone;
@@ -13,9 +14,8 @@ use jiff::tz::{AmbiguousOffset, Offset};
 use jiff::{Timestamp, ToSpan};
 use serde::{Deserialize, Serialize};
 
+pub use self::anchor::{BillingAnchor, Cycle};
 pub use self::time_zone::TimeZone;
-use crate::amount::serialized_as_string;
-use crate::diagnostic::Expected;
 
 /// 9999-01-01. Later instants count as this one, so that every period's end is a valid date.
 const MINUTE_MAX: u32 = 4_222_846_080;
@@ -32,18 +32,21 @@ pub enum PeriodKind {
     Week,
     /// From the 1st, or from the day of the billing anchor.
     Month,
+    /// From January 1, or from the month and day of the billing anchor.
+    Year,
     /// One period without an end, for prepaid credit.
     Never,
 }
 
 impl PeriodKind {
     /// The YAML spelling of each variant.
-    pub const WORDS: [(&str, Self); 6] = [
+    pub const WORDS: [(&str, Self); 7] = [
         ("minute", Self::Minute),
         ("hour", Self::Hour),
         ("day", Self::Day),
         ("week", Self::Week),
         ("month", Self::Month),
+        ("year", Self::Year),
         ("never", Self::Never),
     ];
 
@@ -53,10 +56,14 @@ impl PeriodKind {
 
     /// Whether the periods start at local midnight.
     pub fn uses_time_zone(self) -> bool {
-        matches!(self, Self::Day | Self::Week | Self::Month)
+        matches!(self, Self::Day | Self::Week | Self::Month | Self::Year)
     }
 
-    /// The period that contains `minute`. Only months use the anchor.
+    pub fn uses_anchor(self) -> bool {
+        matches!(self, Self::Month | Self::Year)
+    }
+
+    /// The period that contains `minute`. Only months and years use the anchor.
     pub fn at(self, minute: u32, zone: &TimeZone, anchor: Option<BillingAnchor>) -> Period {
         let minute = minute.min(MINUTE_MAX);
         let fixed = |start, length| Period { kind: self, id: start, start, end: start + length };
@@ -64,12 +71,29 @@ impl PeriodKind {
             Self::Minute => fixed(minute, 1),
             Self::Hour => fixed(minute - minute % 60, 60),
             Self::Never => fixed(0, u32::MAX),
-            Self::Day | Self::Week | Self::Month => {
+            Self::Day | Self::Week | Self::Month | Self::Year => {
+                if let Some(time) =
+                    anchor.and_then(|anchor| anchor.minute_of_day).filter(|_| self.uses_anchor())
+                {
+                    return self.in_utc(minute, anchor, time.into());
+                }
                 let (first, next) = self.dates_around(local_date(minute, zone), anchor);
-                let id = to_minute(first.to_datetime(Time::midnight()), Offset::UTC);
-                Period { kind: self, id, start: start_of(first, zone), end: start_of(next, zone) }
+                Period {
+                    kind: self,
+                    id: utc_midnight(first),
+                    start: start_of(first, zone),
+                    end: start_of(next, zone),
+                }
             }
         }
+    }
+
+    /// The period that contains `minute`, if periods start at `minute_of_day` in UTC.
+    fn in_utc(self, minute: u32, anchor: Option<BillingAnchor>, minute_of_day: u32) -> Period {
+        let date = Offset::UTC.to_datetime(timestamp(minute.saturating_sub(minute_of_day))).date();
+        let (first, next) = self.dates_around(date, anchor);
+        let id = utc_midnight(first);
+        Period { kind: self, id, start: id + minute_of_day, end: utc_midnight(next) + minute_of_day }
     }
 
     /// The first date of the period that contains `date`, and that of the next period.
@@ -79,9 +103,13 @@ impl PeriodKind {
                 let monday = date.saturating_sub(date.weekday().to_monday_zero_offset().days());
                 (monday, monday.saturating_add(7.days()))
             }
-            Self::Month => {
-                let day = anchor.map_or(1, |anchor| anchor.0.day());
-                let start = |months_ahead: i32| {
+            Self::Month | Self::Year => {
+                let day = anchor.map_or(1, |anchor| anchor.date.day());
+                let to_anchor_month =
+                    i32::from(anchor.map_or(1, |anchor| anchor.date.month()) - date.month());
+                let start = |periods_ahead: i32| {
+                    let months_ahead =
+                        if self == Self::Year { 12 * periods_ahead + to_anchor_month } else { periods_ahead };
                     let month = date.first_of_month().saturating_add(months_ahead.months());
                     month.saturating_add((day.min(month.days_in_month()) - 1).days())
                 };
@@ -124,7 +152,9 @@ impl Period {
             PeriodKind::Minute | PeriodKind::Hour => {
                 format!("{}T{:02}:{:02}Z", start.date(), start.hour(), start.minute())
             }
-            PeriodKind::Day | PeriodKind::Week | PeriodKind::Month => start.date().to_string(),
+            PeriodKind::Day | PeriodKind::Week | PeriodKind::Month | PeriodKind::Year => {
+                start.date().to_string()
+            }
         }
     }
 }
@@ -135,44 +165,6 @@ impl fmt::Display for Period {
     }
 }
 
-/// A date on which one of a tenant's billing months starts. Serialized as `2026-01-31`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-pub struct BillingAnchor(Date);
-
-impl BillingAnchor {
-    /// # Errors
-    /// A description of the format, unless `text` is a date such as `2026-01-31`.
-    pub fn parse(text: &str) -> Result<Self, Expected> {
-        // With the year first, other separators are unambiguous.
-        let dashed = text.replace(['/', '.'], "-");
-        let date =
-            dashed.parse::<Date>().ok().filter(|date| date.year() >= 1970 && date.to_string() == dashed);
-        date.map(Self).ok_or_else(|| {
-            let help = if text.contains(':') {
-                Some("omit the time; a period starts at midnight in the quota's time zone")
-            } else {
-                text.contains(['/', '.'])
-                    .then_some("write the year first, because the order of day and month is ambiguous")
-            };
-            Expected { expected: "a date such as 2026-01-31".to_owned(), help: help.map(str::to_owned) }
-        })
-    }
-
-    /// The day of the month, 1 to 31. In a shorter month, the period starts on the last day.
-    pub fn day(self) -> u8 {
-        self.0.day().unsigned_abs()
-    }
-}
-
-impl fmt::Display for BillingAnchor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-serialized_as_string!(BillingAnchor: Expected);
-
 fn timestamp(minute: u32) -> Timestamp {
     Timestamp::from_second(i64::from(minute) * 60).unwrap_or(Timestamp::MAX)
 }
@@ -181,6 +173,10 @@ fn timestamp(minute: u32) -> Timestamp {
 fn to_minute(local: DateTime, offset: Offset) -> u32 {
     let second = offset.to_timestamp(local).unwrap_or(Timestamp::MAX).as_second();
     u32::try_from(second.max(0).unsigned_abs().div_ceil(60)).unwrap_or(u32::MAX)
+}
+
+fn utc_midnight(date: Date) -> u32 {
+    to_minute(date.to_datetime(Time::midnight()), Offset::UTC)
 }
 
 /// The latest date that has started, even if the clocks have since been set back across midnight.

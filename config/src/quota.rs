@@ -2,6 +2,7 @@
 //! their limits.
 
 mod limit_value;
+mod threshold;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,21 +10,21 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use self::limit_value::{OwnLimit, RateOrAmount};
-use crate::amount::Unit;
+use crate::amount::{Amount, Unit};
 use crate::declare::{choice, section};
 use crate::diagnostic::Expected;
 use crate::http::parse_header_name;
 use crate::identity::parse_claim_name;
 use crate::ids::{ModelName, PlanName, QuotaName, TenantId};
-use crate::kind::{DurationIn, Kind, Number, Words, map, name, short_or, text, texts};
+use crate::kind::{Boolean, DurationIn, Kind, Number, Words, map, name, short_or, text, texts};
 use crate::period::{BillingAnchor, Period, PeriodKind, TimeZone};
 use crate::reader::{ConfigValue, Diagnostics, Fields, nearest};
 use crate::section::{OwnName, Partial, Section, one_key};
 use crate::shape::Shape;
-use crate::units::Percentage;
 use crate::yaml::Value;
 
 pub use self::limit_value::LimitValue;
+pub use self::threshold::Threshold;
 pub use crate::limit::{BadLimit, Limit};
 
 choice! {
@@ -92,7 +93,7 @@ pub enum OnQuorumLoss {
 pub enum Mode {
     #[default]
     Enforce,
-    /// A request over the limit is admitted, and counted as overage.
+    /// A dry run: a request over the limit is admitted and reported.
     Shadow,
 }
 
@@ -138,12 +139,12 @@ section! {
         /// are not allowed.
         key: Vec<KeyPart> = QuotaKey.required(),
         /// The default limit, used unless the tenant or its plan overrides it: a rate, or with `period` an
-        /// amount or `unlimited`.
+        /// amount, `unlimited` or a soft limit.
         limit: LimitValue = OwnLimit,
         /// Makes it a calendar quota, whose usage starts at 0 in each period. Weeks start on Monday. `never` is for
         /// prepaid credit.
         period: Option<PeriodKind> = Words(&PeriodKind::WORDS).optional("a rate limit or a concurrency limit").since(4),
-        /// The time zone in which a `day`, `week` or `month` starts.
+        /// The time zone in which a `day`, `week`, `month` or `year` starts.
         time_zone: TimeZone = text(TimeZone::parse).or_empty("`UTC`").since(4),
         /// What the quota counts. Money requires a `period`.
         unit: Unit = text(Unit::parse).or("requests").since(4),
@@ -154,8 +155,15 @@ section! {
         on_crash: OnCrash = Words(&[("deduct", OnCrash::Deduct), ("forgive", OnCrash::Forgive)]).or("deduct").since(4),
         /// The number of past periods whose usage is kept. Requires a `period`.
         keep_periods: u32 = Number(1..=400).or("1").since(4),
-        /// Percentages of the limit at which a webhook is sent, once per key and period. Requires a `period`.
-        notify_at: Vec<Percentage> = texts(text(Percentage::parse), 8).or_empty("none").since(4),
+        /// Percentages of the limit, or of a soft limit's included amount, at which a webhook is sent. Requires a `period`.
+        notify_at: Vec<Threshold> = texts(text(Threshold::parse), 8).or_empty("none").since(4),
+        /// Sends a webhook for each usage row that becomes final. Requires a `period`.
+        notify_final: bool = Boolean.or("false").since(6),
+        /// A quota with `period: never` and the same key and unit, which pays for a request when this one is exhausted.
+        /// Requires a `period`.
+        overflow: Option<QuotaName> = name(QuotaName::parse).optional("requests are rejected").since(6),
+        /// The quota's previous name. The quota keeps its usage, credit and history, and the limits of tenant records.
+        renamed_from: Option<QuotaName> = name(QuotaName::parse).optional("a new name starts a new quota").since(6),
         /// How long a request may wait for tokens, amounts or slots that another node or request holds.
         wait: Option<Duration> = DurationIn(Duration::ZERO..=Duration::from_secs(10))
             .optional("six times the leader's response time, 250ms to 2.5s; 2.5s with `period`; 1s with `concurrent`")
@@ -225,10 +233,20 @@ impl Quota {
         match (self.limit, limit) {
             (LimitValue::Rate(_), LimitValue::Rate(_)) => true,
             (LimitValue::Amount(_), LimitValue::Amount(amount)) => {
-                amount.finite().is_none_or(|amount| self.unit.scale(amount).is_ok())
+                amount.check_in(self.unit).is_ok() && (amount.included().is_none() || self.period.is_some())
             }
             _ => false,
         }
+    }
+
+    /// Whether `limit` exempts a tenant from this rate limit.
+    pub fn is_lifted_by(&self, limit: LimitValue) -> bool {
+        self.kind() == QuotaKind::Rate && limit == Amount::Unlimited.into()
+    }
+
+    /// The name under which the cluster stores the quota's usage.
+    pub fn original_name(&self) -> &QuotaName {
+        self.renamed_from.as_ref().unwrap_or(&self.name)
     }
 
     /// Whether the quota is charged before authentication, because its key does not depend on the credential.
@@ -258,8 +276,9 @@ section! {
         plan: Option<PlanName> = name(|plan| PlanName::parse(&plan.to_ascii_lowercase())).optional("none").always_stored(),
         /// The tenant's own limits. They take precedence over its plan's.
         limits: BTreeMap<QuotaName, LimitValue> = map(QuotaName::parse, RateOrAmount, 1_000).or_empty("none").always_stored(),
-        /// A date on which one of the tenant's billing months starts. Its quotas with `period: month` start on that day
-        /// of each month, or on the last day of a shorter month.
+        /// A date or time at which one of the tenant's billing periods starts. Its quotas with `period: month` or `year` start
+        /// on that day, or on the last day of a shorter month. A date means midnight in the quota's time zone. A time such as
+        /// `2026-01-31T14:30Z` recurs in UTC.
         billing_anchor: Option<BillingAnchor> = text(BillingAnchor::parse).optional("months start on the 1st").since(4),
     }
 }

@@ -13,6 +13,8 @@ use crate::findings::Findings;
 use crate::gateway::GatewayConfiguration;
 use crate::ids::TenantId;
 use crate::path::has_trailing_slash;
+use crate::period::{BillingAnchor, PeriodKind};
+use crate::quota::Threshold;
 use crate::route::Route;
 
 impl GatewayConfiguration {
@@ -55,6 +57,15 @@ impl GatewayConfiguration {
         }
         if self.routes.iter().flat_map(|route| &route.cors).chain(&self.cors).any(Cors::has_app_origin) {
             findings.versioned_keys.insert(("origins with an app scheme", 4));
+        }
+        if self.quotas.iter().any(|quota| quota.period == Some(PeriodKind::Year)) {
+            findings.versioned_keys.insert(("period: year", 6));
+        }
+        if self.quotas.iter().flat_map(|quota| &quota.notify_at).any(|share| *share > Threshold::WHOLE) {
+            findings.versioned_keys.insert(("notify_at above 100%", 6));
+        }
+        if self.tenants.iter().filter_map(|tenant| tenant.billing_anchor).any(BillingAnchor::has_time) {
+            findings.versioned_keys.insert(("billing_anchor with a time", 6));
         }
         let newer = findings.versioned_keys.into_iter().filter(|(_, since)| *since > protocol);
         let names: BTreeSet<&str> = newer.map(|(name, _)| name).collect();

@@ -165,14 +165,7 @@ impl Percentage {
     /// # Errors
     /// [`BadUnit`] for anything else, including 0% and more than 100%.
     pub fn parse(text: &str) -> Result<Self, BadUnit> {
-        let read = || {
-            let percent = text.strip_suffix('%')?.trim_end();
-            let (whole, places) = percent.split_once('.').unwrap_or((percent, "0"));
-            let scale = 10_u64.checked_pow(4_u32.checked_sub(u32::try_from(places.len()).ok()?)?)?;
-            let millionths = number(whole)?.checked_mul(10_000)?.checked_add(number(places)? * scale)?;
-            Self::try_from(u32::try_from(millionths).ok()?).ok()
-        };
-        read().ok_or_else(|| bad(text, PART_RULE))
+        millionths(text).and_then(|it| Self::try_from(it).ok()).ok_or_else(|| bad(text, PART_RULE))
     }
 
     /// Whether a uniformly distributed `point` falls within this percentage of the `u64` range, counted from
@@ -180,6 +173,14 @@ impl Percentage {
     pub fn contains(self, point: u64) -> bool {
         (u128::from(point) * u128::from(Self::WHOLE)) >> 64 < u128::from(self.0)
     }
+}
+
+/// Reads a percentage with up to four decimal places.
+pub(crate) fn millionths(text: &str) -> Option<u32> {
+    let percent = text.strip_suffix('%')?.trim_end();
+    let (whole, places) = percent.split_once('.').unwrap_or((percent, "0"));
+    let scale = 10_u64.checked_pow(4_u32.checked_sub(u32::try_from(places.len()).ok()?)?)?;
+    u32::try_from(number(whole)?.checked_mul(10_000)?.checked_add(number(places)? * scale)?).ok()
 }
 
 impl TryFrom<u32> for Percentage {

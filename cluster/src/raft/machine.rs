@@ -186,7 +186,7 @@ pub(crate) fn check_protocol(protocol: u16, protocol_max: u16) -> Result<(), Fat
 fn is_adjustment(command: &Command) -> bool {
     let Command::Stamped(Stamped { accounts: Some(change), .. }) = command else { return false };
     matches!(change.calendar, Some(CalendarChange::SetBack(_)))
-        || change.commands.iter().any(|command| matches!(command, AccountCommand::Adjust(_)))
+        || change.commands.iter().any(AccountCommand::is_adjustment)
 }
 
 /// Emits history events for unusual outcomes. `ended` is the number of tokens booked as spent because their

@@ -35,8 +35,9 @@ pub(crate) enum Proposal {
     SetBack,
 }
 
-fn is_supported(raft_node: &RaftNode) -> bool {
-    raft_node.shared.replicated.lock().state.protocol() >= ACCOUNTS_SINCE
+fn is_supported(raft_node: &RaftNode, proposal: &Proposal) -> bool {
+    let since = if let Proposal::Command(command) = proposal { command.protocol() } else { ACCOUNTS_SINCE };
+    raft_node.shared.replicated.lock().state.protocol() >= since
 }
 
 /// One attempt.
@@ -58,8 +59,9 @@ pub(super) async fn send(context: &Context, proposal: Proposal) -> Result<Commit
 /// Retries until the proposal is committed, then waits for this node's view to show it.
 pub(super) async fn propose(context: &Context, proposal: Proposal) -> Result<CommittedV1, ProposeError> {
     let raft_node = context.raft_node().ok_or(ProposeError::NoLeader)?;
-    if !is_supported(&raft_node) {
-        return Err(too_old("calendar quotas"));
+    if !is_supported(&raft_node, &proposal) {
+        let is_void = matches!(proposal, Proposal::Command(AccountCommand::Void(..)));
+        return Err(too_old(if is_void { "voiding grants" } else { "calendar quotas" }));
     }
     if matches!(&proposal, Proposal::Command(command) if !command.is_within_limits()) {
         return Err(ProposeError::Rejected(
@@ -102,7 +104,7 @@ async fn commit(
     proposal: Proposal,
 ) -> Result<CommittedV1, LeaseError> {
     // Older nodes could not decode the entry.
-    if !is_supported(raft_node) {
+    if !is_supported(raft_node, &proposal) {
         return Err(LeaseError::NotLeader);
     }
     let request = match proposal {

@@ -4,9 +4,10 @@ use std::future::Future;
 use std::sync::Arc;
 
 use state::accounts::{
-    AccountCommand, AccountId, AccountOutcome, Accounts, AdjustError, Adjusted, Adjustment,
+    AccountCommand, AccountOutcome, Accounts, AdjustError, Adjusted, Adjustment, Delivered,
 };
 use state::calendar::VoterClocks;
+use state::ids::LimitId;
 use state::lease::LeaseError;
 use tokio::sync::{oneshot, watch};
 
@@ -15,7 +16,7 @@ use super::run::Request;
 use super::{ProposeError, Replica};
 use crate::peer::message::accounts::CommittedV1;
 
-/// The response of the cluster to a grant or reset.
+/// The response of the cluster to a grant, reset or void.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AdjustResponse {
     pub result: Result<Adjusted, AdjustError>,
@@ -54,7 +55,19 @@ impl Replica {
     /// # Errors
     /// See [`ProposeError`]. It is safe to repeat the adjustment with the same ID.
     pub async fn adjust_account(&self, adjustment: Adjustment) -> Result<AdjustResponse, ProposeError> {
-        let committed = self.propose_accounts(Proposal::Command(AccountCommand::Adjust(adjustment))).await?;
+        self.adjust(AccountCommand::Adjust(adjustment)).await
+    }
+
+    /// Takes back what is left of a grant. Returns as [`Replica::adjust_account`] does.
+    ///
+    /// # Errors
+    /// See [`ProposeError`]. It is safe to repeat.
+    pub async fn void_grant(&self, quota: LimitId, id: Arc<str>) -> Result<AdjustResponse, ProposeError> {
+        self.adjust(AccountCommand::Void(quota, id)).await
+    }
+
+    async fn adjust(&self, command: AccountCommand) -> Result<AdjustResponse, ProposeError> {
+        let committed = self.propose_accounts(Proposal::Command(command)).await?;
         match committed.outcome {
             AccountOutcome::Adjusted(result) => {
                 Ok(AdjustResponse { result, unconfirmed: committed.unconfirmed })
@@ -63,12 +76,14 @@ impl Replica {
         }
     }
 
-    /// Records that webhooks were sent for at most [`AccountCommand::ITEMS_MAX`] accounts, each up to a share of its limit in millionths.
+    /// Records that webhooks were sent for at most [`AccountCommand::ITEMS_MAX`] accounts.
     ///
     /// # Errors
     /// See [`ProposeError`].
-    pub async fn mark_notified(&self, marks: Vec<(AccountId, u32)>) -> Result<(), ProposeError> {
-        self.propose_accounts(Proposal::Command(AccountCommand::MarkNotified(marks))).await.map(drop)
+    pub async fn mark_delivered(&self, marks: Vec<Delivered>) -> Result<(), ProposeError> {
+        self.propose_accounts(Proposal::Command(AccountCommand::delivered(marks, self.view().protocol)))
+            .await
+            .map(drop)
     }
 
     /// Sets a calendar that is ahead of the voters' clocks back to them. Returns the members that have not confirmed it.

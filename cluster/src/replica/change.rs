@@ -8,7 +8,7 @@ use config::gateway::GatewayConfiguration;
 use config::ids::TenantId;
 use state::audit::AuditEntry;
 use state::codec;
-use state::command::{Command, ConfigChange, Outcome};
+use state::command::{BILLING_SINCE, Command, ConfigChange, Outcome};
 use state::contracts::ContractChunk;
 use state::idempotency::{IdempotencyChange, IdempotencyStatus};
 use state::ids::Revision;
@@ -68,8 +68,20 @@ impl Change {
         }
     }
 
+    fn needs_billing(&self) -> bool {
+        match self {
+            Self::TenantUpdate(update) => update.set.needs_billing(),
+            change => matches!(change, Self::Tenants(change) if change.needs_billing()),
+        }
+    }
+
     fn is_conditional_update(&self) -> bool {
-        matches!(self, Self::TenantUpdate(TenantUpdate { expected: Some(_), .. }))
+        match self {
+            Self::Tenants(TenantsChange::Merge(updates)) => {
+                updates.iter().any(|update| update.expected.is_some())
+            }
+            change => matches!(change, Self::TenantUpdate(TenantUpdate { expected: Some(_), .. })),
+        }
     }
 
     /// A configuration is checked before it is proposed, together with its keys.
@@ -113,6 +125,9 @@ pub(crate) async fn propose(context: &Context, change: Change) -> Result<Applied
     }
     if protocol < TenantsChange::V2_SINCE && change.has_amounts_or_anchor() {
         return Err(too_old("tenant records with amounts or a billing anchor"));
+    }
+    if protocol < BILLING_SINCE && change.needs_billing() {
+        return Err(too_old("soft limits, billing anchors with a time, suspensions and scheduled changes"));
     }
     if protocol < ContractChunk::SINCE && matches!(change, Change::Contract(_)) {
         return Err(too_old("contracts"));

@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
+use config::ids::PlanName;
 use serde::{Deserialize, Serialize};
 
 use super::ids::{AccountId, HolderId, Minute};
 use super::label::Label;
 use super::models::ModelUsage;
+use super::notices::Events;
+use super::terms::{EarlierTerms, Terms};
 use crate::digest::Digester;
 use crate::ids::ClusterTime;
 
@@ -16,15 +19,42 @@ pub struct Account {
     pub(super) label: Label,
     /// The effective limit when the account was last updated during its period. It applies once the period has ended.
     pub(super) limit: u64,
+    /// What is billed and counts against the limit, including the overage of a soft limit.
     pub(super) used: u64,
     /// The number of crashed holders whose allowance the account has lost. Recorded once the period is final, so that those
     /// holders can be forgotten.
     pub(super) crashes: u32,
     details: Option<Arc<Details>>,
+    /// Snapshots store it beside the account.
+    #[serde(skip)]
+    pub(super) billing: Option<Arc<Billing>>,
 }
+
+/// What an account records from protocol 6. This is also the layout in snapshots.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Billing {
+    pub(super) plan: Option<PlanName>,
+    pub(super) included: Option<u64>,
+    /// Oldest first.
+    pub(super) earlier_terms: Vec<EarlierTerms>,
+    /// What was beyond [`Account::covered`] when it was booked, since the last reset.
+    pub(super) excess: u64,
+    pub(super) overage_before_reset: u64,
+    pub(super) events: Events,
+}
+
+static NO_BILLING: Billing = Billing {
+    plan: None,
+    included: None,
+    earlier_terms: Vec::new(),
+    excess: 0,
+    overage_before_reset: 0,
+    events: Events::NONE,
+};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Details {
+    /// What a shadow quota would have rejected. From protocol 6, only concurrency limits add to it.
     pub overage: u64,
     /// The calendar when overage was last booked.
     pub overage_at: Minute,
@@ -77,14 +107,29 @@ pub(super) fn details_of(account: Option<&Account>) -> &Details {
 }
 
 impl Details {
+    /// The sum of the grants, without resets.
+    pub fn topped_up(&self) -> u64 {
+        self.granted - self.restored
+    }
+
     pub fn lease(&self, holder: HolderId) -> Option<&Lease> {
         self.leases.iter().find(|lease| lease.holder == holder)
     }
 }
 
 impl Account {
-    pub(super) fn new(label: Label, limit: u64) -> Self {
-        Self { label, limit, used: 0, crashes: 0, details: None }
+    pub(super) fn new(label: Label, terms: Terms) -> Self {
+        let mut account = Self { label, limit: 0, used: 0, crashes: 0, details: None, billing: None };
+        account.set_terms(terms);
+        account
+    }
+
+    pub(super) fn billing(&self) -> &Billing {
+        self.billing.as_deref().unwrap_or(&NO_BILLING)
+    }
+
+    pub(super) fn billing_mut(&mut self) -> &mut Billing {
+        Arc::make_mut(self.billing.get_or_insert_with(|| Arc::new(NO_BILLING.clone())))
     }
 
     pub(super) fn details(&self) -> &Details {
@@ -98,6 +143,7 @@ impl Account {
     /// Frees the details if they are all at their defaults.
     pub(super) fn compact(&mut self) {
         self.details.take_if(|details| **details == NO_DETAILS);
+        self.billing.take_if(|billing| **billing == NO_BILLING);
     }
 
     /// Replaces the lease of `lease.holder`.
@@ -119,7 +165,7 @@ impl Account {
     }
 
     pub(super) fn is_notice_pending(&self) -> bool {
-        self.details().reached > self.details().notified
+        self.details().reached > self.details().notified || self.billing().events.is_any_due()
     }
 
     pub(super) fn digest(&self, id: AccountId) -> u64 {
@@ -150,6 +196,6 @@ impl Account {
                 digester.bytes(model.as_bytes()).number(amount);
             }
         }
-        digester.finish()
+        digester.unless_default(&self.billing).finish()
     }
 }

@@ -1,117 +1,16 @@
-//! Grants and resets, and the IDs that make them idempotent.
+//! Applies grants, resets and voids.
+
+use std::collections::BTreeMap;
 
 use config::amount::Unit;
-use serde::{Deserialize, Serialize};
 use world::capacity::Usage;
 
 use super::change::{AdjustError, Adjusted, Adjustment, AdjustmentKind};
-use super::ids::{AccountId, Minute, PeriodId};
-use super::quotas::DAY;
-use super::shares::{Shares, owner};
+use super::ids::{AccountId, PeriodId};
+use super::receipts::{AdjustmentId, GrantEntry, Receipt};
+use super::shares::owner;
 use super::{Accounts, UNLIMITED};
-use crate::digest::Digester;
-use crate::paged::{PageKey, Paged};
-
-/// Maximum number of remembered IDs.
-const IDS_MAX: u64 = 1 << 20;
-const ID_RETENTION: Minute = 35 * DAY;
-const PAGES: usize = 1 << 12;
-
-/// A hash of an adjustment's quota and ID.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct AdjustmentId([u64; 2]);
-
-impl AdjustmentId {
-    fn of(adjustment: &Adjustment) -> Self {
-        let half = |salt| {
-            Digester::new()
-                .number(salt)
-                .number(adjustment.key.limit.0)
-                .bytes(adjustment.id.as_bytes())
-                .finish()
-        };
-        Self([0, 1].map(half))
-    }
-}
-
-impl PageKey for AdjustmentId {
-    fn number(&self) -> u64 {
-        self.0[0]
-    }
-}
-
-/// An applied adjustment. This is also the layout in snapshots.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Receipt {
-    account: AccountId,
-    amount: u64,
-    is_reset: bool,
-    applied_at: Minute,
-}
-
-impl Receipt {
-    fn kind(&self) -> AdjustmentKind {
-        if self.is_reset { AdjustmentKind::Reset } else { AdjustmentKind::Grant(self.amount) }
-    }
-
-    fn digest(&self, id: AdjustmentId) -> u64 {
-        let mut digester = Digester::new();
-        self.account.digest(&mut digester);
-        digester.number(id.0[0]).number(id.0[1]).number(self.amount);
-        digester.number(self.is_reset.into()).number(self.applied_at.into()).finish()
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Receipts {
-    by_id: Paged<AdjustmentId, Receipt>,
-    shares: Shares,
-    /// Wrapping sum of the receipts' digests.
-    pub digest: u64,
-    /// The last receipt that was checked for expiry.
-    pub cursor: Option<AdjustmentId>,
-}
-
-impl Default for Receipts {
-    fn default() -> Self {
-        Self::with_capacity(IDS_MAX)
-    }
-}
-
-impl Receipts {
-    pub fn with_capacity(ids_max: u64) -> Self {
-        Self { by_id: Paged::new(PAGES), shares: Shares::new(ids_max), digest: 0, cursor: None }
-    }
-
-    pub fn iter(&self) -> impl Iterator<Item = (AdjustmentId, Receipt)> {
-        self.by_id.iter().copied()
-    }
-
-    pub fn insert(&mut self, id: AdjustmentId, receipt: Receipt) {
-        self.remove(id);
-        self.digest = self.digest.wrapping_add(receipt.digest(id));
-        self.shares.add(Some(owner(receipt.account.key)));
-        self.by_id.set(id, receipt);
-    }
-
-    fn remove(&mut self, id: AdjustmentId) {
-        if let Some(receipt) = self.by_id.remove(&id) {
-            self.digest = self.digest.wrapping_sub(receipt.digest(id));
-            self.shares.remove(Some(owner(receipt.account.key)));
-        }
-    }
-
-    /// Checks the next `budget` receipts, and drops those that have expired.
-    pub fn sweep(&mut self, minute: Minute, budget: usize) {
-        let visited: Vec<_> = self.by_id.iter_after(self.cursor).take(budget).copied().collect();
-        self.cursor = visited.last().filter(|_| visited.len() == budget).map(|(id, _)| *id);
-        for (id, receipt) in visited {
-            if minute.saturating_sub(receipt.applied_at) > ID_RETENTION {
-                self.remove(id);
-            }
-        }
-    }
-}
+use crate::ids::LimitId;
 
 impl Accounts {
     /// How full the table of grant and reset IDs is.
@@ -121,8 +20,8 @@ impl Accounts {
 
     pub(super) fn adjust(&mut self, adjustment: &Adjustment) -> Result<Adjusted, AdjustError> {
         let key = adjustment.key;
-        let id = AdjustmentId::of(adjustment);
-        if let Some(receipt) = self.receipts.by_id.get(&id) {
+        let id = AdjustmentId::of(key.limit, &adjustment.id);
+        if let Some(receipt) = self.receipts.get(id) {
             if (receipt.account.key, receipt.kind()) != (key, adjustment.kind) {
                 return Err(AdjustError::Conflict);
             }
@@ -131,7 +30,7 @@ impl Accounts {
         let quota = self.quotas.get(key.limit);
         let quota = quota.filter(|quota| !quota.is_concurrency() && quota.schedule.removed_at.is_none());
         let quota = quota.ok_or(AdjustError::UnknownQuota)?;
-        let period = quota.terms(key).1.ok_or(AdjustError::NoCalendar)?;
+        let period = self.period_of(key, 0).ok_or(AdjustError::NoCalendar)?;
         let account_id = AccountId { key, period };
         if !self.receipts.shares.has_room(Some(owner(key))) {
             return Err(AdjustError::TooManyIds);
@@ -144,21 +43,32 @@ impl Accounts {
         let amount = match adjustment.kind {
             AdjustmentKind::Grant(amount) => amount,
             AdjustmentKind::Reset => {
-                let remaining = self.balance(quota, period, account.limit, Some(&account)).remaining;
+                let remaining = self.balance(quota, account_id, &account).remaining;
                 let details = account.details();
-                let target = i128::from(account.limit) + i128::from(details.granted - details.restored);
+                let target = i128::from(account.limit) + i128::from(details.topped_up());
                 u64::try_from((target - remaining).max(0)).unwrap_or(UNLIMITED)
             }
         };
+        let is_reset = adjustment.kind == AdjustmentKind::Reset;
+        let mut entry = GrantEntry::default();
+        if self.has_billing {
+            entry.id = Some(adjustment.id.clone());
+            entry.granted_before = account.details().topped_up();
+            if is_reset {
+                account.freeze_overage();
+            }
+            if is_reset || period == PeriodId::ENDLESS {
+                self.restart_thresholds(quota, account_id, &mut account);
+            }
+        }
         let details = account.details_mut();
         let granted = details.granted.checked_add(amount).filter(|granted| *granted <= Unit::SCALED_MAX);
         details.granted = granted.ok_or(AdjustError::Overflow)?;
-        let is_reset = adjustment.kind == AdjustmentKind::Reset;
         if is_reset {
             details.restored += amount;
         }
-        // Prepaid credit has no next period, so a top-up enables its webhooks again.
-        if period == PeriodId::ENDLESS {
+        // Before protocol 6, only a top-up of prepaid credit enables webhooks again.
+        if period == PeriodId::ENDLESS && !self.has_billing {
             details.reached = 0;
             let reached = self.reached_share(quota, account_id, &account);
             let details = account.details_mut();
@@ -167,8 +77,74 @@ impl Accounts {
         self.update_constraint(quota, account_id, &mut account, false);
         self.save(account_id, account);
 
-        self.receipts
-            .insert(id, Receipt { account: account_id, amount, is_reset, applied_at: self.calendar.minute });
+        self.receipts.insert(
+            id,
+            Receipt { account: account_id, amount, is_reset, applied_at: self.calendar.minute, entry },
+        );
         Ok(Adjusted { account: account_id, amount, is_repeat: false })
+    }
+
+    pub(super) fn void(&mut self, quota: LimitId, id: &str) -> Result<Adjusted, AdjustError> {
+        let id = AdjustmentId::of(quota, id);
+        let mut receipt = self.receipts.get(id).cloned().ok_or(AdjustError::UnknownGrant)?;
+        let account = receipt.account;
+        if let Some((_, amount)) = receipt.entry.voided {
+            return Ok(Adjusted { account, amount, is_repeat: true });
+        }
+        if receipt.is_reset {
+            return Err(AdjustError::NotAGrant);
+        }
+        if self.has_ended(account) {
+            return Err(AdjustError::Expired);
+        }
+        let amount = self.left_of(&receipt, true);
+        self.change_granted(account, account, |granted| granted - amount);
+        let end = receipt.entry.granted_before + receipt.amount;
+        for (id, mut newer) in
+            self.receipts.grants_where(|it| it.account == account && it.entry.granted_before >= end)
+        {
+            newer.entry.granted_before -= amount;
+            self.receipts.insert(id, newer);
+        }
+        receipt.entry.voided = Some((self.calendar.minute, amount));
+        self.receipts.insert(id, receipt);
+        Ok(Adjusted { account, amount, is_repeat: false })
+    }
+
+    /// Changes the sum of an account's grants. If the account is new, it gets the label of `like`.
+    fn change_granted(&mut self, id: AccountId, like: AccountId, change: impl FnOnce(u64) -> u64) {
+        let Some((quota, like)) = self.quotas.get(id.key.limit).zip(self.store.get(like)) else { return };
+        let mut account = self.open(quota, id, Some(&like.label));
+        let details = account.details_mut();
+        details.granted = change(details.granted);
+        self.update_constraint(quota, id, &mut account, false);
+        self.save(id, account);
+    }
+
+    /// After the calendar was set back: moves the grants of periods that have not begun to the current ones.
+    pub(super) fn move_grants_back(&mut self) {
+        let minute = self.calendar.minute;
+        for (id, mut receipt) in self.receipts.grants_where(|it| it.account.period.start() > minute) {
+            let from = receipt.account;
+            let Some(period) = self.period_of(from.key, 0) else { continue };
+            let amount = receipt.net().min(self.topped_up(from));
+            receipt.account.period = period;
+            receipt.applied_at = minute;
+            receipt.entry.granted_before = self.topped_up(receipt.account);
+            self.change_granted(receipt.account, from, |granted| granted.saturating_add(amount));
+            self.change_granted(from, from, |granted| granted - amount);
+            self.receipts.insert(id, receipt);
+        }
+    }
+
+    /// Orders the grants from before protocol 6. The remembered ones are the newest of their account.
+    pub(super) fn order_grants(&mut self) {
+        let mut totals = BTreeMap::new();
+        for (id, mut receipt) in self.receipts.grants_where(|_| true).into_iter().rev() {
+            let total = totals.entry(receipt.account).or_insert_with(|| self.topped_up(receipt.account));
+            *total = total.saturating_sub(receipt.amount);
+            receipt.entry.granted_before = *total;
+            self.receipts.insert(id, receipt);
+        }
     }
 }

@@ -3,10 +3,12 @@
 use config::quota::{OnCrash, Quota};
 
 use super::account::{Account, Details, details_of};
+use super::holders::HolderRecord;
 use super::ids::{AccountId, HolderId, PeriodId};
 use super::quotas::AccountQuota;
 use super::{Accounts, UNLIMITED};
 use crate::ids::{ClusterTime, Key, LimitId};
+use crate::times::{TTL, ns};
 
 /// A holder's allowance is the limit divided by this, rounded up.
 const ALLOWANCE_DIVISOR: u64 = 4096;
@@ -19,6 +21,7 @@ pub(crate) struct Balance {
     /// [`UNLIMITED`], or the limit without grants.
     pub limit: u64,
     pub granted: u64,
+    pub used: u64,
     /// What can be leased now. Negative after an overrun, or if the limit was lowered.
     pub free: i128,
     /// What would be free if every live holder returned its lease and its allowance.
@@ -40,38 +43,50 @@ pub(crate) struct Balance {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Position<'a> {
     pub id: AccountId,
+    /// The real bounds of its period.
+    pub period: PeriodId,
+    draw_period: PeriodId,
     pub quota: &'a Quota,
     pub balance: Balance,
+    /// The included amount of a soft limit, without grants.
+    pub included: Option<u64>,
     pub is_slots: bool,
     pub exists: bool,
+}
+
+/// The time in which holders can draw from an account. It is endless if they never can.
+fn draw_period(quota: &AccountQuota, id: AccountId, bounds: PeriodId) -> PeriodId {
+    bounds.end().filter(|_| quota.has_allowances()).map_or(PeriodId::ENDLESS, |end| id.period.ending_at(end))
 }
 
 impl Accounts {
     /// The current account of `key`. `None` if its quota or the calendar is unknown.
     pub(crate) fn position(&self, key: Key) -> Option<Position<'_>> {
         let quota = self.quotas.get(key.limit)?;
-        let (limit, period) = quota.terms(key);
-        let id = AccountId { key, period: period? };
+        let tenant = quota.overrides.of(key.tenant);
+        let (limit, included) = quota.limits(tenant);
+        let id = AccountId { key, period: quota.current_period(tenant, self.calendar.minute)? };
+        let period = tenant.bounds(id.period);
+        let draw_period = draw_period(quota, id, period);
         let account = self.store.get(id);
-        let balance = self.balance(quota, id.period, limit, account);
         Some(Position {
             id,
+            period,
+            draw_period,
             quota: &quota.definition,
-            balance,
+            balance: self.balance_in(quota, draw_period, limit, account),
+            included,
             is_slots: quota.is_concurrency(),
             exists: account.is_some(),
         })
     }
 
-    /// The limit of an account: the effective one during its period, and the recorded one afterwards.
-    pub(super) fn limit_of(&self, quota: &AccountQuota, id: AccountId, account: Option<&Account>) -> u64 {
-        match account {
-            Some(account) if id.period.has_ended_by(self.calendar.minute) => account.limit,
-            _ => quota.terms(id.key).0,
-        }
+    /// The balance of an account under its recorded limit.
+    pub(super) fn balance(&self, quota: &AccountQuota, id: AccountId, account: &Account) -> Balance {
+        self.balance_in(quota, draw_period(quota, id, quota.bounds(id)), account.limit, Some(account))
     }
 
-    pub(super) fn balance(
+    fn balance_in(
         &self,
         quota: &AccountQuota,
         period: PeriodId,
@@ -123,6 +138,7 @@ impl Accounts {
         Balance {
             limit,
             granted: details.granted,
+            used,
             free,
             remaining: unspent - set_aside(counted_crashes),
             lost: lost.saturating_add(allowances(crashes).min(set_aside_max)),
@@ -142,8 +158,29 @@ impl Accounts {
     /// How much `holder` may have drawn from an account and not yet reported.
     pub(crate) fn allowance(&self, position: &Position<'_>, holder: HolderId) -> u64 {
         let is_counted =
-            || self.holders.get(holder).is_some_and(|it| it.may_have_drawn(position.id.period, None));
+            || self.holders.get(holder).is_some_and(|it| it.may_have_drawn(position.draw_period, None));
         if position.balance.allows_draws && is_counted() { position.balance.allowance } else { 0 }
+    }
+
+    /// What holders that have stopped reporting keep of a constrained account, `elapsed_ns` after the last change of the accounts.
+    pub(crate) fn held_by_silent_holders(&self, position: &Position<'_>, elapsed_ns: u64) -> u64 {
+        let details = details_of(self.store.get(position.id));
+        let Some(constraint) = details.constraint else { return 0 };
+        let is_overdue = self.now.0.saturating_add(elapsed_ns).saturating_sub(constraint.since.0) >= ns(TTL);
+        // A running holder reports at once when an account becomes constrained, and in every minute.
+        let is_silent = |holder: &&HolderRecord| {
+            (is_overdue && holder.synced_version < constraint.version)
+                || holder.last_minute + 1 < self.calendar.minute
+        };
+        let mut leased = 0_u64;
+        let mut set_aside = 0_u64;
+        for holder in self.holders.live().filter(is_silent) {
+            leased = leased.saturating_add(details.lease(holder.id).map_or(0, |lease| lease.amount));
+            if holder.may_have_drawn(position.draw_period, Some(constraint.version)) {
+                set_aside += position.balance.allowance;
+            }
+        }
+        leased.saturating_add(set_aside.min(position.balance.limit / SET_ASIDE_DIVISOR))
     }
 
     pub(crate) fn lease(&self, id: AccountId, holder: HolderId) -> u64 {

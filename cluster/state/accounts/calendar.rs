@@ -18,7 +18,7 @@ const STEP_MAX: Minute = 60;
 pub(super) struct Calendar {
     /// 0 until the leader has written it.
     pub minute: Minute,
-    /// The periods that end by this minute are final. It is never ahead of `minute`.
+    /// The periods that end by this minute are settled. It is never ahead of `minute`.
     pub final_until: Minute,
     pub last_jump: Option<CalendarJump>,
 }
@@ -66,6 +66,7 @@ impl Accounts {
                     self.calendar.last_jump = Some(CalendarJump { from, to, at: now });
                 }
                 self.quotas.advance(to);
+                self.close_gaps(from);
                 true
             }
             CalendarChange::SetBack(to) if (1..from).contains(&to) => {
@@ -74,6 +75,9 @@ impl Accounts {
                 self.sweep.final_until = self.sweep.final_until.min(to);
                 self.holders.set_back(to);
                 self.quotas.set_back(to);
+                if self.has_billing {
+                    self.move_grants_back();
+                }
                 true
             }
             CalendarChange::Advance(_) | CalendarChange::SetBack(_) => false,

@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::ids::{AccountId, HolderId, Minute};
 use super::label::Label;
 use super::models::ModelUsage;
-use crate::ids::{Key, RaftId};
+use super::notices::Delivered;
+use crate::command::{ACCOUNTS_SINCE, BILLING_SINCE};
+use crate::ids::{Key, LimitId, RaftId};
 
 /// The part of a log entry that concerns accounts. The calendar changes first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,8 +33,11 @@ pub enum AccountCommand {
     Register(Registration),
     Report(Report),
     Adjust(Adjustment),
-    /// Records that webhooks were sent for these accounts, up to this share of the limit, in millionths.
+    /// Before protocol 6: records that webhooks were sent for these accounts, up to this share of the limit, in millionths.
     MarkNotified(Vec<(AccountId, u32)>),
+    MarkDelivered(Vec<Delivered>),
+    /// Takes back what is left of the quota's grant with this ID.
+    Void(LimitId, Arc<str>),
 }
 
 impl AccountCommand {
@@ -44,8 +49,18 @@ impl AccountCommand {
         match self {
             Self::Register(registration) => Some(registration.node),
             Self::Report(report) => Some(report.node),
-            Self::Adjust(_) | Self::MarkNotified(_) => None,
+            Self::Adjust(_) | Self::MarkNotified(_) | Self::MarkDelivered(_) | Self::Void(..) => None,
         }
+    }
+
+    /// The protocol that introduced it.
+    pub fn protocol(&self) -> u16 {
+        if matches!(self, Self::MarkDelivered(_) | Self::Void(..)) { BILLING_SINCE } else { ACCOUNTS_SINCE }
+    }
+
+    /// Whether it is an operator's change, whose outcome is [`AccountOutcome::Adjusted`].
+    pub fn is_adjustment(&self) -> bool {
+        matches!(self, Self::Adjust(_) | Self::Void(..))
     }
 
     /// The number of accounts that it changes.
@@ -53,7 +68,8 @@ impl AccountCommand {
         match self {
             Self::Register(_) => 0,
             Self::Report(report) => report.items.len(),
-            Self::Adjust(_) => 1,
+            Self::Adjust(_) | Self::Void(..) => 1,
+            Self::MarkDelivered(marks) => marks.len(),
             Self::MarkNotified(marks) => marks.len(),
         }
     }
@@ -62,7 +78,8 @@ impl AccountCommand {
     pub fn is_within_limits(&self) -> bool {
         self.items() <= Self::ITEMS_MAX
             && match self {
-                Self::Register(_) | Self::MarkNotified(_) => true,
+                Self::Register(_) | Self::MarkNotified(_) | Self::MarkDelivered(_) => true,
+                Self::Void(_, id) => id.len() <= Adjustment::ID_BYTES_MAX,
                 Self::Report(report) => report.items.iter().all(ReportItem::is_within_limits),
                 Self::Adjust(adjustment) => {
                     adjustment.id.len() <= Adjustment::ID_BYTES_MAX && adjustment.label.is_within_limits()
@@ -96,7 +113,7 @@ pub struct Report {
     /// A version of the accounts. The holder has reported everything that it drew from allowances under older versions,
     /// and will not act on them again.
     pub synced_version: u64,
-    /// The holder has settled and reported all requests of the periods that end by this minute, and has no lease in them.
+    /// The holder has reported all requests of the periods that end by this minute. From protocol 6, it may have leases for open ones.
     pub settled_until: Minute,
     pub items: Vec<ReportItem>,
     /// The process shuts down, and holds nothing after this report.
@@ -120,7 +137,7 @@ pub struct ReportItem {
     pub retained: u64,
     /// What waiting requests lack in total.
     pub needed: u64,
-    /// The smallest amount that would admit a waiting request. Less is not leased.
+    /// The smallest amount that would admit a waiting request. Less is not leased. See also [`ReportItem::rejected`].
     pub needed_min: u64,
     /// What the holder would like in addition, for future requests.
     pub prefetch: u64,
@@ -143,6 +160,11 @@ impl ReportItem {
         }
     }
 
+    /// From protocol 6, while no request waits: the amount of one that did not fit the account.
+    pub fn rejected(&self) -> Option<u64> {
+        (self.needed == 0 && self.needed_min > 0).then_some(self.needed_min)
+    }
+
     fn is_within_limits(&self) -> bool {
         self.label.as_ref().is_none_or(Label::is_within_limits) && self.models.is_within_limits()
     }
@@ -151,7 +173,7 @@ impl ReportItem {
 /// An operator's grant or reset, for the current period of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Adjustment {
-    /// The idempotency key. It is unique within the quota, and is remembered for 35 days.
+    /// The idempotency key. It is unique within the quota, and is remembered for at least 35 days.
     pub id: Arc<str>,
     pub key: Key,
     /// Used if the account does not exist yet.
@@ -181,7 +203,7 @@ pub enum AccountOutcome {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Adjusted {
-    /// The account that received the amount.
+    /// The account that received the amount, or from which a void took it.
     pub account: AccountId,
     pub amount: u64,
     /// An earlier command with the same ID made the change.
@@ -203,4 +225,10 @@ pub enum AdjustError {
     TooManyIds,
     #[error("The cluster has no room for another account.")]
     TooManyAccounts,
+    #[error("The quota has no grant with this ID. `quorumgate quota grants` lists them.")]
+    UnknownGrant,
+    #[error("This ID belongs to a reset, which cannot be voided. Lower the tenant's limit instead.")]
+    NotAGrant,
+    #[error("The grant has expired with its period, so nothing is left to take back.")]
+    Expired,
 }

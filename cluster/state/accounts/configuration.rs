@@ -1,21 +1,23 @@
 //! Applies the gateway configuration and the tenant records to the quotas that have accounts. A change takes effect with its
 //! log entry, and keeps all usage.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
 use config::ids::TenantId;
-use config::period::PeriodKind;
 use config::quota::{KeyPart, Quota, QuotaKind};
 
 use super::Accounts;
 use super::ids::AccountId;
-use super::quotas::{AccountQuota, Schedule, TenantOverride, scaled};
+use super::overrides::{Overrides, TenantBilling, TenantOverride};
+use super::quotas::{AccountQuota, Schedule};
 use super::sweep::SWEEP_LARGE;
+use super::terms::Terms;
 use crate::State;
 use crate::ids::{Key, LimitId};
 use crate::key::{limit_id, tenant_hash};
+use crate::tenants::EffectiveTenant;
 
 fn quotas_with_accounts(configuration: &GatewayConfiguration) -> BTreeMap<LimitId, &Quota> {
     let quotas = configuration.quotas.iter().filter(|quota| quota.kind() != QuotaKind::Rate);
@@ -30,6 +32,8 @@ impl State {
         if quotas.is_empty() && self.accounts().version == 0 {
             return;
         }
+        let unused: Vec<LimitId> =
+            quotas.keys().copied().filter(|id| !self.accounts().has_quota(*id)).collect();
         let has_new_quota = self.accounts_mut().set_quotas(&quotas);
         let tenants = match previous.filter(|_| !has_new_quota) {
             Some(previous) => self.tenants_affected(previous, &active),
@@ -38,12 +42,21 @@ impl State {
                 active.tenants.iter().map(|tenant| tenant.id.clone()).chain(recorded).collect()
             }
         };
-        self.configure_tenant_accounts(&tenants);
+        self.set_overrides(&tenants, &unused);
+        if let Some(secret) = self.secret().filter(|_| has_new_quota && self.accounts().has_billing) {
+            let hashes = tenants.iter().map(|id| tenant_hash(&secret, id.as_str())).collect();
+            quotas.keys().for_each(|id| self.accounts_mut().retain_overrides(*id, &hashes));
+        }
         self.accounts_mut().sweep(SWEEP_LARGE);
     }
 
     /// Must follow every change of these tenants' records.
     pub(crate) fn configure_tenant_accounts<'a>(&mut self, ids: impl IntoIterator<Item = &'a TenantId>) {
+        self.set_overrides(ids, &[]);
+    }
+
+    /// - `unused`: quotas by which no node has admitted a request yet.
+    fn set_overrides<'a>(&mut self, ids: impl IntoIterator<Item = &'a TenantId>, unused: &[LimitId]) {
         let (Some(secret), Some(active)) = (self.secret(), self.configuration().cloned()) else { return };
         let mut quotas = quotas_with_accounts(&active);
         quotas.retain(|_, quota| quota.key.contains(&KeyPart::Tenant));
@@ -55,13 +68,8 @@ impl State {
         for id in ids {
             let tenant = records.effective(&active, id);
             let hash = tenant_hash(&secret, id.as_str());
-            for (quota_id, quota) in &quotas {
-                let anchor = tenant.billing_anchor().filter(|_| quota.period == Some(PeriodKind::Month));
-                let new = TenantOverride {
-                    limit: tenant.limit_override(quota).and_then(|limit| scaled(quota, limit)),
-                    anchor: anchor.map_or(0, |anchor| anchor.day() - 1),
-                };
-                accounts.set_override(*quota_id, hash, new);
+            for quota in quotas.keys() {
+                accounts.set_override(*quota, hash, tenant, unused.contains(quota));
             }
         }
     }
@@ -77,6 +85,9 @@ impl Accounts {
                 Some(quota) if quota.schedule.removed_at.is_none() && *quota.definition == **definition => {}
                 Some(quota) => {
                     has_new_quota |= quota.schedule.removed_at.is_some();
+                    if quota.schedule.removed_at.is_some() && !self.has_billing {
+                        quota.overrides = Overrides::default();
+                    }
                     quota.redefine(definition, minute);
                 }
                 None => {
@@ -97,14 +108,53 @@ impl Accounts {
         has_new_quota
     }
 
-    fn set_override(&mut self, id: LimitId, tenant: u64, new: TenantOverride) {
-        let Some(quota) = self.quotas.get_mut(id).filter(|quota| quota.override_of(tenant) != new) else {
-            return;
+    /// Resets the overrides of all other tenants. Their settings may have been removed while the quota was.
+    fn retain_overrides(&mut self, id: LimitId, tenants: &BTreeSet<u64>) {
+        let stored = self.quotas.get(id).into_iter().flat_map(|quota| quota.overrides.iter());
+        for hash in stored.map(|(hash, _)| *hash).filter(|hash| !tenants.contains(hash)).collect::<Vec<_>>() {
+            self.set_override(id, hash, EffectiveTenant::default(), false);
+        }
+    }
+
+    fn set_override(&mut self, id: LimitId, hash: u64, tenant: EffectiveTenant<'_>, is_quota_unused: bool) {
+        let minute = self.calendar.minute;
+        let key = Key { limit: id, tenant: hash, value: hash };
+        let current = self.bounds_at(key, minute).filter(|_| self.has_billing && !is_quota_unused);
+        let Some(quota) = self.quotas.get_mut(id) else { return };
+        let definition = &*quota.definition;
+        let old = quota.overrides.of(hash);
+        let terms = tenant.limit_override(definition).and_then(|limit| Terms::of(definition, limit));
+        let plan = tenant.plan().filter(|_| self.has_billing && definition.period.is_some());
+        let anchor = tenant.billing_anchor().zip(definition.period);
+        let mut new = TenantOverride {
+            limit: terms.as_ref().map(|terms| terms.limit),
+            cycle: anchor.map(|(anchor, kind)| anchor.cycle(kind)).unwrap_or_default(),
+            billing: TenantBilling {
+                plan: plan.map(|plan| plan.name.clone()),
+                included: terms.and_then(|terms| terms.included),
+                ..old.billing.clone()
+            },
         };
-        quota.set_override(tenant, new);
-        // Records the limit in the tenant's own account. The sweep reaches those of keys with several parts.
-        let key = Key { limit: id, tenant, value: tenant };
-        if let (_, Some(period)) = quota.terms(key) {
+        if new == *old {
+            return;
+        }
+        if let Some(start) = current.map(|period| period.start()) {
+            let is_previous_settled = start <= self.calendar.final_until;
+            if !is_previous_settled
+                && old.billing.previous.as_ref().is_none_or(|previous| previous.0 != start)
+            {
+                new.billing.previous = Some(Box::new((start, quota.terms(old))));
+            }
+            if new.cycle != old.cycle {
+                let has_accounts =
+                    self.store.of_key(key).next().is_some() || self.store.shares().held(hash) > 0;
+                let cycle = std::mem::replace(&mut new.cycle, old.cycle);
+                quota.change_cycle(&mut new, cycle, minute, is_previous_settled && !has_accounts);
+            }
+        }
+        quota.overrides.set(hash, new);
+        // Records the terms in the tenant's own account. The sweep reaches those of keys with several parts.
+        if let Some(period) = self.period_of(key, 0) {
             self.refresh(AccountId { key, period });
         }
     }

@@ -77,7 +77,7 @@ impl Ledger {
         outcome.document.expect("it was proposed").expect("it is accepted");
         for (id, quota) in self.state.accounts().quotas() {
             let highest = self.highest_limits.entry(id).or_default();
-            *highest = quotas::scaled(quota, quota.limit).unwrap_or(0).max(*highest);
+            *highest = Terms::of(quota, quota.limit).map_or(0, |terms| terms.limit).max(*highest);
         }
     }
 

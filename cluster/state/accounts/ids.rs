@@ -17,12 +17,12 @@ pub type Minute = u32;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct HolderId(pub u64);
 
-/// The bounds and the name of a period, in 8 bytes.
+/// The bounds and the name of a period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PeriodId {
     start: Minute,
     /// In minutes, or 0 if the period has no end.
-    length: u16,
+    length: u32,
     /// [`Period::id`] − `start`.
     name_offset: i16,
 }
@@ -37,7 +37,7 @@ impl PeriodId {
 
     /// The first minute of the next period. `None` for [`PeriodId::ENDLESS`].
     pub fn end(self) -> Option<Minute> {
-        (self.length > 0).then(|| self.start.saturating_add(self.length.into()))
+        (self.length > 0).then(|| self.start.saturating_add(self.length))
     }
 
     pub fn has_ended_by(self, minute: Minute) -> bool {
@@ -54,12 +54,19 @@ impl PeriodId {
         self.start.saturating_add_signed(self.name_offset.into())
     }
 
-    pub(super) fn to_bits(self) -> u64 {
-        u64::from(self.start) << 32 | u64::from(self.length) << 16 | u64::from(self.name_offset as u16)
+    /// The same period with another end.
+    pub(super) fn ending_at(self, end: Minute) -> Self {
+        Self { length: end.saturating_sub(self.start).max(1), ..self }
     }
 
-    fn from_bits(bits: u64) -> Self {
-        Self { start: (bits >> 32) as u32, length: (bits >> 16) as u16, name_offset: bits as i16 }
+    /// It has only the low 16 bits of the length, which suffice for a month.
+    pub(super) fn to_bits(self) -> u64 {
+        u64::from(self.start) << 32 | u64::from(self.length as u16) << 16 | u64::from(self.name_offset as u16)
+    }
+
+    fn from_bits(bits: u64, length_high: u32) -> Self {
+        let length = length_high << 16 | u32::from((bits >> 16) as u16);
+        Self { start: (bits >> 32) as u32, length, name_offset: bits as i16 }
     }
 }
 
@@ -68,8 +75,8 @@ impl From<Period> for PeriodId {
         if period.kind == PeriodKind::Never {
             return Self::ENDLESS;
         }
-        // A month has fewer than 2^16 minutes, and no time zone is 2^15 minutes from UTC.
-        let length = u16::try_from(period.end.saturating_sub(period.start)).unwrap_or(u16::MAX).max(1);
+        let length = period.end.saturating_sub(period.start).max(1);
+        // No time zone is 2^15 minutes from UTC.
         let name_offset = i16::try_from(i64::from(period.id) - i64::from(period.start)).unwrap_or(0);
         Self { start: period.start, length, name_offset }
     }
@@ -83,6 +90,16 @@ pub struct AccountId {
 }
 
 impl AccountId {
+    /// The ID of its usage row, 32 hexadecimal digits. Billing systems deduplicate by it, so it must never change.
+    pub fn row_id(self) -> String {
+        let half = |salt| {
+            let mut digester = Digester::new();
+            self.digest(digester.number(salt));
+            digester.finish()
+        };
+        format!("{:016x}{:016x}", half(0), half(1))
+    }
+
     fn numbers(self) -> [u64; 4] {
         [self.key.limit.0, self.key.tenant, self.key.value, self.period.to_bits()]
     }
@@ -103,23 +120,28 @@ impl PageKey for AccountId {
 
 impl fmt::Display for AccountId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.numbers().iter().try_for_each(|number| write!(f, "{number:016x}"))
+        self.numbers().iter().try_for_each(|number| write!(f, "{number:016x}"))?;
+        match self.period.length >> 16 {
+            0 => Ok(()),
+            length_high => write!(f, "{length_high:x}"),
+        }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("an account ID consists of 64 hexadecimal digits")]
+#[error("an account ID consists of 64 or 65 hexadecimal digits")]
 pub struct BadAccountId;
 
 impl FromStr for AccountId {
     type Err = BadAccountId;
 
     fn from_str(text: &str) -> Result<Self, BadAccountId> {
-        if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        if !(64..=65).contains(&text.len()) || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(BadAccountId);
         }
         let number = |at: usize| u64::from_str_radix(&text[at..at + 16], 16).map_err(|_| BadAccountId);
         let key = Key { limit: LimitId(number(0)?), tenant: number(16)?, value: number(32)? };
-        Ok(Self { key, period: PeriodId::from_bits(number(48)?) })
+        let length_high = u32::from_str_radix(&text[64..], 16).unwrap_or(0);
+        Ok(Self { key, period: PeriodId::from_bits(number(48)?, length_high) })
     }
 }

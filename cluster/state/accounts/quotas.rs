@@ -5,37 +5,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use config::period::{BillingAnchor, Period, PeriodKind};
-use config::quota::{LimitValue, Quota, QuotaKind};
+use config::period::{Cycle, Period, PeriodKind};
+use config::quota::{Quota, QuotaKind};
 use serde::{Deserialize, Serialize};
 
-use super::UNLIMITED;
 use super::ids::{Minute, PeriodId};
+use super::overrides::{Overrides, TenantOverride};
+use super::terms::Terms;
 use crate::digest::Digester;
-use crate::ids::{Key, LimitId};
-use crate::paged::Paged;
+use crate::ids::LimitId;
 
-const TENANT_PAGES: usize = 1 << 10;
 pub(super) const DAY: Minute = 24 * 60;
-
-/// What a tenant's plan or record changes about a quota.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TenantOverride {
-    pub(super) limit: Option<u64>,
-    /// The day on which its months start, counted from 0.
-    pub(super) anchor: u8,
-}
-
-impl TenantOverride {
-    fn digest(self, tenant: u64) -> u64 {
-        let mut digester = Digester::new();
-        digester.number(tenant).number(self.anchor.into());
-        if let Some(limit) = self.limit {
-            digester.number(limit);
-        }
-        digester.finish()
-    }
-}
 
 /// The replicated dates of a quota. This is also the layout in snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,39 +29,43 @@ pub struct Schedule {
     pub(super) removed_at: Option<Minute>,
 }
 
+/// What a quota records from protocol 6. This is also the layout in snapshots.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QuotaHistory {
+    /// The longest period that a change of a billing anchor has made.
+    pub(super) moved_length_max: Minute,
+    /// The latest end of a period of which an account was deleted.
+    pub(super) deleted_until: Minute,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct AccountQuota {
     pub definition: Arc<Quota>,
     pub schedule: Schedule,
-    default_limit: u64,
-    overrides: Paged<u64, TenantOverride>,
-    /// Wrapping sum of the overrides' digests.
-    overrides_digest: u64,
+    pub history: QuotaHistory,
+    pub overrides: Overrides,
+    default_terms: Terms,
 }
 
-/// The limit in the ledger's unit. `None` if it does not suit the quota.
-pub(super) fn scaled(quota: &Quota, limit: LimitValue) -> Option<u64> {
-    limit.amount()?.finite().map_or(Some(UNLIMITED), |amount| quota.unit.scale(amount).ok())
+fn default_terms(quota: &Quota) -> Terms {
+    Terms::of(quota, quota.limit).unwrap_or(Terms { plan: None, limit: 0, included: None })
 }
 
 impl AccountQuota {
     pub fn new(definition: Quota, schedule: Schedule) -> Self {
         Self {
-            default_limit: scaled(&definition, definition.limit).unwrap_or(0),
+            default_terms: default_terms(&definition),
             definition: Arc::new(definition),
             schedule,
-            overrides: Paged::new(TENANT_PAGES),
-            overrides_digest: 0,
+            history: QuotaHistory::default(),
+            overrides: Overrides::default(),
         }
     }
 
     /// Applies a new definition with the same ID. Keeps the current periods.
     pub fn redefine(&mut self, definition: &Quota, minute: Minute) {
-        if self.schedule.removed_at.take().is_some() {
-            self.overrides = Paged::new(TENANT_PAGES);
-            self.overrides_digest = 0;
-        }
-        self.default_limit = scaled(definition, definition.limit).unwrap_or(0);
+        self.schedule.removed_at = None;
+        self.default_terms = default_terms(definition);
         self.definition = Arc::new(definition.clone());
         self.advance(minute);
     }
@@ -90,38 +74,35 @@ impl AccountQuota {
         self.definition.kind() == QuotaKind::Concurrency
     }
 
-    pub fn override_of(&self, tenant: u64) -> TenantOverride {
-        self.overrides.get(&tenant).copied().unwrap_or_default()
+    /// A year has none, because crashed holders would have to be remembered for that long.
+    pub fn has_allowances(&self) -> bool {
+        !matches!(self.period_kind(), PeriodKind::Year | PeriodKind::Never)
     }
 
-    pub fn overrides(&self) -> impl Iterator<Item = (u64, TenantOverride)> {
-        self.overrides.iter().copied()
+    fn period_kind(&self) -> PeriodKind {
+        self.definition.period.unwrap_or(PeriodKind::Never)
     }
 
-    pub fn set_override(&mut self, tenant: u64, new: TenantOverride) {
-        let old = if new == TenantOverride::default() {
-            self.overrides.remove(&tenant)
-        } else {
-            self.overrides_digest = self.overrides_digest.wrapping_add(new.digest(tenant));
-            self.overrides.set(tenant, new)
-        };
-        self.overrides_digest = self.overrides_digest.wrapping_sub(old.map_or(0, |old| old.digest(tenant)));
+    /// The effective limit of a tenant, and its included amount if that is a soft limit.
+    pub fn limits(&self, tenant: &TenantOverride) -> (u64, Option<u64>) {
+        let default = (self.default_terms.limit, self.default_terms.included);
+        tenant.limit.map_or(default, |limit| (limit, tenant.billing.included))
     }
 
-    /// The effective limit of a key, and its current period if the calendar is known.
-    pub fn terms(&self, key: Key) -> (u64, Option<PeriodId>) {
-        let TenantOverride { limit, anchor } = self.override_of(key.tenant);
-        (limit.unwrap_or(self.default_limit), self.schedule.current.get(usize::from(anchor)).copied())
+    pub fn terms(&self, tenant: &TenantOverride) -> Terms {
+        let (limit, included) = self.limits(tenant);
+        Terms { plan: tenant.billing.plan.clone(), limit, included }
+    }
+
+    /// `None` if the calendar is unknown. Cycles with a time of day do not depend on the time zone, so they are not stored.
+    pub fn current_of_cycle(&self, cycle: Cycle, minute: Minute) -> Option<PeriodId> {
+        let stored = self.schedule.current.get(cycle.0 as usize).copied();
+        stored.or_else(|| (minute > 0).then(|| self.period_at(minute, cycle).into()))
     }
 
     /// The period that contains `minute` under the current time zone.
-    pub fn period_at(&self, minute: Minute, anchor: u8) -> Period {
-        let anchor = (anchor > 0).then(|| BillingAnchor::parse(&format!("2000-01-{:02}", anchor + 1)).ok());
-        self.definition.period.unwrap_or(PeriodKind::Never).at(
-            minute,
-            &self.definition.time_zone,
-            anchor.flatten(),
-        )
+    pub fn period_at(&self, minute: Minute, cycle: Cycle) -> Period {
+        self.period_kind().at(minute, &self.definition.time_zone, Some(cycle.anchor()))
     }
 
     /// An upper bound of the length of its periods, with room for a change of the time zone. 0 if they have no end.
@@ -132,7 +113,8 @@ impl AccountQuota {
             Some(PeriodKind::Hour) => 60,
             Some(PeriodKind::Day) => 3 * DAY,
             Some(PeriodKind::Week) => 9 * DAY,
-            Some(PeriodKind::Month) => 33 * DAY,
+            Some(PeriodKind::Month) => self.history.moved_length_max.max(33 * DAY),
+            Some(PeriodKind::Year) => self.history.moved_length_max.max(368 * DAY),
         }
     }
 
@@ -146,30 +128,31 @@ impl AccountQuota {
         if minute == 0 {
             return;
         }
-        let anchors = if self.definition.period == Some(PeriodKind::Month) { 31 } else { 1 };
-        let current = (0..anchors).map(|anchor: u8| match self.schedule.current.get(usize::from(anchor)) {
-            Some(period) if period.has_ended_by(minute) => self.successor(*period, minute, anchor),
-            Some(period) => *period,
-            None => self.period_at(minute, anchor).into(),
+        let current = Cycle::of_dates(self.period_kind()).map(|cycle| {
+            match self.schedule.current.get(cycle.0 as usize) {
+                Some(period) if period.has_ended_by(minute) => self.successor(*period, minute, cycle),
+                Some(period) => *period,
+                None => self.period_at(minute, cycle).into(),
+            }
         });
         self.schedule.current = current.collect();
-        let mut oldest = self.period_at(minute, 0);
+        let mut oldest = self.period_at(minute, Cycle::default());
         for _ in 0..self.definition.keep_periods {
-            oldest = self.period_at(oldest.start.saturating_sub(1), 0);
+            oldest = self.period_at(oldest.start.saturating_sub(1), Cycle::default());
         }
         self.schedule.kept_after = oldest.start;
     }
 
     /// The period that contains `minute`, and neither overlaps `ended` nor has its name.
-    fn successor(&self, ended: PeriodId, minute: Minute, anchor: u8) -> PeriodId {
+    fn successor(&self, ended: PeriodId, minute: Minute, cycle: Cycle) -> PeriodId {
         let end = ended.end().unwrap_or(minute);
-        let period = self.period_at(minute, anchor);
+        let period = self.period_at(minute, cycle);
         if period.id > ended.name() {
             return Period { start: period.start.max(end), ..period }.into();
         }
         // The time zone has moved west, by up to 26 hours.
-        let next = self.period_at(period.end, anchor);
-        let next = if next.id > ended.name() { next } else { self.period_at(next.end, anchor) };
+        let next = self.period_at(period.end, cycle);
+        let next = if next.id > ended.name() { next } else { self.period_at(next.end, cycle) };
         Period { start: end, ..next }.into()
     }
 }
@@ -209,18 +192,20 @@ impl Quotas {
         for quota in Arc::make_mut(&mut self.0).values_mut().map(Arc::make_mut) {
             for anchor in 0..quota.schedule.current.len() {
                 if quota.schedule.current[anchor].start() > minute {
-                    quota.schedule.current[anchor] = quota.period_at(minute, anchor as u8).into();
+                    quota.schedule.current[anchor] = quota.period_at(minute, Cycle(anchor as u32)).into();
                 }
             }
             quota.schedule.removed_at = quota.schedule.removed_at.map(|removed_at| removed_at.min(minute));
             quota.advance(minute);
+            quota.set_moves_back(minute);
         }
     }
 
     pub fn digest(&self, into: &mut Digester) {
         for (id, quota) in self.iter() {
             let Schedule { current, kept_after, removed_at } = &quota.schedule;
-            into.number(id.0).number(quota.default_limit).number(quota.overrides_digest);
+            into.number(id.0).number(quota.default_terms.limit).number(quota.overrides.digest);
+            into.unless_default(&quota.history);
             into.number((*kept_after).into()).number(removed_at.map_or(u64::MAX, u64::from));
             into.number(current.iter().fold(0, |sum: u64, period| sum.wrapping_add(period.to_bits())));
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Accounts;
 use super::account::{Account, Constraint, Lease};
 use super::change::{Report, ReportItem};
-use super::ids::{AccountId, HolderId, Minute};
+use super::ids::{AccountId, HolderId};
 use super::quotas::AccountQuota;
 use crate::pipeline::PIPELINING_SINCE;
 use crate::times::ns;
@@ -49,22 +49,46 @@ impl Accounts {
     /// `None` if the item has no effect.
     fn account_after(&self, holder: HolderId, item: &ReportItem) -> Option<Account> {
         let id = item.account;
-        let quota = self.quotas.get(id.key.limit).filter(|_| !self.is_final(id.period))?;
+        let quota = self.quotas.get(id.key.limit).filter(|_| self.is_open_for(id, holder))?;
         let mut account = self.open(quota, id, item.label.as_ref());
-        book(&mut account, holder, item, self.calendar.minute);
+        self.book(quota, &mut account, item);
+        let waiting_since = account.details().lease(holder).and_then(|lease| lease.waiting_since);
+        account.set_lease(Lease { holder, amount: item.retained, waiting_since });
         // Usage is never refused, so nodes can exceed the bound by the keys that they have already admitted.
         if account.is_blank() && self.store.get(id).is_none() && !self.store.has_room(id.key) {
             return None;
         }
-        if !id.period.has_ended_by(self.calendar.minute) {
+        if !self.has_ended(id) {
             let is_short = if quota.is_concurrency() {
                 self.lease_slots(&mut account, holder, item)
+            } else if let Some(amount) = item.rejected().filter(|_| self.has_billing) {
+                self.record_rejection(quota, id, &mut account, amount);
+                false
             } else {
                 self.lease_budget(quota, &mut account, holder, item)
             };
             self.update_constraint(quota, id, &mut account, is_short);
         }
         Some(account)
+    }
+
+    /// Adds the item's amounts.
+    pub(super) fn book(&self, quota: &AccountQuota, account: &mut Account, item: &ReportItem) {
+        if self.has_billing && !quota.is_concurrency() {
+            account.bill(&quota.definition, item.used.saturating_add(item.overage));
+        } else {
+            account.used = account.used.saturating_add(item.used);
+            if item.overage > 0 {
+                let details = account.details_mut();
+                details.overage = details.overage.saturating_add(item.overage);
+                details.overage_at = self.calendar.minute;
+            }
+        }
+        if item.lost > 0 || !item.models.is_empty() {
+            let details = account.details_mut();
+            details.lost = details.lost.saturating_add(item.lost);
+            details.models.add_all(&item.models);
+        }
     }
 
     /// Returns whether waiting requests got less than they need.
@@ -75,7 +99,7 @@ impl Accounts {
         holder: HolderId,
         item: &ReportItem,
     ) -> bool {
-        let balance = self.balance(quota, item.account.period, account.limit, Some(account));
+        let balance = self.balance(quota, item.account, account);
         let free = u64::try_from(balance.free.max(0)).unwrap_or(u64::MAX);
         if free < item.needed_min {
             return true;
@@ -114,7 +138,7 @@ impl Accounts {
             // Without the constraint, every holder's allowance is set aside again.
             account.details_mut().constraint = None;
         }
-        let balance = self.balance(quota, id.period, account.limit, Some(account));
+        let balance = self.balance(quota, id, account);
         let margin = i128::from(MARGIN_ALLOWANCES) * i128::from(balance.allowance);
         let is_constrained = match constraint {
             Some(_) => balance.free <= 2 * margin,
@@ -125,20 +149,4 @@ impl Accounts {
             account.details_mut().constraint = Some(constraint.unwrap_or(new));
         }
     }
-}
-
-/// Adds the item's amounts, and reduces the lease to what the holder retains.
-fn book(account: &mut Account, holder: HolderId, item: &ReportItem, minute: Minute) {
-    account.used = account.used.saturating_add(item.used);
-    if item.overage > 0 || item.lost > 0 || !item.models.is_empty() {
-        let details = account.details_mut();
-        details.overage = details.overage.saturating_add(item.overage);
-        if item.overage > 0 {
-            details.overage_at = minute;
-        }
-        details.lost = details.lost.saturating_add(item.lost);
-        details.models.add_all(&item.models);
-    }
-    let waiting_since = account.details().lease(holder).and_then(|lease| lease.waiting_since);
-    account.set_lease(Lease { holder, amount: item.retained, waiting_since });
 }

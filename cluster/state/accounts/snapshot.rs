@@ -1,14 +1,18 @@
 //! Accounts in snapshots. Counts, indexes and checksums are rebuilt.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use super::Accounts;
-use super::account::Account;
-use super::adjustments::{AdjustmentId, Receipt};
+use super::account::{Account, Billing};
 use super::calendar::Calendar;
+use super::finality::Gap;
 use super::holders::Holders;
 use super::ids::AccountId;
-use super::quotas::{AccountQuota, Schedule, TenantOverride};
+use super::overrides::{TenantBilling, TenantOverride};
+use super::quotas::{AccountQuota, QuotaHistory, Schedule};
+use super::receipts::{AdjustmentId, GrantEntry, Receipt};
 use super::sweep::Sweep;
 use crate::ids::{ClusterTime, LimitId};
 use crate::snapshot::{PART_MAX, in_parts};
@@ -26,6 +30,21 @@ pub enum AccountsPartV1 {
     Overrides(LimitId, Vec<(u64, TenantOverride)>),
     Accounts(Vec<(AccountId, Account)>),
     Receipts(Vec<(AdjustmentId, Receipt)>),
+    /// The accounts follow the rules of protocol 6, which introduced this variant and those below.
+    Billing(Vec<Gap>),
+    QuotaHistory(LimitId, QuotaHistory),
+    OverridesV2(LimitId, Vec<(u64, TenantOverride, TenantBilling)>),
+    AccountsV2(Vec<(AccountId, Account, Option<Arc<Billing>>)>),
+    ReceiptsV2(Vec<(AdjustmentId, Receipt, GrantEntry)>),
+}
+
+/// Adds the field that the first layout of each value skips.
+fn with<K, V, F>(list: Vec<(K, V)>, field: fn(&V) -> F) -> Vec<(K, V, F)> {
+    let extend = |(key, value)| {
+        let field = field(&value);
+        (key, value, field)
+    };
+    list.into_iter().map(extend).collect()
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,14 +71,40 @@ impl Accounts {
         });
         let quotas = self.quotas.iter().flat_map(|(id, quota)| {
             let json = serde_json::to_string(&*quota.definition).expect("a quota is plain data");
-            let overrides =
-                in_parts(quota.overrides(), PART_MAX).map(move |it| AccountsPartV1::Overrides(id, it));
-            std::iter::once(AccountsPartV1::Quota(id, json, quota.schedule.clone())).chain(overrides)
+            let overrides = self.parts_of(
+                quota.overrides.iter(),
+                PART_MAX,
+                move |list| AccountsPartV1::Overrides(id, list),
+                move |list| AccountsPartV1::OverridesV2(id, with(list, |it| it.billing.clone())),
+            );
+            let history = self.has_billing.then_some(AccountsPartV1::QuotaHistory(id, quota.history));
+            std::iter::once(AccountsPartV1::Quota(id, json, quota.schedule.clone()))
+                .chain(history)
+                .chain(overrides)
         });
+        let accounts_v2 = |list| AccountsPartV1::AccountsV2(with(list, |it| it.billing.clone()));
+        let receipts_v2 = |list| AccountsPartV1::ReceiptsV2(with(list, |it| it.entry.clone()));
         (head.map(|head| AccountsPartV1::Head(Box::new(head))).into_iter())
+            .chain(self.has_billing.then(|| AccountsPartV1::Billing(self.gaps.clone())))
             .chain(quotas)
-            .chain(in_parts(self.store.after(None).cloned(), ACCOUNTS_PER_PART).map(AccountsPartV1::Accounts))
-            .chain(in_parts(self.receipts.iter(), PART_MAX).map(AccountsPartV1::Receipts))
+            .chain(self.parts_of(
+                self.store.after(None),
+                ACCOUNTS_PER_PART,
+                AccountsPartV1::Accounts,
+                accounts_v2,
+            ))
+            .chain(self.parts_of(self.receipts.after(None), PART_MAX, AccountsPartV1::Receipts, receipts_v2))
+    }
+
+    /// Divides a table into parts, in the layout of the cluster's protocol.
+    fn parts_of<'a, T: Clone + 'a>(
+        &self,
+        table: impl Iterator<Item = &'a T>,
+        len_max: usize,
+        v1: impl Fn(Vec<T>) -> AccountsPartV1,
+        v2: impl Fn(Vec<T>) -> AccountsPartV1,
+    ) -> impl Iterator<Item = AccountsPartV1> {
+        in_parts(table.cloned(), len_max).map(move |list| if self.has_billing { v2(list) } else { v1(list) })
     }
 
     /// A quota that cannot be restored is skipped. The snapshot's digest then does not match.
@@ -81,7 +126,7 @@ impl Accounts {
             }
             AccountsPartV1::Overrides(id, overrides) => {
                 if let Some(quota) = self.quotas.get_mut(id) {
-                    overrides.into_iter().for_each(|(tenant, it)| quota.set_override(tenant, it));
+                    overrides.into_iter().for_each(|(tenant, it)| quota.overrides.set(tenant, it));
                 }
             }
             AccountsPartV1::Accounts(accounts) => {
@@ -89,6 +134,32 @@ impl Accounts {
             }
             AccountsPartV1::Receipts(receipts) => {
                 receipts.into_iter().for_each(|(id, receipt)| self.receipts.insert(id, receipt));
+            }
+            AccountsPartV1::Billing(gaps) => {
+                self.has_billing = true;
+                self.gaps = gaps;
+            }
+            AccountsPartV1::QuotaHistory(id, history) => {
+                if let Some(quota) = self.quotas.get_mut(id) {
+                    quota.history = history;
+                }
+            }
+            AccountsPartV1::OverridesV2(id, overrides) => {
+                let joined = overrides
+                    .into_iter()
+                    .map(|(tenant, it, billing)| (tenant, TenantOverride { billing, ..it }));
+                self.restore_part(AccountsPartV1::Overrides(id, joined.collect()));
+            }
+            AccountsPartV1::AccountsV2(accounts) => {
+                for (id, mut account, billing) in accounts {
+                    account.billing = billing;
+                    self.store.set(id, account);
+                }
+            }
+            AccountsPartV1::ReceiptsV2(receipts) => {
+                receipts
+                    .into_iter()
+                    .for_each(|(id, it, entry)| self.receipts.insert(id, Receipt { entry, ..it }));
             }
         }
     }

@@ -87,12 +87,17 @@ impl Store {
         let mut found = Vec::new();
         for limit in self.by_quota.keys() {
             let key = Key { limit: *limit, tenant, value: tenant };
-            let page = self.accounts.page_of(&AccountId { key, period: PeriodId::ENDLESS });
-            found.extend(self.accounts.chunk(page, None, usize::MAX).iter().filter(|(id, _)| id.key == key));
+            found.extend(self.of_key(key));
         }
         found.retain(|(id, _)| after.is_none_or(|after| position(*id) > position(after)));
         found.sort_by_key(|(id, _)| position(*id));
         Box::new(found.into_iter())
+    }
+
+    /// The accounts of one key, oldest first.
+    pub fn of_key(&self, key: Key) -> impl Iterator<Item = &(AccountId, Account)> {
+        let page = self.accounts.page_of(&AccountId { key, period: PeriodId::ENDLESS });
+        self.accounts.chunk(page, None, usize::MAX).iter().filter(move |(id, _)| id.key == key)
     }
 
     pub fn pending_notices(&self, after: Option<AccountId>) -> impl Iterator<Item = AccountId> {

@@ -18,6 +18,10 @@ pub(super) const SWEEP_LARGE: usize = 2048;
 const REMOVED_CREDIT_RETENTION: Minute = 35 * DAY;
 /// How long an idle account of a concurrency limit is kept after its last overage. It has no period that would end.
 const SLOT_OVERAGE_RETENTION: Minute = 7 * DAY;
+/// How much longer a final account is kept while its webhook is undelivered, unless half of the ledger is full.
+const UNANNOUNCED_RETENTION: Minute = 35 * DAY;
+/// How much longer than its accounts a moved period is remembered, so that the sweep reaches those first.
+const MOVE_RETENTION: Minute = UNANNOUNCED_RETENTION + 366 * DAY;
 /// Nodes stop using a removed quota within seconds.
 const REMOVAL_GRACE: Minute = 2;
 /// Beyond this number of removed quotas, those without accounts are dropped without waiting for late reports.
@@ -27,7 +31,7 @@ const REMOVED_QUOTAS_MAX: usize = 256;
 pub(super) struct Sweep {
     /// The last visited account.
     pub after: Option<AccountId>,
-    /// Periods that end by this minute were final when the pass began.
+    /// Periods that end by this minute were settled when the pass began.
     pub final_until: Minute,
 }
 
@@ -36,23 +40,43 @@ impl Accounts {
         let visited: Vec<_> = self.store.after(self.sweep.after).take(budget).cloned().collect();
         self.sweep.after = visited.last().filter(|_| visited.len() == budget).map(|(id, _)| *id);
         for (id, account) in visited {
-            if self.has_expired(id, &account) {
-                self.store.remove(id);
-            } else if self.is_final(id.period) {
-                self.record_crashes(id, account);
-            } else {
-                self.refresh(id);
-            }
+            self.visit(id, account);
         }
         if self.sweep.after.is_none() {
             self.finish_pass();
         }
     }
 
-    fn has_expired(&self, id: AccountId, account: &Account) -> bool {
-        let Some(quota) = self.quotas.get(id.key.limit) else { return true };
-        let is_old = match id.period.end() {
-            Some(end) => end <= quota.schedule.kept_after && self.is_final(id.period),
+    fn visit(&mut self, id: AccountId, mut account: Account) {
+        let Some(quota) = self.quotas.get(id.key.limit) else { return self.store.remove(id) };
+        if self.is_final(id) {
+            Self::announce_final(quota, &mut account);
+        }
+        if self.has_expired(quota, id, &account) {
+            self.delete(id);
+        } else if self.is_settled(id) {
+            account.crashes = self.balance(quota, id, &account).crashes;
+            self.store.set(id, account);
+        } else {
+            self.refresh(id);
+        }
+    }
+
+    fn delete(&mut self, id: AccountId) {
+        if let Some(end) = self.bounds(id).end().filter(|_| self.has_billing)
+            && let Some(quota) = self.quotas.get_mut(id.key.limit)
+        {
+            quota.history.deleted_until = quota.history.deleted_until.max(end);
+        }
+        self.store.remove(id);
+    }
+
+    fn has_expired(&self, quota: &AccountQuota, id: AccountId, account: &Account) -> bool {
+        let shares = self.store.shares();
+        let awaits_receiver = account.billing().events.is_final_due() && shares.total() < shares.limit() / 2;
+        let grace = if awaits_receiver { UNANNOUNCED_RETENTION } else { 0 };
+        let is_old = match quota.bounds(id).end() {
+            Some(end) => end.saturating_add(grace) <= quota.schedule.kept_after && self.is_final(id),
             None if quota.is_concurrency() => {
                 let details = account.details();
                 let is_stale =
@@ -72,15 +96,32 @@ impl Accounts {
         quota.schedule.removed_at.is_some_and(|at| at.saturating_add(delay) <= self.calendar.final_until)
     }
 
-    fn record_crashes(&mut self, id: AccountId, mut account: Account) {
-        let Some(quota) = self.quotas.get(id.key.limit) else { return };
-        account.crashes = self.balance(quota, id.period, account.limit, Some(&account)).crashes;
-        self.store.set(id, account);
+    /// Forgets what a few overrides record about periods that need it no longer.
+    pub(super) fn sweep_overrides(&mut self) {
+        let mut changes = Vec::new();
+        for (id, quota) in self.quotas.iter() {
+            let expired_until =
+                quota.schedule.kept_after.min(self.settled_until()).saturating_sub(MOVE_RETENTION);
+            for (hash, old) in quota.overrides.due_for_sweep(self.calendar.minute) {
+                let mut new = old.clone();
+                new.billing.previous.take_if(|previous| previous.0 <= self.settled_until());
+                new.billing.moves.retain(|moved| !moved.bounds.has_ended_by(expired_until));
+                if new != *old {
+                    changes.push((id, *hash, new));
+                }
+            }
+        }
+        for (id, hash, new) in changes {
+            if let Some(quota) = self.quotas.get_mut(id) {
+                quota.overrides.set(hash, new);
+            }
+        }
     }
 
     fn finish_pass(&mut self) {
         let is_protected = self.last_jump().is_some();
-        let length_max = self.quotas.iter().map(|(_, quota)| quota.period_length_max()).max().unwrap_or(0);
+        let with_allowances = self.quotas.iter().filter(|(_, quota)| quota.has_allowances());
+        let length_max = with_allowances.map(|(_, quota)| quota.period_length_max()).max().unwrap_or(0);
         let final_until = std::mem::replace(&mut self.sweep.final_until, self.calendar.final_until);
         let is_recorded = |holder: &HolderRecord| {
             !is_protected && holder.last_minute.saturating_add(length_max) <= final_until

@@ -132,7 +132,7 @@ fn a_final_row_survives_plan_changes_crashes_and_the_loss_of_its_holders() {
     let january = ledger.spend("acme", 40);
     ledger.register(0);
     ledger.advance(FEBRUARY);
-    assert_eq!(ledger.accounts().awaited_nodes(january.period), ledger.nodes);
+    assert_eq!(ledger.accounts().awaited_nodes(january), ledger.nodes);
     ledger.report(0, Vec::new());
     let row = ledger.stored(january).expect("it is kept");
     assert_eq!((row.used, row.lost, row.limit, row.is_final), (40, 3, Some(10_000), true));
@@ -286,12 +286,14 @@ fn each_share_is_notified_once_per_period_and_again_after_a_top_up_of_credit() {
         ledger.spend("acme", used);
         ledger.through_snapshot();
         let notices: Vec<Notice> = ledger.accounts().pending_notices(None).collect();
-        let marks = notices.iter().map(|notice| (notice.row.id, notice.reached)).collect();
-        ledger.commit(None, vec![AccountCommand::MarkNotified(marks)]);
+        let marks = notices.iter().filter_map(|notice| notice.delivered(notice.events.len())).collect();
+        ledger.commit(None, vec![AccountCommand::delivered(marks, 4)]);
         notices
             .iter()
-            .flat_map(|notice| &notice.shares)
-            .map(|share| u32::from(*share) / 10_000)
+            .flat_map(|notice| &notice.events)
+            .map(
+                |event| if let UsageEvent::Threshold(share) = event { u32::from(*share) / 10_000 } else { 0 },
+            )
             .collect::<Vec<_>>()
     };
     assert!(send_after(49, None).is_empty());

@@ -2,27 +2,36 @@
 
 use std::sync::Arc;
 
+use config::ids::PlanName;
 use config::period::Period;
 use config::quota::Quota;
 use world::capacity::Usage;
 
-use super::account::{Account, details_of};
-use super::ids::{AccountId, PeriodId};
+use super::Accounts;
+use super::change::ReportItem;
+use super::ids::{AccountId, Minute, PeriodId};
 use super::label::Label;
 use super::models::ModelUsage;
-use super::{Accounts, UNLIMITED};
-use crate::ids::{Key, LimitId, RaftId};
+use super::terms::EarlierTerms;
+use crate::ids::{Key, LimitId};
 
 /// The usage of one key in one period. Amounts are in the ledger's unit of the quota.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UsageRow {
     pub id: AccountId,
+    /// See [`Accounts::bounds`].
+    pub bounds: PeriodId,
     /// The quota's last definition, even if it has been removed.
     pub quota: Arc<Quota>,
     /// Empty if the account does not exist.
     pub label: Label,
-    /// `None` if unlimited.
+    pub plan: Option<PlanName>,
+    /// `None` if unlimited. For a soft limit, it is `up_to`.
     pub limit: Option<u64>,
+    /// Set for a soft limit.
+    pub included: Option<u64>,
+    /// Oldest first.
+    pub earlier_terms: Vec<EarlierTerms>,
     pub granted: u64,
     /// The bill is `used` + `overage`.
     pub used: u64,
@@ -34,14 +43,16 @@ pub struct UsageRow {
     /// `None` if unlimited. For a calendar quota, it includes `reserved`.
     pub remaining: Option<u64>,
     pub models: ModelUsage,
-    /// The period has ended, and every node has reported it. The row no longer changes.
+    /// The period has ended, and every node has reported all of the key's requests. The row no longer changes.
     pub is_final: bool,
+    /// Usage may be missing; see [`Gap`](super::Gap).
+    pub has_gap: bool,
 }
 
 impl UsageRow {
     /// `None` for a concurrency limit.
     pub fn period(&self) -> Option<Period> {
-        Some(self.id.period.to_period(self.quota.period?))
+        Some(self.bounds.to_period(self.quota.period?))
     }
 }
 
@@ -58,18 +69,18 @@ impl Accounts {
         mut is_wanted: impl FnMut(AccountId) -> bool,
     ) -> impl Iterator<Item = UsageRow> {
         let wanted = self.store.after(after).filter(move |(id, _)| is_wanted(*id));
-        wanted.filter_map(|(id, account)| self.row(*id, Some(account)))
+        wanted.filter_map(|(id, _)| self.usage_of(*id))
     }
 
     /// As [`Accounts::usage`], for the tenant with this hash. It visits all accounts if the tenant has keys with several
     /// parts.
     pub fn usage_of_tenant(&self, tenant: u64, after: Option<AccountId>) -> impl Iterator<Item = UsageRow> {
-        self.store.of_tenant(tenant, after).filter_map(|(id, account)| self.row(*id, Some(account)))
+        self.store.of_tenant(tenant, after).filter_map(|(id, _)| self.usage_of(*id))
     }
 
     /// The row of an account, even if it does not exist. `None` if its quota is unknown.
     pub fn usage_of(&self, id: AccountId) -> Option<UsageRow> {
-        self.row(id, self.store.get(id))
+        self.usage_after(id, std::iter::empty())
     }
 
     /// [`Accounts::usage_of`] the current period.
@@ -77,13 +88,30 @@ impl Accounts {
         self.usage_of(AccountId { key, period: self.period_of(key, 0)? })
     }
 
-    /// The current period of a key, or the one `periods_back` before it under the key's current time zone and anchor. `None` if
-    /// there is no such period, or the quota or the calendar is unknown.
+    /// The stored accounts of one key, oldest first.
+    pub fn usage_of_key(&self, key: Key) -> impl Iterator<Item = UsageRow> {
+        self.store.of_key(key).filter_map(|(id, _)| self.usage_of(*id))
+    }
+
+    /// The period in the ID of a key's current account, or of the one `periods_back` before it under the current time zone. `None`
+    /// if there is no such period, or the quota or the calendar is unknown.
     pub fn period_of(&self, key: Key, periods_back: u32) -> Option<PeriodId> {
         let quota = self.quotas.get(key.limit)?;
-        let anchor = quota.override_of(key.tenant).anchor;
-        (0..periods_back).try_fold(quota.terms(key).1?, |period, _| {
-            Some(quota.period_at(period.start().checked_sub(1)?, anchor).into())
+        let tenant = quota.overrides.of(key.tenant);
+        (0..periods_back).try_fold(quota.current_period(tenant, self.calendar.minute)?, |period, _| {
+            Some(quota.past_period(tenant, tenant.bounds(period).start().checked_sub(1)?))
+        })
+    }
+
+    /// The real bounds of the key's period at a minute up to the calendar's. Only the key's quota and tenant matter.
+    pub fn bounds_at(&self, key: Key, minute: Minute) -> Option<PeriodId> {
+        let quota = self.quotas.get(key.limit)?;
+        let tenant = quota.overrides.of(key.tenant);
+        let current = tenant.bounds(self.period_of(key, 0)?);
+        Some(if current.start() <= minute {
+            current
+        } else {
+            tenant.bounds(quota.past_period(tenant, minute))
         })
     }
 
@@ -103,43 +131,43 @@ impl Accounts {
         active.map(|(id, quota)| (id, &quota.definition))
     }
 
-    pub fn is_final(&self, period: PeriodId) -> bool {
-        period.has_ended_by(self.calendar.final_until)
-    }
-
-    /// The nodes whose reports an ended period still needs in order to become final.
-    pub fn awaited_nodes(&self, period: PeriodId) -> Vec<RaftId> {
-        if !period.has_ended_by(self.calendar.minute) || self.is_final(period) {
-            return Vec::new();
-        }
-        let awaited = self.holders.live().filter(|holder| !period.has_ended_by(holder.settled_until));
-        awaited.map(|holder| holder.node).collect()
-    }
-
     /// How full the table of accounts is.
     pub fn account_capacity(&self) -> Usage {
         Usage::undivided(self.store.shares().total(), self.store.shares().limit())
     }
 
-    fn row(&self, id: AccountId, account: Option<&Account>) -> Option<UsageRow> {
+    /// [`Accounts::usage_of`] an account, as if these items had been reported.
+    pub(crate) fn usage_after(
+        &self,
+        id: AccountId,
+        items: impl Iterator<Item = ReportItem>,
+    ) -> Option<UsageRow> {
         let quota = self.quotas.get(id.key.limit)?;
-        let balance = self.balance(quota, id.period, self.limit_of(quota, id, account), account);
-        let limit = (balance.limit != UNLIMITED).then_some(balance.limit);
+        let mut account = self.open(quota, id, None);
+        items.for_each(|item| self.book(quota, &mut account, &item));
+        let balance = self.balance(quota, id, &account);
+        let terms = account.terms();
         let remaining = if quota.is_concurrency() { balance.free } else { balance.remaining };
-        let details = details_of(account);
+        let details = account.details();
+        let bounds = quota.bounds(id);
         Some(UsageRow {
             id,
+            bounds,
             quota: Arc::clone(&quota.definition),
-            label: account.map(|account| account.label.clone()).unwrap_or_default(),
-            limit,
+            label: account.label.clone(),
+            limit: terms.limit(),
+            included: terms.included,
+            earlier_terms: account.billing().earlier_terms.clone(),
             granted: details.granted,
-            used: account.map_or(0, |account| account.used),
-            overage: details.overage,
+            used: account.billed() - account.overage(),
+            overage: account.overage(),
             lost: balance.lost,
             reserved: balance.leased,
-            remaining: limit.map(|_| u64::try_from(remaining).unwrap_or(0)),
+            remaining: terms.limit().map(|_| u64::try_from(remaining).unwrap_or(0)),
+            plan: terms.plan,
             models: details.models.clone(),
-            is_final: self.is_final(id.period),
+            is_final: self.is_final(id),
+            has_gap: self.gaps.iter().any(|gap| gap.overlaps(bounds)),
         })
     }
 }

@@ -10,7 +10,8 @@ use super::Holder;
 use super::cell::{Cell, Urgency};
 use super::cells::Cells;
 use super::request::{
-    Charge, Decision, Funding, HolderRejection, RejectionReason, Request, Settlement, Status, Ticket, Tickets,
+    Charge, Decision, Funding, HolderRejection, Included, RejectionReason, Request, Settlement, Status,
+    Ticket, Tickets,
 };
 use super::review::Context;
 use crate::accounts::{AccountCommand, Position, UNLIMITED};
@@ -59,35 +60,42 @@ impl<'a> Context<'a> {
     ) -> Assessments<'a> {
         let mut assessments = Assessments::new();
         for charge in request.charges {
-            let position = self.accounts.position(charge.key);
-            let cell = position.as_ref().and_then(|position| cells.get(position.id));
-            let has_cell =
-                position.is_some() && (cell.is_some() || cells.has_room(request.tenant, charge.key));
-            let check = match &position {
-                Some(position) if position.is_slots && position.balance.limit == UNLIMITED => {
-                    Check::Uncounted
-                }
-                Some(_) if !has_cell => Check::HolderRejection(RejectionReason::Overloaded),
-                Some(position)
-                    if !position.exists && cell.is_none() && !self.accounts.has_room(charge.key) =>
-                {
-                    Check::HolderRejection(RejectionReason::KeysFull)
-                }
-                Some(position) if self.is_ready => self.check(position, cell, charge, since),
-                _ => self.wait_until_ready(charge, since),
-            };
-            let check = match check {
-                Check::HolderRejection(RejectionReason::KeysFull) if charge.is_shadow => Check::Uncounted,
-                Check::HolderRejection(_) if charge.is_shadow && has_cell && !self.is_draining => {
-                    Check::Overage
-                }
-                Check::HolderRejection(_) if charge.is_shadow => Check::Uncounted,
-                check => check,
-            };
-            let status = position.as_ref().map_or(Status::UNKNOWN, |position| status(position, cell));
-            assessments.push(Assessment { position, status, check });
+            assessments.push(self.assess_charge(cells, request, charge, since));
+            if charge.overflow.is_some() {
+                self.overflow(cells, request, since, &mut assessments);
+            }
         }
         assessments
+    }
+
+    #[inline]
+    pub(super) fn assess_charge(
+        &self,
+        cells: &Cells,
+        request: &Request<'_>,
+        charge: &Charge,
+        since: Option<BootNs>,
+    ) -> Assessment<'a> {
+        let position = self.accounts.position(charge.key);
+        let cell = position.as_ref().and_then(|position| cells.get(position.id));
+        let has_cell = position.is_some() && (cell.is_some() || cells.has_room(request.tenant, charge.key));
+        let check = match &position {
+            Some(position) if position.is_slots && position.balance.limit == UNLIMITED => Check::Uncounted,
+            Some(_) if !has_cell => Check::HolderRejection(RejectionReason::Overloaded),
+            Some(position) if !position.exists && cell.is_none() && !self.accounts.has_room(charge.key) => {
+                Check::HolderRejection(RejectionReason::KeysFull)
+            }
+            Some(position) if self.is_ready => self.check(position, cell, charge, since),
+            _ => self.wait_until_ready(charge, since),
+        };
+        let check = match check {
+            Check::HolderRejection(RejectionReason::KeysFull) if charge.is_shadow => Check::Uncounted,
+            Check::HolderRejection(_) if charge.is_shadow && has_cell && !self.is_draining => Check::Overage,
+            Check::HolderRejection(_) if charge.is_shadow => Check::Uncounted,
+            check => check,
+        };
+        let status = position.as_ref().map_or(Status::UNKNOWN, |position| status(position, cell));
+        Assessment { position, status, check }
     }
 
     fn check(
@@ -195,10 +203,11 @@ impl<'a> Context<'a> {
             let (cell, queue) = cells.open(position, request.tenant, || (request.label)(index));
             cell.open += 1;
             cell.last_request_at = self.now;
+            ticket.account = position.id;
             ticket.funding = Funding::Overage;
             if let Check::Fits { draw } = assessment.check {
                 ticket.funding = Funding::Reserved;
-                ticket.status.remaining = ticket.status.remaining.saturating_sub(charge.amount);
+                ticket.status.reserve(charge.amount);
                 ticket.is_revocable = position.is_slots
                     && !charge.is_shadow
                     && position.quota.on_quorum_loss == OnQuorumLoss::Deny;
@@ -246,10 +255,17 @@ fn status(position: &Position<'_>, cell: Option<&Cell>) -> Status {
         None => balance.remaining,
     };
     let limit = (balance.limit != UNLIMITED).then(|| balance.limit.saturating_add(balance.granted));
+    let included = position.included.map(|included| {
+        let limit = included.saturating_add(balance.granted);
+        let local =
+            cell.map_or(0, |cell| cell.unbooked().fold(cell.reserved, |sum, it| sum.saturating_add(it.used)));
+        Included { limit, remaining: limit.saturating_sub(balance.used).saturating_sub(local) }
+    });
     Status {
         limit,
+        included,
         remaining: u64::try_from(remaining.max(0)).unwrap_or(u64::MAX),
-        period: position.id.period,
+        period: position.period,
     }
 }
 
@@ -302,6 +318,11 @@ impl Holder {
                 return None;
             }
         };
+        for (index, (charge, assessment)) in request.charges.iter().zip(&assessments).enumerate() {
+            if assessment.is_exhausted() || (charge.overflow.is_some() && !assessment.is_of(charge.key)) {
+                context.report_rejection(cells, request, index);
+            }
+        }
         drop(assessments);
         self.count(request.charges, &verdict);
         self.note_queue();
@@ -312,7 +333,7 @@ impl Holder {
         match verdict {
             Ok(tickets) => {
                 for ticket in tickets.iter().filter(|ticket| ticket.is_slot) {
-                    self.counters.entry(ticket.key.limit).or_default().slots_in_use += 1;
+                    self.counters.entry(ticket.account.key.limit).or_default().slots_in_use += 1;
                 }
             }
             Err(denied) => {
@@ -339,7 +360,7 @@ impl Holder {
     /// - `settlement`: `None` if the request was not admitted after all.
     pub fn settle(&mut self, ticket: Ticket, settlement: Option<Settlement<'_>>) {
         let cost = settlement.filter(|_| !ticket.is_slot).unwrap_or_default();
-        let counters = self.counters.entry(ticket.key.limit).or_default();
+        let counters = self.counters.entry(ticket.account.key.limit).or_default();
         counters.slots_in_use = counters.slots_in_use.saturating_sub(ticket.is_slot.into());
         if settlement.is_some() {
             counters.admitted += 1;
@@ -380,7 +401,7 @@ impl Holder {
             let refunded = cell.available.saturating_add(ticket.amount);
             cell.available = refunded.saturating_sub(cost.used.saturating_add(cost.lost));
         }
-        if is_wanted_elsewhere || self.is_draining {
+        if is_wanted_elsewhere || self.is_draining || cell.has_ended {
             queue.push(id, cell, Urgency::Immediate);
         } else if !cell.unreported.is_empty() {
             queue.push(id, cell, Urgency::Routine);

@@ -8,7 +8,7 @@ use world::BootNs;
 
 use super::request::Owner;
 use super::waiters::WaiterId;
-use crate::accounts::{Label, ModelUsage, UNLIMITED};
+use crate::accounts::{AccountId, Label, Minute, ModelUsage, ReportItem, UNLIMITED};
 use crate::times::ns;
 
 /// A key prefetches its demand of this long, if it had at least `PREFETCH_REQUESTS_MIN` requests in it.
@@ -41,6 +41,12 @@ pub(super) struct Unbooked {
 }
 
 impl Unbooked {
+    /// An item that reports these amounts, and returns the whole lease.
+    pub fn to_item(&self, account: AccountId) -> ReportItem {
+        let Self { used, overage, lost, .. } = *self;
+        ReportItem { used, overage, lost, models: self.models.clone(), ..ReportItem::empty(account) }
+    }
+
     pub fn is_empty(&self) -> bool {
         [self.used, self.overage, self.lost, self.drawn] == [0; 4]
     }
@@ -101,6 +107,12 @@ pub(super) struct Cell {
     /// `None` for a key that needs no share.
     pub owner: Option<Owner>,
     pub is_slots: bool,
+    /// The end of its period, while the cell keeps the holder from settling that period.
+    pub unsettled_end: Option<Minute>,
+    /// From protocol 6: its period has ended, so only a lease lets it report the requests that are still open.
+    pub has_ended: bool,
+    /// The amount of a request that did not fit, until it is reported.
+    pub rejected: u64,
     /// Leased or drawn, and not reserved.
     pub available: u64,
     /// Held by requests that have not been settled.
@@ -148,13 +160,18 @@ impl Cell {
         self.blocked.values().take(WAITERS_EXAMINED_MAX).copied().min()
     }
 
+    /// The lease that it needs. Open requests of an ended period need one even if they have reserved nothing.
+    pub fn retained(&self) -> u64 {
+        self.available.saturating_add(self.reserved).max((self.has_ended && self.open > 0).into())
+    }
+
     /// Whether the ledger's figures differ from this cell's.
     pub fn has_changes(&self) -> bool {
-        !self.unreported.is_empty() || self.leased != self.available.saturating_add(self.reserved)
+        !self.unreported.is_empty() || self.leased != self.retained()
     }
 
     pub fn is_unused(&self) -> bool {
-        [self.available, self.open, self.leased, self.wanted] == [0; 4]
+        [self.available, self.open, self.leased, self.wanted, self.rejected] == [0; 5]
             && self.unreported.is_empty()
             && self.in_flight.is_none()
     }

@@ -58,7 +58,7 @@ impl ReportQueue {
 pub(super) struct Cells {
     by_id: BTreeMap<AccountId, Box<Cell>>,
     queue: ReportQueue,
-    /// The number of cells by the end of their period.
+    /// The number of cells by their [`Cell::unsettled_end`].
     period_ends: BTreeMap<Minute, u64>,
     slot_cells: u64,
     owners: Holdings<Owner>,
@@ -107,7 +107,7 @@ impl Cells {
         self.slot_cells > 0
     }
 
-    /// The earliest end of a period that has a cell.
+    /// The earliest [`Cell::unsettled_end`].
     pub fn first_period_end(&self) -> Option<Minute> {
         self.period_ends.keys().next().copied()
     }
@@ -138,27 +138,37 @@ impl Cells {
             if let Some(owner) = &owner {
                 self.owners.add(owner, 1);
             }
-            if let Some(end) = id.period.end() {
+            let unsettled_end = position.period.end();
+            if let Some(end) = unsettled_end {
                 *self.period_ends.entry(end).or_default() += 1;
             }
             self.slot_cells += u64::from(is_slots);
             // The ledger drops an account of slots whenever none is leased.
             let label = (is_slots || !position.exists).then(label);
-            Box::new(Cell { label, owner, is_slots, ..Cell::default() })
+            Box::new(Cell { label, owner, is_slots, unsettled_end, ..Cell::default() })
         });
         (cell, &mut self.queue)
     }
 
-    pub fn remove(&mut self, id: AccountId) {
-        let Some(cell) = self.by_id.remove(&id) else { return };
-        if let Some(owner) = &cell.owner {
-            self.owners.release(owner, 1);
+    pub fn set_unsettled_end(&mut self, id: AccountId, end: Option<Minute>) {
+        let Some(cell) = self.by_id.get_mut(&id) else { return };
+        let before = std::mem::replace(&mut cell.unsettled_end, end);
+        if let Some(end) = end {
+            *self.period_ends.entry(end).or_default() += 1;
         }
-        if let Some(Entry::Occupied(mut count)) = id.period.end().map(|end| self.period_ends.entry(end)) {
+        if let Some(Entry::Occupied(mut count)) = before.map(|end| self.period_ends.entry(end)) {
             *count.get_mut() -= 1;
             if *count.get() == 0 {
                 count.remove();
             }
+        }
+    }
+
+    pub fn remove(&mut self, id: AccountId) {
+        self.set_unsettled_end(id, None);
+        let Some(cell) = self.by_id.remove(&id) else { return };
+        if let Some(owner) = &cell.owner {
+            self.owners.release(owner, 1);
         }
         self.slot_cells -= u64::from(cell.is_slots);
     }

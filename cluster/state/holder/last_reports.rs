@@ -51,6 +51,7 @@ impl Holder {
             let Some((cell, queue)) = self.cells.get_mut(id).filter(|(cell, _)| !cell.is_unused()) else {
                 continue;
             };
+            cell.has_ended = false;
             let reserved = std::mem::take(&mut cell.reserved);
             if !cell.is_slots {
                 cell.unreported.lost = cell.unreported.lost.saturating_add(reserved);

@@ -153,9 +153,9 @@ impl Holder {
         Some(AccountCommand::Register(Registration { node, nonce: self.nonce, replaces }))
     }
 
-    /// A period is settled when it has ended, and none of its cells is left.
+    /// A period is settled when it has ended, and each of its cells is gone or has a lease for its open requests.
     fn settled_until(&self) -> Minute {
-        let minute = self.accounts.calendar().unwrap_or(0);
+        let minute = self.scan.reviewed_until;
         self.cells.first_period_end().map_or(minute, |end| minute.min(end - 1))
     }
 
@@ -276,17 +276,14 @@ impl Context<'_> {
         let blocked = cell.smallest_blocked().filter(|_| position.is_some());
         let prefetch = position.map_or(0, |position| self.prefetch(&position, cell));
         let usage = std::mem::take(&mut cell.unreported);
+        let rejected = std::mem::take(&mut cell.rejected);
         let item = ReportItem {
-            account: id,
             label: cell.label.clone(),
-            used: usage.used,
-            overage: usage.overage,
-            lost: usage.lost,
-            models: usage.models.clone(),
-            retained: cell.available.saturating_add(cell.reserved),
+            retained: cell.retained(),
             needed: blocked.map_or(0, |_| cell.wanted.saturating_sub(cell.available)),
-            needed_min: blocked.map_or(0, |amount| amount.saturating_sub(cell.available)),
+            needed_min: blocked.map_or(rejected, |amount| amount.saturating_sub(cell.available)),
             prefetch: prefetch.saturating_sub(cell.available.saturating_sub(cell.wanted)),
+            ..usage.to_item(id)
         };
         cell.in_flight = Some(usage);
         item

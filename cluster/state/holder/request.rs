@@ -20,9 +20,11 @@ pub struct Bounds {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Charge {
     pub key: Key,
+    /// The key of the prepaid credit that pays if `key` is exhausted. It has the same label and unit.
+    pub overflow: Option<Key>,
     /// The worst-case cost in the ledger's unit, or 1 for a concurrency slot.
     pub amount: u64,
-    /// Instead of denying the request, count it as overage.
+    /// Admit and bill the request even if it does not fit.
     pub is_shadow: bool,
     /// How long the request waits for an amount that other requests or nodes hold. `None` selects the default.
     pub wait: Option<Duration>,
@@ -67,19 +69,37 @@ pub struct Status {
     pub limit: Option<u64>,
     /// After the request's reservation, if it was admitted.
     pub remaining: u64,
+    pub included: Option<Included>,
+    /// The real bounds of the period.
     pub period: PeriodId,
+}
+
+/// The part of a soft limit that is not billed as overage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Included {
+    /// With the grants.
+    pub limit: u64,
+    /// After the request's reservation, if it was admitted.
+    pub remaining: u64,
 }
 
 impl Status {
     /// Of a quota that this node has no figures for.
-    pub const UNKNOWN: Self = Self { limit: None, remaining: 0, period: PeriodId::ENDLESS };
+    pub const UNKNOWN: Self = Self { limit: None, remaining: 0, included: None, period: PeriodId::ENDLESS };
+
+    pub(super) fn reserve(&mut self, amount: u64) {
+        self.remaining = self.remaining.saturating_sub(amount);
+        if let Some(included) = &mut self.included {
+            included.remaining = included.remaining.saturating_sub(amount);
+        }
+    }
 }
 
 /// The reservation of one charge. It must be passed to [`Holder::settle`](super::Holder::settle).
 #[derive(Debug, PartialEq, Eq)]
 #[must_use]
 pub struct Ticket {
-    pub(super) key: Key,
+    pub(super) account: AccountId,
     pub(super) amount: u64,
     pub(super) status: Status,
     pub(super) funding: Funding,
@@ -104,7 +124,7 @@ pub(super) enum Funding {
 impl Ticket {
     pub(super) fn uncounted(charge: &Charge) -> Self {
         Self {
-            key: charge.key,
+            account: AccountId { key: charge.key, period: PeriodId::ENDLESS },
             amount: charge.amount,
             status: Status::UNKNOWN,
             funding: Funding::Uncounted,
@@ -123,9 +143,9 @@ impl Ticket {
         self.status
     }
 
-    /// The account of the period that admitted the request.
+    /// The account that pays, in the period that admitted the request. Its key may be [`Charge::overflow`].
     pub fn account(&self) -> AccountId {
-        AccountId { key: self.key, period: self.status.period }
+        self.account
     }
 
     /// Whether a shadow quota would have denied the request.

@@ -11,7 +11,7 @@ use super::Holder;
 use super::cell::{Cell, DEMAND_WINDOW, Urgency};
 use super::cells::Cells;
 use super::waiters::Waiters;
-use crate::accounts::{AccountId, Accounts, HolderId, Position};
+use crate::accounts::{AccountId, Accounts, HolderId, Minute, Position};
 use crate::times::ns;
 
 /// How long a node retains idle slots of an account that is not constrained.
@@ -80,6 +80,19 @@ impl<'a> Context<'a> {
         }
     }
 
+    /// Lets a cell of an ended period stop delaying other accounts once the ledger has a lease for its open requests.
+    fn follow_period(&self, id: AccountId, position: Option<&Position<'_>>, cells: &mut Cells) {
+        let Some((cell, _)) = cells.get_mut(id).filter(|_| self.accounts.has_billing()) else { return };
+        let period = position.map_or_else(|| self.accounts.bounds(id), |position| position.period);
+        cell.has_ended = period.has_ended_by(self.accounts.calendar().unwrap_or(0));
+        let is_leased = cell.open > 0 && cell.leased > 0 && cell.in_flight.is_none() && cell.drawn() == 0;
+        let is_handed_over = cell.has_ended && (is_leased || cell.unsettled_end.is_none());
+        let end = period.end().filter(|_| !is_handed_over);
+        if end != cell.unsettled_end {
+            cells.set_unsettled_end(id, end);
+        }
+    }
+
     fn idle_ns(&self, cell: &Cell) -> u64 {
         self.now.since(cell.last_request_at)
     }
@@ -116,11 +129,22 @@ pub(super) struct Scan {
     is_requested: bool,
     /// When the last scan began.
     started_at: BootNs,
+    /// The calendar at that time.
+    minute: Minute,
+    /// The calendar when the last complete scan began. Every cell whose period had ended by then has its real end, even if a
+    /// change of the billing anchor has moved it.
+    pub reviewed_until: Minute,
 }
 
 impl Scan {
     pub fn request(&mut self) {
         self.is_requested = true;
+    }
+
+    /// Has an effect only if the calendar was set back to `minute`.
+    pub fn set_back(&mut self, minute: Minute) {
+        self.minute = self.minute.min(minute);
+        self.reviewed_until = self.reviewed_until.min(minute);
     }
 
     pub fn due_at(&self, cells: u64) -> BootNs {
@@ -153,8 +177,9 @@ impl Holder {
     pub(super) fn review(&mut self, now: BootNs, id: AccountId) {
         let (context, cells, _) = self.split(now);
         let is_crowded = cells.is_crowded();
-        let Some((cell, queue)) = cells.get_mut(id) else { return };
         let position = context.current(id);
+        context.follow_period(id, position.as_ref(), cells);
+        let Some((cell, queue)) = cells.get_mut(id) else { return };
         let is_constrained = position.is_some_and(|position| position.balance.is_constrained);
         cell.constrained_since = is_constrained.then(|| cell.constrained_since.unwrap_or(now));
         // It is reviewed again when its report has been applied.
@@ -177,12 +202,16 @@ impl Holder {
             return;
         }
         if self.scan.after.is_none() {
-            self.scan = Scan { after: None, is_requested: false, started_at: now };
+            let minute = self.accounts.calendar().unwrap_or(0);
+            self.scan = Scan { is_requested: false, started_at: now, minute, ..self.scan };
             let accounts = &self.accounts;
             self.counters.retain(|id, _| accounts.has_quota(*id));
         }
         let ids = self.cells.ids_after(self.scan.after, SCAN_STEP);
         self.scan.after = ids.last().copied().filter(|_| ids.len() == SCAN_STEP);
         ids.into_iter().for_each(|id| self.review(now, id));
+        if self.scan.after.is_none() {
+            self.scan.reviewed_until = self.scan.minute;
+        }
     }
 }

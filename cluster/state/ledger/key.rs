@@ -77,11 +77,11 @@ pub fn is_per_origin(part: &KeyPart) -> bool {
     }
 }
 
-/// The ID of a quota. It depends only on the name, the key expression, the kind of quota and period, and the unit, so
+/// The ID of a quota. It depends only on the original name, the key expression, the kind of quota and period, and the unit, so
 /// changing the limit keeps the buckets and accounts.
 pub fn limit_id(quota: &Quota) -> LimitId {
     let mut parts = PartHasher::with_key(LIMIT_ID_KEY);
-    parts.text(Some(quota.name.as_str()));
+    parts.text(Some(quota.original_name().as_str()));
     for part in &quota.key {
         parts.0.write_u8(part_tag(part));
         if let KeyPart::Claim(name) | KeyPart::Header(name) = part {

@@ -4,6 +4,8 @@
 //! A record overrides the configuration's entry for the same tenant.
 
 mod effective;
+mod rename;
+mod status;
 mod update;
 pub(crate) mod v1;
 
@@ -16,6 +18,7 @@ use config::quota::{Limit, LimitValue, Tenant};
 use serde::{Deserialize, Serialize};
 
 pub use self::effective::EffectiveTenant;
+pub use self::status::{ScheduledChange, Suspension, TenantStatus};
 pub use self::update::{TenantUpdate, TenantWrite};
 use super::{EntryContext, Parts, Record};
 use crate::digest::Digester;
@@ -65,6 +68,12 @@ impl TenantRecord {
         !self.amounts.is_empty() || self.billing_anchor.is_some()
     }
 
+    /// Whether it has a soft limit or an anchor with a time, which nodes before protocol 6 cannot read.
+    pub fn needs_billing(&self) -> bool {
+        self.amounts.iter().any(|(_, amount)| amount.included().is_some())
+            || self.billing_anchor.is_some_and(BillingAnchor::has_time)
+    }
+
     fn digest(&self) -> u64 {
         let mut digester = Digester::new();
         digester.bytes(self.id.as_str().as_bytes());
@@ -107,10 +116,17 @@ impl PageKey for TenantId {
 pub enum TenantsChange {
     /// Adds or replaces records, atomically. They have no amounts and no billing anchors; see [`TenantsChange::set`].
     Set(#[serde(with = "v1")] Vec<TenantRecord>),
-    /// Removes records, if they exist.
+    /// Removes records and scheduled changes, if they exist. Suspensions stay.
     Remove(Vec<TenantId>),
     /// From protocol 4: like `Set`, for any records.
     SetV2(Vec<TenantRecord>),
+    /// From protocol 6, like those below: applies updates of distinct tenants, atomically.
+    Merge(Vec<TenantUpdate>),
+    Suspend(TenantId, Suspension),
+    Resume(TenantId),
+    /// Replaces the tenant's scheduled change.
+    Schedule(Arc<ScheduledChange>),
+    Unschedule(TenantId),
 }
 
 impl TenantsChange {
@@ -136,6 +152,22 @@ impl TenantsChange {
         match self {
             Self::Set(records) | Self::SetV2(records) => records.iter().map(|record| &record.id).collect(),
             Self::Remove(ids) => ids.iter().collect(),
+            Self::Merge(updates) => updates.iter().map(|update| &update.set.id).collect(),
+            Self::Suspend(id, _) | Self::Resume(id) | Self::Unschedule(id) => vec![id],
+            Self::Schedule(change) => vec![&change.update.set.id],
+        }
+    }
+
+    /// Whether it needs [`BILLING_SINCE`](crate::command::BILLING_SINCE).
+    pub fn needs_billing(&self) -> bool {
+        match self {
+            Self::Set(_) | Self::Remove(_) => false,
+            Self::SetV2(records) => records.iter().any(TenantRecord::needs_billing),
+            Self::Merge(_)
+            | Self::Suspend(..)
+            | Self::Resume(_)
+            | Self::Schedule(_)
+            | Self::Unschedule(_) => true,
         }
     }
 }
@@ -162,6 +194,8 @@ pub enum TenantsError {
     Stale(TenantId),
     #[error("Plan \"{0}\" is no longer in the gateway configuration.")]
     UnknownPlan(PlanName),
+    #[error("The reason may have at most {} bytes.", Suspension::REASON_BYTES_MAX)]
+    ReasonTooLong,
 }
 
 /// All records. Cheap to clone.
@@ -169,14 +203,23 @@ pub enum TenantsError {
 pub struct Tenants {
     records: Paged<TenantId, Arc<TenantRecord>>,
     count: usize,
-    /// Wrapping sum of the records' digests.
+    statuses: Paged<TenantId, TenantStatus>,
+    status_count: usize,
+    /// Wrapping sum of the digests of the records and statuses.
     digest: u64,
-    changed_at: u64,
+    pub(crate) changed_at: u64,
 }
 
 impl Default for Tenants {
     fn default() -> Self {
-        Self { records: Paged::new(PAGES), count: 0, digest: 0, changed_at: 0 }
+        Self {
+            records: Paged::new(PAGES),
+            count: 0,
+            statuses: Paged::new(PAGES),
+            status_count: 0,
+            digest: 0,
+            changed_at: 0,
+        }
     }
 }
 
@@ -202,6 +245,28 @@ impl Tenants {
         self.records.iter().map(|(_, record)| record)
     }
 
+    fn check_records(&self, records: &[TenantRecord]) -> Result<(), TenantsError> {
+        if records.len() > TenantsChange::TENANTS_MAX {
+            return Err(TenantsError::TooManyAtOnce { found: records.len() });
+        }
+        let is_bad = |record: &&TenantRecord| !record.limits.iter().all(|(_, limit)| limit.is_valid());
+        if let Some(bad) = records.iter().find(is_bad) {
+            return Err(TenantsError::BadLimit(bad.id.clone()));
+        }
+        let new = records.iter().filter(|record| self.records.get(&record.id).is_none()).count();
+        // Scheduled changes may have added records beyond the bound.
+        if new > 0 && self.count + new > Self::RECORDS_MAX { Err(TenantsError::Full) } else { Ok(()) }
+    }
+
+    fn put_all(&mut self, records: &[TenantRecord]) -> Result<(), TenantsError> {
+        self.check_records(records)?;
+        for record in records {
+            self.put(record.clone());
+            self.edit_status(&record.id, |status| status.undo = None);
+        }
+        Ok(())
+    }
+
     fn put(&mut self, record: TenantRecord) {
         self.take(&record.id);
         self.digest = self.digest.wrapping_add(record.digest());
@@ -223,22 +288,32 @@ impl Record for Tenants {
 
     fn apply(&mut self, change: &TenantsChange, entry: EntryContext) -> Result<(), TenantsError> {
         match change {
-            TenantsChange::Set(records) | TenantsChange::SetV2(records) => {
-                if records.len() > TenantsChange::TENANTS_MAX {
-                    return Err(TenantsError::TooManyAtOnce { found: records.len() });
+            TenantsChange::Set(records) | TenantsChange::SetV2(records) => self.put_all(records)?,
+            TenantsChange::Remove(ids) => {
+                for id in ids {
+                    self.take(id);
+                    self.edit_status(id, |status| {
+                        *status =
+                            TenantStatus { suspension: status.suspension.take(), ..TenantStatus::default() };
+                    });
                 }
-                let is_bad =
-                    |record: &&TenantRecord| !record.limits.iter().all(|(_, limit)| limit.is_valid());
-                if let Some(bad) = records.iter().find(is_bad) {
-                    return Err(TenantsError::BadLimit(bad.id.clone()));
-                }
-                let new = records.iter().filter(|record| self.records.get(&record.id).is_none()).count();
-                if self.count + new > Self::RECORDS_MAX {
-                    return Err(TenantsError::Full);
-                }
-                records.iter().for_each(|record| self.put(record.clone()));
             }
-            TenantsChange::Remove(ids) => ids.iter().for_each(|id| self.take(id)),
+            TenantsChange::Merge(_) => unreachable!("`Tenants::resolve` replaces it"),
+            TenantsChange::Suspend(id, suspension) => {
+                if suspension.reason.as_ref().is_some_and(|it| it.len() > Suspension::REASON_BYTES_MAX) {
+                    return Err(TenantsError::ReasonTooLong);
+                }
+                self.check_room_for_status(id)?;
+                self.edit_status(id, |status| status.suspension = Some(suspension.clone()));
+            }
+            TenantsChange::Resume(id) => self.edit_status(id, |status| status.suspension = None),
+            TenantsChange::Schedule(change) => {
+                let record = &change.update.set;
+                self.check_records(std::slice::from_ref(record))?;
+                self.check_room_for_status(&record.id)?;
+                self.edit_status(&record.id, |status| status.scheduled = Some(Arc::clone(change)));
+            }
+            TenantsChange::Unschedule(id) => self.edit_status(id, |status| status.scheduled = None),
         }
         self.changed_at = entry.index;
         Ok(())
@@ -255,16 +330,21 @@ impl Record for Tenants {
         // Stores the index even if no record is left.
         let changed = (at > 0).then(Vec::new);
         let records = in_parts(self.all().map(|record| TenantRecord::clone(record)), PART_MAX);
-        Box::new(changed.into_iter().chain(records).map(move |records| {
+        let records = changed.into_iter().chain(records).map(move |records| {
             if records.iter().any(TenantRecord::needs_v2) {
                 PartV1::TenantRecordsV2(at, records)
             } else {
                 PartV1::TenantRecords(at, records)
             }
-        }))
+        });
+        Box::new(records.chain(in_parts(self.statuses().cloned(), PART_MAX).map(PartV1::TenantStatuses)))
     }
 
     fn restore(&mut self, part: PartV1) -> Option<PartV1> {
+        if let PartV1::TenantStatuses(statuses) = part {
+            statuses.into_iter().for_each(|(id, status)| self.edit_status(&id, |stored| *stored = status));
+            return None;
+        }
         let (PartV1::TenantRecords(at, records) | PartV1::TenantRecordsV2(at, records)) = part else {
             return Some(part);
         };
@@ -366,20 +446,21 @@ tenants: {acme: {plan: gold, limits: {monthly: 30}, billing_anchor: 2026-01-31}}
     }
 
     #[test]
-    fn an_update_starts_from_the_record_or_else_the_entry_and_drops_obsolete_limits() {
+    fn an_update_starts_from_the_record_or_else_the_entry_and_keeps_limits_of_removed_quotas() {
         let merge = |tenants| update(plain()).merge(&tenants, &document());
         assert_eq!(merge(Tenants::default()), extended());
         let rate = |name| (QuotaName::parse(name).expect("a name"), Limit { tokens: 1, per_ns: 1, burst: 1 });
-        assert_eq!(
-            merge(with_record(TenantRecord::new(plain().id, None, vec![rate("gone"), rate("monthly")]))),
-            plain()
-        );
+        let merged = merge(with_record(TenantRecord::new(plain().id, None, vec![rate("gone")])));
+        assert_eq!(merged.limits, [vec![rate("gone")], plain().limits].concat());
     }
 
     #[test]
     fn an_update_is_rejected_if_its_plan_was_removed_meanwhile() {
-        let resolved = TenantWrite::Update(update(plain()))
-            .resolve(&Tenants::default(), &GatewayConfiguration::default());
+        let resolved = TenantWrite::Update(update(plain())).resolve(
+            &Tenants::default(),
+            &GatewayConfiguration::default(),
+            4,
+        );
         assert!(matches!(resolved, Err(TenantsError::UnknownPlan(_))), "{resolved:?}");
     }
 }

@@ -97,7 +97,7 @@ fn check_without_period(
 const CALENDAR_QUOTA: &str = "a calendar quota, such as {limit: 10000, period: month}";
 
 fn check_amount(amount: Amount, unit: Unit, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
-    if let Some(Err(bad)) = amount.finite().map(|amount| unit.scale(amount)) {
+    if let Err(bad) = amount.check_in(unit) {
         findings.error(path, format!("{amount} {unit}"), Expected::from(bad).expected);
     }
 }

@@ -4,13 +4,14 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::amount::{Amount, BadAmount};
+use crate::amount::{Amount, BadAmount, SoftLimit};
 use crate::findings::{Findings, ValuePath};
 use crate::kind::Kind;
 use crate::limit::{self, BURST, BURST_DEFAULT, Limit};
 use crate::reader::{ConfigValue, Diagnostics, Expected, Fields, nearest};
 use crate::section::Source;
 use crate::shape::{Key, Presence, Shape};
+use crate::yaml::Value;
 
 /// A limit of any kind of quota. Its serialized form is untagged, so it suits JSON but not binary formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,10 +38,13 @@ impl LimitValue {
         }
     }
 
-    /// The shortest configuration syntax for this limit, as JSON. An amount is a string.
+    /// The shortest configuration syntax for this limit, as JSON. Amounts are strings.
     pub fn to_json(self) -> serde_json::Value {
         match self {
             Self::Rate(limit) => limit.to_json(),
+            Self::Amount(Amount::Soft(soft)) => {
+                serde_json::json!({"included": soft.included, "up_to": soft.bound()})
+            }
             Self::Amount(amount) => amount.to_string().into(),
         }
     }
@@ -81,12 +85,14 @@ impl Kind for RateOrAmount {
     fn shape(&self) -> Shape {
         let mut forms = limit::shapes();
         forms.extend(amount_shapes());
+        forms.push(soft_shape());
         Shape::Named("limit", Box::new(Shape::Either(forms)))
     }
 
     fn check(&self, value: &LimitValue, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
         match value {
             LimitValue::Rate(limit) => limit::check(limit, path, findings),
+            LimitValue::Amount(Amount::Soft(_)) => drop(findings.versioned_keys.insert(("soft limits", 6))),
             LimitValue::Amount(_) => drop(findings.versioned_keys.insert(("limits that are amounts", 4))),
         }
     }
@@ -94,6 +100,45 @@ impl Kind for RateOrAmount {
 
 fn amount_shapes() -> Vec<Shape> {
     vec![Shape::Decimal, Shape::Words(vec!["unlimited"])]
+}
+
+const SOFT_KEYS: [&str; 2] = ["included", "up_to"];
+
+fn soft_shape() -> Shape {
+    let key = |name, about, shape| Key { name, alias: None, about, presence: Presence::Required, shape };
+    Shape::Section(vec![
+        key(
+            "included",
+            "A soft limit of a calendar quota: usage beyond this amount is billed as overage.",
+            Shape::Decimal,
+        ),
+        key(
+            "up_to",
+            "The total usage beyond which a soft limit rejects requests.",
+            Shape::Either(amount_shapes()),
+        ),
+    ])
+}
+
+fn is_soft(value: &ConfigValue<'_>) -> bool {
+    let entries = || value.entries(&mut Diagnostics::default()).unwrap_or_default();
+    matches!(value.value(), Value::Map(_)) && entries().iter().any(|entry| SOFT_KEYS.contains(&entry.key()))
+}
+
+fn read_soft(value: &ConfigValue<'_>, diagnostics: &mut Diagnostics) -> Option<LimitValue> {
+    let fields = value.fields(diagnostics, &SOFT_KEYS)?;
+    let [included, up_to] = SOFT_KEYS.map(|key| {
+        read_amount(fields.get_required(diagnostics, key)?, "an amount such as 10000", diagnostics)?.amount()
+    });
+    let (included, up_to) = included.zip(up_to)?;
+    match SoftLimit::new(included, up_to) {
+        Ok(soft) => Some(Amount::Soft(soft).into()),
+        Err(bad) => {
+            let found = format!("{{included: {included}, up_to: {up_to}}}");
+            value.report_key(diagnostics, found, Expected::from(bad).expected);
+            None
+        }
+    }
 }
 
 /// `burst` is the sibling key of the limit, if any.
@@ -108,6 +153,7 @@ fn read(
             let expected = "a rate such as 100/s, an amount such as 10000, or `unlimited`";
             read_amount(value, expected, diagnostics)
         }
+        _ if is_soft(value) => read_soft(value, diagnostics),
         _ => limit::read(value, burst, diagnostics).map(LimitValue::Rate),
     }
 }

@@ -77,7 +77,7 @@ pub async fn history(
 }
 
 fn public_row(view: &View, accounts: &Accounts, row: &accounts::UsageRow) -> UsageRow {
-    let awaited = accounts.awaited_nodes(row.id.period);
+    let awaited = accounts.awaited_nodes(row.id);
     let members = view.members.iter().filter(|member| awaited.contains(&member.raft_id));
     UsageRow { waiting_for: members.map(|member| member.name.to_string()).collect(), ..row.into() }
 }

@@ -53,6 +53,7 @@ impl AccountCharge {
     pub(super) fn for_holder(&self) -> Charge {
         Charge {
             key: self.key,
+            overflow: None,
             amount: self.amount,
             is_shadow: self.rule.mode == Mode::Shadow,
             wait: self.rule.wait,

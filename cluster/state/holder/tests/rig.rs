@@ -297,7 +297,9 @@ impl Rig {
         let charge = |(name, amount): &(&str, u64)| {
             let quota = self.ledger.quota(name);
             let key = self.ledger.key(name, &call.tenant);
-            Charge { key, amount: *amount, is_shadow: quota.mode == Mode::Shadow, wait: quota.wait }
+            let overflow =
+                quota.overflow.as_ref().map(|credit| self.ledger.key(credit.as_str(), &call.tenant));
+            Charge { key, overflow, amount: *amount, is_shadow: quota.mode == Mode::Shadow, wait: quota.wait }
         };
         let charges: Vec<Charge> = call.charges.iter().map(charge).collect();
         let label = Label::of_tenant(&call.tenant);

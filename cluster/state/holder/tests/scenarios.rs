@@ -131,7 +131,7 @@ fn a_stream_is_billed_to_the_period_that_admitted_it_and_delays_its_finality() {
     let id = rig.ledger.row("q", "acme").id;
     rig.call(1, slot_call(70_000));
     rig.run(65_000);
-    assert_eq!(rig.ledger.accounts().awaited_nodes(id.period), [rig.ledger.nodes[1]]);
+    assert_eq!(rig.ledger.accounts().awaited_nodes(id), [rig.ledger.nodes[1]]);
     rig.run(8_000);
     let row = rig.ledger.accounts().usage_of(id).expect("the quota exists");
     assert_eq!((row.used, row.is_final, rig.ledger.row("q", "acme").used), (1, true, 0));

@@ -1,16 +1,18 @@
 //! Partial and conditional updates of one tenant.
 //!
-//! An update never reaches the log. The leader merges it into the current settings when it forms the entry, and logs the whole
-//! record. Only one entry is in flight at a time, so no other change can come between the read and the write.
+//! From protocol 6, the state machine merges an update into the current settings. Before that, the leader merges it when it forms
+//! the entry, and logs the whole record.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use config::gateway::GatewayConfiguration;
 use config::ids::{QuotaName, TenantId};
-use config::quota::{KeyPart, LimitValue, Tenant};
+use config::quota::{LimitValue, Tenant};
 use serde::{Deserialize, Serialize};
 
 use super::{TenantRecord, Tenants, TenantsChange, TenantsError};
+use crate::command::BILLING_SINCE;
 
 /// Changes some settings of a tenant, and keeps the others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,14 +27,10 @@ pub struct TenantUpdate {
 }
 
 impl TenantUpdate {
-    /// The tenant's new record. Limits for quotas that no longer exist, or that have changed their kind, are dropped.
+    /// The tenant's new record. It keeps limits for quotas that no longer exist, because a rollback can bring those back.
     pub fn merge(&self, tenants: &Tenants, document: &GatewayConfiguration) -> TenantRecord {
         let current = tenants.settings(document, &self.set.id);
-        let is_kept = |(name, limit): &(&QuotaName, LimitValue)| {
-            let quota = document.quota(name.as_str());
-            !self.removed_limits.contains(name)
-                && quota.is_some_and(|quota| quota.key.contains(&KeyPart::Tenant) && quota.accepts(*limit))
-        };
+        let is_kept = |(name, _): &(&QuotaName, LimitValue)| !self.removed_limits.contains(name);
         let limits = current.all_limits().filter(is_kept).chain(self.set.all_limits());
         let limits: BTreeMap<_, _> = limits.map(|(quota, limit)| (quota.clone(), limit)).collect();
         let plan = self.set.plan.clone().or(current.plan).filter(|_| !self.removes_plan);
@@ -55,30 +53,61 @@ impl TenantWrite {
         self,
         tenants: &Tenants,
         document: &GatewayConfiguration,
+        protocol: u16,
     ) -> Result<TenantsChange, TenantsError> {
-        let update = match self {
-            Self::Change(change) => return Ok(change),
-            Self::Update(update) => update,
-        };
-        let id = &update.set.id;
-        if update.expected.as_ref().is_some_and(|expected| *expected != tenants.version(document, id)) {
-            return Err(TenantsError::Stale(id.clone()));
+        match self {
+            Self::Change(change) => Ok(change),
+            Self::Update(update) if protocol >= BILLING_SINCE => Ok(TenantsChange::Merge(vec![update])),
+            Self::Update(update) => {
+                tenants.resolve(&TenantsChange::Merge(vec![update]), document).map(Cow::into_owned)
+            }
         }
-        if let Some(plan) = update.set.plan.as_ref().filter(|plan| document.plan(plan).is_none()) {
-            return Err(TenantsError::UnknownPlan(plan.clone()));
-        }
-        Ok(TenantsChange::set(vec![update.merge(tenants, document)]))
     }
 }
 
 impl Tenants {
+    /// Checks the updates in a change against the current settings, and turns those that apply now into whole records.
+    pub(crate) fn resolve<'c>(
+        &self,
+        change: &'c TenantsChange,
+        document: &GatewayConfiguration,
+    ) -> Result<Cow<'c, TenantsChange>, TenantsError> {
+        match change {
+            TenantsChange::Merge(updates) => {
+                updates.iter().try_for_each(|update| self.check_update(update, document))?;
+                Ok(Cow::Owned(TenantsChange::set(
+                    updates.iter().map(|update| update.merge(self, document)).collect(),
+                )))
+            }
+            TenantsChange::Schedule(scheduled) => {
+                self.check_update(&scheduled.update, document).map(|()| Cow::Borrowed(change))
+            }
+            _ => Ok(Cow::Borrowed(change)),
+        }
+    }
+
+    fn check_update(
+        &self,
+        update: &TenantUpdate,
+        document: &GatewayConfiguration,
+    ) -> Result<(), TenantsError> {
+        let id = &update.set.id;
+        if update.expected.as_ref().is_some_and(|expected| *expected != self.version(document, id)) {
+            return Err(TenantsError::Stale(id.clone()));
+        }
+        match update.set.plan.as_ref().filter(|plan| document.plan(plan).is_none()) {
+            Some(plan) => Err(TenantsError::UnknownPlan(plan.clone())),
+            None => Ok(()),
+        }
+    }
+
     /// A fingerprint of a tenant's own settings, which is the same on every node.
     pub fn version(&self, document: &GatewayConfiguration, id: &TenantId) -> String {
         format!("{:016x}", self.settings(document, id).digest())
     }
 
     /// The tenant's record, or else its entry in `document`, or else an empty record.
-    fn settings(&self, document: &GatewayConfiguration, id: &TenantId) -> TenantRecord {
+    pub fn settings(&self, document: &GatewayConfiguration, id: &TenantId) -> TenantRecord {
         match (self.get(id), document.tenant(id)) {
             (Some(record), _) => TenantRecord::clone(record),
             (None, Some(entry)) => entry.clone().into(),

@@ -209,7 +209,7 @@ impl<'h> Key<'h> {
                 .amount()?
             {
                 Amount::Finite(amount) => Some(scaled(self.quota.unit, amount).max),
-                Amount::Unlimited => Some(UNLIMITED),
+                Amount::Unlimited | Amount::Soft(_) => Some(UNLIMITED),
             }
         };
         let limits: Vec<u128> = self.history.revisions().between(from, until).filter_map(limit).collect();

@@ -12,10 +12,10 @@ use std::time::Duration;
 use api::rfc3339;
 use api::usage::{ThresholdEvent, ThresholdReached};
 use aws_lc_rs::digest;
-use config::units::Percentage;
+use config::quota::Threshold;
 use futures_util::future::join_all;
 use gateway_io::outbound::HttpClient;
-use state::accounts::{AccountId, Notice, PeriodId, UsageRow};
+use state::accounts::{AccountId, Delivered, Notice, PeriodId, UsageEvent, UsageRow};
 use tracing::warn;
 use world::BoxFuture;
 
@@ -85,13 +85,13 @@ impl ThresholdNotifier {
         }
         let marks = join_all(batch.iter().map(|notice| self.send(webhook, notice))).await;
         let marks: Vec<_> = marks.into_iter().flatten().collect();
-        !marks.is_empty() && replica.mark_notified(marks).await.is_ok()
+        !marks.is_empty() && replica.mark_delivered(marks).await.is_ok()
     }
 
     /// Sends an account's events, lowest threshold first. Returns the mark for those that need no retry.
-    async fn send(&self, webhook: &Webhook, notice: &Notice) -> Option<(AccountId, u32)> {
-        let mut completed = None;
-        for threshold in &notice.shares {
+    async fn send(&self, webhook: &Webhook, notice: &Notice) -> Option<Delivered> {
+        for (index, event) in notice.events.iter().enumerate() {
+            let UsageEvent::Threshold(threshold) = event else { continue };
             let id = event_id(&notice.row, *threshold);
             let event = ThresholdEvent {
                 kind: ThresholdEvent::TYPE.to_owned(),
@@ -106,11 +106,10 @@ impl ThresholdNotifier {
             let delivery = webhook.post(&self.caller, id, body).await;
             self.monitor.usage_webhooks.lock()[delivery as usize] += 1;
             if delivery == Delivery::Failed {
-                return completed;
+                return notice.delivered(index);
             }
-            completed = Some((notice.row.id, u32::from(*threshold)));
         }
-        Some((notice.row.id, notice.reached))
+        notice.delivered(notice.events.len())
     }
 }
 
@@ -141,7 +140,7 @@ fn next_batch<T>(
 }
 
 /// The same on every node. Prepaid credit reaches a threshold again after each top-up, which is a new event.
-fn event_id(row: &UsageRow, threshold: Percentage) -> u128 {
+fn event_id(row: &UsageRow, threshold: Threshold) -> u128 {
     let top_ups = if row.id.period == PeriodId::ENDLESS { row.granted } else { 0 };
     let hash =
         digest::digest(&digest::SHA256, format!("{} {} {top_ups}", row.id, u32::from(threshold)).as_bytes());

@@ -1,0 +1,92 @@
+//! A tenant's periods across changes of its billing anchor.
+//!
+//! If the anchor changes from the 1st to the 20th on January 10, the period that began on January 1 ends on January 20. If it
+//! changes on January 25, that period ends on February 20. Its accounts keep their IDs, their usage and their grants, so the change
+//! renews nothing, and nodes need not learn of it at the same time.
+
+use config::period::Cycle;
+use serde::{Deserialize, Serialize};
+
+use super::ids::{AccountId, Minute, PeriodId};
+use super::overrides::TenantOverride;
+use super::quotas::AccountQuota;
+
+/// A tenant has at most one for each period, and a quota keeps up to 400 periods.
+const MOVES_MAX: usize = 512;
+
+/// A period during which the anchor changed. This is also the layout in snapshots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct MovedPeriod {
+    /// The period in the IDs of its accounts.
+    pub id: PeriodId,
+    pub bounds: PeriodId,
+    /// The cycle of the periods before it.
+    cycle_before: Cycle,
+}
+
+impl TenantOverride {
+    /// The real bounds of the period in an account's ID.
+    pub(super) fn bounds(&self, period: PeriodId) -> PeriodId {
+        self.billing.moves.iter().rfind(|moved| moved.id == period).map_or(period, |moved| moved.bounds)
+    }
+}
+
+impl AccountQuota {
+    pub fn bounds(&self, id: AccountId) -> PeriodId {
+        self.overrides.of(id.key.tenant).bounds(id.period)
+    }
+
+    /// The period in the IDs of a tenant's current accounts. `None` if the calendar is unknown.
+    pub fn current_period(&self, tenant: &TenantOverride, minute: Minute) -> Option<PeriodId> {
+        match tenant.billing.moves.last() {
+            Some(moved) if !moved.bounds.has_ended_by(minute) => Some(moved.id),
+            _ => self.current_of_cycle(tenant.cycle, minute),
+        }
+    }
+
+    /// The period in the IDs of a tenant's accounts at a past minute, under the current time zone.
+    pub fn past_period(&self, tenant: &TenantOverride, minute: Minute) -> PeriodId {
+        match tenant.billing.moves.iter().find(|moved| !moved.bounds.has_ended_by(minute)) {
+            Some(moved) if moved.bounds.start() <= minute => moved.id,
+            Some(moved) => self.period_at(minute, moved.cycle_before).into(),
+            None => self.period_at(minute, tenant.cycle).into(),
+        }
+    }
+
+    /// Lets the tenant's current period end when the next period of `cycle` starts.
+    ///
+    /// - `is_new`: the tenant has no usage, so its period can also start by `cycle`.
+    pub fn change_cycle(&mut self, tenant: &mut TenantOverride, cycle: Cycle, minute: Minute, is_new: bool) {
+        let periods = self.current_period(tenant, minute).zip(self.current_of_cycle(cycle, minute));
+        let cycle_before = std::mem::replace(&mut tenant.cycle, cycle);
+        let Some((id, regular)) = periods else { return };
+        let Some(end) = regular.end() else { return };
+        let moves = &mut tenant.billing.moves;
+        let mut moved =
+            moves.pop_if(|last| last.id == id).unwrap_or(MovedPeriod { id, bounds: id, cycle_before });
+        moved.bounds = moved.bounds.ending_at(end);
+        if is_new {
+            moves.clear();
+            moved = MovedPeriod { id, bounds: regular, cycle_before: cycle };
+        }
+        if moves.len() == MOVES_MAX {
+            moves.remove(0);
+        }
+        moves.push(moved);
+        self.history.moved_length_max = self.history.moved_length_max.max(end - id.start());
+    }
+
+    /// After the calendar was set back to `minute`: repeats the anchor changes of later periods in the current one.
+    pub fn set_moves_back(&mut self, minute: Minute) {
+        let is_later = |moved: &MovedPeriod| moved.id.start() > minute;
+        let affected = self.overrides.iter().filter(|(_, tenant)| tenant.billing.moves.iter().any(is_later));
+        for (hash, mut tenant) in affected.cloned().collect::<Vec<_>>() {
+            let cycle = tenant.cycle;
+            while let Some(moved) = tenant.billing.moves.pop_if(|moved| is_later(moved)) {
+                tenant.cycle = moved.cycle_before;
+            }
+            self.change_cycle(&mut tenant, cycle, minute, false);
+            self.overrides.set(hash, tenant);
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Keeps the limits of the ledger and of the accounts in step with the tenants' records, entries and plans.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use config::gateway::GatewayConfiguration;
+use config::ids::{PlanName, TenantId};
+use config::quota::{Plan, Tenant};
+
+use crate::State;
+use crate::accounts::Minute;
+use crate::ids::Key;
+use crate::key::{limit_id, tenant_hash};
+use crate::limits::{EffectiveLimits, InvalidLimit};
+use crate::records::Record;
+use crate::tenants::{Tenants, TenantsChange, TenantsError};
+
+impl State {
+    pub(crate) fn change_tenants(&mut self, index: u64, change: &TenantsChange) -> Result<(), TenantsError> {
+        let entry = self.entry_context(index);
+        let change = self.tenants().resolve(change, &self.configuration().cloned().unwrap_or_default())?;
+        Arc::make_mut(&mut self.records.tenants).apply(&change, entry)?;
+        self.update_limits(&change.ids());
+        self.follow_period_ends(index, change.ids());
+        Ok(())
+    }
+
+    /// Must follow every change of the calendar. Returns the number of changed tenants.
+    pub(crate) fn apply_scheduled_changes(&mut self, index: u64) -> usize {
+        let Some((minute, document)) = self.accounts().calendar().zip(self.configuration().cloned()) else {
+            return 0;
+        };
+        let may_be_set_back = self.accounts().last_jump().is_some();
+        let due = self.tenants().due(minute, may_be_set_back);
+        if !due.is_empty() {
+            let tenants = self.tenants_mut(index);
+            due.iter().for_each(|id| tenants.follow_calendar(id, &document, minute, may_be_set_back));
+            self.update_limits(&Vec::from_iter(&due));
+        }
+        due.len()
+    }
+
+    /// Must follow everything that can move the end of any tenant's period.
+    pub(crate) fn follow_all_period_ends(&mut self, index: u64) {
+        let tenants = Arc::clone(self.tenants());
+        self.follow_period_ends(index, tenants.statuses().map(|(id, _)| id));
+    }
+
+    fn follow_period_ends<'a>(&mut self, index: u64, ids: impl IntoIterator<Item = &'a TenantId>) {
+        for id in ids {
+            if let Some(end) = self.moved_period_end(id) {
+                self.tenants_mut(index).reschedule(id, end);
+            }
+        }
+    }
+
+    /// The end of the period that the tenant's scheduled change follows, if it is scheduled for another time.
+    fn moved_period_end(&self, id: &TenantId) -> Option<Minute> {
+        let change = self.tenants().scheduled(id)?;
+        let tenant = tenant_hash(&*self.secret()?, id.as_str());
+        let key = Key { limit: change.period_of?, tenant, value: tenant };
+        self.accounts().bounds_at(key, self.accounts().calendar()?)?.end().filter(|end| *end != change.at)
+    }
+
+    fn tenants_mut(&mut self, index: u64) -> &mut Tenants {
+        let tenants = Arc::make_mut(&mut self.records.tenants);
+        tenants.changed_at = index;
+        tenants
+    }
+
+    /// Must follow every change of these tenants' records.
+    fn update_limits(&mut self, ids: &[&TenantId]) {
+        let Some((secret, document)) = self.secret().zip(self.configuration()) else { return };
+        let mut amounts = EffectiveLimits::clone(self.ledger.effective_limits());
+        for id in ids {
+            amounts.set_tenant(document, &self.records.tenants, &secret, id);
+        }
+        self.ledger.set_limits(amounts);
+        self.configure_tenant_accounts(ids.iter().copied());
+    }
+
+    /// The limits under `document`, or `None` if they are unchanged. There may be many tenants, so only the
+    /// affected ones are recomputed.
+    pub(crate) fn limits_under(
+        &self,
+        document: &GatewayConfiguration,
+        tenants: &Tenants,
+        secret: &[u8; 16],
+    ) -> Result<Option<EffectiveLimits>, InvalidLimit> {
+        let names = |it: &GatewayConfiguration| it.quotas.iter().map(limit_id).collect::<Vec<_>>();
+        let Some(active) = self.configuration().filter(|active| names(active) == names(document)) else {
+            return EffectiveLimits::compile(document, tenants, secret).map(Some);
+        };
+        let is_same = (&active.quotas, &active.plans, &active.tenants)
+            == (&document.quotas, &document.plans, &document.tenants);
+        if is_same {
+            return Ok(None);
+        }
+        let mut amounts = self.ledger.effective_limits().with_limits_of(document)?;
+        for id in self.tenants_affected(active, document) {
+            amounts.set_tenant(document, tenants, secret, &id);
+        }
+        Ok(Some(amounts))
+    }
+
+    /// The tenants whose entry or plan differs between two configurations.
+    pub(crate) fn tenants_affected(
+        &self,
+        active: &GatewayConfiguration,
+        document: &GatewayConfiguration,
+    ) -> Vec<TenantId> {
+        if (&active.plans, &active.tenants) == (&document.plans, &document.tenants) {
+            return Vec::new();
+        }
+        let differs = |plan: &&Plan| !active.plans.contains(plan) || !document.plans.contains(plan);
+        let plans = active.plans.iter().chain(&document.plans).filter(differs).map(|plan| &plan.name);
+        let plans: BTreeSet<&PlanName> = plans.collect();
+        let is_on = |plan: &Option<PlanName>| plan.as_ref().is_some_and(|plan| plans.contains(plan));
+        let named = |tenants: &'_ [Tenant], others: &'_ [Tenant]| {
+            let has_changed = |tenant: &Tenant| {
+                let position = others.binary_search_by(|other| other.id.cmp(&tenant.id));
+                position.map_or(true, |position| others[position] != *tenant) || is_on(&tenant.plan)
+            };
+            let changed = tenants.iter().filter(|tenant| has_changed(tenant));
+            changed.map(|tenant| tenant.id.clone()).collect::<Vec<_>>()
+        };
+        let recorded =
+            self.records.tenants.all().filter(|record| is_on(&record.plan)).map(|record| record.id.clone());
+        let changed = named(&active.tenants, &document.tenants)
+            .into_iter()
+            .chain(named(&document.tenants, &active.tenants));
+        changed.chain(recorded).collect()
+    }
+}
