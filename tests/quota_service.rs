@@ -29,6 +29,23 @@ routes:
   - {name: slow, match: {path: /slow}, access: {issuers: [dev]}, quotas: [parallel], respond: {status: 200}}
 ";
 
+const OK: Result<u8, String> = Ok(1);
+const OVER_LIMIT: Result<u8, String> = Ok(2);
+
+const PRICING: &str = "
+quotas:
+  budget: {key: tenant, unit: USD, limit: 1, period: year, overflow: credit, wait: 10s}
+  credit: {key: tenant, unit: USD, limit: 2, period: never, wait: 10s}
+  calls: {key: tenant, limit: {included: 1, up_to: 3}, period: year, renamed_from: requests, wait: 10s}
+  rate: {key: tenant, limit: {rate: 1/h, burst: 2}, wait: 10s}
+tenants:
+  vip: {limits: {rate: unlimited}}
+";
+
+fn entry(quota: &str, tenant: &str, cost: f64) -> Value {
+    json!({"name": quota, "key": {"tenant": tenant}, "cost": cost})
+}
+
 struct Service {
     cluster: Cluster,
     address: SocketAddr,
@@ -45,10 +62,20 @@ impl Service {
     }
 
     fn check(&self, quotas: Value) -> Response {
+        self.post("/v1/check", &[], quotas)
+    }
+
+    fn post(&self, path: &str, more: &[(&str, &str)], quotas: Value) -> Response {
         let bearer = format!("Bearer {}", self.token);
         let headers = [("authorization", bearer.as_str()), ("content-type", "application/json")];
         let body = json!({"quotas": quotas}).to_string();
-        request(self.address, "POST", "/v1/check", &headers, &body).expect("a response")
+        request(self.address, "POST", path, &[&headers, more].concat(), &body).expect("a response")
+    }
+
+    fn wait_for_usage(&self, quota: &str, used: &str) {
+        let path = format!("/v1/usage?quota={quota}&tenant=acme");
+        self.cluster
+            .wait(0, "/livez", &path, |_| self.cluster.admin(0, &path).json()["usage"][0]["used"] == used);
     }
 
     fn forward_auth(&self, method: &str, uri: &str, more: &[(&str, &str)]) -> Response {
@@ -77,8 +104,12 @@ impl Service {
         let message =
             [field(2, &entries.iter().flat_map(entry).collect::<Vec<_>>()), vec![3 << 3, hits_addend]]
                 .concat();
-        let call =
-            http::Request::post("http://test/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit");
+        self.grpc("envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit", token, message)
+    }
+
+    /// Returns the first field of the response, or the gRPC status of an error.
+    fn grpc(&self, method: &str, token: &str, message: Vec<u8>) -> Result<u8, String> {
+        let call = http::Request::post(format!("http://test/{method}"));
         let call = call.header("quorumgate-token", token).body(()).expect("a request");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(async {
@@ -104,8 +135,6 @@ fn problem(response: &Response) -> (u16, String) {
 
 #[test]
 fn all_entrances_share_the_buckets_of_a_route() {
-    const OK: Result<u8, String> = Ok(1);
-    const OVER_LIMIT: Result<u8, String> = Ok(2);
     let service = Service::start(GATEWAY);
     let secret = ok(&service.cluster.run(&["key", "create", "ci", "--tenant", "acme"]));
     let api_key = [("x-api-key", secret.as_str())];
@@ -171,7 +200,6 @@ fn a_call_that_cannot_be_decided_is_an_error() {
         (json!([credit, credit]), 400, "invalid-check"),
         (json!([{"name": "credit", "key": acme, "costs": 2}]), 400, "invalid-check"),
         (json!([{"name": "credit", "key": acme, "cost": -1}]), 400, "invalid-check"),
-        (hourly(client.clone(), 0), 400, "invalid-check"),
         (hourly(client.clone(), 6), 400, "reservation-too-large"),
         (hourly(client, u32::MAX), 400, "reservation-too-large"),
         (json!([{"name": "parallel", "key": acme}]), 501, "needs-proxying"),
@@ -211,6 +239,9 @@ fn a_configuration_of_quotas_alone_is_enough() {
     let service = Service::start("quotas: {jobs: {key: all, limit: 1, period: never, wait: 10s}}");
     let statuses = [(); 2].map(|()| service.check(json!([{"name": "jobs"}])).status);
     assert_eq!(statuses, [200, 429]);
+
+    let health = |message: &[u8]| service.grpc("grpc.health.v1.Health/Check", "", message.to_vec());
+    assert_eq!([health(b""), health(b"\n\x09ratelimit"), health(b"\n\x01x")], [OK, OK, Err("5".into())]);
 }
 
 #[test]
@@ -222,4 +253,67 @@ fn a_repeated_message_is_charged_and_authenticated_each_time() {
 
     assert_eq!(codes, [1, 1, 1, 2].map(Ok));
     assert!(call("wrong", "b").is_err());
+}
+
+#[test]
+fn a_cost_of_zero_charges_nothing_and_a_report_is_billed_in_full() {
+    let service = Service::start(PRICING);
+    let check = |quota, cost| service.check(json!([entry(quota, "acme", cost)]));
+    let report = |quota, cost| service.post("/v1/report", &[], json!([entry(quota, "acme", cost)]));
+    for (quota, limit) in [("rate", 2), ("calls", 3), ("budget", 1)].repeat(4) {
+        assert_eq!(check(quota, 0.0).json()["quotas"][0]["remaining"], limit, "{quota}");
+    }
+
+    // when the costs fit the budget, then only the credit, and then neither
+    assert_eq!(report("budget", 0.1 + 0.2).json()["quotas"][0]["remaining"], 0.7);
+    assert_eq!(check("budget", 0.75).json()["quotas"][0]["billed_to"], "credit");
+    assert_eq!(report("budget", 0.75).json()["quotas"][0]["billed_to"], "credit");
+    assert_eq!(report("budget", 5.0).status, 200);
+    assert_eq!(check("budget", 0.0).json()["quotas"][0]["remaining"], 0.5);
+    assert_eq!(report("budget", 1.0).status, 200);
+    assert_eq!(check("budget", 0.0).status, 429);
+    assert_eq!(report("rate", 3.0).status, 200);
+    service.cluster.wait(0, "/livez", "the debt", |_| check("rate", 0.0).status == 429);
+
+    // and a suspension denies checks, but no report
+    ok(&service.cluster.run(&["tenant", "suspend", "acme"]));
+    assert_eq!(problem(&check("calls", 0.0)), (403, "tenant-suspended".to_owned()));
+    let envoy = |entries: &[_]| service.should_rate_limit(&service.token, entries, 1);
+    assert_eq!(envoy(&[("quota", "calls"), ("tenant", "acme")]), OVER_LIMIT);
+    assert_eq!(envoy(&[("quota", "budget"), ("tenant", "acme"), ("mode", "report"), ("cost", "0.25")]), OK);
+
+    // then each cost is billed to one of the two
+    service.wait_for_usage("budget", "5.55");
+    service.wait_for_usage("credit", "2.5");
+}
+
+#[test]
+fn each_key_of_a_call_has_the_terms_of_its_own_tenant() {
+    let service = Service::start(PRICING);
+    let both = json!([entry("rate", "vip", 1e9), entry("rate", "acme", 2.0)]);
+    assert_eq!([(); 2].map(|()| service.check(both.clone()).status), [200, 429]);
+
+    let soft = service.check(json!([entry("requests", "acme", 2.0)])).json();
+    let figures =
+        ["limit", "remaining", "included", "included_remaining"].map(|name| &soft["quotas"][0][name]);
+    assert_eq!(json!(figures), json!([3, 1, 1, 0]));
+}
+
+#[test]
+fn a_call_with_an_idempotency_key_is_charged_once() {
+    let service = Service::start(PRICING);
+    let call = |path, tenant, cost| {
+        service.post(path, &[("idempotency-key", "job-1")], json!([entry("credit", tenant, cost)]))
+    };
+    // given a denial, which does not use up the key
+    assert_eq!(call("/v1/check", "acme", 3.0).status, 429);
+
+    for (path, tenant) in [("/v1/check", "acme"), ("/v1/report", "acme"), ("/v1/check", "globex")] {
+        let [first, repeat] = [(); 2].map(|()| call(path, tenant, 0.5));
+        assert_eq!((first.status, first.header("idempotency-replayed")), (200, None));
+        assert_eq!((&repeat.body, repeat.header("idempotency-replayed")), (&first.body, Some("true")));
+    }
+
+    assert_eq!(problem(&call("/v1/check", "acme", 0.25)), (422, "idempotency-key-reused".to_owned()));
+    assert_eq!(call("/v1/check", "acme", 0.0).json()["quotas"][0]["remaining"], 1);
 }

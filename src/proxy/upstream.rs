@@ -8,7 +8,7 @@ pub mod forward_auth;
 mod health_check;
 pub mod http1;
 pub mod idempotency;
-mod idempotency_key;
+pub(crate) mod idempotency_key;
 mod location;
 pub mod mirror;
 mod outgoing;

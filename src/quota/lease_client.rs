@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::ids::QuotaName;
-use state::ids::Key;
+use state::ids::{Key, LimitId};
 use state::lease::{LeaseRequest, Push};
 use state::limits::EffectiveLimits;
 use state::pipeline::PIPELINING_SINCE;
@@ -202,6 +202,22 @@ impl LeaseClient {
         id
     }
 
+    /// Spends costs that had no reservation. Returns false if there is no room for their keys.
+    ///
+    /// The debt stays within two bursts, one for the bucket and one for its refill, so that a wrong cost cannot block the key
+    /// indefinitely.
+    pub fn add_debt(&mut self, now: BootNs, charges: &Charges) -> bool {
+        let has_room = !self.draining && self.track_keys(charges, now);
+        for charge in charges.iter().filter(|_| has_room) {
+            let entry = &self.keys[&charge.key].entry;
+            let room = entry.limit().burst.saturating_mul(2).saturating_sub(entry.cell.debt());
+            entry.cell.settle(entry.cell.open_prepaid(0), room.min(charge.cost.into()));
+            self.check_soon(charge.key, now);
+        }
+        self.pump(now);
+        has_room
+    }
+
     /// Handles the timer of [`Output::WakeAt`].
     pub fn on_timer(&mut self, now: BootNs) {
         self.armed = None;
@@ -270,10 +286,9 @@ impl LeaseClient {
     }
 
     /// Handles a change of the quotas or of the number of gateways.
-    pub fn on_view(&mut self, now: BootNs, quotas: &BTreeSet<QuotaName>, gateways: usize) {
+    pub fn on_view(&mut self, now: BootNs, quotas: &BTreeSet<LimitId>, gateways: usize) {
         self.gateways = gateways.max(1) as u64;
-        let gone: Vec<Key> =
-            self.keys.iter().filter(|(_, m)| !quotas.contains(&m.rule.name)).map(|(key, _)| *key).collect();
+        let gone: Vec<Key> = self.keys.keys().filter(|key| !quotas.contains(&key.limit)).copied().collect();
         for key in gone {
             self.release(key);
             self.dirty.insert(key);

@@ -6,6 +6,7 @@
 mod actor;
 mod fast_path;
 mod late_costs;
+mod reported_costs;
 mod shadow;
 #[cfg(test)]
 mod tests;

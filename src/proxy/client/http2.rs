@@ -32,7 +32,7 @@ use self::streams::Running;
 use super::connection::{CloseReason, Drain};
 use super::timeouts::TimeoutKind;
 use crate::pipeline::Gateway;
-use crate::pipeline::quota_service::envoy;
+use crate::pipeline::quota_service::{envoy, health};
 
 pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
     stream: ReadAhead<Box<dyn Stream>>,
@@ -66,6 +66,8 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
                         let caller = caller.clone();
                         if IS_QUOTA_SERVICE && envoy::is_call(&request) {
                             running.add(envoy::serve(gateway, caller, request, respond));
+                        } else if IS_QUOTA_SERVICE && health::is_call(&request) {
+                            running.add(health::serve(gateway, drain.is_stopping(), request, respond));
                         } else {
                             running
                                 .add(streams::answer::<IS_QUOTA_SERVICE>(gateway, caller, request, respond));

@@ -2,17 +2,22 @@
 //!
 //! ```text
 //! envoy         Envoy's rate limit service (gRPC)  ┐ the caller names the quotas and their keys
-//! json          POST /v1/check                     ┘ (`check`)
+//! json          POST /v1/check and /v1/report      ┘ (`check`, `report`)
 //! forward_auth  the caller describes a request, which passes the pipeline up to its admission
+//! health        the gRPC health check
 //! ```
 //!
-//! Every call is an exchange, so it appears in the metrics, the access log, traces and `explain`. Nothing is reported after
-//! the decision, so costs are settled at once.
+//! Every decision is an exchange, so it appears in the metrics, the access log, traces and `explain`. No reservation outlives
+//! its call, so costs are settled at once.
 
 mod check;
 pub mod envoy;
 mod forward_auth;
+mod grpc;
+pub mod health;
+mod idempotency;
 mod json;
+mod report;
 
 use std::sync::Arc;
 
@@ -29,7 +34,7 @@ use crate::response::ResponseBody;
 
 const TOKEN: HeaderName = HeaderName::from_static("quorumgate-token");
 
-/// Produces the response to any call except those that [`envoy::is_call`] selects.
+/// Produces the response to any call except those that [`envoy::is_call`] or [`health::is_call`] selects.
 pub async fn handle(
     gateway: &Gateway,
     caller: &Arc<Caller>,

@@ -60,13 +60,10 @@ impl IdempotentRequest {
     pub fn of(admitted: &Admitted) -> Result<Option<Box<Self>>, Rejection> {
         let Some(rule) = &admitted.rule().route.idempotency_keys else { return Ok(None) };
         let request = admitted.received();
-        let mut keys = request.headers().get_all(KEY).iter();
-        let Some(key) = keys.next().filter(|_| !head::is_safe(request.method())) else { return Ok(None) };
-        if keys.next().is_some() || !(1..=255).contains(&unquoted(key.as_bytes()).len()) {
-            return Err(Rejection::Malformed {
-                why: "Idempotency-Key must be a single value of 1 to 255 bytes",
-            });
+        if head::is_safe(request.method()) {
+            return Ok(None);
         }
+        let Some(key) = client_key(request.headers())? else { return Ok(None) };
         if grpc::content_type(request.headers()).is_some() {
             return Err(Rejection::NotSupported { what: "Idempotency-Key is not supported on gRPC calls" });
         }
@@ -178,6 +175,16 @@ impl IdempotentRequest {
     }
 }
 
+/// The validated `Idempotency-Key` header.
+pub(crate) fn client_key(headers: &HeaderMap) -> Result<Option<&HeaderValue>, Rejection> {
+    let mut keys = headers.get_all(KEY).iter();
+    let Some(key) = keys.next() else { return Ok(None) };
+    if keys.next().is_some() || !(1..=255).contains(&unquoted(key.as_bytes()).len()) {
+        return Err(Rejection::Malformed { why: "Idempotency-Key must be a single value of 1 to 255 bytes" });
+    }
+    Ok(Some(key))
+}
+
 /// Whether the upstream declined to process the request, and expects it again. Other errors, including a 503 without
 /// `Retry-After`, may come from a proxy or a handler that failed after the request took effect.
 fn is_not_processed(status: StatusCode, headers: &HeaderMap) -> bool {
@@ -271,7 +278,7 @@ impl Records {
 }
 
 /// The response to a request that must not be sent.
-fn instead_of_sending(standing: IdempotencyStatus) -> Result<Response<Bytes>, Rejection> {
+pub(crate) fn instead_of_sending(standing: IdempotencyStatus) -> Result<Response<Bytes>, Rejection> {
     match standing {
         IdempotencyStatus::Completed(answer) => replayed(answer),
         IdempotencyStatus::PayloadMismatch => Err(IdempotencyConflict::KeyReused.into()),

@@ -52,7 +52,7 @@ impl RecordKeys {
 
 /// The content of a quoted string (RFC 9651 section 3.3.3), which the IETF draft prescribes. Any other value is the key
 /// itself, as most clients send it.
-pub(super) fn unquoted(value: &[u8]) -> Cow<'_, [u8]> {
+pub(crate) fn unquoted(value: &[u8]) -> Cow<'_, [u8]> {
     let [b'"', inside @ .., b'"'] = value else { return value.into() };
     let mut key = Vec::with_capacity(inside.len());
     let mut bytes = inside.iter().copied();

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use config::ids::{QuotaName, TenantId};
+use config::ids::TenantId;
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use state::ids::{Key, RaftId, SessionId};
+use state::key::limit_id;
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
 use state::view::View;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -30,6 +31,8 @@ const PUSHES_MAX: usize = 64;
 pub(super) enum Msg {
     /// From a connection: the request found too few tokens.
     Admit(Option<TenantId>, Charges, Payment, RpcReplyPort<Verdict>, WaiterPermit),
+    /// From a connection: a cost without a reservation.
+    Report(Option<TenantId>, Charge, WaiterPermit),
     /// From a connection: the request took one of the last tokens, or settled a late cost.
     Low(Key),
     /// From a task of this actor: the ledger's reply to a registration.
@@ -135,6 +138,18 @@ impl Actor for QuotaManagerActor {
                 state.process_outputs(&myself, Some((tenant.as_ref(), &charges)));
                 return Ok(());
             }
+            Msg::Report(tenant, charge, _permit) => {
+                let counts = Arc::clone(state.shared.counts_of(&charge.quota));
+                state.lease_client.set_counters(&charge.quota.name, &counts);
+                let charges = Charges::from_iter([charge]);
+                let is_recorded = state.has_room_for(tenant.as_ref(), &charges)
+                    && state.lease_client.add_debt(now, &charges);
+                if !is_recorded {
+                    counts.undecided();
+                }
+                state.process_outputs(&myself, Some((tenant.as_ref(), &charges)));
+                return Ok(());
+            }
             Msg::Low(key) => state.lease_client.on_low(now, key),
             Msg::Registered(nonce, result) => state.lease_client.on_registered(now, nonce, result),
             Msg::Replied(session, seq, result) => state.lease_client.on_reply(now, session, seq, result),
@@ -150,8 +165,7 @@ impl Actor for QuotaManagerActor {
             Msg::ViewChanged(view) => {
                 state.shared.follow_protocol();
                 let document = view.configuration.as_ref();
-                let quotas: BTreeSet<QuotaName> =
-                    document.iter().flat_map(|d| &d.quotas).map(|q| q.name.clone()).collect();
+                let quotas: BTreeSet<_> = document.iter().flat_map(|d| &d.quotas).map(limit_id).collect();
                 state.lease_client.on_view(now, &quotas, view.members.len());
                 if view.leader != state.leader {
                     state.leader = view.leader;

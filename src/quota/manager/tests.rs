@@ -132,6 +132,18 @@ fn charge() -> Charge {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_reported_cost_takes_the_bucket_and_at_most_one_burst_of_its_refill() {
+    let fixture = fixture(Limit { per_ns: 60 * SMALL.per_ns, ..SMALL }).await;
+
+    fixture.quota_manager.report(None, &Charge { cost: 1_000, ..charge() });
+
+    tokio::time::sleep(Duration::from_secs(150)).await;
+    assert!(matches!(fixture.quota_manager.admit(&[charge()]).await, Err(QuotaError::Exceeded { .. })));
+    tokio::time::sleep(Duration::from_secs(100)).await;
+    fixture.quota_manager.admit(&[charge()]).await.expect("the debt is paid");
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_burst_is_admitted_and_not_one_more() {
     // given a burst of 3 and a rate of 1 per second
     let fixture = fixture(SMALL).await;

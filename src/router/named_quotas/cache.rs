@@ -22,7 +22,7 @@ pub struct CheckCache(OnceLock<Box<[Slot]>>);
 type Slot = Mutex<Option<(Box<[u8]>, Arc<Check>)>>;
 
 impl CheckCache {
-    /// For `with_origin`, see [`NamedQuotas::check`](super::NamedQuotas::check).
+    /// For `with_origin`, see [`Check::new`].
     pub fn get(&self, message: &[u8], with_origin: bool) -> Option<Arc<Check>> {
         let slot = self.slot(message).lock();
         let (cached, check) = slot.as_ref()?;

@@ -21,15 +21,13 @@ pub enum CallError {
     Key { quota: QuotaName, error: KeyError },
     #[error("Invalid cost for quota \"{quota}\": {error}.")]
     Cost { quota: QuotaName, error: BadAmount },
-    #[error("The cost for quota \"{0}\" must be greater than 0.")]
-    ZeroCost(QuotaName),
-    #[error("Quota \"{0}\" is named more than once.")]
+    #[error("Quota \"{0}\" is named more than once with the same key.")]
     RepeatedQuota(QuotaName),
     #[error("A call must name 1 to {0} quotas.")]
     QuotaCount(usize),
     #[error("Invalid JSON body: {0}.")]
     Json(#[from] serde_json::Error),
-    #[error("Invalid RateLimitRequest: {0}.")]
+    #[error("Invalid gRPC message: {0}.")]
     Protobuf(#[from] prost::DecodeError),
     #[error("The proxy must send exactly one valid {0} header.")]
     ForwardedHeader(HeaderName),

@@ -2,17 +2,20 @@
 
 use std::sync::Arc;
 
+use config::ids::QuotaName;
+use config::quota::Limit;
 use quota::{Charge, QuotaStatuses};
 use router::Common;
 use router::message::received::Received;
-use router::named_quotas::Check;
+use router::named_quotas::{Check, CheckEntry, Purpose};
 use router::rejection::{CallError, Rejection};
+use router::settlement::Delivery;
 use telemetry::exchange::Exchange;
 
-use super::bill;
+use super::{bill, report};
 use crate::pipeline::Gateway;
 use crate::pipeline::admission::for_monitoring;
-use crate::response::rate_limit::Limits;
+use crate::response::rate_limit::{LimitState, Limits};
 use crate::steps::Receipt;
 
 /// The largest message or JSON body.
@@ -35,15 +38,16 @@ pub(super) async fn charge(
     statuses: &mut QuotaStatuses,
 ) -> Result<(), Rejection> {
     // Also for an invalid check, so that `explain --tenant` finds it.
-    let identity = for_monitoring(gateway, Arc::clone(&check.identity));
-    let identity = &**exchange.identity.insert(identity);
+    attribute(gateway, check, exchange);
     built?;
-    if check.names.is_empty() {
+    if check.entries.is_empty() {
         return Err(CallError::QuotaCount(Check::QUOTAS_MAX).into());
     }
     let mut receipt = Receipt { statuses, settlement: &mut exchange.settlement, is_stamped: false };
-    let charged = gateway.services.charge(check, received, identity, &mut receipt).await;
-    charged.map_err(|rejection| never_admitted(gateway, &check.costly, rejection))?;
+    match check.purpose {
+        Purpose::Admit => admit(gateway, check, received, &mut receipt).await?,
+        Purpose::Report => report::book(&gateway.services, check, received, &mut receipt)?,
+    }
     exchange.step("quotas");
     exchange.admitted_after = Some(exchange.arrival.at.elapsed());
     gateway.recorder.admitted();
@@ -51,10 +55,70 @@ pub(super) async fn charge(
     Ok(())
 }
 
+/// Records the tenant and the client of a call.
+pub(super) fn attribute(gateway: &Gateway, check: &Check, exchange: &mut Exchange) {
+    exchange.identity = Some(for_monitoring(gateway, Arc::clone(&check.identity)));
+}
+
+async fn admit(
+    gateway: &Gateway,
+    check: &Check,
+    received: &Received,
+    receipt: &mut Receipt<'_>,
+) -> Result<(), Rejection> {
+    if !check.oversized.is_empty() {
+        reject_oversized(gateway, check)?;
+    }
+    if !check.probes.is_empty() {
+        Box::pin(probe(gateway, check, received, receipt)).await?;
+    }
+    let charged = gateway.services.charge(check, &check.phase, received, &check.identity, receipt).await;
+    charged.map_err(|rejection| never_admitted(gateway, &check.costly, rejection))
+}
+
+fn reject_oversized(gateway: &Gateway, check: &Check) -> Result<(), Rejection> {
+    let tenants = &gateway.services.tenants;
+    check.oversized.named_tenants().try_for_each(|tenant| tenants.reject_suspended(tenant))?;
+    let limited =
+        check.identity.tenant.as_ref().and_then(|it| tenants.without_exemptions(&check.oversized, it));
+    let Some(rule) = limited.as_deref().unwrap_or(&check.oversized).buckets.first() else { return Ok(()) };
+    let reservation = rule.cost.reservation(None);
+    Err(Rejection::ReservationTooLarge {
+        quota: rule.quota.clone(),
+        reservation,
+        reservation_max: Limit::COST_MAX,
+    })
+}
+
+/// Verifies that the quotas with a cost of 0 have something left.
+async fn probe(
+    gateway: &Gateway,
+    check: &Check,
+    received: &Received,
+    receipt: &mut Receipt<'_>,
+) -> Result<(), Rejection> {
+    let services = &gateway.services;
+    services.charge(check, &check.probes, received, &check.identity, receipt).await?;
+    if let Some(settlement) = receipt.settlement {
+        settlement.on_head(Delivery::NotSent, &[]);
+    }
+    // These lack the refund. A bucket from which the tenant is exempt has no status.
+    let reserved = std::mem::take(receipt.statuses);
+    for charge in &check.probed {
+        if reserved.iter().any(|status| status.quota.limit_id == charge.key.limit) {
+            services.quotas.check_headroom(check.identity.tenant.as_ref(), charge).await?;
+            receipt.statuses.push(services.quotas.status(charge));
+        }
+    }
+    Ok(())
+}
+
 /// Replaces the rejection of a cost that exceeds its bucket with an error that callers do not retry.
 fn never_admitted(gateway: &Gateway, costly: &[Charge], rejection: Rejection) -> Rejection {
-    let is_over_quota = matches!(rejection, Rejection::OverQuota { .. });
-    let mut costly = costly.iter().filter(|_| is_over_quota);
+    let Rejection::OverQuota { violated, .. } = &rejection else { return rejection };
+    let is_violated =
+        |charge: &&Charge| violated.iter().any(|it| it.status.quota.limit_id == charge.key.limit);
+    let mut costly = costly.iter().filter(is_violated);
     costly.find_map(|charge| gateway.services.reject_oversized(charge)).unwrap_or(rejection)
 }
 
@@ -69,4 +133,25 @@ pub(super) fn limits<'q>(
         limits.add_all(rule, statuses, exchange.settlement.as_deref(), rejection);
     }
     limits
+}
+
+/// The figures of an entry's quota, or of the credit that pays instead. `None` also if the call has several keys of the quota,
+/// because `limits` knows only names.
+pub(super) fn state_of(
+    check: &Check,
+    entry: &CheckEntry,
+    exchange: &Exchange,
+    limits: &Limits<'_>,
+) -> Option<LimitState> {
+    if check.entries.iter().filter(|other| other.quota == entry.quota).count() > 1 {
+        return None;
+    }
+    limits.state_of(&entry.quota).or_else(|| limits.state_of(paying_credit(entry, exchange)?))
+}
+
+/// The `overflow` credit, if it has paid instead of an entry's quota.
+pub(super) fn paying_credit<'c>(entry: &'c CheckEntry, exchange: &Exchange) -> Option<&'c QuotaName> {
+    let settlement = exchange.settlement.as_ref()?;
+    let has_paid = |quota: &QuotaName| settlement.settled().any(|settled| settled.quota == quota);
+    entry.credit.as_ref().filter(|credit| has_paid(credit) && !has_paid(&entry.quota))
 }

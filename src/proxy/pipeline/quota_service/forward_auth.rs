@@ -25,6 +25,7 @@ use crate::pipeline::respond::{ResponseContext, respond};
 use crate::pipeline::routing::route;
 use crate::pipeline::{Dispatched, Gateway, PendingRequest};
 use crate::response::ResponseBody;
+use crate::response::problem::{self, ErrorFormat};
 use crate::steps::Admitted;
 
 const FORWARD_AUTH_PATH: &str = "/v1/forward-auth";
@@ -34,6 +35,10 @@ const METHOD: HeaderName = HeaderName::from_static("x-forwarded-method");
 const URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
 const HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+/// The problem document, for nginx, which reads no body.
+const PROBLEM: HeaderName = HeaderName::from_static("quorumgate-problem");
+/// nginx reads a response head into 4 KiB.
+const PROBLEM_BYTES_MAX: usize = 1 << 10;
 
 /// How a proxy describes the request. The path selects it, because a client could add the other convention's headers.
 #[derive(Clone, Copy, Debug)]
@@ -121,12 +126,28 @@ pub(super) async fn handle(
     let mut context = ResponseContext { quotas: QuotaStatuses::new(), grpc: None };
     let outcome = decide(gateway, received, &mut exchange, &mut context.quotas).await;
     let lacks_body = exchange.method == Method::HEAD && !is_head_call;
+    let problem =
+        outcome.as_ref().err().filter(|_| is_head_call && matches!(convention, Convention::Headers));
+    let problem = problem.and_then(|rejection| problem_header(&exchange, rejection));
     let mut response =
         respond(gateway, exchange, &mut context, outcome.map(Box::new).map(Dispatched::Direct));
     if lacks_body {
         response.headers_mut().remove(header::CONTENT_LENGTH);
     }
+    if let Some(problem) = problem {
+        response.headers_mut().insert(PROBLEM, problem);
+    }
     response
+}
+
+/// `None`: the client is meant to get another body, or the document is too large.
+fn problem_header(exchange: &Exchange, rejection: &Rejection) -> Option<HeaderValue> {
+    let custom = exchange.rule.as_ref().and_then(|rule| rule.responses.error_body(rejection.problem_type()));
+    if custom.is_some() || rejection.prepared_response().is_some() {
+        return None;
+    }
+    let document = problem::http_response(exchange.arrival.id, rejection, ErrorFormat::Problem).into_body();
+    HeaderValue::from_maybe_shared(document).ok().filter(|value| value.len() <= PROBLEM_BYTES_MAX)
 }
 
 async fn decide(

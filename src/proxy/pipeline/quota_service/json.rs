@@ -1,6 +1,7 @@
-//! `POST /v1/check`: a check as JSON. A denial is the problem document that a route would return.
+//! `POST /v1/check` and `POST /v1/report`, in JSON. A denial is the problem document that a route would return.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,36 +14,38 @@ use quota::QuotaStatuses;
 use router::message::body::Incoming;
 use router::message::caller::Caller;
 use router::message::received::Received;
+use router::named_quotas::{Check, Purpose};
 use router::rejection::{CallError, Rejection};
-use serde::de::Error as _;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
 use telemetry::exchange::Exchange;
 
 use super::check::{self, MESSAGE_BYTES_MAX};
+use super::idempotency::Claim;
 use super::{authenticate_caller, invalid, own_token};
 use crate::pipeline::receive::begin_with;
 use crate::pipeline::respond::{ResponseContext, respond};
 use crate::pipeline::{Dispatched, Gateway, PendingRequest};
 use crate::response::ResponseBody;
 use crate::response::rate_limit::LimitState;
+use crate::upstream::idempotency::client_key;
 
-const PATH: &str = "/v1/check";
 const JSON: &str = "application/json";
 
-#[derive(Deserialize)]
+#[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 struct CheckRequest {
     quotas: Vec<QuotaRequest>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 struct QuotaRequest {
     name: String,
     #[serde(default)]
     key: BTreeMap<String, String>,
-    cost: Option<Number>,
+    /// A number or a string. How it is rounded depends on the quota's unit.
+    cost: Option<Box<RawValue>>,
 }
 
 #[derive(Serialize)]
@@ -54,7 +57,10 @@ struct CheckResponse<'a> {
 
 #[derive(Serialize)]
 struct QuotaResponse<'a> {
-    name: &'a QuotaName,
+    name: &'a str,
+    /// The credit that has paid instead.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    billed_to: Option<&'a QuotaName>,
     /// `None`: the quota is unlimited or in shadow mode.
     #[serde(flatten)]
     state: Option<QuotaState>,
@@ -67,6 +73,15 @@ struct QuotaState {
     window_s: Option<u64>,
     remaining: Number,
     reset_s: Option<u64>,
+    /// Set for a soft limit.
+    #[serde(flatten)]
+    included: Option<IncludedState>,
+}
+
+#[derive(Serialize)]
+struct IncludedState {
+    included: Number,
+    included_remaining: Number,
 }
 
 /// An exact JSON number. A float would round amounts of money.
@@ -97,39 +112,66 @@ async fn decide(
     let revision = check::revision(gateway, exchange);
     let mut received = received?;
     let revision = revision?;
-    let request = read(&mut received).await?;
-    let mut check = revision.named_quotas.check(gateway.services.quotas.keys_have_origin());
+    let (purpose, request) = read(&mut received).await?;
+    let mut check = Check::new(&revision.named_quotas, purpose, gateway.services.quotas.keys_have_origin());
     let built = request.quotas.iter().try_for_each(|quota| {
         let key: Vec<_> = quota.key.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-        check.add(
-            &revision.named_quotas,
-            &quota.name,
-            &key,
-            quota.cost.as_ref().map_or(Decimal::ONE, |cost| cost.0),
-        )
+        let cost = match (&quota.cost, purpose) {
+            (Some(cost), _) => cost.get().trim_matches('"'),
+            (None, Purpose::Admit) => "1",
+            (None, Purpose::Report) => return Err(invalid("Each quota of a report needs a cost.")),
+        };
+        check.add(&revision.named_quotas, &quota.name, &key, cost)
     });
-    check::charge(gateway, &check, built, &received, exchange, statuses).await?;
+    let mut claim = None;
+    if let Some(key) = client_key(received.headers())?.filter(|_| built.is_ok() && !check.is_free()) {
+        check::attribute(gateway, &check, exchange);
+        match Box::pin(Claim::acquire(&gateway.services, &check, key, &to_json(&request)?)).await? {
+            Continue(acquired) => claim = Some(acquired),
+            Break(replayed) => return Ok(replayed),
+        }
+    }
+    let charged = check::charge(gateway, &check, built, &received, exchange, statuses).await;
+    let response = charged.and_then(|()| approval(&request, &check, exchange, statuses));
+    if let Some(claim) = claim {
+        Box::pin(claim.finish(response.as_ref().ok())).await;
+    }
+    response
+}
 
+fn to_json(value: &impl Serialize) -> Result<Vec<u8>, Rejection> {
+    serde_json::to_vec(value).map_err(|_| Rejection::Internal { why: "a check could not be serialized" })
+}
+
+fn approval(
+    request: &CheckRequest,
+    check: &Check,
+    exchange: &Exchange,
+    statuses: &QuotaStatuses,
+) -> Result<Response<Bytes>, Rejection> {
     let limits = check::limits(exchange, statuses, None);
-    let quotas =
-        check.names.iter().map(|name| QuotaResponse { name, state: limits.state_of(name).map(Into::into) });
+    let quotas = request.quotas.iter().zip(&check.entries).map(|(requested, entry)| QuotaResponse {
+        name: &requested.name,
+        billed_to: check::paying_credit(entry, exchange),
+        state: check::state_of(check, entry, exchange, &limits).map(Into::into),
+    });
     let body = CheckResponse {
         allowed: true,
         request_id: exchange.arrival.id.to_string(),
         quotas: quotas.collect(),
     };
-    let body = serde_json::to_vec(&body)
-        .map_err(|_| Rejection::Internal { why: "a check could not be serialized" })?;
-    let mut response = Response::new(body.into());
+    let mut response = Response::new(to_json(&body)?.into());
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(JSON));
     Ok(response)
 }
 
-async fn read(received: &mut Received) -> Result<CheckRequest, Rejection> {
+async fn read(received: &mut Received) -> Result<(Purpose, CheckRequest), Rejection> {
     let method = received.method().clone();
-    if received.path() != PATH {
-        return Err(Rejection::NoRoute { method, path: received.sent_path().to_owned() });
-    }
+    let purpose = match received.path() {
+        "/v1/check" => Purpose::Admit,
+        "/v1/report" => Purpose::Report,
+        _ => return Err(Rejection::NoRoute { method, path: received.sent_path().to_owned() }),
+    };
     if method != Method::POST {
         return Err(Rejection::MethodNotAllowed { method, allowed: vec![Method::POST.to_string()] });
     }
@@ -141,24 +183,25 @@ async fn read(received: &mut Received) -> Result<CheckRequest, Rejection> {
     }
     received.limit_body(MESSAGE_BYTES_MAX as u64)?;
     let body = received.take_body().collect().await?.to_bytes();
-    Ok(serde_json::from_slice(&body).map_err(CallError::Json)?)
+    Ok((purpose, serde_json::from_slice(&body).map_err(CallError::Json)?))
 }
 
 impl From<LimitState> for QuotaState {
-    fn from(LimitState { unit, limit, window_s, remaining, reset_s }: LimitState) -> Self {
+    fn from(LimitState { unit, limit, window_s, remaining, reset_s, included }: LimitState) -> Self {
         let number = |amount: u64| match unit {
             Unit::Money(_) => Number(unit.unscale(amount.saturating_mul(1_000))),
             Unit::Requests | Unit::Tokens => Number(Decimal::whole(amount)),
         };
-        Self { unit: unit.to_string(), limit: number(limit), window_s, remaining: number(remaining), reset_s }
-    }
-}
-
-impl<'de> Deserialize<'de> for Number {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = <&RawValue>::deserialize(deserializer)?.get();
-        let number = Decimal::parse(text.trim_matches('"'));
-        number.map(Self).map_err(|error| D::Error::custom(format_args!("invalid cost: {error}")))
+        let included = included
+            .map(|it| IncludedState { included: number(it.limit), included_remaining: number(it.remaining) });
+        Self {
+            unit: unit.to_string(),
+            limit: number(limit),
+            window_s,
+            remaining: number(remaining),
+            reset_s,
+            included,
+        }
     }
 }
 

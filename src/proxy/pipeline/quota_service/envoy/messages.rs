@@ -75,6 +75,8 @@ pub(super) struct DescriptorStatus {
     pub(super) limit_remaining: u32,
     #[prost(message, optional, tag = "4")]
     pub(super) duration_until_reset: Option<Duration>,
+    #[prost(bool, tag = "6")]
+    pub(super) shadow_over_limit: bool,
 }
 
 #[derive(Message)]
@@ -86,9 +88,12 @@ pub(super) struct RateLimit {
     pub(super) unit: i32,
     #[prost(string, tag = "3")]
     pub(super) name: String,
+    /// A `google.protobuf.UInt32Value`: the length of the window in units. `None` stands for 1.
+    #[prost(message, optional, tag = "4")]
+    pub(super) unit_multiplier: Option<u32>,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum TimeUnit {
     Unknown = 0,
     Second = 1,
@@ -96,6 +101,7 @@ pub(super) enum TimeUnit {
     Hour = 3,
     Day = 4,
     Month = 5,
+    Year = 6,
     Week = 7,
 }
 

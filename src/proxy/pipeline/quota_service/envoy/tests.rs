@@ -1,9 +1,13 @@
-use super::*;
+use bytes::Bytes;
+
+use super::messages::{RateLimitRequest, TimeUnit};
+use super::status::in_time_units;
+use crate::pipeline::quota_service::grpc::decode;
 
 #[test]
 fn a_body_must_be_one_uncompressed_message() {
     let decoded = |body: &'static [u8]| {
-        decode(Bytes::from_static(body)).map(|it| it.hits_addend).map_err(|it| it.slug())
+        decode::<RateLimitRequest>(Bytes::from_static(body)).map(|it| it.hits_addend).map_err(|it| it.slug())
     };
     assert_eq!(decoded(b"\0\0\0\0\x05\x0a\x01d\x18\x07"), Ok(7));
     let invalid: [&[u8]; 6] = [
@@ -20,18 +24,18 @@ fn a_body_must_be_one_uncompressed_message() {
 }
 
 #[test]
-fn a_limit_is_converted_to_a_unit_that_envoy_knows() {
-    for (limit, window_s, expected) in [
-        (100, Some(1), (100, TimeUnit::Second)),
-        (3, Some(30), (6, TimeUnit::Minute)),
-        (10, Some(600), (60, TimeUnit::Hour)),
-        (10, Some(7_200), (120, TimeUnit::Day)),
-        (500, Some(25 * 3_600), (500, TimeUnit::Day)),
-        (500, Some(7 * 86_400), (500, TimeUnit::Week)),
-        (500, Some(28 * 86_400), (500, TimeUnit::Month)),
-        (500, None, (500, TimeUnit::Unknown)),
+fn a_window_is_a_multiple_of_a_unit_that_envoy_knows() {
+    for (window_s, expected) in [
+        (1, (1, TimeUnit::Second)),
+        (90, (90, TimeUnit::Second)),
+        (600, (10, TimeUnit::Minute)),
+        (7_200, (2, TimeUnit::Hour)),
+        (25 * 3_600, (1, TimeUnit::Day)),
+        (7 * 86_400, (1, TimeUnit::Week)),
+        (28 * 86_400, (1, TimeUnit::Month)),
+        (45 * 86_400, (45, TimeUnit::Day)),
+        (366 * 86_400, (1, TimeUnit::Year)),
     ] {
-        let (amount, unit) = per_time_unit(limit, window_s);
-        assert_eq!((amount, unit as i32), (expected.0, expected.1 as i32), "{window_s:?}");
+        assert_eq!(in_time_units(window_s), expected, "{window_s}");
     }
 }

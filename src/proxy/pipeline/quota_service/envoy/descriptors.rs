@@ -1,0 +1,92 @@
+//! Turns the descriptors of a `RateLimitRequest` into a [`Check`].
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quota::named_key::KeyEntry;
+use router::named_quotas::{Check, NamedQuotas, Purpose};
+use router::rejection::Rejection;
+use smallvec::SmallVec;
+
+use super::messages::{Descriptor, Entry, RateLimitRequest};
+use crate::pipeline::quota_service::{grpc, invalid};
+
+const MODE: &str = "mode";
+const REPORT: &str = "report";
+
+pub(super) struct Call {
+    pub(super) check: Arc<Check>,
+    /// The result of adding the descriptors to `check`.
+    pub(super) built: Result<(), Rejection>,
+}
+
+impl Call {
+    pub(super) fn of(quotas: &NamedQuotas, message: Bytes, with_origin: bool) -> Result<Self, Rejection> {
+        if let Some(check) = quotas.cache.get(&message, with_origin) {
+            return Ok(Self { check, built: Ok(()) });
+        }
+        let request: RateLimitRequest = grpc::decode(message.clone())?;
+        let mut check = Check::new(quotas, purpose(&request), with_origin);
+        let built =
+            request.descriptors.iter().try_for_each(|it| add(quotas, &mut check, it, request.hits_addend));
+        let check = Arc::new(check);
+        // The costs of reports vary, so they would only evict other messages.
+        if built.is_ok() && check.purpose == Purpose::Admit {
+            quotas.cache.insert(&message, &check);
+        }
+        Ok(Self { check, built })
+    }
+}
+
+fn purpose(request: &RateLimitRequest) -> Purpose {
+    if request.descriptors.iter().any(is_report) { Purpose::Report } else { Purpose::Admit }
+}
+
+fn is_report(descriptor: &Descriptor) -> bool {
+    descriptor.entries.iter().any(|entry| entry.key == MODE && entry.value == REPORT)
+}
+
+/// `generic_key`, `remote_address` and `masked_remote_address` are the keys that Envoy's actions of these names produce.
+fn add(
+    quotas: &NamedQuotas,
+    check: &mut Check,
+    descriptor: &Descriptor,
+    hits_addend: u32,
+) -> Result<(), Rejection> {
+    if descriptor.limit.is_some() {
+        return Err(invalid("A descriptor cannot override a limit. Use a plan or a tenant's own limit."));
+    }
+    if descriptor.is_negative_hits {
+        return Err(invalid(
+            "Hits cannot be negative. Check with 0 hits, and send the cost with `mode: report`.",
+        ));
+    }
+    // Otherwise a report without `apply_on_stream_done` would lift the request's other limits.
+    if check.purpose == Purpose::Report && !is_report(descriptor) {
+        return Err(invalid(
+            "Add `mode: report` to every descriptor with apply_on_stream_done, and to no other.",
+        ));
+    }
+    let mut quota = None;
+    let mut cost = None;
+    let mut has_mode = false;
+    let mut key = SmallVec::<[KeyEntry<'_>; 4]>::new();
+    for Entry { key: name, value } in &descriptor.entries {
+        match (name.as_str(), value.as_str()) {
+            ("quota" | "generic_key", value) if quota.is_none() => quota = Some(value),
+            ("cost", value) if cost.is_none() => cost = Some(value),
+            (MODE, "check" | REPORT) => has_mode = true,
+            (MODE, _) => return Err(invalid("The entry `mode` must be `check` or `report`.")),
+            ("remote_address", value) => key.push(("address", value)),
+            ("masked_remote_address", value) => {
+                key.push(("address", value.split_once('/').map_or(value, |(network, _)| network)));
+            }
+            entry => key.push(entry),
+        }
+    }
+    let quota =
+        quota.ok_or_else(|| invalid("Each descriptor needs an entry `quota` with the name of a quota."))?;
+    let hits = descriptor.hits_addend.unwrap_or(hits_addend.max(1).into());
+    check.may_be_report |= !has_mode && (hits > 1 || cost.is_some());
+    check.add(quotas, quota, &key, cost.unwrap_or(itoa::Buffer::new().format(hits)))
+}

@@ -1,0 +1,90 @@
+//! Unary gRPC calls, served directly on their HTTP/2 stream. Their messages are small and complete in memory, so they need none
+//! of the streaming machinery of a proxied request, and no timer unless they have to wait.
+
+use std::future::poll_fn;
+use std::sync::LazyLock;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use h2::RecvStream;
+use h2::server::SendResponse;
+use http::Response;
+use http::header::{self, HeaderMap, HeaderValue};
+use prost::Message;
+use router::message::grpc;
+use router::rejection::{CallError, Rejection};
+use tokio::time::timeout;
+
+use super::check::MESSAGE_BYTES_MAX;
+use super::invalid;
+
+pub(super) const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
+/// The compression flag and the length of a gRPC message.
+const PREFIX_BYTES: usize = 5;
+const USUAL_RESPONSE_BYTES: usize = 512;
+
+static HEADERS: LazyLock<HeaderMap> = LazyLock::new(|| HeaderMap::from_iter([(header::CONTENT_TYPE, GRPC)]));
+static TRAILERS: LazyLock<HeaderMap> =
+    LazyLock::new(|| HeaderMap::from_iter([(grpc::GRPC_STATUS, HeaderValue::from_static("0"))]));
+
+/// Reads the request body, which has usually arrived with its head.
+pub(super) async fn read(stream: &mut RecvStream, wait_max: Duration) -> Result<Bytes, Rejection> {
+    let mut body = Bytes::new();
+    if let Poll::Ready(read) = poll_fn(|cx| Poll::Ready(poll_read(stream, &mut body, cx))).await {
+        return read.map(|()| body);
+    }
+    let read = Box::pin(timeout(wait_max, poll_fn(|cx| poll_read(stream, &mut body, cx)))).await;
+    read.map_err(|_| Rejection::BodyTooSlow)?.map(|()| body)
+}
+
+fn poll_read(stream: &mut RecvStream, body: &mut Bytes, cx: &mut Context<'_>) -> Poll<Result<(), Rejection>> {
+    while let Some(data) = ready!(stream.poll_data(cx)) {
+        let data = data.map_err(|_| Rejection::ClientGone)?;
+        // Fails only if the stream has ended.
+        let _ = stream.flow_control().release_capacity(data.len());
+        if body.len() + data.len() > PREFIX_BYTES + MESSAGE_BYTES_MAX {
+            return Poll::Ready(Err(Rejection::BodyTooLarge { bytes_max: MESSAGE_BYTES_MAX as u64 }));
+        }
+        if body.is_empty() {
+            *body = data;
+        } else if !data.is_empty() {
+            *body = [&body[..], &data[..]].concat().into();
+        }
+    }
+    Poll::Ready(Ok(()))
+}
+
+pub(super) fn decode<M: Message + Default>(mut body: Bytes) -> Result<M, Rejection> {
+    match (body.try_get_u8(), body.try_get_u32()) {
+        (Ok(0), Ok(length)) if length as usize == body.len() => {
+            Ok(M::decode(body).map_err(CallError::Protobuf)?)
+        }
+        _ => Err(invalid("The request body must be exactly one uncompressed gRPC message.")),
+    }
+}
+
+/// Returns the length of the body. h2 buffers it if the caller's window is closed, which the limit on streams bounds.
+pub(super) fn send(stream: &mut SendResponse<Bytes>, response: &impl Message) -> Result<u64, h2::Error> {
+    let mut body = Vec::with_capacity(USUAL_RESPONSE_BYTES);
+    body.resize(PREFIX_BYTES, 0);
+    response.encode(&mut body).expect("a vector grows as needed");
+    let length = (body.len() - PREFIX_BYTES) as u32;
+    body[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
+    let body_bytes = body.len() as u64;
+
+    let mut head = Response::new(());
+    *head.headers_mut() = HEADERS.clone();
+    let mut sender = stream.send_response(head, false)?;
+    sender.send_data(body.into(), false)?;
+    sender.send_trailers(TRAILERS.clone())?;
+    Ok(body_bytes)
+}
+
+/// Sends an error without a message.
+pub(super) fn send_status(stream: &mut SendResponse<Bytes>, code: u16) -> Result<(), h2::Error> {
+    let mut head = Response::new(());
+    *head.headers_mut() = HEADERS.clone();
+    head.headers_mut().insert(grpc::GRPC_STATUS, code.into());
+    stream.send_response(head, true).map(drop)
+}

@@ -1,0 +1,81 @@
+//! Books costs that are reported after the work. They have been incurred, so neither a limit nor a suspension denies them.
+
+use std::slice;
+
+use config::quota::Mode;
+use quota::Charge;
+use quota::accounts::{AccountCharge, AccountReservation, AccountRule};
+use router::charges::ChargeRule;
+use router::message::received::Received;
+use router::named_quotas::Check;
+use router::quota_key::KeySource;
+use router::rejection::{AccountRejection, Rejection};
+use router::settlement::Settlement;
+
+use crate::steps::{Receipt, StepServices};
+
+/// Books all costs or none. It never waits, so a caller's timeout cannot cancel a part of it.
+///
+/// # Errors
+/// This node cannot record usage of an account now.
+pub(super) fn book(
+    services: &StepServices,
+    check: &Check,
+    received: &Received,
+    receipt: &mut Receipt<'_>,
+) -> Result<(), Rejection> {
+    // The keys are constant.
+    let source = KeySource {
+        headers: received.headers(),
+        address: received.address(),
+        identity: None,
+        with_origin: false,
+    };
+    let mut payers = Vec::new();
+    for rules in &check.reported {
+        payers.extend(open_payer(services, rules, &source)?);
+    }
+    let settlement = receipt.settlement.insert(Settlement::new(received.arrival().id));
+    for (rule, reservation) in payers {
+        reservation.admit().into_iter().for_each(|hold| settlement.add_reported(rule, hold));
+    }
+    let tenant = check.identity.tenant.as_ref();
+    let without_exemptions =
+        tenant.and_then(|tenant| services.tenants.without_exemptions(&check.phase, tenant));
+    let phase = without_exemptions.as_deref().unwrap_or(&check.phase);
+    for rule in phase.buckets.iter().chain(&phase.shadow_buckets) {
+        let cost = u32::try_from(rule.cost.reservation(None)).unwrap_or(u32::MAX);
+        let charge = Charge { quota: rule.quota.clone(), key: rule.key.of(&source), cost, is_late: false };
+        let status = services.quotas.report(rule.key.named_tenant(), &charge);
+        receipt.statuses.extend((rule.key.quota().mode == Mode::Enforce).then_some(status));
+    }
+    Ok(())
+}
+
+/// Opens the first account that the cost fits, or else the first that has anything left, or else the first.
+fn open_payer<'r>(
+    services: &StepServices,
+    rules: &'r [ChargeRule<AccountRule>],
+    source: &KeySource<'_>,
+) -> Result<Option<(&'r ChargeRule<AccountRule>, AccountReservation)>, Rejection> {
+    let mut too_small = Vec::new();
+    for rule in rules {
+        let charge = AccountCharge {
+            rule: rule.quota.clone(),
+            key: rule.key.of(source),
+            overflow: None,
+            amount: rule.cost.reservation(None),
+        };
+        let rejection =
+            |error| Rejection::Account(Box::new(AccountRejection::new(error, slice::from_ref(&charge))));
+        let (reservation, left) = services
+            .accounts
+            .open(rule.key.named_tenant(), &charge, &|_| rule.key.label(source))
+            .map_err(rejection)?;
+        if left >= charge.amount {
+            return Ok(Some((rule, reservation)));
+        }
+        too_small.push((left, (rule, reservation)));
+    }
+    Ok(too_small.into_iter().min_by_key(|(left, _)| *left == 0).map(|(_, payer)| payer))
+}

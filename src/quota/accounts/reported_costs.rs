@@ -1,0 +1,37 @@
+//! Costs that are reported after the work. They are booked as the overrun of an empty reservation, so they need no lease.
+
+use std::slice;
+
+use config::ids::TenantId;
+use state::accounts::Label;
+use state::holder::{Charge, RejectionReason, Request, Status};
+
+use super::{AccountCharge, AccountError, AccountManager, AccountReservation, AccountStatus};
+
+impl AccountManager {
+    /// Reserves nothing in a charge's own account, even if it is exhausted. Also returns what the account has left. Never waits.
+    ///
+    /// # Errors
+    /// This node cannot record usage of the account now.
+    pub fn open(
+        &self,
+        tenant: Option<&TenantId>,
+        charge: &AccountCharge,
+        label: &dyn Fn(usize) -> Label,
+    ) -> Result<(AccountReservation, u64), AccountError> {
+        let charges = [Charge { key: charge.key, overflow: None, amount: 0, is_shadow: true, wait: None }];
+        let now = self.shared.clock.boot();
+        let (verdict, unix_s) = self.shared.update(|state| {
+            state.follow_replica(&*self.shared.ledger, now);
+            (state.holder.try_reserve(now, &Request { tenant, charges: &charges, label }), state.unix_s(now))
+        });
+        let counted = verdict.iter().flatten().flatten().find(|ticket| ticket.is_counted());
+        let status = counted.map(|ticket| ticket.status());
+        let Some((verdict, status)) = verdict.zip(status) else {
+            let unknown = (charge.rule.clone(), AccountStatus::new(Status::UNKNOWN, unix_s));
+            return Err(AccountError::new(RejectionReason::Undecided, vec![unknown]));
+        };
+        let left = status.limit.map_or(u64::MAX, |_| status.remaining);
+        Ok((self.conclude(slice::from_ref(charge), verdict, unix_s)?, left))
+    }
+}

@@ -1,0 +1,45 @@
+//! Costs that are reported after the work, without a reservation. They become this node's debt, like an overrun.
+
+use std::slice;
+
+use config::ids::TenantId;
+
+use super::QuotaManager;
+use super::actor::Msg;
+use crate::entry::Counts;
+use crate::rule::{Charge, QuotaError, QuotaStatus};
+
+/// A debtor takes the refill whenever the bucket has a sixteenth of its burst. A twelfth leaves it time to do so.
+const HEADROOM_DIVISOR: u64 = 12;
+
+impl QuotaManager {
+    /// Spends a cost whether or not the bucket has it, and returns the state afterwards. If this node has no room for the key,
+    /// the cost is counted as undecided.
+    pub fn report(&self, tenant: Option<&TenantId>, charge: &Charge) -> QuotaStatus {
+        let before = self.status(charge);
+        let permit = self.shared.waiters.try_acquire(tenant, charge);
+        let is_sent = permit.zip(self.shared.actor.load_full()).is_some_and(|(permit, actor)| {
+            actor.cast(Msg::Report(tenant.cloned(), charge.clone(), permit)).is_ok()
+        });
+        if !is_sent {
+            self.count([&charge.quota], Counts::undecided);
+        }
+        QuotaStatus { left: before.left.saturating_sub(charge.cost.into()), ..before }
+    }
+
+    /// Verifies that no other node is paying a debt on a key. A single token proves nothing, because the bucket refills
+    /// between the debtor's requests. Spends nothing.
+    ///
+    /// # Errors
+    /// The bucket is nearly empty, or the leader is unreachable.
+    pub async fn check_headroom(&self, tenant: Option<&TenantId>, charge: &Charge) -> Result<(), QuotaError> {
+        let status = self.status(charge);
+        let headroom = status.limit.burst.div_ceil(HEADROOM_DIVISOR);
+        if headroom <= 1 || status.left >= headroom || self.shared.views.borrow().members.len() <= 1 {
+            return Ok(());
+        }
+        let cost = u32::try_from(headroom).unwrap_or(u32::MAX);
+        let charge = Charge { cost, is_late: true, ..charge.clone() };
+        self.reserve_for(tenant, slice::from_ref(&charge)).await.map(drop)
+    }
+}
