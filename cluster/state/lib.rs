@@ -270,7 +270,9 @@ impl State {
             return Err(ConfigChangeError::ContractMissing(name.clone()));
         }
         let previous = self.configuration().cloned();
-        let renamed = previous.as_ref().and_then(|it| self.tenants().with_renamed_quotas(it, &document));
+        let renamed = previous
+            .as_ref()
+            .and_then(|it| self.tenants().with_renamed_quotas(it, &document, self.accounts()));
         let tenants = renamed.as_ref().unwrap_or(self.tenants());
         let amounts = self
             .limits_under(&document, tenants, &founded.secret)

@@ -40,6 +40,8 @@ pub struct Billing {
     /// What was beyond [`Account::covered`] when it was booked, since the last reset.
     pub(super) excess: u64,
     pub(super) overage_before_reset: u64,
+    /// Whether those two were booked in shadow mode.
+    pub(super) is_dry_run: bool,
     pub(super) events: Events,
 }
 
@@ -49,6 +51,7 @@ static NO_BILLING: Billing = Billing {
     earlier_terms: Vec::new(),
     excess: 0,
     overage_before_reset: 0,
+    is_dry_run: false,
     events: Events::NONE,
 };
 

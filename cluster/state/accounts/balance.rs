@@ -1,6 +1,6 @@
 //! How much of an account is free. The ledger leases by these figures, and each node admits and rejects by them.
 
-use config::quota::{OnCrash, Quota};
+use config::quota::{Mode, OnCrash, Quota};
 
 use super::account::{Account, Details, details_of};
 use super::holders::HolderRecord;
@@ -189,6 +189,10 @@ impl Accounts {
 
     pub(crate) fn has_account(&self, id: AccountId) -> bool {
         self.store.get(id).is_some()
+    }
+
+    pub(crate) fn is_shadow(&self, id: LimitId) -> bool {
+        self.quotas.get(id).is_some_and(|quota| quota.definition.mode == Mode::Shadow)
     }
 
     pub(crate) fn has_quota(&self, id: LimitId) -> bool {

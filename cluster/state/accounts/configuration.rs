@@ -53,6 +53,12 @@ impl State {
     /// Must follow every change of these tenants' records.
     pub(crate) fn configure_tenant_accounts<'a>(&mut self, ids: impl IntoIterator<Item = &'a TenantId>) {
         self.set_overrides(ids, &[]);
+        let has_several_parts = |quota: &Quota| quota.key.len() > 1 && quota.period.is_some();
+        if self.accounts().has_billing
+            && self.accounts().active_quotas().any(|(_, quota)| has_several_parts(quota))
+        {
+            self.accounts_mut().sweep(SWEEP_LARGE);
+        }
     }
 
     /// - `unused`: quotas by which no node has admitted a request yet.

@@ -114,9 +114,23 @@ impl Account {
         }
         let within = self.used.max(self.covered());
         self.used = self.used.saturating_add(amount).saturating_add(shadowed);
-        let allows_overage = self.billing().included.is_some() || quota.mode == Mode::Shadow || shadowed > 0;
-        if allows_overage && self.used > within {
-            self.billing_mut().excess += self.used - within;
+        let is_dry_run = quota.mode == Mode::Shadow || shadowed > 0;
+        if self.used > within && (is_dry_run || self.billing().included.is_some()) {
+            self.add_excess(self.used - within, is_dry_run);
         }
+    }
+
+    /// The overage of a dry run is not invoiced, so it is never added to real overage. If an account has both, it counts as `used`.
+    fn add_excess(&mut self, amount: u64, is_dry_run: bool) {
+        let billing = self.billing_mut();
+        if billing.is_dry_run != is_dry_run {
+            if is_dry_run && (billing.excess > 0 || billing.overage_before_reset > 0) {
+                return;
+            }
+            billing.is_dry_run = is_dry_run;
+            billing.excess = 0;
+            billing.overage_before_reset = 0;
+        }
+        billing.excess += amount;
     }
 }

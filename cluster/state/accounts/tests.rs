@@ -1,16 +1,22 @@
 //! The replicated half alone, with reports that the tests build.
 
+mod anchors;
+mod bills;
+mod events;
+mod grants;
+mod tenants;
+
 use config::ids::TenantId;
 use config::period::BillingAnchor;
 
 use super::fixture::{Ledger, START};
 use super::quotas::DAY;
 use super::*;
-use crate::command::{Command, Member, Outcome, Register, Stamped};
+use crate::command::{BILLING_SINCE, Command, Member, Outcome, Register, Stamped};
 use crate::ids::Key;
 use crate::key::tenant_hash;
 use crate::members::{MemberChange, StartOutcome};
-use crate::tenants::{TenantRecord, TenantsChange};
+use crate::tenants::{TenantRecord, TenantUpdate, TenantsChange};
 use crate::tests::fixture::{S, SECRET, stamped};
 
 const MONTHLY: &str = "q: {key: tenant, limit: 10000, period: month}";
@@ -67,6 +73,28 @@ impl Ledger {
         (0..3).for_each(|_| self.report(0, Vec::new()));
     }
 
+    fn change(&mut self, change: TenantsChange) {
+        let outcome = self.stamp(Stamped { tenants: Some(change), ..stamped(0) });
+        outcome.tenants.expect("it was proposed").expect("it is accepted");
+        self.state.check_all();
+        self.through_snapshot();
+    }
+
+    /// Merges settings, in YAML's flow style, into the record of `acme`.
+    fn set(&mut self, settings: &str) {
+        self.change(TenantsChange::Merge(vec![update(settings)]));
+    }
+
+    fn grant(&mut self, id: &str, amount: u64) -> Adjusted {
+        self.adjust(id, "q", "acme", AdjustmentKind::Grant(amount)).expect("it is accepted")
+    }
+
+    /// `used` and `overage` of `acme`.
+    fn bill(&self) -> (u64, u64) {
+        let row = self.row("q", "acme");
+        (row.used, row.overage)
+    }
+
     fn stored(&self, id: AccountId) -> Option<UsageRow> {
         self.accounts().usage(None).find(|row| row.id == id)
     }
@@ -76,6 +104,28 @@ fn started(nodes: usize, quotas: &str) -> Ledger {
     let mut ledger = Ledger::new(nodes, quotas);
     (0..nodes).for_each(|node| ledger.register(node));
     ledger
+}
+
+const PLANS: &str = "plans: {free: {limits: {q: 10}}, pro: {limits: {q: {included: 1000, up_to: 5000}}}}";
+
+/// One node on protocol 6, with [`PLANS`].
+fn selling(quotas: &str) -> Ledger {
+    let mut ledger = started(1, quotas);
+    ledger.apply(&Command::SetProtocol(BILLING_SINCE));
+    ledger.configure(quotas, PLANS);
+    ledger
+}
+
+fn update(settings: &str) -> TenantUpdate {
+    let text = format!("{{routes: [], quotas: {{{MONTHLY}}}, {PLANS}, tenants: {{acme: {{{settings}}}}}}}");
+    let set = config::gateway::parse(&text).expect("valid settings").value.tenants.remove(0).into();
+    TenantUpdate {
+        set,
+        removes_plan: false,
+        removes_billing_anchor: false,
+        removed_limits: Vec::new(),
+        expected: None,
+    }
 }
 
 #[test]
@@ -352,8 +402,8 @@ fn models_are_bounded_and_extreme_amounts_saturate() {
 }
 
 #[test]
-fn a_stored_account_has_88_bytes_with_a_short_label() {
-    assert_eq!(size_of::<(AccountId, Account)>(), 88);
+fn a_stored_account_has_104_bytes_with_a_short_label() {
+    assert_eq!(size_of::<(AccountId, Account)>(), 104);
 }
 
 #[test]

@@ -37,6 +37,8 @@ pub struct UsageRow {
     pub used: u64,
     /// For a concurrency limit: the number of requests that it would have rejected.
     pub overage: u64,
+    /// Whether `overage` was booked in shadow mode.
+    pub is_dry_run: bool,
     pub lost: u64,
     /// Leased to nodes: open reservations, prefetched amounts and concurrency slots.
     pub reserved: u64,
@@ -161,6 +163,7 @@ impl Accounts {
             granted: details.granted,
             used: account.billed() - account.overage(),
             overage: account.overage(),
+            is_dry_run: account.billing().is_dry_run || details.overage > 0,
             lost: balance.lost,
             reserved: balance.leased,
             remaining: terms.limit().map(|_| u64::try_from(remaining).unwrap_or(0)),

@@ -364,7 +364,8 @@ impl Holder {
         counters.slots_in_use = counters.slots_in_use.saturating_sub(ticket.is_slot.into());
         if settlement.is_some() {
             counters.admitted += 1;
-            counters.shadowed += u64::from(ticket.is_overage());
+            counters.shadowed +=
+                u64::from(ticket.is_overage() && self.accounts.is_shadow(ticket.account.key.limit));
             counters.used = counters.used.saturating_add(cost.used);
             counters.lost = counters.lost.saturating_add(cost.lost);
         }

@@ -148,6 +148,11 @@ impl Ticket {
         self.account
     }
 
+    /// Whether an account records the request.
+    pub fn is_counted(&self) -> bool {
+        self.funding != Funding::Uncounted
+    }
+
     /// Whether a shadow quota would have denied the request.
     pub fn is_overage(&self) -> bool {
         self.funding == Funding::Overage

@@ -1,5 +1,6 @@
 //! Both halves of the account protocol in a closed loop.
 
+mod billing;
 mod faults;
 mod rig;
 mod scenarios;

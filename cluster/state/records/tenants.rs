@@ -74,6 +74,10 @@ impl TenantRecord {
             || self.billing_anchor.is_some_and(BillingAnchor::has_time)
     }
 
+    fn has_unlimited(&self) -> bool {
+        self.amounts.iter().any(|(_, amount)| *amount == Amount::Unlimited)
+    }
+
     fn digest(&self) -> u64 {
         let mut digester = Digester::new();
         digester.bytes(self.id.as_str().as_bytes());
@@ -196,6 +200,8 @@ pub enum TenantsError {
     UnknownPlan(PlanName),
     #[error("The reason may have at most {} bytes.", Suspension::REASON_BYTES_MAX)]
     ReasonTooLong,
+    #[error("Quota \"{0}\" is no longer in the gateway configuration.")]
+    UnknownQuota(QuotaName),
 }
 
 /// All records. Cheap to clone.
@@ -205,6 +211,8 @@ pub struct Tenants {
     count: usize,
     statuses: Paged<TenantId, TenantStatus>,
     status_count: usize,
+    /// The records with a limit of `unlimited`.
+    unlimited_count: usize,
     /// Wrapping sum of the digests of the records and statuses.
     digest: u64,
     pub(crate) changed_at: u64,
@@ -217,6 +225,7 @@ impl Default for Tenants {
             count: 0,
             statuses: Paged::new(PAGES),
             status_count: 0,
+            unlimited_count: 0,
             digest: 0,
             changed_at: 0,
         }
@@ -230,6 +239,11 @@ impl Tenants {
     /// The log index of the last change, or 0 if there was none.
     pub fn changed_at(&self) -> u64 {
         self.changed_at
+    }
+
+    /// Whether any record has a limit of `unlimited`.
+    pub fn has_unlimited(&self) -> bool {
+        self.unlimited_count > 0
     }
 
     pub fn count(&self) -> usize {
@@ -271,6 +285,7 @@ impl Tenants {
         self.take(&record.id);
         self.digest = self.digest.wrapping_add(record.digest());
         self.count += 1;
+        self.unlimited_count += usize::from(record.has_unlimited());
         self.records.set(record.id.clone(), Arc::new(record));
     }
 
@@ -278,6 +293,7 @@ impl Tenants {
         if let Some(record) = self.records.remove(id) {
             self.digest = self.digest.wrapping_sub(record.digest());
             self.count -= 1;
+            self.unlimited_count -= usize::from(record.has_unlimited());
         }
     }
 }

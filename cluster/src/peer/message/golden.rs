@@ -107,6 +107,10 @@ fn account_commands_keep_their_bytes() {
     frozen!(adjust(AdjustmentKind::Grant(9)), AccountCommand, "02 0169 010203 0174 0009");
     frozen!(adjust(AdjustmentKind::Reset), AccountCommand, "02 0169 010203 0174 01");
     frozen!(AccountCommand::MarkNotified(vec![(account, 80)]), AccountCommand, "03 01 010203783c00 50");
+    let delivered =
+        state::accounts::Delivered { account, round: 2, share: 80, has_exhausted: false, has_final: true };
+    frozen!(AccountCommand::MarkDelivered(vec![delivered]), AccountCommand, "04 01 010203783c00 02500001");
+    frozen!(AccountCommand::Void(LimitId(1), "i".into()), AccountCommand, "05 01 0169");
     let entry = |calendar| {
         let stamped = StampedV1 { term: 1, stamp: 2, document: None, registers: vec![], batches: vec![] };
         CommandV1::Accounts(stamped, AccountsChange { calendar: Some(calendar), commands: vec![] })
@@ -125,6 +129,34 @@ fn account_commands_keep_their_bytes() {
         "00 09 010102 01016e"
     );
     frozen!(AccountResponseV1::Error(LeaseErrorV1::Overloaded), AccountResponseV1, "0103");
+}
+
+#[test]
+fn suspensions_and_scheduled_changes_keep_their_bytes() {
+    use state::tenants::{ScheduledChange, Suspension, TenantRecord, TenantUpdate, TenantsChange};
+
+    let id = || config::ids::TenantId::parse("t").expect("a tenant");
+    let update = TenantUpdate {
+        set: TenantRecord::new(id(), None, vec![]),
+        removes_plan: true,
+        removes_billing_anchor: false,
+        removed_limits: vec![],
+        expected: Some("v".into()),
+    };
+    let scheduled = ScheduledChange { at: 7, period_of: Some(LimitId(2)), update: update.clone() };
+    frozen!(TenantsChange::Merge(vec![update]), TenantsChange, "03 01 017400000000 010000 010176");
+    frozen!(
+        TenantsChange::Suspend(id(), Suspension { reason: Some("r".into()) }),
+        TenantsChange,
+        "04 0174 010172"
+    );
+    frozen!(TenantsChange::Resume(id()), TenantsChange, "05 0174");
+    frozen!(
+        TenantsChange::Schedule(scheduled.into()),
+        TenantsChange,
+        "06 07 0102 017400000000 010000 010176"
+    );
+    frozen!(TenantsChange::Unschedule(id()), TenantsChange, "07 0174");
 }
 
 #[test]

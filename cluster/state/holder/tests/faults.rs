@@ -10,7 +10,7 @@ const MINUTE_MS: u64 = 15_000;
 
 fn quotas(main_limit: u64) -> String {
     format!(
-        "tiny: {{key: tenant, limit: 7, period: minute, keep_periods: 50}},
+        "tiny: {{key: tenant, limit: 7, period: minute, keep_periods: 50, notify_at: [100%], overflow: credit}},
          main: {{key: tenant, limit: {main_limit}, period: minute, keep_periods: 50}},
          credit: {{key: tenant, limit: 9000, period: never}},
          slots: {{key: tenant, concurrent: 3}}"
@@ -73,6 +73,9 @@ fn run(seed: u64) {
     for step in 0..1_000 {
         if step == upgrade_step {
             rig.enable_pipelining();
+        }
+        if step == upgrade_step + 300 * (seed % 2) {
+            rig.enable_billing();
         }
         let node = rig.rng.below(nodes as u64) as usize;
         let call = random_call(&mut rig);

@@ -152,6 +152,10 @@ impl Rig {
         self.ledger.apply(&Command::SetProtocol(PIPELINING_SINCE));
     }
 
+    pub fn enable_billing(&mut self) {
+        self.ledger.apply(&Command::SetProtocol(crate::command::BILLING_SINCE));
+    }
+
     fn now(&self) -> BootNs {
         BootNs(self.now_ms * MS)
     }
@@ -414,7 +418,8 @@ impl Rig {
         self.ledger.state.check_all();
         for row in self.ledger.accounts().usage(None) {
             assert!(
-                row.used <= self.truth.get(&row.id).map_or(0, |truth| truth.cost),
+                row.quota.mode == Mode::Shadow
+                    || row.used + row.overage <= self.truth.get(&row.id).map_or(0, |truth| truth.cost),
                 "billed too much: {row:?}"
             );
             if let Some(before) = self.final_rows.get(&row.id) {

@@ -8,7 +8,7 @@ fn monthly(limit: &str) -> String {
 }
 
 /// Sends `calls` requests of one tenant to all nodes in turn, and waits until they are booked.
-fn send(rig: &mut Rig, calls: u64, pause_ms: u64) {
+pub(super) fn send(rig: &mut Rig, calls: u64, pause_ms: u64) {
     for call in 0..calls as usize {
         rig.call(call % rig.nodes.len(), Call::new("acme", "q"));
         rig.run(pause_ms);

@@ -95,10 +95,17 @@ impl Tenants {
         if update.expected.as_ref().is_some_and(|expected| *expected != self.version(document, id)) {
             return Err(TenantsError::Stale(id.clone()));
         }
-        match update.set.plan.as_ref().filter(|plan| document.plan(plan).is_none()) {
-            Some(plan) => Err(TenantsError::UnknownPlan(plan.clone())),
-            None => Ok(()),
+        if let Some(plan) = update.set.plan.as_ref().filter(|plan| document.plan(plan).is_none()) {
+            return Err(TenantsError::UnknownPlan(plan.clone()));
         }
+        for (quota, limit) in update.set.all_limits() {
+            if document.quota(quota.as_str()).is_none()
+                && self.get(id).and_then(|record| record.limit(quota)) != Some(limit)
+            {
+                return Err(TenantsError::UnknownQuota(quota.clone()));
+            }
+        }
+        Ok(())
     }
 
     /// A fingerprint of a tenant's own settings, which is the same on every node.
