@@ -8,6 +8,7 @@ mod costs;
 mod fall_through;
 mod meters;
 mod names;
+mod overflow;
 mod quotas;
 mod reservations;
 mod routes;
@@ -27,6 +28,7 @@ pub(crate) fn check(configuration: &PartialConfiguration, findings: &mut Finding
     let names = Names::of(configuration);
     check_issuers(configuration, findings);
     quotas::check(configuration, findings);
+    overflow::check(configuration, &names, findings);
     check_plans_and_tenants(configuration, &names, findings);
     costs::check(configuration, findings);
     routes::check(configuration, &names, findings);

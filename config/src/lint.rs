@@ -4,6 +4,7 @@
 
 mod combinations;
 mod literals;
+mod pricing;
 
 use std::collections::BTreeSet;
 
@@ -17,6 +18,7 @@ pub(crate) fn gateway(tree: &Node, configuration: &GatewayConfiguration) -> Vec<
     let mut findings = Findings::in_file(tree, BTreeSet::new());
     literals::check(tree, literals::GATEWAY, &mut findings);
     combinations::check_gateway(configuration, &mut findings);
+    pricing::check(configuration, &mut findings);
     findings.finish()
 }
 

@@ -260,7 +260,7 @@ section! {
     stored pub struct Plan {
         /// The name that tenants refer to.
         name: PlanName = OwnName(PlanName::parse),
-        /// Overrides of quota limits. Each quota's key must include `tenant`.
+        /// Overrides of quota limits. Each quota's key must include `tenant`. `unlimited` also lifts a rate limit.
         limits: BTreeMap<QuotaName, LimitValue> = map(QuotaName::parse, RateOrAmount, 1_000).or_empty("none").always_stored(),
         /// The models that its tenants may call on metered routes.
         models: Option<Vec<ModelName>> = texts(name(ModelName::parse), 1_000).optional("all").since(4),

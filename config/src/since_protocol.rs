@@ -5,7 +5,7 @@
 //! until all members support that version. Keys of protocol 2 and earlier need no declaration, because nodes
 //! that lack them cannot connect.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::action::{Action, NewPath};
 use crate::cors::Cors;
@@ -67,9 +67,19 @@ impl GatewayConfiguration {
         if self.tenants.iter().filter_map(|tenant| tenant.billing_anchor).any(BillingAnchor::has_time) {
             findings.versioned_keys.insert(("billing_anchor with a time", 6));
         }
+        if self.lifts_a_rate_limit() {
+            findings.versioned_keys.insert(("unlimited for a rate limit", 6));
+        }
         let newer = findings.versioned_keys.into_iter().filter(|(_, since)| *since > protocol);
         let names: BTreeSet<&str> = newer.map(|(name, _)| name).collect();
         names.into_iter().collect()
+    }
+
+    fn lifts_a_rate_limit(&self) -> bool {
+        let quotas: BTreeMap<_, _> = self.quotas.iter().map(|quota| (&quota.name, quota)).collect();
+        let plans = self.plans.iter().flat_map(|plan| &plan.limits);
+        let mut overrides = plans.chain(self.tenants.iter().flat_map(|tenant| &tenant.limits));
+        overrides.any(|(name, limit)| quotas.get(name).is_some_and(|quota| quota.is_lifted_by(*limit)))
     }
 }
 

@@ -9,6 +9,7 @@ mod forms;
 mod forward_auth;
 mod large_files;
 mod never_panics;
+mod pricing;
 mod quotas;
 mod schema;
 mod yaml_features;

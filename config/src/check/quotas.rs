@@ -1,5 +1,7 @@
 //! Validates each quota's settings against its kind, and the limits that plans and tenants set for it.
 
+use std::collections::BTreeMap;
+
 use super::names::Names;
 use crate::amount::{Amount, Unit};
 use crate::configuration::PartialConfiguration;
@@ -30,7 +32,30 @@ pub(super) fn check(configuration: &PartialConfiguration, findings: &mut Finding
         }
         if let LimitValue::Amount(amount) = limit {
             let key = if kind == QuotaKind::Concurrency { "concurrent" } else { "limit" };
-            check_amount(amount, unit, &path.key(key), findings);
+            check_amount(amount, kind, unit, &path.key(key), findings);
+        }
+    }
+    check_renames(configuration, findings);
+}
+
+/// Two quotas with the same original name, key, kind and unit would count in the same buckets or accounts.
+fn check_renames(configuration: &PartialConfiguration, findings: &mut Findings<'_>) {
+    let quotas = ValuePath::section("quotas");
+    let mut identities = BTreeMap::new();
+    for quota in &configuration.quotas {
+        let (Some(name), Some(kind)) = (&quota.name, kind_of(quota)) else { continue };
+        let old = quota.renamed_from.as_ref().and_then(Option::as_ref);
+        let original = old.unwrap_or(name);
+        let unit = quota.unit.unwrap_or_default();
+        let identity = (original, &quota.key, kind == QuotaKind::Rate, quota.period.flatten(), unit);
+        if old == Some(name) {
+            let path = quotas.key(name.as_str());
+            findings.error(&path.key("renamed_from"), "the quota's own name", "its previous name");
+        } else if let Some(other) = identities.insert(identity, name).filter(|other| *other != name) {
+            let path = quotas.key(if old.is_some() { name } else { other }.as_str());
+            let found = format!("`{other}` and `{name}`, which would share the usage of `{original}`");
+            findings.error(&path.key("renamed_from"), found, "only one of them").help =
+                Some("a renamed quota replaces the old one; give an additional quota a new name".into());
         }
     }
 }
@@ -64,6 +89,12 @@ fn check_calendar(
             "`keep_periods` has no effect with `period: never`.".into(),
         );
     }
+    if quota.notify_final == Some(true) && period == PeriodKind::Never {
+        findings.key_warning(
+            &path.key("notify_final"),
+            "`notify_final` has no effect with `period: never`.".into(),
+        );
+    }
 }
 
 fn check_without_period(
@@ -79,6 +110,8 @@ fn check_without_period(
         ("on_crash", quota.on_crash.is_some()),
         ("keep_periods", quota.keep_periods.is_some()),
         ("notify_at", quota.notify_at.is_some()),
+        ("notify_final", quota.notify_final == Some(true)),
+        ("overflow", matches!(quota.overflow, Some(Some(_)))),
     ];
     for (key, _) in calendar_keys.into_iter().filter(|(_, is_set)| *is_set) {
         findings.key_error(&path.key(key), format!("`{key}` in {this}"), CALENDAR_QUOTA);
@@ -96,8 +129,16 @@ fn check_without_period(
 
 const CALENDAR_QUOTA: &str = "a calendar quota, such as {limit: 10000, period: month}";
 
-fn check_amount(amount: Amount, unit: Unit, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
-    if let Err(bad) = amount.check_in(unit) {
+fn check_amount(
+    amount: Amount,
+    kind: QuotaKind,
+    unit: Unit,
+    path: &ValuePath<'_>,
+    findings: &mut Findings<'_>,
+) {
+    if kind == QuotaKind::Concurrency && amount.included().is_some() {
+        findings.error(path, "a soft limit in a concurrency limit", "a number such as 20, or `unlimited`");
+    } else if let Err(bad) = amount.check_in(unit) {
         findings.error(path, format!("{amount} {unit}"), Expected::from(bad).expected);
     }
 }
@@ -120,12 +161,14 @@ pub(super) fn check_override(
         return;
     }
     let expected = match (kind_of(quota), limit) {
-        (None, _) | (Some(QuotaKind::Rate), LimitValue::Rate(_)) => return,
-        (Some(QuotaKind::Rate), LimitValue::Amount(_)) => {
-            format!("a rate such as 100/s, because `{name}` is a rate limit")
+        (None, _) | (Some(QuotaKind::Rate), LimitValue::Rate(_) | LimitValue::Amount(Amount::Unlimited)) => {
+            return;
         }
-        (Some(_), LimitValue::Amount(amount)) => {
-            return check_amount(amount, quota.unit.unwrap_or_default(), &path, findings);
+        (Some(QuotaKind::Rate), LimitValue::Amount(_)) => {
+            format!("a rate such as 100/s, or `unlimited`, because `{name}` is a rate limit")
+        }
+        (Some(kind), LimitValue::Amount(amount)) => {
+            return check_amount(amount, kind, quota.unit.unwrap_or_default(), &path, findings);
         }
         (Some(QuotaKind::Calendar(period)), LimitValue::Rate(_)) => {
             format!("an amount such as 10000, or `unlimited`, because `{name}` has `period: {period}`")

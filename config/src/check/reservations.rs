@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::names::Names;
+use super::overflow::credit_of;
 use crate::amount::{Amount, Decimal, Unit};
 use crate::configuration::PartialConfiguration;
 use crate::findings::{Findings, ValuePath};
@@ -22,7 +23,9 @@ pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, fin
         let meter = route.meter.as_ref().and_then(Option::as_ref);
         for (index, charge) in route.charges.iter().flatten().enumerate() {
             let name = charge.quota.as_str();
-            let Some(quota) = names.quotas.get(name) else { continue };
+            let Some(quota) = names.quotas.get(name).filter(|quota| credit_of(quota).is_none()) else {
+                continue;
+            };
             let Some(own) = quota.limit else { continue };
             // A limit of 0 is deliberate.
             let Some(limit) = highest.get(name).and_then(|it| it.finite()).filter(|it| *it > Decimal::ZERO)
@@ -66,7 +69,7 @@ fn highest_limits(configuration: &PartialConfiguration) -> BTreeMap<&str, Amount
     for (quota, limit) in own.chain(overrides) {
         let amount = match limit {
             LimitValue::Rate(limit) => Amount::whole(limit.burst),
-            LimitValue::Amount(amount) => *amount,
+            LimitValue::Amount(amount) => amount.finite().map_or(Amount::Unlimited, Amount::Finite),
         };
         highest.entry(quota.as_str()).and_modify(|known| *known = amount.max(*known)).or_insert(amount);
     }

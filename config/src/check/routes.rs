@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::names::{Names, texts};
-use super::{actions, charges};
+use super::{actions, charges, overflow};
 use crate::access::TokenAccess;
 use crate::action::Action;
 use crate::configuration::PartialConfiguration;
@@ -286,7 +286,8 @@ fn check_unused(configuration: &PartialConfiguration, names: &Names<'_>, finding
     let upstreams: BTreeSet<&str> =
         upstreams.chain(mirrors).chain(forward_auth).map(|name| name.as_str()).collect();
     let quotas = routes().flat_map(|route| route.charges.iter().flatten());
-    let quotas: BTreeSet<&str> = quotas.map(|charge| charge.quota.as_str()).collect();
+    let credits = configuration.quotas.iter().filter_map(overflow::credit_of);
+    let quotas: BTreeSet<&str> = quotas.map(|charge| charge.quota.as_str()).chain(credits).collect();
     let issuers = routes().filter_map(|route| match &route.access {
         Some(Access::Token(TokenAccess { issuers, .. })) => Some(issuers),
         _ => None,

@@ -107,7 +107,10 @@ fn check_error_order(responses: &[ErrorResponse], path: &ValuePath<'_>, findings
 
 /// A default of 0 is deliberate for prepaid credit, and if plans or tenants raise it.
 fn check_zero_limit(configuration: &GatewayConfiguration, quota: &Quota, findings: &mut Findings<'_>) {
-    if quota.limit.amount() != Some(Amount::whole(0)) || quota.period == Some(PeriodKind::Never) {
+    if quota.limit.amount() != Some(Amount::whole(0))
+        || quota.period == Some(PeriodKind::Never)
+        || quota.overflow.is_some()
+    {
         return;
     }
     let plans = configuration.plans.iter().map(|plan| &plan.limits);

@@ -1,0 +1,89 @@
+//! Soft limits, overflow, lifted rate limits and renamed quotas: their canonical form, and their diagnostics.
+
+use quorumgate_config::diagnostic::render;
+use quorumgate_config::gateway::{self, GatewayConfiguration};
+use quorumgate_config::{export, schema};
+
+const VALID: &str = r#"
+upstreams: {a: {endpoints: "http://a"}}
+quotas:
+  yearly: {key: tenant, unit: EUR, limit: {included: 9.5, up_to: 19}, period: year, overflow: credit, notify_at: [80%, 200%]}
+  daily: {key: tenant, unit: EUR, limit: 5, period: day, notify_final: true}
+  credit: {period: never, key: tenant, limit: 0, unit: EUR, renamed_from: prepaid}
+  rate: {key: tenant, limit: 10/s}
+  parallel: {key: tenant, concurrent: 20}
+plans:
+  gold: {limits: {rate: unlimited, daily: {included: 100, up_to: unlimited}}}
+tenants:
+  acme: {limits: {daily: {included: 0, up_to: 0.5}}, billing_anchor: "2026-01-31T14:30Z"}
+routes:
+- {name: a, match: {path: /}, upstream: a, access: {api_keys: true}, quotas: [{quota: yearly, cost: 20}, {quota: daily, cost: 1}, rate, parallel]}
+"#;
+
+fn valid() -> GatewayConfiguration {
+    let checked = gateway::parse(VALID).unwrap_or_else(|errors| panic!("{}", render("f", VALID, &errors)));
+    assert_eq!(render("f", VALID, &checked.warnings), "");
+    checked.value
+}
+
+#[test]
+fn the_configuration_survives_canonical_json_and_export() {
+    assert_eq!(GatewayConfiguration::from_canonical_json(&valid().to_canonical_json()), Ok(valid()));
+    let yaml = export::to_yaml(&valid());
+    assert_eq!(gateway::parse(&yaml).expect(&yaml).value, valid(), "{yaml}");
+    let validator = jsonschema::validator_for(&schema::gateway()).unwrap();
+    let document = serde_saphyr::from_str(VALID).unwrap();
+    assert_eq!(validator.iter_errors(&document).map(|error| error.to_string()).collect::<Vec<_>>(), [""; 0]);
+}
+
+#[test]
+fn these_settings_need_protocol_6() {
+    let expected = "billing_anchor with a time, notify_at above 100%, notify_final, overflow, period: year, renamed_from, \
+                    soft limits, unlimited for a rate limit";
+    assert_eq!(valid().keys_newer_than(5).join(", "), expected);
+    assert_eq!(valid().keys_newer_than(6), [""; 0]);
+}
+
+#[test]
+fn invalid_combinations_are_errors() {
+    for (from, to, expected) in [
+        ("limit: 10/s", "limit: {included: 1, up_to: 2}", "together with a `period`"),
+        ("concurrent: 20", "concurrent: '{included: 1, up_to: 2}'", "a soft limit in a concurrency limit"),
+        ("rate: unlimited", "parallel: {included: 1, up_to: 2}", "a soft limit in a concurrency limit"),
+        ("daily: {included: 0,", "rate: {included: 0,", "`rate` is a rate limit"),
+        ("up_to: 19", "up_to: 9", "at least `included`"),
+        ("10/s", "10/s, overflow: credit", "`overflow` in a rate limit"),
+        ("concurrent: 20", "concurrent: 20, notify_final: true", "`notify_final` in a concurrency limit"),
+        ("overflow: credit", "overflow: credt", "did you mean `credit`?"),
+        ("overflow: credit", "overflow: yearly", "another quota"),
+        ("overflow: credit", "overflow: daily", "a quota with `period: never`"),
+        ("never, key: tenant", "never, key: client", "the same `key`"),
+        ("0, unit: EUR", "0, unit: USD", "the same `unit`"),
+        ("never,", "never, mode: shadow,", "without `mode: shadow`"),
+        ("never,", "never, overflow: credit,", "an `overflow` of its own"),
+        ("quota: daily", "quota: credit", "both charge `credit`"),
+        ("period: day", "period: day, overflow: credit", "both charge `credit`"),
+        ("from: prepaid", "from: credit", "the quota's own name"),
+        ("concurrent: 20", "limit: 1/s, renamed_from: rate", "would share the usage of `rate`"),
+    ] {
+        let text = VALID.replacen(from, to, 1);
+        let shown = render("f", &text, &gateway::parse(&text).expect_err(to));
+        assert!(shown.contains(expected), "expected {expected:?} in\n{shown}");
+    }
+}
+
+#[test]
+fn settings_that_usage_cannot_reach_are_warnings() {
+    for (from, to, expected) in [
+        ("period: year", "period: year, mode: shadow", "no effect with `mode: shadow`"),
+        ("up_to: 19", "up_to: unlimited", "never exhausted"),
+        ("200%", "201%", "never reaches 201%"),
+        ("{included: 9.5, up_to: 19}", "0", "never reaches 200%"),
+        ("never,", "never, notify_final: true,", "`notify_final` has no effect"),
+    ] {
+        let text = VALID.replacen(from, to, 1);
+        let warnings = gateway::parse(&text).expect(to).warnings;
+        let shown = render("f", &text, &warnings);
+        assert!(warnings.len() == 1 && shown.contains(expected), "expected {expected:?} in\n{shown}");
+    }
+}
