@@ -73,6 +73,12 @@ pub fn roll_back(revision: u64, options: ChangeOptions) -> Call<ConfigApplied> {
     ROLL_BACK_CONFIG.with_query(&RollbackQuery { revision, options }).narrow()
 }
 
+/// [`ROLL_BACK_CONFIG`] as a dry run.
+pub fn plan_rollback(revision: u64, options: ChangeOptions) -> Call<ConfigPlan> {
+    let options = ChangeOptions { dry_run: true, ..options };
+    ROLL_BACK_CONFIG.with_query(&RollbackQuery { revision, options }).narrow()
+}
+
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct RevisionQuery {
     /// The revision to return. Default: the active one.
@@ -111,6 +117,9 @@ pub struct ChangeOptions {
     /// Apply the change even if it breaks the clients of an OpenAPI contract.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub allow_breaking: bool,
+    /// Apply the change even if it deletes the usage of past periods, or removes unspent credit.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub allow_data_loss: bool,
     /// Reject the change unless every member confirms that it has the secrets that the change adds.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub require_secrets: bool,
@@ -272,6 +281,8 @@ pub struct ConfigPlan {
     /// The operations of OpenAPI contracts whose changes can break clients.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub operations: Vec<OperationChange>,
+    /// Whether the change needs `allow_data_loss`. The warnings say what would be lost.
+    pub loses_data: bool,
     pub warnings: Vec<String>,
     /// Up to 20 tenants whose changed limits would have no effect, because a tenant record overrides them.
     pub tenants_with_records: Vec<String>,

@@ -116,6 +116,9 @@ pub struct ChangeArgs {
     /// Apply the change even if it breaks the clients of an OpenAPI contract. A rollback always may.
     #[arg(long)]
     pub allow_breaking: bool,
+    /// Apply the change even if it deletes the usage of past periods, or removes unspent credit.
+    #[arg(long)]
+    pub allow_data_loss: bool,
     /// Fail unless every member confirms that it has the secrets that the change adds.
     #[arg(long)]
     pub require_secrets: bool,
@@ -134,6 +137,7 @@ impl ChangeArgs {
             confirm_within: self.confirm_within.clone(),
             canary: self.canary.clone(),
             allow_breaking: self.allow_breaking,
+            allow_data_loss: self.allow_data_loss,
             require_secrets: self.require_secrets,
             ..ChangeOptions::default()
         }
@@ -343,14 +347,23 @@ async fn plan(node: AdminAddress, args: &SourceArgs, format: Format) -> Result<E
     if args.deny_warnings {
         deny_warnings(&reply.value)?;
     }
+    print_plan(format, &reply)
+}
+
+pub fn print_plan(format: Format, reply: &Reply<ConfigPlan>) -> Result<ExitCode, CommandError> {
     print_warnings(&reply.value.warnings);
-    print_reply(format, &reply, |plan| match plan.changes.as_slice() {
+    print_reply(format, reply, |plan| match plan.changes.as_slice() {
         [] => format!("No changes: the configuration matches revision {}.\n", plan.revision),
         changes => format!(
-            "{}{}\n{}Dry run against revision {}: nothing was changed.\n",
+            "{}{}\n{}{}Dry run against revision {}: nothing was changed.\n",
             change_lines(changes),
             overridden_lines(&plan.tenants_with_records),
             operation_lines(&plan.operations),
+            if plan.loses_data {
+                "This change removes credit or past usage, so it needs --allow-data-loss.\n"
+            } else {
+                ""
+            },
             plan.revision
         ),
     })?;

@@ -42,7 +42,7 @@ pub struct Dev {
     /// A token budget for a model server with OpenAI's or Anthropic's API. All clients share it.
     #[arg(long, value_name = "TOKENS", requires = "model")]
     budget: Option<u64>,
-    /// The period of the budget: `minute`, `hour`, `day`, `week`, `month` or `never`.
+    /// The period of the budget: `minute`, `hour`, `day`, `week`, `month`, `year` or `never`.
     #[arg(long, default_value = "day", requires = "budget")]
     period: String,
     /// A model that clients may request. Can be repeated.

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use api::config::{
     CONFIRM_CONFIG, ConfigChange, ConfirmQuery, GET_CONFIG, LIST_REVISIONS, RevisionList, RevisionQuery,
-    roll_back,
+    plan_rollback, roll_back,
 };
 use api::contracts::LIST_CONTRACTS;
 use config::diagnostic::Diagnostic;
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::{self, ChangeArgs, change_lines};
 use super::client::{
-    self, AdminAddress, AdminArgs, READ_TIMEOUT, print_reply, print_value, report_unconfirmed,
+    self, AdminAddress, AdminArgs, CHANGE_TIMEOUT, READ_TIMEOUT, print_reply, print_value, report_unconfirmed,
 };
 use super::print::{self, Format};
 use crate::command::error::{CommandError, CommandFailure};
@@ -51,6 +51,9 @@ pub struct Rollback {
     admin: AdminArgs,
     #[command(flatten)]
     options: ChangeArgs,
+    /// Print what would change, without changing anything.
+    #[arg(long)]
+    dry_run: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -127,6 +130,13 @@ impl Diff {
 
 impl Rollback {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
+        if self.dry_run {
+            let call = plan_rollback(self.revision, self.options.to_options());
+            return apply::print_plan(
+                format,
+                &client::send(self.admin.address, &call, CHANGE_TIMEOUT).await?,
+            );
+        }
         apply::send(self.admin.address, &roll_back(self.revision, self.options.to_options()))
             .await?
             .print(format)

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! provider   calls identity providers: discovery, JWKS, introspection
-//! revisions  rolls back trials and canaries
+//! revisions  rolls back trials and canaries; resolves renamed quotas, and finds what a change would lose
 //! metrics    the Prometheus exposition
 //! monitor    health, reports on the cluster, alerts
 //! admin      the admin API and the console

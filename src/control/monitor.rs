@@ -5,6 +5,7 @@
 //! notifications ([`Evaluator`]).
 
 mod alert_rules;
+mod billing_backlog;
 pub mod calendar;
 mod capacity;
 mod certificates;
@@ -25,6 +26,8 @@ mod secrets;
 mod slo;
 mod startup;
 mod tenant_search;
+#[cfg(test)]
+pub(crate) mod test_cluster;
 mod timeline;
 mod usage_history;
 
@@ -162,6 +165,7 @@ impl Monitor {
             alerts_dropped: notify::dropped_total(),
             usage_webhooks: *self.usage_webhooks.lock(),
             period_totals: self.usage_samples.totals(),
+            billing_delays: self.usage_samples.backlog().delays(),
             listener_certificates: self.listener_certificates(),
             machine: self.machine_status(),
             capacities: capacities.collect(),

@@ -4,6 +4,9 @@
 //! continues where the last one stopped. A node that sees a trial begin uses its monotonic clock alone. A node that learns of a trial
 //! late, as after a restart, subtracts the wall-clock time since the change was made.
 
+pub(crate) mod losses;
+pub(crate) mod renames;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +14,7 @@ use api::config::ConfigSource;
 use cluster::replica::Replica;
 use config::gateway::GatewayConfiguration;
 use config::units::show_duration;
+use state::accounts::Accounts;
 use state::ids::Revision;
 use state::proposal::ProposeError;
 use state::revisions::{ChangeKind, RevisionNote, StoredRevision, Trial};
@@ -20,10 +24,13 @@ use tokio::sync::oneshot;
 use tracing::{info, warn};
 use world::{BootNs, UnixMs, World};
 
+use self::losses::{Losses, keep_history};
 use crate::provider::Providers;
 
 /// How often a trial's deadline and error rate are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The longest message of a revision.
+pub(crate) const MESSAGE_CHARS_MAX: usize = 1_000;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RevisionError {
@@ -148,33 +155,63 @@ enum RollbackError {
     Proposal(#[from] ProposeError),
 }
 
+/// The configuration that ends a trial, and warnings about what tenants lose. No operator is there to confirm a loss, so it deletes
+/// no past periods.
+fn rollback_target(
+    view: &View,
+    accounts: &Accounts,
+    trial: Trial,
+) -> Result<(ConfigSource, Vec<String>), RevisionError> {
+    let mut source = parse(find(view, Some(trial.back_to.0))?)?;
+    let mut warnings = keep_history(&mut source.document, accounts);
+    if !warnings.is_empty() {
+        source.text = None;
+    }
+    let active = view.configuration.clone().unwrap_or_default();
+    warnings.extend(Losses::of(&active, &source.document, &view.tenants, accounts).warnings());
+    Ok((source, warnings))
+}
+
 async fn roll_back(
     replica: &Replica,
     providers: &Providers,
     world: &World,
-    view: &View,
+    view: &Arc<View>,
     trial: Trial,
     reason: &str,
 ) -> Result<(), RollbackError> {
-    let previous = find(view, Some(trial.back_to.0))?.clone();
+    let accounts = Arc::clone(&replica.accounts().borrow());
+    let base = Arc::clone(view);
     let (sender, parsed) = oneshot::channel();
     // Parsing a large configuration would stall the admin API.
-    world.domains.blocking(Box::new(move || drop(sender.send(parse(&previous))))).await;
-    let ConfigSource { mut document, text, .. } =
+    world
+        .domains
+        .blocking(Box::new(move || drop(sender.send(rollback_target(&base, &accounts, trial)))))
+        .await;
+    let (ConfigSource { mut document, text, .. }, warnings) =
         parsed.await.map_err(|_| RollbackError::ParserPanicked)??;
     providers
         .fill_published_keys(view, &mut document)
         .await
         .map_err(|error| RollbackError::ProviderKeys(error.into()))?;
+    let mut message = format!("rollback to revision {}: {reason}", trial.back_to.0);
+    if !warnings.is_empty() {
+        message += &format!(". {}", warnings.join(" "));
+    }
     let note = RevisionNote {
         at: world.clock.wall(),
         by: "quorumgate".to_owned(),
-        message: format!("rollback to revision {}: {reason}", trial.back_to.0),
+        message: message.chars().take(MESSAGE_CHARS_MAX).collect(),
         text,
         lasting: ChangeKind::Rollback(trial.since),
     };
     match replica.apply_configuration(Arc::new(document), Some(view.revision), Some(note)).await {
-        Ok(_) => Ok(()),
+        Ok(_) => {
+            for warning in warnings {
+                warn!(revision = trial.since.0, warning, "the rollback affects tenants");
+            }
+            Ok(())
+        }
         // The trial was confirmed at the last moment, or another node rolled it back first.
         Err(ProposeError::Rejected(_)) if replica.view().trial != Some(trial) => Ok(()),
         Err(error) => Err(error.into()),

@@ -30,6 +30,7 @@ use super::access::{Principal, authorization};
 use super::extract::JsonBody;
 use super::offload::Lane;
 use super::rejection::AdminRejection;
+use crate::monitor::drift::ContentIds;
 use crate::revisions;
 
 /// The largest configuration or tenant import in a request body.
@@ -130,25 +131,31 @@ pub async fn report_source(
     JsonBody(report): JsonBody<SourceReport>,
 ) -> Result<Json<Rollout>, AdminRejection> {
     let view = admin.replica.view();
-    let cached = admin.monitor.drift.lock().active.clone().filter(|(revision, _)| *revision == view.revision);
-    let active = match (cached, view.configuration.clone()) {
-        (Some((_, id)), _) => Some(id),
-        (None, Some(document)) => {
-            Some(admin.offload.run(Lane::Configuration, move || Ok(content_id(&document))).await?)
-        }
-        (None, None) => None,
+    let revision = view.revision;
+    let applied = applied_content_id(&view);
+    let cached = admin.monitor.drift.lock().content_ids.clone();
+    let active = match cached.filter(|cached| cached.revision == revision && cached.applied == applied) {
+        Some(cached) => cached.active,
+        None => admin.offload.run(Lane::Configuration, move || Ok(active_content_id(&view))).await?,
     };
     {
         let mut drift = admin.monitor.drift.lock();
-        drift.observe(
-            &report,
-            active.as_deref(),
-            applied_content_id(&view).as_deref(),
-            admin.world.clock.boot(),
-        );
-        drift.active = active.map(|id| (view.revision, id));
+        drift.observe(&report, active.as_deref(), applied.as_deref(), admin.world.clock.boot());
+        drift.content_ids = Some(ContentIds { revision, applied, active });
     }
     Ok(rollout(State(admin)).await)
+}
+
+/// The content ID of the files that the active revision came from. Its own differs from theirs if a node has resolved a rename.
+fn active_content_id(view: &View) -> Option<String> {
+    let own = content_id(view.configuration.as_ref()?);
+    let tracked = last_tracked(&view.history)
+        .and_then(|(revision, _)| revisions::find(view, Some(revision.0)).and_then(revisions::parse).ok());
+    if tracked.is_some_and(|tracked| content_id(&tracked.document) == own) {
+        applied_content_id(view)
+    } else {
+        Some(own)
+    }
 }
 
 fn applied_content_id(view: &View) -> Option<String> {
@@ -162,6 +169,7 @@ pub async fn apply(
     headers: HeaderMap,
     body: String,
 ) -> Result<Json<ChangeResponse>, AdminRejection> {
+    let options = ChangeOptions { revision: None, ..options };
     let is_parsed = is_parsed(&headers);
     // Plain YAML names key files on this node, but a team cannot change keys.
     let keeps_keys = is_parsed || principal.team.is_some();
@@ -199,8 +207,6 @@ pub async fn roll_back(
         .revision
         .ok_or_else(|| AdminRejection::bad_request("The query parameter `revision` is required."))?;
     let revision = stored(&admin.replica.view(), Some(number))?;
-    // A rollback is how a bad change is undone, so nothing may delay it.
-    options.allow_breaking = true;
     if options.message.is_empty() {
         options.message = format!("rollback to revision {number}");
     }

@@ -15,9 +15,17 @@ const APPLY_WITHIN: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Default)]
 pub struct DriftTracker {
-    /// The content ID of a revision, which is too expensive to compute for each report.
-    pub active: Option<(Revision, String)>,
+    /// Too expensive to compute for each report.
+    pub content_ids: Option<ContentIds>,
     observed: Option<Observation>,
+}
+
+/// The arguments of [`DriftTracker::observe`] at one revision.
+#[derive(Clone, Debug)]
+pub struct ContentIds {
+    pub revision: Revision,
+    pub applied: Option<String>,
+    pub active: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -150,6 +150,9 @@ spec:
         {{- if $.Values.gateway.allowBreaking }}
         - --allow-breaking
         {{- end }}
+        {{- if $.Values.gateway.allowDataLoss }}
+        - --allow-data-loss
+        {{- end }}
       resources: {{ toJson $.Values.gateway.resources }}
       volumeMounts:
         - {name: gateway, mountPath: /gateway, readOnly: true}

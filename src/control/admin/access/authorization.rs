@@ -60,7 +60,8 @@ impl From<AuthorizationError> for AdminRejection {
     }
 }
 
-/// Authorizes a change before the node reads any file or fetches any URL that it names.
+/// Authorizes a change before the node reads any file or fetches any URL that it names. `document` is that of `source`, with its
+/// quotas resolved.
 ///
 /// Returns whether its YAML may be stored. It may not if it names another file for a key that the operator cannot change: the next
 /// owner who applies that YAML would load the key from there.
@@ -68,6 +69,7 @@ pub fn check_unresolved(
     principal: &Principal,
     view: &View,
     source: &VerifiedSource,
+    document: &GatewayConfiguration,
     lasting: ChangeKind,
 ) -> Result<bool, AuthorizationError> {
     if principal.role == Role::Owner {
@@ -78,7 +80,7 @@ pub fn check_unresolved(
     } else {
         VerifiedSource::active(view).key_files().clone()
     };
-    let mut expected = source.document().clone();
+    let mut expected = document.clone();
     if let Some(active) = &view.configuration {
         source::copy_resolved_keys(&mut expected.issuers, &active.issuers, &active_files);
         expected.copy_contract_hashes(active);

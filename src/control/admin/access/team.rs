@@ -123,7 +123,7 @@ impl Scope {
         self.check_shares(&before, &after)?;
         let routes = changed(&before.routes, &after.routes);
         references::check_upstreams(self, &before, &after)?;
-        references::check_routes(self, &routes)?;
+        references::check_routes(self, &routes, &after.foreign)?;
         references::check_identity_headers(&before, &after)?;
         for replaced in changed(&after.routes, &before.routes) {
             protections::check_unlocked(self, replaced)?;

@@ -15,6 +15,7 @@ use config::gateway::GatewayConfiguration;
 use config::identity::Issuer;
 use config::units::{BadUnit, Percentage};
 use router::contract::store::ContractSet;
+use state::accounts::Accounts;
 use state::command::ConfigChangeError;
 use state::ids::Revision;
 use state::proposal::ProposeError;
@@ -29,11 +30,11 @@ use crate::admin::extract::optional_duration;
 use crate::admin::offload::{Lane, Slot};
 use crate::admin::rejection::AdminRejection;
 use crate::admin::{AdminState, tenants};
-use crate::revisions;
+use crate::revisions::losses::{Losses, keep_history};
+use crate::revisions::{self, MESSAGE_CHARS_MAX, renames};
 
 /// The length of a canary trial without `confirm_within`.
 const DEFAULT_CANARY_TRIAL: Duration = Duration::from_secs(3_600);
-const MESSAGE_CHARS_MAX: usize = 1_000;
 /// Bounds the retries of a change that concurrent changes overtake.
 const ATTEMPTS_MAX: usize = 16;
 /// How long to wait for this node to learn a revision that the leader already has.
@@ -71,6 +72,12 @@ enum Conflict {
         "A canary cannot change quotas, plans or tenants, because they apply to all clients. Change them without a canary."
     )]
     CanaryChangesLimits,
+    #[error(
+        "The change would remove credit or past usage.\n{}\nTo apply it anyway, pass --allow-data-loss (in the admin API: \
+         allow_data_loss=true).",
+        .0.join("\n")
+    )]
+    LosesData(Vec<String>),
 }
 
 /// A request to replace the configuration.
@@ -109,6 +116,9 @@ impl Change {
         let mut attempts = Attempts::start(admin, self).await?;
         loop {
             let (slot, checked) = attempts.check().await?;
+            if checked.losses.is_destructive() && !attempts.change.options.allow_data_loss {
+                return Err(AdminRejection::conflict(Conflict::LosesData(checked.losses.warnings())));
+            }
             let breaking: Vec<_> = checked.operations.iter().filter(|it| it.is_breaking()).cloned().collect();
             if !breaking.is_empty() && !attempts.change.may_break(&checked.view) {
                 drop(slot);
@@ -120,10 +130,40 @@ impl Change {
         }
     }
 
-    /// Content that a deployment tool has applied before is a rollback, such as `helm rollback`, and nothing may delay a rollback.
+    /// Resolves the quotas against the cluster's, and authorizes the result.
+    fn draft(&self, view: &View, accounts: &Accounts) -> Result<Draft, AdminRejection> {
+        let mut document = self.source.document().clone();
+        let mut warnings = match self.options.revision {
+            // A stored revision is already resolved.
+            Some(_) => Vec::new(),
+            None => {
+                renames::resolve_in(view, accounts, &mut document.quotas).map_err(AdminRejection::conflict)?
+            }
+        };
+        let mut keeps_text = true;
+        if self.is_rollback(view) && !self.options.allow_data_loss {
+            let kept = keep_history(&mut document, accounts);
+            keeps_text = kept.is_empty();
+            warnings.extend(kept);
+        }
+        if !authorization::check_unresolved(&self.principal, view, &self.source, &document, self.lasting)? {
+            let warning = "Comments and layout are not stored, because the YAML names other public key files than the active revision.";
+            warnings.push(warning.to_owned());
+            keeps_text = false;
+        }
+        view.configuration.iter().for_each(|active| document.copy_contract_hashes(active));
+        Ok(Draft { document, keeps_text, warnings })
+    }
+
+    /// A rollback is how a bad change is undone, so a contract may not delay it.
     fn may_break(&self, view: &View) -> bool {
+        self.options.allow_breaking || self.is_rollback(view)
+    }
+
+    /// Content that a deployment tool has applied before is also a rollback, such as `helm rollback`.
+    fn is_rollback(&self, view: &View) -> bool {
         let mut notes = view.history.iter().filter_map(|stored| stored.note.as_ref());
-        self.options.allow_breaking
+        self.options.revision.is_some()
             || (matches!(self.lasting, ChangeKind::Tracked(_))
                 && notes.any(|note| note.lasting == self.lasting))
     }
@@ -133,12 +173,23 @@ impl Change {
     }
 
     /// Whether the revision that keys were taken from, or that the change was compared with, must still be active.
-    fn needs_base(&self) -> bool {
+    fn needs_base(&self, view: &View) -> bool {
+        let active = view.configuration.iter().flat_map(|active| &active.quotas);
+        let mut quotas = self.source.document().quotas.iter().chain(active);
         self.is_canary()
+            || quotas.any(|quota| quota.period.is_some() || quota.renamed_from.is_some())
             || self.principal.role < Role::Owner
             || !self.source.document().contracts.is_empty()
             || self.source.document().issuers.iter().any(Issuer::has_published_keys)
     }
+}
+
+/// The configuration that a change would store.
+struct Draft {
+    document: GatewayConfiguration,
+    /// Whether the change's YAML may be stored with it.
+    keeps_text: bool,
+    warnings: Vec<String>,
 }
 
 /// Whether the change is permanent or a trial.
@@ -201,7 +252,7 @@ impl<'a> Attempts<'a> {
         let view = self.admin.replica.view();
         let base = view.revision;
         if let Some(expected) = self.change.options.expected.map(Revision)
-            && self.change.needs_base()
+            && self.change.needs_base(&view)
             && expected != base
         {
             return Err(AdminRejection::conflict(ConfigChangeError::Stale { found: base, expected }));
@@ -210,31 +261,29 @@ impl<'a> Attempts<'a> {
         let authorize = {
             let change = Arc::clone(&self.change);
             let view = Arc::clone(&view);
+            let accounts = Arc::clone(&self.admin.replica.accounts().borrow());
             move || {
-                let keeps_text = authorization::check_unresolved(
-                    &change.principal,
-                    &view,
-                    &change.source,
-                    change.lasting,
-                )?;
-                let mut document = change.source.document().clone();
-                view.configuration.iter().for_each(|active| document.copy_contract_hashes(active));
-                let contracts = known.load(&document, change.source.contracts(), &view.contracts);
-                Ok::<_, AdminRejection>((document, contracts, keeps_text))
+                let draft = change.draft(&view, &accounts)?;
+                let contracts = known.load(&draft.document, change.source.contracts(), &view.contracts);
+                Ok::<_, AdminRejection>((draft, contracts))
             }
         };
-        let (mut document, contracts, keeps_text) = slot.run(authorize).await?;
+        let (mut draft, contracts) = slot.run(authorize).await?;
         self.admin
             .providers
             .fill_published_keys(&view, &mut self.fetched)
             .await
             .map_err(AdminRejection::invalid)?;
-        document.issuers.clone_from(&self.fetched.issuers);
+        draft.document.issuers.clone_from(&self.fetched.issuers);
         // A node never proposes a configuration that it cannot use itself.
-        let document =
-            self.admin.routes.prepare(document, contracts.clone()).await.map_err(AdminRejection::invalid)?;
+        draft.document = self
+            .admin
+            .routes
+            .prepare(draft.document, contracts.clone())
+            .await
+            .map_err(AdminRejection::invalid)?;
         if self.change.options.require_secrets {
-            let gaps = self.admin.monitor.secret_gaps(&view, &document).await;
+            let gaps = self.admin.monitor.secret_gaps(&view, &draft.document).await;
             if !gaps.is_empty() {
                 let lines: String = gaps.iter().map(|gap| format!("\n  {gap}")).collect();
                 return Err(AdminRejection::invalid(format!(
@@ -248,7 +297,8 @@ impl<'a> Attempts<'a> {
             return Ok(None);
         }
         let change = Arc::clone(&self.change);
-        slot.run(move || Checked::new(&change, view, document, contracts, keeps_text)).await.map(Some)
+        let accounts = Arc::clone(&self.admin.replica.accounts().borrow());
+        slot.run(move || Checked::new(&change, view, &accounts, draft, contracts)).await.map(Some)
     }
 }
 
@@ -265,6 +315,7 @@ struct Checked {
     contracts: ContractSet,
     /// The changes of contracts that can break clients.
     operations: Vec<OperationChange>,
+    losses: Losses,
     /// The YAML to store, with key names that every node of the cluster can parse.
     text: Option<String>,
     warnings: Vec<String>,
@@ -275,21 +326,19 @@ impl Checked {
     fn new(
         change: &Change,
         view: Arc<View>,
-        document: GatewayConfiguration,
+        accounts: &Accounts,
+        Draft { document, keeps_text, mut warnings }: Draft,
         contracts: ContractSet,
-        keeps_text: bool,
     ) -> Result<Self, AdminRejection> {
         check_cluster_state(&view, &document, change.is_canary()).map_err(AdminRejection::conflict)?;
         if matches!(change.lasting, ChangeKind::Tracked(_)) && view.protocol < ChangeKind::TRACKED_SINCE {
             return Err(AdminRejection::conflict(Conflict::UnsupportedContentId));
         }
         authorization::check_change(&change.principal, &view, &document, change.lasting)?;
-        let mut warnings =
-            view.configuration.as_ref().map(|active| plan::warnings(active, &document)).unwrap_or_default();
-        if !keeps_text {
-            let warning = "Comments and layout are not stored, because the YAML names other public key files than the active revision.";
-            warnings.push(warning.to_owned());
-        }
+        let active = view.configuration.clone().unwrap_or_default();
+        let losses = Losses::of(&active, &document, &view.tenants, accounts);
+        warnings.extend(losses.warnings());
+        warnings.extend(plan::warnings(&active, &document));
         let spelled =
             change.source.text().filter(|_| keeps_text).map(|text| spell_for_protocol(text, view.protocol));
         if matches!(spelled, Some(None)) {
@@ -300,7 +349,7 @@ impl Checked {
             spelled.flatten().filter(|text| text.len() <= RevisionNote::TEXT_BYTES_MAX).map(Cow::into_owned);
         let tenants_with_records = tenants::overridden_by_records(&view, &document);
         let operations = contracts::changes(&view, &document, &contracts);
-        Ok(Self { view, document, contracts, operations, text, warnings, tenants_with_records })
+        Ok(Self { view, document, contracts, operations, losses, text, warnings, tenants_with_records })
     }
 
     fn into_plan(self) -> ConfigPlan {
@@ -316,6 +365,7 @@ impl Checked {
             changed,
             changes: changes.into_iter().map(Into::into).collect(),
             operations: self.operations,
+            loses_data: self.losses.is_destructive(),
             warnings: self.warnings,
             tenants_with_records: self.tenants_with_records,
         }
@@ -351,7 +401,8 @@ async fn propose(
     change: &Change,
     checked: Checked,
 ) -> Result<Option<ConfigApplied>, AdminRejection> {
-    let Checked { view, document, contracts, operations, text, mut warnings, tenants_with_records } = checked;
+    let Checked { view, document, contracts, operations, text, mut warnings, tenants_with_records, .. } =
+        checked;
     warnings.extend(contracts::summary(&operations));
     contracts::upload(admin, &slot, &view, contracts).await?;
     let note = RevisionNote {
@@ -368,7 +419,7 @@ async fn propose(
         lasting: change.lasting,
     };
     let requested = change.options.expected.map(Revision);
-    let expected = requested.or(change.needs_base().then_some(view.revision));
+    let expected = requested.or(change.needs_base(&view).then_some(view.revision));
     let previous = view.revision.0;
     let replica = admin.replica.clone();
     // The proposal starts by serializing the configuration, which belongs on a blocking thread.
@@ -392,7 +443,7 @@ async fn propose(
             }))
         }
         Err(ProposeError::Rejected(_))
-            if change.needs_base()
+            if change.needs_base(&view)
                 && requested.is_none()
                 && catches_up(admin, Revision(previous + 1)).await =>
         {

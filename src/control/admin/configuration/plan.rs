@@ -9,7 +9,6 @@ use config::identity::Issuer;
 use config::period::TimeZone;
 use config::quota::Quota;
 use config::route::Route;
-use state::key::limit_id;
 use state::view::View;
 
 use super::source::VerifiedSource;
@@ -75,18 +74,10 @@ pub fn warnings(before: &GatewayConfiguration, after: &GatewayConfiguration) -> 
     warnings
 }
 
-/// Warns if a quota keeps its name, but not its usage.
+/// Warns if a rate limit or a concurrency limit changes its kind. The losses of a change cover calendar quotas.
 fn quota_warning(before: &Quota, after: &Quota) -> Option<String> {
-    let name = &after.name;
-    if std::mem::discriminant(&before.limit) != std::mem::discriminant(&after.limit) {
-        return Some(format!(
-            "Quota \"{name}\" changes between a rate and an amount. Its usage starts at 0, and the limits that tenant records set \
-             for it are ignored until they are set again."
-        ));
-    }
-    (before.period.is_some() && limit_id(before) != limit_id(after)).then(|| {
-        format!("Quota \"{name}\" changes its key, period or unit. Its usage starts at 0, and its grants do not carry over.")
-    })
+    (before.period.is_none() && before.kind() != after.kind())
+        .then(|| format!("Quota \"{}\" becomes another kind of quota. Its usage starts at 0.", after.name))
 }
 
 /// Warns about routes whose upstream would stop receiving the client's credential.
@@ -123,10 +114,9 @@ mod tests {
 
     #[test]
     fn a_change_that_restarts_usage_gets_a_warning() {
-        let warned = |after| warnings(&with_quota("limit: 5, period: month"), &with_quota(after)).concat();
-        assert_eq!(warned("limit: 9, period: month, mode: shadow"), "");
+        let warned = |after| warnings(&with_quota("limit: 5/d"), &with_quota(after)).concat();
+        assert_eq!(warned("limit: 9/d, mode: shadow"), "");
         assert!(warned("limit: 5, period: day").contains("Its usage starts at 0"));
-        assert!(warned("limit: 5/d").contains("tenant records"));
     }
 
     #[test]

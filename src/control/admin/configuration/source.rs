@@ -57,9 +57,9 @@ impl VerifiedSource {
         }
     }
 
-    /// Discards YAML that describes another configuration.
+    /// Discards YAML that describes another configuration. `document` is a stored one, or derived from one.
     pub fn new(ConfigSource { document, text, contracts }: ConfigSource) -> Self {
-        let source = match text.and_then(|text| Some((verify(&text, &document)?, text))) {
+        let source = match text.and_then(|text| Some((verify_stored(&text, &document)?, text))) {
             Some((key_files, text)) => Self::verified(document, text, key_files),
             None => Self::without_text(document),
         };
@@ -138,7 +138,19 @@ impl VerifiedSource {
 
 /// The key files of `text`, if it describes `document`.
 pub fn verify(text: &str, document: &GatewayConfiguration) -> Option<KeyFiles> {
+    compare(config::gateway::parse(text).ok()?.value, document)
+}
+
+/// As [`verify`], for a stored revision, in which a node has resolved each `renamed_from`.
+fn verify_stored(text: &str, document: &GatewayConfiguration) -> Option<KeyFiles> {
     let mut parsed = config::gateway::parse(text).ok()?.value;
+    for (quota, stored) in parsed.quotas.iter_mut().zip(&document.quotas) {
+        quota.renamed_from.clone_from(&stored.renamed_from);
+    }
+    compare(parsed, document)
+}
+
+fn compare(mut parsed: GatewayConfiguration, document: &GatewayConfiguration) -> Option<KeyFiles> {
     let files = key_files(&parsed);
     copy_resolved_keys(&mut parsed.issuers, &document.issuers, &files);
     parsed.copy_time_zone_rules(document);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use config::access::IdentityPart;
+use config::gateway::GatewayConfiguration;
 use config::identity::SecretSource;
 use config::ids::{RouteName, UpstreamName};
 use config::route::Route;
@@ -13,8 +14,12 @@ use router::message::header_names::lookalike_of;
 use super::overlap::host_covers;
 use super::{Scope, Split, Violation};
 
-/// Every name in a route must be owned or granted.
-pub fn check_routes(scope: &Scope, routes: &[&Route]) -> Result<(), Violation> {
+/// Every name in a route must be owned or granted, and so must the credit that its quotas overflow into.
+pub fn check_routes(
+    scope: &Scope,
+    routes: &[&Route],
+    foreign: &GatewayConfiguration,
+) -> Result<(), Violation> {
     let grants = &scope.grants;
     for route in routes {
         let check = |section, name: &str, is_granted: bool| match is_granted || scope.owns(name) {
@@ -24,7 +29,9 @@ pub fn check_routes(scope: &Scope, routes: &[&Route]) -> Result<(), Violation> {
         for name in destinations(route) {
             check("upstreams", name.as_str(), grants.upstreams.contains(name))?;
         }
-        for name in route.charges.iter().map(|charge| &charge.quota) {
+        let quotas = || route.charges.iter().map(|charge| &charge.quota);
+        let credits = quotas().filter_map(|name| foreign.quota(name.as_str())?.overflow.as_ref());
+        for name in quotas().chain(credits) {
             check("quotas", name.as_str(), grants.quotas.contains(name))?;
         }
         for name in route.access.token().iter().flat_map(|access| &access.issuers) {

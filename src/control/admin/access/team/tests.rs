@@ -77,6 +77,18 @@ fn every_foreign_reference_needs_a_grant() {
 }
 
 #[test]
+fn foreign_credit_needs_a_grant_and_cannot_be_renamed() {
+    let quotas = "quotas: {credit: {key: all, limit: 0, period: never}, pay-day: {key: all, limit: 5, period: day, overflow: credit}, ";
+    let route = "match: {path: /pay}, upstream: pay, access: public, quotas: pay-day";
+    for (grants, expected) in [("", "refers to \"credit\""), ("quotas: credit", "")] {
+        let before = with_grants(grants).replace("quotas: {", quotas);
+        assert_verdict(&before, &with_route(&before, route), expected);
+    }
+    let renamed = ACTIVE.replace("quotas: {shop: {", "quotas: {pay-shop: {renamed_from: shop, ");
+    assert_verdict(ACTIVE, &renamed, "only its own upstreams");
+}
+
+#[test]
 fn a_further_login_client_needs_its_own_grant() {
     let login = "audiences: api, login: {client_id: web, clients: {admin: {client_id: admin}}}";
     let route =

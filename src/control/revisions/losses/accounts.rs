@@ -1,0 +1,189 @@
+//! Credit and usage of the current period that requests would no longer reach.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use config::gateway::GatewayConfiguration;
+use config::period::PeriodKind;
+use config::quota::{KeyPart, Quota};
+use state::accounts::UsageRow;
+use state::ids::LimitId;
+use state::key::{is_per_origin, limit_id};
+
+use super::{Affected, Comparison, Losses};
+use crate::revisions::renames::is_compatible;
+
+pub(super) fn check(change: &Comparison<'_>, losses: &mut Losses) {
+    check_removed_quotas(change, losses);
+    check_removed_key_values(change, losses);
+    check_unreachable_credit(change, losses);
+}
+
+/// An amount in the ledger's unit, and who has it.
+#[derive(Default)]
+struct Total {
+    amount: u64,
+    of: Affected,
+}
+
+impl Total {
+    fn add(&mut self, row: &UsageRow, amount: u64) {
+        if amount > 0 {
+            self.amount = self.amount.saturating_add(amount);
+            self.of.add_row(row);
+        }
+    }
+
+    /// A sentence with a leading space, or nothing for an amount of 0.
+    fn describe(&self, what: &str, quota: &Quota) -> String {
+        match self.amount {
+            0 => String::new(),
+            amount => format!(" {what}: {} {} of {}.", quota.unit.unscale(amount), quota.unit, self.of),
+        }
+    }
+}
+
+#[derive(Default)]
+struct Balances {
+    credit: Total,
+    usage: Total,
+}
+
+impl Balances {
+    /// The sums of the current accounts that `is_affected` selects, for each of `quotas` that has such accounts.
+    fn of(
+        change: &Comparison<'_>,
+        quotas: &BTreeSet<LimitId>,
+        is_affected: impl Fn(&UsageRow) -> bool,
+    ) -> BTreeMap<LimitId, Self> {
+        let mut all = BTreeMap::<LimitId, Self>::new();
+        let Some(minute) = change.accounts.calendar().filter(|_| !quotas.is_empty()) else { return all };
+        let rows = change.accounts.usage_where(None, |id| quotas.contains(&id.key.limit));
+        for row in rows.filter(|row| !row.bounds.has_ended_by(minute) && is_affected(row)) {
+            // The limit is spent before the grants.
+            let spent = row.included.or(row.limit).map_or(0, |limit| row.used.saturating_sub(limit));
+            let unspent = row.granted.saturating_sub(spent).min(row.remaining.unwrap_or(u64::MAX));
+            let balances = all.entry(row.id.key.limit).or_default();
+            balances.credit.add(&row, unspent);
+            balances.usage.add(&row, row.used.saturating_add(row.overage));
+        }
+        all
+    }
+
+    fn describe(&self, quota: &Quota) -> String {
+        self.credit.describe("Unspent credit that is lost", quota)
+            + &self.usage.describe("Usage that no longer counts", quota)
+    }
+}
+
+/// The active calendar quotas that `is_wanted` selects.
+fn calendar_quotas(
+    change: &Comparison<'_>,
+    is_wanted: impl Fn(&LimitId, &Quota) -> bool,
+) -> BTreeSet<LimitId> {
+    let quotas =
+        change.old_quotas.iter().filter(|(id, quota)| quota.period.is_some() && is_wanted(id, quota));
+    quotas.map(|(id, _)| *id).collect()
+}
+
+/// Warns even without usage, because nodes may not have reported it yet.
+fn check_removed_quotas(change: &Comparison<'_>, losses: &mut Losses) {
+    let removed = calendar_quotas(change, |id, _| !change.new_quotas.contains_key(id));
+    let mut balances = Balances::of(change, &removed, |_| true);
+    for id in &removed {
+        let old = change.old_quotas[id];
+        let name = &old.name;
+        let balances = balances.remove(id).unwrap_or_default();
+        let lost = balances.describe(old);
+        let description = match change.after.quota(name.as_str()) {
+            Some(new) if is_compatible(old, new) => {
+                format!(
+                    "Quota \"{name}\" switches to the accounts of \"{}\", and leaves its own.{lost}",
+                    new.original_name()
+                )
+            }
+            Some(_) => format!(
+                "Quota \"{name}\" changes its key, period or unit. Its usage starts at 0, and its grants do not carry over.{lost}"
+            ),
+            None => {
+                let mut added =
+                    change.new_quotas.iter().filter(|(id, _)| !change.old_quotas.contains_key(id));
+                let advice = match added.find(|(_, new)| is_compatible(old, new)) {
+                    Some((_, new)) => format!(
+                        "If \"{}\" is its new name, add `renamed_from: {name}` to keep everything.",
+                        new.name
+                    ),
+                    None => "To keep its accounts, leave it in `quotas` and remove it only from the routes."
+                        .to_owned(),
+                };
+                format!("Quota \"{name}\" is removed.{lost} {advice}")
+            }
+        };
+        losses.add(balances.credit.amount > 0, description);
+    }
+}
+
+/// The names of routes and issuers are part of some keys, so renaming one starts new accounts.
+fn check_removed_key_values(change: &Comparison<'_>, losses: &mut Losses) {
+    let both = [change.before, change.after];
+    let [old, new] = both.map(|it| BTreeSet::from_iter(it.routes.iter().map(|route| route.name.as_str())));
+    let routes = &old - &new;
+    let [old, new] = both.map(|it| BTreeSet::from_iter(it.issuers.iter().map(|issuer| issuer.name.as_str())));
+    let issuers = &old - &new;
+    let is_affected = |part: &KeyPart| {
+        (*part == KeyPart::Route && !routes.is_empty()) || (is_per_origin(part) && !issuers.is_empty())
+    };
+    let quotas = calendar_quotas(change, |id, quota| {
+        change.new_quotas.contains_key(id) && quota.key.iter().any(is_affected)
+    });
+    let has_removed_name = |row: &UsageRow| {
+        let issuer = row.label.origin().and_then(|origin| origin.strip_prefix("issuer:"));
+        row.label.route().is_some_and(|route| routes.contains(route))
+            || issuer.is_some_and(|issuer| issuers.contains(issuer))
+    };
+    for (id, balances) in Balances::of(change, &quotas, has_removed_name) {
+        let quota = change.new_quotas[&id];
+        let description = format!(
+            "Quota \"{}\" counts by the name of a route or an issuer that is removed or renamed.{} Keep that name to keep its accounts.",
+            quota.name,
+            balances.describe(quota)
+        );
+        losses.add(balances.credit.amount > 0, description);
+    }
+}
+
+/// Credit that stays in the configuration, but no longer pays for a quota or for any route.
+fn check_unreachable_credit(change: &Comparison<'_>, losses: &mut Losses) {
+    let mut causes = BTreeMap::new();
+    for (id, old) in &change.old_quotas {
+        let new = change.new_quotas.get(id);
+        if let Some(credit) = credit_of(change.before, old)
+            && new.is_some_and(|new| credit_of(change.after, new) != Some(credit))
+        {
+            causes.insert(credit, format!("is no longer the `overflow` of \"{}\"", old.name));
+        }
+    }
+    for credit in &charged_credit(change.before) - &charged_credit(change.after) {
+        causes.entry(credit).or_insert_with(|| "is no longer charged by any route".to_owned());
+    }
+    causes.retain(|credit, _| change.new_quotas.contains_key(credit));
+    let mut balances = Balances::of(change, &causes.keys().copied().collect(), |_| true);
+    for (id, cause) in causes {
+        let quota = change.new_quotas[&id];
+        let credit = balances.remove(&id).unwrap_or_default().credit;
+        let kept = credit.describe("Credit that is kept, but no longer pays for those requests", quota);
+        losses.others.push(format!("Quota \"{}\" {cause}.{kept}", quota.name));
+    }
+}
+
+fn credit_of(configuration: &GatewayConfiguration, quota: &Quota) -> Option<LimitId> {
+    configuration.quota(quota.overflow.as_ref()?.as_str()).map(limit_id)
+}
+
+/// The quotas with `period: never` that a route charges, directly or through `overflow`.
+fn charged_credit(configuration: &GatewayConfiguration) -> BTreeSet<LimitId> {
+    let charges = configuration.routes.iter().flat_map(|route| &route.charges);
+    let names: BTreeSet<_> = charges.map(|charge| &charge.quota).collect();
+    let charged = || configuration.quotas.iter().filter(|quota| names.contains(&quota.name));
+    let direct = charged().filter(|quota| quota.period == Some(PeriodKind::Never)).map(limit_id);
+    direct.chain(charged().filter_map(|quota| credit_of(configuration, quota))).collect()
+}

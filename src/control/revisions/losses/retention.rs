@@ -1,0 +1,96 @@
+//! Past periods that a lower `keep_periods` deletes.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use config::gateway::GatewayConfiguration;
+use config::period::PeriodKind;
+use config::quota::Quota;
+use state::accounts::{Accounts, Minute};
+use state::ids::LimitId;
+use state::key::limit_id;
+
+use super::{Affected, Comparison, Losses, by_id, counted};
+
+/// The effect of a lower `keep_periods` on one quota.
+struct Reduction {
+    kept_before: u32,
+    /// Periods that end in this range expire only because of the change.
+    ends: RangeInclusive<Minute>,
+    rows: usize,
+    of: Affected,
+}
+
+impl Reduction {
+    fn describe(&self) -> String {
+        format!("{} of {}", counted(self.rows, "usage row"), self.of)
+    }
+}
+
+/// Compares with the definitions in `accounts`, because a quota that returns to the configuration still has its past periods.
+fn reductions(quotas: &BTreeMap<LimitId, &Quota>, accounts: &Accounts) -> BTreeMap<LimitId, Reduction> {
+    let minute = accounts.calendar().unwrap_or_default();
+    let mut all = BTreeMap::new();
+    for (id, old) in accounts.quotas().filter(|(_, old)| old.period != Some(PeriodKind::Never)) {
+        if let Some(new) = quotas.get(&id).filter(|new| new.keep_periods < old.keep_periods) {
+            let ends = oldest_start(old, minute) + 1..=oldest_start(new, minute);
+            all.insert(
+                id,
+                Reduction { kept_before: old.keep_periods, ends, rows: 0, of: Affected::default() },
+            );
+        }
+    }
+    let ids: Vec<LimitId> = all.keys().copied().collect();
+    if ids.is_empty() {
+        return all;
+    }
+    for row in accounts.usage_where(None, |id| ids.binary_search(&id.key.limit).is_ok()) {
+        if let Some(reduction) = all.get_mut(&row.id.key.limit)
+            && row.bounds.end().is_some_and(|end| reduction.ends.contains(&end))
+        {
+            reduction.rows += 1;
+            reduction.of.add_row(&row);
+        }
+    }
+    all
+}
+
+/// The start of the oldest period that the quota keeps at `minute`.
+fn oldest_start(quota: &Quota, minute: Minute) -> Minute {
+    let start = |minute| quota.period_at(minute, None).map_or(0, |period| period.start);
+    (0..quota.keep_periods).fold(start(minute), |oldest, _| start(oldest.saturating_sub(1)))
+}
+
+pub(super) fn check(change: &Comparison<'_>, losses: &mut Losses) {
+    for (id, reduction) in reductions(&change.new_quotas, change.accounts) {
+        let Quota { name, keep_periods, .. } = change.new_quotas[&id];
+        let effect = match reduction.rows {
+            0 => "No usage is deleted now, but past periods expire sooner.".to_owned(),
+            _ => format!(
+                "This permanently deletes {}. Export the past periods first with `quorumgate usage`.",
+                reduction.describe()
+            ),
+        };
+        let from = reduction.kept_before;
+        losses.add(
+            reduction.rows > 0,
+            format!("Quota \"{name}\" lowers keep_periods from {from} to {keep_periods}. {effect}"),
+        );
+    }
+}
+
+/// Keeps each `keep_periods` whose rollback would delete usage. Returns a warning for each quota that it has changed.
+pub fn keep_history(restored: &mut GatewayConfiguration, accounts: &Accounts) -> Vec<String> {
+    let reductions = reductions(&by_id(restored), accounts);
+    let keep = |quota: &mut Quota| {
+        let reduction = reductions.get(&limit_id(quota)).filter(|reduction| reduction.rows > 0)?;
+        let lower = std::mem::replace(&mut quota.keep_periods, reduction.kept_before);
+        Some(format!(
+            "Quota \"{}\" stays at keep_periods: {}, because {lower} would delete {}. Set the same value in your files.",
+            quota.name,
+            quota.keep_periods,
+            reduction.describe()
+        ))
+    };
+    restored.quotas.iter_mut().filter_map(keep).collect()
+}

@@ -1,0 +1,136 @@
+//! Plans, limits and billing anchors of single tenants that would stop applying.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use config::ids::QuotaName;
+use config::quota::{KeyPart, LimitValue, Quota, Tenant};
+use state::key::limit_id;
+
+use super::{Affected, Comparison};
+
+/// Each active quota by name, with the quota that takes over the limits that tenants have for it.
+type Successors<'a> = BTreeMap<&'a QuotaName, (&'a Quota, Option<&'a Quota>)>;
+
+pub(super) fn check(change: &Comparison<'_>, warnings: &mut Vec<String>) {
+    let mut successors = Successors::new();
+    for (id, old) in &change.old_quotas {
+        let namesake = || {
+            change
+                .after
+                .quota(old.name.as_str())
+                .filter(|new| !change.old_quotas.contains_key(&limit_id(new)))
+        };
+        successors.insert(&old.name, (*old, change.new_quotas.get(id).copied().or_else(namesake)));
+    }
+    if change.before.quotas != change.after.quotas || change.before.plans != change.after.plans {
+        check_records(change, &successors, warnings);
+    }
+    if change.before.tenants != change.after.tenants {
+        check_entries(change, &successors, warnings);
+        check_anchors(change, warnings);
+    }
+}
+
+fn applies(limit: LimitValue, quota: &Quota) -> bool {
+    quota.key.contains(&KeyPart::Tenant) && (quota.accepts(limit) || quota.is_lifted_by(limit))
+}
+
+fn check_records(change: &Comparison<'_>, successors: &Successors<'_>, warnings: &mut Vec<String>) {
+    let plans: BTreeSet<_> = change.after.plans.iter().map(|plan| &plan.name).collect();
+    let scheduled =
+        change.tenants.statuses().filter_map(|(_, status)| Some(&status.scheduled.as_ref()?.update.set));
+    let mut limits = BTreeMap::<_, Affected>::new();
+    let mut removed_plans = BTreeMap::<_, Affected>::new();
+    for record in change.tenants.all().map(AsRef::as_ref).chain(scheduled) {
+        for (name, limit) in record.all_limits() {
+            let Some((old, new)) = successors.get(name).filter(|(old, _)| applies(limit, old)) else {
+                continue;
+            };
+            let effect = match new.filter(|new| applies(limit, new)) {
+                None => "stop applying",
+                Some(new) if new.unit != old.unit || new.period != old.period => {
+                    "now apply to another unit or period"
+                }
+                Some(_) => continue,
+            };
+            limits.entry((name, effect)).or_default().add_tenant(record.id.as_str());
+        }
+        // Only an automatic rollback can remove a plan that is in use.
+        if let Some(plan) = record.plan.as_ref().filter(|plan| !plans.contains(plan)) {
+            removed_plans.entry(plan).or_default().add_tenant(record.id.as_str());
+        }
+    }
+    warnings.extend(limits.iter().map(|((name, effect), tenants)| {
+        format!(
+            "The limits for quota \"{name}\" in the records or scheduled changes of {tenants} {effect}. Set them again with \
+             `quorumgate tenant set`, or add `renamed_from: {name}` if the quota only has a new name."
+        )
+    }));
+    warnings.extend(removed_plans.iter().map(|(plan, tenants)| {
+        format!("Plan \"{plan}\" is removed, so the default limits apply to {tenants}. Add the plan again, or assign another.")
+    }));
+}
+
+/// The entries that apply, because no record overrides them.
+fn effective<'a>(change: &Comparison<'_>, entries: &'a [Tenant]) -> impl Iterator<Item = &'a Tenant> {
+    entries.iter().filter(|entry| change.tenants.get(&entry.id).is_none())
+}
+
+fn check_entries(change: &Comparison<'_>, successors: &Successors<'_>, warnings: &mut Vec<String>) {
+    let mut removed = BTreeMap::<&str, Affected>::new();
+    for old in effective(change, &change.before.tenants) {
+        let new = change.after.tenant(&old.id);
+        let keeps_limit = |name| {
+            let successor = successors.get(name).and_then(|(_, new)| *new);
+            new.zip(successor).is_some_and(|(new, quota)| new.limits.contains_key(&quota.name))
+        };
+        for (setting, is_removed) in [
+            ("the plan", old.plan.is_some() && new.is_none_or(|new| new.plan.is_none())),
+            ("limits", !old.limits.keys().all(keeps_limit)),
+            (
+                "the billing anchor",
+                old.billing_anchor.is_some() && new.is_none_or(|new| new.billing_anchor.is_none()),
+            ),
+        ] {
+            if is_removed {
+                removed.entry(setting).or_default().add_tenant(old.id.as_str());
+            }
+        }
+    }
+    warnings.extend(
+        removed
+            .iter()
+            .map(|(setting, tenants)| format!("The change removes {setting} of {tenants} from `tenants`.")),
+    );
+}
+
+fn check_anchors(change: &Comparison<'_>, warnings: &mut Vec<String>) {
+    let kept = change.old_quotas.iter().filter(|(id, _)| change.new_quotas.contains_key(id));
+    let by_tenant = kept.filter(|(_, quota)| quota.key.contains(&KeyPart::Tenant));
+    let kinds: BTreeSet<_> = by_tenant.filter_map(|(_, quota)| quota.period).collect();
+    let mut moved = Affected::default();
+    let mut first_anchors = BTreeSet::new();
+    for entry in effective(change, &change.before.tenants).chain(effective(change, &change.after.tenants)) {
+        let anchors = [change.before, change.after].map(|it| it.tenant(&entry.id)?.billing_anchor);
+        let mut cycles =
+            kinds.iter().map(|kind| anchors.map(|it| it.map(|it| it.cycle(*kind)).unwrap_or_default()));
+        if cycles.any(|[old, new]| old != new) {
+            match anchors[0] {
+                Some(_) => moved.add_tenant(entry.id.as_str()),
+                None => drop(first_anchors.insert(entry.id.as_str())),
+            }
+        }
+    }
+    // A first anchor matters only to a tenant that already has usage.
+    if !first_anchors.is_empty() {
+        let with_usage = change.accounts.labels().filter_map(|label| label.tenant());
+        with_usage
+            .filter(|tenant| first_anchors.contains(tenant))
+            .for_each(|tenant| moved.add_tenant(tenant));
+    }
+    if !moved.is_empty() {
+        warnings.push(format!(
+            "The billing periods of {moved} move, because `billing_anchor` changes. Usage and grants are renewed at another time."
+        ));
+    }
+}
