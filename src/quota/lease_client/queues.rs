@@ -129,7 +129,8 @@ impl LeaseClient {
                 state.served_from_allowance(now);
             }
             for (key, _) in shared {
-                self.keys[&key].entry.counts.shared();
+                let state = &self.keys[&key];
+                self.counts.get(&state.rule.name).unwrap_or(&state.entry.counts).shared();
             }
             self.resolve(id, Verdict::Ready(hold));
             for (key, _) in allowed {

@@ -182,7 +182,8 @@ fn reject<'a>(
     let violated = keys.filter_map(|(charge, entry)| {
         let retry_after = entry.cached_retry_after(charge.cost, now)?;
         entry.missed(charge.cost, now);
-        rejected(&entry.counts);
+        // After a rename, the entry still has the counters of the previous name.
+        rejected(charge.quota.counts.0.get().unwrap_or(&entry.counts));
         Some(Violation { status: entry.status(charge), retry_after })
     });
     let violated: Vec<Violation> = violated.collect();

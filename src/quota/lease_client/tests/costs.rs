@@ -100,7 +100,7 @@ fn a_local_share_pays_a_cheap_request_that_waits_behind_one_that_it_cannot_pay()
         [Charge { quota: Arc::new(quota), ..charge }]
     };
     let mut bench = Bench::new(limit);
-    bench.lease_client.on_view(bench.now, &[patient(1)[0].quota.name.clone()].into(), 4);
+    bench.lease_client.on_view(bench.now, &[patient(1)[0].key.limit].into(), 4);
     bench.admit(&patient(5));
     let cheap = bench.admit(&patient(1));
     // when the local share of 2 tokens takes over

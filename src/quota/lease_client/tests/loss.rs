@@ -13,7 +13,7 @@ impl Bench {
     /// A gateway of five that has run for long enough to have a full local share.
     fn of_five(limit: Limit) -> Self {
         let mut bench = Self::new(limit);
-        let quotas = [QuotaName::parse("q").expect("a valid name")].into();
+        let quotas = [LimitId(1)].into();
         bench.lease_client.on_view(bench.now, &quotas, 5);
         bench.collect();
         bench.run_healthy(900);
