@@ -1,5 +1,7 @@
 //! Amounts of requests, tokens and money: exact decimals, and their scaling to the integers that the cluster counts in.
 
+mod rounding;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -305,7 +307,7 @@ impl Unit {
         }
     }
 
-    /// Parses and scales an amount of this unit, such as a grant or a cost header.
+    /// Parses and scales an amount of this unit, exactly. For computed amounts, see [`Unit::parse_rounded`].
     ///
     /// # Errors
     /// Any [`BadAmount`].

@@ -34,9 +34,9 @@ enum Report {
         reported: ReportedTokens,
         prices: Option<Prices>,
     },
-    /// The last valid value at a generic meter's pointer, in billionths.
+    /// The last valid value at a generic meter's pointer.
     Amount {
-        billionths: Option<u128>,
+        cost: Option<Cost>,
         is_malformed: bool,
     },
 }
@@ -45,10 +45,10 @@ impl Report {
     fn add(&mut self, captures: &Captures) {
         match self {
             Self::Tokens { reported, .. } => reported.add(captures),
-            Self::Amount { billionths, is_malformed } => {
-                if let Some(value) = captures.get(0).map(decimal::billionths) {
+            Self::Amount { cost, is_malformed } => {
+                if let Some(value) = captures.get(0).map(decimal::cost) {
                     *is_malformed = value.is_none();
-                    *billionths = value.or(*billionths);
+                    *cost = value.or(*cost);
                 }
             }
         }
@@ -100,11 +100,7 @@ impl ResponseScanner {
 
     /// `pointer` has one path.
     pub fn for_pointer(pointer: Arc<Paths>) -> Self {
-        Self::new(
-            JsonScanner::new(pointer, false),
-            Report::Amount { billionths: None, is_malformed: false },
-            None,
-        )
+        Self::new(JsonScanner::new(pointer, false), Report::Amount { cost: None, is_malformed: false }, None)
     }
 
     fn new(json: JsonScanner, report: Report, filter: Option<UsageEventFilter>) -> Self {
@@ -175,9 +171,9 @@ impl ResponseMeter for ResponseScanner {
                     output_tokens: tokens.output,
                 }
             }
-            Report::Amount { billionths, is_malformed } => Measurement {
-                cost: cost_of_amount(billionths.unwrap_or(0)),
-                is_complete: billionths.is_some() && !is_malformed && self.has_ended,
+            Report::Amount { cost, is_malformed } => Measurement {
+                cost: cost.unwrap_or_else(|| cost_of_amount(0)),
+                is_complete: cost.is_some() && !is_malformed && self.has_ended,
                 ..Measurement::default()
             },
         }

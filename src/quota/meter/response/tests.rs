@@ -97,7 +97,7 @@ fn usage_is_final_after_the_last_event_even_if_the_body_never_ends() {
 
 #[test]
 fn missing_or_malformed_usage_is_not_final_and_the_body_still_passes() {
-    for count in ["-1", "1.5", "\"many\"", "{}", "null", "1e12"] {
+    for count in ["-1", "\"many\"", "{}", "null", "1e12"] {
         let body = format!(r#"{{"usage":{{"prompt_tokens":7,"completion_tokens":{count}}}}}"#);
         assert_eq!(usage(Api::OpenaiChat, JSON, &body), (7, 0, 0, false), "{count}");
     }

@@ -4,6 +4,7 @@
 
 use std::sync::{Arc, LazyLock};
 
+use config::amount::Unit;
 use config::meter::Api;
 
 use super::json::{Captures, Paths};
@@ -11,7 +12,7 @@ use crate::meter::decimal;
 use crate::meter::price::Tokens;
 
 /// A larger count is malformed. It would otherwise be billed in full.
-const TOKENS_MAX: u128 = u32::MAX as u128;
+const TOKENS_MAX: u64 = u32::MAX as u64;
 
 /// What a field of a response means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -205,7 +206,5 @@ impl ReportedTokens {
 }
 
 fn token_count(text: &[u8]) -> Option<u64> {
-    let billionths = decimal::billionths(text)?;
-    let count = billionths / decimal::BILLION;
-    (billionths.is_multiple_of(decimal::BILLION) && count <= TOKENS_MAX).then_some(count as u64)
+    decimal::amount(text, Unit::Tokens).ok().filter(|count| *count <= TOKENS_MAX)
 }
