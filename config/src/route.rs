@@ -59,7 +59,8 @@ section! {
         charges as "quotas": Vec<Charge> = list(charge(), 8).or_empty("none").always_stored(),
         /// Measures the tokens or the money that each request costs, for the route's quotas with such a `unit`.
         meter: Option<Meter> = section().optional("none").since(4),
-        /// Response statuses for which calendar quotas, late costs and metered costs are refunded.
+        /// Response statuses for which calendar quotas, late costs and metered costs are refunded. Unless the list is empty, a
+        /// late cost is also refunded if a 3xx or 4xx response does not report it.
         refund_on: Option<Vec<StatusPattern>> = texts(StatusOrClass, 32).optional("`5xx`; with a `meter`, also `4xx`").since(4),
         /// What happens if the client disconnects before a late or metered cost is known. `finish` reads on until it is.
         /// `cancel` cancels the upstream request, and the unreported part of the reservation counts as lost.

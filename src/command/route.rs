@@ -247,7 +247,9 @@ fn describe_charge(cost: &Cost, quota: &Quota) -> String {
         QuotaKind::Calendar(period) => format!("{limit} {unit} per {period}"),
     };
     let mode = if quota.mode == Mode::Shadow { ", in shadow mode" } else { "" };
-    format!("{name}: {cost}, default limit {limit}{mode}")
+    let overflow =
+        quota.overflow.as_ref().map(|credit| format!(", then paid by {credit}")).unwrap_or_default();
+    format!("{name}: {cost}, default limit {limit}{overflow}{mode}")
 }
 
 /// Applies the IP lists and the route's body limit.
@@ -324,12 +326,15 @@ upstreams: {}
 quotas:
   monthly: {key: all, limit: 10000, period: month, time_zone: Europe/Berlin, mode: shadow}
   parallel: {key: all, concurrent: 20}
-routes: [{name: r, match: {path: /}, respond: {status: 200}, access: public, quotas: [{quota: monthly, cost: 5}, parallel]}]";
+  hourly: {key: all, limit: 5, period: hour, overflow: credit}
+  credit: {key: all, limit: 0, period: never}
+routes: [{name: r, match: {path: /}, respond: {status: 200}, access: public, quotas: [{quota: monthly, cost: 5}, parallel, hourly]}]";
         let document = config::gateway::parse(text).expect("it is valid").value;
         let received = request("GET", "a.example", "/").received().expect("a valid request");
         let expected = "r matches, by prefix /
   charges monthly: cost 5, default limit 10000 requests per month (Europe/Berlin), in shadow mode
   charges parallel: cost 1, default limit 20 concurrent requests
+  charges hourly: cost 1, default limit 5 requests per hour, then paid by credit
 ";
         assert_eq!(render(&explain(&document, &received, &BTreeMap::new())), expected);
     }

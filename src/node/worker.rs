@@ -14,6 +14,7 @@ use proxy::upstream::mirror::Mirrors;
 use proxy::upstream::pool::Pool;
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
 use router::message::request_id::RequestIds;
+use router::tenant_cache::TenantCache;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 use tracing::{error, warn};
@@ -96,8 +97,15 @@ fn gateway(services: Services) -> Gateway {
     let recorder = services.telemetry.recorder();
     let records_max = file.limits.records_max as usize / usize::from(worker_count(world, file));
     let recent = services.telemetry.recent(world, records_max);
-    let around =
-        telemetry::observers(world, &recorder, Some(recent), &services.tokens, services.traces.clone());
+    let tenants = Arc::new(TenantCache::new(services.replica.views()));
+    let around = telemetry::observers(
+        world,
+        &recorder,
+        Some(recent),
+        &services.tokens,
+        tenants.clone(),
+        services.traces.clone(),
+    );
     let mirrors = Mirrors::new(file.limits.mirrors_max, pool.clone(), recorder.clone());
     let forward_auth = CachingForwardAuth::new(pool.clone());
     let detached = Arc::<DetachedRequests>::default();
@@ -113,6 +121,7 @@ fn gateway(services: Services) -> Gateway {
             logins: services.logins,
             new_keys: services.new_keys,
             forward_auth: Arc::new(forward_auth),
+            tenants,
             quotas: services.quota_manager,
             accounts: services.accounts,
             idempotency: Arc::new(ReplicatedStore {

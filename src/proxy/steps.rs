@@ -27,6 +27,7 @@ use router::message::body::ClientBody;
 use router::message::received::{Arrival, Received};
 use router::message::{credential, upgrade};
 use router::rejection::Rejection;
+use router::tenant_cache::TenantCache;
 use router::{FindRoute, Found, MatchInput, PreRoutingAuth, RouteRule};
 use state::idempotency::{IdempotencyChange, IdempotencyStatus};
 use state::proposal::ProposeError;
@@ -53,6 +54,8 @@ pub struct StepServices {
     pub new_keys: Arc<JwksRefresh>,
     /// The forward-auth client.
     pub forward_auth: Arc<dyn ForwardAuthClient>,
+    /// Suspensions, and exemptions from rate limits.
+    pub tenants: Arc<TenantCache>,
     /// Token buckets.
     pub quotas: QuotaManager,
     /// Calendar quotas and concurrency limits.

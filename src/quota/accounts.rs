@@ -6,6 +6,7 @@
 
 mod driver;
 mod hold;
+mod reported_costs;
 mod rule;
 pub mod testing;
 #[cfg(test)]
@@ -21,7 +22,7 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 use state::accounts::{AccountCommand, Accounts, Label, UsageRow};
 use state::holder::{Bounds, Charge, Decision, Holder, LastReports, Request, Status, WaiterId};
-pub use state::holder::{QuotaCounters, RejectionReason};
+pub use state::holder::{Included, QuotaCounters, RejectionReason};
 use state::ids::{Key, RaftId};
 use state::lease::LeaseError;
 use tokio::sync::{Notify, oneshot, watch};
@@ -299,7 +300,7 @@ impl AccountManager {
             Err(denied) => {
                 let violated = denied.charges.into_iter();
                 let violated = violated.map(|(index, status)| {
-                    (Arc::clone(&charges[index].rule), AccountStatus::new(status, unix_s))
+                    (Arc::clone(charges[index].rule_of(status)), AccountStatus::new(status, unix_s))
                 });
                 Err(AccountError::new(denied.reason, violated.collect()))
             }
@@ -313,6 +314,11 @@ impl AccountManager {
             state.follow_replica(&*self.shared.ledger, self.shared.clock.boot());
             state.holder.usage(key)
         })
+    }
+
+    /// This node's replica of the accounts, without what this node has not reported yet.
+    pub fn replica(&self) -> Arc<Accounts> {
+        Arc::clone(&self.shared.ledger.accounts().borrow())
     }
 
     /// Counters for status and metrics.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use config::amount::Unit;
 use config::cost::{Cost, Settle};
-use config::ids::QuotaName;
+use config::ids::{QuotaName, TenantId};
 use config::quota::{Limit, Mode, Quota, QuotaKind};
 use http::HeaderName;
 use quota::accounts::AccountRule;
@@ -27,6 +27,7 @@ pub struct ChargePhase {
 }
 
 /// One quota of a route.
+#[derive(Clone)]
 pub struct ChargeRule<Q> {
     pub quota: Arc<Q>,
     pub cost: Arc<CostRule>,
@@ -36,6 +37,24 @@ pub struct ChargeRule<Q> {
 impl ChargePhase {
     pub fn is_empty(&self) -> bool {
         self.buckets.is_empty() && self.shadow_buckets.is_empty() && self.accounts.is_empty()
+    }
+
+    /// The tenants in the keys of a call to the quota service.
+    pub fn named_tenants(&self) -> impl Iterator<Item = &TenantId> {
+        let buckets = self.buckets.iter().chain(&self.shadow_buckets).map(|rule| &rule.key);
+        buckets.chain(self.accounts.iter().map(|rule| &rule.key)).filter_map(QuotaKey::named_tenant)
+    }
+
+    /// The phase without the token buckets that `is_exempt` selects. `None` if it selects none.
+    pub(super) fn without_buckets(&self, is_exempt: impl Fn(&QuotaKey) -> bool) -> Option<Self> {
+        let kept = |rules: &[ChargeRule<QuotaRule>]| {
+            rules.iter().filter(|rule| !is_exempt(&rule.key)).cloned().collect()
+        };
+        self.buckets.iter().chain(&self.shadow_buckets).any(|rule| is_exempt(&rule.key)).then(|| Self {
+            buckets: kept(&self.buckets),
+            shadow_buckets: kept(&self.shadow_buckets),
+            accounts: self.accounts.clone(),
+        })
     }
 
     pub(super) fn add_bucket(&mut self, mode: Mode, bucket: ChargeRule<QuotaRule>) {

@@ -472,9 +472,9 @@ impl Compiler<'_> {
                     phase.add_bucket(quota.mode, ChargeRule { quota: Arc::clone(bucket), cost, key });
                 }
                 None => post_auth.accounts.push(ChargeRule {
-                    quota: Arc::new(AccountRule::compile(quota)),
+                    quota: Arc::new(AccountRule::with_overflow(quota, &self.source.document)),
                     cost,
-                    key,
+                    key: key.with_overflow(&self.source.document),
                 }),
             }
         }

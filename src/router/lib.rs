@@ -27,6 +27,7 @@
 //! quota_key         the bucket or account that a request is charged to
 //! named_quotas      the quotas that callers of the quota service charge by name
 //! usage             the accounts that a `usage: true` route shows
+//! tenant_cache      suspensions, and exemptions from rate limits
 //! freshness         whether the cluster view is recent enough to serve from
 //! rule              a compiled route
 //! compile           compiles a revision
@@ -66,6 +67,7 @@ pub mod rule;
 pub mod settlement;
 pub mod split;
 pub mod table;
+pub mod tenant_cache;
 pub mod testing;
 mod trusted_headers;
 pub mod usage;

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use config::gateway::GatewayConfiguration;
 use config::ids::{RouteName, TenantId};
 use config::quota::{KeyPart, Quota};
 use http::HeaderMap;
@@ -27,6 +28,10 @@ pub struct QuotaKey {
     inputs: KeyInputs,
     /// See [`QuotaKey::with_constant`].
     label: Option<Label>,
+    /// See [`QuotaKey::of_tenant`].
+    tenant: Option<TenantId>,
+    /// The same key in the quota's `overflow`.
+    overflow: Option<Box<QuotaKey>>,
 }
 
 /// What a key depends on, besides the route.
@@ -59,12 +64,61 @@ impl QuotaKey {
         } else {
             KeyInputs::Identity { expression: anonymous.value }
         };
-        Self { quota, route, limit, secret, has_authenticated_header, inputs, label: None }
+        Self {
+            quota,
+            route,
+            limit,
+            secret,
+            has_authenticated_header,
+            inputs,
+            label: None,
+            tenant: None,
+            overflow: None,
+        }
+    }
+
+    /// Adds the key of the quota's `overflow`, if it has one.
+    pub(super) fn with_overflow(self, document: &GatewayConfiguration) -> Self {
+        let credit = self.quota.overflow.as_ref().and_then(|name| document.quota(name.as_str()));
+        let overflow = credit.map(|credit| {
+            Self::new(
+                Arc::new(credit.clone()),
+                self.route.clone(),
+                self.secret,
+                self.has_authenticated_header,
+            )
+        });
+        Self { overflow: overflow.map(Box::new), ..self }
     }
 
     /// The key that a caller has named, which does not depend on the request.
     pub(super) fn with_constant(&self, key: Key, label: Option<Label>) -> Self {
         Self { inputs: KeyInputs::Constant(key), label, ..self.clone() }
+    }
+
+    /// Sets the key that a caller has named in the quota's `overflow`.
+    pub fn with_constant_overflow(self, key: Option<Key>) -> Self {
+        let overflow = self.overflow.zip(key).map(|(credit, key)| Box::new(credit.with_constant(key, None)));
+        Self { overflow, ..self }
+    }
+
+    /// Sets the tenant that a caller has named. The keys of one call may name different ones.
+    pub fn of_tenant(self, tenant: Option<TenantId>) -> Self {
+        Self { tenant, ..self }
+    }
+
+    /// See [`QuotaKey::of_tenant`].
+    pub fn named_tenant(&self) -> Option<&TenantId> {
+        self.tenant.as_ref()
+    }
+
+    pub fn quota(&self) -> &Quota {
+        &self.quota
+    }
+
+    /// A request's key in the quota's `overflow`.
+    pub fn overflow_of(&self, request: &KeySource<'_>) -> Option<Key> {
+        self.overflow.as_ref().map(|credit| credit.of(request))
     }
 
     /// Whether the key is known before authentication.

@@ -106,6 +106,9 @@ pub enum Rejection {
     /// The credential is missing, invalid or insufficient.
     #[error(transparent)]
     Auth(AuthError),
+    /// The client sees the operator's `reason`.
+    #[error("the tenant is suspended: {}", reason.as_deref().unwrap_or("no reason was given"))]
+    TenantSuspended { reason: Option<Arc<str>> },
     /// The client gets the forward-auth service's response.
     #[error("denied by forward auth with status {}", answer.status())]
     ForwardAuthDenied { answer: Box<Response<Bytes>> },
@@ -230,6 +233,7 @@ impl Rejection {
             | Self::NoPartition
             | Self::AddressDenied { .. }
             | Self::Auth(_)
+            | Self::TenantSuspended { .. }
             | Self::ForwardAuthDenied { .. }
             | Self::LoginRequired { .. }
             | Self::Idempotency(_)
@@ -286,6 +290,7 @@ impl Rejection {
             Self::Auth(AuthError::WrongClaim { .. }) => ProblemType::WrongClaim,
             Self::Auth(AuthError::MissingClaim { .. }) => ProblemType::MissingClaim,
             Self::Auth(_) => ProblemType::InvalidToken,
+            Self::TenantSuspended { .. } => ProblemType::TenantSuspended,
             Self::ForwardAuthDenied { .. } => ProblemType::NotPermitted,
             Self::LoginRequired { .. } => ProblemType::LogIn,
             Self::ProviderDown => ProblemType::ProviderDown,
@@ -369,6 +374,7 @@ impl Rejection {
             | Self::LoginFailed(_)
             | Self::Account(_)
             | Self::ReservationTooLarge { .. } => self.to_string().into(),
+            Self::TenantSuspended { reason } => reason.as_deref()?.to_owned().into(),
             Self::Auth(rejection) => rejection.client_detail(),
             Self::QuotaService(error) => error.detail().into(),
             Self::Meter(error) => error.to_string().into(),

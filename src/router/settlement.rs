@@ -5,6 +5,7 @@
 //! body. Concurrency slots last until the settlement is dropped with its exchange.
 
 mod bill;
+mod reported_costs;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +18,13 @@ use quota::accounts::{AccountHold, AccountRule, AccountStatus};
 use quota::cost::{Measurement, Metered, ResponseMeter};
 use quota::{LateCosts, QuotaRule, ShadowAdmission};
 use smallvec::SmallVec;
+use state::accounts::AccountId;
 use world::BoxFuture;
 
 pub use self::bill::{Bill, Delivery, SettlementOutcome};
-use self::bill::{Evidence, Stage};
+use self::bill::{Evidence, Stage, is_cost_optional};
 use crate::charges::{ChargeRule, CostRule, CostSource};
+use crate::message::grpc;
 use crate::message::request_id::RequestId;
 
 /// How long the slots of a cancelled request stay taken. The upstream must see its connection close, or its stream reset,
@@ -38,6 +41,10 @@ pub struct Settlement {
     shadow_rejections: Vec<QuotaName>,
     /// Whether the upstream request was closed before its response ended.
     is_cancelled: bool,
+    /// False with `refund_on: []`.
+    has_refunds: bool,
+    /// Whether the response is free unless it reports a cost.
+    is_cost_optional: bool,
 }
 
 /// One quota's reservation.
@@ -51,8 +58,12 @@ struct Line {
 
 struct AccountLine {
     line: Line,
+    /// The quota that pays: the line's own, or its overflow.
     rule: Arc<AccountRule>,
-    /// As of the admission, with the reservation deducted.
+    account: Option<AccountId>,
+    /// See [`AccountHold::take_credit`].
+    credit: Option<Box<AccountStatus>>,
+    /// As of the admission, with the reservation deducted. A settled cost replaces its reservation.
     status: AccountStatus,
     /// `None`: settled.
     hold: Option<AccountHold>,
@@ -81,7 +92,10 @@ struct Metering {
 /// What a request was billed in one quota. Amounts are scaled as by [`Unit::scale`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settled<'s> {
+    /// The quota that has paid.
     pub quota: &'s QuotaName,
+    /// The usage row that has the amounts. `None` for a token bucket.
+    pub account: Option<AccountId>,
     pub unit: Unit,
     pub reserved: u64,
     pub used: u64,
@@ -105,16 +119,20 @@ impl Settlement {
             metered: None,
             shadow_rejections: Vec::new(),
             is_cancelled: false,
+            has_refunds: false,
+            is_cost_optional: false,
         })
     }
 
-    pub fn add_account(&mut self, rule: &ChargeRule<AccountRule>, hold: AccountHold) {
+    pub fn add_account(&mut self, rule: &ChargeRule<AccountRule>, mut hold: AccountHold) {
         if hold.is_overage() {
             self.shadow_rejections.push(rule.cost.quota.clone());
         }
         self.accounts.push(AccountLine {
             line: Line { cost: Arc::clone(&rule.cost), reserved: hold.amount(), bill: None },
-            rule: Arc::clone(&rule.quota),
+            rule: Arc::clone(hold.rule()),
+            account: hold.account(),
+            credit: hold.take_credit(),
             status: hold.status(),
             hold: Some(hold),
         });
@@ -152,7 +170,19 @@ impl Settlement {
     /// Settles every cost that is decided once the response head is known, or once it is known that there will be none.
     pub fn on_head(&mut self, delivery: Delivery<'_>, refunded: &[StatusPattern]) {
         self.is_cancelled = !matches!(delivery, Delivery::NotSent | Delivery::Responded { .. });
+        self.has_refunds = !refunded.is_empty();
         self.settle(Stage::Head { delivery, refunded });
+        if let Delivery::Responded { status, headers } = delivery
+            && self.has_pending_cost()
+            && is_cost_optional(grpc::equivalent_status(headers).unwrap_or(status), self.metered.is_some())
+        {
+            self.expect_no_cost();
+        }
+    }
+
+    /// After the head: refunds the late costs that the response does not report, unless the route refunds nothing.
+    pub fn expect_no_cost(&mut self) {
+        self.is_cost_optional = self.has_refunds;
     }
 
     /// The meter through which the upstream's response must pass.
@@ -165,13 +195,18 @@ impl Settlement {
         if let (Some(metered), Some(measurement)) = (&mut self.metered, &measurement) {
             metered.measurement = measurement.clone();
         }
-        self.settle(Stage::End(Evidence { trailers, measurement: measurement.as_ref() }));
+        let status = trailers.and_then(grpc::equivalent_status);
+        if status.is_some_and(|status| is_cost_optional(status, self.metered.is_some())) {
+            self.expect_no_cost();
+        }
+        let is_cost_optional = self.is_cost_optional;
+        self.settle(Stage::End(Evidence { trailers, measurement: measurement.as_ref(), is_cost_optional }));
     }
 
     /// Settles whatever is left as missing, and collects the decisions of the shadow quotas. Slots stay taken.
     pub fn finish(&mut self) {
         if self.has_pending_cost() {
-            self.settle(Stage::End(Evidence::default()));
+            self.on_body(None, None);
         }
         for group in &mut self.buckets {
             group.settle(&mut self.shadow_rejections);
@@ -185,13 +220,9 @@ impl Settlement {
 
     fn settle(&mut self, stage: Stage<'_>) {
         let model = self.metered.as_ref().and_then(|metered| metered.model.as_deref());
-        for AccountLine { line, hold, .. } in &mut self.accounts {
-            line.decide(self.request, stage);
-            if let Some(bill) = line.bill
-                && let Some(hold) = hold.take()
-            {
-                hold.settle(bill.used, bill.lost, model);
-            }
+        for account in &mut self.accounts {
+            account.line.decide(self.request, stage);
+            account.settle(model);
         }
         for group in &mut self.buckets {
             let late = group.lines.iter_mut().filter(|line| line.cost.is_late());
@@ -221,28 +252,18 @@ impl Settlement {
         slots.filter_map(|account| account.hold.as_ref()).find_map(AccountHold::expired)
     }
 
-    /// The state of each account, for the `RateLimit` headers. A settled cost replaces its reservation.
-    pub fn account_statuses(&self) -> impl Iterator<Item = (&AccountRule, AccountStatus)> {
-        self.accounts.iter().map(|AccountLine { line, rule, status, .. }| {
-            let spent = line.bill.map_or(line.reserved, Bill::spent);
-            let remaining = status.remaining.saturating_add(line.reserved).saturating_sub(spent);
-            (&**rule, AccountStatus { remaining, ..*status })
-        })
+    /// For the `RateLimit` headers: the name of each charged quota, and the state of that quota or of its overflow.
+    pub fn account_statuses(&self) -> impl Iterator<Item = (&QuotaName, (&AccountRule, AccountStatus))> {
+        self.accounts
+            .iter()
+            .map(|account| (&account.line.cost.quota, account.advertised(self.is_cost_optional)))
     }
 
     /// The costs that have been settled: those of calendar quotas, and late costs in token buckets.
     pub fn settled(&self) -> impl Iterator<Item = Settled<'_>> {
-        self.lines().filter_map(|line| {
-            let Bill { used, lost, outcome } = line.bill?;
-            Some(Settled {
-                quota: &line.cost.quota,
-                unit: line.cost.unit,
-                reserved: line.reserved,
-                used,
-                lost,
-                outcome,
-            })
-        })
+        let accounts = self.accounts.iter().filter_map(|it| it.line.settled(&it.rule.name, it.account));
+        let buckets = self.buckets.iter().flat_map(|group| &group.lines);
+        accounts.chain(buckets.filter_map(|line| line.settled(&line.cost.quota, None)))
     }
 
     /// The quotas whose cost was missing or invalid, with the reason.
@@ -289,7 +310,51 @@ impl Drop for Settlement {
     }
 }
 
+impl AccountLine {
+    /// Books the cost, once it is known.
+    fn settle(&mut self, model: Option<&str>) {
+        let Some(bill) = &mut self.line.bill else { return };
+        let Some(hold) = self.hold.take() else { return };
+        if hold.is_overage() {
+            // Nothing was reserved, so the account loses nothing.
+            bill.lost = 0;
+        }
+        let bill = *bill;
+        self.status = self.status_after(bill, &hold);
+        hold.settle(bill.used, bill.lost, model);
+    }
+
+    /// The status with `bill` in place of the reservation.
+    fn status_after(&self, bill: Bill, hold: &AccountHold) -> AccountStatus {
+        let reserved = self.line.reserved;
+        let mut status = self.status;
+        status.remaining = status.remaining.saturating_add(reserved).saturating_sub(bill.spent());
+        if let Some(included) = status.included.as_mut().filter(|_| bill.used != reserved) {
+            let before = match included.remaining {
+                // The reservation may have exceeded what was left.
+                0 => hold.billed().map_or(0, |billed| included.limit.saturating_sub(billed)),
+                remaining => remaining.saturating_add(reserved),
+            };
+            included.remaining = before.saturating_sub(bill.used);
+        }
+        status
+    }
+
+    /// The quota that has paid, or its credit if that pays from now on. Clients stop sending when they see that nothing remains.
+    fn advertised(&self, expects_refund: bool) -> (&AccountRule, AccountStatus) {
+        let refunded = self.hold.as_ref().filter(|_| expects_refund && self.line.is_pending());
+        let status = refunded.map_or(self.status, |hold| self.status_after(Bill::REFUND, hold));
+        let credit = self.credit.as_deref().filter(|credit| credit.remaining > 0 && status.remaining == 0);
+        self.rule.overflow.as_deref().zip(credit.copied()).unwrap_or((&self.rule, status))
+    }
+}
+
 impl Line {
+    fn settled<'s>(&self, quota: &'s QuotaName, account: Option<AccountId>) -> Option<Settled<'s>> {
+        let Bill { used, lost, outcome } = self.bill?;
+        Some(Settled { quota, account, unit: self.cost.unit, reserved: self.reserved, used, lost, outcome })
+    }
+
     fn is_slot(&self) -> bool {
         matches!(self.cost.source, CostSource::Slot)
     }

@@ -6,11 +6,15 @@
 use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
+use config::period::BillingAnchor;
 use config::quota::{KeyPart, Mode, Quota};
 use config::route::Route;
+use state::accounts::UsageRow;
 use state::secret::SecretKey;
 
 use super::quota_key::{KeySource, QuotaKey};
+use crate::message::named_values::parameters;
+use crate::rejection::Rejection;
 
 /// The calendar quotas that are charged by tenant, client or claim.
 pub struct UsageRule {
@@ -30,9 +34,11 @@ impl UsageRule {
             |quota: &&Quota| quota.period.is_some() && quota.mode == Mode::Enforce && !quota.is_pre_auth();
         let mut keys = Vec::new();
         for quota in document.quotas.iter().filter(is_shown) {
+            let overflowing = document.quotas.iter().filter(|it| it.overflow.as_ref() == Some(&quota.name));
+            let names: Vec<_> = overflowing.chain([quota]).map(|it| &it.name).collect();
             let routes = document.routes.iter();
             let mut routes =
-                routes.filter(|route| route.charges.iter().any(|charge| charge.quota == quota.name));
+                routes.filter(|route| route.charges.iter().any(|charge| names.contains(&&charge.quota)));
             let shared = Arc::new(quota.clone());
             let key = |route: &Route, has_route| UsageKey {
                 key: QuotaKey::new(Arc::clone(&shared), route.name.clone(), secret, false),
@@ -52,4 +58,49 @@ impl UsageRule {
     pub fn keys<'r>(&'r self, caller: &'r KeySource<'_>) -> impl Iterator<Item = &'r UsageKey> {
         self.keys.iter().filter(|usage| usage.key.is_complete(caller))
     }
+}
+
+/// The value of the query parameter `period`.
+#[derive(Debug, PartialEq, Eq)]
+pub enum PeriodFilter {
+    Current,
+    Previous,
+    All,
+    /// The periods whose name starts with this.
+    Named(String),
+}
+
+impl PeriodFilter {
+    /// # Errors
+    /// The parameter is invalid or repeated.
+    pub fn of_query(query: Option<&str>) -> Result<Self, Rejection> {
+        let mut values = parameters(query, "period");
+        let Some(value) = values.next() else { return Ok(Self::Current) };
+        match value.as_deref().filter(|_| values.next().is_none()) {
+            Some("current") => Ok(Self::Current),
+            Some("previous") => Ok(Self::Previous),
+            Some("all") => Ok(Self::All),
+            Some(name) if is_period_name(name) => Ok(Self::Named(name.to_owned())),
+            _ => Err(Rejection::Malformed {
+                why: "`period` must be one of `current`, `previous`, `all`, `never`, or a name such as 2026-01 or 2026-01-31",
+            }),
+        }
+    }
+
+    /// - `current`: the row of the same key for the current period.
+    pub fn selects(&self, row: &UsageRow, current: &UsageRow) -> bool {
+        match self {
+            Self::Current => row.id == current.id,
+            Self::Previous => row.bounds.end() == Some(current.bounds.start()),
+            Self::All => true,
+            Self::Named(name) => row.period().is_some_and(|period| period.to_string().starts_with(name)),
+        }
+    }
+}
+
+/// Whether `name` is a year, a month, a date, a time or `never`.
+fn is_period_name(name: &str) -> bool {
+    name == "never"
+        || ["-01-01", "-01", ""].iter().any(|rest| BillingAnchor::parse(&format!("{name}{rest}")).is_ok())
+            && !name.contains(['/', '.'])
 }

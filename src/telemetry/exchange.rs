@@ -44,7 +44,7 @@ pub struct Observers {
     pub listeners: Vec<Arc<dyn ExchangeObserver>>,
     /// `None`: this node exports no traces.
     pub traces: Option<Arc<Tracer>>,
-    /// Whether a credential is still valid: neither revoked nor deleted.
+    /// Whether a credential is still valid: neither revoked nor deleted, and its tenant is not suspended.
     pub is_credential_valid: Box<dyn Fn(&Identity) -> bool + Send + Sync>,
     /// Changes whenever API keys or revocations do.
     pub keyring_changed_at: Arc<AtomicU64>,
@@ -159,7 +159,7 @@ pub enum ResponseEnd {
     UpstreamCut,
     /// The client disconnected, or its connection was closed.
     ClientLeft,
-    /// The client's credential was revoked.
+    /// The client's credential was revoked, or its tenant was suspended.
     Revoked,
     /// The node lost the request's concurrency slot.
     SlotExpired,
@@ -311,9 +311,11 @@ impl Exchange {
         self.rejection.as_ref().is_some_and(|rejection| rejection.fault() == Fault::Client)
     }
 
-    /// Whether the credential has been revoked since it was accepted.
+    /// Whether the credential has been revoked, or its tenant suspended, since it was accepted.
     pub fn is_revoked(&self) -> bool {
-        let accepted = self.identity.as_ref().filter(|_| !self.is_identity_rejected);
+        // A suspended tenant may read its usage.
+        let is_usage = self.rule.as_ref().is_some_and(|rule| rule.usage.is_some());
+        let accepted = self.identity.as_ref().filter(|_| !self.is_identity_rejected && !is_usage);
         accepted.is_some_and(|identity| !(self.observers.is_credential_valid)(identity))
     }
 

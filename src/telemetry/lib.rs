@@ -26,12 +26,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::cluster::RequestTotals;
-use api::monitoring::RequestRecord;
+use api::monitoring::{RequestRecord, RequestsQuery};
 use auth::Authenticator;
-use config::ids::{ContractName, RouteName, TenantId, VersionName};
+use config::ids::{ContractName, RouteName, VersionName};
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use router::message::request_id::RequestId;
+use router::tenant_cache::TenantCache;
 use state::ids::Revision;
 use world::capacity::Usage;
 use world::{UnixMs, World};
@@ -65,6 +66,7 @@ pub fn observers(
     recorder: &Arc<Recorder>,
     recent: Option<Arc<RecentActivity>>,
     tokens: &Authenticator,
+    tenants: Arc<TenantCache>,
     traces: Option<Arc<Tracer>>,
 ) -> Arc<Observers> {
     let tokens = tokens.clone();
@@ -77,7 +79,10 @@ pub fn observers(
         listeners,
         traces,
         keyring_changed_at: tokens.keyring_changed_at(),
-        is_credential_valid: Box::new(move |identity| tokens.is_still_valid(identity, clock.wall())),
+        is_credential_valid: Box::new(move |identity| {
+            tokens.is_still_valid(identity, clock.wall())
+                && identity.tenant.as_ref().is_none_or(|tenant| tenants.suspension(tenant).is_none())
+        }),
     })
 }
 
@@ -120,12 +125,8 @@ impl Telemetry {
         self.recents.lock().iter().find_map(|recent| recent.held.lock().1.find(id))
     }
 
-    /// Up to `limit` recent failed or rejected requests that match a tenant and reason filter, newest first.
-    pub fn failed_requests(
-        &self,
-        filter: &dyn Fn(Option<&TenantId>, &str) -> bool,
-        limit: usize,
-    ) -> Vec<RequestRecord> {
+    /// Up to `limit` recent failed or rejected requests that match `filter`, newest first.
+    pub fn failed_requests(&self, filter: &RequestsQuery, limit: usize) -> Vec<RequestRecord> {
         let recents = self.recents.lock().clone();
         let mut all: Vec<RequestRecord> = recents
             .iter()

@@ -5,7 +5,6 @@ use std::fmt;
 
 use api::monitoring::{FailedRequests, RequestRecord, RequestsQuery};
 use config::gateway::GatewayConfiguration;
-use config::ids::TenantId;
 use config::quota::KeyPart;
 use router::message::request_id::RequestId;
 use serde::{Deserialize, Serialize};
@@ -73,14 +72,28 @@ impl Monitor {
     }
 
     /// The most recent failed and rejected requests of all nodes.
-    pub async fn failed_requests(&self, RequestsQuery { tenant, reason }: RequestsQuery) -> FailedRequests {
-        let local = self.local_failed_requests(tenant.as_ref(), reason.as_deref());
+    pub async fn failed_requests(&self, query: RequestsQuery) -> FailedRequests {
+        let local = self.local_failed_requests(&query);
+        let RequestsQuery { tenant, reason, route, status } = query.clone();
         let has_advice = tenant.is_some();
         let mut by_node = Vec::new();
         let mut unreachable = Vec::new();
-        for (node, response) in self.fan_out(&MonitorQuery::FailedRequests { tenant, reason }, local).await {
+        for (node, response) in
+            self.fan_out(&MonitorQuery::FailedRequests { tenant, reason, route, status }, local).await
+        {
             match response {
-                Ok(records) => by_node.push((node, records)),
+                Ok(mut records) => {
+                    // Nodes of an older version ignore `route` and `status`.
+                    records.retain(|it| {
+                        query.matches(
+                            it.tenant.as_deref(),
+                            it.route.as_deref(),
+                            it.status,
+                            it.reason.as_deref(),
+                        )
+                    });
+                    by_node.push((node, records));
+                }
                 Err(_) => unreachable.push(node),
             }
         }
@@ -97,16 +110,8 @@ impl Monitor {
         RecordLookup { record: self.node.telemetry.find_request(RequestId(id)), stored, skipped }
     }
 
-    pub(super) fn local_failed_requests(
-        &self,
-        tenant: Option<&TenantId>,
-        reason: Option<&str>,
-    ) -> Vec<RequestRecord> {
-        let matches = |its_tenant: Option<&TenantId>, its_reason: &str| {
-            tenant.is_none_or(|tenant| its_tenant == Some(tenant))
-                && reason.is_none_or(|reason| its_reason == reason)
-        };
-        self.node.telemetry.failed_requests(&matches, RECORDS_MAX)
+    pub(super) fn local_failed_requests(&self, query: &RequestsQuery) -> Vec<RequestRecord> {
+        self.node.telemetry.failed_requests(query, RECORDS_MAX)
     }
 }
 
@@ -130,6 +135,7 @@ fn advice(record: &RequestRecord, config: &GatewayConfiguration) -> Option<Strin
         "over-quota" => return Some(quota_advice(record, config, "RATE")),
         "concurrency-exceeded" => return Some(quota_advice(record, config, "NUMBER")),
         "quota-exhausted" => return Some(credit_advice(record, config)),
+        "tenant-suspended" => "An operator has suspended the tenant. `quorumgate tenant resume` ends that.",
         "quota-reserved" => {
             "Requests in progress had reserved what is left. The client can retry, or request fewer output tokens."
         }

@@ -1,7 +1,7 @@
 //! Settles what the response head decides, and prepares the body to settle the rest.
 
 use config::cost::OnDisconnect;
-use http::Response;
+use http::{Method, Response};
 use router::rejection::{Fault, Rejection};
 use router::settlement::Delivery;
 use telemetry::exchange::Exchange;
@@ -28,6 +28,9 @@ pub(super) fn settle(
         None => Delivery::Responded { status: response.status(), headers: response.headers() },
     };
     settlement.on_head(delivery, rule.route.refunded_statuses());
+    if matches!(exchange.method, Method::HEAD | Method::OPTIONS) {
+        settlement.expect_no_cost();
+    }
     if is_local || response.body().is_tunnel() {
         return;
     }

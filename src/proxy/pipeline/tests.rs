@@ -25,6 +25,7 @@ use router::message::caller::Proxies;
 use router::message::received::Received;
 use router::message::request_id::RequestIds;
 use router::rejection::Rejection;
+use router::tenant_cache::TenantCache;
 use router::{FindRoute, Found, MatchInput, RouteRule, testing};
 use state::accounts::{AccountCommand, Accounts};
 use state::ids::{RaftId, Revision, SessionId};
@@ -269,6 +270,7 @@ fn gateway(net: Arc<dyn Net>, rule: Arc<RouteRule>, telemetry: &Telemetry) -> Ar
     let (_, views) = watch::channel(Arc::new(View::default()));
     let (_, pushes) = mpsc::channel(1);
     let tokens = Authenticator::without_keyring(10);
+    let tenants = Arc::new(TenantCache::new(views.clone()));
     let pool = Pool::new(world.clone(), "/keys".into(), AllEndpoints::default());
     let recorder = telemetry.recorder();
     Arc::new(Gateway {
@@ -276,6 +278,7 @@ fn gateway(net: Arc<dyn Net>, rule: Arc<RouteRule>, telemetry: &Telemetry) -> Ar
             routes: Arc::new(OneRoute(rule)),
             freshness: Arc::new(Freshness::new(world.clone(), Box::new(|| Some(BootNs(u64::MAX))))),
             tokens: tokens.clone(),
+            tenants: tenants.clone(),
             logins: Arc::new(TokenEndpoint::new(
                 world.clone(),
                 Box::new(|_, _| panic!("these tests have no login")),
@@ -297,7 +300,7 @@ fn gateway(net: Arc<dyn Net>, rule: Arc<RouteRule>, telemetry: &Telemetry) -> Ar
         detached: Arc::default(),
         metered_bodies: Default::default(),
         stale_cache: StaleCache::new(limits.last_good_bytes_max),
-        observers: telemetry::observers(&world, &recorder, None, &tokens, None),
+        observers: telemetry::observers(&world, &recorder, None, &tokens, tenants, None),
         recorder,
         ids: RequestIds::new(&world),
         stamp_admissions: false,

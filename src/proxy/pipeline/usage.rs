@@ -1,4 +1,4 @@
-//! The response of a route with `usage: true`: the caller's own usage in the current periods.
+//! The response of a route with `usage: true`: the caller's own usage.
 
 use api::usage::UsageRow;
 use bytes::Bytes;
@@ -6,20 +6,30 @@ use http::header::{self, HeaderValue};
 use http::{Method, Response};
 use router::quota_key::KeySource;
 use router::rejection::Rejection;
-use router::usage::{UsageKey, UsageRule};
+use router::usage::{PeriodFilter, UsageKey, UsageRule};
 use serde::Serialize;
+use state::accounts;
+use state::tenants::Suspension;
 
 use crate::steps::{Admitted, StepServices};
+
+/// The maximum number of rows of past periods in one response.
+const PAST_ROWS_MAX: usize = 1_000;
 
 #[derive(Serialize)]
 struct OwnUsage {
     usage: Vec<UsageRow>,
+    /// Whether rows beyond [`PAST_ROWS_MAX`] were left out.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    truncated: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    suspended: Option<Suspension>,
 }
 
 /// Reads this node's replica, so the request costs no log entry.
 ///
 /// # Errors
-/// The method is neither GET nor HEAD.
+/// The method is neither GET nor HEAD, or `period` is invalid.
 pub(super) fn respond(
     services: &StepServices,
     rule: &UsageRule,
@@ -36,16 +46,42 @@ pub(super) fn respond(
         identity: admitted.identity().map(AsRef::as_ref),
         with_origin: services.quotas.keys_have_origin(),
     };
-    let rows = rule.keys(&caller).filter_map(|UsageKey { key, has_route }| {
-        let mut row = services.accounts.usage(key.of(&caller)).filter(|row| *has_route || row.used > 0)?;
-        // An account that has not been used yet has no label.
-        row.label = key.label(&caller);
-        Some(UsageRow::from(&row))
-    });
-    let body = serde_json::to_vec(&OwnUsage { usage: rows.collect() });
+    let periods = PeriodFilter::of_query(received.query())?;
+    let body = serde_json::to_vec(&OwnUsage::read(services, rule, &caller, &periods));
     let mut response =
         Response::new(body.map_err(|_| Rejection::Internal { why: "usage could not be serialized" })?.into());
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(response)
+}
+
+impl OwnUsage {
+    fn read(
+        services: &StepServices,
+        rule: &UsageRule,
+        caller: &KeySource<'_>,
+        periods: &PeriodFilter,
+    ) -> Self {
+        let replica = (*periods != PeriodFilter::Current).then(|| services.accounts.replica());
+        let mut rows = Vec::new();
+        let mut past = Vec::new();
+        for UsageKey { key, has_route } in rule.keys(caller) {
+            let Some(current) = services.accounts.usage(key.of(caller)) else { continue };
+            let stored = replica.iter().flat_map(|replica| replica.usage_of_key(current.id.key));
+            let selected = stored.filter(|row| row.id != current.id && periods.selects(row, &current));
+            past.extend(selected.take(PAST_ROWS_MAX + 1 - past.len()));
+            let applies = *has_route || [current.used, current.overage, current.granted] != [0; 3];
+            if applies && periods.selects(&current, &current) {
+                // An account that has not been used yet has no label.
+                rows.push(accounts::UsageRow { label: key.label(caller), ..current });
+            }
+        }
+        past.sort_by_key(|row| std::cmp::Reverse(row.bounds.start()));
+        let tenant = caller.identity.and_then(|identity| identity.tenant.as_ref());
+        Self {
+            usage: rows.iter().chain(past.iter().take(PAST_ROWS_MAX)).map(UsageRow::from).collect(),
+            truncated: past.len() > PAST_ROWS_MAX,
+            suspended: tenant.and_then(|tenant| services.tenants.suspension(tenant)),
+        }
+    }
 }

@@ -16,7 +16,7 @@ use config::quota::{Limit, Mode};
 use config::response::{RateLimitHeaders, ResetFormat};
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use quota::QuotaStatus;
-use quota::accounts::{AccountRule, AccountStatus};
+use quota::accounts::{AccountRule, AccountStatus, Included};
 use router::RouteRule;
 use router::message::header_values;
 use router::rejection::Rejection;
@@ -34,6 +34,10 @@ const X_LIMIT: HeaderName = HeaderName::from_static("x-ratelimit-limit");
 const X_REMAINING: HeaderName = HeaderName::from_static("x-ratelimit-remaining");
 const X_RESET: HeaderName = HeaderName::from_static("x-ratelimit-reset");
 const X_UNIT: HeaderName = HeaderName::from_static("x-ratelimit-unit");
+const X_INCLUDED: HeaderName = HeaderName::from_static("x-ratelimit-included");
+const X_INCLUDED_REMAINING: HeaderName = HeaderName::from_static("x-ratelimit-included-remaining");
+/// The parameter for the included amount of a soft limit, and for what remains of it.
+const INCLUDED: &str = ";quorumgate-included=";
 const SECOND_NS: u64 = 1_000_000_000;
 /// The largest integer of a structured field (RFC 9651).
 const INTEGER_MAX: u64 = 999_999_999_999_999;
@@ -46,8 +50,11 @@ pub struct Limits<'q>(SmallVec<[Advertised<'q>; 4]>);
 #[derive(Clone, Copy, Debug)]
 struct Advertised<'q> {
     name: &'q QuotaName,
+    /// The quota that the request was charged to. `name` may be its overflow.
+    charged: &'q QuotaName,
     policy: Policy,
     left: u64,
+    included: Option<Included>,
     /// Seconds until the period ends, or until an empty bucket has a token again.
     reset_s: Option<u64>,
     /// Whether it has rejected the request.
@@ -63,8 +70,17 @@ pub struct LimitState {
     /// `None`: the limit does not renew.
     pub window_s: Option<u64>,
     pub remaining: u64,
+    /// Set for a soft limit.
+    pub included: Option<Included>,
     /// Seconds until the period ends, a bucket is full, or an empty one has a token again.
     pub reset_s: Option<u64>,
+}
+
+impl LimitState {
+    /// False for a soft limit with `up_to: unlimited`.
+    pub fn is_bounded(&self) -> bool {
+        self.included.is_none() || self.limit != INTEGER_MAX
+    }
 }
 
 impl<'q> Limits<'q> {
@@ -82,7 +98,7 @@ impl<'q> Limits<'q> {
         if let Some(settlement) = settlement {
             settlement
                 .account_statuses()
-                .for_each(|(account, status)| self.add_account(account, status, false));
+                .for_each(|(charged, (account, status))| self.add_account(charged, account, status, false));
         }
         match rejection {
             Some(Rejection::OverQuota { violated, .. }) => {
@@ -92,7 +108,10 @@ impl<'q> Limits<'q> {
             }
             Some(Rejection::Account(rejection)) if rejection.is_over_limit() => {
                 for violation in &rejection.violations {
-                    self.add_account(&violation.rule, violation.status, true);
+                    self.add_account(&violation.rule.name, &violation.rule, violation.status, true);
+                    if let Some((credit, status)) = violation.credit() {
+                        self.add_account(&credit.name, credit, status, false);
+                    }
                 }
             }
             _ => {}
@@ -102,34 +121,51 @@ impl<'q> Limits<'q> {
     fn add_bucket(&mut self, status: &'q QuotaStatus, unit: Unit, is_violated: bool) {
         self.0.push(Advertised {
             name: &status.quota.name,
+            charged: &status.quota.name,
             policy: Policy::Rate { limit: status.limit, unit },
             left: status.left,
+            included: None,
             reset_s: (status.left == 0).then(|| status.reset_s.max(1)),
             is_violated,
         });
     }
 
-    fn add_account(&mut self, rule: &'q AccountRule, status: AccountStatus, is_violated: bool) {
-        let Some(limit) = status.limit.filter(|_| rule.mode == Mode::Enforce) else { return };
+    fn add_account(
+        &mut self,
+        charged: &'q QuotaName,
+        rule: &'q AccountRule,
+        status: AccountStatus,
+        is_violated: bool,
+    ) {
+        if rule.mode != Mode::Enforce || (status.limit.is_none() && status.included.is_none()) {
+            return;
+        }
         let scale = |amount: u64| if rule.unit.is_money() { amount / 1_000 } else { amount };
+        // The headers have no value for `up_to: unlimited`.
+        let limit = status.limit.map_or(INTEGER_MAX, scale);
         let policy = if rule.is_concurrency {
             Policy::Concurrency { limit }
         } else {
-            Policy::Calendar { limit: scale(limit), period_s: status.period_s, unit: rule.unit }
+            Policy::Calendar { limit, period_s: status.period_s, unit: rule.unit }
         };
         let reset_s = status.reset_s.map(|seconds| seconds.max(1));
         self.0.push(Advertised {
             name: &rule.name,
+            charged,
             policy,
-            left: scale(status.remaining),
+            left: status.limit.map_or(INTEGER_MAX, |_| scale(status.remaining)),
+            included: status
+                .included
+                .map(|it| Included { limit: scale(it.limit), remaining: scale(it.remaining) }),
             reset_s,
             is_violated,
         });
     }
 
-    /// `None`: the quota is not advertised.
+    /// The state of a quota, or of its overflow if that pays. `None`: the quota is not advertised.
     pub fn state_of(&self, quota: &QuotaName) -> Option<LimitState> {
-        let Advertised { policy, left, reset_s, .. } = *self.0.iter().find(|limit| limit.name == quota)?;
+        let Advertised { policy, left, included, reset_s, .. } =
+            *self.0.iter().find(|limit| limit.charged == quota)?;
         let (limit, window_s, reset_s) = match policy {
             Policy::Rate { limit, .. } => {
                 let rate = AnnouncedRate::of(limit);
@@ -138,7 +174,7 @@ impl<'q> Limits<'q> {
             Policy::Calendar { limit, period_s, .. } => (limit, period_s, reset_s),
             Policy::Concurrency { limit } => (limit, None, reset_s),
         };
-        Some(LimitState { unit: policy.unit(), limit, window_s, remaining: left, reset_s })
+        Some(LimitState { unit: policy.unit(), limit, window_s, remaining: left, included, reset_s })
     }
 
     /// Writes the headers that `settings` enables.
@@ -243,6 +279,10 @@ fn add_x_headers(headers: &mut HeaderMap, advertised: &Advertised<'_>, origin_s:
         Some(reset_s) => headers.insert(X_RESET, origin_s.saturating_add(reset_s).into()),
         None => headers.remove(X_RESET),
     };
+    if let Some(included) = advertised.included {
+        headers.insert(X_INCLUDED, included.limit.into());
+        headers.insert(X_INCLUDED_REMAINING, included.remaining.into());
+    }
     if let Some(unit) = policy.unit_name().and_then(header_values::display) {
         headers.insert(X_UNIT, unit);
     }

@@ -13,7 +13,7 @@ use router::rejection::Rejection;
 pub use self::session::RouteLogin;
 use super::{Authenticated, PreAuthLimited, Routed, StepServices, UNACCEPTED_CREDENTIAL, owner_of};
 
-/// A request whose credential was not accepted, or whose route has forward auth.
+/// A request whose credential was not accepted, whose tenant is suspended, or whose route has forward auth.
 #[derive(Debug)]
 pub struct PendingAuthentication {
     limited: PreAuthLimited,
@@ -32,7 +32,10 @@ impl Authenticated {
         mut limited: PreAuthLimited,
     ) -> Result<Self, Box<PendingAuthentication>> {
         match limited.routed.identify(checks) {
-            Ok(identity) if limited.routed.rule.forward_auth.is_none() => {
+            Ok(identity)
+                if limited.routed.rule.forward_auth.is_none()
+                    && limited.routed.reject_suspended(checks, identity.as_deref()).is_ok() =>
+            {
                 Ok(Self { limited, identity, forward_auth_headers: None })
             }
             who => Err(Box::new(PendingAuthentication { limited, who })),
@@ -51,7 +54,7 @@ impl PendingAuthentication {
     /// set to the identity of a known credential.
     ///
     /// # Errors
-    /// The view is stale, the credential is rejected, or forward auth denies the request.
+    /// The view is stale, the credential is rejected, its tenant is suspended, or forward auth denies the request.
     pub async fn complete(
         self,
         checks: &StepServices,
@@ -86,6 +89,7 @@ impl PendingAuthentication {
             Err(rejection) => limited.routed.holder_of_rejected(checks, rejection),
         };
         let identity = who?;
+        limited.routed.reject_suspended(checks, identity.as_deref())?;
         let Routed { rule, received, .. } = &limited.routed;
         let permitted = match &rule.forward_auth {
             None => None,
@@ -102,6 +106,13 @@ impl PendingAuthentication {
 }
 
 impl Routed {
+    /// A suspended tenant can only read its usage.
+    fn reject_suspended(&self, checks: &StepServices, identity: Option<&Identity>) -> Result<(), Rejection> {
+        let tenant =
+            identity.and_then(|identity| identity.tenant.as_ref()).filter(|_| self.rule.usage.is_none());
+        tenant.map_or(Ok(()), |tenant| checks.tenants.reject_suspended(tenant))
+    }
+
     /// Handles a token with an unknown key id, which the provider may have just published.
     async fn find_key(mut self, checks: &StepServices) -> Result<Self, Rejection> {
         let AccessRule::Token(token) = &self.rule.access else { return Ok(self) };

@@ -80,6 +80,15 @@ impl Charging<'_> {
     /// # Errors
     /// A quota is exhausted or undecided, or the node is overloaded. Nothing was charged.
     pub(super) async fn charge(&self, receipt: &mut Receipt<'_>) -> Charged {
+        match self.tenant().and_then(|tenant| self.services.tenants.without_exemptions(self.phase, tenant)) {
+            None => self.charge_all(receipt).await,
+            Some(phase) => {
+                Box::pin(async move { Charging { phase: &phase, ..*self }.charge_all(receipt).await }).await
+            }
+        }
+    }
+
+    async fn charge_all(&self, receipt: &mut Receipt<'_>) -> Charged {
         let paid = match self.try_charge(receipt) {
             Ok(charged) => charged?,
             Err(lacking) => Box::pin(self.wait(lacking, receipt)).await?,
@@ -160,7 +169,7 @@ impl Charging<'_> {
         let charges = self.account_charges(source);
         let label = |index: usize| self.phase.accounts[index].key.label(source);
         let reserved = self.services.accounts.try_reserve(self.tenant(), &charges, &label)?;
-        Some(reserved.map(Some).map_err(|error| account_rejection(error, &charges)))
+        Some(reserved.map(Some).map_err(|error| self.account_rejection(error, &charges)))
     }
 
     /// `None`: the phase has no accounts.
@@ -174,7 +183,7 @@ impl Charging<'_> {
         let charges = self.account_charges(source);
         let label = |index: usize| self.phase.accounts[index].key.label(source);
         let reserved = self.services.accounts.reserve(self.tenant(), &charges, &label).await;
-        reserved.map(Some).map_err(|error| account_rejection(error, &charges))
+        reserved.map(Some).map_err(|error| self.account_rejection(error, &charges))
     }
 
     /// Completes the admission after the buckets were charged.
@@ -242,16 +251,30 @@ impl Charging<'_> {
         let charges = self.phase.accounts.iter().map(|rule| AccountCharge {
             rule: rule.quota.clone(),
             key: rule.key.of(source),
+            overflow: rule.key.overflow_of(source),
             amount: rule.cost.reservation(self.metered),
         });
         charges.collect()
     }
 
+    #[cold]
+    fn account_rejection(&self, error: AccountError, charges: &[AccountCharge]) -> Rejection {
+        let StepServices { tenants, accounts, .. } = self.services;
+        let may_change = self.tenant().is_some_and(|tenant| tenants.has_scheduled_change(tenant));
+        Rejection::Account(Box::new(
+            AccountRejection::new(error, charges).explained(charges, accounts, may_change),
+        ))
+    }
+
     /// A reservation that can never fit its bucket gets an error that clients do not retry.
     fn bucket_rejection(&self, error: QuotaError, charges: &[Charge]) -> Rejection {
-        let late =
-            charges.iter().filter(|charge| charge.is_late && matches!(error, QuotaError::Exceeded { .. }));
-        for charge in late {
+        let QuotaError::Exceeded { violated, .. } = &error else { return error.into() };
+        // A tenant record can set a burst below a fixed cost.
+        let exceeds_burst = |charge: &Charge| {
+            let mut statuses = violated.iter().map(|violation| &violation.status);
+            statuses.any(|it| it.quota.limit_id == charge.key.limit && it.limit.burst < charge.cost.into())
+        };
+        for charge in charges.iter().filter(|charge| charge.is_late || exceeds_burst(charge)) {
             if let Some(rejection) = self.services.reject_oversized(charge) {
                 return rejection;
             }
@@ -261,26 +284,21 @@ impl Charging<'_> {
 }
 
 impl StepServices {
-    /// Charges the quotas that a call to the quota service names.
+    /// Charges one phase of the quotas that a call to the quota service names.
     ///
     /// # Errors
     /// A quota is exhausted or undecided, or the node is overloaded. Nothing was charged.
     pub async fn charge(
         &self,
         check: &Check,
+        phase: &ChargePhase,
         received: &Received,
         identity: &Identity,
         receipt: &mut Receipt<'_>,
     ) -> Result<(), Rejection> {
+        phase.named_tenants().try_for_each(|tenant| self.tenants.reject_suspended(tenant))?;
         let auth = AuthResult { identity: Some(identity), forward_auth: None };
-        let charging = Charging {
-            services: self,
-            rule: &check.rule,
-            phase: &check.phase,
-            received,
-            auth,
-            metered: None,
-        };
+        let charging = Charging { services: self, rule: &check.rule, phase, received, auth, metered: None };
         charging.charge(receipt).await.map(drop)
     }
 
@@ -296,8 +314,4 @@ impl StepServices {
 
 fn amounts(charges: &[Charge]) -> impl Iterator<Item = u64> {
     charges.iter().map(|charge| u64::from(charge.cost))
-}
-
-fn account_rejection(error: AccountError, charges: &[AccountCharge]) -> Rejection {
-    Rejection::Account(Box::new(AccountRejection::new(error, charges)))
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use smallvec::SmallVec;
+use state::accounts::AccountId;
 use state::holder::{Settlement, Ticket, Tickets};
 use world::BoxFuture;
 
@@ -25,9 +26,14 @@ impl AccountReservation {
     ) -> Self {
         let mut holds = SmallVec::new();
         for (charge, ticket) in charges.iter().zip(tickets) {
+            let has_overflowed = charge.overflow == Some(ticket.account().key);
+            let payer = charge.rule.overflow.as_ref().filter(|_| has_overflowed).unwrap_or(&charge.rule);
+            let next = charge.overflow.filter(|_| !has_overflowed && ticket.status().remaining == 0);
+            let credit = next.and_then(|key| shared.state.lock().holder.usage(key));
             holds.push(AccountHold {
                 shared: Arc::clone(shared),
-                rule: Arc::clone(&charge.rule),
+                rule: Arc::clone(payer),
+                credit: credit.map(|row| Box::new(AccountStatus::of_credit(&row))),
                 unix_s,
                 is_admitted: false,
                 ticket: Some(ticket),
@@ -48,6 +54,8 @@ impl AccountReservation {
 pub struct AccountHold {
     shared: Arc<Shared>,
     rule: Arc<AccountRule>,
+    /// See [`AccountHold::take_credit`].
+    credit: Option<Box<AccountStatus>>,
     /// When it was reserved.
     unix_s: u64,
     is_admitted: bool,
@@ -60,8 +68,25 @@ impl AccountHold {
         self.ticket.as_ref().expect("settling consumes the hold")
     }
 
+    /// The quota that pays: the charge's own, or its overflow.
     pub fn rule(&self) -> &Arc<AccountRule> {
         &self.rule
+    }
+
+    /// The account that pays. `None`: a shadow quota has no room for one.
+    pub fn account(&self) -> Option<AccountId> {
+        self.ticket().is_counted().then(|| self.ticket().account())
+    }
+
+    /// The state of the quota's overflow, if this reservation has taken the last of the quota itself.
+    pub fn take_credit(&mut self) -> Option<Box<AccountStatus>> {
+        self.credit.take()
+    }
+
+    /// What the key has been billed in the current period, as far as this node knows.
+    pub fn billed(&self) -> Option<u64> {
+        let row = self.shared.state.lock().holder.usage(self.ticket().account().key)?;
+        Some(row.used.saturating_add(row.overage))
     }
 
     /// The reserved amount.

@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::amount::Unit;
+use config::gateway::GatewayConfiguration;
 use config::ids::QuotaName;
 use config::quota::{Mode, Quota, QuotaKind};
-use state::holder::{Charge, RejectionReason, Status};
+use state::accounts::UsageRow;
+use state::holder::{Charge, Included, RejectionReason, Status};
 use state::ids::{Key, LimitId};
 use state::key::limit_id;
 
@@ -25,9 +27,17 @@ pub struct AccountRule {
     pub is_concurrency: bool,
     /// See [`Charge::wait`].
     pub wait: Option<Duration>,
+    /// The prepaid credit that pays when this quota is exhausted.
+    pub overflow: Option<Arc<AccountRule>>,
 }
 
 impl AccountRule {
+    /// Compiles a quota together with its `overflow`.
+    pub fn with_overflow(quota: &Quota, document: &GatewayConfiguration) -> Self {
+        let credit = quota.overflow.as_ref().and_then(|name| document.quota(name.as_str()));
+        Self { overflow: credit.map(Self::compile).map(Arc::new), ..Self::compile(quota) }
+    }
+
     pub fn compile(quota: &Quota) -> Self {
         Self {
             name: quota.name.clone(),
@@ -36,6 +46,7 @@ impl AccountRule {
             mode: quota.mode,
             is_concurrency: quota.kind() == QuotaKind::Concurrency,
             wait: quota.wait,
+            overflow: None,
         }
     }
 }
@@ -45,15 +56,23 @@ impl AccountRule {
 pub struct AccountCharge {
     pub rule: Arc<AccountRule>,
     pub key: Key,
+    /// The key in [`AccountRule::overflow`].
+    pub overflow: Option<Key>,
     /// The worst-case cost, scaled by the rule's unit, or 1 for a concurrency slot.
     pub amount: u64,
 }
 
 impl AccountCharge {
+    /// The quota that a rejection's status describes. It is the credit if the request had to wait for that.
+    pub(super) fn rule_of(&self, status: Status) -> &Arc<AccountRule> {
+        let is_credit = status.limit.is_some() && status.period.end().is_none();
+        self.rule.overflow.as_ref().filter(|_| is_credit).unwrap_or(&self.rule)
+    }
+
     pub(super) fn for_holder(&self) -> Charge {
         Charge {
             key: self.key,
-            overflow: None,
+            overflow: self.overflow,
             amount: self.amount,
             is_shadow: self.rule.mode == Mode::Shadow,
             wait: self.rule.wait,
@@ -68,6 +87,8 @@ pub struct AccountStatus {
     pub limit: Option<u64>,
     /// After this request's reservation, if it was admitted.
     pub remaining: u64,
+    /// Set for a soft limit, whose `up_to` is `limit`.
+    pub included: Option<Included>,
     /// Seconds until the period ends, at least 1. `None` if it has no end.
     pub reset_s: Option<u64>,
     /// The length of the period in seconds.
@@ -75,12 +96,24 @@ pub struct AccountStatus {
 }
 
 impl AccountStatus {
+    /// The state of prepaid credit.
+    pub fn of_credit(row: &UsageRow) -> Self {
+        Self {
+            limit: row.limit.map(|limit| limit.saturating_add(row.granted)),
+            remaining: row.remaining.unwrap_or(u64::MAX),
+            included: None,
+            reset_s: None,
+            period_s: None,
+        }
+    }
+
     pub(super) fn new(status: Status, unix_s: u64) -> Self {
         let start_s = u64::from(status.period.start()) * 60;
         let end_s = status.period.end().map(|end| u64::from(end) * 60);
         Self {
             limit: status.limit,
             remaining: status.remaining,
+            included: status.included,
             reset_s: end_s.map(|end_s| end_s.saturating_sub(unix_s).max(1)),
             period_s: end_s.map(|end_s| end_s - start_s),
         }

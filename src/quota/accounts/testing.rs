@@ -8,7 +8,7 @@ use config::ids::NodeName;
 use parking_lot::Mutex;
 use state::State;
 use state::accounts::{AccountCommand, Accounts, AccountsChange, CalendarChange, UsageRow};
-use state::command::{Command, ConfigChange, Member, Stamped};
+use state::command::{BILLING_SINCE, Command, ConfigChange, Member, Stamped};
 use state::holder::Bounds;
 use state::ids::{ClusterTime, Key, RaftId};
 use state::lease::LeaseError;
@@ -98,7 +98,7 @@ impl TestLedger {
         let founder =
             Member { name: NodeName::parse("n1").expect("a valid name"), address: "n1:1".to_owned() };
         ledger.apply(&Command::Bootstrap { cluster_id: 1, secret: SecretKey::new(secret), founder });
-        ledger.apply(&Command::SetProtocol(4));
+        ledger.apply(&Command::SetProtocol(BILLING_SINCE));
         let json = serde_json::to_string(configuration).expect("plain data").into();
         ledger.commit(Some(ConfigChange { json, expected: None, request_id: 1, note: None }), Vec::new());
 
@@ -130,6 +130,11 @@ impl TestLedger {
     /// From now on no command commits. The view lease and the slots expire within 5 s.
     pub fn disconnect(&self) {
         self.ledger.log.lock().disconnected_at = Some(self.ledger.world.clock.boot());
+    }
+
+    /// Sets the calendar to the world's wall clock, as a leader does every minute.
+    pub fn advance_calendar(&self) {
+        self.ledger.commit(None, Vec::new());
     }
 
     pub fn reconnect(&self) {

@@ -23,7 +23,8 @@ impl Fixture {
         let configuration = config::gateway::parse(&text).expect("a valid configuration").value;
         let quota = &configuration.quotas[0];
         let key = key(&SECRET, quota, &KeyValues { tenant: Some("acme"), ..KeyValues::default() });
-        let charge = AccountCharge { rule: Arc::new(AccountRule::compile(quota)), key, amount: 1 };
+        let charge =
+            AccountCharge { rule: Arc::new(AccountRule::compile(quota)), key, overflow: None, amount: 1 };
         let ledger = TestLedger::start(TestWorld::new().world(), &configuration, SECRET).await;
         Self { manager: ledger.manager(), ledger, charge }
     }

@@ -4,7 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quota::accounts::{AccountCharge, AccountError, AccountRule, AccountStatus, RejectionReason};
+use quota::accounts::{
+    AccountCharge, AccountError, AccountManager, AccountRule, AccountStatus, RejectionReason,
+};
 
 use super::{Fault, ProblemType};
 
@@ -23,16 +25,48 @@ pub struct AccountViolation {
     pub status: AccountStatus,
     /// What the request would have reserved.
     pub amount: u64,
+    /// The limit without grants, if it is less than `amount`. The next period would then reject the request too.
+    insufficient_limit: Option<u64>,
+    /// The state of the quota's overflow, which could not pay either.
+    credit: Option<AccountStatus>,
 }
 
 impl AccountRejection {
     pub fn new(error: AccountError, charges: &[AccountCharge]) -> Self {
         let violation = |(rule, status): (Arc<AccountRule>, AccountStatus)| {
             let charge = charges.iter().find(|charge| charge.rule.limit_id == rule.limit_id);
-            AccountViolation { rule, status, amount: charge.map_or(0, |charge| charge.amount) }
+            let amount = charge.map_or(0, |charge| charge.amount);
+            AccountViolation { rule, status, amount, insufficient_limit: None, credit: None }
         };
         let violations = error.violated.into_iter().map(violation).collect();
         Self { reason: error.reason, violations, retry_after: error.retry_after }
+    }
+
+    /// Adds the credit of each exhausted quota, and removes the reset time if the request would not fit the next period either.
+    ///
+    /// - `may_change`: the tenant has a scheduled change, so its next period may have another limit.
+    pub fn explained(
+        mut self,
+        charges: &[AccountCharge],
+        accounts: &AccountManager,
+        may_change: bool,
+    ) -> Self {
+        if self.reason != RejectionReason::Exhausted {
+            return self;
+        }
+        for violation in &mut self.violations {
+            let charge = charges.iter().find(|charge| charge.rule.limit_id == violation.rule.limit_id);
+            let Some(charge) = charge.filter(|_| violation.status.reset_s.is_some()) else { continue };
+            let credit = charge.overflow.and_then(|key| accounts.usage(key));
+            violation.credit = credit.as_ref().map(AccountStatus::of_credit);
+            let limit = accounts.usage(charge.key).and_then(|row| row.limit);
+            violation.insufficient_limit = limit.filter(|limit| *limit < charge.amount && !may_change);
+            if violation.insufficient_limit.is_some() {
+                violation.status.reset_s = None;
+                self.retry_after = None;
+            }
+        }
+        self
     }
 
     pub(super) fn problem_type(&self) -> ProblemType {
@@ -89,22 +123,45 @@ impl fmt::Display for AccountRejection {
 }
 
 impl AccountViolation {
+    /// The quota's overflow, which could not pay either.
+    pub fn credit(&self) -> Option<(&AccountRule, AccountStatus)> {
+        self.rule.overflow.as_deref().zip(self.credit)
+    }
+
     fn write_exhausted(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let unit = self.rule.unit;
-        if (1..self.amount).contains(&self.status.remaining) {
-            let remaining = unit.unscale(self.status.remaining);
-            write!(
+        match self.insufficient_limit {
+            Some(0) => write!(f, "has a limit of 0 {unit}, so waiting does not help.")?,
+            Some(limit) => write!(
                 f,
-                "has {remaining} {unit} left, but the request may cost {}.",
+                "allows {} {unit} per period, but the request may cost {}, so waiting does not help.",
+                unit.unscale(limit),
                 unit.unscale(self.amount)
-            )?;
-        } else {
-            f.write_str("is exhausted.")?;
+            )?,
+            None => {
+                self.write_remaining(f, self.status.remaining)?;
+                if let Some((included, up_to)) = self.status.included.zip(self.status.limit) {
+                    let [included, up_to] = [included.limit, up_to].map(|amount| unit.unscale(amount));
+                    write!(f, " It includes {included} {unit}, and allows up to {up_to} with overage.")?;
+                }
+                match self.status.reset_s {
+                    Some(seconds) => write!(f, " It resets in {}.", approximate(seconds))?,
+                    None => f.write_str(" It does not reset.")?,
+                }
+            }
         }
-        match self.status.reset_s {
-            Some(seconds) => write!(f, " It resets in {}.", approximate(seconds)),
-            None => f.write_str(" It does not reset."),
+        let Some((credit, status)) = self.credit() else { return Ok(()) };
+        write!(f, " Prepaid quota \"{}\" ", credit.name)?;
+        self.write_remaining(f, status.remaining)
+    }
+
+    fn write_remaining(&self, f: &mut fmt::Formatter<'_>, remaining: u64) -> fmt::Result {
+        if !(1..self.amount).contains(&remaining) {
+            return f.write_str("is exhausted.");
         }
+        let unit = self.rule.unit;
+        let [remaining, cost] = [remaining, self.amount].map(|amount| unit.unscale(amount));
+        write!(f, "has {remaining} {unit} left, but the request may cost {cost}.")
     }
 }
 

@@ -198,6 +198,12 @@ problem_types! {
             value for it.",
         remedy: "Have the identity provider add the claim, or use an API key that has a tenant.",
     }
+    TenantSuspended("tenant-suspended", FORBIDDEN, PermissionDenied) {
+        title: "Account suspended",
+        cause: "The credential is valid, but an operator has suspended its tenant. `detail` is the operator's reason, if \
+            one was given. Routes with `usage: true` stay readable.",
+        remedy: "Contact the API's provider, who can run `quorumgate tenant resume`. Retrying does not help.",
+    }
     NotPermitted("not-permitted", FORBIDDEN, PermissionDenied) {
         title: "Request denied",
         cause: "The route's `forward_auth` service responded with 3xx or 4xx. An HTTP client gets that \
@@ -271,7 +277,8 @@ problem_types! {
         cause: "What is left of a calendar quota or of prepaid credit does not cover the request. \
             `violated-policies` names the quota. The response has `x-should-retry: false`.",
         remedy: "Wait until the period ends, which `Retry-After` gives, or raise the limit with a plan change or \
-            `quorumgate quota grant`. Prepaid credit has no `Retry-After`.",
+            `quorumgate quota grant`. There is no `Retry-After` if the next period would not help: for prepaid \
+            credit, a limit of 0, or a request that may cost more than the whole limit.",
     }
     QuotaReserved("quota-reserved", TOO_MANY_REQUESTS, ResourceExhausted) {
         title: "Quota reserved by other requests",

@@ -42,6 +42,8 @@ pub enum Delivery<'h> {
 pub(super) struct Evidence<'e> {
     pub(super) trailers: Option<&'e HeaderMap>,
     pub(super) measurement: Option<&'e Measurement>,
+    /// Whether a cost that is not reported is 0; see [`is_cost_optional`].
+    pub(super) is_cost_optional: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -54,7 +56,7 @@ pub(super) enum Stage<'s> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SettlementOutcome {
     Charged,
-    /// The request was never sent, or its status is in `refund_on`.
+    /// The request was never sent, its status is in `refund_on`, or its response has no cost and needs none.
     Refunded,
     /// The cost was not reported, or only in part.
     CostMissing,
@@ -71,7 +73,7 @@ pub struct Bill {
 }
 
 impl Bill {
-    const REFUND: Self = Self { used: 0, lost: 0, outcome: SettlementOutcome::Refunded };
+    pub(super) const REFUND: Self = Self { used: 0, lost: 0, outcome: SettlementOutcome::Refunded };
 
     fn charged(used: u64) -> Self {
         Self { used, lost: 0, outcome: SettlementOutcome::Charged }
@@ -114,8 +116,17 @@ impl Bill {
             }
             (_, Stage::End(_)) => missing,
         };
-        Ok(Some(bill))
+        let is_free = bill == missing && matches!(stage, Stage::End(Evidence { is_cost_optional: true, .. }));
+        Ok(Some(if is_free { Self::REFUND } else { bill }))
     }
+}
+
+/// Whether a response with this status is free unless it reports a cost. Frameworks send redirects and client errors before the
+/// code that computes a cost has run. For a meter, `refund_on` alone decides about client errors.
+pub(super) fn is_cost_optional(status: StatusCode, is_metered: bool) -> bool {
+    /// The client may have cancelled after the work was done.
+    const CANCELLED: u16 = 499;
+    status.is_redirection() || (status.is_client_error() && status != CANCELLED && !is_metered)
 }
 
 fn is_refunded(cost: &CostRule, delivery: Delivery<'_>, refunded: &[StatusPattern]) -> bool {
@@ -143,7 +154,7 @@ fn reported(fields: &HeaderMap, name: &HeaderName, unit: Unit) -> Result<Option<
     if values.any(|other| other != value) {
         return Err(invalid(InvalidReason::Conflicting));
     }
-    unit.parse_scaled(&text).map(Some).map_err(|error| invalid(error.into()))
+    unit.parse_rounded(&text).map(Some).map_err(|error| invalid(error.into()))
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -258,21 +269,20 @@ mod tests {
                 is_complete,
                 ..Measurement::default()
             };
-            let end = Stage::End(Evidence { trailers: None, measurement: Some(&measurement) });
+            let end = Stage::End(Evidence { measurement: Some(&measurement), ..Evidence::default() });
             assert_eq!(bill(&rule(CostSource::Meter, "tokens"), end), Some(expected));
         }
     }
 
     #[test]
     fn a_cost_header_is_read_in_the_unit_of_its_quota() {
-        let cents = fields("x-cost", &["0.05", "0.05"]);
+        let cents = fields("x-cost", &["0.05000000000000001"; 2]);
         assert_eq!(bill(&by_header("USD"), head(responded(200, &cents))), Some((50_000_000, 0, Charged)));
         for (values, reason) in [
             (["abc"].as_slice(), "not a number"),
             (&[""], "not a number"),
             (&["-1"], "negative"),
             (&["99999999999999999999999"], "larger than"),
-            (&["0.05"], "not a whole number"),
             (&["1", "2"], "repeated"),
         ] {
             let headers = fields("x-cost", values);

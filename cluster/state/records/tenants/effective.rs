@@ -35,15 +35,23 @@ impl<'a> EffectiveTenant<'a> {
     ///
     /// A record can outlive a change of the quota's kind or unit. Its limit is then ignored.
     pub fn limit_override(&self, quota: &Quota) -> Option<LimitValue> {
-        if !quota.key.contains(&KeyPart::Tenant) {
-            return None;
-        }
+        self.limits(quota).find(|limit| quota.accepts(*limit))
+    }
+
+    /// Whether the tenant's own limit, or else its plan's, is `unlimited` for this rate limit. Gateways then skip the charge.
+    pub fn is_exempt_from(&self, quota: &Quota) -> bool {
+        let limit = self.limits(quota).find(|limit| quota.accepts(*limit) || quota.is_lifted_by(*limit));
+        limit.is_some_and(|limit| quota.is_lifted_by(limit))
+    }
+
+    /// The tenant's own limit and its plan's, in this order.
+    fn limits(&self, quota: &Quota) -> impl Iterator<Item = LimitValue> {
         let own = match self.record {
             Some(record) => record.limit(&quota.name),
             None => self.entry.and_then(|entry| entry.limits.get(&quota.name).copied()),
         };
         let of_plan = self.plan.and_then(|plan| plan.limits.get(&quota.name).copied());
-        own.into_iter().chain(of_plan).find(|limit| quota.accepts(*limit))
+        own.into_iter().chain(of_plan).filter(|_| quota.key.contains(&KeyPart::Tenant))
     }
 
     /// The limit that applies. It is of the quota's kind, and an amount is valid in the quota's unit.

@@ -1,6 +1,7 @@
 //! Calendar quotas, late costs, concurrency limits and shadow mode in the request path, against in-memory ledgers.
 
 mod concurrency;
+mod pricing;
 mod responses;
 mod settlement;
 
@@ -120,6 +121,7 @@ impl Fixture {
         gateway.detached = Arc::new(DetachedRequests::new(4));
         gateway.services.world.rng = gateway_io::os::real().rng;
         gateway.services.routes = Arc::new(AllRoutes(published.clone()));
+        gateway.services.tenants = Arc::new(TenantCache::new(seen_views.clone()));
         gateway.services.accounts = ledger.manager();
         gateway.services.quotas =
             QuotaManager::new(world, Arc::new(buckets), seen_views, seen_pushes, &gateway.limits);

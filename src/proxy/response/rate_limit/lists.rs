@@ -8,11 +8,12 @@ use std::hash::BuildHasher;
 use bytes::BytesMut;
 use config::ids::QuotaName;
 use http::HeaderValue;
+use quota::accounts::Included;
 use router::message::header_values;
 use rustc_hash::FxBuildHasher;
 
 use super::policy::Policy;
-use super::{Advertised, parameter};
+use super::{Advertised, INCLUDED, parameter};
 
 /// One set of limits replaces another that has the same slot. Each keeps up to 8 KiB of [`header_values`] alive.
 const CACHE_SLOTS: usize = 256;
@@ -33,35 +34,40 @@ struct CachedLimit {
     name: QuotaName,
     policy: Policy,
     left: u64,
+    included: Option<Included>,
     reset_s: Option<u64>,
 }
 
 impl CachedLists {
     #[cold]
     fn new(limits: &[Advertised<'_>]) -> Self {
-        let cached = |&Advertised { name, policy, left, reset_s, .. }: &Advertised<'_>| CachedLimit {
-            name: name.clone(),
-            policy,
-            left,
-            reset_s,
+        let cached = |&Advertised { name, policy, left, included, reset_s, .. }: &Advertised<'_>| {
+            CachedLimit { name: name.clone(), policy, left, included, reset_s }
         };
         Self {
             limits: limits.iter().map(cached).collect(),
             states: list(limits, write_state),
-            policies: list(limits, |text, limit| limit.policy.write(text)),
+            policies: list(limits, write_policy),
         }
     }
 
     fn has_policies_of(&self, limits: &[Advertised<'_>]) -> bool {
         let mut pairs = self.limits.iter().zip(limits);
         self.limits.len() == limits.len()
-            && pairs.all(|(cached, limit)| cached.name == *limit.name && cached.policy == limit.policy)
+            && pairs.all(|(cached, limit)| {
+                cached.name == *limit.name
+                    && cached.policy == limit.policy
+                    && cached.included.map(|it| it.limit) == limit.included.map(|it| it.limit)
+            })
     }
 
     fn update_states(&mut self, limits: &[Advertised<'_>]) {
         let mut has_changed = false;
         for (cached, limit) in self.limits.iter_mut().zip(limits) {
-            has_changed |= cached.left != limit.left || cached.reset_s != limit.reset_s;
+            has_changed |= cached.left != limit.left
+                || cached.reset_s != limit.reset_s
+                || cached.included != limit.included;
+            cached.included = limit.included;
             cached.left = limit.left;
             cached.reset_s = limit.reset_s;
         }
@@ -89,6 +95,16 @@ fn write_state(text: &mut BytesMut, limit: &Advertised<'_>) {
     if let Some(reset_s) = limit.reset_s {
         parameter(text, ";t=", reset_s);
     }
+    if let Some(included) = limit.included {
+        parameter(text, INCLUDED, included.remaining);
+    }
+}
+
+fn write_policy(text: &mut BytesMut, limit: &Advertised<'_>) {
+    limit.policy.write(text);
+    if let Some(included) = limit.included {
+        parameter(text, INCLUDED, included.limit);
+    }
 }
 
 /// The quoted name of each limit, with its parameters.
@@ -114,8 +130,15 @@ mod tests {
         let name = QuotaName::parse("slots").unwrap();
         let states = [(5, None), (5, None), (0, None), (0, Some(2)), (5, None)].map(|(left, reset_s)| {
             let policy = Policy::Concurrency { limit: 5 };
-            let [states, _] =
-                values(&[Advertised { name: &name, policy, left, reset_s, is_violated: false }]);
+            let [states, _] = values(&[Advertised {
+                name: &name,
+                charged: &name,
+                policy,
+                left,
+                included: None,
+                reset_s,
+                is_violated: false,
+            }]);
             states.to_str().unwrap().replace("\"slots\";", "")
         });
         assert_eq!(states, ["r=5", "r=5", "r=0", "r=0;t=2", "r=5"]);

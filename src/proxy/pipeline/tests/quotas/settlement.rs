@@ -142,3 +142,30 @@ async fn buckets_and_accounts_are_charged_together_or_not_at_all() {
     }
     assert_eq!(fixture.booked().await, [10, 0, 0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_client_error_or_a_redirect_is_free_unless_it_reports_a_cost() {
+    const NOT_FOUND: Script = |_, _| UpstreamAction::Respond("HTTP/1.1 404 X\r\ncontent-length: 2\r\n\r\nno");
+    const IN_HEADER: &str = "HTTP/1.1 422 X\r\nx-cost: 2.9999999999999996\r\ncontent-length: 0\r\n\r\n";
+    const IN_TRAILER: &str = "HTTP/1.1 400 X\r\ntransfer-encoding: chunked\r\n\r\n0\r\nx-cost: 3.0\r\n\r\n";
+    const GRPC_ERROR: &str =
+        "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n0\r\ngrpc-status: 3\r\n\r\n";
+    let cases: [(&str, &str, Script, [u64; 2]); 8] = [
+        ("GET", "", NOT_FOUND, [0, 0]),
+        ("GET", ", refund_on: [429]", NOT_FOUND, [0, 0]),
+        ("GET", ", refund_on: []", NOT_FOUND, [0, 8]),
+        ("GET", "", |_, _| UpstreamAction::Respond("HTTP/1.1 304 X\r\n\r\n"), [0, 0]),
+        ("HEAD", "", |_, _| UpstreamAction::Respond("HTTP/1.1 200 OK\r\n\r\n"), [0, 0]),
+        ("GET", "", |_, _| UpstreamAction::Respond(GRPC_ERROR), [0, 0]),
+        ("GET", "", |_, _| UpstreamAction::Respond(IN_HEADER), [3, 0]),
+        ("GET", "", |_, _| UpstreamAction::Respond(IN_TRAILER), [3, 0]),
+    ];
+    for (number, (method, keys, script, [used, lost])) in cases.into_iter().enumerate() {
+        let fixture = Fixture::public(MONTHLY, &format!("upstream: blue, {LATE}{keys}"), script).await;
+        let _client = fixture.begin(&GET.replace("GET", method)).await;
+        assert_eq!(fixture.booked().await, [used, lost, 0], "case {number}");
+    }
+    let mut fixture = Fixture::public(MONTHLY, &format!("upstream: blue, {LATE}"), NOT_FOUND).await;
+    let (head, _) = fixture.client.request(GET).await;
+    assert!(head.contains(";r=1000;"), "{head}");
+}
