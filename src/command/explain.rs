@@ -34,7 +34,7 @@ impl Explain {
         match self.request {
             Some(request) => self.admin.show(format, &EXPLAIN.call().path(&request), explain).await,
             None => {
-                let query = RequestsQuery { tenant: self.tenant, reason: None };
+                let query = RequestsQuery { tenant: self.tenant, ..RequestsQuery::default() };
                 self.admin.show(format, &FAILED_REQUESTS.with_query(&query), explain_recent).await
             }
         }
@@ -71,9 +71,10 @@ fn explain_recent(failed: &FailedRequests) -> String {
     parts.join("\n")
 }
 
-fn charge_line(QuotaCharge { quota, unit, reserved, used, lost }: &QuotaCharge) -> String {
+fn charge_line(QuotaCharge { quota, unit, reserved, used, lost, usage_id }: &QuotaCharge) -> String {
     let lost = if lost == "0" { String::new() } else { format!(", lost {lost} (not billed)") };
-    format!("quota {quota}: reserved {reserved} {unit}, charged {used}{lost}")
+    let row = usage_id.as_ref().map(|id| format!(", in usage row {id}")).unwrap_or_default();
+    format!("quota {quota}: reserved {reserved} {unit}, charged {used}{lost}{row}")
 }
 
 fn usage_line(usage: &MeteredUsage) -> String {

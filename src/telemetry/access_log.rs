@@ -4,6 +4,8 @@
 //! cannot keep up, lines are dropped and counted. Access-log redaction of credentials in URLs is done by
 //! [`redact`].
 
+mod billed;
+
 use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -12,7 +14,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::{Duration, Instant};
 
 use config::ids::{RouteName, TenantId, UpstreamName};
@@ -24,11 +26,14 @@ use serde::Serialize;
 use time::OffsetDateTime;
 use world::{UnixMs, World};
 
+use self::billed::{Billed, is_billed};
 use super::exchange::{Exchange, ExchangeObserver, Target};
 use super::model_calls;
 
 /// The maximum size of the queue.
 const QUEUE_BYTES_MAX: usize = 16 << 20;
+/// Further room for billed requests, so that a flood of rejections does not displace them.
+const BILLED_RESERVE_BYTES: usize = 16 << 20;
 const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long shutdown waits for the queue to drain.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,6 +43,9 @@ const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Process-wide. Unset if no access log is configured.
 static LINES: OnceLock<Lines> = OnceLock::new();
 static DROPPED: AtomicU64 = AtomicU64::new(0);
+/// Dropped lines of billed requests, since the last warning about them.
+static DROPPED_BILLED: AtomicU64 = AtomicU64::new(0);
+static SAMPLING_WARNING: Once = Once::new();
 /// Set by [`reopen`].
 static REOPEN: AtomicBool = AtomicBool::new(false);
 
@@ -101,9 +109,11 @@ pub fn flush() {
 }
 
 impl Lines {
-    fn enqueue(&self, line: &[u8]) {
+    fn enqueue(&self, line: &[u8], is_billed: bool) {
+        let bytes_max = QUEUE_BYTES_MAX + if is_billed { BILLED_RESERVE_BYTES } else { 0 };
         let mut queue = self.queue.lock();
-        if queue.len() + line.len() > QUEUE_BYTES_MAX {
+        if queue.len() + line.len() > bytes_max {
+            DROPPED_BILLED.fetch_add(is_billed.into(), Ordering::Relaxed);
             DROPPED.fetch_add(1, Ordering::Relaxed);
         } else {
             queue.extend_from_slice(line);
@@ -124,6 +134,13 @@ impl Lines {
             }
             match write_some(&mut output.to, &mut text) {
                 Ok(()) => {
+                    let lines = DROPPED_BILLED.swap(0, Ordering::Relaxed);
+                    if lines > 0 {
+                        tracing::warn!(
+                            lines,
+                            "the access log has dropped billed requests, so it adds up to less than the bill"
+                        );
+                    }
                     is_warned = false;
                     self.is_idle.store(true, Ordering::Release);
                 }
@@ -174,12 +191,17 @@ impl ExchangeObserver for AccessLog {
         let settings = &lines.settings;
         let is_success = exchange.status < 400 && exchange.reason().is_none();
         if is_success && !settings.share.contains(exchange.arrival.id.point()) {
+            if !SAMPLING_WARNING.is_completed() && is_billed(exchange) {
+                SAMPLING_WARNING.call_once(|| {
+                    tracing::warn!("`access_log.sample_rate` omits billed requests; set it to 100% to check bills against the log");
+                });
+            }
             return;
         }
         LINE.with_borrow_mut(|line| {
             line.text.clear();
             line.write(settings, exchange, self.0.clock.wall());
-            lines.enqueue(&line.text);
+            lines.enqueue(&line.text, is_billed(exchange));
         });
     }
 }
@@ -276,6 +298,10 @@ impl Line {
                 if let Some(usage) = model_calls::usage(exchange) {
                     json.field("usage", usage);
                 }
+                let billed: Vec<Billed<'_>> = exchange.settled().map(Billed::from).collect();
+                if !billed.is_empty() {
+                    json.field("billed", billed);
+                }
                 line.push(b'}');
             }
             AccessLogFormat::Combined => {
@@ -298,6 +324,7 @@ impl Line {
                     })),
                     quoted(text(&target.user_agent)),
                 );
+                exchange.settled().for_each(|cost| Billed::from(cost).write_combined(line));
             }
         }
         line.push(b'\n');
@@ -399,6 +426,17 @@ mod tests {
         let time = |format| timestamp(UnixMs(1_798_064_275_023), format);
         assert_eq!(time(AccessLogFormat::Json), "2026-12-23T22:17:55.023Z");
         assert_eq!(time(AccessLogFormat::Combined), "23/Dec/2026:22:17:55 +0000");
+    }
+
+    #[test]
+    fn a_queue_that_is_full_of_other_lines_has_room_for_a_billed_one() {
+        let share = config::units::Percentage::parse("100%").expect("a percentage");
+        let settings = AccessLogFile { format: AccessLogFormat::Json, file: None, query: false, share };
+        let lines =
+            Lines { settings, queue: Mutex::new(vec![0; QUEUE_BYTES_MAX]), is_idle: AtomicBool::new(false) };
+        lines.enqueue(b"rejected", false);
+        lines.enqueue(b"billed", true);
+        assert_eq!(&lines.queue.lock()[QUEUE_BYTES_MAX..], b"billed");
     }
 
     #[test]

@@ -10,13 +10,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::monitoring::{ExhaustedQuota, MeteredUsage, QuotaCharge, RequestRecord};
+use api::monitoring::{ExhaustedQuota, MeteredUsage, QuotaCharge, RequestRecord, RequestsQuery};
 use config::amount::Unit;
 use config::ids::{QuotaName, RouteName, TenantId, UpstreamName};
 use quota::Violation;
 use router::message::request_id::RequestId;
 use router::rejection::Rejection;
 use router::settlement::Settled;
+use state::accounts::AccountId;
 use state::ids::Revision;
 use world::UnixMs;
 use world::capacity::{Holdings, Owner, Usage};
@@ -64,6 +65,7 @@ struct Record {
 #[derive(Debug)]
 struct Charge {
     quota: QuotaName,
+    account: Option<AccountId>,
     unit: Unit,
     reserved: u64,
     used: u64,
@@ -122,18 +124,14 @@ impl Records {
         all.find(|record| record.id == id).map(Record::to_api)
     }
 
-    /// The latest failed and the latest rejected requests that match a tenant and reason filter: up to
+    /// The latest failed and the latest rejected requests that match `query`: up to
     /// `limit` of each, newest first.
-    pub fn failed_or_rejected(
-        &self,
-        filter: impl Fn(Option<&TenantId>, &str) -> bool,
-        limit: usize,
-    ) -> Vec<RequestRecord> {
+    pub fn failed_or_rejected(&self, query: &RequestsQuery, limit: usize) -> Vec<RequestRecord> {
         let newest = |ring: &Ring<Record>| {
-            let matching = ring
-                .oldest_first()
-                .rev()
-                .filter(|it| filter(it.tenant.as_ref(), it.reason.unwrap_or_default()));
+            let matching = ring.oldest_first().rev().filter(|it| {
+                let route = it.route.as_ref().map(|(name, _)| name.as_str());
+                query.matches(it.tenant.as_ref().map(TenantId::as_str), route, it.status, it.reason)
+            });
             matching.take(limit).map(Record::to_api).collect::<Vec<_>>()
         };
         self.0[..2].iter().flat_map(newest).collect()
@@ -235,8 +233,9 @@ impl Record {
             Some(Rejection::OverQuota { violated, .. }) => violated.clone().into(),
             _ => Box::default(),
         };
-        let charge = |Settled { quota, unit, reserved, used, lost, .. }: Settled<'_>| Charge {
+        let charge = |Settled { quota, account, unit, reserved, used, lost, .. }: Settled<'_>| Charge {
             quota: quota.clone(),
+            account,
             unit,
             reserved,
             used,
@@ -279,10 +278,17 @@ impl Record {
             left: violation.status.left,
             retry_after_ms: violation.retry_after.as_millis() as u64,
         };
-        let charge = |Charge { quota, unit, reserved, used, lost }: &Charge| {
+        let charge = |Charge { quota, account, unit, reserved, used, lost }: &Charge| {
             let [reserved, used, lost] =
                 [reserved, used, lost].map(|scaled| unit.unscale(*scaled).to_string());
-            QuotaCharge { quota: quota.to_string(), unit: unit.to_string(), reserved, used, lost }
+            QuotaCharge {
+                quota: quota.to_string(),
+                unit: unit.to_string(),
+                reserved,
+                used,
+                lost,
+                usage_id: account.map(AccountId::row_id),
+            }
         };
         RequestRecord {
             id: self.id.to_string(),

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use config::ids::TenantId;
+use config::ids::{RouteName, TenantId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +30,71 @@ pub struct RequestsQuery {
     /// Only requests with this reason, such as `over-quota`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// Only requests on this route.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<schema::Name>")]
+    pub route: Option<RouteName>,
+    /// Only requests with this status, such as `429`, or in this class, such as `5xx`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>", pattern("^[1-5]([0-9]{2}|xx)$"))]
+    pub status: Option<StatusFilter>,
+}
+
+impl RequestsQuery {
+    /// Whether a request passes every filter.
+    pub fn matches(
+        &self,
+        tenant: Option<&str>,
+        route: Option<&str>,
+        status: u16,
+        reason: Option<&str>,
+    ) -> bool {
+        self.tenant.as_ref().is_none_or(|wanted| tenant == Some(wanted.as_str()))
+            && self.route.as_ref().is_none_or(|wanted| route == Some(wanted.as_str()))
+            && self.status.is_none_or(|wanted| wanted.matches(status))
+            && self.reason.as_ref().is_none_or(|wanted| reason.unwrap_or_default() == wanted)
+    }
+}
+
+/// One response status, or a class such as `5xx`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub enum StatusFilter {
+    Exact(u16),
+    /// The first digit.
+    Class(u16),
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{0:?} is not a status. Use a code such as 429, or a class such as 5xx.")]
+pub struct InvalidStatusFilter(String);
+
+impl StatusFilter {
+    fn matches(self, status: u16) -> bool {
+        self == Self::Exact(status) || self == Self::Class(status / 100)
+    }
+}
+
+impl TryFrom<String> for StatusFilter {
+    type Error = InvalidStatusFilter;
+
+    fn try_from(text: String) -> Result<Self, InvalidStatusFilter> {
+        let filter = match text.as_bytes() {
+            [class @ b'1'..=b'5', b'x', b'x'] => Some(Self::Class(u16::from(class - b'0'))),
+            [b'1'..=b'5', _, _] => text.parse().ok().map(Self::Exact),
+            _ => None,
+        };
+        filter.ok_or(InvalidStatusFilter(text))
+    }
+}
+
+impl From<StatusFilter> for String {
+    fn from(filter: StatusFilter) -> Self {
+        match filter {
+            StatusFilter::Exact(status) => status.to_string(),
+            StatusFilter::Class(class) => format!("{class}xx"),
+        }
+    }
 }
 
 /// Recent failed and rejected requests on all nodes.
@@ -140,4 +205,41 @@ pub struct QuotaCharge {
     pub used: String,
     /// The part of the reservation whose real cost is unknown.
     pub lost: String,
+    /// The `id` of the usage row that has these amounts. Absent for a rate limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usage_id: Option<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_request_must_pass_every_filter() {
+        let matches = |filters: Value| {
+            let query = RequestsQuery::deserialize(&filters).expect("a valid query");
+            assert_eq!(json!(query), filters);
+            query.matches(Some("acme"), Some("orders"), 429, Some("over-quota"))
+        };
+        assert!(matches(json!({})));
+        assert!(matches(json!({"status": "4xx"})));
+        let all = json!({"tenant": "acme", "route": "orders", "status": "429", "reason": "over-quota"});
+        assert!(matches(all.clone()));
+        for (name, value) in
+            [("tenant", "ac"), ("route", "shop"), ("status", "404"), ("status", "5xx"), ("reason", "")]
+        {
+            let mut filters = all.clone();
+            filters[name] = value.into();
+            assert!(!matches(filters), "{name}={value}");
+        }
+    }
+
+    #[test]
+    fn a_status_filter_is_a_code_or_a_class() {
+        for text in ["", "4", "42x", "600", "6xx", "4290", "+42", "4é"] {
+            assert!(StatusFilter::try_from(text.to_owned()).is_err(), "{text}");
+        }
+    }
 }

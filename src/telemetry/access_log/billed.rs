@@ -1,0 +1,47 @@
+//! What a request was billed, in the formats of the access log. The lines of one `usage_id` add up to that usage row.
+
+use std::io::Write;
+
+use config::amount::Decimal;
+use config::ids::QuotaName;
+use router::settlement::Settled;
+use serde::Serialize;
+use state::accounts::AccountId;
+
+use crate::exchange::Exchange;
+
+#[derive(Serialize)]
+pub(super) struct Billed<'s> {
+    quota: &'s QuotaName,
+    amount: Decimal,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    usage_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lost: Option<Decimal>,
+}
+
+impl<'s> From<Settled<'s>> for Billed<'s> {
+    fn from(Settled { quota, account, unit, used, lost, .. }: Settled<'s>) -> Self {
+        Self {
+            quota,
+            amount: unit.unscale(used),
+            usage_id: account.map(AccountId::row_id),
+            lost: (lost > 0).then(|| unit.unscale(lost)),
+        }
+    }
+}
+
+impl Billed<'_> {
+    /// Appends ` billed=QUOTA:AMOUNT:LOST:USAGE_ID`.
+    pub(super) fn write_combined(&self, line: &mut Vec<u8>) {
+        let Self { quota, amount, usage_id, lost } = self;
+        let usage_id = usage_id.as_deref().unwrap_or("-");
+        // Writing to memory cannot fail.
+        let _ = write!(line, " billed={quota}:{amount}:{}:{usage_id}", lost.unwrap_or_default());
+    }
+}
+
+/// Whether the exchange has changed a usage row.
+pub(super) fn is_billed(exchange: &Exchange) -> bool {
+    exchange.settled().any(|cost| cost.account.is_some() && (cost.used > 0 || cost.lost > 0))
+}
