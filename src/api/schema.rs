@@ -36,16 +36,20 @@ patterns! {
     Duration = "^[1-9][0-9]{0,3}(s|m|min|h|d)$";
     /// A percentage such as `5%`.
     Percent = "^[1-9][0-9]?%$";
-    /// A date such as `2026-01-31`.
-    Date = "^2[0-9]{3}-[01][0-9]-[0-3][0-9]$";
+    /// A billing anchor such as `2026-01-31` or `2026-01-31T14:30Z`.
+    Anchor = "^2[0-9]{3}-[01][0-9]-[0-3][0-9](T[0-2][0-9](:[0-5][0-9]){1,2}(Z|[+-][01][0-9]:[0-5][0-9]))?$";
+    /// When a scheduled change is applied.
+    ChangeTime = "^(period-end|2[0-9]{3}-[01][0-9]-[0-3][0-9]T[0-2][0-9](:[0-5][0-9]){1,2}(Z|[+-][01][0-9]:[0-5][0-9]))$";
     /// An OAuth scope.
     Scope = "^[!#-\\[\\]-~]{1,64}$";
     /// A request ID.
     RequestId = "^[0-9a-f]{32}$";
     /// A selector or the name of a quota period.
-    Period = "^(current|previous|all|never|[0-9]{4}-[01][0-9](-[0-3][0-9](T[0-2][0-9]:[0-5][0-9]Z)?)?)$";
+    Period = "^(current|previous|all|never|[0-9]{4}|[0-9]{4}-[01][0-9](-[0-3][0-9](T[0-2][0-9]:[0-5][0-9]Z)?)?)$";
     /// A position in the list of usage.
-    Cursor = "^[0-9a-f]{72}$";
+    Cursor = "^[0-9a-f]{72,73}i?$";
+    /// A position in the list of grants.
+    GrantCursor = "^[0-9a-f]{32}$";
     /// The idempotency key of a grant or a reset.
     GrantId = "^[!-~]{1,128}$";
     /// An amount of a quota.

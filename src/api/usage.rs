@@ -1,8 +1,9 @@
-//! `/v1/usage` and `/v1/quotas`: the usage of calendar quotas, grants and resets, and the body of usage webhooks.
+//! `/v1/usage`: the usage of calendar quotas, and the body of usage webhooks.
 //!
 //! Amounts are decimal strings, because neither money nor 64-bit counts survive a conversion to floating point.
 
 mod from_account;
+mod grants;
 
 use std::collections::BTreeMap;
 
@@ -10,8 +11,13 @@ use config::ids::{QuotaName, TenantId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::from_account::time_of;
+pub use self::grants::{
+    GRANT, Grant, GrantKind, GrantList, GrantQuery, GrantRequest, GrantVoided, LIST_GRANTS, QuotaAdjusted,
+    RESET, ResetRequest, VOID, VoidRequest,
+};
 use super::monitoring::ShadowRejections;
-use super::{EmptyBody, NoQuery, Operation, PageSize, schema};
+use super::{EmptyBody, Operation, PageSize, schema};
 
 pub const LIST_USAGE: Operation<UsageQuery, EmptyBody, UsageList> =
     Operation::get("listUsage", "/v1/usage", "List the usage of calendar quotas, by key and period.");
@@ -20,18 +26,6 @@ pub const USAGE_HISTORY: Operation<UsageHistoryQuery, EmptyBody, UsageHistory> =
     "getUsageHistory",
     "/v1/usage/history",
     "Get a tenant's usage over the course of the current period.",
-);
-
-pub const GRANT: Operation<NoQuery, GrantRequest, QuotaAdjusted> = Operation::post(
-    "grantQuota",
-    "/v1/quotas/{name}/grants",
-    "Add credit to one key of a calendar quota, for the current period.",
-);
-
-pub const RESET: Operation<NoQuery, ResetRequest, QuotaAdjusted> = Operation::post(
-    "resetQuota",
-    "/v1/quotas/{name}/reset",
-    "Make the whole limit available again to one key of a calendar quota. Its usage is still billed.",
 );
 
 /// The value of `limit` and `remaining` if there is no limit.
@@ -43,10 +37,10 @@ pub struct UsageQuery {
     /// Return only the keys of this tenant. Quotas that it has not used in the current period are included.
     #[schemars(with = "Option<schema::Tenant>")]
     pub tenant: Option<TenantId>,
-    /// Return only this quota.
+    /// Return only this quota. Its `renamed_from` also selects it.
     #[schemars(with = "Option<schema::Name>")]
     pub quota: Option<QuotaName>,
-    /// `current`, `previous`, `all`, the name of a period such as `2026-01-01`, or a month such as `2026-01`. Default: `current`.
+    /// `current`, `previous`, `all`, the name of a period such as `2026-01-01`, a month such as `2026-01`, or a year. Default: `current`.
     #[schemars(with = "Option<schema::Period>")]
     pub period: Option<String>,
     /// The `next` of the previous page.
@@ -54,9 +48,18 @@ pub struct UsageQuery {
     pub after: Option<String>,
     /// The maximum number of rows to return. Default: 1000.
     pub limit: Option<PageSize>,
+    /// With `usage`, return only the `limit` rows with the highest `used` plus `overage`, highest first. It requires `quota`.
+    pub sort: Option<UsageSort>,
 }
 
-/// One page of usage. The order of rows is stable, but has no meaning.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
+pub enum UsageSort {
+    Usage,
+}
+
+/// One page of usage. Without `sort`, the order of rows is stable, but has no meaning.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct UsageList {
@@ -65,6 +68,11 @@ pub struct UsageList {
     pub next: Option<String>,
     /// False if the node could not confirm with a majority that its copy of the usage is up to date.
     pub quorum: bool,
+    /// Whether the rows of all pages together are a bill: all are final, and no usage can be missing. Always false for the
+    /// periods `current`, `all` and `never`. Check it on every page.
+    pub complete: bool,
+    /// Why usage may be missing or unfinished, and what to do. Later pages need not repeat those of the first.
+    pub warnings: Vec<String>,
     /// Requests that quotas in shadow mode would have rejected in the last 5 to 10 minutes. Only on the first page of the
     /// current period.
     pub shadow: Vec<ShadowRejections>,
@@ -74,11 +82,13 @@ pub struct UsageList {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct UsageRow {
+    /// Identifies the quota, key and period. It never changes, so a billing system can deduplicate by it.
+    pub id: String,
     pub quota: String,
     pub key: UsageKey,
     /// `requests`, `tokens`, or a currency such as `USD`.
     pub unit: String,
-    /// Whether the quota is in shadow mode. In a final row: whether there is `overage`.
+    /// Whether `overage` was booked in shadow mode. Without `overage`: whether the row is not final and its quota is in shadow mode.
     pub shadow: bool,
     /// The name of the period: its first local date, its start in UTC for hours and minutes, or `never`.
     pub period: String,
@@ -86,27 +96,50 @@ pub struct UsageRow {
     pub period_start: Option<String>,
     /// When the next period starts, as in RFC 3339. Null for `period: never`.
     pub period_end: Option<String>,
-    /// An amount, or `unlimited`.
+    /// The tenant's plan. After the period, it is the plan at the period's end.
+    pub plan: Option<String>,
+    /// An amount, or `unlimited`. For a soft limit, it is `up_to`.
     pub limit: String,
+    /// The included amount of a soft limit. Null for other limits.
+    pub included: Option<String>,
+    /// The plans and limits that were replaced during the period, oldest first; at most the first and the last 15.
+    pub earlier_terms: Vec<ReplacedTerms>,
     /// The sum of grants and resets.
     pub granted: String,
-    /// The cost of admitted requests. It is billed.
+    /// The cost of admitted requests, without `overage`.
     pub used: String,
-    /// The cost of requests that passed only because of shadow mode. It is billed.
+    /// The cost above `included` and the grants or, in shadow mode, above `limit` and the grants.
     pub overage: String,
     /// Reservations whose real cost is unknown. They count against the limit, but are not billed.
     pub lost: String,
     /// An amount, or `unlimited`.
     pub remaining: String,
-    /// Whether the period is over and all nodes have reported it. A final row never changes.
+    /// Whether the period is over and all nodes have reported the key's requests. Its amounts no longer change.
     #[serde(rename = "final")]
     pub is_final: bool,
+    /// Whether a restore or a recovery of the cluster may have lost usage of this period.
+    pub incomplete: bool,
     /// The nodes that have yet to report a period that is over.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub waiting_for: Vec<String>,
     /// The billed amount by model, on routes with a meter.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub models: BTreeMap<String, String>,
+}
+
+/// A plan and a limit that applied during an earlier part of a period.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ReplacedTerms {
+    pub plan: Option<String>,
+    /// An amount, or `unlimited`.
+    pub limit: String,
+    /// The included amount of a soft limit.
+    pub included: Option<String>,
+    /// The minute in which they were replaced, as in RFC 3339.
+    pub until: String,
+    /// The row's `used` plus `overage` at that time.
+    pub billed: String,
 }
 
 /// The values of a quota's key. It has the parts that the quota counts by, and none for `key: all`.
@@ -177,67 +210,33 @@ pub struct UsagePoint {
     pub billed: String,
 }
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct GrantRequest {
-    /// The idempotency key, such as an order number. For 35 days, a repeated request with this ID grants nothing more.
-    #[schemars(with = "schema::GrantId")]
-    pub id: String,
-    /// A value for each part of the quota's key.
-    #[serde(default)]
-    pub key: UsageKey,
-    /// A positive decimal in the quota's unit, such as `"25"` or `"0.50"`.
-    #[schemars(with = "schema::Amount")]
-    pub amount: String,
-}
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct ResetRequest {
-    /// The idempotency key. For 35 days, a repeated request with this ID changes nothing. Default: a random one.
-    #[schemars(with = "Option<schema::GrantId>")]
-    pub id: Option<String>,
-    /// A value for each part of the quota's key.
-    #[serde(default)]
-    pub key: UsageKey,
-}
-
-/// The result of a grant or a reset.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub struct QuotaAdjusted {
-    pub id: String,
-    /// True if an earlier request with this ID made the change.
-    pub repeated: bool,
-    /// The amount that was granted under this ID.
-    pub amount: String,
-    /// The key's usage in the current period.
-    pub usage: UsageRow,
-    /// Nodes that did not acknowledge the change.
-    pub unconfirmed: Vec<String>,
-}
-
 /// The body of a usage webhook, in the format that Standard Webhooks recommends.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ThresholdEvent {
-    /// Always [`ThresholdEvent::TYPE`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UsageWebhook {
     #[serde(rename = "type")]
-    pub kind: String,
+    pub kind: UsageWebhookKind,
     /// Also sent as `webhook-id`. It is the same in every delivery of this event, from any node.
     pub id: String,
     /// When the message was built, as in RFC 3339.
     pub timestamp: String,
-    pub data: ThresholdReached,
+    pub data: UsageWebhookData,
 }
 
-impl ThresholdEvent {
-    pub const TYPE: &str = "quota.threshold_reached";
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum UsageWebhookKind {
+    #[serde(rename = "quota.threshold_reached")]
+    ThresholdReached,
+    #[serde(rename = "quota.exhausted")]
+    Exhausted,
+    #[serde(rename = "usage.finalized")]
+    Finalized,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ThresholdReached {
-    /// The threshold, such as `80%`.
-    pub threshold: String,
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UsageWebhookData {
+    /// The threshold that was reached, such as `80%`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub threshold: Option<String>,
     /// The usage when the message was built.
     #[serde(flatten)]
     pub usage: UsageRow,

@@ -1,13 +1,17 @@
-//! `quorumgate quota`: grants credit to one key of a calendar quota, or resets it.
+//! `quorumgate quota`: grants credit to one key of a calendar quota, resets it, and lists and voids grants.
+
+mod grants;
 
 use std::process::ExitCode;
 
-use api::usage::{GRANT, GrantRequest, QuotaAdjusted, RESET, ResetRequest, UsageKey};
+use api::usage::{
+    GRANT, GrantRequest, GrantVoided, QuotaAdjusted, RESET, ResetRequest, UsageKey, VOID, VoidRequest,
+};
 use config::ids::QuotaName;
 
 use super::client::{AdminArgs, print_reply, report_unconfirmed};
 use super::print::Format;
-use super::usage::remaining;
+use super::usage::{print_warnings, remaining};
 use super::{claim, quota_name};
 use crate::command::error::CommandError;
 
@@ -45,6 +49,19 @@ enum QuotaCommand {
         id: Option<String>,
         #[command(flatten)]
         key: KeyArgs,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
+    /// List grants and resets, with what is left of each grant.
+    Grants(grants::Grants),
+    /// Take back what is left of a grant. It is safe to repeat.
+    Void {
+        /// The name of the quota.
+        #[arg(value_parser = quota_name)]
+        quota: QuotaName,
+        /// The ID with which the grant was made.
+        #[arg(long)]
+        id: String,
         #[command(flatten)]
         admin: AdminArgs,
     },
@@ -87,13 +104,36 @@ impl Quota {
                 let request = ResetRequest { id, key: key.into() };
                 admin.change(&RESET.with_body(&request).path(quota.as_str())).await?
             }
+            QuotaCommand::Grants(grants) => return grants.run(format).await,
+            QuotaCommand::Void { quota, id, admin } => {
+                let reply = admin.change(&VOID.with_body(&VoidRequest { id }).path(quota.as_str())).await?;
+                print_reply(format, &reply, describe_void)?;
+                return Ok(finish(&reply.value.warnings, &reply.value.unconfirmed));
+            }
         };
         print_reply(format, &reply, describe)?;
-        Ok(report_unconfirmed(
-            &reply.value.unconfirmed,
-            "It admits no request of this quota until it has caught up.",
-        ))
+        Ok(finish(&reply.value.warnings, &reply.value.unconfirmed))
     }
+}
+
+fn finish(warnings: &[String], unconfirmed: &[String]) -> ExitCode {
+    print_warnings(warnings);
+    report_unconfirmed(unconfirmed, "It admits no request of this quota until it has caught up.")
+}
+
+fn describe_void(GrantVoided { id, repeated, amount, spent, grant, usage, .. }: &GrantVoided) -> String {
+    let outcome = if *repeated {
+        format!("Nothing was changed: grant {id} was already voided, which took back")
+    } else {
+        format!("Voided grant {id}: took back")
+    };
+    format!(
+        "{outcome} {amount} of {} {} from {} ({spent} spent).\n{}\n",
+        grant.amount,
+        grant.unit,
+        grant.key,
+        remaining(usage)
+    )
 }
 
 fn describe(QuotaAdjusted { id, repeated, amount, usage, .. }: &QuotaAdjusted) -> String {

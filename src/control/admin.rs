@@ -18,6 +18,7 @@ mod extract;
 mod health;
 mod idempotency;
 mod keys;
+mod known_tenants;
 mod members;
 mod metrics;
 mod monitoring;

@@ -71,7 +71,10 @@ fn a_billing_system_reads_usage_grants_credit_and_gets_webhooks() {
         "credit,'=1+1,,,,,never,,,requests,4,0,1,0,0,3,false",
         "credit,acme,,,,,never,,,requests,4,0,4,0,0,0,false",
     ];
-    assert_eq!(csv.lines().skip(1).collect::<Vec<_>>(), rows);
+    let released_columns = |line: &str| line.split(',').take(17).collect::<Vec<_>>().join(",");
+    assert_eq!(csv.lines().skip(1).map(released_columns).collect::<Vec<_>>(), rows);
+    assert_fails(&run(&viewer, "usage --csv --period 2020-01"), "not a complete bill");
+    ok(&run(&viewer, "usage --csv --period 2020-01 --allow-incomplete"));
     let first = cluster.admin(0, "/v1/usage?limit=1").json();
     let after = first["next"].as_str().expect("a second page");
     let second = cluster.admin(0, &format!("/v1/usage?limit=1&after={after}")).json();
@@ -102,6 +105,7 @@ fn a_billing_system_reads_usage_grants_credit_and_gets_webhooks() {
         ("quota grant credit -1 --tenant acme --id a", "negative"),
         ("quota grant credit 0.5 --tenant acme --id a", "not a whole number"),
         ("quota grant credit 99999999999999999999 --tenant acme --id a", "larger than"),
+        ("quota void credit --id a", "no grant with this ID"),
         ("key create ci", "requires the role operator"),
     ] {
         assert_fails(&run(&billing, line), error);
@@ -126,8 +130,8 @@ fn a_billing_system_reads_usage_grants_credit_and_gets_webhooks() {
     assert!(audit.lines().any(is_grant), "{audit}");
     assert_eq!([0, 0].map(|node| cluster.decided(node, "/orders", &acme).status), [200, 429]);
     wait_for_credit(&cluster, 0, "acme", ["5", "1", "0"]);
-    // and credit that is used up after a top-up is a new event
-    cluster.wait(0, "/livez", "notifying", |_| reached().len() >= 3);
+    // and credit that is used up after a top-up reaches its thresholds again
+    cluster.wait(0, "/livez", "notifying", |_| reached().len() >= 4);
 
     // and a reset restores the limit and the grant, but not the bill
     ok(&run(&billing, "quota reset credit --tenant acme"));
@@ -137,6 +141,36 @@ fn a_billing_system_reads_usage_grants_credit_and_gets_webhooks() {
     let key = ok(&cluster.run(&words("key create ci --tenant acme")));
     ok(&run(&billing, "quota grant per-key 1 --tenant acme --client ci --id b"));
     assert_eq!([0; 3].map(|node| cluster.decided(node, "/keys", &key).status), [200, 200, 429]);
+
+    // and a grant to a misspelled name gets a warning, and can be voided once
+    let warnings = |line: &str| {
+        let output = run(&billing, line);
+        ok(&output);
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    };
+    assert!(
+        warnings("quota grant per-key 1 --tenant acme --client cj --id c").contains("did you mean `ci`?")
+    );
+    assert!(warnings("quota grant credit 7 --tenant amce --id typo").contains("did you mean `acme`?"));
+    assert_fails(&run(&viewer, "quota void credit --id typo"), "requires the role billing");
+    for outcome in ["Voided grant typo", "Nothing was changed"] {
+        let output = ok(&run(&billing, "quota void credit --id typo"));
+        assert!(
+            output.starts_with(outcome) && output.contains("7 of 7 requests from amce (0 spent)"),
+            "{output}"
+        );
+    }
+    wait_for_audit(&cluster, "/credit/void id=typo");
+    assert!(warnings("quota grant credit 7 --tenant amce --id typo").contains("was voided"));
+    let grants = ok(&run(&viewer, "quota grants credit --tenant amce"));
+    assert!(grants.lines().count() == 2 && grants.trim_end().ends_with("voided"), "{grants}");
+    let first = cluster.admin(0, "/v1/grants?quota=per-key&limit=1").json();
+    let after = first["next"].as_str().expect("a second page");
+    let second = cluster.admin(0, &format!("/v1/grants?quota=per-key&after={after}")).json();
+    assert_eq!(
+        BTreeSet::from([&first, &second].map(|page| page["grants"][0]["id"].as_str())),
+        [Some("b"), Some("c")].into()
+    );
 
     // and the would-be rejections of a token bucket in shadow mode are visible
     cluster.wait(0, "/v1/overview", "counting", |response| {
@@ -164,5 +198,5 @@ fn a_billing_system_reads_usage_grants_credit_and_gets_webhooks() {
     cluster.wait(node, "/livez", "notifying", |_| reached().iter().any(|event| event.contains("beta")));
     let thresholds: Vec<_> =
         reached().iter().map(|event| words(event)[..2].join(" ").replace('"', "")).collect();
-    assert_eq!(thresholds, ["acme 100%", "acme 100%", "acme 50%", "beta 50%"]);
+    assert_eq!(thresholds, ["acme 100%", "acme 100%", "acme 50%", "acme 50%", "beta 50%"]);
 }

@@ -1,37 +1,79 @@
-//! Converts an account of the replicated state into its public form.
+//! Converts the accounts and grants of the replicated state into their public form.
 
 use config::quota::{KeyPart, Mode, Quota};
-use state::accounts::{self, Label, Minute};
-use world::UnixMs;
+use state::accounts::{self, Accounts, GrantRow, Label, Minute};
+use state::calendar::start_of;
 
-use super::{UNLIMITED, UsageKey, UsageRow};
+use super::{Grant, GrantKind, ReplacedTerms, UNLIMITED, UsageKey, UsageRow};
 use crate::rfc3339;
+
+/// The start of a minute, as in RFC 3339.
+pub fn time_of(minute: Minute) -> String {
+    rfc3339(start_of(minute))
+}
 
 /// `waiting_for` is left empty.
 impl From<&accounts::UsageRow> for UsageRow {
     fn from(row: &accounts::UsageRow) -> Self {
         let quota = &row.quota;
         let amount = |scaled: u64| quota.unit.unscale(scaled).to_string();
-        let time = |minute: Minute| rfc3339(UnixMs(u64::from(minute) * 60_000));
-        let end = row.id.period.end();
+        let bound = |scaled: Option<u64>| scaled.map_or_else(|| UNLIMITED.to_owned(), amount);
+        let earlier_terms = row.earlier_terms.iter().map(|earlier| ReplacedTerms {
+            plan: earlier.terms.plan.as_ref().map(ToString::to_string),
+            limit: bound(earlier.terms.limit()),
+            included: earlier.terms.included.map(amount),
+            until: time_of(earlier.until),
+            billed: amount(earlier.billed),
+        });
+        let end = row.bounds.end();
         Self {
+            id: row.id.row_id(),
             quota: quota.name.to_string(),
             key: key(quota, &row.label),
             unit: quota.unit.to_string(),
             // A final row must not follow later changes of the mode.
-            shadow: if row.is_final { row.overage > 0 } else { quota.mode == Mode::Shadow },
+            shadow: if row.overage > 0 {
+                row.is_dry_run
+            } else {
+                !row.is_final && quota.mode == Mode::Shadow
+            },
             period: row.period().map(|period| period.to_string()).unwrap_or_default(),
-            period_start: end.map(|_| time(row.id.period.start())),
-            period_end: end.map(time),
-            limit: row.limit.map_or_else(|| UNLIMITED.to_owned(), amount),
+            period_start: end.map(|_| time_of(row.bounds.start())),
+            period_end: end.map(time_of),
+            plan: row.plan.as_ref().map(ToString::to_string),
+            limit: bound(row.limit),
+            included: row.included.map(amount),
+            earlier_terms: earlier_terms.collect(),
             granted: amount(row.granted),
             used: amount(row.used),
             overage: amount(row.overage),
             lost: amount(row.lost),
-            remaining: row.remaining.map_or_else(|| UNLIMITED.to_owned(), amount),
+            remaining: bound(row.remaining),
             is_final: row.is_final,
+            incomplete: row.has_gap,
             waiting_for: Vec::new(),
             models: row.models.iter().map(|(model, billed)| (model.to_owned(), amount(billed))).collect(),
+        }
+    }
+}
+
+impl Grant {
+    pub fn new(row: &GrantRow, accounts: &Accounts) -> Self {
+        let quota = &row.quota;
+        let amount = |scaled: u64| quota.unit.unscale(scaled).to_string();
+        Self {
+            id: row.id.as_deref().map(str::to_owned),
+            quota: quota.name.to_string(),
+            key: key(quota, &row.label),
+            unit: quota.unit.to_string(),
+            kind: if row.is_reset { GrantKind::Reset } else { GrantKind::Grant },
+            period: quota.period.map(|kind| row.bounds.to_period(kind).to_string()).unwrap_or_default(),
+            expired: accounts.has_ended(row.account),
+            created_at: time_of(row.applied_at),
+            amount: amount(row.amount),
+            left: amount(row.left),
+            voided: row.voided.map(|(_, scaled)| amount(scaled)),
+            voided_at: row.voided.map(|(at, _)| time_of(at)),
         }
     }
 }

@@ -24,6 +24,8 @@ const KEY_COLUMNS: [&str; 10] = [
 ];
 const AMOUNT_COLUMNS: [&str; 6] = ["limit", "granted", "used", "overage", "lost", "remaining"];
 const MODEL_COLUMNS: [&str; 2] = ["model", "billed"];
+/// Programs may read columns by position, so new ones are appended.
+const LAST_COLUMNS: [&str; 7] = ["final", "id", "plan", "included", "incomplete", "earlier_terms", "shadow"];
 
 /// With their full-width forms.
 const FORMULA_STARTS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
@@ -57,21 +59,21 @@ pub fn render(rows: &[UsageRow], layout: Layout) -> Result<String, csv::Error> {
     let mut bytes = Vec::new();
     let mut writer = Writer::from_writer(&mut bytes);
     let columns: &[&str] = if layout.by_model { &MODEL_COLUMNS } else { &AMOUNT_COLUMNS };
-    writer.write_record(KEY_COLUMNS.iter().chain(columns).chain(&["final"]))?;
+    writer.write_record(KEY_COLUMNS.iter().chain(columns).chain(&LAST_COLUMNS))?;
     for row in rows {
         let key = key_cells(row, &text);
-        let is_final = row.is_final.to_string();
+        let last = last_cells(row, &text);
         if layout.by_model {
             for (model, billed) in &row.models {
-                writer.write_record(key.iter().chain([&text(model), billed, &is_final]))?;
+                writer.write_record(key.iter().chain([&text(model), billed]).chain(&last))?;
             }
             if let Some(rest) = billed_without_model(row) {
-                writer.write_record(key.iter().chain([&String::new(), &rest, &is_final]))?;
+                writer.write_record(key.iter().chain([&String::new(), &rest]).chain(&last))?;
             }
         } else {
             let UsageRow { limit, granted, used, overage, lost, remaining, .. } = row;
             writer.write_record(
-                key.iter().chain([limit, granted, used, overage, lost, remaining, &is_final]),
+                key.iter().chain([limit, granted, used, overage, lost, remaining]).chain(&last),
             )?;
         }
     }
@@ -105,6 +107,19 @@ fn key_cells(row: &UsageRow, text: &impl Fn(&str) -> String) -> [String; KEY_COL
         row.period_start.clone().unwrap_or_default(),
         row.period_end.clone().unwrap_or_default(),
         row.unit.clone(),
+    ]
+}
+
+fn last_cells(row: &UsageRow, text: &impl Fn(&str) -> String) -> [String; LAST_COLUMNS.len()] {
+    let earlier = &row.earlier_terms;
+    [
+        row.is_final.to_string(),
+        text(&row.id),
+        text(row.plan.as_deref().unwrap_or_default()),
+        row.included.clone().unwrap_or_default(),
+        row.incomplete.to_string(),
+        if earlier.is_empty() { String::new() } else { serde_json::json!(earlier).to_string() },
+        row.shadow.to_string(),
     ]
 }
 
@@ -194,25 +209,30 @@ mod tests {
 
     #[test]
     fn rows_are_written_by_key_or_by_model() {
-        let rows =
-            [UsageRow { models: [("small".to_owned(), "59.5".to_owned())].into(), ..example_row("=a,\"b") }];
+        let rows = [UsageRow {
+            models: [("small".to_owned(), "59.5".to_owned())].into(),
+            plan: Some("pro".to_owned()),
+            included: Some("80".to_owned()),
+            ..example_row("=a,\"b")
+        }];
         let lines =
             |layout| render(&rows, layout).expect("CSV").lines().map(str::to_owned).collect::<Vec<_>>();
         let key = "quota,tenant,client,origin,route,claims,period,period_start,period_end,unit";
+        let last = "final,id,plan,included,incomplete,earlier_terms,shadow";
         let period = "2026-01-01,2026-01-01T00:00:00Z,2026-02-01T00:00:00Z,requests";
         assert_eq!(
             lines(Layout::default()),
             [
-                format!("{key},limit,granted,used,overage,lost,remaining,final"),
-                format!(r#"monthly,"'=a,""b",,,,,{period},100,5,70,0,3,32,false"#),
+                format!("{key},limit,granted,used,overage,lost,remaining,{last}"),
+                format!(r#"monthly,"'=a,""b",,,,,{period},100,5,70,0,3,32,false,5f0c,pro,80,false,,false"#),
             ]
         );
         assert_eq!(
             lines(Layout { by_model: true, verbatim: true }),
             [
-                format!("{key},model,billed,final"),
-                format!(r#"monthly,"=a,""b",,,,,{period},small,59.5,false"#),
-                format!(r#"monthly,"=a,""b",,,,,{period},,10.5,false"#)
+                format!("{key},model,billed,{last}"),
+                format!(r#"monthly,"=a,""b",,,,,{period},small,59.5,false,5f0c,pro,80,false,,false"#),
+                format!(r#"monthly,"=a,""b",,,,,{period},,10.5,false,5f0c,pro,80,false,,false"#)
             ]
         );
     }

@@ -1,18 +1,35 @@
 //! Usage as a table for the terminal.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use api::usage::{UsageList, UsageRow};
 use config::printable;
 
 use crate::command::top::shadow_rejections;
 
-const HEADINGS: [&str; 11] =
-    ["quota", "key", "period", "unit", "limit", "granted", "used", "overage", "lost", "remaining", "state"];
-/// The columns that hold amounts, which are aligned to the right.
-const AMOUNTS: std::ops::Range<usize> = 4..10;
+const HEADINGS: [&str; 13] = [
+    "quota",
+    "key",
+    "period",
+    "plan",
+    "unit",
+    "included",
+    "limit",
+    "granted",
+    "used",
+    "overage",
+    "lost",
+    "remaining",
+    "state",
+];
+const AMOUNTS: Range<usize> = 5..12;
 const KEY: usize = 1;
-const USED: usize = 6;
+const PLAN: usize = 3;
+const INCLUDED: usize = 5;
+const LIMIT: usize = 6;
+const USED: usize = 8;
+const STATE: usize = 12;
 
 type Line = [String; HEADINGS.len()];
 
@@ -41,18 +58,35 @@ fn table(rows: &[UsageRow]) -> String {
         lines.push(cells(row));
         lines.extend(row.models.iter().map(|(model, billed)| {
             let mut line = Line::default();
-            line[KEY] = format!("  {}", printable::line(model));
+            line[KEY] = format!("  {model}");
             line[USED].clone_from(billed);
             line
         }));
+        lines.extend(row.earlier_terms.iter().map(|terms| {
+            let mut line = Line::default();
+            line[PLAN] = terms.plan.clone().unwrap_or_default();
+            line[INCLUDED] = terms.included.clone().unwrap_or_default();
+            line[LIMIT].clone_from(&terms.limit);
+            line[STATE] = format!("until {}, {} billed", terms.until, terms.billed);
+            line
+        }));
     }
-    let widths: [usize; HEADINGS.len()] = std::array::from_fn(|column| {
-        lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0)
-    });
+    align(&lines, AMOUNTS)
+}
+
+/// Aligns the columns with `amounts` to the right, and the others to the left. The first line has the headings. A column without
+/// any value is left out.
+pub fn align<const N: usize>(lines: &[[String; N]], amounts: Range<usize>) -> String {
+    let width = |column: usize| {
+        lines.iter().map(|line| printable::line(&line[column]).chars().count()).max().unwrap_or(0)
+    };
+    let shown = (0..N).filter(|column| lines.iter().skip(1).any(|line| !line[*column].is_empty()));
+    let widths: Vec<_> = shown.map(|column| (column, width(column))).collect();
     let mut out = String::new();
-    for line in &lines {
-        let padded = line.iter().zip(widths).enumerate().map(|(column, (cell, width))| {
-            if AMOUNTS.contains(&column) { format!("{cell:>width$}") } else { format!("{cell:<width$}") }
+    for line in lines {
+        let padded = widths.iter().map(|&(column, width)| {
+            let cell = printable::line(&line[column]);
+            if amounts.contains(&column) { format!("{cell:>width$}") } else { format!("{cell:<width$}") }
         });
         out += padded.collect::<Vec<_>>().join("  ").trim_end();
         out.push('\n');
@@ -62,9 +96,11 @@ fn table(rows: &[UsageRow]) -> String {
 
 fn cells(row: &UsageRow) -> Line {
     let key = row.key.to_string();
+    let plan = row.plan.clone().unwrap_or_default();
+    let included = row.included.clone().unwrap_or_default();
     let UsageRow { quota, period, unit, limit, granted, used, overage, lost, remaining, .. } = row;
-    [quota, &key, period, unit, limit, granted, used, overage, lost, remaining, &state(row)]
-        .map(|cell| printable::line(cell).into_owned())
+    [quota, &key, period, &plan, unit, &included, limit, granted, used, overage, lost, remaining, &state(row)]
+        .map(String::clone)
 }
 
 fn state(row: &UsageRow) -> String {
@@ -77,13 +113,39 @@ fn state(row: &UsageRow) -> String {
     } else {
         "open"
     };
-    if row.shadow { format!("{state}, shadow") } else { state.to_owned() }
+    let shadow = if row.shadow { ", shadow" } else { "" };
+    let incomplete = if row.incomplete { ", incomplete" } else { "" };
+    format!("{state}{shadow}{incomplete}")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::command::usage::example_row;
+
+    #[test]
+    fn plans_soft_limits_and_earlier_terms_are_shown_if_a_row_has_them() {
+        let earlier = api::usage::ReplacedTerms {
+            plan: Some("free".to_owned()),
+            limit: "10".to_owned(),
+            included: None,
+            until: "2026-01-09T10:00:00Z".to_owned(),
+            billed: "8".to_owned(),
+        };
+        let row = UsageRow {
+            plan: Some("pro".to_owned()),
+            included: Some("80".to_owned()),
+            earlier_terms: vec![earlier],
+            incomplete: true,
+            ..example_row("acme")
+        };
+        let expected = "\
+quota    key   period      plan  unit      included  limit  granted  used  overage  lost  remaining  state
+monthly  acme  2026-01-01  pro   requests        80    100        5    70        0     3         32  open, incomplete
+                           free                         10                                           until 2026-01-09T10:00:00Z, 8 billed
+";
+        assert_eq!(table(&[row]), expected);
+    }
 
     #[test]
     fn columns_are_aligned_and_models_and_awaited_nodes_are_listed() {

@@ -1,22 +1,34 @@
-//! `/v1/quotas`: grants and resets.
+//! `/v1/quotas` and `/v1/grants`: grants, resets and voids.
 
+mod amount;
 mod key;
+mod list;
+mod warnings;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::usage::{GrantRequest, QuotaAdjusted, ResetRequest, UsageKey};
+use api::usage::{Grant, GrantRequest, GrantVoided, QuotaAdjusted, ResetRequest, UsageKey, VoidRequest};
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use config::amount::{BadAmount, Unit};
 use config::ids::QuotaName;
-use config::quota::QuotaKind;
+use config::quota::{Quota, QuotaKind};
 use quota::named_key::KeyError;
-use state::accounts::{self, AdjustError, Adjustment, AdjustmentKind};
+use state::accounts::{self, Accounts, AdjustError, Adjustment, AdjustmentKind};
+use state::command::BILLING_SINCE;
+use state::ids::LimitId;
+use state::key::limit_id;
+use state::view::{UPGRADE_ALL, View};
 
+pub use self::list::list;
 use super::AdminState;
 use super::extract::JsonBody;
+use super::known_tenants::has_requests;
+use super::offload::Lane;
 use super::rejection::AdminRejection;
+use super::usage::latest_accounts;
 
 const ID_CHARS_MAX: usize = 128;
 
@@ -35,6 +47,8 @@ pub(super) enum QuotaError {
     Amount { amount: String, unit: Unit, cause: BadAmount },
     #[error("The amount must be greater than 0.")]
     Zero,
+    #[error("Voiding a grant requires cluster protocol {BILLING_SINCE}: {UPGRADE_ALL}.")]
+    OldProtocol,
     #[error(transparent)]
     Key(#[from] KeyError),
     #[error(transparent)]
@@ -44,11 +58,18 @@ pub(super) enum QuotaError {
 impl From<QuotaError> for AdminRejection {
     fn from(error: QuotaError) -> Self {
         let status = match error {
-            QuotaError::Unknown(_) | QuotaError::Rejected(AdjustError::UnknownQuota) => StatusCode::NOT_FOUND,
+            QuotaError::Unknown(_)
+            | QuotaError::Rejected(AdjustError::UnknownQuota | AdjustError::UnknownGrant) => {
+                StatusCode::NOT_FOUND
+            }
             QuotaError::Rejected(AdjustError::NoCalendar) => StatusCode::SERVICE_UNAVAILABLE,
             QuotaError::Rejected(
-                AdjustError::Conflict | AdjustError::TooManyIds | AdjustError::TooManyAccounts,
-            ) => StatusCode::CONFLICT,
+                AdjustError::Conflict
+                | AdjustError::TooManyIds
+                | AdjustError::TooManyAccounts
+                | AdjustError::Expired,
+            )
+            | QuotaError::OldProtocol => StatusCode::CONFLICT,
             _ => StatusCode::UNPROCESSABLE_ENTITY,
         };
         Self::new(status, error)
@@ -80,6 +101,79 @@ pub async fn reset(
     commit(&admin, adjustment).await
 }
 
+pub async fn void(
+    State(admin): State<Arc<AdminState>>,
+    Path(quota): Path<String>,
+    JsonBody(VoidRequest { id }): JsonBody<VoidRequest>,
+) -> Result<Json<GrantVoided>, AdminRejection> {
+    const IF_UNKNOWN: &str = "It is safe to repeat the request.";
+    let (accounts, _) = latest_accounts(&admin).await;
+    let quota = prepare_void(&admin.replica.view(), &accounts, &QuotaName::parse(&quota)?, &id)?;
+    let response = admin.replica.void_grant(quota, id.as_str().into()).await;
+    let response = response.map_err(|error| AdminRejection::proposal(&error, IF_UNKNOWN))?;
+    let voided = response.result.map_err(QuotaError::from)?;
+
+    let (accounts, _) = latest_accounts(&admin).await;
+    let rows =
+        accounts.grant(quota, &id).filter(|it| it.voided.is_some()).zip(accounts.usage_of(voided.account));
+    let (grant, usage) = rows.ok_or_else(|| match accounts.has_ended(voided.account) {
+        true => QuotaError::from(AdjustError::Expired).into(),
+        false => AdminRejection::new(StatusCode::GATEWAY_TIMEOUT, IF_UNKNOWN),
+    })?;
+    let amount = |scaled| grant.quota.unit.unscale(scaled).to_string();
+    Ok(Json(GrantVoided {
+        id,
+        repeated: voided.is_repeat,
+        amount: amount(voided.amount),
+        spent: amount(grant.amount.saturating_sub(voided.amount + grant.left)),
+        grant: Grant::new(&grant, &accounts),
+        usage: (&usage).into(),
+        warnings: Vec::from_iter(warnings::kept_after_void(&grant)),
+        unconfirmed: response.unconfirmed,
+    }))
+}
+
+/// The quota with this name, or else the one that was renamed from it.
+fn configured_quota<'a>(view: &'a View, name: &QuotaName) -> Option<&'a Quota> {
+    let quotas = &view.configuration.as_ref()?.quotas;
+    quotas.iter().find(|it| it.name == *name).or_else(|| quotas.iter().find(|it| it.original_name() == name))
+}
+
+/// The calendar quotas that `name` selects, or all of them. That includes removed ones whose accounts are still kept.
+pub(super) fn calendar_quotas(
+    view: &View,
+    accounts: &Accounts,
+    name: Option<&QuotaName>,
+) -> Result<BTreeMap<LimitId, Arc<Quota>>, QuotaError> {
+    let quotas = accounts.quotas().filter(|(_, quota)| quota.period.is_some());
+    let mut quotas: BTreeMap<_, _> = quotas.map(|(id, quota)| (id, Arc::clone(quota))).collect();
+    if let Some(name) = name {
+        let configured = configured_quota(view, name).map(limit_id);
+        quotas.retain(|id, quota| quota.name == *name || Some(*id) == configured);
+        if quotas.is_empty() && configured.is_none() {
+            return Err(QuotaError::Unknown(name.clone()));
+        }
+    }
+    Ok(quotas)
+}
+
+fn check_id(id: &str) -> Result<(), QuotaError> {
+    let is_valid = (1..=ID_CHARS_MAX).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_graphic());
+    if is_valid { Ok(()) } else { Err(QuotaError::Id) }
+}
+
+/// Validates a void, and finds the grant's quota. A removed quota can have the same name as a configured one.
+fn prepare_void(view: &View, accounts: &Accounts, name: &QuotaName, id: &str) -> Result<LimitId, QuotaError> {
+    check_id(id)?;
+    let quotas = calendar_quotas(view, accounts, Some(name))?.into_keys();
+    if view.protocol < BILLING_SINCE {
+        return Err(QuotaError::OldProtocol);
+    }
+    let configured = configured_quota(view, name).map(limit_id);
+    let quota = quotas.max_by_key(|quota| (accounts.grant(*quota, id).is_some(), Some(*quota) == configured));
+    Ok(quota.ok_or(AdjustError::UnknownQuota)?)
+}
+
 /// Validates a grant or, without an `amount`, a reset.
 fn prepare(
     admin: &AdminState,
@@ -90,7 +184,7 @@ fn prepare(
 ) -> Result<Adjustment, QuotaError> {
     let view = admin.replica.view();
     let configuration = view.configuration.clone().unwrap_or_default();
-    let quota = configuration.quotas.iter().find(|quota| quota.name == name);
+    let quota = configured_quota(&view, &name);
     let Some((quota, secret)) = quota.zip(view.secret.as_deref()) else {
         return Err(QuotaError::Unknown(name));
     };
@@ -101,10 +195,8 @@ fn prepare(
         }
         QuotaKind::Calendar(_) => {}
     }
-    if !(1..=ID_CHARS_MAX).contains(&id.len()) || !id.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(QuotaError::Id);
-    }
-    let kind = match amount.map(|amount| (amount, quota.unit.parse_scaled(amount))) {
+    check_id(id)?;
+    let kind = match amount.map(|amount| (amount, amount::parse(quota.unit, amount))) {
         None => AdjustmentKind::Reset,
         Some((_, Ok(0))) => return Err(QuotaError::Zero),
         Some((_, Ok(scaled))) => AdjustmentKind::Grant(scaled),
@@ -116,20 +208,42 @@ fn prepare(
     Ok(Adjustment { id: id.into(), key, label, kind })
 }
 
+/// A key with usage in its current period needs no search.
+async fn check_recipient(
+    admin: &AdminState,
+    adjustment: &Adjustment,
+) -> Result<Option<String>, AdminRejection> {
+    let accounts = admin.monitor.accounts();
+    if accounts.current_usage(adjustment.key).is_some_and(|row| has_requests(&row)) {
+        return Ok(None);
+    }
+    let view = admin.replica.view();
+    let adjustment = adjustment.clone();
+    admin
+        .offload
+        .run(Lane::Reports, move || Ok(warnings::unknown_recipient(&view, &accounts, &adjustment)))
+        .await
+}
+
 async fn commit(admin: &AdminState, adjustment: Adjustment) -> Result<Json<QuotaAdjusted>, AdminRejection> {
     let Adjustment { id, key, label, .. } = adjustment.clone();
+    let mut warnings = Vec::from_iter(check_recipient(admin, &adjustment).await?);
     let if_unknown = format!("It is safe to repeat the request with the ID {id}.");
     let response = admin.replica.adjust_account(adjustment).await;
     let response = response.map_err(|error| AdminRejection::proposal(&error, &if_unknown))?;
     let adjusted = response.result.map_err(QuotaError::from)?;
+    let accounts = admin.monitor.accounts();
     // The quota was known a moment ago, and is kept for as long as its accounts.
-    let row = admin.monitor.accounts().current_usage(key);
+    let row = accounts.current_usage(key).map(|row| accounts::UsageRow { label, ..row });
     let row = row.ok_or_else(|| AdminRejection::new(StatusCode::GATEWAY_TIMEOUT, &if_unknown))?;
+    warnings.extend(warnings::used_id(&accounts, adjusted.account, &id));
+    warnings.extend(warnings::no_effect(&admin.replica.view(), &row));
     Ok(Json(QuotaAdjusted {
         id: id.to_string(),
         repeated: adjusted.is_repeat,
         amount: row.quota.unit.unscale(adjusted.amount).to_string(),
-        usage: (&accounts::UsageRow { label, ..row }).into(),
+        usage: (&row).into(),
+        warnings,
         unconfirmed: response.unconfirmed,
     }))
 }

@@ -1,24 +1,29 @@
 //! `/v1/usage`: the usage of calendar quotas, in pages, and a tenant's usage over time.
 
+mod completeness;
 mod selection;
+#[cfg(test)]
+mod tests;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::usage::{UsageHistory, UsageHistoryQuery, UsageList, UsageQuery, UsageRow};
 use axum::Json;
 use axum::extract::{Query, State};
-use config::ids::{QuotaName, TenantId};
+use config::ids::TenantId;
 use config::quota::{KeyPart, Mode, Quota};
-use state::accounts::{self, AccountId, Accounts, Label, Minute, PeriodId};
+use state::accounts::{self, AccountId, Accounts, Label, Minute};
 use state::ids::{Key, LimitId};
-use state::key::{limit_id, tenant_hash};
+use state::key::limit_id;
 use state::view::View;
 
-use self::selection::{Cursor, Periods};
+use self::selection::{BadQuery, Cursor, Periods, scheduled_end_of_next};
 use super::AdminState;
+use super::known_tenants::hash_of;
 use super::offload::Lane;
-use super::quotas::QuotaError;
+use super::quotas::calendar_quotas;
 use super::rejection::AdminRejection;
 
 /// Keys in one response of [`history`].
@@ -28,41 +33,28 @@ pub async fn list(
     State(admin): State<Arc<AdminState>>,
     Query(query): Query<UsageQuery>,
 ) -> Result<Json<UsageList>, AdminRejection> {
-    let periods = query
-        .period
-        .as_deref()
-        .map_or(Ok(Periods::Current), str::parse)
-        .map_err(AdminRejection::bad_request)?;
-    let cursor: Option<Cursor> =
-        query.after.as_deref().map(str::parse).transpose().map_err(AdminRejection::bad_request)?;
+    let (accounts, quorum) = latest_accounts(&admin).await;
+    let view = admin.replica.view();
+    let request = PageRequest::new(&view, &accounts, &query)?;
+    let mut shadow = Vec::new();
+    let has_shadow =
+        view.configuration.iter().flat_map(|it| &it.quotas).any(|quota| quota.mode == Mode::Shadow);
+    if has_shadow && request.cursor.is_none() && request.selection.periods == Periods::Current {
+        shadow = admin.monitor.shadow_rejections(query.tenant.as_ref()).await;
+        shadow.retain(|it| {
+            query.quota.as_ref().is_none_or(|name| name.as_str() == it.quota)
+                || request.selection.quotas.values().any(|quota| quota.name.as_str() == it.quota)
+        });
+    }
+    let page = move || Ok(Json(UsageList { shadow, ..request.page(&view, &accounts, quorum) }));
+    admin.offload.run(Lane::Reports, page).await
+}
+
+/// The accounts, and whether a majority has confirmed that they are up to date.
+pub(super) async fn latest_accounts(admin: &AdminState) -> (Arc<Accounts>, bool) {
     let confirmed = if admin.quorum().is_held() { admin.replica.accounts_confirmed().await } else { None };
     let quorum = confirmed.is_some();
-    let accounts = confirmed.unwrap_or_else(|| admin.monitor.accounts());
-    let view = admin.replica.view();
-    let quotas = || view.configuration.iter().flat_map(|configuration| &configuration.quotas);
-    if let Some(name) = &query.quota
-        && !quotas().chain(accounts.quotas().map(|(_, quota)| &**quota)).any(|quota| quota.name == *name)
-    {
-        return Err(QuotaError::Unknown(name.clone()).into());
-    }
-
-    let mut shadow = Vec::new();
-    if cursor.is_none() && periods == Periods::Current && quotas().any(|quota| quota.mode == Mode::Shadow) {
-        shadow = admin.monitor.shadow_rejections(query.tenant.as_ref()).await;
-        shadow.retain(|it| query.quota.as_ref().is_none_or(|name| name.as_str() == it.quota));
-    }
-    let page_size = query.limit.unwrap_or_default().get();
-    let now = cursor.map(|cursor| cursor.now).or(accounts.calendar()).unwrap_or(0);
-    let selection = Selection { tenant: query.tenant, quota: query.quota, periods, now };
-    let page = move || {
-        let mut rows: Vec<_> =
-            selection.rows(&view, &accounts, cursor.map(|cursor| cursor.last)).take(page_size + 1).collect();
-        let next = (rows.len() > page_size).then(|| Cursor { last: rows[page_size - 1].id, now }.to_string());
-        rows.truncate(page_size);
-        let usage = rows.iter().map(|row| public_row(&view, &accounts, row)).collect();
-        Ok(Json(UsageList { usage, next, quorum, shadow }))
-    };
-    admin.offload.run(Lane::Reports, page).await
+    (confirmed.unwrap_or_else(|| admin.monitor.accounts()), quorum)
 }
 
 pub async fn history(
@@ -71,9 +63,74 @@ pub async fn history(
 ) -> Json<UsageHistory> {
     let accounts = admin.monitor.accounts();
     let now = accounts.calendar().unwrap_or(0);
-    let selection = Selection { tenant: Some(query.tenant), quota: None, periods: Periods::Current, now };
+    let quotas = accounts.quotas().map(|(id, quota)| (id, Arc::clone(quota))).collect();
+    let selection = Selection { tenant: Some(query.tenant), quotas, periods: Periods::Current, now };
     let rows: Vec<_> = selection.rows(&admin.replica.view(), &accounts, None).take(SERIES_MAX).collect();
     Json(admin.monitor.usage_history(&rows).await)
+}
+
+/// A valid [`UsageQuery`].
+struct PageRequest {
+    selection: Selection,
+    cursor: Option<Cursor>,
+    size: usize,
+    is_sorted: bool,
+}
+
+impl PageRequest {
+    fn new(view: &View, accounts: &Accounts, query: &UsageQuery) -> Result<Self, AdminRejection> {
+        let periods = query.period.as_deref().map_or(Ok(Periods::Current), str::parse);
+        let cursor: Option<Cursor> =
+            query.after.as_deref().map(str::parse).transpose().map_err(AdminRejection::bad_request)?;
+        let is_sorted = query.sort.is_some();
+        if is_sorted && (query.quota.is_none() || cursor.is_some()) {
+            return Err(AdminRejection::bad_request(BadQuery::Sort));
+        }
+        let selection = Selection {
+            tenant: query.tenant.clone(),
+            periods: periods.map_err(AdminRejection::bad_request)?,
+            quotas: calendar_quotas(view, accounts, query.quota.as_ref())?,
+            now: cursor.map(|cursor| cursor.now).or(accounts.calendar()).unwrap_or(0),
+        };
+        Ok(Self { selection, cursor, size: query.limit.unwrap_or_default().get(), is_sorted })
+    }
+
+    fn page(&self, view: &View, accounts: &Accounts, quorum: bool) -> UsageList {
+        let selection = &self.selection;
+        let rows = selection.rows(view, accounts, self.cursor.map(|cursor| cursor.last));
+        let mut rows =
+            if self.is_sorted { highest(rows, self.size + 1) } else { rows.take(self.size + 1).collect() };
+        let is_more = rows.len() > self.size;
+        rows.truncate(self.size);
+
+        let mut warnings = completeness::warnings(selection, view, accounts, self.cursor.is_none());
+        if !quorum {
+            warnings.push("The node has no quorum, so rows may be missing or out of date.".to_owned());
+        }
+        let can_be_complete = selection.periods.can_be_complete();
+        let complete = can_be_complete
+            && warnings.is_empty()
+            && !(self.is_sorted && is_more)
+            && self.cursor.is_none_or(|cursor| !cursor.is_incomplete)
+            && rows.iter().all(|row| row.is_final && !row.has_gap);
+        let last = rows.last().filter(|_| is_more && !self.is_sorted);
+        let is_incomplete = can_be_complete && !complete;
+        let next = last.map(|row| Cursor { last: row.id, now: selection.now, is_incomplete }.to_string());
+        let usage = rows.iter().map(|row| public_row(view, accounts, row)).collect();
+        UsageList { usage, next, quorum, complete, warnings, shadow: Vec::new() }
+    }
+}
+
+/// The `count` rows with the highest bills, highest first.
+fn highest(rows: impl Iterator<Item = accounts::UsageRow>, count: usize) -> Vec<accounts::UsageRow> {
+    let mut highest = BTreeMap::new();
+    for row in rows {
+        highest.insert((Reverse(row.used.saturating_add(row.overage)), row.id), row);
+        if highest.len() > count {
+            highest.pop_last();
+        }
+    }
+    highest.into_values().collect()
 }
 
 fn public_row(view: &View, accounts: &Accounts, row: &accounts::UsageRow) -> UsageRow {
@@ -84,7 +141,7 @@ fn public_row(view: &View, accounts: &Accounts, row: &accounts::UsageRow) -> Usa
 
 struct Selection {
     tenant: Option<TenantId>,
-    quota: Option<QuotaName>,
+    quotas: BTreeMap<LimitId, Arc<Quota>>,
     periods: Periods,
     now: Minute,
 }
@@ -97,9 +154,9 @@ impl Selection {
         accounts: &'a Accounts,
         after: Option<AccountId>,
     ) -> Box<dyn Iterator<Item = accounts::UsageRow> + 'a> {
-        let mut is_selected = self.filter(accounts);
+        let is_selected = move |id| self.includes(accounts, id);
         let Some(tenant) = &self.tenant else { return Box::new(accounts.usage_where(after, is_selected)) };
-        let hash = tenant_hash(&view.secret.as_deref().copied().unwrap_or_default(), tenant.as_str());
+        let hash = hash_of(view, tenant);
 
         // The tenant's current accounts come first, whether or not they exist yet.
         let mut current = current_accounts(view, accounts, hash);
@@ -117,21 +174,11 @@ impl Selection {
         Box::new(first.chain(stored.filter(move |row| is_selected(row.id) && !current.contains(&row.id))))
     }
 
-    /// Evaluates each combination of quota and period once.
-    fn filter<'a>(&'a self, accounts: &'a Accounts) -> impl FnMut(AccountId) -> bool + 'a {
-        let quotas: BTreeMap<LimitId, &Arc<Quota>> = accounts.quotas().collect();
-        let mut results = BTreeMap::<(LimitId, PeriodId), bool>::new();
-        move |AccountId { key, period }| {
-            let is_selected = |quota: &&Arc<Quota>| {
-                self.quota.as_ref().is_none_or(|name| *name == quota.name)
-                    && quota.period.is_some_and(|kind| {
-                        self.periods.include(period.to_period(kind), &quota.time_zone, self.now)
-                    })
-            };
-            *results
-                .entry((key.limit, period))
-                .or_insert_with(|| quotas.get(&key.limit).is_some_and(is_selected))
-        }
+    fn includes(&self, accounts: &Accounts, id: AccountId) -> bool {
+        let Some(quota) = self.quotas.get(&id.key.limit) else { return false };
+        let Some(kind) = quota.period else { return false };
+        let period = accounts.bounds(id).to_period(kind);
+        self.periods.include(period, &quota.time_zone, self.now, || scheduled_end_of_next(accounts, id))
     }
 }
 

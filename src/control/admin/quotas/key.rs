@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
+use config::ids::QuotaName;
 use config::quota::{KeyPart, Quota};
 use state::accounts::Label;
 use state::ids::Key;
@@ -22,8 +23,13 @@ pub fn resolve(
     if quota.key.iter().any(KeyPart::is_client_controlled) {
         return Err(KeyError::Unsupported);
     }
+    let overflows_into_it = |name: &QuotaName| {
+        configuration.quotas.iter().any(|it| it.name == *name && it.overflow.as_ref() == Some(&quota.name))
+    };
     let routes = || {
-        configuration.routes.iter().filter(|it| it.charges.iter().any(|charge| charge.quota == quota.name))
+        configuration.routes.iter().filter(|route| {
+            route.charges.iter().any(|charge| charge.quota == quota.name || overflows_into_it(&charge.quota))
+        })
     };
     if let Some(route) = given.route.as_deref().filter(|_| quota.key.contains(&KeyPart::Route))
         && routes().next().is_some()
@@ -58,7 +64,8 @@ upstreams: {a: {endpoints: ['http://127.0.0.1:1']}}
 issuers: {main: {issuer: main, audiences: [a], keys: [{kid: a, algorithm: HS256, secret: {file: a.secret}}]}}
 quotas:
   total: {key: all, limit: 9, period: month}
-  per-key: {key: [tenant, client, route], limit: 9, period: month}
+  per-key: {key: [tenant, client, route], limit: 9, period: month, overflow: credit}
+  credit: {key: [tenant, client, route], limit: 0, period: never}
   per-team: {key: [{claim: team}, client], limit: 9, period: month}
 routes:
   - {name: keys, match: {path: /keys}, upstream: a, access: {api_keys: true}, quotas: [total, per-key, per-team]}
@@ -91,6 +98,11 @@ routes:
             ("per-key", json!({"tenant": "acme", "route": "keys"}), "keyed by client, so"),
             (
                 "per-key",
+                json!({"tenant": "acme", "client": "ci", "route": "kyes"}),
+                "does not charge this quota",
+            ),
+            (
+                "credit",
                 json!({"tenant": "acme", "client": "ci", "route": "kyes"}),
                 "does not charge this quota",
             ),

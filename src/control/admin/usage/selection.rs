@@ -1,12 +1,16 @@
 //! Which periods a usage query selects, and where its next page starts. Pure.
 
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 
 use config::period::{BillingAnchor, Period, PeriodKind, TimeZone};
-use state::accounts::{AccountId, Minute};
+use state::accounts::{AccountId, Accounts, Minute};
 
-const HALF_A_DAY: Minute = 12 * 60;
+pub const DAY: Minute = 24 * 60;
+const HALF_A_DAY: Minute = DAY / 2;
+/// How many periods back the successor of a period is searched for. Only repeated changes of an anchor need more than one.
+const SUCCESSORS_MAX: u32 = 32;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadQuery {
@@ -17,6 +21,8 @@ pub enum BadQuery {
     Period(String),
     #[error("`after` must be the `next` of the previous page.")]
     Cursor,
+    #[error("`sort=usage` returns one page of one quota. Add `quota`, and leave out `after`.")]
+    Sort,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,8 +30,10 @@ pub enum Periods {
     Current,
     Previous,
     All,
-    /// Those whose name starts with this.
-    Named(String),
+    /// The only period of prepaid credit.
+    Never,
+    /// Those whose [`Period::id`] is in this range.
+    Named(Range<u32>),
 }
 
 impl FromStr for Periods {
@@ -36,39 +44,67 @@ impl FromStr for Periods {
             "current" => Ok(Self::Current),
             "previous" => Ok(Self::Previous),
             "all" => Ok(Self::All),
-            name if name == "never" || is_period_name(name) => Ok(Self::Named(name.to_owned())),
-            _ => Err(BadQuery::Period(text.to_owned())),
+            "never" => Ok(Self::Never),
+            name => names_within(name).map(Self::Named).ok_or_else(|| BadQuery::Period(text.to_owned())),
         }
     }
 }
 
-fn is_period_name(name: &str) -> bool {
-    let is_date = |date: &str| BillingAnchor::parse(date).is_ok();
-    let is_below = |digits: &str, end: &str| {
-        digits.len() == 2 && digits.bytes().all(|it| it.is_ascii_digit()) && digits < end
+/// The [`Period::id`]s within a year, a month, a date or a minute.
+fn names_within(name: &str) -> Option<Range<u32>> {
+    let (kind, first) = match name.len() {
+        4 => (PeriodKind::Year, format!("{name}-01-01T00:00Z")),
+        7 => (PeriodKind::Month, format!("{name}-01T00:00Z")),
+        10 => (PeriodKind::Day, format!("{name}T00:00Z")),
+        _ => (PeriodKind::Minute, name.to_owned()),
     };
-    match name.split_once('T') {
-        None => is_date(name) || is_date(&format!("{name}-01")),
-        Some((date, time)) => {
-            let time = time.strip_suffix('Z').and_then(|time| time.split_once(':'));
-            is_date(date) && time.is_some_and(|(hour, minute)| is_below(hour, "24") && is_below(minute, "60"))
-        }
-    }
+    let time = first.parse::<jiff::Timestamp>().ok()?;
+    let period = kind.at(Minute::try_from(time.as_second() / 60).ok()?, &TimeZone::default(), None);
+    period.to_string().starts_with(name).then_some(period.start..period.end)
 }
 
 impl Periods {
-    pub fn include(&self, period: Period, zone: &TimeZone, now: Minute) -> bool {
+    /// Whether the selected rows can all be final.
+    pub fn can_be_complete(&self) -> bool {
+        matches!(self, Self::Previous | Self::Named(_))
+    }
+
+    /// A month is the previous one for a regular month after its end, even if a change of the billing anchor has made its successor
+    /// shorter or longer. So a monthly export sees each period exactly once.
+    ///
+    /// - `scheduled_end`: see [`scheduled_end_of_next`].
+    pub fn include(
+        &self,
+        period: Period,
+        zone: &TimeZone,
+        now: Minute,
+        scheduled_end: impl FnOnce() -> Option<Minute>,
+    ) -> bool {
         match self {
             Self::Current => period.contains(now),
-            Self::Previous => period.end <= now && now < end_of_next(period, zone),
+            Self::Previous => {
+                let length_max = if period.kind == PeriodKind::Year { 368 * DAY } else { 33 * DAY };
+                now.checked_sub(period.end).is_some_and(|age| age < length_max) && {
+                    let scheduled_end = period.kind.uses_anchor().then(scheduled_end).flatten();
+                    now < scheduled_end.unwrap_or_else(|| end_of_next(period, zone))
+                }
+            }
             Self::All => true,
-            Self::Named(name) => period.to_string().starts_with(name),
+            Self::Never => period.kind == PeriodKind::Never,
+            Self::Named(names) => period.kind != PeriodKind::Never && names.contains(&period.id),
         }
     }
 }
 
-/// The end of the period that follows `period` under its own billing anchor. The tenant may have another anchor by now, and
-/// a monthly export must still see each period exactly once.
+/// When the period after an account's was due to end, before any change of the billing anchor moved that. `None` if the tenant's
+/// periods have no such successor, as after a change of the anchor before protocol 6.
+pub fn scheduled_end_of_next(accounts: &Accounts, id: AccountId) -> Option<Minute> {
+    let end = accounts.bounds(id).end()?;
+    let mut later = (0..SUCCESSORS_MAX).map_while(|back| accounts.period_of(id.key, back));
+    later.find(|period| period.start() <= end).filter(|period| period.start() == end)?.end()
+}
+
+/// The end of the period that follows `period`, under the billing anchor that its dates imply.
 fn end_of_next(period: Period, zone: &TimeZone) -> Minute {
     if !period.kind.uses_time_zone() {
         return period.kind.at(period.end, zone, None).end;
@@ -87,11 +123,13 @@ pub struct Cursor {
     pub last: AccountId,
     /// The calendar at the first page. `current` and `previous` keep their meaning if a period ends between two pages.
     pub now: Minute,
+    /// An earlier page of past periods was not complete.
+    pub is_incomplete: bool,
 }
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:08x}{}", self.now, self.last)
+        write!(f, "{:08x}{}{}", self.now, self.last, if self.is_incomplete { "i" } else { "" })
     }
 }
 
@@ -100,8 +138,13 @@ impl FromStr for Cursor {
 
     fn from_str(text: &str) -> Result<Self, BadQuery> {
         let parse = || {
-            let (now, last) = text.split_at_checked(8)?;
-            Some(Self { now: Minute::from_str_radix(now, 16).ok()?, last: last.parse().ok()? })
+            let marked = text.strip_suffix('i');
+            let (now, last) = marked.unwrap_or(text).split_at_checked(8)?;
+            Some(Self {
+                now: Minute::from_str_radix(now, 16).ok()?,
+                last: last.parse().ok()?,
+                is_incomplete: marked.is_some(),
+            })
         };
         parse().ok_or(BadQuery::Cursor)
     }
@@ -126,12 +169,14 @@ mod tests {
             (PeriodKind::Month, "2026-01-01"),
             (PeriodKind::Month, "2026-01-30"),
             (PeriodKind::Month, "2026-01-31"),
+            (PeriodKind::Year, "2024-03-31"),
         ] {
             let at = |minute| kind.at(minute, &zone, BillingAnchor::parse(anchor).ok());
             for period in (0..365).map(|number| at(day(number))) {
                 let next = at(period.end);
                 let times = [period.end - 1, period.end, next.end - 1, next.end];
-                let selected = |periods: Periods| times.map(|now| periods.include(period, &zone, now));
+                let selected =
+                    |periods: Periods| times.map(|now| periods.include(period, &zone, now, || None));
                 assert_eq!(selected(Periods::Previous), [false, true, true, false], "{kind} {period}");
                 assert_eq!(selected(Periods::Current), [true, false, false, false], "{kind} {period}");
             }
@@ -142,20 +187,33 @@ mod tests {
     fn a_name_selects_the_periods_that_start_within_it() {
         let zone = TimeZone::default();
         let hour = PeriodKind::Hour.at(day(30), &zone, None);
-        let selects = |name: &str| name.parse::<Periods>().map(|periods| periods.include(hour, &zone, 0));
-        for name in ["2026-01", "2026-01-31", "2026-01-31T12:00Z", "all"] {
+        let selects =
+            |name: &str| name.parse::<Periods>().map(|periods| periods.include(hour, &zone, 0, || None));
+        for name in ["2026", "2026-01", "2026-01-31", "2026-01-31T12:00Z", "all"] {
             assert_eq!(selects(name), Ok(true), "{name}");
         }
         assert_eq!([selects("2026-02"), selects("never")], [Ok(false), Ok(false)]);
-        for name in ["", "last", "2026", "2026-1", "2026-02-30", "2026-01-31T24:00Z", "2026-01-31T12"] {
+        for name in [
+            "",
+            "last",
+            "2026/01/31",
+            "2026-01-31 12:00Z",
+            "2026-1",
+            "2026-02-30",
+            "2026-01-31T24:00Z",
+            "2026-01-31T12",
+        ] {
             assert_eq!(selects(name), Err(BadQuery::Period(name.to_owned())));
         }
     }
 
     #[test]
     fn a_cursor_survives_its_string_form() {
-        let cursor = Cursor { last: "1f".repeat(32).parse().expect("an ID"), now: day(3) };
-        assert_eq!(cursor.to_string().parse(), Ok(cursor));
+        for (digits, is_incomplete) in [(64, false), (64, true), (65, false), (65, true)] {
+            let cursor =
+                Cursor { last: "8".repeat(digits).parse().expect("an ID"), now: day(3), is_incomplete };
+            assert_eq!(cursor.to_string().parse(), Ok(cursor));
+        }
         assert_eq!("ü".repeat(36).parse::<Cursor>(), Err(BadQuery::Cursor));
     }
 }
