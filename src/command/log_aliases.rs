@@ -20,6 +20,7 @@ const MOVED: &[(&str, &str)] = &[
     ("quorumgate::meter", "quorumgate_quota::meter"),
     ("quorumgate::metrics", "quorumgate_control::metrics"),
     ("quorumgate::monitor", "quorumgate_control::monitor"),
+    ("quorumgate::monitor::notify::thresholds", "quorumgate_control::monitor::notify::usage_events"),
     ("quorumgate::monitor::quorum_margin", "quorumgate_api::quorum_margin"),
     ("quorumgate::node", "quorumgate_node"),
     ("quorumgate::outbound", "quorumgate_io::outbound"),
@@ -154,6 +155,7 @@ mod tests {
     fn every_current_path_is_a_module() {
         for (_, new) in MOVED {
             let (package, module) = new.split_once("::").unwrap_or((new, "lib"));
+            let module = module.replace("::", "/");
             let folder = package.trim_start_matches("quorumgate_");
             let file = |parent| format!("{}/{parent}/{folder}/{module}.rs", env!("CARGO_MANIFEST_DIR"));
             assert!(

@@ -36,7 +36,7 @@ use world::World;
 pub use self::capacity::Capacity;
 pub use self::quotas::decisions;
 use self::registry::Scrape;
-pub use self::usage::PeriodTotals;
+pub use self::usage::{BillingDelays, PeriodTotals};
 
 /// The `Content-Type` of [`render`]'s output.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4";
@@ -57,6 +57,7 @@ pub struct Sources<'a> {
     /// Attempts to deliver a usage webhook: accepted, rejected and failed ones.
     pub usage_webhooks: [u64; 3],
     pub period_totals: Vec<PeriodTotals>,
+    pub billing_delays: BillingDelays,
     pub listener_certificates: Vec<ListenerCertificate>,
     pub machine: MachineStatus,
     pub capacities: Vec<Capacity>,
@@ -89,7 +90,7 @@ pub fn render(sources: &Sources<'_>) -> String {
         &sources.account_manager.stats(),
         &configuration.quotas,
     );
-    usage::collect(&mut scrape, &sources.period_totals);
+    usage::collect(&mut scrape, &sources.period_totals, sources.billing_delays);
     tenants::collect(&mut scrape, &sources.telemetry.recent_window(clock.wall()), sources.names_tenants);
     endpoints::collect(&mut scrape, sources.upstreams, clock.boot());
     capacity::collect(&mut scrape, &sources.capacities);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cluster::replica::PeerQuery;
 use control::monitor::Evaluator;
-use control::monitor::notify::{Receivers, ThresholdNotifier};
+use control::monitor::notify::{Receivers, UsageNotifier};
 use control::{admin, revisions};
 use router::message::caller::Proxies;
 use tokio::sync::{mpsc, watch};
@@ -100,7 +100,7 @@ pub fn certificate_reload(
 pub fn monitoring(services: &Services, receivers: Receivers, looks: mpsc::Receiver<PeerQuery>) -> Vec<Child> {
     let monitor = &services.admin.monitor;
     let evaluator = Evaluator::new(monitor.clone(), receivers.alerts, services.file.folder.clone());
-    let notifier = ThresholdNotifier::new(monitor.clone(), receivers.usage, services.file.folder.clone());
+    let notifier = UsageNotifier::new(monitor.clone(), receivers.usage, services.file.folder.clone());
     let mut jobs = vec![
         job("traffic-history", services.clone(), |services| {
             Box::pin(services.telemetry.history().sample_periodically(&services.telemetry, &services.world))

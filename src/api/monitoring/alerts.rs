@@ -103,6 +103,8 @@ pub enum AlertRule {
     UnconfirmedRevision,
     CalendarJump,
     CalendarAhead,
+    PeriodOpen,
+    UsageWebhooks,
     ClockSkew,
     DiskSlow,
     DiskSpace,

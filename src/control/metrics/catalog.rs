@@ -145,6 +145,10 @@ catalog! {
         QUOTA_PERIOD_KEYS: Gauge "quorumgate_quota_period_keys" ["quota", "state"]
             "Keys of a calendar quota with usage in their current periods, in the whole cluster."
             "`state` is `available` or `exhausted`. Updated like `quorumgate_quota_period_amount`.";
+        QUOTA_PERIOD_OPEN: Gauge "quorumgate_quota_period_open_seconds" ["cause"]
+            "Time since the end of the oldest quota period that is not final, in whole minutes."
+            "`cause` is `node` (a node has not reported the period) or `request` (a key has a request in \
+            progress). Updated like `quorumgate_quota_period_amount`.";
     }
 
     "Language models" {
@@ -287,6 +291,12 @@ catalog! {
         USAGE_WEBHOOKS: Counter "quorumgate_usage_webhooks_total" ["outcome"]
             "Attempts by this node to deliver a usage webhook."
             "`outcome` is `delivered`, `dropped` (the receiver rejected the content) or `failed` (it is retried).";
+        USAGE_WEBHOOKS_PENDING: Gauge "quorumgate_usage_webhooks_pending" []
+            "Usage webhooks that are due and not delivered, in the whole cluster."
+            "Updated at least once per minute.";
+        USAGE_WEBHOOKS_WAIT: Gauge "quorumgate_usage_webhooks_wait_seconds" []
+            "The longest time for which this node has seen a usage webhook pending."
+            "It times up to 1,024 keys at once, and starts again at 0 after a restart.";
     }
 
     "Process" {

@@ -1,5 +1,7 @@
 //! Metrics for the usage of calendar quotas in the whole cluster. No label identifies a tenant.
 
+use std::time::Duration;
+
 use config::amount::Unit;
 use config::ids::QuotaName;
 use config::quota::Quota;
@@ -41,12 +43,28 @@ impl PeriodTotals {
     }
 }
 
+/// How long usage has waited to reach the billing system.
+#[derive(Clone, Copy, Debug)]
+pub struct BillingDelays {
+    /// The time since the end of the oldest period that a node has not reported.
+    pub by_node: Duration,
+    /// The time since the end of the oldest period in which a request is still in progress.
+    pub by_request: Duration,
+    pub pending_webhooks: u64,
+    pub webhook_wait: Duration,
+}
+
 /// An amount in its unit. Sums can exceed the range of [`Unit::unscale`].
 pub(super) fn unscaled(unit: Unit, scaled: u128) -> f64 {
     scaled as f64 / if unit.is_money() { 1e9 } else { 1.0 }
 }
 
-pub(super) fn collect(scrape: &mut Scrape, totals: &[PeriodTotals]) {
+pub(super) fn collect(scrape: &mut Scrape, totals: &[PeriodTotals], delays: BillingDelays) {
+    let open = scrape.family(&catalog::QUOTA_PERIOD_OPEN);
+    open.add(&["node"], delays.by_node.as_secs());
+    open.add(&["request"], delays.by_request.as_secs());
+    scrape.set(&catalog::USAGE_WEBHOOKS_PENDING, delays.pending_webhooks);
+    scrape.set(&catalog::USAGE_WEBHOOKS_WAIT, delays.webhook_wait.as_secs());
     let amounts = scrape.family(&catalog::QUOTA_PERIOD_AMOUNT);
     for PeriodTotals { quota, unit, amounts: scaled, .. } in totals {
         for (part, scaled) in PARTS.into_iter().zip(scaled) {

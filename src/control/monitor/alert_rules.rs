@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::calendar::CalendarJump;
@@ -13,6 +14,7 @@ use api::quorum_margin;
 use config::node::Severity;
 use config::units::show_duration;
 
+use super::billing_backlog::BillingBacklog;
 use super::{calendar, capacity, certificates, machine, quota_usage};
 
 /// The error-rate alert fires above this percentage of 5xx responses.
@@ -64,6 +66,7 @@ pub struct ClusterSnapshot {
     pub slos: Option<Vec<SloStatus>>,
     pub pending_rollback: Option<PendingRollback>,
     pub calendar_jump: Option<CalendarJump>,
+    pub billing: Arc<BillingBacklog>,
 }
 
 /// Evaluates all rules. Returns the most severe alert first.
@@ -84,6 +87,7 @@ pub fn evaluate(snapshot: &ClusterSnapshot) -> Vec<Alert> {
     alerts.extend(snapshot.pending_rollback.map(unconfirmed_revision));
     alerts.extend(snapshot.calendar_jump.map(calendar::alert));
     alerts.extend(calendar::ahead_alert(nodes));
+    alerts.extend(snapshot.billing.alerts());
     alerts.extend(nodes.iter().flat_map(machine::alerts));
     alerts.sort_by_key(|alert| Reverse(alert.severity));
     alerts
@@ -387,7 +391,7 @@ mod tests {
             quota_usage: vec![usage("acme", 130), usage("busy", 80)],
             slos: None,
             pending_rollback: Some(PendingRollback { since: 4, back_to: 3 }),
-            calendar_jump: None,
+            ..ClusterSnapshot::default()
         };
         let expected = [
             "Warning node-silent/node-2",

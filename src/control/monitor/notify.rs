@@ -1,4 +1,4 @@
-//! Sends alerts to webhook receivers, when they fire and when they are resolved, and usage webhooks ([`ThresholdNotifier`]).
+//! Sends alerts to webhook receivers, when they fire and when they are resolved, and usage webhooks ([`UsageNotifier`]).
 //!
 //! Each receiver has its own queue and its own delivery loop, so a slow one delays neither the others nor the monitor that
 //! evaluates the rules. Messages are signed according to Standard Webhooks.
@@ -6,7 +6,7 @@
 mod outbox;
 mod payload;
 mod queue;
-mod thresholds;
+mod usage_events;
 mod webhook;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,7 +20,7 @@ use world::World;
 use self::outbox::{Delivery, Message};
 pub(super) use self::queue::Evaluation;
 use self::queue::Queue;
-pub use self::thresholds::ThresholdNotifier;
+pub use self::usage_events::UsageNotifier;
 pub use self::webhook::{ReceiverError, Webhook};
 
 /// Alerts that this process has dropped, over all receivers.

@@ -58,6 +58,7 @@ impl Monitor {
             quota_usage: quota_usage::merge(usage),
             slos: view.configuration.as_ref().map(|config| slo::statuses(config, &slo_counts)),
             pending_rollback: pending_rollback(&view),
+            billing: self.usage_samples.backlog(),
             calendar_jump: calendar::recent_jump(&self.node.replica.accounts().borrow()),
         };
         let alerts: Vec<_> =
@@ -67,7 +68,9 @@ impl Monitor {
         near_limits.retain(|usage| tenant.is_none_or(|tenant| *tenant == usage.tenant));
         let requests = match tenant {
             Some(_) => {
-                self.failed_requests(RequestsQuery { tenant: tenant.cloned(), reason: None }).await.requests
+                self.failed_requests(RequestsQuery { tenant: tenant.cloned(), ..RequestsQuery::default() })
+                    .await
+                    .requests
             }
             None => requests::newest(failed_requests),
         };
@@ -146,6 +149,7 @@ impl Monitor {
             quota_usage: quota_usage::merge(usage),
             slos: view.configuration.as_ref().map(|config| slo::statuses(config, &slo_counts)),
             pending_rollback: pending_rollback(&view),
+            billing: self.usage_samples.backlog(),
             calendar_jump: calendar::recent_jump(&self.node.replica.accounts().borrow()),
         }
     }

@@ -15,6 +15,7 @@ use state::ids::LimitId;
 use world::UnixMs;
 
 use super::Monitor;
+use super::billing_backlog::BillingBacklog;
 use super::fan_out::MonitorQuery;
 use crate::metrics::PeriodTotals;
 
@@ -33,6 +34,7 @@ pub(super) type Curve = Vec<(u64, u64)>;
 pub(super) struct UsageSamples {
     curves: Mutex<BTreeMap<AccountId, Curve>>,
     totals: Mutex<Vec<PeriodTotals>>,
+    backlog: Mutex<Arc<BillingBacklog>>,
 }
 
 impl UsageSamples {
@@ -45,14 +47,17 @@ impl UsageSamples {
         self.totals.lock().clone()
     }
 
+    pub(super) fn backlog(&self) -> Arc<BillingBacklog> {
+        self.backlog.lock().clone()
+    }
+
     /// Visits all accounts. `active` are the calendar quotas of the configuration.
     fn sample(&self, accounts: &Accounts, active: &[LimitId], now: UnixMs) {
-        let minute = accounts.calendar().unwrap_or(0);
         let curves_max = CURVES_MAX / active.len().max(1);
         let quotas = accounts.quotas().filter(|(id, _)| active.contains(id));
         let mut quotas: BTreeMap<_, _> =
             quotas.map(|(id, quota)| (id, (PeriodTotals::new(quota), BinaryHeap::new()))).collect();
-        for row in accounts.usage_where(None, |id| !id.period.has_ended_by(minute)) {
+        for row in accounts.usage_where(None, |id| !accounts.has_ended(id)) {
             let Some((totals, highest)) = quotas.get_mut(&row.id.key.limit) else { continue };
             totals.add(&row);
             highest.push(Reverse((billed(&row), row.id)));
@@ -98,15 +103,20 @@ impl Monitor {
             if accounts.calendar().is_none() {
                 continue;
             }
-            let configuration = self.node.replica.view().configuration.clone().unwrap_or_default();
+            let view = self.node.replica.view();
+            let configuration = view.configuration.clone().unwrap_or_default();
             let calendar_quotas = configuration.quotas.iter().filter(|quota| quota.period.is_some());
             let active: Vec<_> = calendar_quotas.map(state::key::limit_id).collect();
             let monitor = Arc::clone(self);
             let now = world.clock.wall();
-            world
-                .domains
-                .blocking(Box::new(move || monitor.usage_samples.sample(&accounts, &active, now)))
-                .await;
+            let boot = world.clock.boot();
+            let sample = move || {
+                let samples = &monitor.usage_samples;
+                samples.sample(&accounts, &active, now);
+                let backlog = samples.backlog().next(&view, &accounts, boot);
+                *samples.backlog.lock() = Arc::new(backlog);
+            };
+            world.domains.blocking(Box::new(sample)).await;
         }
     }
 
@@ -126,7 +136,7 @@ impl Monitor {
 }
 
 fn series(row: &UsageRow, samples: &[(u64, u64)], now: UnixMs) -> UsageSeries {
-    let period = row.id.period;
+    let period = row.bounds;
     let start = period.end().map(|_| (u64::from(period.start()) * 60_000, 0));
     let earlier = start.into_iter().chain(samples.iter().copied()).filter(|(at_ms, _)| *at_ms < now.0);
     let points = earlier.chain([(now.0, billed(row))]);

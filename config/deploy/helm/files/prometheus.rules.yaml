@@ -178,6 +178,22 @@ groups:
           summary: The receiver of usage webhooks is not accepting them
           description: Customers are not notified of their usage. The leader's log has the receiver's response.
 
+      - alert: QuorumgateUsageWebhooksUndelivered
+        expr: max by (cluster) (quorumgate_usage_webhooks_wait_seconds) >= 600
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "A usage webhook has been pending for {{ $value | humanizeDuration }}"
+          description: Check that every node has a `usage_webhook`. The leader's log has the receiver's response.
+
+      - alert: QuorumgatePeriodOpen
+        expr: max by (cluster, cause) (quorumgate_quota_period_open_seconds) >= 600
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "A quota period that ended {{ $value | humanizeDuration }} ago still waits for a {{ $labels.cause }}"
+          description: Its bills are not final. `quorumgate usage --period all` names the node or the key, and what to do.
+
       - alert: QuorumgateCostUnknown
         expr: sum by (cluster, quota, reason) (increase(quorumgate_quota_cost_errors_total[15m])) >= 10
         labels: {severity: warning}
