@@ -1,4 +1,4 @@
-//! `/v1/operators` and `/v1/audit`: role-based access control (RBAC) of the admin API, and its audit trail.
+//! `/v1/operators`, `/v1/whoami` and `/v1/audit`: role-based access control (RBAC) of the admin API, and its audit trail.
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
@@ -20,6 +20,12 @@ pub const ADD_OPERATOR: Operation<NoQuery, AddOperatorRequest, OperatorAdded> = 
 
 pub const REMOVE_OPERATOR: Operation<NoQuery, EmptyBody, OperatorRemoved> =
     Operation::delete("removeOperator", "/v1/operators/{name}", "Remove an operator.");
+
+pub const WHOAMI: Operation<NoQuery, EmptyBody, CurrentOperator> = Operation::get(
+    "getCurrentOperator",
+    "/v1/whoami",
+    "Get the caller's name, role and permitted operations.",
+);
 
 pub const LIST_AUDIT_ENTRIES: Operation<NoQuery, EmptyBody, AuditTrail> =
     Operation::get("listAuditEntries", "/v1/audit", "List recent change requests, including rejected ones.");
@@ -79,6 +85,22 @@ pub struct OperatorRemoved {
 pub struct OperatorList {
     /// Sorted by name.
     pub operators: Vec<OperatorInfo>,
+}
+
+/// The operator who sent the request.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct CurrentOperator {
+    /// The name in the audit trail.
+    pub name: String,
+    #[schemars(schema_with = "role_schema")]
+    pub role: Role,
+    /// The team to which changes are restricted.
+    pub team: Option<String>,
+    /// Whether this node is a non-voter, which accepts no changes.
+    pub non_voter: bool,
+    /// The `operationId` of each operation that the caller may send to this node.
+    pub operations: Vec<String>,
 }
 
 /// An operator, without the token. Times are in Unix milliseconds.

@@ -11,6 +11,23 @@ pub const ROUTES: Operation<NoQuery, EmptyBody, RouteList> = Operation::get(
     "List routes with their traffic, errors and latency of the last 5 to 10 minutes, over all nodes.",
 );
 
+pub const GET_ROUTE: Operation<NoQuery, EmptyBody, RouteDetails> = Operation::get(
+    "getRoute",
+    "/v1/routes/{name}",
+    "Get the configuration and the recent traffic of one route.",
+);
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct RouteDetails {
+    /// Of the last 5 to 10 minutes, over all nodes.
+    pub traffic: RouteTraffic,
+    /// The route with its upstreams and quotas, as YAML without default values.
+    pub configuration: String,
+    /// Nodes that did not respond.
+    pub unreachable: Vec<String>,
+}
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RouteList {

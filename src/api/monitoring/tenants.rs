@@ -1,16 +1,35 @@
-//! Tenant search, and the tenants that quotas in shadow mode would have rejected.
+//! Tenant search, plans, and the tenants that quotas in shadow mode would have rejected.
+
+use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::TenantRequests;
-use crate::{EmptyBody, Operation, PageSize};
+use super::{QuotaLimit, TenantRequests};
+use crate::{EmptyBody, NoQuery, Operation, PageSize};
 
 pub const SEARCH_TENANTS: Operation<TenantSearchQuery, EmptyBody, TenantMatches> = Operation::get(
     "searchTenants",
     "/v1/search/tenants",
     "Find tenants by the start of their ID, in tenant records, the configuration, API keys, usage and recent traffic.",
 );
+
+pub const LIST_PLANS: Operation<NoQuery, EmptyBody, PlanList> =
+    Operation::get("listPlans", "/v1/plans", "List the plans of the gateway configuration.");
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct PlanList {
+    pub plans: Vec<PlanInfo>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct PlanInfo {
+    pub name: String,
+    /// Limits by quota name. Other quotas keep their default limit.
+    pub limits: BTreeMap<String, QuotaLimit>,
+}
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

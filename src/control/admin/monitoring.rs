@@ -24,6 +24,8 @@ pub(super) fn routes() -> Vec<Route> {
         route(&monitoring::FAILED_REQUESTS, requests::list),
         route(&monitoring::EXPLAIN, requests::explain),
         route(&monitoring::ROUTES, traffic::routes),
+        route(&monitoring::GET_ROUTE, traffic::route),
+        route(&monitoring::LIST_PLANS, traffic::plans),
         route(&monitoring::SEARCH_TENANTS, traffic::search_tenants),
         route(&monitoring::VERSIONS, versions::list),
         route(&monitoring::UPSTREAMS, upstreams::list),

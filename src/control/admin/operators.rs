@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use api::operators::{AddOperatorRequest, OperatorAdded, OperatorInfo, OperatorList, OperatorRemoved, Role};
+use api::operators::{
+    AddOperatorRequest, CurrentOperator, OperatorAdded, OperatorInfo, OperatorList, OperatorRemoved, Role,
+};
 use auth::api_key;
 use axum::Json;
 use axum::extract::{Path, State};
@@ -10,10 +12,10 @@ use config::ids::{IssuerName, TeamName};
 use state::keyring::operators::{ExternalCredential, Operator, OperatorChange, OperatorName};
 use state::view::{UPGRADE_ALL, View};
 
-use super::access::{authentication, credentials};
+use super::access::{Principal, authentication, credentials};
 use super::extract::{JsonBody, later, optional_duration};
 use super::rejection::AdminRejection;
-use super::{AdminState, time};
+use super::{AdminState, routes, time};
 
 const IF_UNKNOWN: &str = "Check the result with `quorumgate operator list`.";
 
@@ -114,6 +116,19 @@ async fn commit(admin: &AdminState, change: OperatorChange) -> Result<Vec<String
     let change = change.for_protocol(admin.replica.view().protocol);
     let applied = admin.replica.change_keyring(change).await;
     Ok(applied.map_err(|error| AdminRejection::proposal(&error, IF_UNKNOWN))?.unconfirmed)
+}
+
+pub async fn whoami(State(admin): State<Arc<AdminState>>, principal: Principal) -> Json<CurrentOperator> {
+    let non_voter = admin.replica.is_non_voter();
+    let operations = routes::all()
+        .into_iter()
+        .map(|route| route.description)
+        .filter(|it| !non_voter || it.method.is_safe())
+        .filter(|it| authentication::is_permitted(&principal, it.method, it.path))
+        .map(|it| it.id.to_owned())
+        .collect();
+    let Principal { name, team, role } = principal;
+    Json(CurrentOperator { name, role, team: team.map(|team| team.to_string()), non_voter, operations })
 }
 
 pub async fn list(State(admin): State<Arc<AdminState>>) -> Json<OperatorList> {

@@ -1,15 +1,33 @@
-//! `/v1/routes` and `/v1/search/tenants`: the lists from which the console's pages start.
+//! `/v1/routes`, `/v1/plans` and `/v1/search/tenants`: the lists from which the console's pages start.
 
 use std::sync::Arc;
 
-use api::monitoring::{RouteList, TenantMatches, TenantSearchQuery};
+use api::monitoring::{PlanInfo, PlanList, RouteDetails, RouteList, TenantMatches, TenantSearchQuery};
 use axum::Json;
-use axum::extract::{Query, State};
+use axum::extract::{Path, Query, State};
 
 use super::AdminState;
+use super::rejection::AdminRejection;
 
 pub async fn routes(State(state): State<Arc<AdminState>>) -> Json<RouteList> {
     Json(state.monitor.routes().await)
+}
+
+pub async fn route(
+    State(state): State<Arc<AdminState>>,
+    Path(name): Path<String>,
+) -> Result<Json<RouteDetails>, AdminRejection> {
+    let unknown = || AdminRejection::not_found(format!("Route {name:?} is not in the active configuration."));
+    state.monitor.route(&name).await.map(Json).ok_or_else(unknown)
+}
+
+pub async fn plans(State(state): State<Arc<AdminState>>) -> Json<PlanList> {
+    let configuration = state.replica.view().configuration.clone().unwrap_or_default();
+    let plans = configuration.plans.iter().map(|plan| PlanInfo {
+        name: plan.name.to_string(),
+        limits: plan.limits.iter().map(|(quota, limit)| (quota.to_string(), (*limit).into())).collect(),
+    });
+    Json(PlanList { plans: plans.collect() })
 }
 
 pub async fn search_tenants(

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use api::monitoring::{RequestsQuery, StatusFilter};
 use auth::login::RenewalRequest;
 use bytes::Bytes;
 use cluster::replica::{PeerQuery, PeerQueryError};
 use config::identity::SecretSource;
-use config::ids::TenantId;
+use config::ids::{RouteName, TenantId};
 use router::FindRoute;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -24,7 +25,14 @@ pub enum MonitorQuery {
     Request(u128),
     /// Returns a list of request records.
     #[serde(rename = "bad-requests")]
-    FailedRequests { tenant: Option<TenantId>, reason: Option<String> },
+    FailedRequests {
+        tenant: Option<TenantId>,
+        reason: Option<String>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        route: Option<RouteName>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        status: Option<StatusFilter>,
+    },
     /// Returns an `OverviewReport`.
     Overview,
     /// Returns an `AlertReport`.
@@ -94,8 +102,8 @@ impl Monitor {
     async fn respond(&self, query: MonitorQuery) -> Bytes {
         match query {
             MonitorQuery::Request(id) => encode(&self.local_request(id)),
-            MonitorQuery::FailedRequests { tenant, reason } => {
-                encode(&self.local_failed_requests(tenant.as_ref(), reason.as_deref()))
+            MonitorQuery::FailedRequests { tenant, reason, route, status } => {
+                encode(&self.local_failed_requests(&RequestsQuery { tenant, reason, route, status }))
             }
             MonitorQuery::Overview => encode(&self.overview_report()),
             MonitorQuery::AlertReport => encode(&self.alert_report()),
@@ -125,7 +133,7 @@ mod tests {
         for (query, json) in [
             (MonitorQuery::Request(7), r#"{"request":7}"#),
             (
-                MonitorQuery::FailedRequests { tenant: None, reason: None },
+                MonitorQuery::FailedRequests { tenant: None, reason: None, route: None, status: None },
                 r#"{"bad-requests":{"tenant":null,"reason":null}}"#,
             ),
             (MonitorQuery::Overview, r#""overview""#),

@@ -2,8 +2,8 @@
 
 use api::cluster::{Health, QuotaDecisions, RaftRole};
 use api::monitoring::{
-    EndpointState, EndpointStatus, FailingComponent, NodeState, RequestRecord, TenantQuotaUsage,
-    TenantRequests, TopTenants, TrafficPoint, UpstreamStatus,
+    EndpointState, EndpointStatus, FailingComponent, NodeState, RequestRecord, RequestsQuery,
+    TenantQuotaUsage, TenantRequests, TopTenants, TrafficPoint, UpstreamStatus,
 };
 use cluster::replica::Quorum;
 use config::ids::TenantId;
@@ -69,7 +69,7 @@ impl Monitor {
             recent,
             fine,
             coarse,
-            failed_requests: telemetry.failed_requests(&|_, _| true, FAILED_REQUESTS_MAX),
+            failed_requests: telemetry.failed_requests(&RequestsQuery::default(), FAILED_REQUESTS_MAX),
             upstreams: self.upstreams(),
             quotas: self.quota_decisions(),
             slo_counts: telemetry.slo_windows(),

@@ -3,7 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use api::monitoring::{RouteList, RouteTraffic};
+use api::monitoring::{RouteDetails, RouteList, RouteTraffic};
+use config::gateway::GatewayConfiguration;
 use config::ids::RouteName;
 use config::route::Route;
 use telemetry::top_tenants::Window;
@@ -23,6 +24,32 @@ impl Monitor {
             routes: list(&configuration.routes, &window),
             unreachable,
         }
+    }
+
+    /// `None` if the active configuration has no such route.
+    pub async fn route(&self, name: &str) -> Option<RouteDetails> {
+        let active = self.node.replica.view().configuration.clone()?;
+        let route = active.routes.iter().find(|route| route.name.as_str() == name)?;
+        let configuration = config::export::to_yaml(&excerpt(&active, route));
+        let (window, unreachable) = self.cluster_window().await;
+        Some(RouteDetails {
+            traffic: traffic(&Some(route.name.clone()), Some(route), &window),
+            configuration,
+            unreachable,
+        })
+    }
+}
+
+/// One route, with the upstreams and quotas that it uses.
+fn excerpt(active: &GatewayConfiguration, route: &Route) -> GatewayConfiguration {
+    let upstreams = Vec::from_iter(route.upstreams());
+    let charged = route.charges.iter().filter_map(|charge| active.quota(charge.quota.as_str()));
+    let quotas: Vec<_> = charged.flat_map(|quota| quota.overflow.iter().chain([&quota.name])).collect();
+    GatewayConfiguration {
+        routes: vec![route.clone()],
+        upstreams: active.upstreams.iter().filter(|it| upstreams.contains(&&it.name)).cloned().collect(),
+        quotas: active.quotas.iter().filter(|it| quotas.contains(&&it.name)).cloned().collect(),
+        ..GatewayConfiguration::default()
     }
 }
 
@@ -67,6 +94,25 @@ mod tests {
     use world::UnixMs;
 
     use super::*;
+
+    #[test]
+    fn an_excerpt_has_only_what_the_route_uses() {
+        let yaml = "
+upstreams: {shop: {endpoints: ['http://127.0.0.1:1']}, other: {endpoints: ['http://127.0.0.1:2']}}
+quotas:
+  monthly: {key: tenant, limit: 10, period: month, overflow: credit}
+  credit: {key: tenant, limit: 0, period: never}
+  other: {key: address, limit: 5/s}
+routes:
+  - {name: orders, match: {path: /orders}, upstream: shop, access: {api_keys: true}, quotas: [monthly]}
+  - {name: other, match: {path: /other}, upstream: other, access: public, quotas: [other]}";
+        let active = config::gateway::parse(yaml).expect("a valid configuration").value;
+
+        let yaml = config::export::to_yaml(&excerpt(&active, &active.routes[0]));
+
+        assert!(yaml.contains("/orders") && !yaml.contains("other"), "{yaml}");
+        assert!(config::gateway::parse(&yaml).is_ok(), "{yaml}");
+    }
 
     #[test]
     fn routes_are_listed_busiest_first_with_and_without_traffic() {

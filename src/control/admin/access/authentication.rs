@@ -158,6 +158,11 @@ async fn authenticate(
     Ok(Principal { name, team: operator.team.clone(), role: operator.role })
 }
 
+/// Whether the role and the team of `principal` permit a request. Its handler may still reject the body.
+pub fn is_permitted(principal: &Principal, method: &Method, path: &str) -> bool {
+    check_role(principal, method, path).is_ok()
+}
+
 fn check_role(principal: &Principal, method: &Method, path: &str) -> Result<(), Forbidden> {
     let required = required_role(method, path);
     if principal.role < required {
