@@ -2,6 +2,9 @@
 
 import { at } from "./dom.js";
 
+const TIMEOUT_MS = 60_000;
+const PAGES_MAX = 10;
+
 /**
  * @param {string} path
  * @param {{method?: string, signal?: AbortSignal, body?: object}} options
@@ -10,8 +13,14 @@ export async function send(path, { method = "GET", signal, body } = {}) {
   const headers = new Headers(body && { "content-type": "application/json" });
   const token = sessionStorage.getItem("token");
   if (token) headers.set("authorization", `Bearer ${token}`);
-  const response = await fetch(path, { method, signal, headers, body: body && JSON.stringify(body) });
-  if (response.status === 401) {
+  // The name in the audit log, on the loopback listener.
+  else headers.set("quorumgate-by", "console");
+  const response = await fetch(path, { method, signal, headers, body: body && JSON.stringify(body) }).catch(() => {
+    throw new Error(method === "GET" ? "The node did not respond" : "The node did not respond. The change may or may not have been made.");
+  });
+  // A late response to a request with another token must not undo a login.
+  if (response.status === 401 && token === sessionStorage.getItem("token")) {
+    if (token) at("login-error").textContent = "The token is not valid, or has expired.";
     sessionStorage.removeItem("token");
     at("login").hidden = false;
     at("board").hidden = true;
@@ -21,8 +30,57 @@ export async function send(path, { method = "GET", signal, body } = {}) {
   return response;
 }
 
-/** @type {(path: string, method?: string, body?: object) => Promise<any>} */
-export const call = async (path, method, body) => (await send(path, { method, body })).json();
+/**
+ * @param {string} path
+ * @param {string} [method]
+ * @param {object} [body]
+ */
+export async function call(path, method, body) {
+  const timeout = new AbortController();
+  const timer = setTimeout(() => timeout.abort(), TIMEOUT_MS);
+  try {
+    return await (await send(path, { method, body, signal: timeout.signal })).json();
+  } finally {
+    clearTimeout(timer);
+  }
+}
+
+/**
+ * @template Row
+ * @typedef {{rows: Row[], warnings: string[], complete: boolean}} List
+ */
+
+/**
+ * Reads the pages of a list of usage or grants. If rows may be missing, there is a warning.
+ * @param {string} path With a query.
+ * @param {string} field The field that holds the rows.
+ * @returns {Promise<List<any>>}
+ */
+export async function listAll(path, field) {
+  const pages = [];
+  let next = "";
+  do {
+    pages.push(await call(next ? path + url`&after=${next}` : path));
+    next = pages[pages.length - 1].next;
+  } while (next && pages.length < PAGES_MAX);
+  const rows = pages.flatMap((page) => page[field]);
+  const warnings = new Set(pages.flatMap((page) => page.warnings));
+  if (pages.some((page) => !page.quorum)) warnings.add("The node has no quorum, so rows may be missing or out of date.");
+  if (next) warnings.add(`Rows are missing, because the console reads only ${rows.length}. The CLI lists all rows.`);
+  return { rows, warnings: [...warnings], complete: !next && pages.every((page) => page.complete) };
+}
+
+/**
+ * A template tag that percent-encodes its values.
+ * @type {(parts: TemplateStringsArray, ...values: (string | number)[]) => string}
+ */
+export const url = (parts, ...values) => String.raw(parts, ...values.map(encodeURIComponent));
+
+/**
+ * A message of the API without its backticks.
+ * @param {string} message
+ */
+export const plain = (message) => message.replace(/`/g, "");
 
 /** @param {unknown} error */
-export const messageOf = (error) => (error instanceof Error ? error.message : `${error}`).replace(/`/g, "");
+export const messageOf = (error) => plain(error instanceof Error ? error.message : `${error}`);

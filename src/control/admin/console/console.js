@@ -1,9 +1,13 @@
 // The overview page and the health banner, from the events of /v1/overview/live.
 
-import { call, send } from "./api.js";
-import { legend, lineChart } from "./chart.js";
+import { action } from "./access.js";
+import { send } from "./api.js";
+import { lineChart, stackedChart } from "./chart.js";
 import { at, draw, make, mark, show, table, tenantLink } from "./dom.js";
-import { amount, clock, count, limit, plural, quotaLimit, rate, time, took, whole } from "./format.js";
+import { count, plural, quotaLimit, rate, time, took, whole } from "./format.js";
+import { explain, requestTable } from "./requests.js";
+import { compare } from "./rollback.js";
+import { updateQuotas } from "./tenants.js";
 
 const AGAIN_MS = 1000;
 const SILENT_MS = 15000;
@@ -50,31 +54,10 @@ function endpoints(all) {
 }
 
 function chart(shown) {
-  const [width, height, foot] = [at("traffic").clientWidth || 1100, 190, 18];
   if (shown.length < 2) return make("p", { class: "soft" }, "The first data points appear within 30 seconds.");
-  const sum = (point) => KINDS.reduce((sum, [kind]) => sum + point[kind], 0);
-  const most = Math.max(1, ...shown.map(sum));
-  const [from, until] = [shown[0].at_ms, shown.at(-1).at_ms];
-  const x = (ms) => ((ms - from) / (until - from)) * width;
-  const y = (value) => (height - foot) * (1 - value / (most * 1.05));
-  const below = shown.map(() => 0);
-  const areas = KINDS.map(([kind, , color]) => {
-    const lower = shown.map((point, place) => `${x(point.at_ms).toFixed(1)},${y(below[place]).toFixed(1)}`);
-    shown.forEach((point, place) => { below[place] += point[kind]; });
-    const upper = shown.map((point, place) => `${x(point.at_ms).toFixed(1)},${y(below[place]).toFixed(1)}`);
-    return draw("polygon", { points: [...lower, ...upper.reverse()].join(" "), class: color ?? kind });
-  });
-  const lines = [0.5, 1].map((part) => draw("line", { x1: 0, x2: width, y1: y(most * part), y2: y(most * part), class: "grid" }));
-  const values = [0.5, 1].map((part) => draw("text", { x: 4, y: y(most * part) + 13 }, rate(most * part)));
-  const times = [0, 1, 2].map((part) => {
-    const anchor = ["start", "middle", "end"][part];
-    return draw("text", { x: (width * part) / 2, y: height - 4, "text-anchor": anchor }, clock(from + ((until - from) * part) / 2));
-  });
-  const last = shown.at(-1);
-  const told = KINDS.map(([kind, name]) => `${rate(last[kind])} ${name}`).join(", ");
-  return make("div", {},
-    draw("svg", { viewBox: `0 0 ${width} ${height}`, role: "img", "aria-label": `Requests per second, currently ${told}` }, ...lines, ...areas, ...values, ...times),
-    legend(KINDS.map(([kind, name, color]) => ({ name, className: color ?? kind }))));
+  const lines = KINDS.map(([kind, name, color]) => ({ name, className: color ?? kind, points: shown.map((point) => [point.at_ms, point[kind]]) }));
+  const label = `Requests per second, currently ${lines.map((line) => `${rate(line.points.at(-1)[1])} ${line.name}`).join(", ")}`;
+  return stackedChart(lines, { label, width: at("traffic").clientWidth || 1100, from: shown[0].at_ms, until: shown.at(-1).at_ms });
 }
 
 function latencyChart(shown) {
@@ -82,7 +65,7 @@ function latencyChart(shown) {
   if (shown.length < 2 || !busy.length) return make("p", { class: "soft" }, "No recent requests.");
   const lines = PERCENTILES.map(([name, className]) => ({ name, className, points: busy.map((point) => [point.at_ms, point[`${name}_us`]]) }));
   const label = `Latency, currently ${lines.map((line) => `${line.name} ${took(line.points.at(-1)[1])}`).join(", ")}`;
-  return lineChart(lines, { label, width: at("latency").clientWidth || 1100, from: shown[0].at_ms, until: shown.at(-1).at_ms, value: took, time: clock });
+  return lineChart(lines, { label, width: at("latency").clientWidth || 1100, from: shown[0].at_ms, until: shown.at(-1).at_ms, value: took, stepMin: 1 });
 }
 
 // One entry per kind of problem, however many nodes or upstreams have it.
@@ -103,49 +86,6 @@ function tenants(caption, top, kind, without) {
     ["Share", bar],
     ["Requests", (it) => count(it.requests), "number"],
   ], top.tenants.slice(0, 10), without);
-}
-
-function explained(record) {
-  const lines = [
-    [`${record.method} request answered with ${record.status} by ${record.node}`, record.route && `; route ${record.route}, revision ${record.revision}`].filter(Boolean).join(""),
-    record.why,
-    ...record.limits.map((it) => `${it.quota}: ${limit(it.limit)}; ${plural(it.left, "token")} left, retry in ${took(it.retry_after_ms * 1000)}`),
-    record.shadow_rejections && `In shadow mode, would have been rejected by ${record.shadow_rejections.join(", ")}`,
-    ...(record.charges ?? []).map((it) => `${it.quota}: reserved ${amount(it.reserved)}, used ${amount(it.used)} ${it.unit}`),
-    record.upstream && `Sent to ${record.upstream} ${record.endpoint ?? ""}, ${plural(record.attempts, "attempt")}, waited ${took(record.upstream_us ?? 0)}`,
-    [`${time(record.ended_ms)}, from ${record.address}`, record.tenant && `tenant ${record.tenant}`, record.client && `client ${record.client}`].filter(Boolean).join(", "),
-    record.advice && `What to do: ${record.advice.replaceAll("`", "")}`,
-  ];
-  return make("div", { class: "explained" }, make("b", {}, record.reason ?? "Not rejected"),
-    ...lines.filter(Boolean).map((line) => make("div", {}, line)), make("code", {}, record.id));
-}
-
-async function explain(id) {
-  try {
-    at("explained").replaceChildren(explained(await call(`v1/requests/${encodeURIComponent(id.trim())}`)));
-  } catch (error) {
-    at("explained").replaceChildren(make("div", { class: "explained" }, error.message));
-  }
-}
-
-async function difference(revision) {
-  const place = at("difference");
-  try {
-    const plan = await call(`v1/document/rollback?revision=${revision}&dry_run=true`, "POST");
-    const lines = plan.changes.map((it) => make("div", {}, make("code", {}, it.path), `: ${it.before ?? "(unset)"} → ${it.after ?? "(unset)"}`));
-    const back = make("button", { click: async () => {
-      try {
-        const done = await call(`v1/document/rollback?revision=${revision}&expected=${plan.revision}`, "POST");
-        place.replaceChildren(make("div", { class: "explained" }, `Revision ${done.revision} is active`));
-      } catch (error) {
-        place.replaceChildren(make("div", { class: "explained" }, error.message));
-      }
-    } }, `Roll back to revision ${revision}`);
-    const title = plan.changed ? `Rolling back to revision ${revision} would change` : `Revision ${revision} is identical to the active configuration`;
-    place.replaceChildren(make("div", { class: "explained" }, make("b", {}, title), ...lines, plan.changed ? back : null));
-  } catch (error) {
-    place.replaceChildren(make("div", { class: "explained" }, error.message));
-  }
 }
 
 function render(all) {
@@ -200,14 +140,7 @@ function render(all) {
   const ago = all.from_ms ? `in the last ${Math.max(1, Math.round(wait))} min` : "yet";
   show("busiest", tenants("Top tenants", all.busiest, "bar", `No requests ${ago}.`));
   show("refused", tenants("Rate-limited tenants", all.most_refused, "bar hot", `No rate-limited requests ${ago}.`));
-  show("bad", table("Failed and rejected requests", [
-    ["Time", (it) => new Date(it.ended_ms).toLocaleTimeString("en-GB")],
-    ["Status", (it) => mark(`${it.status}`, it.status >= 500 ? "bad-text" : "care-text")],
-    ["Reason", (it) => it.reason ?? "upstream response"],
-    ["Route", (it) => it.route ?? "(none)", "name"],
-    ["Tenant", (it) => it.tenant && tenantLink(it.tenant), "name"],
-    ["Request", (it) => make("button", { class: "id", click: () => explain(it.id), "aria-label": `Explain request ${it.id}` }, "…" + it.id.slice(-12))],
-  ], all.requests.slice(0, 12), `No failed or rejected requests ${all.from_ms ? "recently" : "yet"}.`));
+  show("bad", requestTable(all.requests.slice(0, 12)));
 
   const state = (it) => {
     // A node that has not asked it yet knows nothing of it.
@@ -247,8 +180,8 @@ function render(all) {
     ["Revision", (it) => `${it.revision}`, "number"],
     ["Time", (it) => time(it.at_ms)],
     ["Author", (it) => it.by ?? "", "name"],
-    ["Message", (it) => it.message ?? "", "name"],
-    ["Rollback", (it) => (it.revision === all.revision ? "active" : make("button", { click: () => difference(it.revision) }, "Compare"))],
+    ["Message", (it) => it.message ?? "", "text"],
+    ["Rollback", (it) => (it.revision === all.revision ? "active" : action("rollBackConfig", "Compare", () => compare(it.revision), `revision ${it.revision}`))],
   ], all.revisions, "No configuration has been applied yet."));
 }
 
@@ -270,6 +203,7 @@ async function follow(signal) {
     const wasHidden = at("board").hidden;
     at("login").hidden = true;
     at("board").hidden = false;
+    updateQuotas(all.quotas);
     if (wasHidden) document.dispatchEvent(new Event("changed"));
     render(all);
     seen = Date.now();
@@ -297,11 +231,12 @@ at("login").addEventListener("submit", (event) => {
   event.preventDefault();
   sessionStorage.setItem("token", at("token").value.trim());
   at("token").value = "";
+  at("login-error").textContent = "";
   refresh();
 });
 at("find").addEventListener("submit", (event) => {
   event.preventDefault();
-  explain(at("id").value);
+  explain(at("id").value.trim());
 });
 at("long").addEventListener("change", refresh);
 document.addEventListener("visibilitychange", refresh);

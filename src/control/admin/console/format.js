@@ -1,6 +1,11 @@
-// Formats numbers, times and limits.
+// Formats numbers, times, limits and quota keys.
 
-/** @typedef {string | {rate?: string, at_most?: string, burst?: number}} Limit */
+/**
+ * @typedef {string | {rate?: string, at_most?: string, burst?: number, included?: string, up_to?: string}} Limit
+ * @typedef {{plan: string | null, limit: string, included: string | null}} Terms
+ * @typedef {Terms & {until: string, billed: string}} ReplacedTerms
+ * @typedef {{tenant?: string, client?: string, origin?: string, route?: string, claims?: Record<string, string>}} Key
+ */
 
 export const whole = new Intl.NumberFormat("en");
 
@@ -13,8 +18,12 @@ export const rate = (number) => (number > 0 && number < 10 ? number.toFixed(1) :
 /** @param {number | null} ms */
 export const time = (ms) => (ms ? new Date(ms).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" }) : "");
 
-/** @param {number} ms */
-export const clock = (ms) => new Date(ms).toLocaleTimeString("en-GB", { hour: "2-digit", minute: "2-digit" });
+/**
+ * With the time zone, because the browser's may differ from that of the billing period.
+ * @param {string} timestamp As in RFC 3339.
+ */
+export const moment = (timestamp) =>
+  new Date(timestamp).toLocaleString("en-GB", { day: "numeric", month: "short", year: "numeric", hour: "2-digit", minute: "2-digit", timeZoneName: "short" });
 
 /** @type {(number: number, word: string) => string} */
 export const plural = (number, word) => `${whole.format(number)} ${word}${number === 1 ? "" : "s"}`;
@@ -22,7 +31,7 @@ export const plural = (number, word) => `${whole.format(number)} ${word}${number
 /** @param {number} us */
 export function took(us) {
   if (us < 1000) return `${Math.round(us)} µs`;
-  return us < 1e6 ? `${(us / 1000).toFixed(us < 1e4 ? 1 : 0)} ms` : `${(us / 1e6).toFixed(1)} s`;
+  return us < 1e6 ? `${Number((us / 1000).toFixed(us < 1e4 ? 1 : 0))} ms` : `${Number((us / 1e6).toFixed(1))} s`;
 }
 
 /**
@@ -31,9 +40,13 @@ export function took(us) {
  */
 export const amount = (decimal) => decimal.replace(/^\d+(?=\.|$)/, (digits) => whole.format(BigInt(digits)));
 
+/** @param {string} decimal */
+export const nonZero = (decimal) => (Number(decimal) === 0 ? null : amount(decimal));
+
 /** @param {Limit} value */
 export function limit(value) {
   if (typeof value === "string") return amount(value);
+  if (value.included && value.up_to) return `${amount(value.included)} included, up to ${amount(value.up_to)}`;
   return [value.rate ?? value.at_most, value.burst ? `burst ${whole.format(value.burst)}` : null].filter(Boolean).join(", ");
 }
 
@@ -49,3 +62,22 @@ export function quotaLimit(value, quota) {
   if (quota.kind !== "calendar") return `${limit(value)}${unit && ` in${unit}`}`;
   return `${limit(value)}${unit}${quota.period === "never" ? " in total" : ` per ${quota.period}`}`;
 }
+
+/** @param {Terms} terms */
+export const termsLimit = (terms) => limit(terms.included ? { included: terms.included, up_to: terms.limit } : terms.limit);
+
+/** @param {ReplacedTerms} terms */
+export const replacedTerms = (terms) =>
+  `Until ${moment(terms.until)}: ${terms.plan ?? "no plan"} (${termsLimit(terms)}), ${amount(terms.billed)} billed by then`;
+
+/**
+ * The parts of a quota's key other than the tenant.
+ * @param {Key} key
+ */
+export function keyParts({ client, origin, route, claims = {} }) {
+  const parts = [["client", client && `${client} (${origin})`], ["route", route], ...Object.entries(claims)];
+  return parts.filter(([, value]) => value).map((part) => part.join(" "));
+}
+
+/** @param {{quota: string, key: Key}} row */
+export const keyLabel = ({ quota, key }) => [quota, ...keyParts(key)].join(", ");

@@ -1,109 +1,93 @@
-// Switches pages by the URL's fragment, and refreshes the routes, tenant search and tenant pages. console.js renders the overview.
+// Switches pages by the URL's fragment, which also holds their filters, and refreshes the open page. console.js renders the overview.
 
-import { call, messageOf } from "./api.js";
-import { at, input, make, show, table, tenantLink } from "./dom.js";
-import { count, plural, took } from "./format.js";
-import { loadTenant, openTenant } from "./tenant.js";
+import { loadOperator } from "./access.js";
+import { messageOf, url } from "./api.js";
+import { auditPage } from "./audit.js";
+import { at, input, make, show } from "./dom.js";
+import { requestsPage } from "./requests.js";
+import { routePage, routesPage } from "./routes.js";
+import { tenantPage } from "./tenant.js";
+import { tenantsPage } from "./tenants.js";
 
 const REFRESH_MS = 5000;
-const SEARCH_RESULTS = 50;
 
 /**
- * @typedef {object} Route
- * @property {string | null} route
- * @property {string | null} path
- * @property {string[]} upstreams
- * @property {string[]} quotas
- * @property {number} requests
- * @property {number} rate_limited
- * @property {number} rejected
- * @property {number} failed
- * @property {number} p50_us
- * @property {number} p99_us
+ * Loads the content of a page's elements, by their IDs. Each loads separately, so that one failure does not hide the others.
+ * @typedef {(id: string, filters: URLSearchParams) => Record<string, Promise<import("./dom.js").Child[]>>} Page
  */
 
-/** @typedef {() => void} Render */
+/** @type {Record<string, Page>} */
+const PAGES = { overview: () => ({}), routes: routesPage, route: routePage, tenants: tenantsPage, tenant: tenantPage, requests: requestsPage, audit: auditPage };
 
-/** @returns {Promise<Render>} */
-async function loadRoutes() {
-  /** @type {{routes: Route[], count: number, from_ms: number, at_ms: number, unreachable: string[]}} */
-  const list = await call("v1/routes");
-  const minutes = Math.max(1, Math.round((list.at_ms - list.from_ms) / 60000));
-  const summary = [
-    `${plural(list.count, "route")}${list.count > list.routes.length ? `, of which the busiest ${list.routes.length} are shown` : ""}.`,
-    list.from_ms ? `Traffic of the last ${minutes} min.` : "No recent traffic.",
-    list.unreachable.length ? `Without ${list.unreachable.join(", ")}, which did not respond.` : "",
-  ];
-  return () => show("route-list", make("p", { class: "soft" }, summary.join(" ")), table("Routes", [
-    ["Route", (it) => it.route ?? "(none)", "name"],
-    ["Requests", (it) => count(it.requests), "number"],
-    ["429", (it) => count(it.rate_limited), "number"],
-    ["Other 4xx", (it) => count(it.rejected), "number"],
-    ["5xx", (it) => make("span", { class: it.failed ? "bad-text" : "" }, count(it.failed)), "number"],
-    ["p50", (it) => (it.p50_us ? took(it.p50_us) : ""), "number"],
-    ["p99", (it) => (it.p99_us ? took(it.p99_us) : ""), "number"],
-    ["Path", (it) => it.path, "name"],
-    ["Upstreams", (it) => it.upstreams.join(", "), "name"],
-    ["Quotas", (it) => it.quotas.join(", "), "name"],
-  ], list.routes, "No routes are configured."));
-}
-
-/** @returns {Promise<Render>} */
-async function loadSearch() {
-  const prefix = input("search").value.trim();
-  /** @type {{tenants: {tenant: string, plan: string | null}[], is_more: boolean}} */
-  const found = await call(`v1/search/tenants?limit=${SEARCH_RESULTS}&prefix=${encodeURIComponent(prefix)}`);
-  return () => show("tenant-list",
-    table("Tenants", [["Tenant", (it) => tenantLink(it.tenant), "name"], ["Plan", (it) => it.plan ?? "default limits"]],
-      found.tenants, prefix ? `No tenant ID starts with "${prefix}".` : "No tenants are known yet."),
-    found.is_more ? make("p", { class: "soft" }, `These are the first ${SEARCH_RESULTS}. Search to see others.`) : "");
-}
-
-/** The page that the URL names, and its tenant if it has one. */
 function current() {
-  const [, section, id] = /^#\/(routes|tenants)(?:\/(.+))?$/.exec(location.hash) ?? [];
-  const tenant = id && new URLSearchParams(`id=${id.replace(/\+/g, "%2B").replace(/&/g, "%26")}`).get("id");
-  return { section: section ?? "overview", page: tenant ? "tenant" : section ?? "overview", tenant };
+  const [, section = "overview", encoded = "", query] = /^#\/(routes|tenants|requests|audit)(?:\/([^?]*))?(?:\?(.*))?$/.exec(location.hash) ?? [];
+  // Unlike decodeURIComponent, this accepts a stray percent sign.
+  const id = new URLSearchParams(`id=${encoded.replace(/\+/g, "%2B").replace(/&/g, "%26")}`).get("id") ?? "";
+  return { section, page: (id && { routes: "route", tenants: "tenant" }[section]) || section, id, filters: new URLSearchParams(query) };
 }
+
+/** @type {(parent: HTMLElement) => HTMLInputElement[]} */
+const filterFields = (parent) => Array.from(parent.querySelectorAll(".filters [name]"));
 
 let latest = 0;
 let timer = 0;
+/** @type {Set<string>} The IDs of the elements that the open page has filled. */
+const filled = new Set();
 
 async function refresh() {
   clearTimeout(timer);
   const number = ++latest;
-  const { page, tenant } = current();
-  const load = tenant ? () => loadTenant(tenant) : { routes: loadRoutes, tenants: loadSearch }[page];
-  let problem = "";
-  /** @type {Render | undefined} */
-  let render;
-  try {
-    if (!document.hidden && at("login").hidden) render = await load?.();
-  } catch (error) {
-    problem = messageOf(error);
-  }
   // A slow response must not overwrite the page that was opened meanwhile.
-  if (number !== latest) return;
-  render?.();
-  at("page-error").textContent = problem;
-  timer = setTimeout(refresh, REFRESH_MS);
+  const isLatest = () => number === latest;
+  const { page, id, filters } = current();
+  if (!document.hidden && at("login").hidden) {
+    const problem = await loadOperator().then(() => "", messageOf);
+    if (!isLatest()) return;
+    at("page-error").textContent = problem;
+    await Promise.all(Object.entries(problem ? {} : PAGES[page](id, filters)).map(async ([place, loading]) => {
+      const content = await loading.catch((error) => [make("p", { class: "bad-text", role: "alert" }, messageOf(error))]);
+      if (!isLatest()) return;
+      filled.add(place);
+      show(place, ...content);
+    }));
+  }
+  if (isLatest()) timer = setTimeout(refresh, REFRESH_MS);
 }
 
 function navigate() {
-  const { section, page, tenant } = current();
-  for (const name of ["overview", "routes", "tenants", "tenant"]) at(`${name}-page`).hidden = name !== page;
-  for (const name of ["overview", "routes", "tenants"]) at(`${name}-link`).setAttribute("aria-current", name === section ? "page" : "false");
-  if (tenant) openTenant(tenant);
+  const { section, page, id, filters } = current();
+  for (const name of Object.keys(PAGES)) {
+    at(`${name}-page`).hidden = name !== page;
+    document.getElementById(`${name}-link`)?.setAttribute("aria-current", name === section ? "page" : "false");
+  }
+  // The buttons of one tenant must never appear under the name of another.
+  for (const place of filled) at(place).replaceChildren();
+  filled.clear();
+  if (page !== section) at(`${page}-title`).textContent = id;
+  for (const field of filterFields(at(`${page}-page`))) field.value = filters.get(field.name) ?? "";
   refresh();
 }
 
-at("search").addEventListener("input", () => (current().page === "tenants" ? refresh() : (location.hash = "#/tenants")));
+/** @param {Event} event */
+function applyFilters(event) {
+  event.preventDefault();
+  const { section, page } = current();
+  const values = filterFields(at(`${page}-page`)).map((field) => [field.name, field.value.trim()]);
+  history.replaceState(null, "", `#/${section}?${new URLSearchParams(values.filter(([, value]) => value))}`);
+  refresh();
+}
+
+document.querySelectorAll(".filters").forEach((form) => {
+  form.addEventListener("submit", applyFilters);
+  form.addEventListener("change", applyFilters);
+});
+at("search").addEventListener("input", () => (location.hash === "#/tenants" ? refresh() : (location.hash = "#/tenants")));
 at("search-form").addEventListener("submit", (event) => {
   event.preventDefault();
-  location.hash = `#/tenants/${encodeURIComponent(input("search").value.trim())}`.replace(/\/$/, "");
+  location.hash = url`#/tenants/${input("search").value.trim()}`.replace(/\/$/, "");
 });
 addEventListener("hashchange", navigate);
 document.addEventListener("visibilitychange", refresh);
-// Sent after a login, a grant or a reset.
+// Sent after a login, and after each change.
 document.addEventListener("changed", refresh);
 navigate();

@@ -1,0 +1,74 @@
+// Failed and rejected requests: the filtered list, and the explanation of one request.
+
+import { call, plain, url } from "./api.js";
+import { openDialog, warning } from "./dialog.js";
+import { hint, link, make, mark, routeLink, table, tenantLink } from "./dom.js";
+import { amount, limit, plural, time, took } from "./format.js";
+
+/**
+ * @typedef {Record<"route" | "tenant" | "client" | "upstream" | "endpoint" | "reason" | "why" | "advice", string | null>
+ *   & Record<"id" | "node" | "method" | "address", string> & Record<"ended_ms" | "status" | "attempts", number>
+ *   & Record<"revision" | "upstream_us", number | null>
+ *   & {limits: ExhaustedQuota[], shadow_rejections?: string[], charges?: Record<"quota" | "unit" | "reserved" | "used", string>[]}} RequestRecord
+ * @typedef {{quota: string, limit: import("./format.js").Limit, left: number, retry_after_ms: number}} ExhaustedQuota
+ * @typedef {{requests: RequestRecord[], silent: string[]}} FailedRequests
+ */
+
+const EXCERPT_ROWS = 5;
+
+/** @param {RequestRecord} record */
+function explanation(record) {
+  const body = [
+    make("b", {}, record.reason ?? "Not rejected"),
+    `${record.method} request, status ${record.status} from ${record.node}${record.route ? `; route ${record.route}, revision ${record.revision}` : ""}`,
+    record.why,
+    ...record.limits.map((it) => `${it.quota}: ${limit(it.limit)}; ${plural(it.left, "token")} left, retry in ${took(it.retry_after_ms * 1000)}`),
+    record.shadow_rejections && `In shadow mode, would have been rejected by ${record.shadow_rejections.join(", ")}`,
+    ...(record.charges ?? []).map((it) => `${it.quota}: reserved ${amount(it.reserved)}, used ${amount(it.used)} ${it.unit}`),
+    record.upstream && `Sent to ${record.upstream} ${record.endpoint ?? ""}, ${plural(record.attempts, "attempt")}, waited ${took(record.upstream_us ?? 0)}`,
+    [`${time(record.ended_ms)}, from ${record.address}`, record.tenant && `tenant ${record.tenant}`, record.client && `client ${record.client}`].filter(Boolean).join(", "),
+    record.advice && `What to do: ${plain(record.advice)}`,
+  ];
+  return { body };
+}
+
+/** @param {string} id */
+export const explain = (id) => openDialog(`Request ${id}`, call(url`v1/requests/${id}`).then(explanation));
+
+/** @param {RequestRecord[]} requests */
+export const requestTable = (requests, ifEmpty = "No recent failed or rejected requests.") => table("Failed and rejected requests", [
+  ["Time", (it) => new Date(it.ended_ms).toLocaleTimeString("en-GB")],
+  ["Status", (it) => mark(`${it.status}`, it.status >= 500 ? "bad-text" : "care-text")],
+  ["Reason", (it) => it.reason ?? "upstream response"],
+  ["Route", (it) => routeLink(it.route), "name"],
+  ["Tenant", (it) => it.tenant && tenantLink(it.tenant), "name optional"],
+  ["Request", (it) => make("button", { class: "id", click: () => explain(it.id), "aria-label": `Explain request ${it.id}` }, `…${it.id.slice(-8)}`)],
+], requests, ifEmpty);
+
+/** @param {string[]} nodes */
+export const unreachableWarning = (nodes) => (nodes.length ? warning(`Without ${nodes.join(", ")}, which did not respond.`) : null);
+
+/**
+ * The newest failures of one tenant or route, with a link to the others.
+ * @param {{tenant: string} | {route: string}} filter
+ */
+export async function recentFailures(filter) {
+  const query = new URLSearchParams(filter);
+  /** @type {FailedRequests} */
+  const { requests, silent } = await call(`v1/requests?${query}`);
+  return [unreachableWarning(silent), requestTable(requests.slice(0, EXCERPT_ROWS)), requests.length ? link(`#/requests?${query}`, "Show more and filter") : null];
+}
+
+/** @type {import("./pages.js").Page} */
+export function requestsPage(_, filters) {
+  /** @type {Promise<FailedRequests>} */
+  const list = call(`v1/requests?${filters}`);
+  return {
+    "request-list": list.then(({ requests, silent }) => [
+      unreachableWarning(silent),
+      requestTable(requests, "No recent request matches."),
+      hint("Up to 50 matches, newest first. Busy nodes keep only a sample; the access log has every request."),
+    ]),
+    reasons: list.then(({ requests }) => [...new Set(requests.map((it) => it.reason))].sort().map((it) => it && new Option(it)), () => []),
+  };
+}

@@ -1,0 +1,57 @@
+// The list of tenants: by ID, or by their usage of one calendar quota.
+
+import { call, url } from "./api.js";
+import { warningsOf } from "./dialog.js";
+import { hint, input, make, table, tenantLink } from "./dom.js";
+import { amount, keyParts, nonZero, termsLimit } from "./format.js";
+
+const RESULTS = 50;
+
+/** @type {string[]} The quotas by which tenants can be sorted. */
+let sortable = [];
+
+/** @param {import("./settings.js").Quota[]} quotas */
+export function updateQuotas(quotas) {
+  sortable = quotas.filter((it) => it.kind === "calendar" && it.key.includes("tenant")).map((it) => it.name);
+}
+
+async function byId() {
+  const prefix = input("search").value.trim();
+  /** @type {{tenants: {tenant: string, plan: string | null}[], is_more: boolean}} */
+  const found = await call(url`v1/search/tenants?limit=${RESULTS}&prefix=${prefix}`);
+  return [
+    table("Tenants", [["Tenant", (it) => tenantLink(it.tenant), "name"], ["Plan", (it) => it.plan ?? "default limits"]],
+      found.tenants, prefix ? `No tenant ID starts with "${prefix}".` : "No tenants are known yet."),
+    found.is_more ? hint(`These are the first ${RESULTS}. Search to see others.`) : null,
+  ];
+}
+
+/** @param {string} quota */
+async function byUsage(quota) {
+  /** @type {{usage: import("./usage.js").Usage[], warnings: string[]}} */
+  const list = await call(url`v1/usage?quota=${quota}&sort=usage&limit=${RESULTS}`);
+  return [
+    ...warningsOf(list),
+    table("Tenants", [
+      ["Tenant", (it) => (it.key.tenant ? tenantLink(it.key.tenant) : "(none)"), "name"],
+      ["Key", (it) => keyParts(it.key).join(", "), "name optional"],
+      ["Plan", (it) => it.plan ?? "default limits", "name"],
+      ["Limit", termsLimit, "name"],
+      ["Used", (it) => `${amount(it.used)} ${it.unit}`, "number"],
+      ["Overage", (it) => nonZero(it.overage), "number optional"],
+      ["Remaining", (it) => amount(it.remaining), "number"],
+    ], list.usage, `No tenant has used ${quota} in this period.`),
+    hint(`The top ${RESULTS} of all tenants in the current period, by used plus overage.`),
+  ];
+}
+
+/** @type {import("./pages.js").Page} */
+export function tenantsPage(_, filters) {
+  const selected = filters.get("quota") ?? "";
+  const orders = ["", ...sortable].map((quota) =>
+    make("a", { href: `#/tenants${quota && url`?quota=${quota}`}`, "aria-current": quota === selected ? "page" : "false" }, quota ? `${quota} usage` : "ID"));
+  return {
+    "tenant-order": Promise.resolve(sortable.length ? [hint("Sort by"), ...orders] : []),
+    "tenant-list": selected ? byUsage(selected) : byId(),
+  };
+}
