@@ -109,7 +109,7 @@ enum Command {
     Versions(versions::Versions),
     /// Create, list, rotate and delete API keys.
     Key(key::Key),
-    /// Manage the plans and rate limits of tenants.
+    /// Manage the plans and limits of tenants, and suspend them.
     Tenant(tenant::Tenant),
     /// Show the usage of calendar quotas, as a table, JSON or CSV.
     Usage(usage::Usage),

@@ -124,3 +124,101 @@ fn simultaneous_updates_through_different_nodes_are_merged_or_rejected_but_never
         assert!(ok(&cluster.run(&["audit"])).contains("PATCH /v1/tenants/acme plan=null"));
     });
 }
+
+/// One node whose route `/many` charges the quota `monthly`.
+fn selling(node_settings: &str) -> Cluster {
+    let gateway = GATEWAY
+        .replace(
+            "routes:\n",
+            "plans: {free: {limits: {monthly: 1}}, gold: {limits: {monthly: 100}}}\nroutes:\n",
+        )
+        .replace("quotas:\n", "quotas:\n  monthly: {key: tenant, limit: 5, period: month}\n")
+        .replace("[plenty]", "[monthly]");
+    Cluster::start_with(1, &gateway, node_settings)
+}
+
+/// Runs `quorumgate tenant ARGS`, and returns its standard error followed by its standard output.
+fn tenant(cluster: &Cluster, args: &str) -> String {
+    let output = cluster.run(&Vec::from_iter(["tenant"].into_iter().chain(args.split(' '))));
+    String::from_utf8_lossy(&output.stderr).into_owned() + &ok(&output)
+}
+
+#[track_caller]
+fn assert_contains(output: &str, expected: &str) {
+    assert!(output.contains(expected), "{expected:?} is missing in {output}");
+}
+
+#[test]
+fn an_import_keeps_settings_without_a_column_and_reports_those_that_it_removes() {
+    for node_settings in ["", "  protocol_max: 4\n"] {
+        let cluster = selling(node_settings);
+        let record = || cluster.admin(0, "/v1/tenants/acme").json()["record"].clone();
+        let import = |content: &str, flags: &str| {
+            std::fs::write(cluster.folder.path().join("file"), content).expect("written");
+            tenant(&cluster, &format!("import file{flags}"))
+        };
+        tenant(&cluster, "set acme --plan free --limit plenty=7/s --billing-anchor 2026-01-15");
+        // A missing column changes nothing.
+        assert_eq!(import("tenant,plan\nacme,gold\n", ""), "Tenants imported: 1");
+        // Neither does a dry run.
+        let output = import("tenants: {acme: {plan: gold}}", " --dry-run");
+        assert_contains(&output, "removes the billing anchor of 1 tenant: acme (was 2026-01-15)");
+        assert_contains(&output, "1 of 1 tenants would change");
+        assert_contains(&tenant(&cluster, "set acme --clear-plan --dry-run"), "acme (was gold)");
+        for (method, path) in
+            [("POST", "/v1/tenants?dry_run=true"), ("DELETE", "/v1/tenants/acme?dry_run=true")]
+        {
+            let response = request(cluster.nodes[0].admin, method, path, &[], "tenants: {acme: {}}");
+            assert_contains(&response.expect("the node runs").body, "acme (was gold)");
+        }
+        assert_eq!(
+            record(),
+            json!({"plan": "gold", "limits": {"plenty": "7/s"}, "billing_anchor": "2026-01-15"})
+        );
+        // An empty cell removes its setting.
+        assert_contains(&import("tenant,plenty\nacme,\n", ""), "acme (plenty was 7/s)");
+        assert_eq!(record(), json!({"plan": "gold", "billing_anchor": "2026-01-15"}));
+        assert_contains(&tenant(&cluster, "remove acme"), "warning: The change removes the plan");
+        assert_eq!(import(&tenant(&cluster, "list"), ""), "Tenants imported: 0");
+        let audit = ok(&cluster.run(&["audit"]));
+        assert!(audit.contains("PATCH /v1/tenants tenant=acme") && !audit.contains("dry_run"), "{audit}");
+    }
+}
+
+#[test]
+fn a_suspension_and_a_scheduled_downgrade_are_visible_survive_an_import_and_can_be_cancelled() {
+    // given a tenant that has used more than the plan `free` allows
+    let cluster = selling("");
+    let token = cluster.token("acme", &[]);
+    tenant(&cluster, "set acme --plan gold");
+    cluster.spend(2, "/many", &token);
+    cluster.wait(0, "/v1/usage?tenant=acme", "usage is reported", |it| it.json()["usage"][0]["used"] == "2");
+    // then only an immediate downgrade gets a warning
+    assert_contains(&tenant(&cluster, "set acme --plan free --dry-run"), "monthly: 2 used of 1, 0 left");
+    let output = tenant(&cluster, "set acme --plan free --at period-end");
+    assert!(output.starts_with("acme, on the plan gold"), "{output}");
+    assert_contains(&output, "-01T00:00:00Z, when the period of quota monthly ends");
+    // when it is suspended
+    assert_eq!(tenant(&cluster, "suspend acme --reason unpaid"), "Suspended tenant acme.");
+    assert_contains(&tenant(&cluster, "suspend acmee"), "warning");
+    assert_fails(&cluster.run(&["tenant", "suspend", "acme", "--reason", "a\nb"]), "one line");
+    assert_contains(&cluster.get(0, "/many", Some(&token)).body, "unpaid");
+    assert_contains(&ok(&cluster.run(&["audit"])), "POST /v1/tenants/acme/suspend reason=unpaid");
+    // then importing the list changes nothing
+    ok(&cluster.run(&["tenant", "set", "globex", "--limit", "monthly={included: 5, up_to: unlimited}"]));
+    let output = tenant(&cluster, "set globex --limit plenty=unlimited --billing-anchor 2026-01-31T14:30Z");
+    assert_contains(&output, "plenty: unlimited (own limit)");
+    let list = tenant(&cluster, "list");
+    assert_contains(&list, "# \"acme\" suspended: unpaid\n# \"acme\" scheduled: plan free at ");
+    for export in [list.clone(), tenant(&cluster, "list --output json")] {
+        std::fs::write(cluster.folder.path().join("file"), export).expect("written");
+        tenant(&cluster, "import file");
+        assert_eq!(tenant(&cluster, "list"), list);
+    }
+    // and both can be cancelled
+    assert_eq!(tenant(&cluster, "resume acme"), "Resumed tenant acme.");
+    assert_contains(&tenant(&cluster, "resume acme"), "was not suspended");
+    cluster.spend(1, "/many", &token);
+    tenant(&cluster, "unschedule acme");
+    assert_fails(&cluster.run(&["tenant", "unschedule", "acme"]), "has no scheduled change");
+}

@@ -8,13 +8,30 @@ use std::fmt::Write;
 use self::table::Table;
 use crate::check::check;
 use crate::configuration::PartialConfiguration;
-use crate::diagnostic::{Diagnostic, Parsed, conclude};
+use crate::diagnostic::{Checked, Diagnostic, Parsed, conclude};
 use crate::findings::Findings;
 use crate::gateway::GatewayConfiguration;
+use crate::ids::QuotaName;
 use crate::quota::Tenant;
 use crate::reader::{ConfigValue, Diagnostics};
 use crate::section::Section;
 use crate::yaml::{self, Node, Value};
+
+/// The content of a YAML or CSV file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TenantFile {
+    pub tenants: Vec<Tenant>,
+    /// `None` for YAML, whose entries are complete records.
+    pub columns: Option<Columns>,
+}
+
+/// The settings for which a CSV file has a column. An import leaves the others unchanged.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Columns {
+    pub has_plan: bool,
+    pub has_billing_anchor: bool,
+    pub quotas: Vec<QuotaName>,
+}
 
 /// Parses a file that contains only a `tenants` section. Plans and quotas are looked up in the active
 /// `configuration`.
@@ -30,18 +47,30 @@ pub fn parse(text: &str, configuration: &GatewayConfiguration) -> Parsed<Vec<Ten
 ///
 /// # Errors
 /// As for [`parse`].
-pub fn parse_yaml_or_csv(text: &str, configuration: &GatewayConfiguration) -> Parsed<Vec<Tenant>> {
+pub fn parse_yaml_or_csv(text: &str, configuration: &GatewayConfiguration) -> Parsed<TenantFile> {
     let mut diagnostics = Diagnostics::default();
-    let tree = match Table::find(text) {
-        Some(table) => table.read(configuration, &mut diagnostics.list),
-        None => yaml::read_all(text),
+    let content = match Table::find(text) {
+        Some(table) => {
+            table.read(configuration, &mut diagnostics.list).map(|(tree, columns)| (tree, Some(columns)))
+        }
+        None => yaml::read_all(text).map(|tree| (tree, None)),
     };
-    let tree = tree.map_err(|diagnostic| vec![diagnostic])?;
-    if !matches!(tree.value, Value::Map(_)) {
+    let (mut tree, columns) = content.map_err(|diagnostic| vec![diagnostic])?;
+    let Value::Map(sections) = &mut tree.value else {
         let expected = "YAML with a `tenants` section, or CSV with a header row such as `tenant,plan`";
         return Err(vec![Diagnostic::error(tree.position, "", tree.value.describe(), expected)]);
+    };
+    // The JSON output of `tenant list` has this section.
+    if let Some(index) = sections.iter().position(|(key, _)| key.text == "statuses") {
+        diagnostics.list.push(Diagnostic::warning(
+            sections.remove(index).0.position,
+            "",
+            "Suspensions, scheduled changes and ignored limits are not imported.",
+            "existing ones stay; on another cluster, use `tenant suspend` and `tenant set --at`",
+        ));
     }
-    read(&tree, configuration, diagnostics)
+    let Checked { value: tenants, warnings } = read(&tree, configuration, diagnostics)?;
+    Ok(Checked { value: TenantFile { tenants, columns }, warnings })
 }
 
 /// Whether `text` is a file for [`parse_yaml_or_csv`], and not a gateway configuration.
@@ -122,7 +151,7 @@ routes: [{name: a, match: {path: /}, upstream: a, access: public, quotas: [all]}
     fn import(text: &str) -> (String, String) {
         let render = |diagnostics: &[Diagnostic]| crate::diagnostic::render("t.csv", text, diagnostics);
         match parse_yaml_or_csv(text, &gateway::parse(GATEWAY).expect("valid").value) {
-            Ok(checked) => (write(&checked.value), render(&checked.warnings)),
+            Ok(checked) => (write(&checked.value.tenants), render(&checked.warnings)),
             Err(errors) => (render(&errors), String::new()),
         }
     }
@@ -161,17 +190,43 @@ routes: [{name: a, match: {path: /}, upstream: a, access: public, quotas: [all]}
     }
 
     #[test]
+    fn only_a_csv_file_has_columns() {
+        let configuration = gateway::parse(GATEWAY).expect("valid").value;
+        let columns = |text| parse_yaml_or_csv(text, &configuration).expect("valid").value.columns;
+        assert_eq!(columns("tenants: {a: {plan: gold}}"), None);
+        assert_eq!(columns("tenant,plan\na,\n"), Some(Columns { has_plan: true, ..Columns::default() }));
+        let quotas = vec![QuotaName::parse("monthly").expect("a name")];
+        assert_eq!(
+            columns("tenant,anchor,monthly,notes\na,,,x\n"),
+            Some(Columns { has_plan: false, has_billing_anchor: true, quotas })
+        );
+    }
+
+    #[test]
+    fn soft_limits_lifted_rate_limits_and_anchors_with_a_time_round_trip() {
+        let csv = "tenant,anchor,monthly,per-tenant\na,2026-01-31T15:30:27+01:00,\"{included: 5, up_to: unlimited}\",unlimited\n";
+        let yaml = "tenants:\n  \"a\": {limits: {monthly: {included: 5, up_to: unlimited}, per-tenant: unlimited}, \
+                    billing_anchor: 2026-01-31T14:30Z}\n";
+        for text in [csv, yaml] {
+            assert_eq!(import(text), (yaml.to_owned(), String::new()));
+        }
+    }
+
+    #[test]
+    fn the_statuses_of_an_exported_list_are_skipped_with_a_warning() {
+        let (tenants, warnings) = import(r#"{"statuses": {"a": {"suspended": {}}}, "tenants": {"a": {}}}"#);
+        assert_eq!(tenants, "tenants:\n  \"a\": {}\n");
+        assert!(warnings.contains("are not imported"), "{warnings}");
+    }
+
+    #[test]
     fn ignored_parts_of_a_csv_file_get_a_warning() {
         let (tenants, warnings) =
             import("Tenants,,\ntenant,plan,notes\na,gold,\"x,\ny\"\nb,,\n1.2E+11,gold,\nTotal,gold,\n");
         assert!(tenants.contains("\"a\": {plan: gold}"), "{tenants}");
-        for part in [
-            "1:1: warning: This line is above",
-            "2:13: warning: The column",
-            "5:1: warning: Tenant \"b\"",
-            "rounded",
-            "looks like a total",
-        ] {
+        for part in
+            ["1:1: warning: This line is above", "2:13: warning: The column", "rounded", "looks like a total"]
+        {
             assert!(warnings.contains(part), "no {part} in {warnings}");
         }
     }
@@ -181,6 +236,8 @@ routes: [{name: a, match: {path: /}, upstream: a, access: public, quotas: [all]}
         for (text, expected) in [
             ("tenant,plan\r\n\r\na,gold\r\nb,golf\r\n", "t.csv:4:3: error: tenants.b.plan: found \"golf\""),
             ("tenant,plan\na,gold\na,gold\n", "the first is on line 2"),
+            ("tenant,plan,limits.gone\na,gold,\n", "the unknown column"),
+            ("tenant,monthly,plan\na,{included: 1, up_to: 2}\n", "quote a cell"),
             ("tenant,pln\na,gold\n", "did you mean `plan`?"),
             ("tenant,tier\na,gold\n", "no column with a plan, a limit or"),
             ("id,tenant,plan\n1,a,gold\n", "no second column"),

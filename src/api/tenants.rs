@@ -1,13 +1,21 @@
-//! `/v1/tenants`: tenant records, which assign a plan, per-tenant limits or a billing anchor outside the gateway configuration.
+//! `/v1/tenants`: tenant records, which assign a plan, per-tenant limits or a billing anchor outside the gateway configuration; and
+//! suspensions and scheduled changes.
+
+mod change_time;
+mod impact;
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use bytes::Bytes;
-use config::ids::{PlanName, TenantId};
+use config::ids::{PlanName, QuotaName, TenantId};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
+use state::tenants::{TenantRecord, TenantUpdate};
 
+pub use self::change_time::{BadChangeTime, ChangeTime};
+pub use self::impact::{TenantImpact, TenantImpactKind};
 use super::monitoring::QuotaLimit;
 use super::operation::YAML;
 use super::{EmptyBody, NoQuery, Operation, PageSize, Payload, schema};
@@ -15,8 +23,14 @@ use super::{EmptyBody, NoQuery, Operation, PageSize, Payload, schema};
 pub const LIST_TENANTS: Operation<TenantQuery, EmptyBody, TenantList> =
     Operation::get("listTenants", "/v1/tenants", "List tenant records by ID.");
 
-pub const SET_TENANTS: Operation<NoQuery, TenantsYaml, TenantsSet> =
+pub const SET_TENANTS: Operation<DryRunQuery, TenantsYaml, TenantsSet> =
     Operation::post("setTenants", "/v1/tenants", "Create or replace tenant records.");
+
+pub const UPDATE_TENANTS: Operation<TenantsUpdateQuery, TenantPatches, TenantsSet> = Operation::patch(
+    "updateTenants",
+    "/v1/tenants",
+    "Change some settings of many tenants, and keep the others.",
+);
 
 pub const GET_TENANT: Operation<NoQuery, EmptyBody, TenantDetails> = Operation::get(
     "getTenant",
@@ -24,16 +38,31 @@ pub const GET_TENANT: Operation<NoQuery, EmptyBody, TenantDetails> = Operation::
     "Get the effective limits of a tenant, with or without a record.",
 );
 
-pub const UPDATE_TENANT: Operation<TenantPrecondition, TenantPatch, TenantsSet> = Operation::patch(
+pub const UPDATE_TENANT: Operation<TenantUpdateQuery, TenantPatch, TenantsSet> = Operation::patch(
     "updateTenant",
     "/v1/tenants/{id}",
     "Change some settings of a tenant atomically, and keep the others. `null` removes a setting.",
 );
 
-pub const DELETE_TENANT: Operation<NoQuery, EmptyBody, TenantDeleted> = Operation::delete(
+pub const DELETE_TENANT: Operation<DryRunQuery, EmptyBody, TenantDeleted> = Operation::delete(
     "deleteTenant",
     "/v1/tenants/{id}",
     "Delete a tenant record, which resets the tenant to the limits of the gateway configuration.",
+);
+
+pub const SUSPEND_TENANT: Operation<NoQuery, TenantSuspension, TenantStatusChanged> = Operation::post(
+    "suspendTenant",
+    "/v1/tenants/{id}/suspend",
+    "Reject all requests of a tenant. Its settings, usage and credit are kept.",
+);
+
+pub const RESUME_TENANT: Operation<NoQuery, EmptyBody, TenantStatusChanged> =
+    Operation::post("resumeTenant", "/v1/tenants/{id}/resume", "Lift the suspension of a tenant.");
+
+pub const UNSCHEDULE_TENANT: Operation<NoQuery, EmptyBody, TenantStatusChanged> = Operation::delete(
+    "unscheduleTenant",
+    "/v1/tenants/{id}/scheduled",
+    "Cancel the scheduled change of a tenant.",
 );
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -46,13 +75,64 @@ pub struct TenantQuery {
     pub after: Option<TenantId>,
     /// The maximum number of tenants to return. Default: 1000.
     pub limit: Option<PageSize>,
+    /// Also return `statuses`, which can include tenants without a record.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub statuses: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct DryRunQuery {
+    /// Report what would change, without changing anything.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct TenantsUpdateQuery {
+    /// Remove the settings that a tenant's patch does not name.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub replace: bool,
+    /// Report what would change, without changing anything.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct TenantUpdateQuery {
+    /// Fail with 409 unless the tenant's settings have this `version`.
+    pub expected: Option<String>,
+    /// Schedule the change for `period-end`, or for a time such as `2026-02-01T00:00:00Z`. It replaces the tenant's scheduled change.
+    #[schemars(with = "Option<schema::ChangeTime>")]
+    pub at: Option<String>,
+    /// The quota whose period `period-end` refers to. Default: a monthly or yearly quota, or else the one with the longest period.
+    #[schemars(with = "Option<schema::Name>")]
+    pub period_of: Option<QuotaName>,
+    /// Report what would change, without changing anything.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct TenantPrecondition {
-    /// Fail with 409 unless the tenant's settings have this `version`.
-    pub expected: Option<String>,
+pub struct TenantPatches {
+    /// The settings to change, by tenant ID.
+    pub tenants: BTreeMap<String, TenantPatch>,
+}
+
+impl TenantPatches {
+    pub fn of_one(tenant: &str, patch: TenantPatch) -> Self {
+        Self { tenants: [(tenant.to_owned(), patch)].into() }
+    }
+
+    /// An import with only the settings that get a value.
+    pub fn to_import(&self) -> TenantsYaml {
+        let mut values = self.clone();
+        values.tenants.values_mut().for_each(|patch| patch.limits.retain(|_, limit| !limit.is_null()));
+        TenantsYaml(serde_json::json!(values).to_string())
+    }
 }
 
 /// The settings to change.
@@ -67,18 +147,41 @@ pub struct TenantPatch {
     /// Limits by quota name, in the syntax of the gateway configuration. Limits for other quotas are kept.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub limits: BTreeMap<String, Value>,
-    /// A date such as `2026-01-31`.
+    /// A date such as `2026-01-31`, or a time such as `2026-01-31T14:30Z`.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "Option<schema::Date>")]
+    #[schemars(with = "Option<schema::Anchor>")]
     pub billing_anchor: Option<Option<String>>,
 }
 
-impl TenantPatch {
-    /// An import of one tenant, with only the settings that get a value.
-    pub fn to_import(&self, tenant: &str) -> TenantsYaml {
-        let mut values = self.clone();
-        values.limits.retain(|_, limit| !limit.is_null());
-        TenantsYaml::of_one(tenant, &values)
+impl From<&TenantUpdate> for TenantPatch {
+    fn from(update: &TenantUpdate) -> Self {
+        let setting =
+            |value: Option<String>, is_removed: bool| value.map(Some).or(is_removed.then_some(None));
+        let removed = update.removed_limits.iter().map(|quota| (quota.to_string(), Value::Null));
+        let set = update.set.all_limits().map(|(quota, limit)| (quota.to_string(), limit.to_json()));
+        let anchor = update.set.billing_anchor.map(|anchor| anchor.to_string());
+        Self {
+            plan: setting(update.set.plan.as_ref().map(ToString::to_string), update.removes_plan),
+            limits: removed.chain(set).collect(),
+            billing_anchor: setting(anchor, update.removes_billing_anchor),
+        }
+    }
+}
+
+/// Such as `plan free, no own limit for monthly`.
+impl fmt::Display for TenantPatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let settings = [("plan", &self.plan), ("billing anchor", &self.billing_anchor)];
+        let settings = settings.into_iter().filter_map(|(name, setting)| match setting.as_ref()? {
+            Some(value) => Some(format!("{name} {value}")),
+            None => Some(format!("no {name}")),
+        });
+        let limits = self.limits.iter().map(|(quota, limit)| match QuotaLimit::deserialize(limit) {
+            Ok(limit) => format!("{quota}={limit}"),
+            Err(_) if limit.is_null() => format!("no own limit for {quota}"),
+            Err(_) => format!("{quota}={limit}"),
+        });
+        f.write_str(&settings.chain(limits).collect::<Vec<_>>().join(", "))
     }
 }
 
@@ -95,8 +198,44 @@ pub struct TenantList {
     pub tenants: BTreeMap<String, TenantSettings>,
     /// The number of records in the cluster, regardless of the filter.
     pub count: usize,
-    /// Whether more records follow. Pass the last ID as `after` to get them.
+    /// Whether more tenants follow. Pass the highest ID in `tenants` and `statuses` as `after` to get them.
     pub is_more: bool,
+    /// If requested: the tenants that are suspended, or have a scheduled change or ignored limits.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub statuses: BTreeMap<String, TenantStatus>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct TenantStatus {
+    /// Set while the tenant's requests are rejected.
+    pub suspended: Option<TenantSuspension>,
+    pub scheduled: Option<ScheduledTenantChange>,
+    /// The limits in the record whose quota was removed or no longer accepts them. They apply again after a rollback.
+    pub ignored_limits: BTreeMap<String, QuotaLimit>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct TenantSuspension {
+    /// One line of up to 256 bytes, which the tenant's clients see. If omitted, a suspended tenant keeps its reason.
+    pub reason: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ScheduledTenantChange {
+    /// When it is applied, in RFC 3339.
+    pub at: String,
+    /// If set, `at` follows the end of the tenant's current period in this quota.
+    pub period_of: Option<String>,
+    pub change: TenantPatch,
+}
+
+impl fmt::Display for ScheduledTenantChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} at {}", self.change, self.at)
+    }
 }
 
 /// The plan, the limit overrides and the billing anchor of a tenant.
@@ -108,9 +247,19 @@ pub struct TenantSettings {
     pub limits: BTreeMap<String, QuotaLimit>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plan: Option<String>,
-    /// A date such as `2026-01-31`. The tenant's monthly quotas start on that day of each month.
+    /// A date or time at which one of the tenant's months or years starts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub billing_anchor: Option<String>,
+}
+
+impl From<&TenantRecord> for TenantSettings {
+    fn from(record: &TenantRecord) -> Self {
+        Self {
+            plan: record.plan.as_ref().map(ToString::to_string),
+            limits: record.all_limits().map(|(quota, limit)| (quota.to_string(), limit.into())).collect(),
+            billing_anchor: record.billing_anchor.map(|anchor| anchor.to_string()),
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -126,6 +275,8 @@ pub struct TenantDetails {
     /// The effective limit for each quota that is keyed by tenant.
     #[serde(rename = "in_force")]
     pub effective: BTreeMap<String, QuotaLimit>,
+    #[serde(flatten)]
+    pub status: TenantStatus,
     /// Milliseconds since a majority last confirmed the node's view.
     pub view_age_ms: Option<u64>,
 }
@@ -133,12 +284,6 @@ pub struct TenantDetails {
 /// YAML with the `tenants` section of a gateway configuration.
 #[derive(Clone, Debug)]
 pub struct TenantsYaml(pub String);
-
-impl TenantsYaml {
-    pub fn of_one(tenant: &str, settings: &impl Serialize) -> Self {
-        Self(serde_json::json!({"tenants": {tenant: settings}}).to_string())
-    }
-}
 
 impl Payload for TenantsYaml {
     fn media_type(&self) -> &'static str {
@@ -164,8 +309,17 @@ impl Payload for TenantsYaml {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct TenantsSet {
-    /// The number of records that were written.
+    /// The number of records that were written. 0 for a dry run and for a scheduled change.
     pub set: usize,
+    /// The number of tenants whose settings differ after the change.
+    pub changed: usize,
+    /// The change that this request schedules.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scheduled: Option<ScheduledTenantChange>,
+    /// What tenants lose by the change, and other effects that may be unintended.
+    pub warnings: Vec<String>,
+    /// The warnings about settings and usage, for programs.
+    pub impacts: Vec<TenantImpact>,
     /// Nodes that did not acknowledge the change.
     pub unconfirmed: Vec<String>,
 }
@@ -174,6 +328,18 @@ pub struct TenantsSet {
 #[serde(default)]
 pub struct TenantDeleted {
     pub tenant: String,
+    /// What the tenant loses, and other effects that may be unintended.
+    pub warnings: Vec<String>,
+    /// Nodes that did not acknowledge the change.
+    pub unconfirmed: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct TenantStatusChanged {
+    pub tenant: String,
+    /// Signs that the request may not have the intended effect.
+    pub warnings: Vec<String>,
     /// Nodes that did not acknowledge the change.
     pub unconfirmed: Vec<String>,
 }

@@ -2,6 +2,7 @@
 //!
 //! The rows become the tree of the equivalent YAML file, with their positions, so both formats share one validation.
 
+use super::Columns;
 use crate::diagnostic::limits::push_bounded;
 use crate::diagnostic::{Diagnostic, Position};
 use crate::gateway::GatewayConfiguration;
@@ -71,7 +72,7 @@ impl<'a> Table<'a> {
         &self,
         configuration: &GatewayConfiguration,
         diagnostics: &mut Vec<Diagnostic>,
-    ) -> Result<Node, Diagnostic> {
+    ) -> Result<(Node, Columns), Diagnostic> {
         for (line, text) in (1..).zip(self.preamble.lines()) {
             let is_blank = text.bytes().all(|b| b == self.separator || b == b'"' || b.is_ascii_whitespace());
             if !is_blank && !is_comment(text) && !unquoted(text).starts_with("sep=") {
@@ -101,7 +102,13 @@ impl<'a> Table<'a> {
             Ok(())
         })?;
         let tenants = Node::new(Position::START, Value::Map(tenants));
-        Ok(Node::new(Position::START, Value::Map(vec![entry("tenants", tenants)])))
+        let quotas = configuration.quotas.iter().map(|quota| quota.name.clone());
+        let columns = Columns {
+            has_plan: columns.contains(&Column::Plan),
+            has_billing_anchor: columns.contains(&Column::BillingAnchor),
+            quotas: quotas.filter(|quota| columns.contains(&Column::Limit(quota.to_string()))).collect(),
+        };
+        Ok((Node::new(Position::START, Value::Map(vec![entry("tenants", tenants)])), columns))
     }
 
     /// Skips empty rows and comments.
@@ -179,6 +186,12 @@ fn read_header(
             exact.or_else(|| quotas().find(|quota| simplified(quota) == simplified(text)))
         };
         let column = match lower.strip_prefix("limits.") {
+            Some(quota) if configuration.quota(quota).is_none() => {
+                return Err(Diagnostic {
+                    help: nearest(quota, quotas()),
+                    ..error("the unknown column", COLUMNS)
+                });
+            }
             Some(quota) => Column::Limit(quota.to_owned()),
             None => standard_column(text)
                 .or_else(|| quota().map(|quota| Column::Limit(quota.to_owned())))
@@ -188,7 +201,7 @@ fn read_header(
             return Err(error("the column", "no second column with the same meaning; rename or remove one"));
         }
         if column == Column::Ignored && !text.is_empty() {
-            // Ignoring a misspelled column would reset that setting for every tenant.
+            // Ignoring a misspelled column would skip that setting for every tenant.
             if let Some(help) = nearest(&lower, quotas().chain(["plan", "billing_anchor"])) {
                 return Err(Diagnostic { help: Some(help), ..error("the unknown column", COLUMNS) });
             }
@@ -232,16 +245,12 @@ fn read_tenant(
             Some(Column::BillingAnchor) => {
                 settings.push(entry("billing_anchor", Node::new(position, Value::Text(text))))
             }
+            Some(Column::Limit(_)) if text.starts_with('{') && !text.contains('}') => {
+                return Err(split_cell(position, &text, "a closing `}` in the same cell"));
+            }
             Some(Column::Limit(quota)) => limits.push(entry(quota, limit(position, text))),
             Some(Column::Ignored) => {}
-            None => {
-                let error =
-                    Diagnostic::error(position, "", quote(&text), "no more cells than the header row has");
-                return Err(Diagnostic {
-                    help: Some("quote a cell that contains the separator".to_owned()),
-                    ..error
-                });
-            }
+            None => return Err(split_cell(position, &text, "no more cells than the header row has")),
         }
     }
     let id = id.ok_or_else(|| Diagnostic::error(start, "", "a row without a tenant", "a tenant ID"))?;
@@ -258,12 +267,12 @@ fn read_tenant(
     if !limits.is_empty() {
         settings.push(entry("limits", Node::new(start, Value::Map(limits))));
     }
-    if settings.is_empty() {
-        let sentence =
-            format!("Tenant {} has no plan and no limit, so it gets the default limits.", quote(&id.text));
-        warn(diagnostics, id.position, sentence, "remove the row to leave the tenant unchanged");
-    }
     Ok((id, Node::new(start, Value::Map(settings))))
+}
+
+fn split_cell(position: Position, text: &str, expected: &str) -> Diagnostic {
+    let help = Some("quote a cell that contains the separator".to_owned());
+    Diagnostic { help, ..Diagnostic::error(position, "", quote(text), expected) }
 }
 
 /// A rate, an amount, or the long form of a limit in YAML: `{rate: 100/s, burst: 50}`.

@@ -187,17 +187,22 @@ pub enum QuotaLimit {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         burst: Option<u64>,
     },
+    /// A soft limit. `up_to` may be `unlimited`.
+    Soft {
+        included: String,
+        up_to: String,
+    },
 }
 
 impl From<Limit> for QuotaLimit {
     fn from(limit: Limit) -> Self {
-        Self::deserialize(limit.to_json()).unwrap_or_else(|_| Self::Rate(limit.to_string()))
+        LimitValue::Rate(limit).into()
     }
 }
 
 impl From<LimitValue> for QuotaLimit {
     fn from(limit: LimitValue) -> Self {
-        limit.rate().map_or_else(|| Self::Rate(limit.to_string()), Self::from)
+        Self::deserialize(limit.to_json()).unwrap_or_else(|_| Self::Rate(limit.to_string()))
     }
 }
 
@@ -205,6 +210,7 @@ impl fmt::Display for QuotaLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Rate(rate) => f.write_str(rate),
+            Self::Soft { included, up_to } => write!(f, "{included} included, up to {up_to}"),
             Self::RateAndBurst { rate, burst } => write!(f, "{rate}, burst {burst}"),
             Self::AtMost { at_most, burst: None } => write!(f, "at most {at_most}"),
             Self::AtMost { at_most, burst: Some(burst) } => write!(f, "at most {at_most}, burst {burst}"),

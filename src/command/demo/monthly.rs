@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use api::ProblemDetails;
-use api::tenants::{SET_TENANTS, TenantsYaml};
+use api::tenants::{DryRunQuery, SET_TENANTS, TenantsYaml};
 use api::usage::{LIST_USAGE, UsageQuery, UsageRow};
 use futures_util::future::try_join_all;
 use gateway_io::say;
@@ -113,7 +113,7 @@ pub async fn run(
     cluster.wait_for(Condition::Ready, std::time::Instant::now() + RESTART_TIMEOUT).await?;
 
     say!("{} is ready again. Upgrading {TENANT} to the plan gold …", cluster.nodes[leader].name);
-    let upgrade = SET_TENANTS.with_body(&TenantsYaml(tenant("gold", today)));
+    let upgrade = SET_TENANTS.with(&DryRunQuery::default(), &TenantsYaml(tenant("gold", today)));
     client::send(cluster.nodes[successor].admin, &upgrade, CHANGE_TIMEOUT).await?;
     let served_on_gold = exhaust(cluster).await?;
     let usage = reported_usage(cluster, served_on_free + served_after_kill + served_on_gold).await?;

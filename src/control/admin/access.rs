@@ -21,6 +21,8 @@ use api::operators::Role;
 
 /// The start of the paths of grants and resets.
 const QUOTAS_PREFIX: &str = "/v1/quotas/";
+/// The start of the paths of one tenant.
+const TENANTS_PREFIX: &str = "/v1/tenants/";
 
 /// The authenticated sender of a request.
 #[derive(Clone, Debug)]
@@ -49,7 +51,7 @@ pub fn required_role(method: &Method, path: &str) -> Role {
     } else if ["/v1/cluster/", "/v1/operators", "/v1/test/"].iter().any(|prefix| path.starts_with(prefix)) {
         Role::Owner
     } else if path == "/v1/tenants"
-        || ["/v1/tenants/", QUOTAS_PREFIX].iter().any(|prefix| path.starts_with(prefix))
+        || [TENANTS_PREFIX, QUOTAS_PREFIX].iter().any(|prefix| path.starts_with(prefix))
     {
         Role::Billing
     } else {
@@ -69,7 +71,9 @@ mod tests {
         for path in ["/v1/operators", "/v1/operators/anna", "/v1/cluster/leave"] {
             assert_eq!(required_role(&Method::POST, path), Role::Owner);
         }
-        for path in ["/v1/tenants", "/v1/tenants/acme", "/v1/quotas/monthly/grants"] {
+        for path in
+            ["/v1/tenants", "/v1/tenants/acme", "/v1/tenants/acme/suspend", "/v1/quotas/monthly/grants"]
+        {
             assert_eq!(required_role(&Method::POST, path), Role::Billing);
         }
         assert!([Role::Viewer, Role::Billing, Role::Operator, Role::Owner].is_sorted_by(|a, b| a < b));

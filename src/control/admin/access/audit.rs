@@ -23,7 +23,7 @@ use state::audit::AuditEntry;
 use state::proposal::ProposeError;
 use tokio::time::timeout;
 
-use super::{Principal, QUOTAS_PREFIX, authorization, required_role};
+use super::{Principal, QUOTAS_PREFIX, TENANTS_PREFIX, authorization, required_role};
 use crate::admin::offload::Lane;
 use crate::admin::rejection::AdminRejection;
 use crate::admin::{AdminState, configuration};
@@ -66,6 +66,7 @@ enum Field {
     Limits,
     #[serde(rename = "billing_anchor")]
     Anchor,
+    Reason,
     #[serde(other)]
     Unrecorded,
 }
@@ -112,9 +113,10 @@ async fn try_handle(
     let (head, body) = request.into_parts();
     let path = head.uri.path();
     let has_yaml = head.method == Method::POST && (APPLY_CONFIG.has_path(path) || SET_TENANTS.has_path(path));
+    let is_import = matches!(head.method, Method::POST | Method::PATCH) && SET_TENANTS.has_path(path);
     let has_contracts =
         APPLY_CONFIG.has_path(path) && configuration::is_parsed(&head.headers) && rejection.is_none();
-    let limit = match has_yaml {
+    let limit = match has_yaml || is_import {
         true if has_contracts => configuration::SOURCE_BYTES_MAX,
         true => configuration::BODY_BYTES_MAX,
         false => JSON_BODY_BYTES_MAX,
@@ -132,10 +134,12 @@ async fn try_handle(
         if body.trim_ascii_start().starts_with(b"[") {
             rejection.get_or_insert_with(|| AdminRejection::invalid("The body must be a JSON object."));
         }
-        fields = recorded_fields(path, &body);
+        if !is_import {
+            fields = recorded_fields(path, &body);
+        }
     }
     let mut what = describe(&head.method, &head.uri, &fields);
-    if has_yaml && SET_TENANTS.has_path(path) && rejection.is_none() {
+    if is_import && rejection.is_none() {
         let body = body.clone();
         what += &admin.offload.run(Lane::Configuration, move || Ok(describe_tenants(&body))).await?;
     }
@@ -150,18 +154,15 @@ async fn try_handle(
         rejection = admin.offload.run(Lane::Reports, check).await?.err().map(AdminRejection::from);
     }
     let entry = Entry::new(admin, principal, what);
-    let is_plan = (APPLY_CONFIG.has_path(path) || ROLL_BACK_CONFIG.has_path(path))
-        && head
-            .uri
-            .query()
-            .is_some_and(|query| query.split('&').any(|parameter| parameter == "dry_run=true"));
     if let Some(rejection) = rejection {
         entry.record_rejection(&rejection.detail).await;
         return Err(rejection);
     }
-    let is_adjustment = path.starts_with(QUOTAS_PREFIX) || head.method == Method::PATCH;
+    let is_adjustment =
+        path.starts_with(QUOTAS_PREFIX) || path.starts_with(TENANTS_PREFIX) || head.method == Method::PATCH;
     let is_apply = APPLY_CONFIG.has_path(path);
-    let is_recorded = !is_plan && !REPORT_SOURCE.has_path(path) && !path.starts_with("/v1/test/");
+    let is_recorded =
+        !is_dry_run(&head.uri) && !REPORT_SOURCE.has_path(path) && !path.starts_with("/v1/test/");
     if is_recorded {
         entry.record(None).await.map_err(unavailable)?;
     }
@@ -182,6 +183,17 @@ async fn try_handle(
         _ => {}
     }
     Ok(response)
+}
+
+/// Whether the request changes nothing. A handler without dry runs ignores the parameter, so its requests are always recorded.
+fn is_dry_run(uri: &Uri) -> bool {
+    let path = uri.path();
+    let has_dry_runs = APPLY_CONFIG.has_path(path)
+        || ROLL_BACK_CONFIG.has_path(path)
+        || SET_TENANTS.has_path(path)
+        || path.strip_prefix(TENANTS_PREFIX).is_some_and(|id| !id.contains('/'));
+    has_dry_runs
+        && uri.query().is_some_and(|query| query.split('&').any(|parameter| parameter == "dry_run=true"))
 }
 
 /// The `key` of a grant or a reset is an object whose parts are recorded. Elsewhere, `key` is a secret.
@@ -353,6 +365,17 @@ mod tests {
         assert_eq!(
             describe(&Method::POST, &Uri::from_static(path), &recorded_fields(path, body)),
             "POST /v1/quotas/spend/grants tenant=acme client=ci amount=2.5 id=order-81"
+        );
+    }
+
+    #[test]
+    fn only_real_dry_runs_are_left_out() {
+        let is_left_out = |path: &str| is_dry_run(&format!("{path}?dry_run=true").parse().expect("a URI"));
+        assert!(["/v1/config", "/v1/tenants", "/v1/tenants/acme"].into_iter().all(is_left_out));
+        assert!(
+            !["/v1/keys", "/v1/tenants/acme/suspend", "/v1/tenants/acme/scheduled"]
+                .into_iter()
+                .any(is_left_out)
         );
     }
 

@@ -1,0 +1,212 @@
+//! `quorumgate tenant import`: validates a whole file, and then sends it in batches.
+//!
+//! YAML is also sent with `PATCH`, because an older node would ignore `dry_run` in a `POST` and make the change.
+
+use std::process::ExitCode;
+
+use api::config::{GET_CONFIG, RevisionQuery};
+use api::tenants::{TenantPatch, TenantPatches, TenantQuery, TenantsSet, TenantsUpdateQuery, UPDATE_TENANTS};
+use config::gateway::GatewayConfiguration;
+use config::quota::Tenant;
+use config::tenants::{Columns, TenantFile};
+use gateway_io::note;
+use serde_json::json;
+use state::tenants::{TenantRecord, TenantUpdate};
+
+use super::older_node::{self, UnsupportedFlag};
+use super::{IF_UNCONFIRMED, list, warn};
+use crate::command::client::{self, AdminArgs, CHANGE_TIMEOUT, print_value, report_unconfirmed};
+use crate::command::error::{CommandError, CommandFailure};
+use crate::command::input::Input;
+use crate::command::print::{self, Format};
+
+const BATCH_TENANTS_MAX: usize = 10_000;
+/// A node accepts bodies of up to 4 MiB.
+const BATCH_BYTES_MAX: usize = 2 << 20;
+const FILE_BYTES_MAX: usize = 256 << 20;
+
+#[derive(Debug, thiserror::Error)]
+enum ImportError {
+    #[error("{name} has {len} bytes, which exceeds the limit of {FILE_BYTES_MAX}.")]
+    FileTooLarge { name: String, len: usize },
+    #[error("No tenants were set: {0}")]
+    ConfigUnavailable(CommandError),
+    #[error("No tenants were set: this version cannot parse the active gateway configuration.")]
+    ConfigUnsupported,
+    #[error("{diagnostics}")]
+    Invalid { diagnostics: String },
+    #[error("The import failed after {set} of {total} tenants, and is safe to repeat: {source}")]
+    Interrupted { set: usize, total: usize, source: CommandError },
+}
+
+impl CommandFailure for ImportError {}
+
+pub(super) async fn run(
+    admin: AdminArgs,
+    input: &Input,
+    dry_run: bool,
+    format: Format,
+) -> Result<ExitCode, CommandError> {
+    if input.text.len() > FILE_BYTES_MAX {
+        return Err(ImportError::FileTooLarge { name: input.name.clone(), len: input.text.len() }.into());
+    }
+    let active =
+        client::send(admin.address, &GET_CONFIG.with_query(&RevisionQuery::default()), CHANGE_TIMEOUT).await;
+    let active = active.map_err(ImportError::ConfigUnavailable)?.value;
+    let active = config::gateway::parse(&active.0).map_err(|_| ImportError::ConfigUnsupported)?.value;
+    let checked = config::tenants::parse_yaml_or_csv(&input.text, &active).map_err(|errors| {
+        ImportError::Invalid { diagnostics: config::diagnostic::render(&input.name, &input.text, &errors) }
+    })?;
+    print::notice(&input.warnings);
+    print::notice(&config::diagnostic::render(&input.name, &input.text, &checked.warnings));
+    warn(decomposed_ids(&checked.value.tenants).as_slice());
+
+    let total = checked.value.tenants.len();
+    let query = TenantsUpdateQuery { replace: checked.value.columns.is_none(), dry_run };
+    let batches = batches(checked.value);
+    let shows_progress = batches.len() > 1 && !dry_run;
+    let mut result = TenantsSet::default();
+    for batch in batches {
+        match send(admin, query, batch, &active).await {
+            Ok(response) => add(&mut result, response),
+            Err(source) if dry_run => return Err(source),
+            Err(source) => {
+                warn(&result.warnings);
+                return Err(ImportError::Interrupted { set: result.set, total, source }.into());
+            }
+        }
+        if shows_progress {
+            note!("{} of {total}", result.set);
+        }
+    }
+    warn(&result.warnings);
+    print_value(format, &result, |result| match dry_run {
+        true => format!("Dry run: {} of {total} tenants would change.\n", result.changed),
+        false => format!("Tenants imported: {total}\n"),
+    })?;
+    Ok(report_unconfirmed(&result.unconfirmed, IF_UNCONFIRMED))
+}
+
+/// A warning about IDs with combining accents, as macOS writes them. They look like the IDs in credentials, but rarely equal them.
+fn decomposed_ids(tenants: &[Tenant]) -> Option<String> {
+    let is_accent = |character| ('\u{300}'..='\u{36f}').contains(&character);
+    let mut ids = tenants.iter().map(|tenant| tenant.id.as_str()).filter(|id| id.contains(is_accent));
+    let first = ids.next()?;
+    Some(format!(
+        "{} tenant ID(s), such as {first:?}, have an accent as a separate character. IDs are compared byte by byte, so convert the \
+         file to Unicode NFC unless the credentials use this form too.",
+        1 + ids.count()
+    ))
+}
+
+fn batches(file: TenantFile) -> Vec<TenantPatches> {
+    let columns = file.columns.unwrap_or_default();
+    let mut batches: Vec<TenantPatches> = Vec::new();
+    let mut batch_bytes = 0;
+    for tenant in file.tenants {
+        let id = tenant.id.to_string();
+        let patch = to_patch(tenant, &columns);
+        let bytes = json!([id, patch]).to_string().len();
+        match batches.last_mut() {
+            Some(batch)
+                if batch.tenants.len() < BATCH_TENANTS_MAX && batch_bytes + bytes <= BATCH_BYTES_MAX =>
+            {
+                batch.tenants.insert(id, patch);
+                batch_bytes += bytes;
+            }
+            _ => {
+                batches.push(TenantPatches::of_one(&id, patch));
+                batch_bytes = bytes;
+            }
+        }
+    }
+    batches
+}
+
+/// An empty cell removes its setting.
+fn to_patch(tenant: Tenant, columns: &Columns) -> TenantPatch {
+    TenantPatch::from(&TenantUpdate {
+        removes_plan: columns.has_plan && tenant.plan.is_none(),
+        removes_billing_anchor: columns.has_billing_anchor && tenant.billing_anchor.is_none(),
+        removed_limits: columns
+            .quotas
+            .iter()
+            .filter(|quota| !tenant.limits.contains_key(*quota))
+            .cloned()
+            .collect(),
+        set: tenant.into(),
+        expected: None,
+    })
+}
+
+async fn send(
+    admin: AdminArgs,
+    query: TenantsUpdateQuery,
+    mut batch: TenantPatches,
+    active: &GatewayConfiguration,
+) -> Result<TenantsSet, CommandError> {
+    match admin.change(&UPDATE_TENANTS.with(&query, &batch)).await {
+        Err(error) if older_node::is_cause_of(&error) => {}
+        reply => return Ok(reply?.value),
+    }
+    if query.dry_run {
+        return Err(UnsupportedFlag("--dry-run").into());
+    }
+    if !query.replace {
+        let mut current = list::fetch(admin, TenantQuery::default()).await?.tenants;
+        for entry in &active.tenants {
+            current
+                .entry(entry.id.to_string())
+                .or_insert_with(|| (&TenantRecord::from(entry.clone())).into());
+        }
+        let quotas = active.quotas.iter().map(|quota| (quota.name.to_string(), quota.limit.into())).collect();
+        for (id, patch) in &mut batch.tenants {
+            older_node::merge(patch, &current.remove(id).unwrap_or_default(), &quotas);
+        }
+    }
+    Ok(older_node::replace(admin, &batch).await?.value)
+}
+
+fn add(total: &mut TenantsSet, batch: TenantsSet) {
+    total.set += batch.set;
+    total.changed += batch.changed;
+    batch.impacts.into_iter().for_each(|impact| impact.add_to(&mut total.impacts));
+    total.warnings = total.impacts.iter().map(ToString::to_string).collect();
+    total.unconfirmed.extend(batch.unconfirmed);
+    total.unconfirmed.sort_unstable();
+    total.unconfirmed.dedup();
+}
+
+#[cfg(test)]
+mod tests {
+    use config::ids::{QuotaName, TenantId};
+
+    use super::*;
+
+    #[test]
+    fn only_decomposed_accents_get_a_warning() {
+        let warning = |id: &str| {
+            let file = config::tenants::parse(&format!("tenants: {{{id}: {{}}}}"), &Default::default());
+            decomposed_ids(&file.expect("valid").value)
+        };
+        assert!(warning("Zoe\u{301}").is_some());
+        assert_eq!(warning("Zo\u{e9}"), None);
+    }
+
+    #[test]
+    fn a_file_with_many_columns_is_split_by_size() {
+        let tenant = |number: usize| Tenant {
+            id: TenantId::parse(&number.to_string()).expect("an ID"),
+            plan: None,
+            limits: Default::default(),
+            billing_anchor: None,
+        };
+        let quotas =
+            (0..100).map(|number| QuotaName::parse(&format!("q{number:040}")).expect("a name")).collect();
+        let columns = Some(Columns { quotas, ..Columns::default() });
+        let batches = batches(TenantFile { tenants: (0..500).map(tenant).collect(), columns });
+        assert_eq!(batches.iter().map(|batch| batch.tenants.len()).sum::<usize>(), 500);
+        assert_eq!(batches.len(), 2);
+        assert!(json!(batches[0]).to_string().len() <= BATCH_BYTES_MAX);
+    }
+}

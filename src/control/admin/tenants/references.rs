@@ -1,0 +1,62 @@
+//! Checks a new gateway configuration against the tenant records and scheduled changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use config::gateway::GatewayConfiguration;
+use config::ids::PlanName;
+use config::quota::Tenant;
+use state::tenants::TenantRecord;
+use state::view::View;
+
+/// The most tenants that [`overridden_by_records`] returns.
+const OVERRIDDEN_MAX: usize = 20;
+
+/// A new configuration lacks a plan that tenants refer to.
+#[derive(Debug, thiserror::Error)]
+pub enum PlanInUse {
+    #[error(
+        "Plan \"{plan}\" cannot be removed, because it is used by {tenants} tenant record(s). Move them to another plan first; \
+         `quorumgate tenant list --plan {plan}` shows them."
+    )]
+    Records { plan: PlanName, tenants: usize },
+    #[error(
+        "Plan \"{plan}\" cannot be removed, because {tenants} tenant(s) are scheduled to move to it. `quorumgate tenant list` shows \
+         them, and `quorumgate tenant unschedule` cancels a change."
+    )]
+    Scheduled { plan: PlanName, tenants: usize },
+}
+
+/// Tenants whose entry `document` changes without effect, because they have a record.
+pub fn overridden_by_records(view: &View, document: &GatewayConfiguration) -> Vec<String> {
+    let active = view.configuration.clone().unwrap_or_default();
+    let has_changed = |tenant: &&Tenant| {
+        let index = active.tenants.binary_search_by(|known| known.id.cmp(&tenant.id));
+        index.map(|index| &active.tenants[index]) != Ok(*tenant)
+    };
+    let recorded = document.tenants.iter().filter(|tenant| view.tenants.get(&tenant.id).is_some());
+    recorded.filter(has_changed).map(|tenant| tenant.id.to_string()).take(OVERRIDDEN_MAX).collect()
+}
+
+/// Checks that `document` has every plan that a tenant record or a scheduled change refers to.
+pub fn check_plans(view: &View, document: &GatewayConfiguration) -> Result<(), PlanInUse> {
+    if let Some((plan, tenants)) = missing_plan(view.tenants.all().map(AsRef::as_ref), document) {
+        return Err(PlanInUse::Records { plan, tenants });
+    }
+    let scheduled =
+        view.tenants.statuses().filter_map(|(_, status)| Some(&status.scheduled.as_ref()?.update.set));
+    missing_plan(scheduled, document)
+        .map_or(Ok(()), |(plan, tenants)| Err(PlanInUse::Scheduled { plan, tenants }))
+}
+
+/// The first plan that `document` lacks, and the number of records with that plan.
+fn missing_plan<'a>(
+    records: impl Iterator<Item = &'a TenantRecord>,
+    document: &GatewayConfiguration,
+) -> Option<(PlanName, usize)> {
+    let plans: BTreeSet<&PlanName> = document.plans.iter().map(|plan| &plan.name).collect();
+    let mut missing: BTreeMap<&PlanName, usize> = BTreeMap::new();
+    for plan in records.filter_map(|record| record.plan.as_ref()).filter(|plan| !plans.contains(plan)) {
+        *missing.entry(plan).or_default() += 1;
+    }
+    missing.pop_first().map(|(plan, count)| (plan.clone(), count))
+}
