@@ -1,6 +1,7 @@
 //! Faults: what fails in a run, when, and for how long. They are generated from the seed or read from a plan.
 
 mod accounts;
+mod billing;
 mod draw;
 mod isolations;
 mod kind;
@@ -9,10 +10,11 @@ mod sentence;
 mod targeted;
 
 pub use accounts::with_accounts;
+pub use billing::with_billing;
 pub use draw::with_rate_limits;
 pub use kind::{
-    ALIASES, Fault, FaultKind, NAMES, NonVoterFault, ProviderFault, Unsynced, UpstreamFault, WhichNode,
-    current_name,
+    ALIASES, Fault, FaultKind, NAMES, NonVoterFault, ProviderFault, TenantChange, Unsynced, UpstreamFault,
+    WhichNode, current_name,
 };
 pub use non_voters::with_non_voters;
 pub use sentence::manual;

@@ -12,6 +12,7 @@ mod schema;
 mod traffic;
 pub mod yaml;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 pub use read::Flags;
@@ -117,6 +118,7 @@ impl Plan {
             Workload::Snapshots => faults::with_snapshots,
             Workload::Machines => faults::with_machines,
             Workload::RateShares => faults::with_rate_shares,
+            Workload::Billing if setup.has_accounts() => faults::with_billing,
             _ if setup.has_accounts() => faults::with_accounts,
             _ => faults::with_rate_limits,
         };
@@ -126,6 +128,15 @@ impl Plan {
     /// Whether nodes start on the previous version.
     pub fn has_upgrades(&self) -> bool {
         self.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Upgrade { .. }))
+    }
+
+    /// The tenants that a `tenant` fault names.
+    pub fn changed_tenants(&self) -> BTreeSet<String> {
+        let tenant = |fault: &Fault| match &fault.kind {
+            FaultKind::Tenant { tenant, .. } => Some(tenant.clone()),
+            _ => None,
+        };
+        self.faults.iter().filter_map(tenant).collect()
     }
 
     pub fn has_non_voters(&self) -> bool {
@@ -247,7 +258,7 @@ mod tests {
 
     #[test]
     fn targeted_plans_round_trip_and_are_part_of_a_default_sweep() {
-        for workload in Workload::TARGETED.into_iter().chain([Workload::RateShares]) {
+        for workload in Workload::TARGETED.into_iter().chain([Workload::RateShares, Workload::Billing]) {
             let seeds: Vec<u64> = (0..150).filter(|seed| Workload::of_seed(*seed) == workload).collect();
             assert!(seeds.len() >= 4, "{workload:?}: {seeds:?}");
             for plan in seeds.into_iter().map(|seed| Plan::generate(seed, workload)) {

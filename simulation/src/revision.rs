@@ -4,6 +4,7 @@ pub mod access;
 pub mod bucket;
 pub mod contracts;
 pub mod costs;
+pub mod renames;
 pub mod runnable;
 mod targets;
 #[cfg(test)]
@@ -16,7 +17,7 @@ use config::cost::Cost;
 use config::diagnostic::{Checked, render};
 use config::gateway::GatewayConfiguration;
 use config::identity::Issuer;
-use config::ids::{QuotaName, TenantId};
+use config::ids::{PlanName, QuotaName, TenantId};
 use config::quota::{KeyPart, Limit, LimitValue, Mode, Quota, QuotaKind, Tenant};
 use config::reader::{Expected, nearest};
 use config::route::Route;
@@ -30,7 +31,11 @@ use crate::error::InvalidFile;
 pub struct Revision {
     /// The YAML source.
     pub text: String,
+    /// Each quota has the first name that it had in the run; see [`renames`].
     pub document: GatewayConfiguration,
+    /// The configuration as it was written.
+    source: Arc<GatewayConfiguration>,
+    pub renames: renames::FirstNames,
     /// Maps a request to the index of its route.
     table: Arc<Table<usize>>,
     /// See [`Revision::is_plain`].
@@ -62,7 +67,14 @@ impl Revision {
                 let routes = value.routes.iter().enumerate();
                 let table = Arc::new(Table::new(routes.map(|(place, route)| (route, place))));
                 let plain = Arc::new(plain_quotas(&value));
-                Ok(Self { text, document: value, table, plain })
+                Ok(Self {
+                    text,
+                    source: Arc::new(value.clone()),
+                    document: value,
+                    renames: BTreeMap::new(),
+                    table,
+                    plain,
+                })
             }
             Err(diagnostics) => Err(InvalidFile::new(name, &text, diagnostics)),
         }
@@ -98,6 +110,16 @@ impl Revision {
         self.document.quotas.iter().any(|quota| quota.kind() != QuotaKind::Rate)
     }
 
+    /// Whether it removes or replaces a calendar quota of the revision before it, or keeps fewer of its periods.
+    pub fn drops_accounts_of(&self, before: &Self) -> bool {
+        before.document.quotas.iter().filter(|old| old.period.is_some()).any(|old| {
+            self.quota(old.name.as_str()).is_none_or(|new| {
+                (&new.key, new.period, new.unit) != (&old.key, old.period, old.unit)
+                    || new.keep_periods < old.keep_periods
+            })
+        })
+    }
+
     pub fn tenant(&self, id: &str) -> Option<&Tenant> {
         let id = TenantId::parse(id).ok()?;
         let tenants = &self.document.tenants;
@@ -107,19 +129,23 @@ impl Revision {
     /// A tenant's effective limit: its own, else its plan's, else the quota's. A quota that is not keyed by
     /// tenant always has its own limit. `None` if there is no such quota.
     pub fn limit_value(&self, quota: &str, tenant: &str) -> Option<LimitValue> {
-        let general = self.quota(quota)?;
-        if !general.key.contains(&KeyPart::Tenant) {
-            return Some(general.limit);
-        }
-        let name: &QuotaName = &general.name;
-        let own = self.tenant(tenant).and_then(|tenant| {
-            let plan = || {
-                let plans = &self.document.plans;
-                plans.iter().find(|plan| Some(&plan.name) == tenant.plan.as_ref())?.limits.get(name)
-            };
-            tenant.limits.get(name).or_else(plan).copied()
-        });
-        Some(own.unwrap_or(general.limit))
+        let quota = self.quota(quota)?;
+        let entry = self.tenant(tenant);
+        let own = entry.and_then(|entry| entry.limits.get(&quota.name).copied());
+        Some(self.limit_under(quota, own, entry.and_then(|entry| entry.plan.as_ref())))
+    }
+
+    /// [`Revision::limit_value`] of a tenant with this own limit and plan.
+    pub fn limit_under(&self, quota: &Quota, own: Option<LimitValue>, plan: Option<&PlanName>) -> LimitValue {
+        let of_plan =
+            || self.document.plans.iter().find(|it| Some(&it.name) == plan)?.limits.get(&quota.name).copied();
+        own.or_else(of_plan).filter(|_| quota.key.contains(&KeyPart::Tenant)).unwrap_or(quota.limit)
+    }
+
+    /// Whether `unlimited` exempts a tenant from a rate limit.
+    pub fn exempts(&self, quota: &str, tenant: &str) -> bool {
+        self.quota(quota).is_some_and(|it| it.kind() == QuotaKind::Rate)
+            && self.limit(quota, tenant).is_none()
     }
 
     /// [`Revision::limit_value`] of a rate limit.
@@ -128,7 +154,7 @@ impl Revision {
     }
 
     /// The limits of every tenant that this revision or the previous one names, in the syntax of the
-    /// `tenants` section. Empty if the two revisions have different per-tenant quotas, since their limits are
+    /// `tenants` section. Empty if the two revisions have different or renamed quotas, since their limits are
     /// then not comparable.
     pub fn limits_by_tenant(&self, before: &Self) -> BTreeMap<String, Value> {
         let by_tenant = |revision: &Self| {
@@ -138,7 +164,8 @@ impl Revision {
                 .collect::<Vec<_>>()
         };
         let quotas = by_tenant(self);
-        if quotas.is_empty() || quotas != by_tenant(before) {
+        let has_renames = !self.renames.is_empty() || !before.renames.is_empty();
+        if quotas.is_empty() || has_renames || quotas != by_tenant(before) {
             return BTreeMap::new();
         }
         let named = self.document.tenants.iter().chain(&before.document.tenants);

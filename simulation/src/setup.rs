@@ -2,6 +2,7 @@
 //! Generated from the seed, unless a plan overrides it.
 
 mod accounts;
+mod billing;
 mod changing_access;
 mod changing_limits;
 pub mod client;
@@ -10,6 +11,7 @@ mod non_voters;
 mod quotas;
 mod rate_shares;
 mod targeted;
+mod tenant_changes;
 mod workload;
 
 use std::collections::BTreeSet;
@@ -63,6 +65,9 @@ pub struct Setup {
 /// Revisions of a generated gateway configuration.
 const REVISIONS: usize = 6;
 const CLIENTS_DRAWN: u64 = 6;
+/// About the time from the start of the nodes until the start of the traffic.
+const BOOTSTRAP_MS: u64 = 1_000;
+const MINUTE_MS: u64 = 60_000;
 
 impl Setup {
     /// Generates the setup of [`Workload::RateLimits`], including the number of nodes if `nodes` is `None`.
@@ -151,6 +156,11 @@ impl Setup {
     /// within a second.
     pub fn report_ms(&self) -> u64 {
         2_000 + 8 * (self.delay_ms.1 + self.sync_ms.1)
+    }
+
+    /// About the time from the start of the traffic until the next minute starts.
+    pub fn next_minute_ms(&self) -> u64 {
+        MINUTE_MS - (self.start.as_millisecond().unsigned_abs() + BOOTSTRAP_MS) % MINUTE_MS
     }
 
     /// The names of calendar quotas that are keyed by tenant alone.

@@ -18,6 +18,7 @@ mod operator;
 mod provider;
 mod reinit;
 mod scripts;
+mod tenants;
 mod trials;
 mod upstream;
 
@@ -172,7 +173,9 @@ impl SimulatedCluster {
             members,
             fleet,
             orders: Arc::default(),
-            adjustments: Arc::default(),
+            billing_orders: Arc::default(),
+            changed_tenants: plan.changed_tenants(),
+            renames: Arc::new(revision::renames::all(&setup.gateway)),
             wiped: watch::Sender::default(),
             trials: Arc::default(),
             formed: Arc::default(),
@@ -454,6 +457,7 @@ impl SimulatedCluster {
                 endpoints: u16::try_from(counts.max().unwrap_or(0))
                     .expect("a configuration has few endpoints"),
                 screens: screens.clone(),
+                renames: self.operator.renames.clone(),
                 network: self.network.clone(),
                 recorder: self.recorder.clone(),
                 scripts: self.shared.scripts.clone(),

@@ -11,9 +11,6 @@ pub(super) const OMITTED: [&str; 7] =
     ["key-flood", "slowloris", "non-member", "long-bodies", "trial", "canary", "upgrade"];
 /// The simulator skips an upgrade that follows another within 4 s.
 const UPGRADE_EVERY_MS: u64 = 4_100;
-/// About the time from the start of the nodes until the start of the traffic.
-const BOOTSTRAP_MS: u64 = 1_000;
-const MINUTE_MS: u64 = 60_000;
 
 /// Generates faults of the kinds in `allowed` that end by `until_ms`, sorted by start time.
 pub fn with_accounts(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
@@ -46,7 +43,7 @@ pub fn with_accounts(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) 
     faults
 }
 
-fn momentary(at_ms: u64, kind: FaultKind) -> Fault {
+pub(super) fn momentary(at_ms: u64, kind: FaultKind) -> Fault {
     Fault { at_ms, for_ms: 0, kind }
 }
 
@@ -86,8 +83,7 @@ fn adjustments(setup: &Setup, until_ms: u64, random: &mut Random) -> Vec<Fault> 
 
 /// Faults shortly before the next minute starts, and with it any longer period.
 fn around_the_boundary(setup: &Setup, random: &mut Random) -> Vec<Fault> {
-    let traffic_from_ms = setup.start.as_millisecond().unsigned_abs() + BOOTSTRAP_MS;
-    let at_ms = (MINUTE_MS - traffic_from_ms % MINUTE_MS).saturating_sub(random.within(500..=3_000));
+    let at_ms = setup.next_minute_ms().saturating_sub(random.within(500..=3_000));
     let for_ms = random.within(3_000..=7_000);
     let node = which_node(setup.nodes, random);
     let one = |kind| vec![Fault { at_ms, for_ms, kind }];

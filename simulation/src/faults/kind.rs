@@ -1,5 +1,8 @@
 //! Fault kinds.
 
+use config::ids::{PlanName, QuotaName};
+use config::period::BillingAnchor;
+
 /// The target of a fault, resolved when the fault starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WhichNode {
@@ -80,6 +83,27 @@ pub enum NonVoterFault {
     Paused,
     /// Partitioned from all voters, but not from the clients.
     Isolated,
+}
+
+/// What the operator changes about a tenant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TenantChange {
+    Plan(PlanName),
+    /// Changes the plan at the end of the tenant's period.
+    Schedule(PlanName),
+    Unschedule,
+    /// The tenant's own hard limit in a calendar quota, in whole units.
+    Limit(QuotaName, u64),
+    Anchor(BillingAnchor),
+    Suspend,
+    Resume,
+}
+
+impl TenantChange {
+    /// Whether it gives the tenant a record, which hides the tenant's entry in later revisions.
+    pub fn writes_record(&self) -> bool {
+        !matches!(self, Self::Unschedule | Self::Suspend | Self::Resume)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -189,6 +213,10 @@ pub enum FaultKind {
     QuotaGrant { quota: String, tenant: String, amount: u64 },
     /// The operator resets a tenant's calendar quota, and repeats the request with the same ID.
     QuotaReset { quota: String, tenant: String },
+    /// The operator voids the tenant's oldest grant that it has not voided yet, and repeats the request.
+    QuotaVoid { quota: String, tenant: String },
+    /// The operator changes a tenant through the admin API.
+    Tenant { tenant: String, change: TenantChange },
     /// The node's account actor panics.
     AccountPanic { node: WhichNode },
     /// Starts non-voters, or shuts down the oldest ones, until there are `count`.
@@ -264,6 +292,8 @@ impl FaultKind {
             | Self::Slowloris { .. }
             | Self::QuotaGrant { .. }
             | Self::QuotaReset { .. }
+            | Self::QuotaVoid { .. }
+            | Self::Tenant { .. }
             | Self::Scale { .. }
             | Self::NonVoters { .. }
             | Self::NonMember { .. } => Vec::new(),
@@ -324,6 +354,8 @@ impl FaultKind {
             Self::CrashLoop { .. } => "crash-loop",
             Self::QuotaGrant { .. } => "quota-grant",
             Self::QuotaReset { .. } => "quota-reset",
+            Self::QuotaVoid { .. } => "quota-void",
+            Self::Tenant { .. } => "tenant",
             Self::AccountPanic { .. } => "account-panic",
             Self::Scale { .. } => "scale",
             Self::NonVoters { .. } => "non-voters",
@@ -332,7 +364,7 @@ impl FaultKind {
 }
 
 /// The names of all kinds.
-pub const NAMES: [&str; 54] = [
+pub const NAMES: [&str; 56] = [
     "kill",
     "power-cut",
     "cut-commit",
@@ -387,11 +419,22 @@ pub const NAMES: [&str; 54] = [
     "clone",
     "empty-clone",
     "wrong-address",
+    "quota-void",
+    "tenant",
 ];
 
-/// The kinds that are generated only for the workload `non-voters`, `snapshots` or `machines`.
-pub const OF_ONE_WORKLOAD: [&str; 7] =
-    ["scale", "non-voters", "slow-snapshot", "revert", "clone", "empty-clone", "wrong-address"];
+/// The kinds that are generated only for the workload `non-voters`, `snapshots`, `machines` or `billing`.
+pub const OF_ONE_WORKLOAD: [&str; 9] = [
+    "scale",
+    "non-voters",
+    "slow-snapshot",
+    "revert",
+    "clone",
+    "empty-clone",
+    "wrong-address",
+    "quota-void",
+    "tenant",
+];
 
 /// The kinds that are generated only for plans with accounts.
 pub const OF_ACCOUNTS: [&str; 3] = ["quota-grant", "quota-reset", "account-panic"];
@@ -410,7 +453,9 @@ pub fn current_name(name: &str) -> &str {
 }
 
 /// The names of kinds that have no duration.
-pub const MOMENTARY: [&str; 17] = [
+pub const MOMENTARY: [&str; 19] = [
+    "quota-void",
+    "tenant",
     "scale",
     "quota-grant",
     "quota-reset",

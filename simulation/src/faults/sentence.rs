@@ -5,14 +5,15 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-use config::ids::TenantId;
+use config::ids::{PlanName, QuotaName, TenantId};
+use config::period::BillingAnchor;
 use config::reader::{Expected, nearest};
 use config::units::{parse_size, show_size};
 use state::members::NON_VOTERS_MAX;
 
 use crate::faults::kind::{
-    Fault, FaultKind, MOMENTARY, NAMES, NonVoterFault, ProviderFault, Unsynced, UpstreamFault, WhichNode,
-    current_name,
+    Fault, FaultKind, MOMENTARY, NAMES, NonVoterFault, ProviderFault, TenantChange, Unsynced, UpstreamFault,
+    WhichNode, current_name,
 };
 use crate::machine::addresses::{NODES_MAX, node};
 use crate::plan::duration;
@@ -84,7 +85,8 @@ fn usage(name: &str) -> &'static str {
         "crash-loop" => "NODE COUNT times within TIME, lost|kept|torn,",
         "trial" | "canary" => "of TIME (1s to 10s)",
         "quota-grant" => "QUOTA TENANT COUNT",
-        "quota-reset" => "QUOTA TENANT",
+        "quota-reset" | "quota-void" => "QUOTA TENANT",
+        "tenant" => "TENANT plan PLAN|schedule PLAN|unschedule|limit QUOTA COUNT|anchor DATE|suspend|resume",
         "scale" => "to COUNT (0 to 25)",
         "non-voters" => "COUNT killed|lost|paused|isolated",
         "provider" => "refuses|hangs|fails|garbage|forgets",
@@ -124,7 +126,10 @@ impl fmt::Display for Fault {
             }
             FaultKind::Provider { fault } => write!(f, " {}", word(&PROVIDER_FAULTS, *fault))?,
             FaultKind::QuotaGrant { quota, tenant, amount } => write!(f, " {quota} {tenant} {amount}")?,
-            FaultKind::QuotaReset { quota, tenant } => write!(f, " {quota} {tenant}")?,
+            FaultKind::QuotaReset { quota, tenant } | FaultKind::QuotaVoid { quota, tenant } => {
+                write!(f, " {quota} {tenant}")?
+            }
+            FaultKind::Tenant { tenant, change } => write!(f, " {tenant} {change}")?,
             FaultKind::Scale { count } => write!(f, " to {count}")?,
             FaultKind::NonVoters { count, fault } => {
                 write!(f, " {count} {}", word(&NON_VOTER_FAULTS, *fault))?
@@ -214,6 +219,20 @@ impl fmt::Display for WhichNode {
     }
 }
 
+impl fmt::Display for TenantChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Plan(plan) => write!(f, "plan {plan}"),
+            Self::Schedule(plan) => write!(f, "schedule {plan}"),
+            Self::Unschedule => f.write_str("unschedule"),
+            Self::Limit(quota, amount) => write!(f, "limit {quota} {amount}"),
+            Self::Anchor(anchor) => write!(f, "anchor {anchor}"),
+            Self::Suspend => f.write_str("suspend"),
+            Self::Resume => f.write_str("resume"),
+        }
+    }
+}
+
 impl FromStr for Fault {
     type Err = Expected;
 
@@ -290,6 +309,22 @@ impl<'a> Words<'a> {
 
     fn tenant(&mut self) -> Option<String> {
         TenantId::parse(self.next()?).ok().map(|id| id.to_string())
+    }
+
+    fn tenant_change(&mut self) -> Option<TenantChange> {
+        Some(match self.next()? {
+            "plan" => TenantChange::Plan(PlanName::parse(self.next()?).ok()?),
+            "schedule" => TenantChange::Schedule(PlanName::parse(self.next()?).ok()?),
+            "unschedule" => TenantChange::Unschedule,
+            "limit" => TenantChange::Limit(
+                QuotaName::parse(self.next()?).ok()?,
+                self.next()?.parse().ok().filter(|amount| amount <= GRANT.end())?,
+            ),
+            "anchor" => TenantChange::Anchor(BillingAnchor::parse(self.next()?).ok()?),
+            "suspend" => TenantChange::Suspend,
+            "resume" => TenantChange::Resume,
+            _ => return None,
+        })
     }
 
     fn one_of<T: Copy>(&mut self, all: &[(&str, T)]) -> Option<T> {
@@ -406,6 +441,8 @@ impl<'a> Words<'a> {
                 amount: self.next()?.parse().ok().filter(|amount| GRANT.contains(amount))?,
             },
             "quota-reset" => FaultKind::QuotaReset { quota: self.next()?.to_owned(), tenant: self.tenant()? },
+            "quota-void" => FaultKind::QuotaVoid { quota: self.next()?.to_owned(), tenant: self.tenant()? },
+            "tenant" => FaultKind::Tenant { tenant: self.tenant()?, change: self.tenant_change()? },
             "account-panic" => FaultKind::AccountPanic { node: self.which_node()? },
             "scale" => FaultKind::Scale { count: self.after("to", Self::non_voters)? },
             "non-voters" => {
@@ -465,6 +502,10 @@ mod tests {
             "at 5s new-key",
             "at 5s quota-grant monthly acme 25",
             "at 5s quota-reset monthly acme",
+            "at 5s quota-void monthly acme",
+            "at 5s tenant acme schedule free",
+            "at 5s tenant acme limit monthly 0",
+            "at 5s tenant acme anchor 2026-01-31T14:30Z",
             "at 5s account-panic holder",
             "at 5s scale to 25",
             "at 5s non-voters 3 isolated for 22s",

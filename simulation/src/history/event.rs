@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use api::usage::UsageRow;
 
+use crate::faults::TenantChange;
 use crate::history::request::{RequestNumber, Target, Token};
 use crate::history::script::Script;
 use crate::machine::addresses::HostNumber;
@@ -247,6 +248,28 @@ pub enum Event {
     AdjustmentAccepted {
         id: u64,
     },
+    /// The operator begins to void the grant with this ID.
+    VoidSent {
+        id: u64,
+    },
+    /// The cluster reports what it took back. Also recorded when the request is repeated.
+    VoidAccepted {
+        id: u64,
+        amount: String,
+    },
+    /// The operator begins to change a tenant.
+    TenantChangeSent {
+        id: u64,
+        tenant: String,
+        change: TenantChange,
+    },
+    /// `may_recur`: an earlier attempt had no clear result, and may still be applied.
+    TenantChangeAccepted {
+        id: u64,
+        may_recur: bool,
+    },
+    /// Before the audit, the operator read a row of an ended period that is not final.
+    UsagePending(Box<UsageRow>),
     /// The operator read a row of usage. Before the audit, only final rows are recorded.
     UsageRead(Box<UsageRow>),
     /// The operator begins to read all usage, after the traffic has ended.

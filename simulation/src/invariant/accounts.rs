@@ -5,7 +5,7 @@
 //! its clients sent, what its upstreams served, and which processes it crashed. Where that leaves a request's
 //! period or cost open, the books have a lower and an upper bound, and each check uses the lenient one.
 //!
-//! A key is not checked if a revision changes its quota's kind, period, unit or mode, or its billing anchor.
+//! A key is not checked if a revision changes its quota's kind, period, unit or mode.
 
 mod account;
 mod bill;
@@ -15,13 +15,20 @@ mod budget;
 mod calendar;
 mod concurrency;
 mod disruptions;
+mod finality;
 mod history;
+mod key_periods;
 mod late_costs;
+mod overflow;
 mod period;
 mod rejections;
 mod starvation;
+mod suspension;
+mod tenants;
+mod terms;
 #[cfg(test)]
 mod tests;
+mod voids;
 
 use self::books::Books;
 use self::history::History;
@@ -34,6 +41,7 @@ use crate::plan::Plan;
 const EXHAUSTED: &str = "quota-exhausted";
 const RESERVED: &str = "quota-reserved";
 const CONCURRENCY_EXCEEDED: &str = "concurrency-exceeded";
+pub const SUSPENDED: &str = "tenant-suspended";
 /// The problem types with which accounts reject a request.
 pub const ACCOUNT_REJECTIONS: [&str; 3] = [EXHAUSTED, RESERVED, CONCURRENCY_EXCEEDED];
 
@@ -42,15 +50,21 @@ type Finding = (TrueNs, String);
 type Check = fn(&Books<'_>, &mut Coverage) -> Result<(), Finding>;
 
 /// Causes come before their effects, because only the first violation is reported.
-const CHECKS: [(&str, Check); 13] = [
+const CHECKS: [(&str, Check); 19] = [
     ("calendar", calendar::check),
+    ("periods", key_periods::check),
+    ("suspended", suspension::check),
+    ("terms", terms::check_terms),
     ("shadow", rejections::check_shadow),
     ("concurrency", concurrency::check_limit),
-    ("final", bill::check_final),
+    ("final", finality::check),
+    ("voids", voids::check),
     ("grants", bill::check_grants),
     ("budget", budget::check_budget),
     ("overruns", budget::check_overruns),
     ("bill", bill::check_bill),
+    ("overflow", overflow::check),
+    ("overage", terms::check_overage),
     ("loss", bill::check_loss),
     ("full-use", rejections::check_full_use),
     ("slots", concurrency::check_slots_return),
@@ -71,7 +85,7 @@ impl Coverage {
 }
 
 pub struct Accounts {
-    /// `None` if the plan has only plain rate limits.
+    /// `None` if the plan has only plain rate limits, and changes no tenant.
     history: Option<History>,
     coverage: Coverage,
     violated: Option<(&'static str, TrueNs)>,
@@ -79,7 +93,8 @@ pub struct Accounts {
 
 impl Accounts {
     pub fn new(plan: &Plan) -> Self {
-        let history = (!plan.setup.has_only_plain_quotas()).then(|| History::new(plan));
+        let is_needed = !plan.setup.has_only_plain_quotas() || !plan.changed_tenants().is_empty();
+        let history = is_needed.then(|| History::new(plan));
         Self { history, coverage: Coverage::default(), violated: None }
     }
 }

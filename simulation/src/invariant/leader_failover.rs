@@ -49,12 +49,14 @@ const STOPS_NS: TrueNs = 15_000 * MS_NS;
 
 /// Faults that do not affect the voters or the network between them, or that stop processes, which have their
 /// own events. A reset connection is restored at once.
-pub(super) const ELSEWHERE: [&str; 31] = [
+pub(super) const ELSEWHERE: [&str; 33] = [
     "clone",
     "empty-clone",
     "wrong-address",
     "quota-grant",
     "quota-reset",
+    "quota-void",
+    "tenant",
     "account-panic",
     "kill",
     "upgrade",

@@ -87,6 +87,8 @@ impl LimitChanges {
             let was_removed = is_removed || last.is_none();
             let new = limit_in(window.revision);
             is_removed = new.is_none();
+            may_be_forgotten |=
+                self.gateway[window.revision].exempts(&bucket.quota, bucket.tenant().unwrap_or_default());
             let Some(new) = new else {
                 let removal = window.active.zip(last).filter(|_| !was_removed);
                 changes.extend(removal.map(|(at, limit)| Change { at, limit, effect: Effect::Remove }));

@@ -14,6 +14,7 @@ use config::quota::Limit;
 use config::route::Access;
 use config::upstream::Upstream;
 
+use super::accounts::SUSPENDED;
 use super::{Invariant, Verdict};
 use crate::history::event::{Event, RequestEnd};
 use crate::history::request::{RequestNumber, Token};
@@ -49,6 +50,8 @@ pub struct SteadyState {
     modest: BTreeSet<ClientKey>,
     /// Clients above their limits, with each limit and a request's cost; only in a run without faults.
     greedy: BTreeMap<ClientKey, Vec<(Limit, u64)>>,
+    /// Tenants that may be suspended.
+    suspended: BTreeSet<String>,
     for_ns: TrueNs,
     open: BTreeMap<RequestNumber, (ClientKey, TrueNs)>,
     admitted: BTreeMap<ClientKey, u64>,
@@ -74,6 +77,7 @@ impl SteadyState {
         Self {
             modest,
             greedy: greedy.collect(),
+            suspended: plan.changed_tenants(),
             for_ns: plan.for_ms * MS_NS,
             open: BTreeMap::new(),
             admitted: BTreeMap::new(),
@@ -205,7 +209,9 @@ impl Invariant for SteadyState {
                 let is_recovered = self.recovered_at.is_some_and(|is_recovered| sent_at > is_recovered);
                 // A machine that lost power resets connections that it does not know.
                 let is_excused = matches!(end, RequestEnd::ConnectionFailed { reused: true });
-                if self.modest.contains(&who) && is_recovered && !responded && !is_excused {
+                let is_suspended = matches!(end, RequestEnd::Responded { why, .. } if why == SUSPENDED)
+                    && self.suspended.contains(&who.0);
+                if self.modest.contains(&who) && is_recovered && !responded && !is_excused && !is_suspended {
                     let (tenant, route) = who;
                     return Err(format!(
                         "{tenant}, far below its limits on {route}, got {end:?} from node {node}, although no fault was active"

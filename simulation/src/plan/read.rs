@@ -180,6 +180,7 @@ impl Reader<'_> {
             // Do not fall back to a generated configuration if this one is invalid: every route name would be
             // reported as unknown.
             setup.gateway = own;
+            revision::renames::follow(&mut setup.gateway);
         }
         self.count_upstreams(&setup, root);
         if let Some(entry) = fields.optional("traffic") {
@@ -398,6 +399,12 @@ impl Reader<'_> {
         })
     }
 
+    fn report(&mut self, entry: &ConfigValue<'_>, result: Result<(), Expected>) {
+        if let Err(Expected { expected, help }) = result {
+            entry.report(&mut self.diagnostics, expected).help = help;
+        }
+    }
+
     /// The file's faults of the selected kinds, each with its position.
     fn faults<'s>(
         &mut self,
@@ -435,12 +442,15 @@ impl Reader<'_> {
                         "a second gateway configuration for this fault to apply",
                     );
                 }
-                FaultKind::QuotaGrant { quota, .. } | FaultKind::QuotaReset { quota, .. }
-                    if !setup.gateway.is_empty() && !setup.tenant_budgets().contains(quota) =>
+                FaultKind::QuotaGrant { quota, .. }
+                | FaultKind::QuotaReset { quota, .. }
+                | FaultKind::QuotaVoid { quota, .. }
+                    if !setup.gateway.is_empty() =>
                 {
-                    let known = setup.tenant_budgets();
-                    entry.report(&mut self.diagnostics, "a quota with a `period` and `key: tenant`").help =
-                        config::reader::nearest(quota, known.iter().map(String::as_str));
+                    self.report(entry, setup.check_budget(quota));
+                }
+                FaultKind::Tenant { tenant, change } if !setup.gateway.is_empty() => {
+                    self.report(entry, setup.check_change(tenant, change));
                 }
                 FaultKind::Provider { .. } | FaultKind::NewKey if !setup.has_published_keys() => {
                     let wanted = "an issuer without `keys`, which uses the identity provider's JWKS";

@@ -97,7 +97,8 @@ pub fn charged_keys<'e>(
         let key = quota.key.iter().map(|part| (part.clone(), value(part))).collect();
         Some((Bucket { quota: quota.name.to_string(), key }, quota, &charge.cost))
     };
-    route.charges.iter().filter_map(charge).collect()
+    let charges = route.charges.iter().filter(|it| !revision.exempts(it.quota.as_str(), requester.tenant));
+    charges.filter_map(charge).collect()
 }
 
 impl Bucket {

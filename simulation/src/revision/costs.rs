@@ -23,6 +23,11 @@ pub struct Bounds {
 }
 
 impl Bounds {
+    /// The lowest and the highest amount, or 0 if there are none.
+    pub fn spanning(amounts: impl Iterator<Item = u128> + Clone) -> Self {
+        Self { min: amounts.clone().min().unwrap_or(0), max: amounts.max().unwrap_or(0) }
+    }
+
     pub fn up_to(max: u128) -> Self {
         Self { min: 0, max }
     }
@@ -151,8 +156,6 @@ impl Revision {
                 let Settle::Header(header) = &late.settle;
                 let mut headers = reported.into_iter().flat_map(|script| &script.cost_headers);
                 let cost = headers.find(|(name, _)| name == header).map(|(_, cost)| *cost);
-                // A fraction is not a valid number of requests or tokens.
-                let cost = cost.filter(|cost| unit.is_money() || cost.to_whole().is_some());
                 Price { reservation: scaled(unit, late.reserve), cost: cost.map(|cost| scaled(unit, cost)) }
             }
             (Cost::Metered, Some(Usage::Model(call))) => {

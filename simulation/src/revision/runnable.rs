@@ -48,7 +48,7 @@ impl Revision {
     /// - `upstreams`: the upstream names of all revisions, in host order.
     /// - `number`: the revision's index. It changes the issuers slightly, so that nodes reload their secret.
     pub fn runnable(&self, upstreams: &[String], number: usize, trial: Trial) -> GatewayConfiguration {
-        let mut document = self.document.clone();
+        let mut document = GatewayConfiguration::clone(&self.source);
         for upstream in &mut document.upstreams {
             // Simulated upstreams speak plaintext.
             upstream.tls = None;

@@ -1,6 +1,6 @@
 //! The kinds of plans that a seed can generate.
 
-use super::{Setup, accounts, non_voters, rate_shares, targeted};
+use super::{Setup, accounts, billing, non_voters, rate_shares, targeted};
 use crate::machine::random::Random;
 
 /// The kind of gateway configuration, clients and faults that a seed generates.
@@ -12,6 +12,8 @@ pub enum Workload {
     RateShares,
     /// Calendar quotas, budgets, concurrency limits and late costs.
     Accounts,
+    /// Soft limits, credit, voids, renamed quotas, billing anchors, scheduled plans and suspensions.
+    Billing,
     /// Slots that are in use while their node is cut off, paused or removed, or their limit is lowered.
     HeldSlots,
     /// Several nodes queue for few slots.
@@ -28,10 +30,11 @@ pub enum Workload {
 
 impl Workload {
     /// The names in plan files.
-    pub const WORDS: [(&str, Self); 9] = [
+    pub const WORDS: [(&str, Self); 10] = [
         ("rate-limits", Self::RateLimits),
         ("rate-shares", Self::RateShares),
         ("accounts", Self::Accounts),
+        ("billing", Self::Billing),
         ("held-slots", Self::HeldSlots),
         ("slot-queues", Self::SlotQueues),
         ("overruns", Self::Overruns),
@@ -46,6 +49,9 @@ impl Workload {
 
     /// The workload of a seed whose plan is generated entirely.
     pub fn of_seed(seed: u64) -> Self {
+        if Random::new(seed, "billing workload").one_in(8) {
+            return Self::Billing;
+        }
         let mut random = Random::new(seed, "workload");
         let has_shares = Random::new(seed, "rate share workload").one_in(3);
         let buckets = if has_shares { Self::RateShares } else { Self::RateLimits };
@@ -62,6 +68,7 @@ impl Workload {
             Self::RateLimits => Setup::draw(seed, nodes),
             Self::RateShares => rate_shares::draw(seed, three_or_more()),
             Self::Accounts => accounts::draw(seed, machines),
+            Self::Billing => billing::draw(seed, three_or_more()),
             Self::HeldSlots => targeted::held_slots(seed, three_or_more()),
             Self::SlotQueues => targeted::slot_queues(seed, three_or_more()),
             Self::Overruns => targeted::overruns(seed, machines),

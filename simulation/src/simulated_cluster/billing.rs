@@ -1,14 +1,16 @@
-//! The operator's billing system: grants and resets quotas, reads final periods, and reads all usage at the end of
+//! The operator's billing system: grants, resets and voids, reads final periods, and reads all usage at the end of
 //! the run.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use api::usage::{self, GrantRequest, ResetRequest, UsageKey, UsageQuery, UsageRow};
+use api::usage::{self, GrantRequest, ResetRequest, UsageKey, UsageQuery, UsageRow, VoidRequest};
+use api::{Call, Payload};
 
 use super::http::call_admin_api;
 use super::operator::{Operator, POLL_TIMEOUT, RETRY_INTERVAL};
+use crate::faults::TenantChange;
 use crate::history::event::{Adjustment, Event};
 use crate::machine::addresses::{HostNumber, OPERATOR};
 
@@ -17,13 +19,30 @@ const ADJUSTMENT_ATTEMPTS: usize = 10;
 /// An adjustment is sent again this long after it succeeded, as a payment provider's webhook may be.
 const REPEAT_AFTER: Duration = Duration::from_millis(1_500);
 
+pub enum BillingOrder {
+    Adjust(Adjustment),
+    Void(Adjustment),
+    Tenant { id: u64, tenant: String, change: TenantChange },
+}
+
+fn order_id(adjustment: &Adjustment) -> String {
+    format!("order-{}", adjustment.id)
+}
+
 impl Operator {
-    /// Starts the adjustments that faults order.
-    pub(super) async fn execute_adjustments(self) {
+    /// Starts what faults order.
+    pub(super) async fn execute_billing_orders(self) {
         loop {
-            let ordered = std::mem::take(&mut *self.adjustments.lock().expect("the lock is not poisoned"));
-            for adjustment in ordered {
-                tokio::spawn(self.clone().adjust(adjustment));
+            let orders = std::mem::take(&mut *self.billing_orders.lock().expect("the lock is not poisoned"));
+            for order in orders {
+                let operator = self.clone();
+                match order {
+                    BillingOrder::Adjust(adjustment) => tokio::spawn(operator.adjust(adjustment)),
+                    BillingOrder::Void(grant) => tokio::spawn(operator.void(grant)),
+                    BillingOrder::Tenant { id, tenant, change } => {
+                        tokio::spawn(operator.change_tenant(id, tenant, change))
+                    }
+                };
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -41,25 +60,70 @@ impl Operator {
         }
     }
 
-    /// Tries each node in turn. `None` if none accepted it.
     async fn send_adjustment(&self, adjustment: &Adjustment, first_turn: usize) -> Option<()> {
-        let id = format!("order-{}", adjustment.id);
-        let key = UsageKey { tenant: Some(adjustment.tenant.clone()), ..UsageKey::default() };
-        let call = match adjustment.grant {
-            Some(amount) => usage::GRANT.with_body(&GrantRequest { id, key, amount: amount.to_string() }),
-            None => usage::RESET.with_body(&ResetRequest { id: Some(id), key }),
+        let call = || {
+            let id = order_id(adjustment);
+            let key = UsageKey { tenant: Some(adjustment.tenant.clone()), ..UsageKey::default() };
+            match adjustment.grant {
+                Some(amount) => usage::GRANT.with_body(&GrantRequest { id, key, amount: amount.to_string() }),
+                None => usage::RESET.with_body(&ResetRequest { id: Some(id), key }),
+            }
         };
-        let call = call.path(&adjustment.quota);
+        self.send_to_quota(&adjustment.quota, call, first_turn).await.map(drop)
+    }
+
+    async fn void(self, grant: Adjustment) {
+        self.recorder.record(Event::VoidSent { id: grant.id });
+        let call = || usage::VOID.with_body(&VoidRequest { id: order_id(&grant) });
+        for turn in 0..2 {
+            match self.send_to_quota(&grant.quota, call, turn).await {
+                Some(voided) => {
+                    self.recorder.record(Event::VoidAccepted { id: grant.id, amount: voided.amount })
+                }
+                None if turn == 0 => {
+                    return self.recorder.skip(format!("the void of {grant:?}, which no node accepted"));
+                }
+                None => {}
+            }
+            tokio::time::sleep(REPEAT_AFTER).await;
+        }
+    }
+
+    /// Tries each node in turn, and each name of the quota. `None` if no node accepted the request.
+    async fn send_to_quota<R: Payload>(
+        &self,
+        quota: &str,
+        call: impl Fn() -> Call<R>,
+        first_turn: usize,
+    ) -> Option<R> {
         for turn in first_turn..first_turn + ADJUSTMENT_ATTEMPTS {
-            if call_admin_api(&self.network, OPERATOR, self.member(turn), &call, POLL_TIMEOUT).await.is_ok() {
-                return Some(());
+            for name in self.names_of(quota) {
+                match call_admin_api(
+                    &self.network,
+                    OPERATOR,
+                    self.member(turn),
+                    &call().path(name),
+                    POLL_TIMEOUT,
+                )
+                .await
+                {
+                    Ok(response) => return Some(response),
+                    Err(error) if error.is_rejection() => {}
+                    Err(_) => break,
+                }
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         None
     }
 
-    /// Records every final row that is new or has changed, until the audit is due.
+    /// All names that a quota has during the run.
+    pub(super) fn names_of<'a>(&'a self, quota: &'a str) -> Vec<&'a str> {
+        let later = self.renames.iter().filter(|(_, first)| first.as_str() == quota);
+        std::iter::once(quota).chain(later.map(|(name, _)| name.as_str())).collect()
+    }
+
+    /// Records every row of the previous period that is pending, new or changed, until the audit is due.
     pub(super) async fn watch_usage(self) {
         let mut recorded = BTreeMap::new();
         for turn in 0.. {
@@ -69,9 +133,11 @@ impl Operator {
                     return self.audited.store(true, Ordering::Relaxed);
                 }
             } else if let Some((rows, _)) = self.usage(node, "previous").await {
-                for row in rows.into_iter().filter(|row| row.is_final) {
-                    let account = (row.quota.clone(), row.key.clone(), row.period.clone());
-                    if recorded.insert(account, row.clone()).as_ref() != Some(&row) {
+                for row in rows {
+                    let account = (row.quota.clone(), row.key.clone(), row.period_start.clone());
+                    if !row.is_final {
+                        self.recorder.record(Event::UsagePending(Box::new(row)));
+                    } else if recorded.insert(account, row.clone()).as_ref() != Some(&row) {
                         self.recorder.record(Event::UsageRead(Box::new(row)));
                     }
                 }
@@ -97,7 +163,13 @@ impl Operator {
         loop {
             let call = usage::LIST_USAGE.with_query(&query);
             let page = call_admin_api(&self.network, OPERATOR, node, &call, POLL_TIMEOUT).await.ok()?;
-            rows.extend(page.usage);
+            for mut row in page.usage {
+                if let Some(first) = self.renames.get(&row.quota) {
+                    self.recorder.count("rows of renamed quotas", 1);
+                    row.quota = first.to_string();
+                }
+                rows.push(row);
+            }
             is_current &= page.quorum;
             query.after = page.next;
             if query.after.is_none() {

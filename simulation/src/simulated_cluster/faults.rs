@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::billing::BillingOrder;
 use super::clients::Kind;
 use super::crash_loop::CrashLoop;
 use super::http::SECRET;
@@ -36,8 +37,10 @@ pub struct ActiveFaults {
     pub(super) panics: BTreeSet<HostNumber>,
     /// Nodes whose file advertises a wrong address.
     pub(super) wrong_addresses: BTreeSet<HostNumber>,
-    /// The number of grants and resets so far.
-    adjustments: u64,
+    /// The ID of the last grant, reset or change of a tenant.
+    last_order: u64,
+    /// The grants that no fault has voided, oldest first.
+    grants: Vec<Adjustment>,
 }
 
 impl ActiveFaults {
@@ -336,6 +339,21 @@ impl SimulatedCluster {
                 self.adjust(quota, tenant, Some(amount))
             }
             FaultKind::QuotaReset { ref quota, ref tenant } => self.adjust(quota, tenant, None),
+            FaultKind::QuotaVoid { ref quota, ref tenant } => {
+                let index =
+                    self.faults.grants.iter().position(|it| it.quota == *quota && it.tenant == *tenant)?;
+                let grant = self.faults.grants.remove(index);
+                self.order_billing(BillingOrder::Void(grant))
+            }
+            FaultKind::Tenant { ref tenant, ref change } => {
+                self.faults.last_order += 1;
+                let id = self.faults.last_order;
+                self.order_billing(BillingOrder::Tenant {
+                    id,
+                    tenant: tenant.clone(),
+                    change: change.clone(),
+                })
+            }
             FaultKind::AccountPanic { node } => {
                 self.faults.panics.insert(self.running(node)?);
                 Undo::Nothing
@@ -503,10 +521,15 @@ impl SimulatedCluster {
     }
 
     fn adjust(&mut self, quota: &str, tenant: &str, grant: Option<u64>) -> Undo {
-        self.faults.adjustments += 1;
-        let id = self.faults.adjustments;
+        self.faults.last_order += 1;
+        let id = self.faults.last_order;
         let adjustment = Adjustment { id, quota: quota.to_owned(), tenant: tenant.to_owned(), grant };
-        self.operator.adjustments.lock().expect("the lock is not poisoned").push(adjustment);
+        self.faults.grants.extend(grant.map(|_| adjustment.clone()));
+        self.order_billing(BillingOrder::Adjust(adjustment))
+    }
+
+    fn order_billing(&self, order: BillingOrder) -> Undo {
+        self.operator.billing_orders.lock().expect("the lock is not poisoned").push(order);
         Undo::Nothing
     }
 

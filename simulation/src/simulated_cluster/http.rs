@@ -47,6 +47,11 @@ pub enum AdminError {
 }
 
 impl AdminError {
+    /// Whether the request certainly had no effect.
+    pub fn is_rejection(&self) -> bool {
+        matches!(self.status(), Some(400..=499))
+    }
+
     /// The error status, if the node responded with one.
     pub fn status(&self) -> Option<u16> {
         match self {

@@ -1,7 +1,7 @@
 //! The simulated operator: bootstraps the cluster, applies revisions, changes the membership, polls every node's status, and
 //! detects when the cluster has recovered. It uses only the admin API.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -15,15 +15,17 @@ use api::tenants::{self, TenantsYaml};
 use api::{ApiError, Call, EmptyBody, NoQuery, Operation, Payload};
 use tokio::sync::watch;
 
+use super::billing::BillingOrder;
 use super::http::{AdminError, call_admin_api};
 use super::members::Members;
 use super::non_voters::Fleet;
-use crate::history::event::{Adjustment, Event, Holdings};
+use crate::history::event::{Event, Holdings};
 use crate::history::recorder::Recorder;
 use crate::machine::addresses::{self, HostNumber, NODES_MAX, OPERATOR, PROVIDER, SECRET_FILE};
 use crate::machine::host::Ended;
 use crate::machine::network::Network;
 use crate::revision::contracts;
+use crate::revision::renames::FirstNames;
 use crate::revision::runnable::Trial;
 use crate::setup::Setup;
 
@@ -54,8 +56,11 @@ pub struct Operator {
     pub fleet: Fleet,
     /// Executed in order, one at a time.
     pub orders: Arc<Mutex<VecDeque<Order>>>,
-    /// Grants and resets that have not started. They run concurrently.
-    pub adjustments: Arc<Mutex<Vec<Adjustment>>>,
+    /// Those that have not started. They run concurrently.
+    pub billing_orders: Arc<Mutex<Vec<BillingOrder>>>,
+    /// The tenants whose records belong to the plan's `tenant` faults.
+    pub changed_tenants: BTreeSet<String>,
+    pub renames: Arc<FirstNames>,
     /// The wiped node that started last.
     pub wiped: watch::Sender<Option<HostNumber>>,
     /// The number of trials started.
@@ -104,8 +109,10 @@ pub async fn operate(operator: Operator) -> Ended {
     }
     tokio::spawn(operator.clone().watch_convergence());
     tokio::spawn(operator.clone().init_wiped_nodes());
+    if operator.setup.has_accounts() || !operator.changed_tenants.is_empty() {
+        tokio::spawn(operator.clone().execute_billing_orders());
+    }
     if operator.setup.has_accounts() {
-        tokio::spawn(operator.clone().execute_adjustments());
         tokio::spawn(operator.clone().watch_usage());
     }
     // Orders that have not started by now are dropped. The cluster completes changes in progress by itself.
@@ -261,7 +268,10 @@ impl Operator {
         // A revision may remove the contract of an earlier one.
         let allow_breaking = self.setup.gateway.iter().any(|it| !it.document.contracts.is_empty());
         let source = ConfigSource { document, text: None, contracts: contracts.into_iter().collect() };
-        let call = config::apply(&source, ChangeOptions { allow_breaking, ..options });
+        let allow_data_loss = revision.checked_sub(1).is_some_and(|before| {
+            self.setup.gateway[revision].drops_accounts_of(&self.setup.gateway[before])
+        });
+        let call = config::apply(&source, ChangeOptions { allow_breaking, allow_data_loss, ..options });
         for turn in revision.. {
             let error = match self.send(self.member(turn), &call).await {
                 Ok(applied) => return applied,
@@ -287,10 +297,11 @@ impl Operator {
         let Some(before) = revision.checked_sub(1).map(|before| &self.setup.gateway[before]) else {
             return Vec::new();
         };
-        let limits = self.setup.gateway[revision].limits_by_tenant(before);
+        let mut limits = self.setup.gateway[revision].limits_by_tenant(before);
+        limits.retain(|tenant, _| !self.changed_tenants.contains(tenant));
         if !limits.is_empty() {
             let body = TenantsYaml(serde_json::json!({ "tenants": limits }).to_string());
-            self.send_until_done(&tenants::SET_TENANTS.with_body(&body)).await;
+            self.send_until_done(&tenants::SET_TENANTS.with(&Default::default(), &body)).await;
             self.recorder.count("tenants set", limits.len() as u64);
         }
         limits.into_keys().collect()
@@ -299,7 +310,7 @@ impl Operator {
     /// Deletes the records, once the active revision has the same limits.
     async fn remove_tenants(&self, ids: Vec<String>) {
         for id in ids {
-            self.send_until_done(&tenants::DELETE_TENANT.call().path(&id)).await;
+            self.send_until_done(&tenants::DELETE_TENANT.with_query(&Default::default()).path(&id)).await;
         }
     }
 

@@ -30,6 +30,7 @@ use crate::machine::addresses::{HostNumber, NUMBER, UPSTREAM_PORT};
 use crate::machine::clock::{MachineClock, TrueNs};
 use crate::machine::host::Ended;
 use crate::machine::network::{Network, SimListener, SimStream};
+use crate::revision::renames::FirstNames;
 use crate::simulated_cluster::bodies::{self, content, has_body};
 use crate::simulated_cluster::scripts::Scripts;
 
@@ -52,6 +53,7 @@ pub struct Upstream {
     pub endpoint: u16,
     /// Quotas that are charged before authentication.
     pub screens: Arc<BTreeSet<String>>,
+    pub renames: Arc<FirstNames>,
     pub network: Network,
     pub recorder: Recorder,
     pub scripts: Scripts,
@@ -75,7 +77,7 @@ impl Upstream {
     /// Records a request, and returns its number and its exchange.
     fn reached(&self, node: HostNumber, headers: &HeaderMap) -> (RequestNumber, Exchange) {
         let number = text(headers, NUMBER).and_then(|number| number.parse().ok()).unwrap_or(u64::MAX);
-        let charges = charges(headers, &self.screens, &self.clocks[&node]);
+        let charges = charges(headers, &self.screens, &self.renames, &self.clocks[&node]);
         self.recorder.record(Event::Arrived { number, node, upstream: self.name.clone(), charges });
         (number, Exchange::new(self.records_exchanges.then(|| self.recorder.clone()), number, node))
     }
@@ -347,7 +349,12 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 }
 
 /// Parses `quorumgate-charges`, with the time of each charge.
-fn charges(headers: &HeaderMap, screens: &BTreeSet<String>, clock: &MachineClock) -> Vec<Charge> {
+fn charges(
+    headers: &HeaderMap,
+    screens: &BTreeSet<String>,
+    renames: &FirstNames,
+    clock: &MachineClock,
+) -> Vec<Charge> {
     let instant = |name| text(headers, name).and_then(|ns| ns.parse().ok()).map(|ns| clock.true_at(ns));
     let admitted: TrueNs = instant("quorumgate-admitted-ns").unwrap_or(0);
     let screened = instant("quorumgate-screened-ns").unwrap_or(admitted);
@@ -357,10 +364,11 @@ fn charges(headers: &HeaderMap, screens: &BTreeSet<String>, clock: &MachineClock
     let parsed = all.filter_map(|one| {
         let parts: Vec<&str> = one.split(':').collect();
         let [quota, limit, tenant, value, cost] = parts[..] else { return None };
-        let at = if screens.contains(quota) { screened } else { admitted };
         let key = format!("{limit}:{tenant}:{value}");
         let shared = is_in("quorumgate-shared", quota);
         let allowed = is_in("quorumgate-allowed", quota);
+        let quota = renames.get(quota).map_or(quota, |first| first.as_str());
+        let at = if screens.contains(quota) { screened } else { admitted };
         Some(Charge { quota: quota.to_owned(), key, cost: cost.parse().ok()?, at, shared, allowed })
     });
     parsed.collect()

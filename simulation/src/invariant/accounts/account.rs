@@ -4,17 +4,18 @@ use std::fmt;
 use std::ops::RangeInclusive;
 
 use config::amount::Decimal;
+use config::period::PeriodKind;
 use config::quota::{KeyPart, OnCrash};
 
 use super::books::{Entry, Key};
 use super::calendar::VIEW_LAG_NS;
-use super::disruptions::{Crash, NEVER};
+use super::disruptions::{Crash, Interval, NEVER};
 use super::history::AdjustmentTrace;
 use super::period;
 use crate::machine::addresses::NODES_MAX;
 use crate::machine::clock::TrueNs;
 use crate::revision::bucket::Bucket;
-use crate::revision::costs::scaled;
+use crate::revision::costs::{Bounds, scaled};
 
 /// The requests of one key in one period, or in two consecutive ones. Requests around the start of a period may
 /// belong to either, so only the sum of both is exact.
@@ -48,6 +49,23 @@ impl<'b> Account<'b> {
         own.contains(steps.start()) && own.contains(steps.end())
     }
 
+    pub fn began(&self) -> TrueNs {
+        if *self.periods.start() == 0 { 0 } else { self.key.history.calendar.steps[*self.steps().start()].0 }
+    }
+
+    pub fn lifetime(&self) -> Interval {
+        Interval { from: self.began(), until: self.ended() - 1 }
+    }
+
+    /// The time whose settings a row has that was read at `read`.
+    pub fn last_moment(&self, read: TrueNs) -> Interval {
+        let until = self.lifetime().until;
+        Interval {
+            from: until.min(read.saturating_sub(self.key.history.disruptions.report_ns)).max(self.began()),
+            until: until.min(read),
+        }
+    }
+
     /// When the next period began, or [`NEVER`].
     pub fn ended(&self) -> TrueNs {
         self.key.history.calendar.steps.get(self.steps().end() + 1).map_or(NEVER, |(at, _)| *at)
@@ -74,18 +92,25 @@ impl<'b> Account<'b> {
 
     /// The highest limit that was active, summed over its periods.
     pub fn limit_max(&self) -> u128 {
-        let steps = &self.key.history.calendar.steps;
         let limit = |index: usize| {
             let single = Account { key: self.key, periods: index..=index };
-            let began = if index == 0 { 0 } else { steps[*single.steps().start()].0 };
-            self.key.limit(began.saturating_sub(VIEW_LAG_NS), single.ended() + VIEW_LAG_NS).max
+            let revisions = Interval {
+                from: single.began().saturating_sub(VIEW_LAG_NS),
+                until: single.ended() + VIEW_LAG_NS,
+            };
+            self.key.terms(revisions, single.lifetime()).iter().map(|terms| terms.limit).max().unwrap_or(0)
         };
         self.periods.clone().map(limit).sum()
     }
 
     /// The most that was granted, and the highest limit.
     pub fn capacity_max(&self) -> u128 {
-        self.limit_max() + self.granted_max()
+        let limit = self.limit_max();
+        // A void does not know what nodes have drawn from their allowances.
+        let voided: u128 = self.grants().map(|trace| self.voided(trace).min).sum();
+        let drawn =
+            if self.key.quota.period == Some(PeriodKind::Never) { 0 } else { voided.min(limit / 100) };
+        limit + self.granted_max() + drawn
     }
 
     /// The most that it has spent on the requests sent by then, and lost in crashes.
@@ -112,8 +137,22 @@ impl<'b> Account<'b> {
 
     /// The most that live nodes hold in allowances and spare leases.
     pub fn spare_max(&self) -> u128 {
-        let capacity = self.capacity_max();
+        let capacity = self.capacity_max() + self.grants().map(|trace| self.voided(trace).min).sum::<u128>();
         u128::from(NODES_MAX) * (capacity / 256) + capacity / 100
+    }
+
+    /// The most that live nodes have leased or may draw during an interval.
+    pub fn held_max(&self, during: Interval) -> u128 {
+        let reported = self.key.history.disruptions.reported_until(during.from);
+        let open = self.possible().filter(|it| it.trace.sent <= during.until && it.finished >= reported);
+        self.spare_max() + open.map(|entry| entry.booking.reserved).sum::<u128>()
+    }
+
+    /// The least that the ledger had booked as used at this time.
+    pub fn used_before(&self, at: TrueNs) -> u128 {
+        let until = self.key.history.disruptions.reported_until(at);
+        let reported = self.certain().filter(|entry| entry.is_reported && entry.finished < until);
+        reported.map(|entry| entry.booking.used.min).sum()
     }
 
     /// The most that `on_crash: forgive` lets it spend again.
@@ -127,7 +166,7 @@ impl<'b> Account<'b> {
     }
 
     /// The grants and resets that may belong to it.
-    fn grants(&self) -> impl Iterator<Item = &'b AdjustmentTrace> {
+    pub fn grants(&self) -> impl Iterator<Item = &'b AdjustmentTrace> {
         let Bucket { quota, key } = &self.key.bucket;
         self.key.history.adjustments.iter().filter(move |trace| {
             let is_for_key =
@@ -142,29 +181,45 @@ impl<'b> Account<'b> {
     }
 
     /// `None` for a reset.
-    fn grant_amount(&self, trace: &AdjustmentTrace) -> Option<u128> {
+    pub fn grant_amount(&self, trace: &AdjustmentTrace) -> Option<u128> {
         Some(scaled(self.key.quota.unit, Decimal::whole(trace.adjustment.grant?)).max)
     }
 
-    /// The most that was granted. A reset raises it to what was spent.
-    pub fn granted_max(&self) -> u128 {
-        let grants: u128 = self.grants().filter_map(|trace| self.grant_amount(trace)).sum();
-        let resets = self.grants().filter(|trace| trace.adjustment.grant.is_none());
-        let resets = resets.map(|trace| self.spent_max(trace.accepted));
-        grants + if self.is_single() { resets.max().unwrap_or(0) } else { resets.sum() }
+    /// Whether a grant or a reset certainly belongs to it.
+    pub fn has(&self, trace: &AdjustmentTrace) -> bool {
+        self.contains(&self.steps_of(trace))
     }
 
-    /// The least that was granted by the adjustments that were accepted before this time.
-    pub fn granted_min(&self, accepted_by: TrueNs) -> u128 {
-        let certain = || {
-            self.grants().filter(|trace| trace.accepted < accepted_by && self.contains(&self.steps_of(trace)))
-        };
-        let grants = certain().filter_map(|trace| self.grant_amount(trace)).sum();
-        let used_before = |trace: &AdjustmentTrace| {
-            let until = self.key.history.disruptions.reported_until(trace.sent);
-            let reported = self.certain().filter(|entry| entry.is_reported && entry.finished < until);
-            reported.map(|entry| entry.booking.used.min).sum()
-        };
+    /// What a void took back of a grant.
+    pub fn voided(&self, trace: &AdjustmentTrace) -> Bounds {
+        let amount = self.grant_amount(trace).unwrap_or(0);
+        match trace.voided.first() {
+            Some((_, voided)) => Bounds::spanning(std::iter::once(self.key.parse(voided).min(amount))),
+            None => Bounds::up_to(if trace.void_sent == NEVER { 0 } else { amount }),
+        }
+    }
+
+    /// The most that was granted and not voided. A reset raises it to what was spent.
+    pub fn granted_max(&self) -> u128 {
+        let grants =
+            self.grants().filter_map(|trace| Some(self.grant_amount(trace)? - self.voided(trace).min));
+        grants.sum::<u128>() + self.restored_max()
+    }
+
+    /// The most that resets have granted.
+    pub fn restored_max(&self) -> u128 {
+        let resets = self.grants().filter(|trace| trace.adjustment.grant.is_none());
+        let resets = resets.map(|trace| self.spent_max(trace.accepted));
+        if self.is_single() { resets.max().unwrap_or(0) } else { resets.sum() }
+    }
+
+    /// The least that was granted between these instants.
+    pub fn granted_min(&self, from: TrueNs, until: TrueNs) -> u128 {
+        let certain = || self.grants().filter(|trace| trace.accepted < from && self.has(trace));
+        let voided =
+            |trace: &AdjustmentTrace| if trace.void_sent <= until { self.voided(trace).max } else { 0 };
+        let grants = certain().filter_map(|trace| Some(self.grant_amount(trace)? - voided(trace))).sum();
+        let used_before = |trace: &AdjustmentTrace| self.used_before(trace.sent);
         let resets = certain().filter(|trace| trace.adjustment.grant.is_none());
         resets.filter(|_| self.is_single() && self.key.is_enforced()).map(used_before).fold(grants, u128::max)
     }

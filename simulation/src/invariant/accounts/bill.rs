@@ -4,24 +4,21 @@
 //!   what a crashed process had not reported may be missing.
 //! * `loss`: no more is lost than the reservations of failed requests, and for each crash ⌈L/4096⌉, L/256 and
 //!   the node's unreported reservations. No reservation without a cost is returned.
-//! * `grants`: each grant and each reset is applied once, although it is sent again.
-//! * `final`: a final row never changes, and a period becomes final once its requests have ended.
-
-use api::usage::UsageRow;
+//! * `grants`: each grant and each reset is applied once, although it is sent again. A void takes back what it reports.
 
 use super::account::Account;
 use super::books::{Books, Entry};
 use super::disruptions::NEVER;
-use super::{Coverage, Finding, period};
+use super::{Coverage, Finding};
 use crate::machine::clock::TrueNs;
 use crate::revision::costs::Bounds;
 
 /// What the operator has read of an account, summed over its periods.
 #[derive(Default)]
-struct Reading {
-    at: TrueNs,
-    billed: u128,
-    lost: u128,
+pub(super) struct Reading {
+    pub at: TrueNs,
+    pub billed: u128,
+    pub lost: u128,
     granted: u128,
     /// It includes the requests that finished before this time.
     complete_until: TrueNs,
@@ -29,7 +26,7 @@ struct Reading {
 
 impl Reading {
     /// `None` if a period was neither final nor in the audit.
-    fn of(books: &Books<'_>, account: &Account<'_>) -> Option<Self> {
+    pub fn of(books: &Books<'_>, account: &Account<'_>) -> Option<Self> {
         let key = account.key;
         let audited_until =
             books.history.audited.map(|at| at.saturating_sub(books.history.disruptions.report_ns));
@@ -51,7 +48,7 @@ impl Reading {
         Some(reading)
     }
 
-    fn includes(&self, entry: &Entry<'_>) -> bool {
+    pub fn includes(&self, entry: &Entry<'_>) -> bool {
         entry.is_reported && entry.finished < self.complete_until
     }
 
@@ -75,15 +72,6 @@ fn readings<'b>(books: &'b Books<'b>) -> impl Iterator<Item = (Account<'b>, Read
 }
 
 pub(super) fn check_bill(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
-    for ((bucket, start), rows) in &books.rows {
-        if !books.keys[bucket].has_period(*start) {
-            let start = period::timestamp(*start);
-            return Err((
-                rows[0].0,
-                format!("{bucket} has usage in a period from {start}, but no period starts then"),
-            ));
-        }
-    }
     for (account, reading) in readings(books) {
         let expected = Bounds {
             min: account
@@ -137,42 +125,12 @@ pub(super) fn check_loss(books: &Books<'_>, coverage: &mut Coverage) -> Result<(
 
 pub(super) fn check_grants(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
     for (account, reading) in readings(books) {
-        let granted = Bounds { min: account.granted_min(reading.complete_until), max: account.granted_max() };
+        let granted = Bounds {
+            min: account.granted_min(reading.complete_until, reading.at),
+            max: account.granted_max(),
+        };
         reading.compare(&account, "been granted", reading.granted, granted)?;
         coverage.count("accounts with a grant or a reset", account.is_single() && reading.granted > 0);
-    }
-    Ok(())
-}
-
-pub(super) fn check_final(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
-    let amounts = |row: &UsageRow| [&row.used, &row.overage, &row.lost, &row.granted].map(String::clone);
-    for rows in books.rows.values() {
-        let mut from_final = rows.iter().skip_while(|(_, row)| !row.is_final);
-        let Some((_, first)) = from_final.next() else { continue };
-        coverage.count("final rows checked", true);
-        if let Some((at, later)) = from_final.find(|(_, row)| !row.is_final || amounts(row) != amounts(first))
-        {
-            return Err((*at, format!("a final row changed from {first:?} to {later:?}")));
-        }
-    }
-    let Some(audited) = books.history.audited else { return Ok(()) };
-    // A node reports the end of a period for all of its accounts at once.
-    let finished = |account: &Account<'_>| {
-        let earlier = books.keys.values().flat_map(|key| &key.entries);
-        let earlier = earlier.filter(|entry| entry.steps.start() <= account.steps().end());
-        earlier.map(|entry| entry.finished).fold(account.ended(), TrueNs::max)
-    };
-    for account in books.accounts().filter(Account::is_single) {
-        let open = account
-            .starts()
-            .find_map(|start| books.row(&account.key.bucket, start))
-            .filter(|it| !it.1.is_final);
-        if let Some((at, row)) = open
-            && account.ended() < audited
-            && finished(&account) + 2 * books.history.disruptions.report_ns < audited
-        {
-            return Err((*at, format!("{account} is not final, although its requests have ended: {row:?}")));
-        }
     }
     Ok(())
 }

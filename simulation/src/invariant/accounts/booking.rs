@@ -24,6 +24,8 @@ pub struct Booking {
     pub reserved: u128,
     pub used: Bounds,
     pub lost_max: u128,
+    /// The most by which `used` exceeds the reservation.
+    pub overrun_max: u128,
     /// `used` and `lost` together.
     pub spent: Bounds,
     /// The smaller of its true cost and its reservation, if it certainly counts against the limit; else 0.
@@ -48,11 +50,14 @@ impl Booking {
         let is_sent = !trace.exchanges.is_empty();
         let used = Bounds::up_to(true_cost.filter(|_| is_sent || is_fixed).map_or(0, |cost| cost.max));
         let spent = Bounds::up_to(used.max.max(reservation.max));
-        let unknown = Self { used, lost_max: reservation.max, spent, ..nothing };
+        let overrun_max = used.max.saturating_sub(reservation.min);
+        let unknown = Self { used, lost_max: reservation.max, overrun_max, spent, ..nothing };
         let counted = true_cost.map_or(reservation.min, |cost| cost.min.min(reservation.min));
         // The gateway has seen all that the upstream sent.
         let delivered = match true_cost {
-            Some(cost) => Self { used: cost, spent: cost, counted, ..nothing },
+            Some(cost) => Self { used: cost, spent: cost, overrun_max, counted, ..nothing },
+            // A response without a body need not report a cost.
+            None if matches!(trace.request.route.method.as_str(), "HEAD" | "OPTIONS") => unknown,
             None => Self { spent: reservation, counted, ..unknown },
         };
         match &trace.end {
@@ -95,6 +100,7 @@ impl Booking {
             reserved: self.reserved.max(other.reserved),
             used: either(self.used, other.used),
             lost_max: self.lost_max.max(other.lost_max),
+            overrun_max: self.overrun_max.max(other.overrun_max),
             spent: either(self.spent, other.spent),
             counted: self.counted.min(other.counted),
         }

@@ -1,19 +1,17 @@
 //! The simulator's own books: the requests and the periods of each key of a quota.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use api::usage::UsageRow;
-use config::amount::{Amount, Decimal};
+use config::amount::Decimal;
 use config::quota::{KeyPart, Mode, Quota};
-use config::route::Access;
-use jiff::Timestamp;
 
 use super::account::Account;
 use super::booking::Booking;
-use super::disruptions::Crash;
+use super::disruptions::{Crash, Interval};
 use super::history::{AdjustmentTrace, History, Trace};
-use super::period;
+use super::{key_periods, overflow, period};
 use crate::machine::clock::TrueNs;
 use crate::revision::bucket::{Bucket, Requester, charged_keys};
 use crate::revision::costs::{Bounds, scaled};
@@ -22,9 +20,14 @@ use crate::revision::costs::{Bounds, scaled};
 pub const UNLIMITED: u128 = 1 << 100;
 
 /// One request in one key.
+#[derive(Clone)]
 pub struct Entry<'h> {
     pub trace: &'h Trace,
     pub booking: Booking,
+    /// What this key and its credit book together. Nothing for a request that overflows into this key.
+    pub pooled: Booking,
+    /// The credit that pays if this key is exhausted, in each revision that may have been active.
+    pub credits: BTreeSet<Option<Bucket>>,
     /// Whether every revision that may have been active charges it to this key.
     pub is_certain: bool,
     /// See [`History::finished`].
@@ -63,22 +66,21 @@ pub struct Books<'h> {
 impl<'h> Books<'h> {
     pub fn new(history: &'h History) -> Self {
         let mut books = Self { history, keys: BTreeMap::new(), charges: Vec::new(), rows: BTreeMap::new() };
+        for read @ (_, row) in &history.rows {
+            let Some(bucket) = books.bucket_of(row) else { continue };
+            books.rows.entry((bucket, period::parse(row.period_start.as_deref()))).or_default().push(read);
+        }
         history.traces.iter().for_each(|trace| books.enter(trace));
         for AdjustmentTrace { adjustment, .. } in &history.adjustments {
             let key = vec![(KeyPart::Tenant, adjustment.tenant.clone())];
             books.key(&Bucket { quota: adjustment.quota.clone(), key });
         }
-        for read in &history.rows {
-            let Some(bucket) = books.bucket_of(&read.1) else { continue };
-            if books.key(&bucket).is_some() {
-                let start = read.1.period_start.as_ref().and_then(|start| start.parse::<Timestamp>().ok());
-                books
-                    .rows
-                    .entry((bucket, start.map_or(0, |start| start.as_second() / 60)))
-                    .or_default()
-                    .push(read);
+        for account in Vec::from_iter(books.rows.keys().cloned()) {
+            if books.key(&account.0).is_none() {
+                books.rows.remove(&account);
             }
         }
+        overflow::enter(&mut books);
         books
     }
 
@@ -86,21 +88,18 @@ impl<'h> Books<'h> {
         let history = self.history;
         let gateway = &history.setup.gateway;
         let finished = history.finished(trace);
-        let admitted_by = trace.exchanges.first().map_or(finished, |exchange| exchange.began);
-        // A partitioned node keeps serving some routes from its stale view.
-        let mut routes = gateway.iter().filter_map(|revision| revision.takes(&trace.request.route));
-        let may_be_stale = history.exceeds_drift_bound
-            || routes
-                .any(|route| route.access == Access::Public || !route.access.serve_stale_for().is_zero());
+        let admitted_by = history.decided(trace);
         let revisions: Vec<usize> =
-            history.revisions().between(if may_be_stale { 0 } else { trace.sent }, admitted_by).collect();
+            history.revisions().between(history.known_until(trace), admitted_by).collect();
         let requester = Requester::of(&trace.request, gateway);
         let mut bookings: BTreeMap<Bucket, (&Quota, Vec<Booking>)> = BTreeMap::new();
+        let mut credits: BTreeMap<Bucket, BTreeSet<Option<Bucket>>> = BTreeMap::new();
         for revision in revisions.iter().map(|number| &gateway[*number]) {
             let Some(route) = revision.takes(&trace.request.route) else { continue };
             for (bucket, quota, cost) in charged_keys(revision, route, &requester) {
                 let price = revision.price(route, cost, quota.unit, trace.script.as_deref());
                 let booking = Booking::new(history, trace, route, quota, cost, price);
+                credits.entry(bucket.clone()).or_default().insert(overflow::credit_of(quota, &bucket));
                 bookings.entry(bucket).or_insert((quota, Vec::new())).1.push(booking);
             }
         }
@@ -111,12 +110,24 @@ impl<'h> Books<'h> {
         let calendar = &history.calendar;
         let steps = calendar.oldest_step_at(trace.node(), trace.sent)..=calendar.step_at(admitted_by);
         for (bucket, (_, mut bookings)) in bookings {
+            let credits = credits.remove(&bucket).unwrap_or_default();
+            for credit in credits.iter().flatten() {
+                self.key(credit);
+            }
             let Some(key) = self.key(&bucket) else { continue };
             let is_certain = bookings.len() == revisions.len();
             bookings.resize(revisions.len(), Booking::default());
             let booking = bookings.into_iter().reduce(Booking::or).unwrap_or_default();
-            let mut entry =
-                Entry { trace, booking, is_certain, finished, steps: steps.clone(), is_reported: true };
+            let mut entry = Entry {
+                trace,
+                booking,
+                pooled: booking,
+                credits,
+                is_certain,
+                finished,
+                steps: steps.clone(),
+                is_reported: true,
+            };
             entry.is_reported = !history.disruptions.crashes.iter().any(|crash| entry.is_exposed_to(crash));
             key.entries.push(entry);
         }
@@ -125,7 +136,9 @@ impl<'h> Books<'h> {
     /// Opens the books of a key. `None` if it is not checked.
     fn key(&mut self, bucket: &Bucket) -> Option<&mut Key<'h>> {
         if !self.keys.contains_key(bucket) {
-            self.keys.insert(bucket.clone(), Key::new(self.history, bucket)?);
+            let rows = self.rows.range((bucket.clone(), i64::MIN)..=(bucket.clone(), i64::MAX));
+            let rows: Vec<&UsageRow> = rows.flat_map(|(_, rows)| rows).map(|(_, row)| row).collect();
+            self.keys.insert(bucket.clone(), Key::new(self.history, bucket, &rows)?);
         }
         self.keys.get_mut(bucket)
     }
@@ -157,6 +170,19 @@ impl<'h> Books<'h> {
         })
     }
 
+    /// The single periods that have a row, each with the last one that was read.
+    pub fn billed_accounts(&self) -> impl Iterator<Item = (Account<'_>, &'h (TrueNs, UsageRow))> {
+        self.accounts().filter(Account::is_single).filter_map(|account| {
+            let row = account.starts().find_map(|start| self.row(&account.key.bucket, start))?;
+            Some((account, row))
+        })
+    }
+
+    pub fn account_of(&self, row: &UsageRow) -> Option<Account<'_>> {
+        let start = period::parse(row.period_start.as_deref());
+        self.keys.get(&self.bucket_of(row)?)?.accounts().find(|account| account.starts().eq([start]))
+    }
+
     /// The last row of a period that was read.
     pub fn row(&self, bucket: &Bucket, start: i64) -> Option<&'h (TrueNs, UsageRow)> {
         self.rows.get(&(bucket.clone(), start))?.last().copied()
@@ -164,65 +190,55 @@ impl<'h> Books<'h> {
 }
 
 impl<'h> Key<'h> {
-    fn new(history: &'h History, bucket: &Bucket) -> Option<Self> {
-        let revisions =
-            || history.setup.gateway.iter().filter(|revision| revision.quota(&bucket.quota).is_some());
-        let settings = revisions().filter_map(|revision| {
-            let quota = revision.quota(&bucket.quota)?;
-            let anchor = bucket.tenant().and_then(|tenant| revision.tenant(tenant)?.billing_anchor);
-            Some((quota, anchor))
-        });
-        let (quota, anchor) = settings.clone().next()?;
+    fn new(history: &'h History, bucket: &Bucket, rows: &[&UsageRow]) -> Option<Self> {
+        let gateway = &history.setup.gateway;
+        let quota = gateway.iter().find_map(|revision| revision.quota(&bucket.quota))?;
+        let tenant = bucket.tenant().unwrap_or_default();
+        let all = || gateway.iter().flat_map(|revision| &revision.document.quotas);
         let identity =
             |it: &'h Quota| (it.kind(), it.unit, it.mode, it.on_crash, &it.key, it.time_zone.name());
-        let is_stable = settings
-            .clone()
-            .all(|(other, other_anchor)| identity(other) == identity(quota) && other_anchor == anchor);
-        if !is_stable || revisions().all(|revision| revision.is_plain(&bucket.quota)) {
+        // Credit can only be checked together with the quotas that overflow into it.
+        let mut charged = all().filter(|it| it.overflow.as_ref() == Some(&quota.name)).chain([quota]);
+        let is_stable =
+            charged.all(|one| all().all(|other| other.name != one.name || identity(other) == identity(one)));
+        let revisions = || gateway.iter().filter(|revision| revision.quota(&bucket.quota).is_some());
+        // Before protocol 6, a change of the anchor starts a new period.
+        let added =
+            history.revisions().windows().find(|it| gateway[it.revision].quota(&bucket.quota).is_some());
+        let from =
+            added.and_then(|it| it.active).filter(|_| gateway[0].quota(&bucket.quota).is_none()).unwrap_or(0);
+        let is_renewed = from < history.billing_from
+            && history.anchors(tenant, Interval { from, until: history.billing_from }).len() > 1;
+        if !is_stable || is_renewed || revisions().all(|revision| revision.is_plain(&bucket.quota)) {
             return None;
         }
-        let anchor = anchor.and_then(|anchor| anchor.to_string().parse().ok());
-        let minutes = history.calendar.steps.iter().map(|(_, minute)| *minute);
-        let without_calendar =
-            history.calendar.steps.is_empty().then(|| history.setup.start.as_second() / 60);
-        let mut periods: Vec<(i64, RangeInclusive<usize>)> = Vec::new();
-        for (step, minute) in minutes.chain(without_calendar).enumerate() {
-            let start = period::start(quota, anchor, minute);
-            match periods.last_mut() {
-                Some((last, steps)) if *last == start => *steps = *steps.start()..=step,
-                _ => periods.push((start, step..=step)),
-            }
-        }
+        let periods = key_periods::of(history, quota, tenant, rows);
         Some(Self { history, bucket: bucket.clone(), quota, entries: Vec::new(), periods })
+    }
+
+    /// Empty if the quota is not keyed by tenant.
+    pub fn tenant(&self) -> &str {
+        self.bucket.tenant().unwrap_or_default()
     }
 
     pub fn is_enforced(&self) -> bool {
         self.quota.mode == Mode::Enforce
     }
 
-    /// The lowest and the highest limit of the revisions that may have been active between these instants.
+    /// The lowest and the highest limit that may have been effective between these instants.
     pub fn limit(&self, from: TrueNs, until: TrueNs) -> Bounds {
-        let limit = |number: usize| {
-            let revision = &self.history.setup.gateway[number];
-            match revision
-                .limit_value(&self.bucket.quota, self.bucket.tenant().unwrap_or_default())?
-                .amount()?
-            {
-                Amount::Finite(amount) => Some(scaled(self.quota.unit, amount).max),
-                Amount::Unlimited | Amount::Soft(_) => Some(UNLIMITED),
-            }
-        };
-        let limits: Vec<u128> = self.history.revisions().between(from, until).filter_map(limit).collect();
-        Bounds {
-            min: limits.iter().copied().min().unwrap_or(0),
-            max: limits.iter().copied().max().unwrap_or(0),
-        }
+        let during = Interval { from, until };
+        Bounds::spanning(self.terms(during, during).iter().map(|terms| terms.limit))
+    }
+
+    /// One for each period.
+    pub fn accounts(&self) -> impl Iterator<Item = Account<'_>> {
+        (0..self.periods.len()).map(|index| Account { key: self, periods: index..=index })
     }
 
     /// The single periods in which a request may have been admitted or rejected.
     pub fn accounts_of(&self, entry: &Entry<'_>) -> impl Iterator<Item = Account<'_>> {
-        let accounts = (0..self.periods.len()).map(|index| Account { key: self, periods: index..=index });
-        accounts.filter(|account| account.may_contain(&entry.steps))
+        self.accounts().filter(|account| account.may_contain(&entry.steps))
     }
 
     pub fn entry(&self, trace: &Trace) -> Option<&Entry<'h>> {

@@ -1,4 +1,4 @@
-//! No account spends more than L, the highest limit of its period plus its grants.
+//! No account spends more than L, the highest limit of its period plus the grants that were not voided.
 //!
 //! * `budget`: the sum of min(cost, reservation) over all requests is at most L.
 //! * `overruns`: overruns count against L too, from when they are booked. Only what nodes hold by then can

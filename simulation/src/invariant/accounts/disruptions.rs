@@ -24,6 +24,10 @@ pub struct Interval {
 }
 
 impl Interval {
+    pub fn at(instant: TrueNs) -> Self {
+        Self { from: instant, until: instant }
+    }
+
     pub fn overlaps(self, from: TrueNs, until: TrueNs) -> bool {
         self.from <= until && from <= self.until
     }
@@ -194,6 +198,11 @@ impl Disruptions {
             from = interval.until + 1;
         }
         from
+    }
+
+    /// Whether the cluster was healthy between these instants, and no node was down.
+    pub fn is_complete(&self, from: TrueNs, until: TrueNs) -> bool {
+        self.is_healthy(from, until) && !self.down.values().flatten().any(|down| down.overlaps(from, until))
     }
 
     pub fn pauses(&self, node: HostNumber) -> impl Iterator<Item = Interval> {

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::usage::UsageRow;
+use config::route::Access;
 
 use super::calendar::Calendar;
 use super::disruptions::{Disruptions, NEVER};
+use super::tenants::ChangeTrace;
 use crate::history::event::{Adjustment, Charge, Event, Request, RequestEnd};
 use crate::history::request::RequestNumber;
 use crate::history::script::Script;
@@ -21,6 +23,9 @@ use crate::setup::Setup;
 
 /// A node has noticed within this time that a client has disconnected, and has cancelled its request.
 const CANCELLED_WITHIN_NS: TrueNs = 200 * MS_NS;
+
+/// From this protocol on, accounts record their terms, become final one by one, and outlast a change of their anchor.
+const BILLING_PROTOCOL: u64 = 6;
 
 /// One request, as its client and the upstreams saw it.
 pub struct Trace {
@@ -66,6 +71,10 @@ pub struct AdjustmentTrace {
     pub adjustment: Adjustment,
     pub sent: TrueNs,
     pub accepted: TrueNs,
+    /// When the operator began to void it, or [`NEVER`].
+    pub void_sent: TrueNs,
+    /// Each response to that void, with the amount that was taken back.
+    pub voided: Vec<(TrueNs, String)>,
 }
 
 pub struct History {
@@ -78,6 +87,12 @@ pub struct History {
     indexes: BTreeMap<RequestNumber, usize>,
     pub adjustments: Vec<AdjustmentTrace>,
     pub rows: Vec<(TrueNs, UsageRow)>,
+    /// Rows of ended periods that were not final.
+    pub pending_rows: Vec<(TrueNs, UsageRow)>,
+    /// By tenant, in the order in which they were sent.
+    pub tenant_changes: BTreeMap<String, Vec<ChangeTrace>>,
+    /// When the cluster switched to [`BILLING_PROTOCOL`], or [`NEVER`].
+    pub billing_from: TrueNs,
     audit_began: TrueNs,
     /// When the audit began, if it has ended.
     pub audited: Option<TrueNs>,
@@ -96,6 +111,9 @@ impl History {
             indexes: BTreeMap::new(),
             adjustments: Vec::new(),
             rows: Vec::new(),
+            pending_rows: Vec::new(),
+            tenant_changes: BTreeMap::new(),
+            billing_from: if plan.has_upgrades() { NEVER } else { 0 },
             audit_began: 0,
             audited: None,
             limits: LimitChanges::new(plan, Slack::NONE),
@@ -107,6 +125,7 @@ impl History {
     pub fn observe(&mut self, at: TrueNs, event: &Event) {
         self.now = at;
         self.limits.observe(at, event);
+        self.observe_tenants(at, event);
         self.calendar.observe(at, event);
         self.disruptions.observe(at, event);
         match event {
@@ -126,14 +145,17 @@ impl History {
                     adjustment: adjustment.clone(),
                     sent: at,
                     accepted: NEVER,
+                    void_sent: NEVER,
+                    voided: Vec::new(),
                 });
             }
-            Event::AdjustmentAccepted { id } => {
-                self.adjustments
-                    .iter_mut()
-                    .filter(|it| it.adjustment.id == *id)
-                    .for_each(|it| it.accepted = at);
+            Event::AdjustmentAccepted { id } => self.adjustment(*id).accepted = at,
+            Event::VoidSent { id } => self.adjustment(*id).void_sent = at,
+            Event::VoidAccepted { id, amount } => self.adjustment(*id).voided.push((at, amount.clone())),
+            Event::ProtocolSwitched { protocol: BILLING_PROTOCOL.. } => {
+                self.billing_from = self.billing_from.min(at)
             }
+            Event::UsagePending(row) => self.pending_rows.push((at, (**row).clone())),
             Event::UsageRead(row) => self.rows.push((at, (**row).clone())),
             Event::AuditBegan => self.audit_began = at,
             Event::AuditEnded => self.audited = Some(self.audit_began),
@@ -170,6 +192,10 @@ impl History {
         Some(())
     }
 
+    fn adjustment(&mut self, id: u64) -> &mut AdjustmentTrace {
+        self.adjustments.iter_mut().find(|it| it.adjustment.id == id).expect("it was sent before")
+    }
+
     fn trace(&mut self, number: RequestNumber) -> Option<&mut Trace> {
         self.traces.get_mut(*self.indexes.get(&number)?)
     }
@@ -200,6 +226,22 @@ impl History {
         exits
             .filter(|exit| exit + self.transit_ns() >= received && *exit >= trace.sent)
             .fold(done, TrueNs::min)
+    }
+
+    /// When its node has certainly admitted or rejected a request.
+    pub fn decided(&self, trace: &Trace) -> TrueNs {
+        trace.exchanges.first().map_or_else(|| self.finished(trace), |exchange| exchange.began)
+    }
+
+    /// The request's node knew of the revisions and suspensions that the cluster had acknowledged by this time.
+    pub fn known_until(&self, trace: &Trace) -> TrueNs {
+        // A partitioned node keeps serving some routes from its stale view.
+        let mut routes =
+            self.setup.gateway.iter().filter_map(|revision| revision.takes(&trace.request.route));
+        let may_be_stale = self.exceeds_drift_bound
+            || routes
+                .any(|route| route.access == Access::Public || !route.access.serve_stale_for().is_zero());
+        if may_be_stale { 0 } else { trace.sent }
     }
 
     /// Whether a request was sent to a node that had no process until the request failed.

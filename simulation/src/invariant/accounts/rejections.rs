@@ -2,7 +2,7 @@
 //!
 //! * `full-use`: `quota-exhausted` only if what was used and lost leaves no room for the reservation, within
 //!   the current limit and grants. In a healthy cluster, `quota-reserved` only if requests in progress and spare
-//!   leases can hold the rest.
+//!   leases can hold the rest. If the quota overflows into credit, `quota-exhausted` needs both to be exhausted.
 //! * `shadow`: a quota in shadow mode rejects nothing, and books what exceeds its limit as overage.
 
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use crate::machine::clock::TrueNs;
 use crate::revision::bucket::Bucket;
 
 /// For each key and period, a time and [`Account::spent_max`] at that time.
-type Spent = BTreeMap<(Bucket, usize), (TrueNs, u128)>;
+pub type Spent = BTreeMap<(Bucket, usize), (TrueNs, u128)>;
 
 pub(super) fn check_full_use(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
     let mut spent = Spent::new();
@@ -28,9 +28,16 @@ pub(super) fn check_full_use(books: &Books<'_>, coverage: &mut Coverage) -> Resu
         let mut budgets =
             charges.iter().filter(|(_, quota)| quota.period.is_some() && quota.mode == Mode::Enforce);
         let has_reason = budgets.any(|(bucket, _)| {
-            let Some(key) = books.keys.get(bucket) else { return true };
-            let Some(entry) = key.entry(trace) else { return true };
-            key.accounts_of(entry).any(|account| may_reject(&account, entry, why, &mut spent))
+            let find = |bucket| books.keys.get(bucket).and_then(|key| Some((key, key.entry(trace)?)));
+            let mut is_short = |bucket| {
+                find(bucket).is_none_or(|(key, entry)| {
+                    key.accounts_of(entry).any(|account| may_reject(&account, entry, why, &mut spent))
+                })
+            };
+            let Some((_, entry)) = find(bucket) else { return true };
+            is_short(bucket)
+                && (why == RESERVED
+                    || entry.credits.iter().any(|credit| credit.as_ref().is_none_or(&mut is_short)))
         });
         if !has_reason {
             let keys: Vec<String> = charges.iter().map(|(bucket, _)| bucket.to_string()).collect();
@@ -41,33 +48,44 @@ pub(super) fn check_full_use(books: &Books<'_>, coverage: &mut Coverage) -> Resu
     Ok(())
 }
 
+/// The least that an account has left beside a request that was decided by `until`. `None` if the request may not fit.
+pub fn room(account: &Account<'_>, entry: &Entry<'_>, until: TrueNs, spent: &mut Spent) -> Option<u128> {
+    let disruptions = &account.key.history.disruptions;
+    let recently = entry.trace.sent.saturating_sub(disruptions.report_ns);
+    // The node's replica has all that was committed before this time.
+    let known_until = if disruptions.is_healthy(recently, until) {
+        recently
+    } else {
+        entry.trace.sent.saturating_sub(VIEW_LAG_NS)
+    };
+    let capacity = account.key.limit(known_until, until).min + account.granted_min(known_until, until);
+    // Most rejections follow another one, whose figure is enough to justify them.
+    let known = spent.entry((account.key.bucket.clone(), *account.periods.start())).or_default();
+    let own = entry.booking.spent.max;
+    let room = |spent: u128| capacity.checked_sub(spent.saturating_sub(own) + entry.booking.reserved);
+    if known.0 > until || room(known.1).is_some() {
+        *known = (until, account.spent_max(until));
+    }
+    room(known.1)
+}
+
 fn may_reject(account: &Account<'_>, entry: &Entry<'_>, why: &str, spent: &mut Spent) -> bool {
     let history = account.key.history;
     let Trace { sent, ended, .. } = *entry.trace;
+    let Some(room) = room(account, entry, ended, spent) else { return true };
+    if why != RESERVED {
+        return false;
+    }
     let recently = sent.saturating_sub(history.disruptions.report_ns);
-    let is_healthy = history.disruptions.is_healthy(recently, ended);
-    // The node's replica has all that was committed before this time.
-    let known_until = if is_healthy { recently } else { sent.saturating_sub(VIEW_LAG_NS) };
-    let capacity = account.key.limit(known_until, ended).min + account.granted_min(known_until);
-    // Most rejections follow another one, whose figure is enough to justify them.
-    let known = spent.entry((account.key.bucket.clone(), *account.periods.start())).or_default();
-    if known.0 > ended || known.1 + entry.booking.reserved <= capacity {
-        *known = (ended, account.spent_max(ended));
+    if !history.disruptions.is_healthy(recently, ended) || !history.is_responsive(account.key.quota.wait) {
+        return true;
     }
-    let mut needed = known.1 + entry.booking.reserved;
-    if why == RESERVED {
-        if !is_healthy || !history.is_responsive(account.key.quota.wait) {
-            return true;
-        }
-        let others =
-            account.possible().filter(|other| other.trace.request.number != entry.trace.request.number);
-        let in_progress = others.filter(|other| other.trace.sent <= ended && other.finished >= recently);
-        needed += account.spare_max() + in_progress.map(|other| other.booking.reserved).sum::<u128>();
-    }
-    needed > capacity
+    let others = account.possible().filter(|other| other.trace.request.number != entry.trace.request.number);
+    let in_progress = others.filter(|other| other.trace.sent <= ended && other.finished >= recently);
+    account.spare_max() + in_progress.map(|other| other.booking.reserved).sum::<u128>() > room
 }
 
-pub(super) fn check_shadow(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+pub(super) fn check_shadow(books: &Books<'_>, _: &mut Coverage) -> Result<(), Finding> {
     for (trace, charges) in books.history.traces.iter().zip(&books.charges) {
         let Some((_, why)) = trace.rejection() else { continue };
         let may_cause = |quota: &Quota| match why {
@@ -86,21 +104,15 @@ pub(super) fn check_shadow(books: &Books<'_>, coverage: &mut Coverage) -> Result
             return Err(rejected(trace, why, &format!("{} is in shadow mode", causes.join(" and "))));
         }
     }
-    for account in books.accounts().filter(Account::is_single) {
+    for (account, (at, row)) in books.billed_accounts().filter(|(account, _)| !account.key.is_enforced()) {
         let key = account.key;
-        let Some((at, row)) = account.starts().find_map(|start| books.row(&key.bucket, start)) else {
-            continue;
-        };
         let overruns = account.possible().map(|it| it.booking.used.max.saturating_sub(it.booking.counted));
         let is_over_limit =
             key.parse(&row.used) > account.capacity_max() + account.forgiven_max() + overruns.sum::<u128>();
         let is_healthy = books.history.disruptions.is_healthy(0, NEVER);
-        let has_overage = key.parse(&row.overage) > 0;
-        let is_wrong = if key.is_enforced() { has_overage } else { is_over_limit && is_healthy };
-        if is_wrong {
+        if is_over_limit && is_healthy {
             return Err((*at, format!("{account} has used {} and an overage of {}", row.used, row.overage)));
         }
-        coverage.count("accounts with overage", has_overage);
     }
     Ok(())
 }

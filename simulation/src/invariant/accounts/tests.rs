@@ -1,9 +1,12 @@
 //! Each check accepts a correct history, and detects one that differs in a single place.
 
+mod billing;
+
 use std::sync::Arc;
 
 use api::usage::{UsageKey, UsageRow};
 use config::amount::Decimal;
+use config::period::BillingAnchor;
 
 use super::*;
 use crate::history::event::{Adjustment, Charge, Request, RequestEnd};
@@ -56,9 +59,13 @@ struct Run {
 
 impl Run {
     fn new() -> Self {
+        Self::of(GATEWAY)
+    }
+
+    fn of(gateway: &str) -> Self {
         let mut plan =
             Plan::parse("{nodes: 3, network: {delay: 1ms}, disk: {sync: 1ms}, faults: []}").expect("valid");
-        plan.setup.gateway = vec![Revision::parse("gateway", GATEWAY).unwrap_or_else(|why| panic!("{why}"))];
+        plan.setup.gateway = vec![Revision::parse("gateway", gateway).unwrap_or_else(|why| panic!("{why}"))];
         let run = Self { plan, events: Vec::new(), requests: 0, node: 1 };
         run.with(0, Event::RevisionActivated { revision: 0, cluster_revision: 1 })
             .new_minute(0, minute(SECOND_DAY) - 1)
@@ -158,7 +165,16 @@ fn row(quota: &str, start: Option<&str>, used: u64) -> UsageRow {
     UsageRow {
         quota: quota.to_owned(),
         key: UsageKey { tenant: Some("acme".to_owned()), ..UsageKey::default() },
+        id: format!("{quota} {start:?}"),
         period_start: start.map(str::to_owned),
+        period_end: start
+            .map(|start| if start == SECOND_DAY { "2026-03-30T22:00:00Z" } else { SECOND_DAY }.to_owned()),
+        limit: match quota {
+            "calls" => "3",
+            "credits" => "250",
+            _ => "1",
+        }
+        .to_owned(),
         used: used.to_string(),
         granted: "0".to_owned(),
         overage: "0".to_owned(),
@@ -176,7 +192,7 @@ fn periods_follow_daylight_saving_time_and_anchors() {
     let start = |settings: &str, anchor: Option<&str>, at: &str| {
         let text = GATEWAY.replace("period: day, time_zone: Europe/Berlin", settings);
         let revision = Revision::parse("gateway", &text).unwrap_or_else(|why| panic!("{why}"));
-        let anchor = anchor.map(|date| date.parse().expect("a date"));
+        let anchor = anchor.map(|date| BillingAnchor::parse(date).expect("a date"));
         period::timestamp(period::start(revision.quota("calls").expect("a quota"), anchor, minute(at)))
             .to_string()
     };
@@ -191,6 +207,11 @@ fn periods_follow_daylight_saving_time_and_anchors() {
     );
     assert_eq!(start("period: week", None, "2026-01-01T00:00:00Z"), "2025-12-29T00:00:00Z");
     assert_eq!(start("period: month", Some("2026-01-31"), "2026-03-30T00:00:00Z"), "2026-02-28T00:00:00Z");
+    assert_eq!(start("period: year", Some("2024-02-29"), "2028-02-28T12:00:00Z"), "2027-02-28T00:00:00Z");
+    assert_eq!(
+        start("period: month, time_zone: Europe/Berlin", Some("2026-01-30T14:30Z"), "2026-03-30T14:29:00Z"),
+        "2026-02-28T14:30:00Z"
+    );
 }
 
 #[test]
@@ -255,7 +276,7 @@ fn the_bill_is_exact_but_for_the_last_requests_of_a_crashed_node() {
     );
     assert_eq!(served.clone().audit([]).verdict(), "bill");
     let wrong_start = row("calls", Some("2026-03-28T22:00:00Z"), 2);
-    assert_eq!(served.audit([wrong_start]).verdict(), "bill");
+    assert_eq!(served.audit([wrong_start]).verdict(), "periods");
 }
 
 #[test]

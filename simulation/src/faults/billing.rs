@@ -1,0 +1,120 @@
+//! Generates the faults of the workload `billing`: those of any plan with accounts, and what support staff do to each tenant.
+
+use config::period::BillingAnchor;
+use config::quota::Quota;
+use jiff::SignedDuration;
+
+use crate::faults::accounts::{momentary, with_accounts};
+use crate::faults::kind::{Fault, FaultKind, TenantChange};
+use crate::machine::random::Random;
+use crate::revision;
+use crate::setup::Setup;
+use crate::setup::client::ClientPlan;
+
+const ANCHORS: [&str; 4] = ["2025-01-15", "2025-01-29", "2025-01-30", "2025-01-31"];
+
+/// Generates faults of the kinds in `allowed` that end by `until_ms`, sorted by start time.
+pub fn with_billing(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
+    let faults = with_accounts(seed, setup, until_ms, allowed);
+    let mut generator = Generator { setup, random: Random::new(seed, "billing faults"), faults };
+    for client in setup.clients.iter().filter(|client| client.tenants == 1) {
+        generator.change_plan(&client.tenant);
+        generator.change_anchor(&client.tenant);
+        generator.suspend(&client.tenant);
+        for quota in budgets(setup, client) {
+            generator.adjust(quota, &client.tenant);
+        }
+    }
+    let mut faults = generator.faults;
+    faults.retain(|fault| allowed.contains(&fault.kind.name()) && fault.at_ms <= until_ms);
+    faults.sort_by_key(|fault| fault.at_ms);
+    faults
+}
+
+/// The calendar quotas of its tenant that can pay for a client's requests.
+fn budgets<'s>(setup: &'s Setup, client: &ClientPlan) -> Vec<&'s Quota> {
+    let Some((revision, route)) = revision::first_with(&setup.gateway, &client.route) else {
+        return Vec::new();
+    };
+    let charged = route.charges.iter().filter_map(|charge| revision.quota(charge.quota.as_str()));
+    let credits = charged.clone().filter_map(|quota| revision.quota(quota.overflow.as_ref()?.as_str()));
+    let budgets = setup.tenant_budgets();
+    charged.chain(credits).filter(|quota| budgets.contains(quota.name.as_str())).collect()
+}
+
+struct Generator<'s> {
+    setup: &'s Setup,
+    random: Random,
+    faults: Vec<Fault>,
+}
+
+impl Generator<'_> {
+    /// Most changes precede the next minute, and some race with its start.
+    fn time(&mut self) -> u64 {
+        let boundary_ms = self.setup.next_minute_ms();
+        let earliest_ms = if self.random.one_in(5) { boundary_ms.saturating_sub(500) } else { 0 };
+        self.random.within(earliest_ms..=boundary_ms + 1_500)
+    }
+
+    fn change(&mut self, at_ms: u64, tenant: &str, change: TenantChange) {
+        if self.setup.check_change(tenant, &change).is_ok() {
+            self.faults.push(momentary(at_ms, FaultKind::Tenant { tenant: tenant.to_owned(), change }));
+        }
+    }
+
+    fn change_plan(&mut self, tenant: &str) {
+        let plans = &self.setup.gateway[0].document.plans;
+        for change in [TenantChange::Plan, TenantChange::Schedule] {
+            if plans.is_empty() || self.random.one_in(2) {
+                continue;
+            }
+            let at_ms = self.time();
+            let change = change(self.random.pick(plans).name.clone());
+            if matches!(change, TenantChange::Schedule(_)) && self.random.one_in(4) {
+                self.change(at_ms + 2_000, tenant, TenantChange::Unschedule);
+            }
+            self.change(at_ms, tenant, change);
+        }
+    }
+
+    /// Lets the tenant's period end with the next minute, or on another day.
+    fn change_anchor(&mut self, tenant: &str) {
+        let next_minute = (self.setup.start + SignedDuration::from_mins(1)).to_string();
+        for _ in 0..*self.random.pick(&[0, 0, 0, 1, 1, 2]) {
+            let at_ms = self.time();
+            let anchor = if self.random.one_in(3) { &next_minute } else { *self.random.pick(&ANCHORS) };
+            self.change(
+                at_ms,
+                tenant,
+                TenantChange::Anchor(BillingAnchor::parse(anchor).expect("a valid anchor")),
+            );
+        }
+    }
+
+    fn suspend(&mut self, tenant: &str) {
+        if self.random.one_in(6) {
+            let at_ms = self.time();
+            let for_ms = self.random.within(500..=5_000);
+            self.change(at_ms, tenant, TenantChange::Suspend);
+            self.change(at_ms + for_ms, tenant, TenantChange::Resume);
+        }
+    }
+
+    fn adjust(&mut self, quota: &Quota, tenant: &str) {
+        if self.random.one_in(5) {
+            let amount = *self.random.pick(&[15, 45, 1_000]);
+            self.change(0, tenant, TenantChange::Limit(quota.name.clone(), amount));
+        }
+        for _ in 0..self.random.within(0..=2) {
+            let at_ms = self.time() / 2;
+            let amount = *self.random.pick(&[10, 40, 300]);
+            let quota = quota.name.to_string();
+            let tenant = tenant.to_owned();
+            if self.random.one_in(2) {
+                let void = FaultKind::QuotaVoid { quota: quota.clone(), tenant: tenant.clone() };
+                self.faults.push(momentary(at_ms + self.random.within(500..=9_000), void));
+            }
+            self.faults.push(momentary(at_ms, FaultKind::QuotaGrant { quota, tenant, amount }));
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! `final`: a final row never changes. A row becomes final once its period and its own requests have ended, whatever the requests
+//! of other keys do.
+
+use api::usage::UsageRow;
+
+use super::account::Account;
+use super::books::{Books, Entry};
+use super::{Coverage, Finding, period};
+use crate::machine::clock::TrueNs;
+
+pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+    for rows in books.rows.values() {
+        let mut from_final = rows.iter().skip_while(|(_, row)| !row.is_final);
+        let Some((_, first)) = from_final.next() else { continue };
+        coverage.count("final rows checked", true);
+        if let Some((at, later)) = from_final.find(|(_, row)| row != first) {
+            return Err((*at, format!("a final row changed from {first:?} to {later:?}")));
+        }
+    }
+    let history = books.history;
+    let grace_ns = 2 * history.disruptions.report_ns;
+    let overdue = |account: &Account<'_>, at: TrueNs, row: &UsageRow| {
+        Err((at, format!("{account} is not final, although its requests have ended: {row:?}")))
+    };
+    for (at, row) in &history.pending_rows {
+        let from = at.saturating_sub(grace_ns);
+        if let Some(account) = books.account_of(row)
+            && history.disruptions.is_complete(from, *at)
+            && finished(books, &account) < from
+        {
+            return overdue(&account, *at, row);
+        }
+    }
+    for (account, (at, row)) in books.billed_accounts().filter(|(account, _)| account.ended() < history.now) {
+        if !row.is_final
+            && history.audited.is_some_and(|audited| finished(books, &account) + grace_ns < audited)
+        {
+            return overdue(&account, *at, row);
+        }
+        let (first_read, first) =
+            books.rows[&(account.key.bucket.clone(), period::parse(row.period_start.as_deref()))][0];
+        let is_open = |entry: &Entry<'_>| {
+            entry.trace.exchanges.iter().any(|it| it.began < account.ended() && it.ended > *first_read)
+        };
+        let mut entries = books.keys.values().flat_map(|key| &key.entries);
+        coverage
+            .count("rows final during another key's long request", first.is_final && entries.any(is_open));
+    }
+    Ok(())
+}
+
+/// When the period and the requests that can delay its row have ended.
+fn finished(books: &Books<'_>, account: &Account<'_>) -> TrueNs {
+    // Before protocol 6, a node reports the end of a period for all of its accounts at once.
+    let is_shared = account.ended() < books.history.billing_from;
+    let keys = books.keys.values().filter(|key| is_shared || key.bucket == account.key.bucket);
+    let earlier =
+        keys.flat_map(|key| &key.entries).filter(|entry| entry.steps.start() <= account.steps().end());
+    earlier.map(|entry| entry.finished).fold(account.ended(), TrueNs::max)
+}

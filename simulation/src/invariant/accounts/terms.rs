@@ -1,0 +1,179 @@
+//! The plan and the limit on a bill, and its division into `used` and `overage`.
+//!
+//! * `terms`: a row has the plan and the limit that its tenant had at the end of the period. A scheduled plan applies to the whole
+//!   next period, and not before it.
+//! * `overage`: under a soft limit or in shadow mode, overage is what exceeds the included amount and the grants. A downgrade turns
+//!   no earlier usage into overage. A hard limit has none.
+
+use api::usage::UsageRow;
+use config::amount::Amount;
+use config::ids::PlanName;
+use config::quota::{KeyPart, LimitValue};
+
+use super::account::Account;
+use super::books::{Books, Key, UNLIMITED};
+use super::disruptions::Interval;
+use super::{Coverage, Finding};
+use crate::faults::TenantChange;
+use crate::machine::clock::TrueNs;
+use crate::revision::costs::{Bounds, scaled};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Terms<'h> {
+    plan: Option<&'h str>,
+    /// For a soft limit, `up_to`.
+    pub limit: u128,
+    included: Option<u128>,
+}
+
+impl<'h> Key<'h> {
+    /// The terms that the revisions of one interval and the tenant's changes of another one allow.
+    pub fn terms(&self, revisions: Interval, changes: Interval) -> Vec<Terms<'h>> {
+        let history = self.history;
+        let tenant = self.tenant();
+        let scale = |amount| scaled(self.quota.unit, amount).max;
+        let terms = |plan: Option<&'h PlanName>, limit: LimitValue| {
+            let (limit, included) = match limit.amount()? {
+                Amount::Finite(limit) => (Some(limit), None),
+                Amount::Unlimited => (None, None),
+                Amount::Soft(soft) => (soft.up_to, Some(soft.included)),
+            };
+            Some(Terms {
+                plan: plan.map(PlanName::as_str),
+                limit: limit.map_or(UNLIMITED, scale),
+                included: included.map(scale),
+            })
+        };
+        let mut all = Vec::new();
+        for number in history.revisions().between(revisions.from, revisions.until) {
+            let revision = &history.setup.gateway[number];
+            let Some(quota) = revision.quota(&self.bucket.quota) else { continue };
+            if history.changes_of(tenant).is_empty() {
+                let plan = revision.tenant(tenant).and_then(|entry| entry.plan.as_ref());
+                let limit = revision.limit_value(&self.bucket.quota, tenant).unwrap_or(quota.limit);
+                all.extend(terms(plan, limit));
+                // Around a revision, the operator gives these tenants a record without a plan.
+                all.extend(terms(None, limit).filter(|_| number > 0));
+                continue;
+            }
+            for own in history.own_limits(tenant, &quota.name, changes) {
+                let plans = history.plans(tenant, changes).into_iter();
+                all.extend(
+                    plans.filter_map(|plan| {
+                        terms(plan, revision.limit_under(quota, own.map(Into::into), plan))
+                    }),
+                );
+            }
+        }
+        all
+    }
+
+    /// What could be used without grants and without overage, at some time of an interval.
+    pub fn included(&self, during: Interval) -> Bounds {
+        included(&self.terms(during, during))
+    }
+}
+
+fn included(terms: &[Terms<'_>]) -> Bounds {
+    Bounds::spanning(terms.iter().map(|terms| terms.included.unwrap_or(terms.limit)))
+}
+
+pub(super) fn check_terms(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+    let history = books.history;
+    for (account, (at, row)) in books.billed_accounts() {
+        let key = account.key;
+        let last = account.last_moment(*at);
+        // An account whose first report arrives after its period gets the quota's current default.
+        let revisions = Interval { until: *at, ..last };
+        let is_removed = history
+            .revisions()
+            .between(last.from, *at)
+            .any(|number| history.setup.gateway[number].quota(&key.bucket.quota).is_none());
+        if key.quota.key != [KeyPart::Tenant] || is_removed || last.from < history.billing_from {
+            continue;
+        }
+        let found = Terms {
+            plan: row.plan.as_deref(),
+            limit: key.parse(&row.limit),
+            included: row.included.as_ref().map(|it| key.parse(it)),
+        };
+        let expected = key.terms(revisions, last);
+        if !expected.contains(&found) {
+            return Err((*at, format!("{account} has {found:?}, expected one of {expected:?}")));
+        }
+        for trace in history.changes_of(key.tenant()) {
+            let is_scheduled = trace.id.is_none() && matches!(trace.change, TenantChange::Plan(_));
+            coverage.count(
+                "periods that began with a scheduled plan",
+                is_scheduled && trace.accepted == account.began(),
+            );
+            let is_cancelled = trace.id.is_some() && trace.change == TenantChange::Unschedule;
+            coverage.count(
+                "periods that began after a cancelled schedule",
+                is_cancelled && trace.accepted < account.began(),
+            );
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn check_overage(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+    for (account, (at, row)) in books.billed_accounts() {
+        let key = account.key;
+        let terms = key.terms(Interval { from: account.began(), until: *at }, account.lifetime());
+        let allows_overage = |terms: &Terms<'_>| terms.included.is_some() || !key.is_enforced();
+        let overage = key.parse(&row.overage);
+        let billed = key.parse(&row.used) + overage;
+        let mut expected = Bounds::default();
+        if terms.iter().all(allows_overage) {
+            // A void can follow usage that its grant has covered.
+            let granted =
+                key.parse(&row.granted) + account.grants().map(|it| account.voided(it).max).sum::<u128>();
+            expected.min = billed.saturating_sub(included(&terms).max + granted);
+        }
+        if terms.iter().any(allows_overage) {
+            expected.max = billed.saturating_sub(included(&terms).min.max(covered_min(&account, row)));
+        }
+        // Before protocol 6, a shadow quota books every request that it would have rejected as overage.
+        if !key.is_enforced()
+            && account.possible().any(|it| it.is_certain && it.trace.sent < books.history.billing_from)
+        {
+            expected = Bounds::up_to(billed);
+        }
+        if !(expected.min..=expected.max).contains(&overage) {
+            let [billed, min, max] = [billed, expected.min, expected.max].map(|amount| key.show(amount));
+            return Err((
+                *at,
+                format!("{account} bills {} of {billed} as overage, expected {min} to {max}", row.overage),
+            ));
+        }
+        let is_soft = overage > 0 && key.is_enforced();
+        coverage.count("accounts with overage", overage > 0);
+        coverage.count("overage of soft limits checked to the unit", is_soft && expected.min == expected.max);
+        coverage.count("soft limits used up", is_soft && billed == account.capacity_max());
+    }
+    Ok(())
+}
+
+/// An amount that cannot be overage: what the row's own terms cover, or what was booked within earlier terms.
+fn covered_min(account: &Account<'_>, row: &UsageRow) -> u128 {
+    let key = account.key;
+    let history = key.history;
+    // A reset keeps the overage before it.
+    let has_reset = account.grants().any(|it| it.adjustment.grant.is_none());
+    let now = if has_reset {
+        0
+    } else {
+        key.parse(row.included.as_ref().unwrap_or(&row.limit)) + key.parse(&row.granted)
+    };
+    let changes = history
+        .changes_of(key.tenant())
+        .iter()
+        .map(|it| it.sent)
+        .chain(history.revisions().windows().map(|it| it.sent));
+    let before = |change: TrueNs| {
+        let included = key.included(Interval { from: account.began(), until: change.saturating_sub(1) });
+        account.used_before(change).min(included.min)
+    };
+    changes.map(before).fold(now, u128::max)
+}

@@ -1,0 +1,117 @@
+//! Soft limits, credit, voids and changes of tenants.
+
+use super::*;
+use crate::faults::{Fault, FaultKind};
+
+impl Run {
+    /// Replaces a part of [`GATEWAY`], and adds a plan.
+    fn replacing(old: &str, new: &str) -> Self {
+        Self::of(&(GATEWAY.replace(old, new) + "plans: {small: {limits: {calls: {included: 1, up_to: 2}}}}"))
+    }
+
+    fn change(self, ms: u64, change: &str) -> Self {
+        let fault: Fault = format!("at 0s tenant acme {change}").parse().expect("a valid fault");
+        let FaultKind::Tenant { tenant, change } = fault.kind else { unreachable!("it is a tenant fault") };
+        self.with(ms, Event::TenantChangeSent { id: ms, tenant, change })
+            .with(ms + 5, Event::TenantChangeAccepted { id: ms, may_recur: false })
+    }
+
+    fn void(self, ms: u64, amount: u64) -> Self {
+        self.with(ms, Event::VoidSent { id: 1 })
+            .with(ms + 5, Event::VoidAccepted { id: 1, amount: amount.to_string() })
+    }
+}
+
+fn soft() -> Run {
+    Run::replacing("limit: 3,", "limit: {included: 2, up_to: 3},")
+}
+
+fn on_small_plan(row: UsageRow) -> UsageRow {
+    UsageRow { plan: Some("small".to_owned()), limit: "2".to_owned(), included: Some("1".to_owned()), ..row }
+}
+
+#[test]
+fn overage_is_what_exceeded_the_included_amount() {
+    let run = soft().serve(1_000, "calls", 3);
+    let bill = |overage: u64| UsageRow {
+        included: Some("2".to_owned()),
+        overage: overage.to_string(),
+        ..calls(3 - overage)
+    };
+    assert_eq!(
+        [0, 1, 2].map(|overage| run.clone().audit([bill(overage)]).verdict()),
+        ["overage", "ok", "overage"]
+    );
+    let downgraded =
+        |overage| run.clone().change(9_000, "plan small").audit([on_small_plan(bill(overage))]).verdict();
+    assert_eq!([1, 2].map(downgraded), ["ok", "overage"]);
+    assert_eq!(run.serve(2_000, "calls", 1).verdict(), "budget");
+    let hard = Run::new().serve(1_000, "calls", 3);
+    assert_eq!(hard.audit([UsageRow { included: None, ..bill(1) }]).verdict(), "overage");
+}
+
+#[test]
+fn credit_pays_once_and_only_for_what_does_not_fit() {
+    let run = (1..=5).fold(Run::replacing("limit: 3,", "limit: 3, overflow: credits,"), |run, second| {
+        run.serve(second * 1_000, "calls", 1)
+    });
+    let verdict = |(own, credit)| run.clone().audit([calls(own), row("credits", None, credit)]).verdict();
+    assert_eq!([(3, 2), (2, 3), (3, 1), (4, 1)].map(verdict), ["ok", "bill", "overflow", "overflow"]);
+    assert_eq!(run.reject(9_000, "calls", EXHAUSTED).verdict(), "full-use");
+}
+
+#[test]
+fn a_void_takes_back_what_is_left() {
+    let run = Run::new().adjust(500, Some(5)).serve(1_000, "calls", 5);
+    assert_eq!([2, 3, 4].map(|amount| run.clone().void(9_000, amount).verdict()), ["voids", "ok", "voids"]);
+    let voided = run.void(9_000, 3);
+    assert_eq!(voided.clone().void(9_500, 0).verdict(), "voids");
+    assert_eq!(voided.clone().reject(9_500, "calls", EXHAUSTED).verdict(), "ok");
+    assert_eq!(voided.serve(9_500, "calls", 1).verdict(), "budget");
+}
+
+#[test]
+fn a_scheduled_plan_applies_from_the_next_period_unless_it_is_cancelled() {
+    let run = soft().change(1_000, "schedule small").new_minute(5_000, minute(SECOND_DAY));
+    let next = || on_small_plan(row("calls", Some(SECOND_DAY), 0));
+    assert_eq!(run.clone().audit([next()]).verdict(), "ok");
+    assert_eq!(run.clone().audit([on_small_plan(calls(0))]).verdict(), "terms");
+    assert_eq!(run.clone().change(2_000, "unschedule").audit([next()]).verdict(), "terms");
+    assert_eq!([3_000, 6_000].map(|ms| run.clone().serve(ms, "calls", 3).verdict()), ["ok", "budget"]);
+}
+
+#[test]
+fn a_new_anchor_moves_only_the_end_of_the_period() {
+    let run = Run::replacing("period: day, time_zone: Europe/Berlin", "period: month")
+        .serve(1_000, "calls", 3)
+        .change(9_000, "anchor 2026-01-20");
+    let verdict = |days: [&str; 2]| {
+        let [period_start, period_end] = days.map(|day| Some(format!("2026-{day}T00:00:00Z")));
+        run.clone().audit([UsageRow { period_start, period_end, ..calls(3) }]).verdict()
+    };
+    assert_eq!(
+        [["03-01", "04-20"], ["03-01", "04-01"], ["03-20", "04-20"]].map(verdict),
+        ["ok", "periods", "periods"]
+    );
+    assert_eq!(run.serve(10_000, "calls", 1).verdict(), "budget");
+}
+
+#[test]
+fn a_tenant_is_rejected_exactly_while_it_is_suspended() {
+    let run = Run::new().change(1_000, "suspend").change(3_000, "resume");
+    assert_eq!([2_000, 4_000].map(|ms| run.clone().serve(ms, "calls", 1).verdict()), ["suspended", "ok"]);
+    assert_eq!(
+        [2_000, 4_000].map(|ms| run.clone().reject(ms, "calls", SUSPENDED).verdict()),
+        ["ok", "suspended"]
+    );
+}
+
+#[test]
+fn only_its_own_requests_keep_a_row_from_becoming_final() {
+    let run = Run::new()
+        .new_minute(5_000, minute(SECOND_DAY))
+        .serve(500, "calls", 1)
+        .with(15_000, Event::UsagePending(calls(1).into()));
+    let verdict = |route| run.clone().serve_during(1_000, 20_000, route, None).verdict();
+    assert_eq!(["calls", "soft"].map(verdict), ["ok", "final"]);
+}

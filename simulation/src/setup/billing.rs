@@ -1,0 +1,139 @@
+//! The workload `billing`: tenants that pay in different ways, shortly before an unusual start of a period.
+//!
+//! ```text
+//! acme      exceeds the included amount of a soft limit, and mostly its bound
+//! globex    uses up a hard limit, and then its credit
+//! hooli     has only credit
+//! initech   has a limit that is large enough for allowances
+//! umbrella  has requests that outlast its period
+//! ```
+//! The second revision renames two quotas, the third renames one again and changes a billing anchor, and the last is a rollback.
+
+use jiff::{SignedDuration, Timestamp};
+
+use super::Setup;
+use super::client::{ClientPlan, Spread};
+use super::targeted;
+use crate::history::script::Failure;
+use crate::machine::random::Random;
+use crate::revision::{Revision, renames};
+
+/// A period, a time zone, a billing anchor, and an instant within the run.
+const CALENDARS: [[&str; 4]; 14] = [
+    ["month", "UTC", "2025-01-29", "2027-02-28T00:00:00Z"],
+    ["month", "Asia/Kolkata", "2025-01-30", "2027-02-28T00:00:00+05:30"],
+    ["month", "UTC", "2025-01-31T14:30Z", "2027-02-28T14:30:00Z"],
+    ["month", "UTC", "2025-01-31", "2028-02-29T00:00:00Z"],
+    ["year", "UTC", "2024-02-29", "2027-02-28T00:00:00Z"],
+    // March returns to the anchor's day, after a daylight saving change.
+    ["month", "Europe/Berlin", "2025-01-29", "2027-03-29T00:00:00+02:00"],
+    ["month", "America/New_York", "2025-01-30", "2028-03-30T00:00:00-04:00"],
+    ["month", "Europe/Berlin", "2025-01-31", "2027-03-31T00:00:00+02:00"],
+    // No period starts at these two.
+    ["month", "UTC", "2025-01-29", "2028-02-28T00:00:00Z"],
+    ["month", "UTC", "2025-01-31", "2027-03-28T00:00:00Z"],
+    // Daylight saving time starts or ends at these.
+    ["month", "Europe/Berlin", "2025-01-29T01:00Z", "2026-03-29T03:00:00+02:00"],
+    ["month", "America/Santiago", "2025-01-06", "2026-09-06T01:00:00-03:00"],
+    ["month", "America/New_York", "2025-01-01T06:00Z", "2026-11-01T01:00:00-05:00"],
+    ["day", "America/Santiago", "2025-01-31", "2026-09-06T01:00:00-03:00"],
+];
+const OTHER_ANCHOR: &str = "2025-01-15";
+
+pub fn draw(seed: u64, machines: Setup) -> Setup {
+    let mut random = Random::new(seed, "billing");
+    let [period, zone, anchor, at] = *random.pick(&CALENDARS);
+    let lead = SignedDuration::from_secs(random.within(11..=20).cast_signed());
+    let mut setup = Setup { start: at.parse::<Timestamp>().expect("a valid timestamp") - lead, ..machines };
+    let pricing = Pricing {
+        period: format!("period: {period}, time_zone: {zone}"),
+        anchor,
+        has_late_costs: random.one_in(3),
+    };
+    let mut anchors = [anchor, OTHER_ANCHOR];
+    random.shuffle(&mut anchors);
+    let first = pricing.revision(("calls", None), ("credit", None), anchors[0]);
+    setup.gateway = vec![
+        first.clone(),
+        pricing.revision(("api-calls", Some("calls")), ("wallet", Some("credit")), anchors[0]),
+        pricing.revision(("api-usage", Some("api-calls")), ("wallet", None), anchors[1]),
+        first,
+    ];
+    renames::follow(&mut setup.gateway);
+
+    for (tenant, route) in
+        [("acme", "calls"), ("globex", "bundle"), ("hooli", "prepaid"), ("initech", "calls")]
+    {
+        let spread = *random.pick(&[Spread::Turns, Spread::Turns, Spread::Skewed, Spread::HopsEachMs(700)]);
+        let time_ms = *random.pick(&[(0, 0), (0, 300), (200, 2_000)]);
+        let mut client = targeted::client(*random.pick(&[150, 300]), spread, time_ms, &mut random);
+        if pricing.has_late_costs {
+            client.responses.failures = vec![Failure::Error, Failure::Overrun, Failure::NoUsage];
+        }
+        let at_once = *random.pick(&[1, 1, 6]);
+        setup.clients.push(ClientPlan {
+            tenant: tenant.to_owned(),
+            route: route.to_owned(),
+            at_once,
+            ..client
+        });
+    }
+    let boundary_ms = setup.next_minute_ms();
+    setup.clients.push(ClientPlan {
+        tenant: "umbrella".to_owned(),
+        route: "calls".to_owned(),
+        during_ms: Some((boundary_ms - 2_000, boundary_ms + 1_000)),
+        ..targeted::client(500, Spread::Turns, (7_000, 10_000), &mut random)
+    });
+    setup
+}
+
+/// What all revisions have in common.
+struct Pricing {
+    period: String,
+    anchor: &'static str,
+    has_late_costs: bool,
+}
+
+/// A quota's name and its `renamed_from`.
+type Name = (&'static str, Option<&'static str>);
+
+impl Pricing {
+    fn revision(&self, calls: Name, credit: Name, changing_anchor: &str) -> Revision {
+        let Self { period, anchor, has_late_costs } = self;
+        let [calls_renamed, credit_renamed] = [calls, credit]
+            .map(|(_, old)| old.map(|old| format!(", renamed_from: {old}")).unwrap_or_default());
+        let [calls, credit] = [calls, credit].map(|(name, _)| name);
+        let cost = if *has_late_costs { "{reserve: 10, settle: {header: x-cost}}" } else { "1" };
+        let [small, medium, large] =
+            [10, 25, 50].map(|requests| if *has_late_costs { 6 * requests } else { requests });
+        let route = "upstream: api, access: {issuers: [dev]}";
+        let text = format!(
+            "upstreams:
+  api: {{endpoints: [\"http://api.example\"], response_timeout: 4s, body_idle_timeout: 6s, connect_timeout: 1s}}
+issuers:
+  dev: {{issuer: quorumgate-dev, audiences: [quorumgate], keys: [{{kid: dev, algorithm: HS256, secret: {{file: dev.secret}}}}]}}
+quotas:
+  {calls}: {{key: tenant, limit: {{included: {medium}, up_to: {large}}}, {period}{calls_renamed}}}
+  bundle: {{key: tenant, limit: {medium}, {period}, overflow: {credit}}}
+  {credit}: {{key: tenant, limit: {small}, period: never{credit_renamed}}}
+plans:
+  free: {{limits: {{{calls}: {small}, bundle: {small}}}}}
+  starter: {{limits: {{{calls}: {{included: {small}, up_to: {medium}}}, bundle: {{included: {small}, up_to: {medium}}}}}}}
+  standard: {{limits: {{}}}}
+  gold: {{limits: {{{calls}: {{included: {large}, up_to: unlimited}}, bundle: {large}}}}}
+tenants:
+  acme: {{plan: standard, billing_anchor: \"{anchor}\"}}
+  globex: {{plan: standard, billing_anchor: \"{anchor}\"}}
+  initech: {{limits: {{{calls}: {{included: {medium}, up_to: 50000}}}}, billing_anchor: \"{changing_anchor}\"}}
+  umbrella: {{plan: gold, billing_anchor: \"{anchor}\"}}
+routes:
+  - {{name: prepaid, match: {{path: /prepaid}}, {route}, quotas: [{{quota: {credit}, cost: {cost}}}]}}
+  - {{name: calls, match: {{path: /calls}}, {route}, quotas: [{{quota: {calls}, cost: {cost}}}]}}
+  - {{name: bundle, match: {{path: /bundle}}, {route}, quotas: [{{quota: bundle, cost: {cost}}}]}}
+"
+        );
+        Revision::parse("generated gateway document", &text)
+            .unwrap_or_else(|diagnostics| panic!("{diagnostics}"))
+    }
+}
