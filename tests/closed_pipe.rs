@@ -179,6 +179,8 @@ fn every_command(check: impl Fn(&Path, &[&str]) -> Option<String>) {
         &["usage", "--admin", &node],
         &["quota", "grant", "a", "1", "--id", "a", "--admin", &node],
         &["quota", "reset", "a", "--admin", &node],
+        &["quota", "grants", "--admin", &node],
+        &["quota", "void", "a", "--id", "a", "--admin", &node],
         &["explain", "0", "--admin", &node],
         &["explain", "--tenant", "a", "--admin", &node],
         &["latency", "--admin", &node],
