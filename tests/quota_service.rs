@@ -39,7 +39,7 @@ quotas:
   calls: {key: tenant, limit: {included: 1, up_to: 3}, period: year, renamed_from: requests, wait: 10s}
   rate: {key: tenant, limit: {rate: 1/h, burst: 2}, wait: 10s}
 tenants:
-  vip: {limits: {rate: unlimited}}
+  vip: {limits: {rate: unlimited, calls: {included: 5, up_to: unlimited}}}
 ";
 
 fn entry(quota: &str, tenant: &str, cost: f64) -> Value {
@@ -293,10 +293,12 @@ fn each_key_of_a_call_has_the_terms_of_its_own_tenant() {
     let both = json!([entry("rate", "vip", 1e9), entry("rate", "acme", 2.0)]);
     assert_eq!([(); 2].map(|()| service.check(both.clone()).status), [200, 429]);
 
-    let soft = service.check(json!([entry("requests", "acme", 2.0)])).json();
-    let figures =
-        ["limit", "remaining", "included", "included_remaining"].map(|name| &soft["quotas"][0][name]);
-    assert_eq!(json!(figures), json!([3, 1, 1, 0]));
+    for (tenant, expected) in [("acme", json!([3, 1, 1, 0])), ("vip", json!([null, null, 5, 3]))] {
+        let soft = service.check(json!([entry("requests", tenant, 2.0)])).json();
+        let figures =
+            ["limit", "remaining", "included", "included_remaining"].map(|name| &soft["quotas"][0][name]);
+        assert_eq!(json!(figures), expected);
+    }
 }
 
 #[test]

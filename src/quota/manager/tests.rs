@@ -87,10 +87,7 @@ async fn fixture(limit: Limit) -> Fixture {
     let asked = AtomicUsize::new(0);
     let view_lease = Duration::from_secs(5);
     let ledger = Arc::new(FakeLedger { clock: small, leader, silent, asked, view_lease });
-    let quota = serde_json::json!({
-        "name": "q", "key": [], "limit": limit, "wait": null, "on_quorum_loss": "deny",
-    });
-    let quotas = vec![serde_json::from_value(quota).expect("it is a quota")];
+    let quotas = vec![quota(limit)];
     let document = config::gateway::GatewayConfiguration { quotas, ..Default::default() };
     let (views, seen) = watch::channel(Arc::new(View {
         configuration: Some(Arc::new(document)),
@@ -106,8 +103,19 @@ async fn fixture(limit: Limit) -> Fixture {
     Fixture { quota_manager, ledger, supervisor, actor, views, _pushes: pushes }
 }
 
+fn quota(limit: Limit) -> config::quota::Quota {
+    let quota = serde_json::json!({
+        "name": "q", "key": [], "limit": limit, "wait": null, "on_quorum_loss": "deny",
+    });
+    serde_json::from_value(quota).expect("it is a quota")
+}
+
+fn limit_id() -> LimitId {
+    state::key::limit_id(&quota(SMALL))
+}
+
 fn amounts(limit: Limit) -> Arc<EffectiveLimits> {
-    Arc::new(EffectiveLimits::of(LimitId(1), limit))
+    Arc::new(EffectiveLimits::of(limit_id(), limit))
 }
 
 const SMALL: Limit = Limit { tokens: 1, per_ns: 1_000_000_000, burst: 3 };
@@ -117,7 +125,7 @@ fn charge() -> Charge {
     let on_quorum_loss = OnQuorumLoss::Deny;
     let rule = QuotaRule {
         name,
-        limit_id: LimitId(1),
+        limit_id: limit_id(),
         wait: None,
         on_quorum_loss,
         limit: SMALL,
@@ -125,7 +133,7 @@ fn charge() -> Charge {
     };
     Charge {
         quota: Arc::new(rule),
-        key: Key { limit: LimitId(1), tenant: 0, value: 1 },
+        key: Key { limit: limit_id(), tenant: 0, value: 1 },
         cost: 1,
         is_late: false,
     }
@@ -349,7 +357,7 @@ fn tenant(name: &str) -> TenantId {
 }
 
 fn charge_of_key(value: u64) -> [Charge; 1] {
-    [Charge { key: Key { limit: LimitId(1), tenant: 0, value }, ..charge() }]
+    [Charge { key: Key { limit: limit_id(), tenant: 0, value }, ..charge() }]
 }
 
 #[tokio::test(start_paused = true)]

@@ -102,14 +102,16 @@ async fn probe(
     if let Some(settlement) = receipt.settlement {
         settlement.on_head(Delivery::NotSent, &[]);
     }
-    // These lack the refund. A bucket from which the tenant is exempt has no status.
-    let reserved = std::mem::take(receipt.statuses);
+    // A bucket from which the tenant is exempt has no status.
+    let mut statuses = std::mem::take(receipt.statuses);
     for charge in &check.probed {
-        if reserved.iter().any(|status| status.quota.limit_id == charge.key.limit) {
+        if statuses.iter().any(|status| status.quota.limit_id == charge.key.limit) {
             services.quotas.check_headroom(check.identity.tenant.as_ref(), charge).await?;
-            receipt.statuses.push(services.quotas.status(charge));
         }
     }
+    // A new estimate could miss the refunded token on its way to the leader.
+    statuses.iter_mut().for_each(|status| status.left += 1);
+    *receipt.statuses = statuses;
     Ok(())
 }
 

@@ -69,9 +69,10 @@ struct QuotaResponse<'a> {
 #[derive(Serialize)]
 struct QuotaState {
     unit: String,
-    limit: Number,
+    /// `None` with `up_to: unlimited`, like `remaining`.
+    limit: Option<Number>,
     window_s: Option<u64>,
-    remaining: Number,
+    remaining: Option<Number>,
     reset_s: Option<u64>,
     /// Set for a soft limit.
     #[serde(flatten)]
@@ -187,7 +188,8 @@ async fn read(received: &mut Received) -> Result<(Purpose, CheckRequest), Reject
 }
 
 impl From<LimitState> for QuotaState {
-    fn from(LimitState { unit, limit, window_s, remaining, reset_s, included }: LimitState) -> Self {
+    fn from(state: LimitState) -> Self {
+        let LimitState { unit, limit, window_s, remaining, reset_s, included } = state;
         let number = |amount: u64| match unit {
             Unit::Money(_) => Number(unit.unscale(amount.saturating_mul(1_000))),
             Unit::Requests | Unit::Tokens => Number(Decimal::whole(amount)),
@@ -196,9 +198,9 @@ impl From<LimitState> for QuotaState {
             .map(|it| IncludedState { included: number(it.limit), included_remaining: number(it.remaining) });
         Self {
             unit: unit.to_string(),
-            limit: number(limit),
+            limit: state.is_bounded().then(|| number(limit)),
             window_s,
-            remaining: number(remaining),
+            remaining: state.is_bounded().then(|| number(remaining)),
             reset_s,
             included,
         }

@@ -9,7 +9,7 @@ const HOUR_S: u64 = 3_600;
 const DAY_S: u64 = 24 * HOUR_S;
 
 pub(super) fn status(code: Code, state: Option<(&QuotaName, LimitState)>) -> DescriptorStatus {
-    let Some((name, state)) = state else {
+    let Some((name, state)) = state.filter(|(_, state)| state.is_bounded()) else {
         // envoyproxy/ratelimit describes an unlimited descriptor in this way.
         let limit_remaining = if matches!(code, Code::Ok) { u32::MAX } else { 0 };
         return DescriptorStatus { code: code as i32, limit_remaining, ..DescriptorStatus::default() };
