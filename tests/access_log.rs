@@ -102,7 +102,7 @@ fn the_debug_log_shows_no_content_of_log_entries() {
 }
 
 #[test]
-fn both_formats_and_explain_name_the_usage_row_of_each_cost() {
+fn the_log_and_explain_name_the_usage_row_of_each_cost() {
     let gateway = "
 issuers:
   dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
@@ -117,32 +117,21 @@ routes:
     quotas: [{quota: credit, cost: {reserve: 2, settle: {header: x-cost}}}]
   - {name: usage, match: {path: /usage}, usage: true, access: {issuers: [dev]}}
 ";
-    for format in ["json", "combined"] {
-        let mut cluster =
-            Cluster::start_with(1, gateway, &format!("access_log: {{file: access.log, format: {format}}}\n"));
-        let token = cluster.token("acme", &[]);
-        let [fixed, _, usage] =
-            ["/fixed", "/unreported", "/usage"].map(|path| cluster.decided(0, path, &token));
-        let row = &usage.json()["usage"][0];
-        assert_eq!([&row["used"], &row["lost"]], ["0.25", "2"]);
-        let id = row["id"].as_str().expect("an ID");
-        let explained = support::ok(&cluster.run(&["explain", fixed.header("x-request-id").expect("an ID")]));
-        assert!(explained.contains(&format!("charged 0.25, in usage row {id}")), "{explained}");
-        cluster.terminate(0);
-        let log = std::fs::read_to_string(cluster.folder.path().join("access.log")).expect("a log");
-        if format == "json" {
-            let billed = log
-                .lines()
-                .filter_map(|line| serde_json::from_str::<Value>(line).ok()?.get("billed").cloned());
-            let expected = [
-                json!([{"quota": "credit", "amount": "0.25", "usage_id": id}]),
-                json!([{"quota": "credit", "amount": "0", "usage_id": id, "lost": "2"}]),
-            ];
-            assert_eq!(billed.collect::<Vec<_>>(), expected);
-        } else {
-            let billed: Vec<&str> =
-                log.lines().filter_map(|line| Some(line.split_once("\" billed=")?.1)).collect();
-            assert_eq!(billed, [format!("credit:0.25:0:{id}"), format!("credit:0:2:{id}")]);
-        }
-    }
+    let mut cluster = Cluster::start_with(1, gateway, "access_log: {file: access.log}\n");
+    let token = cluster.token("acme", &[]);
+    let [fixed, _, usage] = ["/fixed", "/unreported", "/usage"].map(|path| cluster.decided(0, path, &token));
+    let row = &usage.json()["usage"][0];
+    assert_eq!([&row["used"], &row["lost"]], ["0.25", "2"]);
+    let id = row["id"].as_str().expect("an ID");
+    let explained = support::ok(&cluster.run(&["explain", fixed.header("x-request-id").expect("an ID")]));
+    assert!(explained.contains(&format!("charged 0.25, in usage row {id}")), "{explained}");
+    cluster.terminate(0);
+    let log = std::fs::read_to_string(cluster.folder.path().join("access.log")).expect("a log");
+    let billed =
+        log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()?.get("billed").cloned());
+    let expected = [
+        json!([{"quota": "credit", "amount": "0.25", "usage_id": id}]),
+        json!([{"quota": "credit", "amount": "0", "usage_id": id, "lost": "2"}]),
+    ];
+    assert_eq!(billed.collect::<Vec<_>>(), expected);
 }

@@ -191,7 +191,10 @@ impl ExchangeObserver for AccessLog {
         let settings = &lines.settings;
         let is_success = exchange.status < 400 && exchange.reason().is_none();
         if is_success && !settings.share.contains(exchange.arrival.id.point()) {
-            if !SAMPLING_WARNING.is_completed() && is_billed(exchange) {
+            if settings.format == AccessLogFormat::Json
+                && !SAMPLING_WARNING.is_completed()
+                && is_billed(exchange)
+            {
                 SAMPLING_WARNING.call_once(|| {
                     tracing::warn!("`access_log.sample_rate` omits billed requests; set it to 100% to check bills against the log");
                 });
@@ -324,7 +327,6 @@ impl Line {
                     })),
                     quoted(text(&target.user_agent)),
                 );
-                exchange.settled().for_each(|cost| Billed::from(cost).write_combined(line));
             }
         }
         line.push(b'\n');

@@ -1,6 +1,4 @@
-//! What a request was billed, in the formats of the access log. The lines of one `usage_id` add up to that usage row.
-
-use std::io::Write;
+//! What a request was billed, for the JSON access log. The lines of one `usage_id` add up to that usage row.
 
 use config::amount::Decimal;
 use config::ids::QuotaName;
@@ -28,16 +26,6 @@ impl<'s> From<Settled<'s>> for Billed<'s> {
             usage_id: account.map(AccountId::row_id),
             lost: (lost > 0).then(|| unit.unscale(lost)),
         }
-    }
-}
-
-impl Billed<'_> {
-    /// Appends ` billed=QUOTA:AMOUNT:LOST:USAGE_ID`.
-    pub(super) fn write_combined(&self, line: &mut Vec<u8>) {
-        let Self { quota, amount, usage_id, lost } = self;
-        let usage_id = usage_id.as_deref().unwrap_or("-");
-        // Writing to memory cannot fail.
-        let _ = write!(line, " billed={quota}:{amount}:{}:{usage_id}", lost.unwrap_or_default());
     }
 }
 
