@@ -217,7 +217,8 @@ fn a_suspension_and_a_scheduled_downgrade_are_visible_survive_an_import_and_can_
     }
     // and both can be cancelled
     assert_eq!(tenant(&cluster, "resume acme"), "Resumed tenant acme.");
-    assert_contains(&tenant(&cluster, "resume acme"), "was not suspended");
+    let repeated = tenant(&cluster, "resume acme");
+    assert!(repeated.contains("was not suspended") && !repeated.contains("Resumed"), "{repeated}");
     cluster.spend(1, "/many", &token);
     tenant(&cluster, "unschedule acme");
     assert_fails(&cluster.run(&["tenant", "unschedule", "acme"]), "has no scheduled change");

@@ -110,16 +110,6 @@ impl Revision {
         self.document.quotas.iter().any(|quota| quota.kind() != QuotaKind::Rate)
     }
 
-    /// Whether it removes or replaces a calendar quota of the revision before it, or keeps fewer of its periods.
-    pub fn drops_accounts_of(&self, before: &Self) -> bool {
-        before.document.quotas.iter().filter(|old| old.period.is_some()).any(|old| {
-            self.quota(old.name.as_str()).is_none_or(|new| {
-                (&new.key, new.period, new.unit) != (&old.key, old.period, old.unit)
-                    || new.keep_periods < old.keep_periods
-            })
-        })
-    }
-
     pub fn tenant(&self, id: &str) -> Option<&Tenant> {
         let id = TenantId::parse(id).ok()?;
         let tenants = &self.document.tenants;

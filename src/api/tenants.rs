@@ -338,6 +338,8 @@ pub struct TenantDeleted {
 #[serde(default)]
 pub struct TenantStatusChanged {
     pub tenant: String,
+    /// True if the request was to resume a tenant that was not suspended.
+    pub unchanged: bool,
     /// Signs that the request may not have the intended effect.
     pub warnings: Vec<String>,
     /// Nodes that did not acknowledge the change.

@@ -140,7 +140,13 @@ async fn change_status(
 ) -> Result<ExitCode, CommandError> {
     let reply = admin.change(call).await?;
     warn(&reply.value.warnings);
-    print_reply(format, &reply, |changed| format!("{action} tenant {}.\n", changed.tenant))?;
+    print_reply(format, &reply, |status| {
+        if status.unchanged {
+            "Nothing was changed.\n".to_owned()
+        } else {
+            format!("{action} tenant {}.\n", status.tenant)
+        }
+    })?;
     Ok(report_unconfirmed(&reply.value.unconfirmed, "It may still treat the tenant as before."))
 }
 

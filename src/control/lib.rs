@@ -10,6 +10,7 @@
 
 pub mod admin;
 mod clocks;
+mod limit_change;
 pub mod metrics;
 pub mod monitor;
 pub mod provider;

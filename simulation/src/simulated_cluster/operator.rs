@@ -268,9 +268,8 @@ impl Operator {
         // A revision may remove the contract of an earlier one.
         let allow_breaking = self.setup.gateway.iter().any(|it| !it.document.contracts.is_empty());
         let source = ConfigSource { document, text: None, contracts: contracts.into_iter().collect() };
-        let allow_data_loss = revision.checked_sub(1).is_some_and(|before| {
-            self.setup.gateway[revision].drops_accounts_of(&self.setup.gateway[before])
-        });
+        // A revision may remove a calendar quota, or lower a limit so that grants are consumed.
+        let allow_data_loss = revision > 0;
         let call = config::apply(&source, ChangeOptions { allow_breaking, allow_data_loss, ..options });
         for turn in revision.. {
             let error = match self.send(self.member(turn), &call).await {

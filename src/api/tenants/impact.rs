@@ -23,8 +23,10 @@ pub enum TenantImpactKind {
     AnchorRemoved,
     PeriodMoved,
     PeriodRestarted,
+    GrantsConsumed,
     CreditReduced,
     OverageReduced,
+    PrepaidOverageReduced,
     BelowUsage,
     BelowCost,
     NotBlocked,
@@ -38,7 +40,7 @@ pub enum TenantImpactKind {
 
 impl TenantImpactKind {
     /// The words between "The change" and the number of tenants, and the advice.
-    fn wording(self) -> (&'static str, &'static str) {
+    pub fn wording(self) -> (&'static str, &'static str) {
         const RESTORE: &str = "If that is not intended, use `quorumgate tenant set` with the previous value.";
         match self {
             Self::PlanRemoved => ("removes the plan of", RESTORE),
@@ -52,6 +54,11 @@ impl TenantImpactKind {
                 "starts a new period, with a usage of 0 and without grants, for",
                 "From cluster protocol 6, changing a billing anchor renews nothing.",
             ),
+            Self::GrantsConsumed => (
+                "consumes unspent grants of",
+                "Grants pay for the usage above the new limit. To keep them, use the previous limit, or cover that usage with \
+                 `quorumgate quota grant`.",
+            ),
             Self::CreditReduced => (
                 "reduces the prepaid credit of",
                 "The limit of a quota with `period: never` is part of the balance. `quorumgate quota grant` adds credit.",
@@ -59,6 +66,10 @@ impl TenantImpactKind {
             Self::OverageReduced => (
                 "reduces the billable overage of",
                 "To bill it in full, change the limit with `quorumgate tenant set --at period-end` instead.",
+            ),
+            Self::PrepaidOverageReduced => (
+                "reduces the billable overage of",
+                "A quota with `period: never` has no final usage row. To bill the overage in full, invoice the amount shown here.",
             ),
             Self::BelowUsage => (
                 "lowers a limit to or below the current usage of",

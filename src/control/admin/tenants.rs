@@ -115,7 +115,7 @@ pub async fn suspend(
     let warnings = Vec::from_iter(unknown_tenant(&admin, id.clone()).await?);
     let unconfirmed =
         commit(&admin, TenantWrite::Change(TenantsChange::Suspend(id, Suspension { reason }))).await?;
-    Ok(Json(TenantStatusChanged { tenant, warnings, unconfirmed }))
+    Ok(Json(TenantStatusChanged { tenant, unchanged: false, warnings, unconfirmed }))
 }
 
 pub async fn resume(
@@ -124,13 +124,14 @@ pub async fn resume(
 ) -> Result<Json<TenantStatusChanged>, AdminRejection> {
     let id = TenantId::parse(&tenant)?;
     let mut warnings = Vec::new();
-    if admin.replica.view().tenants.suspension(&id).is_none() {
+    let unchanged = admin.replica.view().tenants.suspension(&id).is_none();
+    if unchanged {
         warnings.push(format!(
             "Tenant \"{id}\" was not suspended. `quorumgate tenant list` shows the suspended tenants."
         ));
     }
     let unconfirmed = commit(&admin, TenantWrite::Change(TenantsChange::Resume(id))).await?;
-    Ok(Json(TenantStatusChanged { tenant, warnings, unconfirmed }))
+    Ok(Json(TenantStatusChanged { tenant, unchanged, warnings, unconfirmed }))
 }
 
 pub async fn unschedule(
@@ -151,7 +152,7 @@ pub async fn unschedule(
              `quorumgate tenant show`."
         ));
     }
-    Ok(Json(TenantStatusChanged { tenant, warnings, unconfirmed }))
+    Ok(Json(TenantStatusChanged { tenant, unchanged: false, warnings, unconfirmed }))
 }
 
 /// Runs `work` on a blocking thread, because it may parse 4 MiB or visit all accounts.

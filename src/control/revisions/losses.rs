@@ -1,8 +1,9 @@
-//! What a change of the configuration takes from tenants: credit, usage, past periods and their own settings.
+//! What a change of the configuration takes from tenants: credit, usage, overage, past periods and their own settings.
 //!
 //! The figures come from this node's copy of the accounts and records. Only a change that affects accounts reads them.
 
 mod accounts;
+mod limits;
 mod retention;
 mod settings;
 #[cfg(test)]
@@ -25,7 +26,7 @@ const DESCRIBED_MAX: usize = 20;
 
 #[derive(Debug, Default)]
 pub struct Losses {
-    /// Deleted periods and removed credit. They need `allow_data_loss`.
+    /// Deleted periods and removed or consumed credit. They need `allow_data_loss`.
     destructive: Vec<String>,
     others: Vec<String>,
 }
@@ -48,6 +49,7 @@ impl Losses {
         };
         let mut losses = Self::default();
         accounts::check(&change, &mut losses);
+        limits::check(&change, &mut losses);
         retention::check(&change, &mut losses);
         settings::check(&change, &mut losses.others);
         losses

@@ -16,6 +16,7 @@ use state::ids::LimitId;
 use state::tenants::TenantRecord;
 
 use super::context::{TenantContext, timestamp};
+use crate::limit_change::{GrantCheck, on_account};
 
 /// Details for each tenant and kind of impact.
 const DETAILS_MAX: usize = 10;
@@ -30,7 +31,13 @@ pub(super) enum WriteKind {
 
 /// The effects of giving tenants the settings in `records`.
 pub(super) fn report(context: &TenantContext, records: &[TenantRecord], write: WriteKind) -> TenantsSet {
-    let mut analysis = Analysis { context, write, found: BTreeMap::new(), composite: BTreeMap::new() };
+    let mut analysis = Analysis {
+        context,
+        write,
+        grants: GrantCheck::new(&context.accounts),
+        found: BTreeMap::new(),
+        composite: BTreeMap::new(),
+    };
     let mut changed = 0;
     for after in records {
         let before = context.settings(&after.id);
@@ -59,6 +66,7 @@ pub(super) fn report(context: &TenantContext, records: &[TenantRecord], write: W
 struct Analysis<'a> {
     context: &'a TenantContext,
     write: WriteKind,
+    grants: GrantCheck<'a>,
     found: BTreeMap<Kind, BTreeMap<&'a TenantId, Vec<String>>>,
     /// The new limits in quotas whose key has further parts, by quota and tenant hash.
     composite: BTreeMap<(LimitId, u64), (&'a TenantId, Amount)>,
@@ -169,22 +177,23 @@ impl<'a> Analysis<'a> {
         let Some((old, new)) = limits.filter(|(old, new)| old != new) else { return };
         let id = &after.id;
         let is_zero = new.finite() == Some(Decimal::ZERO);
-        if quota.mode == Mode::Shadow {
-            if is_zero {
-                self.add(Kind::NotBlocked, id, format!("{} is in shadow mode", quota.name));
-            }
-            return;
+        let is_enforced = quota.mode != Mode::Shadow;
+        if is_zero && !is_enforced {
+            self.add(Kind::NotBlocked, id, format!("{} is in shadow mode", quota.name));
         }
         let Some(period) = quota.period else { return };
         let is_lowered = new.finite().is_some_and(|new| old.finite().is_none_or(|old| new < old));
-        if period == PeriodKind::Never && is_lowered {
+        if period == PeriodKind::Never && is_lowered && is_enforced {
             self.add(
                 Kind::CreditReduced,
                 id,
                 format!("the limit of {} falls from {old} to {new}", quota.name),
             );
         }
-        if is_zero && let Some(credit) = &quota.overflow {
+        if is_zero
+            && is_enforced
+            && let Some(credit) = &quota.overflow
+        {
             self.add(Kind::NotBlocked, id, format!("{} overflows to any balance in {credit}", quota.name));
         }
         let key = context.key(id, quota);
@@ -231,7 +240,16 @@ impl<'a> Analysis<'a> {
 
     fn check_account(&mut self, id: &'a TenantId, row: &UsageRow, limit: Amount) {
         if self.minute().is_some_and(|minute| !row.bounds.has_ended_by(minute)) {
-            for (kind, detail) in on_account(row, limit) {
+            let consumed = self.grants.consumed(row, limit);
+            if consumed > 0 {
+                let unit = row.quota.unit;
+                self.add(
+                    Kind::GrantsConsumed,
+                    id,
+                    format!("{}: {} {unit}", row.quota.name, unit.unscale(consumed)),
+                );
+            }
+            for (kind, detail) in on_account(row, limit, row.quota.mode) {
                 self.add(kind, id, format!("{}: {detail}", row.quota.name));
             }
         }
@@ -248,37 +266,4 @@ impl<'a> Analysis<'a> {
         });
         impacts.collect()
     }
-}
-
-/// The effects of a new limit on an account of the current period.
-pub(super) fn on_account(row: &UsageRow, limit: Amount) -> Vec<(Kind, String)> {
-    let unit = row.quota.unit;
-    let scale = |amount: Option<Decimal>| amount.and_then(|amount| unit.scale(amount).ok());
-    let bound = scale(limit.finite()).unwrap_or(u64::MAX);
-    let included = scale(limit.included()).unwrap_or(bound);
-    let billed = row.used.saturating_add(row.overage);
-    let left = bound.saturating_add(row.granted).saturating_sub(billed);
-    let falls_below_usage =
-        |new: u64, old: Option<u64>| billed > 0 && new <= billed && old.is_none_or(|old| new < old);
-
-    let mut effects = Vec::new();
-    let used = unit.unscale(billed);
-    if falls_below_usage(bound, row.limit) {
-        effects.push((
-            Kind::BelowUsage,
-            format!("{used} used of {}, {} left", unit.unscale(bound), unit.unscale(left)),
-        ));
-    } else if falls_below_usage(included, row.included.or(row.limit)) {
-        let detail =
-            format!("{used} used of {} included, so further usage can be overage", unit.unscale(included));
-        effects.push((Kind::BelowUsage, detail));
-    }
-    if bound == 0 && left > 0 {
-        effects.push((Kind::NotBlocked, format!("{} left from grants", unit.unscale(left))));
-    }
-    let is_raised = row.included.or(row.limit).is_some_and(|old| included > old);
-    if is_raised && billed.saturating_sub(included.saturating_add(row.granted)) < row.overage {
-        effects.push((Kind::OverageReduced, format!("was {}", unit.unscale(row.overage))));
-    }
-    effects
 }

@@ -11,6 +11,8 @@ use state::secret::SecretKey;
 use state::view::View;
 
 use super::*;
+use crate::limit_change::on_account;
+use crate::monitor::test_cluster::TestCluster;
 
 const SELLING: &str = "
 quotas:
@@ -239,8 +241,33 @@ fn a_new_limit_is_compared_with_usage_and_overage() {
         ("12", &[Kind::BelowUsage, Kind::OverageReduced]),
         ("unlimited", &[Kind::OverageReduced]),
     ] {
-        let effects = impact::on_account(&row, Amount::parse(limit).unwrap());
+        let effects = on_account(&row, Amount::parse(limit).unwrap(), row.quota.mode);
         assert_eq!(Vec::from_iter(effects.into_iter().map(|(kind, _)| kind)), expected, "{limit}");
+    }
+}
+
+#[test]
+fn a_lower_limit_reports_the_grants_that_it_consumes() {
+    for period in ["month", "never"] {
+        let mut cluster =
+            TestCluster::new(&format!("quotas: {{q: {{key: tenant, limit: 10, period: {period}}}}}"));
+        let key = cluster.spend("acme", 10, 0).key;
+        let label = Label::of_tenant("acme");
+        cluster.send(AccountCommand::Adjust(Adjustment {
+            id: "order".into(),
+            key,
+            label,
+            kind: AdjustmentKind::Grant(7),
+        }));
+        let context = TenantContext {
+            accounts: Arc::new(cluster.accounts().clone()),
+            document: cluster.view.configuration.clone().unwrap(),
+            view: Arc::new(View { protocol: BILLING_SINCE, ..cluster.view }),
+        };
+        let report = prepare::replace(&context, "tenants: {acme: {limits: {q: 6}}}").unwrap().report;
+        let warnings = report.warnings.join("\n");
+        assert!(warnings.contains("consumes unspent grants of 1 tenant: acme (q: 4 requests)"), "{warnings}");
+        assert_eq!(warnings.contains("period-end"), period == "month", "{warnings}");
     }
 }
 

@@ -20,13 +20,13 @@ pub(super) fn check(change: &Comparison<'_>, losses: &mut Losses) {
 
 /// An amount in the ledger's unit, and who has it.
 #[derive(Default)]
-struct Total {
-    amount: u64,
+pub(super) struct Total {
+    pub amount: u64,
     of: Affected,
 }
 
 impl Total {
-    fn add(&mut self, row: &UsageRow, amount: u64) {
+    pub fn add(&mut self, row: &UsageRow, amount: u64) {
         if amount > 0 {
             self.amount = self.amount.saturating_add(amount);
             self.of.add_row(row);
@@ -34,7 +34,7 @@ impl Total {
     }
 
     /// A sentence with a leading space, or nothing for an amount of 0.
-    fn describe(&self, what: &str, quota: &Quota) -> String {
+    pub fn describe(&self, what: &str, quota: &Quota) -> String {
         match self.amount {
             0 => String::new(),
             amount => format!(" {what}: {} {} of {}.", quota.unit.unscale(amount), quota.unit, self.of),
@@ -97,7 +97,8 @@ fn check_removed_quotas(change: &Comparison<'_>, losses: &mut Losses) {
         let description = match change.after.quota(name.as_str()) {
             Some(new) if is_compatible(old, new) => {
                 format!(
-                    "Quota \"{name}\" switches to the accounts of \"{}\", and leaves its own.{lost}",
+                    "Quota \"{name}\" switches to the accounts of \"{}\".{lost} Its own usage rows are kept, so a key can have two rows \
+                     for one period. Both are billed, each against the full limit: check them before you invoice.",
                     new.original_name()
                 )
             }

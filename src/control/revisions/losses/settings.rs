@@ -61,9 +61,13 @@ fn check_records(change: &Comparison<'_>, successors: &Successors<'_>, warnings:
         }
     }
     warnings.extend(limits.iter().map(|((name, effect), tenants)| {
+        let rename = match change.after.quota(name.as_str()).or(successors[*name].1) {
+            Some(_) => String::new(),
+            None => format!(", or add `renamed_from: {name}` if the quota only has a new name"),
+        };
         format!(
             "The limits for quota \"{name}\" in the records or scheduled changes of {tenants} {effect}. Set them again with \
-             `quorumgate tenant set`, or add `renamed_from: {name}` if the quota only has a new name."
+             `quorumgate tenant set`{rename}."
         )
     }));
     warnings.extend(removed_plans.iter().map(|(plan, tenants)| {

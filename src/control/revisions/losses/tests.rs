@@ -10,6 +10,7 @@ use state::secret::SecretKey;
 use state::tenants::TenantsChange;
 
 use super::*;
+use crate::monitor::test_cluster::TestCluster;
 
 const SECRET: [u8; 16] = [7; 16];
 const START: Minute = 30_000_000;
@@ -122,6 +123,7 @@ fn a_change_is_destructive_only_if_it_removes_unspent_credit() {
     cluster.assert_losses(&renamed.replace("never", "never, renamed_from: credit"), false, "");
     for (from, to, is_destructive, expected) in [
         ("limit: 10", "limit: 1", false, ""),
+        ("period: month", "period: month, renamed_from: first", false, "Both are billed"),
         ("period: month", "period: day", false, "Its usage starts at 0"),
         ("period: minute", "period: hour", true, "lost: 7 requests of 1 tenant (a)"),
         ("name: orders", "name: shop", true, "a route or an issuer"),
@@ -161,9 +163,14 @@ fn tenant_settings_that_stop_applying_are_reported() {
     cluster.grant("monthly", "globex", 1);
     for (from, to, expected) in [
         ("fast: {", "quick: {", "1 tenant (acme) stop applying"),
+        ("fast: {", "quick: {", "or add `renamed_from: fast`"),
         ("fast: {", "quick: {renamed_from: fast, ", ""),
         ("tenant, limit: 5/s", "client, limit: 5/s", "stop applying"),
-        ("limit: 5/s", "limit: 5/s, unit: tokens", "another unit or period"),
+        (
+            "limit: 5/s",
+            "limit: 5/s, unit: tokens",
+            "another unit or period. Set them again with `quorumgate tenant set`.",
+        ),
         (", trial: {}", "", "the default limits apply to 1 tenant (acme)"),
         ("plan: gold, ", "", "removes the plan of 1 tenant (initech)"),
         ("plan: gold", "plan: trial", ""),
@@ -179,4 +186,72 @@ fn tenant_settings_that_stop_applying_are_reported() {
     // An entry has no effect on a tenant with a record.
     cluster.set_records("tenants: {initech: {plan: gold}}");
     cluster.assert_losses(&ACTIVE.replace("initech", "hooli"), false, "");
+}
+
+/// The losses of replacing `from` with `to` in `sections`, after `acme` has used 10 and then got `adjustments`.
+fn losses_after_usage(sections: &str, adjustments: &[AdjustmentKind], from: &str, to: &str) -> Losses {
+    let mut cluster = TestCluster::new(sections);
+    let key = cluster.spend("acme", 10, 0).key;
+    for (id, kind) in adjustments.iter().enumerate() {
+        let label = Label::of_tenant("acme");
+        cluster.send(AccountCommand::Adjust(Adjustment {
+            id: id.to_string().into(),
+            key,
+            label,
+            kind: *kind,
+        }));
+    }
+    let before = format!("routes: []\n{sections}");
+    Losses::of(&parse(&before), &parse(&before.replace(from, to)), &Tenants::default(), cluster.accounts())
+}
+
+#[test]
+fn a_lower_effective_limit_that_consumes_grants_is_destructive() {
+    let quota = "quotas: {q: {key: tenant, limit: 10, period: never}}\n";
+    let plan = "plans: {gold: {limits: {q: 20}}, free: {limits: {q: 3}}}\ntenants: {acme: {plan: gold}}";
+    for (overrides, from, to, lost) in [
+        ("", "10", "0", Some(8)),
+        ("", "10", "{included: 6, up_to: 50}", Some(4)),
+        ("", "q: {key: tenant, limit: 10", "r: {renamed_from: q, key: tenant, limit: 8", Some(2)),
+        (plan, "10", "0", None),
+        (plan, "20", "10", None),
+        (plan, "20", "5", Some(5)),
+        (plan, "plan: gold", "plan: free", Some(7)),
+        ("tenants: {acme: {limits: {q: unlimited}}}", "unlimited", "7", Some(3)),
+    ] {
+        let losses =
+            losses_after_usage(&format!("{quota}{overrides}"), &[AdjustmentKind::Grant(8)], from, to);
+        let warnings = losses.warnings().join("\n");
+        assert_eq!(losses.is_destructive(), lost.is_some(), "{to}: {warnings}");
+        assert!(
+            lost.is_none_or(|lost| warnings.contains(&format!("lost: {lost} requests of 1 tenant (acme)"))),
+            "{warnings}"
+        );
+        assert!(!warnings.contains("period-end"), "{warnings}");
+    }
+}
+
+#[test]
+fn a_reset_is_not_credit_that_a_lower_limit_consumes() {
+    let quota = "quotas: {q: {key: tenant, limit: 10, period: month}}";
+    let losses = losses_after_usage(quota, &[AdjustmentKind::Reset, AdjustmentKind::Grant(8)], "10", "0");
+    assert!(!losses.is_destructive(), "{losses:?}");
+}
+
+#[test]
+fn erased_overage_and_a_limit_below_usage_are_reported() {
+    let soft = "{included: 6, up_to: 50}";
+    let overage = "overage of 1 tenant (acme). Details: acme: was 4.";
+    for period in ["month", "never"] {
+        let quota = format!("quotas: {{q: {{key: tenant, limit: {soft}, period: {period}}}}}");
+        for (to, expected) in
+            [("{included: 8, up_to: 50}", overage), ("60", overage), ("5", "acme: 10 used of 5, 0 left")]
+        {
+            let losses = losses_after_usage(&quota, &[], soft, to);
+            let warnings = losses.warnings().join("\n");
+            assert!(warnings.contains(expected) && !losses.is_destructive(), "{warnings}");
+            assert_eq!(warnings.contains("period-end"), period == "month", "{warnings}");
+        }
+        assert!(losses_after_usage(&quota, &[], "50", "60").warnings().is_empty());
+    }
 }

@@ -1,0 +1,109 @@
+//! What new effective limits do to the grants, usage and overage of the current period.
+
+use std::collections::BTreeMap;
+
+use api::tenants::TenantImpactKind as Kind;
+use config::amount::Amount;
+use config::ids::TenantId;
+use config::period::PeriodKind;
+use config::quota::{KeyPart, Quota};
+use state::accounts::UsageRow;
+use state::ids::LimitId;
+
+use super::accounts::Total;
+use super::{Affected, Comparison, Losses};
+use crate::limit_change::{GrantCheck, on_account};
+
+pub(super) fn check(change: &Comparison<'_>, losses: &mut Losses) {
+    let quotas = candidates(change);
+    let Some(minute) = change.accounts.calendar().filter(|_| !quotas.is_empty()) else { return };
+    let grants = GrantCheck::new(change.accounts);
+    let mut consumed = BTreeMap::<LimitId, Total>::new();
+    let mut impacts = BTreeMap::<(LimitId, Kind), Impact>::new();
+    let rows = change.accounts.usage_where(None, |id| {
+        quotas.contains_key(&id.key.limit) && !change.accounts.bounds(id).has_ended_by(minute)
+    });
+    for row in rows {
+        let id = row.id.key.limit;
+        let quota = quotas[&id];
+        let Some(limit) = new_limit(change, quota, &row) else { continue };
+        consumed.entry(id).or_default().add(&row, grants.consumed(&row, limit));
+        for (kind, detail) in on_account(&row, limit, quota.mode) {
+            // Prepaid credit usually has a limit of 0, which is not meant to block.
+            if kind != Kind::NotBlocked || quota.period != Some(PeriodKind::Never) {
+                impacts.entry((id, kind)).or_default().add(&row, detail);
+            }
+        }
+    }
+    for (id, total) in consumed.iter().filter(|(_, total)| total.amount > 0) {
+        let quota = quotas[id];
+        let lost = total.describe("Unspent credit that is lost", quota);
+        let (_, advice) = Kind::GrantsConsumed.wording();
+        losses.destructive.push(format!("Quota \"{}\" gets a lower limit.{lost} {advice}", quota.name));
+    }
+    losses.others.extend(impacts.iter().map(|((id, kind), impact)| impact.describe(*kind, quotas[id])));
+}
+
+/// The calendar quotas in which an effective limit may change. A quota that returns to the configuration still has its accounts.
+fn candidates<'a>(change: &Comparison<'a>) -> BTreeMap<LimitId, &'a Quota> {
+    let changes_overrides =
+        change.before.plans != change.after.plans || change.before.tenants != change.after.tenants;
+    let mut quotas = change.new_quotas.clone();
+    quotas.retain(|id, quota| {
+        let changes_default = change.old_quotas.get(id).is_none_or(|old| old.limit != quota.limit);
+        quota.period.is_some() && (changes_default || changes_overrides)
+    });
+    quotas
+}
+
+fn new_limit(change: &Comparison<'_>, quota: &Quota, row: &UsageRow) -> Option<Amount> {
+    let Some(tenant) = row.label.tenant().filter(|_| quota.key.contains(&KeyPart::Tenant)) else {
+        return quota.limit.amount();
+    };
+    let tenant = TenantId::parse(tenant).ok()?;
+    // Until a rename is applied, records have the quota's previous name.
+    let own = change.tenants.get(&tenant).and_then(|record| record.limit(&row.quota.name));
+    let own = own.filter(|limit| quota.accepts(*limit));
+    own.unwrap_or_else(|| change.tenants.effective(change.after, &tenant).limit(quota)).amount()
+}
+
+/// One kind of effect on the accounts of one quota.
+#[derive(Default)]
+struct Impact {
+    of: Affected,
+    /// The figures of the first accounts, sorted by tenant.
+    examples: Vec<String>,
+}
+
+impl Impact {
+    fn add(&mut self, row: &UsageRow, detail: String) {
+        self.of.add_row(row);
+        self.examples.push(match row.label.tenant() {
+            Some(tenant) => format!("{tenant}: {detail}"),
+            None => detail,
+        });
+        self.examples.sort();
+        self.examples.truncate(Affected::NAMED_MAX);
+    }
+
+    fn describe(&self, kind: Kind, quota: &Quota) -> String {
+        let (effect, advice) = kind.wording();
+        let has_tenants = !self.of.tenants.is_empty();
+        let advice = match kind {
+            Kind::BelowUsage | Kind::OverageReduced if has_tenants => {
+                "To leave the current period as it is, put the limit in a new plan, and assign it with `quorumgate tenant set --at period-end`."
+            }
+            Kind::BelowUsage | Kind::OverageReduced => {
+                "To leave the current period as it is, change the limit when the next one starts."
+            }
+            Kind::NotBlocked if !has_tenants => "To take a grant back, use `quorumgate quota void`.",
+            _ => advice,
+        };
+        format!(
+            "In quota \"{}\", the change {effect} {}. Details: {}. {advice}",
+            quota.name,
+            self.of,
+            self.examples.join("; ")
+        )
+    }
+}
