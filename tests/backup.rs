@@ -131,3 +131,47 @@ fn a_streamed_restore_names_what_it_undoes_and_never_becomes_a_second_cluster() 
         assert!(cluster.log(1).contains("peer node-1 belongs to another cluster"));
     });
 }
+
+#[test]
+fn a_restore_prints_the_commands_that_repeat_changes_to_tenants_and_grants() {
+    // given changes before and after a backup
+    let mut cluster = Cluster::start(1, &gateway());
+    let now = std::time::UNIX_EPOCH.elapsed().expect("a time after 1970");
+    let tomorrow = api::usage::time_of((now.as_secs() / 60 + 24 * 60) as u32);
+    let run = |command: &str| ok(&cluster.run(&command.split(' ').collect::<Vec<_>>()));
+    for command in [
+        "quota grant credit --id refunded --tenant a 50",
+        "quota grant credit --id kept --tenant kept 1",
+        "tenant set kept --limit credit=1",
+        "tenant suspend kept",
+        "tenant suspend b",
+        "tenant set a --limit credit=1",
+        &format!("tenant set c --limit credit=2 --at {tomorrow}"),
+        "cluster backup a.backup",
+    ] {
+        run(command);
+    }
+    let later = [
+        "tenant suspend a --reason unpaid",
+        "tenant resume b",
+        "quota void credit --id refunded",
+        "quota grant credit --id paid --tenant b 9",
+        "tenant set a --clear-limit credit --billing-anchor 2020-01-15",
+        "tenant set b --limit credit=7",
+        &format!("tenant set b --limit credit=3 --at {tomorrow}"),
+        "tenant unschedule c",
+    ];
+    for command in later {
+        run(command);
+    }
+
+    // when the backup is compared with the data directory
+    cluster.kill(0);
+    let compare = ["cluster", "restore", "a.backup", "--inspect", "--compare", "data/node-1"];
+    let output = ok(&quorumgate(cluster.folder.path(), &compare));
+
+    // then exactly the later commands are listed
+    let listed: Vec<_> =
+        output.lines().filter_map(|line| Some(line.split_once(": quorumgate ")?.1)).collect();
+    assert_eq!(listed, later, "{output}");
+}

@@ -1,5 +1,8 @@
 //! `quorumgate cluster restore`: creates a new cluster from a backup file.
 
+mod command_line;
+mod grants;
+mod tenants;
 mod undone;
 
 use std::fs::File;
@@ -30,7 +33,7 @@ pub struct Restore {
     /// Only check that this version can restore the backup, and describe it.
     #[arg(long)]
     inspect: bool,
-    /// A data directory of the old cluster. List the deletions, rotations and revocations in it that the restore undoes.
+    /// A data directory of the old cluster. List the changes to credentials, tenants and grants that the restore undoes.
     #[arg(long, value_name = "DIRECTORY")]
     compare: Option<PathBuf>,
     /// Restore even if a peer does not report whether it belongs to a cluster.

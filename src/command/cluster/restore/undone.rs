@@ -1,14 +1,18 @@
-//! The access that a restore gives back: credentials that were deleted, rotated or revoked after the backup.
+//! The changes after a backup that its restore undoes.
 
 use std::collections::BTreeMap;
 
 use state::State;
 use state::keyring::{RevocationScope, RevocationTarget};
 
+use super::{grants, tenants};
+
 /// The names of one kind that are listed when there is no later state to compare with.
 const NAMES_MAX: usize = 20;
+/// The changes that the text output lists. JSON has all of them.
+const CHANGES_MAX: usize = 200;
 
-/// One line for each such change between `backup` and `later`.
+/// One line for each change between `backup` and `later`, in the order in which to repeat them.
 pub fn changes(backup: &State, later: &State) -> Vec<String> {
     let before = backup.keyring();
     let after = later.keyring();
@@ -42,6 +46,9 @@ pub fn changes(backup: &State, later: &State) -> Vec<String> {
         lines.push(format!("the configuration was changed, up to revision {}", later.revision().0));
     }
     lines.sort();
+    lines.extend(tenants::suspensions(backup.tenants(), later.tenants()));
+    lines.extend(grants::changes(backup.accounts(), later.accounts()));
+    lines.extend(tenants::settings(backup, later));
     lines
 }
 
@@ -60,10 +67,18 @@ fn revocation(target: &RevocationTarget) -> String {
 pub fn describe(backup: &State, changes: Option<&[String]>) -> String {
     let keyring = backup.keyring();
     let details = match changes {
-        Some([]) => "No credential was deleted, rotated or revoked since.".to_owned(),
+        Some([]) => {
+            "No credential was deleted, rotated or revoked since, and no tenant or grant changed.".to_owned()
+        }
+        Some(changes) if changes.len() > CHANGES_MAX => format!(
+            "Repeat these changes:\n  {}\n  and {} more. To list all, run this command with --inspect --output json.",
+            changes[..CHANGES_MAX].join("\n  "),
+            changes.len() - CHANGES_MAX,
+        ),
         Some(changes) => format!("Repeat these changes:\n  {}", changes.join("\n  ")),
         None => format!(
-            "Repeat later revocations. These credentials come back even if they were deleted or rotated since:\n  \
+            "Repeat later revocations, suspensions, tenant changes, grants and voids.\n\
+             These credentials come back even if they were deleted or rotated since:\n  \
              API keys: {}\n  operators: {}\n\
              For the exact changes, use --inspect --compare with a data directory of the old cluster.",
             names(
@@ -81,5 +96,17 @@ fn names(mut names: Vec<&str>) -> String {
         0 => "none".to_owned(),
         1..=NAMES_MAX => names.join(", "),
         count => format!("{}, and {} more", names[..NAMES_MAX].join(", "), count - NAMES_MAX),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_list_is_truncated_and_says_how_to_get_the_rest() {
+        let text = describe(&State::default(), Some(&vec!["a line".to_owned(); CHANGES_MAX + 3]));
+        assert_eq!(text.matches("a line").count(), CHANGES_MAX);
+        assert!(text.contains("and 3 more") && text.contains("--output json"), "{text}");
     }
 }
