@@ -49,12 +49,16 @@ class Settings:
     tenants: dict[str, str]
     # The IDs of rows that were settled by hand.
     skip: Sequence[str] = ()
+    # Other quotas with `notify_final`, whose webhooks are acknowledged and not exported.
+    ignore_quotas: Sequence[str] = ()
 
     def __post_init__(self) -> None:
         if self.system not in ("stripe", "lago"):
             raise ValueError("system must be stripe or lago")
         if type(self.since) is not date:
             raise ValueError("since must be a date such as 2026-01-01, without quotes")
+        if not isinstance(self.ignore_quotas, list | tuple) or self.quota in self.ignore_quotas:
+            raise ValueError("ignore_quotas must be a list of other quotas")
         if "overage" not in self.meters or set(self.meters) - {"used", "overage"}:
             raise ValueError("meters must have the key overage, and may have the key used")
         if any(len(set(table.values())) < len(table) for table in (self.meters, self.tenants)):
@@ -76,6 +80,11 @@ def events(row: Row, settings: Settings) -> list[UsageEvent]:
     """Raises ExportError if the row must not be invoiced."""
     if row["id"] in settings.skip or row["period"] < settings.since.isoformat():
         return []
+    if row["quota"] != settings.quota:
+        raise ExportError(
+            f"The row is of the quota {row['quota']}. If {settings.quota} was renamed, correct `quota` in the settings. "
+            f"Otherwise add {row['quota']} to `ignore_quotas`."
+        )
     if not row["period_start"] or not row["period_end"]:
         raise ExportError("Prepaid credit is not invoiced.")
     if not row["final"]:
@@ -160,7 +169,7 @@ def main() -> None:
     except (KeyError, TypeError, ValueError) as error:
         raise ExportError("The input is not the output of `quorumgate usage --output json`.") from error
     if usage["usage"] and not rows:
-        raise ExportError(f"The input has no row of the quota {exporter.settings.quota}.")
+        raise ExportError(f"The input has no row of the quota {exporter.settings.quota}. If it was renamed, correct `quota` in the settings.")
     if failed := sum(not exporter.export(row) for row in rows):
         raise ExportError(f"{failed} of {len(rows)} rows were not exported.")
     if not is_complete:

@@ -50,7 +50,7 @@ class Handler(BaseHTTPRequestHandler):
         except ExportError as error:
             print(error, file=sys.stderr)
             return HTTPStatus.SERVICE_UNAVAILABLE
-        if event["type"] != "usage.finalized" or event["data"]["quota"] != exporter.settings.quota:
+        if event["type"] != "usage.finalized" or event["data"]["quota"] in exporter.settings.ignore_quotas:
             return HTTPStatus.NO_CONTENT
         return HTTPStatus.NO_CONTENT if exporter.export(event["data"]) else HTTPStatus.SERVICE_UNAVAILABLE
 
