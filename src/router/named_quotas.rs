@@ -103,7 +103,7 @@ impl NamedQuotas {
     }
 
     /// True once per revision.
-    pub fn should_warn_of_unmarked_report(&self) -> bool {
+    pub fn should_warn_of_unbilled_cost(&self) -> bool {
         !self.has_warned.load(Relaxed) && !self.has_warned.swap(true, Relaxed)
     }
 }

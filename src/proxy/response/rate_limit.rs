@@ -162,9 +162,9 @@ impl<'q> Limits<'q> {
         });
     }
 
-    /// The state of a quota, or of its overflow if that pays. `None`: the quota is not advertised.
-    pub fn state_of(&self, quota: &QuotaName) -> Option<LimitState> {
-        let Advertised { policy, left, included, reset_s, .. } =
+    /// The name and state of a quota, or of its overflow if that pays. `None`: the quota is not advertised.
+    pub fn state_of(&self, quota: &QuotaName) -> Option<(&'q QuotaName, LimitState)> {
+        let Advertised { name, policy, left, included, reset_s, .. } =
             *self.0.iter().find(|limit| limit.charged == quota)?;
         let (limit, window_s, reset_s) = match policy {
             Policy::Rate { limit, .. } => {
@@ -174,7 +174,7 @@ impl<'q> Limits<'q> {
             Policy::Calendar { limit, period_s, .. } => (limit, period_s, reset_s),
             Policy::Concurrency { limit } => (limit, None, reset_s),
         };
-        Some(LimitState { unit: policy.unit(), limit, window_s, remaining: left, included, reset_s })
+        Some((name, LimitState { unit: policy.unit(), limit, window_s, remaining: left, included, reset_s }))
     }
 
     /// Writes the headers that `settings` enables.

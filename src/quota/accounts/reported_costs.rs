@@ -4,11 +4,17 @@ use std::slice;
 
 use config::ids::TenantId;
 use state::accounts::Label;
+use state::command::BILLING_SINCE;
 use state::holder::{Charge, RejectionReason, Request, Status};
 
 use super::{AccountCharge, AccountError, AccountManager, AccountReservation, AccountStatus};
 
 impl AccountManager {
+    /// Under an older protocol, the ledger would book a cost in an exhausted account as shadow overage, which is not billed.
+    pub fn accepts_reported_costs(&self) -> bool {
+        self.shared.ledger.protocol() >= BILLING_SINCE
+    }
+
     /// Reserves nothing in a charge's own account, even if it is exhausted. Also returns what the account has left. Never waits.
     ///
     /// # Errors

@@ -4,6 +4,8 @@ use config::amount::BadAmount;
 use config::ids::QuotaName;
 use http::HeaderName;
 use quota::named_key::KeyError;
+use state::command::BILLING_SINCE;
+use state::view::UPGRADE_ALL;
 
 use super::{ProblemType, Rejection};
 
@@ -31,6 +33,8 @@ pub enum CallError {
     Protobuf(#[from] prost::DecodeError),
     #[error("The proxy must send exactly one valid {0} header.")]
     ForwardedHeader(HeaderName),
+    #[error("Reporting a cost to a calendar quota requires cluster protocol {BILLING_SINCE}: {UPGRADE_ALL}.")]
+    OldProtocol,
     /// A complete sentence.
     #[error("{0}")]
     Invalid(&'static str),

@@ -137,14 +137,14 @@ pub(super) fn limits<'q>(
     limits
 }
 
-/// The figures of an entry's quota, or of the credit that pays instead. `None` also if the call has several keys of the quota,
+/// The name and figures of an entry's quota, or of the credit that pays instead. `None` also if the call has several keys of the quota,
 /// because `limits` knows only names.
-pub(super) fn state_of(
+pub(super) fn state_of<'q>(
     check: &Check,
     entry: &CheckEntry,
     exchange: &Exchange,
-    limits: &Limits<'_>,
-) -> Option<LimitState> {
+    limits: &Limits<'q>,
+) -> Option<(&'q QuotaName, LimitState)> {
     if check.entries.iter().filter(|other| other.quota == entry.quota).count() > 1 {
         return None;
     }

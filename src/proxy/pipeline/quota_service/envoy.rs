@@ -21,7 +21,7 @@ use router::Common;
 use router::message::caller::Caller;
 use router::message::head;
 use router::message::received::Received;
-use router::named_quotas::Check;
+use router::named_quotas::{Check, Purpose};
 use router::rejection::Rejection;
 use telemetry::exchange::{Exchange, ResponseEnd};
 
@@ -95,10 +95,16 @@ async fn decide(
     let Call { check, built } = Call::of(&revision.named_quotas, message, with_origin)?;
     let mut statuses = QuotaStatuses::new();
     let denial = match check::charge(gateway, &check, built, &received, exchange, &mut statuses).await {
-        Err(rejection) if !is_denial(&rejection) => return Err(rejection),
+        Err(rejection) if !is_denial(&rejection) => {
+            // Envoy ignores the response to a report.
+            if check.purpose == Purpose::Report && revision.named_quotas.should_warn_of_unbilled_cost() {
+                tracing::warn!(id = %exchange.arrival.id, reason = %rejection, "a cost that Envoy reported is not billed");
+            }
+            return Err(rejection);
+        }
         charged => charged.err(),
     };
-    if denial.is_some() && check.may_be_report && revision.named_quotas.should_warn_of_unmarked_report() {
+    if denial.is_some() && check.may_be_report && revision.named_quotas.should_warn_of_unbilled_cost() {
         tracing::warn!(
             id = %exchange.arrival.id,
             "a cost from Envoy was denied and is not billed. If its descriptor has apply_on_stream_done, add the entry \
@@ -157,7 +163,7 @@ fn describe(
         // A suspension names no quota.
         let is_over = denial.is_some() && (violated.is_empty() || violated.contains(&&entry.quota));
         let state = check::state_of(check, entry, exchange, &limits);
-        let status = status(code(is_over), state.map(|state| (&entry.quota, state)));
+        let status = status(code(is_over), state);
         DescriptorStatus { shadow_over_limit: exchange.shadow_rejections().contains(&entry.quota), ..status }
     });
     RateLimitResponse {

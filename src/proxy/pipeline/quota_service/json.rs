@@ -61,6 +61,9 @@ struct QuotaResponse<'a> {
     /// The credit that has paid instead.
     #[serde(skip_serializing_if = "Option::is_none")]
     billed_to: Option<&'a QuotaName>,
+    /// The credit that `state` describes, because it has paid or pays for the next call.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    balance_of: Option<&'a QuotaName>,
     /// `None`: the quota is unlimited or in shadow mode.
     #[serde(flatten)]
     state: Option<QuotaState>,
@@ -151,10 +154,14 @@ fn approval(
     statuses: &QuotaStatuses,
 ) -> Result<Response<Bytes>, Rejection> {
     let limits = check::limits(exchange, statuses, None);
-    let quotas = request.quotas.iter().zip(&check.entries).map(|(requested, entry)| QuotaResponse {
-        name: &requested.name,
-        billed_to: check::paying_credit(entry, exchange),
-        state: check::state_of(check, entry, exchange, &limits).map(Into::into),
+    let quotas = request.quotas.iter().zip(&check.entries).map(|(requested, entry)| {
+        let state = check::state_of(check, entry, exchange, &limits);
+        QuotaResponse {
+            name: &requested.name,
+            billed_to: check::paying_credit(entry, exchange),
+            balance_of: state.map(|(name, _)| name).filter(|name| **name != entry.quota),
+            state: state.map(|(_, state)| state.into()),
+        }
     });
     let body = CheckResponse {
         allowed: true,

@@ -9,7 +9,7 @@ use router::charges::ChargeRule;
 use router::message::received::Received;
 use router::named_quotas::Check;
 use router::quota_key::KeySource;
-use router::rejection::{AccountRejection, Rejection};
+use router::rejection::{AccountRejection, CallError, Rejection};
 use router::settlement::Settlement;
 
 use crate::steps::{Receipt, StepServices};
@@ -17,13 +17,16 @@ use crate::steps::{Receipt, StepServices};
 /// Books all costs or none. It never waits, so a caller's timeout cannot cancel a part of it.
 ///
 /// # Errors
-/// This node cannot record usage of an account now.
+/// This node cannot record usage of an account now, or the cluster's protocol is too old.
 pub(super) fn book(
     services: &StepServices,
     check: &Check,
     received: &Received,
     receipt: &mut Receipt<'_>,
 ) -> Result<(), Rejection> {
+    if !check.reported.is_empty() && !services.accounts.accepts_reported_costs() {
+        return Err(CallError::OldProtocol.into());
+    }
     // The keys are constant.
     let source = KeySource {
         headers: received.headers(),
