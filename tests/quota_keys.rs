@@ -169,3 +169,32 @@ routes: [{{name: api, match: {{path: /}}, upstream: echo, access: {{issuers: [de
         assert_eq!([(); 3].map(|()| get(&cluster, "/", &[(name, value)]).status), [200, 200, 429], "{name}");
     }
 }
+
+#[test]
+fn deleting_a_key_warns_of_its_unspent_credit_which_a_key_of_the_same_name_gets() {
+    let gateway = "
+quotas:
+  credit: {key: [tenant, client], limit: 0, period: never, wait: 10s}
+  calls: {key: client, limit: 100, period: never, wait: 10s}
+routes:
+  - {name: paid, match: {path: /paid}, access: {api_keys: true}, quotas: [credit, calls], respond: {status: 200}}
+";
+    let cluster = Cluster::start(1, gateway);
+    let run = |command: &str| cluster.run(&command.split(' ').collect::<Vec<_>>());
+    let delete = |name| String::from_utf8(run(&format!("key delete {name}")).stderr).expect("UTF-8");
+    let key = ok(&run("key create ci --tenant acme"));
+    ok(&run("key create other --tenant acme"));
+    ok(&run("quota grant credit --tenant acme --client ci 50 --id a"));
+    ok(&run("quota grant calls --client ci 7 --id b"));
+    cluster.spend(2, "/paid", &key);
+    cluster.wait(0, "/v1/usage?quota=credit", "the usage", |it| {
+        it.body.replace(' ', "").contains(r#""used":"2""#)
+    });
+
+    assert_eq!(delete("other"), "");
+    let warnings = delete("ci");
+
+    assert!(warnings.contains("48 requests of unspent credit in quota credit"), "{warnings}");
+    assert!(warnings.contains("7 requests of unspent credit in quota calls"), "{warnings}");
+    cluster.spend(1, "/paid", &ok(&run("key create ci --tenant acme")));
+}

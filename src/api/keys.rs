@@ -116,6 +116,8 @@ pub struct KeySecret {
 #[serde(default)]
 pub struct KeyChanged {
     pub name: String,
+    /// Unspent credit that a deleted key leaves behind.
+    pub warnings: Vec<String>,
     /// Nodes that did not acknowledge the change.
     pub unconfirmed: Vec<String>,
 }

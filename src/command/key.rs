@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::client::{self, AdminArgs, CHANGE_TIMEOUT, print_reply, print_value, report_unconfirmed};
 use super::print::{self, Format};
+use super::usage::print_warnings;
 use crate::command::error::CommandError;
 
 #[derive(Debug, clap::Args)]
@@ -94,6 +95,7 @@ impl Key {
             KeyCommand::Delete { name, admin } => {
                 let reply = admin.change(&DELETE_KEY.call().path(&name)).await?;
                 print_reply(format, &reply, |_| format!("Deleted API key {name}.\n"))?;
+                print_warnings(&reply.value.warnings);
                 let consequence =
                     "Until it reconnects, it accepts no API keys, except on routes with serve_stale_for.";
                 Ok(report_unconfirmed(&reply.value.unconfirmed, consequence))
@@ -116,7 +118,7 @@ async fn create(
     let KeySecret { name, unconfirmed, .. } = reply.value.clone();
     if request.key.is_some() {
         // An imported secret is never echoed.
-        print_value(format, &KeyChanged { name, unconfirmed }, |_| {
+        print_value(format, &KeyChanged { name, warnings: Vec::new(), unconfirmed }, |_| {
             format!("Imported API key {}.\n", request.name)
         })?;
     } else {

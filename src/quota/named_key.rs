@@ -22,7 +22,8 @@ use state::secret::SecretKey;
 pub const CLAIM: &str = "claim:";
 const HEADER: &str = "header:";
 const ORIGIN: &str = "origin";
-const API_KEY: &str = "api-key";
+/// The origin of a client that is the name of an API key.
+pub const API_KEY: &str = "api-key";
 const CERTIFICATE: &str = "certificate";
 const ISSUER: &str = "issuer:";
 

@@ -1,5 +1,7 @@
 //! `/v1/keys`: creates, imports, rotates, lists and deletes API keys. A secret is returned only once.
 
+mod unspent_credit;
+
 use std::sync::Arc;
 
 use api::keys::{CreateKeyRequest, KeyChanged, KeyInfo, KeyList, KeyQuery, KeySecret, RotateKeyRequest};
@@ -123,14 +125,15 @@ pub async fn delete(
 ) -> Result<Json<KeyChanged>, AdminRejection> {
     let key_name = parse_name(&name)?;
     // The deletion is proposed regardless, because this node's view may lag.
-    let existed = admin.replica.view().keyring.key(&key_name).is_some();
+    let known = admin.replica.view().keyring.key(&key_name).map(|key| key.tenant.clone());
     let unconfirmed = commit(&admin, KeyringChange::Delete(key_name)).await?;
-    if !existed {
+    let Some(tenant) = known else {
         return Err(AdminRejection::not_found(format!(
             "API key \"{name}\" does not exist, and no node accepts a key with this name. `quorumgate key list` shows all keys."
         )));
-    }
-    Ok(Json(KeyChanged { name, unconfirmed }))
+    };
+    let warnings = unspent_credit::warnings(&admin, name.clone(), tenant).await;
+    Ok(Json(KeyChanged { name, warnings, unconfirmed }))
 }
 
 /// Returns the nodes that did not acknowledge the change.
