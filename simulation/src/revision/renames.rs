@@ -65,6 +65,6 @@ mod tests {
         assert_eq!(renamed_twice.quota("bundle"), setup.gateway[0].quota("bundle"));
         let applied = renamed_twice.runnable(&setup.upstreams(), 2, Trial::default());
         let names: Vec<&str> = applied.quotas.iter().map(|quota| quota.name.as_str()).collect();
-        assert_eq!(names, ["api-usage", "bundle", "wallet"]);
+        assert_eq!(names, ["api-usage", "bundle", "output", "wallet"]);
     }
 }

@@ -5,7 +5,7 @@
 //! globex    uses up a hard limit, and then its credit
 //! hooli     has only credit
 //! initech   has a limit that is large enough for allowances
-//! umbrella  has requests that outlast its period
+//! umbrella  has metered streams that outlast its period
 //! ```
 //! The second revision renames two quotas, the third renames one again and changes a billing anchor, and the last is a rollback.
 
@@ -81,7 +81,7 @@ pub fn draw(seed: u64, machines: Setup) -> Setup {
     let boundary_ms = setup.next_minute_ms();
     setup.clients.push(ClientPlan {
         tenant: "umbrella".to_owned(),
-        route: "calls".to_owned(),
+        route: "stream".to_owned(),
         during_ms: Some((boundary_ms - 2_000, boundary_ms + 1_000)),
         ..targeted::client(500, Spread::Turns, (7_000, 10_000), &mut random)
     });
@@ -117,6 +117,7 @@ quotas:
   {calls}: {{key: tenant, limit: {{included: {medium}, up_to: {large}}}, {period}{calls_renamed}}}
   bundle: {{key: tenant, limit: {medium}, {period}, overflow: {credit}}}
   {credit}: {{key: tenant, limit: {small}, period: never{credit_renamed}}}
+  output: {{key: tenant, unit: tokens, limit: {{included: 100, up_to: 5000}}, {period}}}
 plans:
   free: {{limits: {{{calls}: {small}, bundle: {small}}}}}
   starter: {{limits: {{{calls}: {{included: {small}, up_to: {medium}}}, bundle: {{included: {small}, up_to: {medium}}}}}}}
@@ -128,6 +129,7 @@ tenants:
   initech: {{limits: {{{calls}: {{included: {medium}, up_to: 50000}}}}, billing_anchor: \"{changing_anchor}\"}}
   umbrella: {{plan: gold, billing_anchor: \"{anchor}\"}}
 routes:
+  - {{name: stream, match: {{path: /stream}}, {route}, meter: {{pointer: /cost, reserve: 100}}, quotas: [output]}}
   - {{name: prepaid, match: {{path: /prepaid}}, {route}, quotas: [{{quota: {credit}, cost: {cost}}}]}}
   - {{name: calls, match: {{path: /calls}}, {route}, quotas: [{{quota: {calls}, cost: {cost}}}]}}
   - {{name: bundle, match: {{path: /bundle}}, {route}, quotas: [{{quota: bundle, cost: {cost}}}]}}

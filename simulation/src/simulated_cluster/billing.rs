@@ -18,6 +18,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const ADJUSTMENT_ATTEMPTS: usize = 10;
 /// An adjustment is sent again this long after it succeeded, as a payment provider's webhook may be.
 const REPEAT_AFTER: Duration = Duration::from_millis(1_500);
+/// A void first waits up to 2 s for nodes to return their leases.
+const VOID_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub enum BillingOrder {
     Adjust(Adjustment),
@@ -69,14 +71,14 @@ impl Operator {
                 None => usage::RESET.with_body(&ResetRequest { id: Some(id), key }),
             }
         };
-        self.send_to_quota(&adjustment.quota, call, first_turn).await.map(drop)
+        self.send_to_quota(&adjustment.quota, call, POLL_TIMEOUT, first_turn).await.map(drop)
     }
 
     async fn void(self, grant: Adjustment) {
         self.recorder.record(Event::VoidSent { id: grant.id });
         let call = || usage::VOID.with_body(&VoidRequest { id: order_id(&grant) });
         for turn in 0..2 {
-            match self.send_to_quota(&grant.quota, call, turn).await {
+            match self.send_to_quota(&grant.quota, call, VOID_TIMEOUT, turn).await {
                 Some(voided) => {
                     self.recorder.record(Event::VoidAccepted { id: grant.id, amount: voided.amount })
                 }
@@ -94,18 +96,13 @@ impl Operator {
         &self,
         quota: &str,
         call: impl Fn() -> Call<R>,
+        timeout: Duration,
         first_turn: usize,
     ) -> Option<R> {
         for turn in first_turn..first_turn + ADJUSTMENT_ATTEMPTS {
             for name in self.names_of(quota) {
-                match call_admin_api(
-                    &self.network,
-                    OPERATOR,
-                    self.member(turn),
-                    &call().path(name),
-                    POLL_TIMEOUT,
-                )
-                .await
+                match call_admin_api(&self.network, OPERATOR, self.member(turn), &call().path(name), timeout)
+                    .await
                 {
                     Ok(response) => return Some(response),
                     Err(error) if error.is_rejection() => {}

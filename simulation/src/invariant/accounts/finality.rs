@@ -40,7 +40,10 @@ pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Fi
         let (first_read, first) =
             books.rows[&(account.key.bucket.clone(), period::parse(row.period_start.as_deref()))][0];
         let is_open = |entry: &Entry<'_>| {
-            entry.trace.exchanges.iter().any(|it| it.began < account.ended() && it.ended > *first_read)
+            // Other costs are settled with the response headers.
+            let is_metered = entry.trace.script.as_ref().is_some_and(|script| script.usage.is_some());
+            is_metered
+                && entry.trace.exchanges.iter().any(|it| it.began < account.ended() && it.ended > *first_read)
         };
         let mut entries = books.keys.values().flat_map(|key| &key.entries);
         coverage

@@ -1,10 +1,10 @@
 //! `suspended`: once the cluster has acknowledged a suspension, no request of the tenant reaches an upstream, whatever credit it
-//! has. Only a suspended tenant gets `tenant-suspended`.
+//! has, and none gets `quota-exhausted`. Only a suspended tenant gets `tenant-suspended`.
 
 use super::books::Books;
 use super::disruptions::Interval;
 use super::rejections::rejected;
-use super::{Coverage, Finding, SUSPENDED};
+use super::{Coverage, EXHAUSTED, Finding, SUSPENDED};
 
 pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
     let history = books.history;
@@ -17,6 +17,11 @@ pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Fi
                 return Err(rejected(trace, SUSPENDED, &format!("{tenant} was not suspended")));
             }
             coverage.count("rejections checked: tenant-suspended", true);
+        } else if matches!(trace.rejection(), Some((_, EXHAUSTED)))
+            && trace.request.token.is_genuine()
+            && !possible.contains(&false)
+        {
+            return Err(rejected(trace, EXHAUSTED, &format!("{tenant} was suspended")));
         } else if !trace.exchanges.is_empty()
             && trace.request.token.is_genuine()
             && !possible.contains(&false)

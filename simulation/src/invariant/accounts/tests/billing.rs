@@ -99,6 +99,7 @@ fn a_new_anchor_moves_only_the_end_of_the_period() {
 #[test]
 fn a_tenant_is_rejected_exactly_while_it_is_suspended() {
     let run = Run::new().change(1_000, "suspend").change(3_000, "resume");
+    assert_eq!(run.clone().serve(500, "calls", 3).reject(2_000, "calls", EXHAUSTED).verdict(), "suspended");
     assert_eq!([2_000, 4_000].map(|ms| run.clone().serve(ms, "calls", 1).verdict()), ["suspended", "ok"]);
     assert_eq!(
         [2_000, 4_000].map(|ms| run.clone().reject(ms, "calls", SUSPENDED).verdict()),
