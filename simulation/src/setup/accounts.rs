@@ -56,9 +56,9 @@ const BOUNDARIES: [Boundary; 14] = [
     in_zone("month", "Europe/Berlin", "2026-04-01T00:00:00+02:00"),
     // This day has no midnight, and the other one has two.
     in_zone("day", "America/Santiago", "2026-09-06T01:00:00-03:00"),
-    in_zone("day", "America/Havana", "2026-11-01T00:00:00-04:00"),
+    in_zone("day", "America/Havana", "2027-11-07T00:00:00-04:00"),
     // No period starts at the second midnight.
-    in_zone("day", "America/Havana", "2026-11-01T00:00:00-05:00"),
+    in_zone("day", "America/Havana", "2027-11-07T00:00:00-05:00"),
     Boundary { billing_anchor: Some("2026-01-31"), ..in_utc("month", "2026-02-28T00:00:00Z") },
     Boundary {
         billing_anchor: Some("2025-12-30"),

@@ -202,8 +202,8 @@ fn periods_follow_daylight_saving_time_and_anchors() {
         "2026-09-06T04:00:00Z"
     );
     assert_eq!(
-        start("period: day, time_zone: America/Havana", None, "2026-11-01T12:00:00Z"),
-        "2026-11-01T04:00:00Z"
+        start("period: day, time_zone: America/Havana", None, "2027-11-07T12:00:00Z"),
+        "2027-11-07T04:00:00Z"
     );
     assert_eq!(start("period: week", None, "2026-01-01T00:00:00Z"), "2025-12-29T00:00:00Z");
     assert_eq!(start("period: month", Some("2026-01-31"), "2026-03-30T00:00:00Z"), "2026-02-28T00:00:00Z");
