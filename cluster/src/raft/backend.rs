@@ -4,6 +4,7 @@ use std::fmt::Debug;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
 
@@ -86,7 +87,7 @@ const TWO_PHASE_COMMIT: u8 = 4;
 #[derive(Debug)]
 pub struct Redb {
     database: Database,
-    storage: Arc<dyn StorageBackend>,
+    storage: SharedStorage,
 }
 
 impl Redb {
@@ -133,8 +134,8 @@ impl Redb {
         builder.set_cache_size(CACHE_BYTES);
         // By default, redb verifies its checksums only after a crash.
         builder.set_check_integrity_on_open(true);
-        let storage: Arc<dyn StorageBackend> = storage.into();
-        let database = builder.create_with_backend(SharedStorage(storage.clone())).map_err(other)?;
+        let storage = SharedStorage { file: storage.into(), has_failed: Arc::default() };
+        let database = builder.create_with_backend(storage.clone()).map_err(other)?;
         Ok(Self { database, storage })
     }
 
@@ -215,27 +216,41 @@ fn other(error: impl Into<redb::Error>) -> io::Error {
     }
 }
 
-#[derive(Debug)]
-struct SharedStorage(Arc<dyn StorageBackend>);
+/// The file that redb and [`Redb::mark_complete`] write to. After one failure it rejects all changes, because redb would otherwise
+/// not know of a failed mark, and would write again when it is dropped.
+#[derive(Clone, Debug)]
+struct SharedStorage {
+    file: Arc<dyn StorageBackend>,
+    has_failed: Arc<AtomicBool>,
+}
+
+impl SharedStorage {
+    fn change(&self, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        if self.has_failed.load(Ordering::Relaxed) {
+            return Err(io::Error::other("an earlier write has failed"));
+        }
+        change().inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))
+    }
+}
 
 impl StorageBackend for SharedStorage {
     fn len(&self) -> io::Result<u64> {
-        self.0.len()
+        self.file.len()
     }
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.read(offset, out)
+        self.file.read(offset, out)
     }
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
+        self.change(|| self.file.set_len(len))
     }
     fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
+        self.change(|| self.file.sync_data())
     }
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.write(offset, data)
+        self.change(|| self.file.write(offset, data))
     }
     fn close(&self) -> io::Result<()> {
-        self.0.close()
+        self.file.close()
     }
 }
 
@@ -295,5 +310,21 @@ mod tests {
             bytes[slot] += 1;
         }
         assert_eq!(load(&bytes).expect_err("it is too new").kind(), io::ErrorKind::Unsupported);
+    }
+
+    #[test]
+    fn nothing_is_written_after_a_failure_that_redb_has_not_seen() {
+        let store = Redb::over(Box::new(redb::backends::InMemoryBackend::new())).expect("a new store");
+        store.write(&[Write::Put(1, vec![1])]).expect("the disk works");
+        let file = store.storage.file.clone();
+        let contents = || {
+            let mut bytes = vec![0; file.len().expect("a length") as usize];
+            file.read(0, &mut bytes).expect("it is readable");
+            bytes
+        };
+        let before = contents();
+        assert!(store.storage.write(before.len() as u64, &[0]).is_err());
+        drop(store);
+        assert!(contents() == before, "the file has changed");
     }
 }
