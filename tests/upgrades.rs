@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::support::{self, Cluster, GATEWAY, TIMEOUT, assert_fails, ok, request};
 
 /// Admin API responses that depend only on the replicated state.
-const KNOWN: [&str; 8] = [
+const KNOWN: [&str; 9] = [
     "/v1/document",
     "/v1/document?revision=2",
     "/v1/revisions",
@@ -22,6 +22,7 @@ const KNOWN: [&str; 8] = [
     "/v1/revocations",
     "/v1/audit",
     "/v1/tenants",
+    "/v1/tenants?statuses=true",
 ];
 /// Few, so that there is a snapshot, and entries after it.
 const SETTINGS: &str = "debug: {snapshot_after_entries: 8}\n";
@@ -102,6 +103,27 @@ fn has_all(before: &Value, now: &Value) -> bool {
     }
 }
 
+/// Stores a voided grant, earlier terms, a moved period, a scheduled change and a suspension.
+fn change_billing(cluster: &Cluster, tenant: &str) {
+    for args in [
+        &["quota", "grant", "monthly", "--tenant", tenant, "10", "--id", tenant][..],
+        &["quota", "void", "monthly", "--id", tenant],
+        &[
+            "tenant",
+            "set",
+            tenant,
+            "--limit",
+            "monthly={included: 5, up_to: 9}",
+            "--billing-anchor",
+            "2026-01-20T14:30Z",
+        ],
+        &["tenant", "set", tenant, "--clear-limit", "monthly", "--at", "2200-01-01T00:00Z"],
+        &["tenant", "suspend", tenant, "--reason", "unpaid"],
+    ] {
+        ok(&cluster.run(args));
+    }
+}
+
 /// Records a data directory of the current version.
 fn keep(name: &str) {
     let mut cluster = Cluster::start_with(1, &gateway_with_accounts(), SETTINGS);
@@ -109,6 +131,7 @@ fn keep(name: &str) {
     cluster.spend(3, "/paid", &cluster.token("acme", &[]));
     ok(&cluster.run(&["quota", "grant", "credit", "--tenant", "acme", "10", "--id", "order-1"]));
     usage(&cluster, 2 * 3);
+    change_billing(&cluster, "initech");
     let mut done = vec![ok(&cluster.run(&["key", "create", "ci", "--tenant", "globex"]))];
     for args in [
         &["operator", "add", "anna", "--role", "owner"][..],
@@ -134,6 +157,7 @@ fn keep(name: &str) {
         ok(&cluster.run(&["key", "delete", "passing"]));
     }
     ok(&cluster.run(&["cluster", "backup", BACKUP]));
+    change_billing(&cluster, "umbrella");
     cluster.spend(4, "/hourly", &cluster.token("acme", &[]));
     cluster.spend(2, "/paid", &cluster.token("acme", &[]));
     let usage = usage(&cluster, 2 * 5);
@@ -179,7 +203,8 @@ fn a_node_opens_the_data_of_every_older_version() {
             }
             // and its key is valid, its log continues, and 4 of 5 tokens stay spent (one refills every 12
             // minutes)
-            ok(&cluster.apply(&gateway()));
+            let has_accounts = output.get("usage").is_some();
+            ok(&cluster.apply(&if has_accounts { gateway_with_accounts() } else { gateway() }));
             if let Some(key) = output["key"].as_str() {
                 let keyed = request(cluster.nodes[0].http, "GET", "/keyed", &[("x-api-key", key)], "");
                 let keyed = keyed.expect("the node runs");
@@ -222,6 +247,8 @@ fn the_data_and_the_backup_of_protocol_4_keep_their_usage() {
         cluster.start_node(0);
         cluster.wait_until_ready();
         assert_eq!(credit(usage(&cluster, 2 * 3)), ["3", "10"]);
+        // and its rows say that usage may be missing
+        assert_eq!(told(&cluster, "/v1/usage?quota=credit")["usage"][0]["incomplete"], true);
     });
 }
 

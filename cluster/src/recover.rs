@@ -20,7 +20,7 @@ use std::path::Path;
 
 use config::node::NodeFile;
 use state::audit::AuditEntry;
-use state::command::{Command, Member};
+use state::command::{BILLING_SINCE, Command, Member};
 use state::ids::{RaftId, Revision};
 use state::view::ViewMember;
 use world::World;
@@ -110,6 +110,12 @@ pub(crate) async fn write_cluster(
     let entry =
         AuditEntry { at: world.clock.wall(), by: format!("offline on {}", node.name), what, refused: None };
     held.state.apply(index, 0, &Command::Audit(entry));
+    // Older protocols cannot record that usage may be missing. A cluster of one node would switch at its start anyway.
+    if held.state.accounts().needs_calendar()
+        && node.cluster.protocol_max.is_none_or(|max| max >= BILLING_SINCE)
+    {
+        held.state.apply(index, 0, &Command::SetProtocol(BILLING_SINCE));
+    }
     let mut random = [0; 16];
     world.rng.fill(&mut random);
     let cluster_id = u128::from_le_bytes(random);

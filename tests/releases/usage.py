@@ -86,8 +86,7 @@ class UsageUpgrade:
         expect("whether the reset is a repeat", self.reset()["repeated"], True)
         self.expect_rows(stored)
         for name, row in self.rows().items():
-            if row["final"] or how != "backup":
-                expect(f"whether {name} is incomplete", row["incomplete"], False)
+            expect(f"whether {name} is incomplete", row["incomplete"], how == "backup" and not row["final"])
         self.void_and_spend()
         self.close_february(stored)
 
