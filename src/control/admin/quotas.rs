@@ -7,6 +7,7 @@ mod warnings;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::usage::{Grant, GrantRequest, GrantVoided, QuotaAdjusted, ResetRequest, UsageKey, VoidRequest};
 use axum::Json;
@@ -30,6 +31,8 @@ use super::offload::Lane;
 use super::rejection::AdminRejection;
 use super::usage::latest_accounts;
 
+/// Longer than the interval of reports.
+const LEASE_WAIT: Duration = Duration::from_secs(2);
 const ID_CHARS_MAX: usize = 128;
 
 #[derive(Debug, thiserror::Error)]
@@ -109,6 +112,7 @@ pub async fn void(
     const IF_UNKNOWN: &str = "It is safe to repeat the request.";
     let (accounts, _) = latest_accounts(&admin).await;
     let quota = prepare_void(&admin.replica.view(), &accounts, &QuotaName::parse(&quota)?, &id)?;
+    wait_for_leases(&admin, quota, &id).await;
     let response = admin.replica.void_grant(quota, id.as_str().into()).await;
     let response = response.map_err(|error| AdminRejection::proposal(&error, IF_UNKNOWN))?;
     let voided = response.result.map_err(QuotaError::from)?;
@@ -131,6 +135,17 @@ pub async fn void(
         warnings: Vec::from_iter(warnings::kept_after_void(&grant)),
         unconfirmed: response.unconfirmed,
     }))
+}
+
+/// A void leaves what nodes have leased, and they return the leases of finished requests only with their next report.
+async fn wait_for_leases(admin: &AdminState, quota: LimitId, id: &str) {
+    let is_leased = |accounts: &Accounts| {
+        let grant = accounts.grant(quota, id).filter(|grant| grant.voided.is_none() && grant.left > 0);
+        grant.and_then(|grant| accounts.usage_of(grant.account)).is_some_and(|row| row.reserved > 0)
+    };
+    let mut accounts = admin.replica.accounts();
+    // A busy key always has leases. The response then says what it keeps.
+    let _ = tokio::time::timeout(LEASE_WAIT, accounts.wait_for(|accounts| !is_leased(accounts))).await;
 }
 
 /// The quota with this name, or else the one that was renamed from it.
@@ -229,6 +244,7 @@ async fn commit(admin: &AdminState, adjustment: Adjustment) -> Result<Json<Quota
     let Adjustment { id, key, label, .. } = adjustment.clone();
     let mut warnings = Vec::from_iter(check_recipient(admin, &adjustment).await?);
     let if_unknown = format!("It is safe to repeat the request with the ID {id}.");
+    let before = admin.monitor.accounts().current_usage(key);
     let response = admin.replica.adjust_account(adjustment).await;
     let response = response.map_err(|error| AdminRejection::proposal(&error, &if_unknown))?;
     let adjusted = response.result.map_err(QuotaError::from)?;
@@ -237,6 +253,10 @@ async fn commit(admin: &AdminState, adjustment: Adjustment) -> Result<Json<Quota
     let row = accounts.current_usage(key).map(|row| accounts::UsageRow { label, ..row });
     let row = row.ok_or_else(|| AdminRejection::new(StatusCode::GATEWAY_TIMEOUT, &if_unknown))?;
     warnings.extend(warnings::used_id(&accounts, adjusted.account, &id));
+    if let Some(grant) = accounts.grant(key.limit, &id).filter(|_| !adjusted.is_repeat) {
+        warnings.extend(before.iter().flat_map(|before| warnings::spent_at_once(&grant, before)));
+        warnings.extend(warnings::revived_credit(&grant));
+    }
     warnings.extend(warnings::no_effect(&admin.replica.view(), &row));
     Ok(Json(QuotaAdjusted {
         id: id.to_string(),

@@ -46,11 +46,44 @@ pub fn no_effect(view: &View, row: &UsageRow) -> Option<String> {
     })
 }
 
+/// The key had used more than its limit and grants: as overage, by an overrun, or under an earlier, higher limit.
+pub fn spent_at_once(grant: &GrantRow, before: &UsageRow) -> Option<String> {
+    let covered = before.included.or(before.limit)?.saturating_add(before.granted);
+    let excess = before.used.saturating_add(before.overage).saturating_sub(covered);
+    if excess == 0 || grant.is_reset {
+        return None;
+    }
+    let unit = grant.quota.unit;
+    let advice = match excess.saturating_sub(before.overage) {
+        0 => "That reduces the overage. If the grant was a mistake, invoice that amount by hand.".to_owned(),
+        rest => format!(
+            "{} {unit} of that usage are not overage, as after a downgrade. Grant that much more, so that the customer does not pay for \
+             it twice.",
+            unit.unscale(rest)
+        ),
+    };
+    Some(format!(
+        "The key had used {} {unit} more than its limit and grants, so {} of this grant are spent at once, and cannot be voided. {advice}",
+        unit.unscale(excess),
+        unit.unscale(excess.min(grant.amount))
+    ))
+}
+
+pub fn revived_credit(reset: &GrantRow) -> Option<String> {
+    let unit = reset.quota.unit;
+    (reset.is_reset && reset.amount > 0 && reset.bounds.end().is_none()).then(|| {
+        format!(
+            "The reset has given back {} {unit} of prepaid credit that was spent, and cannot be voided. To refund a part, use a grant.",
+            unit.unscale(reset.amount)
+        )
+    })
+}
+
 pub fn kept_after_void(grant: &GrantRow) -> Option<String> {
     let unit = grant.quota.unit;
     let left = unit.unscale(grant.left);
-    (grant.left > 0).then(|| format!("The key keeps {left} {unit} of the grant, which nodes had reserved for its requests. To stop a tenant at once, \
-             run `quorumgate tenant suspend`."))
+    (grant.left > 0).then(|| format!("The key keeps {left} {unit} of the grant, which nodes had reserved for its requests. Repeating the void does not take \
+             that back. To keep a tenant from spending it, run `quorumgate tenant suspend`."))
 }
 
 #[cfg(test)]
@@ -86,6 +119,37 @@ mod tests {
         assert_eq!(used_id(cluster.accounts(), typo, "order-1"), None);
         cluster.advance("2026-02-01");
         assert!(used_id(cluster.accounts(), typo, "order-1").expect("a warning").contains("expired"));
+    }
+
+    #[test]
+    fn a_grant_that_pays_for_earlier_usage_gets_a_warning() {
+        for (limit, advice) in [
+            ("{included: 5, up_to: 50}", Some("reduces the overage")),
+            ("5", Some("3 requests of that")),
+            ("8", None),
+        ] {
+            let mut cluster =
+                TestCluster::new(&format!("quotas: {{q: {{key: tenant, limit: {limit}, period: month}}}}"));
+            let account = cluster.spend("acme", 8, 0);
+            let before = cluster.accounts().usage_of(account).expect("a row");
+            cluster.send(AccountCommand::Adjust(grant(account, "acme")));
+            let granted = cluster.accounts().grant(account.key.limit, "order-1").expect("a grant");
+            let warning = spent_at_once(&granted, &before);
+            assert_eq!(warning.is_some(), advice.is_some(), "{limit}");
+            assert!(warning.unwrap_or_default().contains(advice.unwrap_or_default()), "{limit}");
+        }
+    }
+
+    #[test]
+    fn a_reset_of_prepaid_credit_gets_a_warning() {
+        let mut cluster = TestCluster::new("quotas: {q: {key: tenant, limit: 9, period: never}}");
+        let account = cluster.spend("acme", 8, 0);
+        cluster.send(AccountCommand::Adjust(Adjustment {
+            kind: AdjustmentKind::Reset,
+            ..grant(account, "acme")
+        }));
+        let reset = cluster.accounts().grant(account.key.limit, "order-1").expect("a reset");
+        assert!(revived_credit(&reset).expect("a warning").contains("8 requests"));
     }
 
     #[test]
