@@ -184,7 +184,8 @@ impl Accounts {
 
     /// The highest share of `notify_at` that the account's usage is at, in millionths, or 0.
     pub(super) fn reached_share(&self, quota: &AccountQuota, id: AccountId, account: &Account) -> u32 {
-        if quota.definition.notify_at.is_empty() || account.covered() == UNLIMITED {
+        let includes_nothing = account.billing().included.is_some() && account.covered() == 0;
+        if quota.definition.notify_at.is_empty() || account.covered() == UNLIMITED || includes_nothing {
             return 0;
         }
         let baseline = i128::from(account.billing().events.baseline);

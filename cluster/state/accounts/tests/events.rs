@@ -75,3 +75,10 @@ fn a_final_row_outlives_keep_periods_until_it_is_announced() {
     assert_eq!([ledger.deliver(), ledger.deliver()], ["Final", ""]);
     assert_eq!(ledger.stored(id), None);
 }
+
+#[test]
+fn a_soft_limit_that_includes_nothing_has_no_thresholds() {
+    let mut ledger = selling(NOTIFYING);
+    ledger.set("limits: {q: {included: 0, up_to: unlimited}}");
+    assert_eq!(ledger.deliver_after(2), "");
+}
