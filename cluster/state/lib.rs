@@ -93,7 +93,8 @@ use crate::secret::SecretKey;
 /// - 5: rate shares; pipelined reports and appends.
 /// - 6: soft limits, voids, finality by key, renamed quotas, suspensions and scheduled changes.
 /// - 7: certificates and ACME orders; limits and models of API keys.
-pub const PROTOCOL_MAX: u16 = 7;
+/// - 8: endpoint sets; listeners in the configuration; the route settings that the Kubernetes controller needs.
+pub const PROTOCOL_MAX: u16 = 8;
 
 /// Extra items that a tenant change adds to the sweep's budget, on top of one per tenant.
 const TENANT_CHANGE_SWEEP_ITEMS: usize = 256;
