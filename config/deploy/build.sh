@@ -1,6 +1,7 @@
 #!/bin/sh
 # Builds the binary that packages and images ship, and prints its path. It uses profile-guided optimization if the tools of
 # optimise.sh are installed, unless PGO=off. The debug information is moved to PATH.debug.
+# With CONTROLLER=on, it also builds the Kubernetes controller, as PATH-controller.
 set -eu
 cd "$(dirname "$0")/../.."
 profdata=${LLVM_PROFDATA:-$(rustc --print sysroot)/lib/rustlib/$(rustc --print host-tuple)/bin/llvm-profdata}
@@ -17,6 +18,16 @@ fi
 
 binary=$PWD/target/shipped/quorumgate
 mkdir -p target/shipped
-objcopy --only-keep-debug --compress-debug-sections "$built" "$binary.debug"
-objcopy --strip-all --add-gnu-debuglink="$binary.debug" "$built" "$binary"
+ship() {
+    objcopy --only-keep-debug --compress-debug-sections "$1" "$2.debug"
+    objcopy --strip-all --add-gnu-debuglink="$2.debug" "$1" "$2"
+}
+ship "$built" "$binary"
+
+# image.sh must not find the controller of an earlier build.
+rm -f "$binary-controller" "$binary-controller.debug"
+if [ "${CONTROLLER:-}" = on ]; then
+    RUSTFLAGS='' cargo build --profile dist --package quorumgate-controller --target-dir target
+    ship target/dist/quorumgate-controller "$binary-controller"
+fi
 echo "$binary"
