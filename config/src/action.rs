@@ -15,7 +15,7 @@ use crate::ids::UpstreamName;
 use crate::kind::{Kind, Number, Size, Words, list, map, name, short_or, text, timeout};
 use crate::path::{InvalidPath, parse_exact, parse_prefix};
 use crate::reader::{ConfigValue, Diagnostics, Expected, Fields};
-use crate::section::{Choice, Partial, at_most_one, one_key, section};
+use crate::section::{Choice, Partial, at_most_one, exactly_one, one_key, section};
 use crate::shape::Shape;
 use crate::template::TargetTemplate;
 use crate::units::Percentage;
@@ -56,7 +56,7 @@ impl Action {
             Self::Redirect(_) | Self::Respond(_) | Self::Usage(_) => (None, [].as_slice(), None),
         };
         let parts = parts.into_iter().flat_map(|it| it.upstreams.values().chain(&it.otherwise));
-        one.into_iter().chain(branches.iter().map(|branch| &branch.upstream)).chain(parts)
+        one.into_iter().chain(branches.iter().filter_map(Branch::upstream)).chain(parts)
     }
 }
 
@@ -88,8 +88,8 @@ section! {
     /// A redirect. Omitted parts are taken from the request, and the query is always kept.
     stored pub struct Redirect checked by check_redirect {
         /// The response status.
-        status: u16 = RedirectStatus.required(),
-        /// The new scheme. Without `scheme`, `host` and `port`, the location is relative.
+        status: u16 = Status(&Self::STATUSES).required(),
+        /// The new scheme. Without `scheme`, `host` and `port`, the location is relative, except on `listeners`.
         scheme: Option<Scheme> = Words(&[("http", Scheme::Http), ("https", Scheme::Https)]).optional("the request's"),
         /// The new host, without a port.
         host: Option<String> = text(parse_one_host).optional("the request's"),
@@ -103,28 +103,36 @@ section! {
 impl Redirect {
     /// The possible statuses.
     pub const STATUSES: [u16; 5] = [301, 302, 303, 307, 308];
+    pub(crate) const TARGET_KEYS: [&str; 6] = ["scheme", "host", "port", "path", "prefix", "template"];
 }
 
-struct RedirectStatus;
+/// One of these statuses.
+struct Status(&'static [u16]);
 
-impl Kind for RedirectStatus {
+impl Kind for Status {
     type Value = u16;
 
     fn read(&self, value: &ConfigValue<'_>, diagnostics: &mut Diagnostics) -> Option<u16> {
-        let known = Redirect::STATUSES.into_iter().find(|it| value.whole_number() == Some(i128::from(*it)));
+        let known = self.0.iter().copied().find(|it| value.whole_number() == Some(i128::from(*it)));
         if known.is_none() {
-            value.report(diagnostics, "one of 301, 302, 303, 307, 308");
+            let all = Vec::from_iter(self.0.iter().map(u16::to_string)).join(", ");
+            value.report(diagnostics, if self.0.len() == 1 { all } else { format!("one of {all}") });
         }
         known
     }
 
     fn shape(&self) -> Shape {
-        Shape::Numbers(&Redirect::STATUSES)
+        Shape::Numbers(self.0)
     }
 }
 
-fn check_redirect(_: &mut Partial<Redirect>, fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
-    require_any(fields, &["scheme", "host", "port", "path", "prefix", "template"], diagnostics);
+/// Discards a redirect whose target is invalid, so that the target is not reported as missing too.
+fn check_redirect(redirect: &mut Partial<Redirect>, fields: &Fields<'_>, _: &mut Diagnostics) {
+    let is_written = Redirect::TARGET_KEYS.iter().any(|key| fields.get(key).is_some());
+    let parts = (&redirect.scheme, &redirect.host, &redirect.port, &redirect.path);
+    if is_written && matches!(parts, (None, None, None, None)) {
+        redirect.status = None;
+    }
 }
 
 fn require_any(fields: &Fields<'_>, keys: &[&str], diagnostics: &mut Diagnostics) {
@@ -284,12 +292,37 @@ impl SplitBy {
 }
 
 section! {
-    /// One upstream of a split.
+    /// One share of a split.
     stored pub struct Branch {
-        /// The upstream's name.
-        upstream: UpstreamName = name(UpstreamName::parse).required(),
+        /// What handles its requests.
+        #[serde(flatten)]
+        target: BranchTarget = exactly_one(),
         /// Relative weight. At least one branch must have a weight above 0.
-        weight: u32 = Number(0..=1_000).required(),
+        weight: u32 = Number(0..=Self::WEIGHT_MAX).required(),
+    }
+}
+
+impl Branch {
+    pub const WEIGHT_MAX: u32 = 1_000_000;
+
+    /// `None` if the branch responds with an error.
+    pub fn upstream(&self) -> Option<&UpstreamName> {
+        match &self.target {
+            BranchTarget::Upstream(name) => Some(name),
+            BranchTarget::Status(_) => None,
+        }
+    }
+}
+
+choice! {
+    /// What handles the requests of a branch.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "lowercase")]
+    pub enum BranchTarget {
+        /// The upstream's name.
+        Upstream(UpstreamName) = "upstream": name(UpstreamName::parse),
+        /// Rejects the requests with `no-backend`.
+        Status(u16) = "status": Status(&[500]),
     }
 }
 
@@ -297,7 +330,7 @@ struct Branches;
 
 impl Branches {
     fn list(&self) -> impl Kind<Value = Vec<Branch>> {
-        list(section::<Branch>(), 8).at_least(2, "2 to 8 branches")
+        list(section::<Branch>(), 16).at_least(2, "2 to 16 branches")
     }
 }
 
@@ -325,6 +358,16 @@ impl Kind for Branches {
 
     fn shape(&self) -> Shape {
         self.list().shape()
+    }
+
+    fn check(&self, branches: &Vec<Branch>, _: &ValuePath<'_>, findings: &mut Findings<'_>) {
+        for (name, is_used) in [
+            ("split with more than 8 branches", branches.len() > 8),
+            ("split weight above 1000", branches.iter().any(|branch| branch.weight > 1_000)),
+            ("split branch with a status", branches.iter().any(|branch| branch.upstream().is_none())),
+        ] {
+            findings.versioned_keys.extend(is_used.then_some((name, 8)));
+        }
     }
 }
 
@@ -387,7 +430,7 @@ section! {
     /// Request mirroring. Copies go to another upstream, whose responses are discarded. They are not charged
     /// to quotas, and never delay or fail the original request.
     stored pub struct Mirror {
-        /// The upstream that receives the copies. It must not be one of the route's own.
+        /// The upstream that receives the copies.
         upstream: UpstreamName = name(UpstreamName::parse).required(),
         /// Percentage of requests to mirror, sampled independently.
         share as "percentage" alias "share": Percentage = text(Percentage::parse).required(),

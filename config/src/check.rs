@@ -8,8 +8,10 @@ mod costs;
 mod descriptors;
 mod fall_through;
 mod fallbacks;
+mod listeners;
 mod meters;
 mod names;
+mod ordered_routes;
 mod overflow;
 mod quotas;
 mod reservations;
@@ -30,18 +32,20 @@ use names::{Names, texts};
 pub(crate) fn check(configuration: &PartialConfiguration, findings: &mut Findings<'_>) {
     let names = Names::of(configuration);
     check_issuers(configuration, findings);
+    listeners::check(configuration, findings);
     quotas::check(configuration, findings);
     overflow::check(configuration, &names, findings);
     check_plans_and_tenants(configuration, &names, findings);
     descriptors::check(configuration, &names, findings);
     costs::check(configuration, findings);
     routes::check(configuration, &names, findings);
+    ordered_routes::check(configuration, &names, findings);
     templates::check(configuration, findings);
     contracts::check(configuration, findings);
     meters::check(configuration, &names, findings);
     fallbacks::check(configuration, &names, findings);
     reservations::check(configuration, &names, findings);
-    fall_through::check(configuration, findings);
+    fall_through::check(configuration, &names, findings);
 }
 
 fn check_issuers(configuration: &PartialConfiguration, findings: &mut Findings<'_>) {

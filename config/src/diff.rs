@@ -37,7 +37,26 @@ pub fn differences(before: &str, after: &str) -> Result<Vec<Difference>, Diagnos
     }
     let mut found = Vec::new();
     compare("", &old.value, &new.value, &mut found);
+    if new.get("listeners").is_some() && found.iter().all(|difference| difference.path != "routes") {
+        found.extend(route_order(&old, &new));
+    }
     Ok(found)
+}
+
+/// The routes of both sources that have changed places. On a listener of the configuration, the first matching route wins.
+fn route_order(before: &Node, after: &Node) -> Option<Difference> {
+    let old = parts(&before.get("routes")?.value)?;
+    let new = parts(&after.get("routes")?.value)?;
+    let old_by_name = by_name(&old);
+    let new_by_name = by_name(&new);
+    let old_order = old.iter().map(|(name, _)| name.as_str()).filter(|name| new_by_name.contains_key(name));
+    let new_order = new.iter().map(|(name, _)| name.as_str()).filter(|name| old_by_name.contains_key(name));
+    let (before, after): (Vec<&str>, Vec<&str>) = old_order.zip(new_order).filter(|(a, b)| a != b).unzip();
+    (!before.is_empty()).then(|| Difference {
+        path: "routes".to_owned(),
+        before: Some(before.join(", ")),
+        after: Some(after.join(", ")),
+    })
 }
 
 /// The routes with their inherited values. `None` if the configuration is invalid.

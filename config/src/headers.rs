@@ -53,9 +53,9 @@ section! {
         /// Removes all headers with these names.
         remove: Vec<String> = texts(text(parse_removed), 32).or_empty("none"),
         /// Sets headers, replacing existing values.
-        set: HeaderValues = values().or_empty("none"),
+        set: HeaderValues = request_values().or_empty("none"),
         /// Appends headers, keeping existing values.
-        add: HeaderValues = values().or_empty("none"),
+        add: HeaderValues = request_values().or_empty("none"),
     }
 }
 
@@ -72,6 +72,11 @@ section! {
         /// Like `set`, but also on the gateway's own error responses.
         always: HeaderValues = values().or_empty("none").since(7),
     }
+}
+
+/// Whether `authorization` may be set depends on the route's listeners, so it is checked later.
+fn request_values() -> impl Kind<Value = HeaderValues> {
+    map(parse_removed, EditValueKind.named("header-value"), 32)
 }
 
 fn values() -> impl Kind<Value = HeaderValues> {

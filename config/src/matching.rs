@@ -31,6 +31,8 @@ section! {
         /// One of these hosts, without a port. `*.example.com` matches subdomains at any depth.
         hosts: Vec<String> =
             any_of(text(parse_host), "at least one host").or_empty("all").always_stored(),
+        /// Whether `*` in `hosts` matches exactly one label, as in an Ingress.
+        single_label_wildcards: bool = Boolean.or("false").since(8),
         /// Conditions on headers, by lower-case name.
         headers: BTreeMap<String, Condition> =
             conditions(parse_condition_name, "at least one header").or_empty("any"),
@@ -43,7 +45,7 @@ section! {
         /// The scheme of the client's request, as a trusted proxy reports it if there is one.
         scheme: Option<Scheme> =
             Words(&[("http", Scheme::Http), ("https", Scheme::Https)]).optional("both").since(4),
-        /// One of these listeners: `http`, `https`, `quota-service`, or a name from the node file's `listeners`.
+        /// One of these listeners: `http`, `https`, `quota-service`, or a name from either file's `listeners`.
         listeners: Vec<ListenerName> =
             any_of(name(ListenerName::parse), "at least one listener").or_empty("all").since(7),
         /// The client's address must be in one of these networks. Other clients fall through to the next
@@ -61,6 +63,10 @@ section! {
 const ALTERNATIVES_MAX: usize = 64;
 /// Maximum names per map.
 const CONDITIONS_MAX: usize = 16;
+/// The longest value in a condition.
+const VALUE_BYTES_MAX: usize = 4_096;
+/// The longest value of a claim, and in a condition before protocol 8.
+const SHORT_VALUE_BYTES_MAX: usize = 512;
 /// Help for an empty list or map.
 const LEAVE_OUT: &str = "omit `KEY` to match everything";
 
@@ -78,13 +84,14 @@ fn conditions(
 
 /// Claims, each with its allowed values.
 pub(crate) fn claims() -> Map<String, Expected, List<impl Kind<Value = String>>> {
-    let one_of = texts(text(parse_text), ALTERNATIVES_MAX).at_least(1, "at least one value");
+    let one_of = texts(text(|text| parse_text(text, SHORT_VALUE_BYTES_MAX)), ALTERNATIVES_MAX)
+        .at_least(1, "at least one value");
     map(parse_claim_name, one_of, CONDITIONS_MAX).not_empty("at least one claim", LEAVE_OUT)
 }
 
 /// A string, `{regex: …}` or `{present: …}`.
 fn condition() -> impl Kind<Value = Condition> {
-    short_or(text(|text| parse_text(text).map(Condition::Equal)), one_key())
+    short_or(text(|text| parse_text(text, VALUE_BYTES_MAX).map(Condition::Equal)), one_key())
         .wanted("a string, `{regex: …}` or `{present: …}`")
         .named("condition")
 }
@@ -98,6 +105,11 @@ impl Match {
         };
         let conditions = self.headers.values().chain(self.query.values()).chain(self.cookies.values());
         path.into_iter().chain(conditions.filter_map(Condition::pattern))
+    }
+
+    pub(crate) fn has_long_value(&self) -> bool {
+        let mut conditions = self.headers.values().chain(self.query.values()).chain(self.cookies.values());
+        conditions.any(|it| matches!(it, Condition::Equal(text) if text.len() > SHORT_VALUE_BYTES_MAX))
     }
 
     /// Whether the route matches requests of this listener.
@@ -198,15 +210,14 @@ fn parse_condition_name(name: &str) -> Result<String, Expected> {
 }
 
 /// A string that a value or a claim must equal.
-fn parse_text(text: &str) -> Result<String, Expected> {
-    const BYTES_MAX: usize = 512;
+fn parse_text(text: &str, bytes_max: usize) -> Result<String, Expected> {
     if text.trim() != text {
         return Err(Expected::from("a string without leading or trailing whitespace")
             .with_help("use `regex` to match whitespace"));
     }
-    if text.len() > BYTES_MAX || text.chars().any(char::is_control) {
+    if text.len() > bytes_max || text.chars().any(char::is_control) {
         let wanted = format!(
-            "a string of at most {BYTES_MAX} bytes without control characters; use `regex` for other values"
+            "a string of at most {bytes_max} bytes without control characters; use `regex` for other values"
         );
         return Err(wanted.as_str().into());
     }

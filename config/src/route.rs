@@ -71,6 +71,9 @@ section! {
         /// Timeout from the request headers to the response headers. Overrides the upstream's
         /// `response_timeout`.
         timeout: Option<Duration> = timeout().optional("`response_timeout` of the upstream").always_stored(),
+        /// Like `timeout`, but until the end of the response body. It does not close WebSockets.
+        total_timeout: Option<Duration> =
+            DurationIn(Duration::from_millis(1)..=Duration::from_secs(86_400)).optional("none").since(8),
         /// How long a response body, a gRPC stream or a WebSocket may be idle. Overrides the upstream's
         /// `body_idle_timeout` and `tunnel_idle_timeout`.
         stream_idle_timeout: Option<Duration> =

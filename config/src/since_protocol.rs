@@ -51,6 +51,12 @@ impl GatewayConfiguration {
         if !self.descriptors.is_empty() {
             findings.versioned_keys.insert(("descriptors", 7));
         }
+        if !self.listeners.is_empty() {
+            findings.versioned_keys.insert(("listeners", 8));
+        }
+        if self.upstreams.len() > 1_000 {
+            findings.versioned_keys.insert(("more than 1,000 upstreams", 8));
+        }
         if self.acme.is_some() {
             findings.versioned_keys.insert(("acme", 7));
         }
@@ -63,6 +69,9 @@ impl GatewayConfiguration {
         // Older nodes know these keys, but not these values.
         if self.routes.iter().any(has_extended_template) {
             findings.versioned_keys.insert(("template with regex groups, partial segments or a query", 7));
+        }
+        if self.routes.iter().any(|route| route.matches.has_long_value()) {
+            findings.versioned_keys.insert(("match value above 512 bytes", 8));
         }
         if self.routes.iter().any(has_path_with_trailing_slash) {
             findings.versioned_keys.insert(("path with a trailing slash", 4));

@@ -688,7 +688,7 @@ const ACTIONS: &[(&str, &str)] = &[
     ),
     (
         "match: {path: /r}, access: public, split: {by: request, branches: [{upstream: blue, weight: 1}]}",
-        "routes[0].split.branches: found only 1, expected 2 to 8 branches",
+        "routes[0].split.branches: found only 1, expected 2 to 16 branches",
     ),
     (
         "match: {path: /r}, access: public, split: {by: request, branches: [{upstream: blue, weight: 1}, {upstream: blue, weight: 1}]}",
@@ -699,8 +699,8 @@ const ACTIONS: &[(&str, &str)] = &[
         "routes[0].split.branches: found only weights of 0",
     ),
     (
-        "match: {path: /r}, access: public, split: {by: request, branches: [{upstream: blue, weight: 1001}, {upstream: green, weight: 0}]}",
-        "routes[0].split.branches[0].weight: found 1001",
+        "match: {path: /r}, access: public, split: {by: request, branches: [{upstream: blue, weight: 1000001}, {upstream: green, weight: 0}]}",
+        "routes[0].split.branches[0].weight: found 1000001",
     ),
     (
         "match: {path: /r}, access: public, split: {by: request, branches: [{upstream: blue, weight: 1}, {upstream: gren, weight: 1}]}",

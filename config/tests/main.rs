@@ -10,6 +10,7 @@ mod forward_auth;
 mod large_files;
 mod model_routing;
 mod never_panics;
+mod ordered_routes;
 mod pricing;
 mod quotas;
 mod route_defaults;

@@ -4,6 +4,7 @@ pub mod access;
 pub mod bucket;
 pub mod contracts;
 pub mod costs;
+pub mod listeners;
 pub mod renames;
 pub mod runnable;
 mod targets;
@@ -65,7 +66,10 @@ impl Revision {
                     return Err(InvalidFile::new(name, &text, diagnostics));
                 }
                 let routes = value.routes.iter().enumerate();
-                let table = Arc::new(Table::new(routes.map(|(place, route)| (route, place))));
+                let table = Arc::new(Table::with_listeners(
+                    &value.listeners,
+                    routes.map(|(place, route)| (route, place)),
+                ));
                 let plain = Arc::new(plain_quotas(&value));
                 Ok(Self {
                     text,

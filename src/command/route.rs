@@ -141,11 +141,15 @@ struct OtherRoute {
 
 impl Route {
     pub fn run(self, format: Format) -> Result<ExitCode, CommandError> {
-        let Action::Explain(Explain { file, overlays, request }) = self.action;
+        let Action::Explain(Explain { file, overlays, mut request }) = self.action;
         let Input { name, text, warnings, .. } = Input::load_with(&file, &overlays)?;
         print::notice(&warnings);
         let checked = config::gateway::parse(&text)
             .map_err(|diagnostics| ConfigError::invalid(&name, &text, &diagnostics))?;
+        let listener = request.listener.as_ref().and_then(|name| checked.value.listener(name.as_str()));
+        if listener.is_some_and(|listener| listener.tls) {
+            request.scheme = "https".to_owned();
+        }
         let received = request.received()?;
         let explanation = explain(&checked.value, &received, &super::by_name(request.claims));
         print::result(format, &explanation, &render(&explanation))?;
@@ -186,7 +190,8 @@ fn explain(
     received: &Received,
     claims: &BTreeMap<String, Vec<String>>,
 ) -> Explanation {
-    let table = Table::new(document.routes.iter().map(|route| (route, route)));
+    let table =
+        Table::with_listeners(&document.listeners, document.routes.iter().map(|route| (route, route)));
     let input = MatchInput::of(received);
     if let Some(ambiguity) = received.spelled().and_then(|it| table.explain_ambiguity(&input, it, claims)) {
         let summary = match ambiguity {

@@ -68,7 +68,7 @@ pub fn validate_without(
         }
         ValidationError::Invalid { diagnostics: render(name, text, &errors) }
     })?;
-    let conflicts = locate(text, router::lint::warnings(&checked.value.routes));
+    let conflicts = locate(text, router::lint::warnings(&checked.value.listeners, &checked.value.routes));
     let mut warnings = render(name, text, &[conflicts, checked.warnings].concat());
     let mut document = checked.value;
     let report = |severity, problems: &[Unusable]| {
@@ -100,7 +100,7 @@ pub fn validate_without(
         found.map_or_else(|| Secret::from_bytes(vec![0; Secret::LEN_BYTES_MIN]), Ok)
     };
     let mut problems = if stored.is_empty() {
-        prepare(&mut document.clone(), &contracts.compiled, read_file, read_secret)
+        prepare(&mut document.clone(), &contracts.compiled, None, read_file, read_secret)
     } else {
         // Only the node can compile the routes.
         secrets::resolve_public_files(&mut document, read_file)

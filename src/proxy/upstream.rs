@@ -204,7 +204,11 @@ fn reply(
         BodyKind::undecided(owner)
     };
     head.prepare_for_client();
-    let body = UpstreamBody::new(lease, stream_idle_timeout.unwrap_or(upstream.body_idle_timeout), end, kind);
+    let mut body =
+        UpstreamBody::new(lease, stream_idle_timeout.unwrap_or(upstream.body_idle_timeout), end, kind);
+    if let Some(timeout) = rule.route.total_timeout.filter(|_| !is_subrequest) {
+        body.set_deadline(outgoing.arrival.at + timeout);
+    }
     Ok(Reply { response: Box::new(Response::from_parts(*head.parts, Content::Body(body))) })
 }
 

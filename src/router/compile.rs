@@ -2,7 +2,7 @@
 //! secrets.
 //!
 //! A revision's routes, quotas and keys are compiled and published together, so no request sees a mix of two
-//! revisions. Unchanged quotas and verification keys are shared with the previous revision, which keeps
+//! revisions. Unchanged routes, quotas and verification keys are shared with the previous revision, which keeps
 //! verified tokens cached.
 //!
 //! Only this module decides whether a configuration is usable. `quorumgate check` calls it, the node that
@@ -10,6 +10,9 @@
 //! activates a revision even if it cannot use a part of it, because the previous revision may admit clients
 //! that are now locked out. That part fails closed: tokens for an unusable key, and requests for a route that
 //! does not compile, get 503.
+
+mod lookalikes;
+mod reuse;
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +23,7 @@ use auth::login::CookieCipher;
 use auth::secrets::{self, Secret, SecretError};
 use auth::{AccessRule, LoginRule, TokenRule, Verifiers};
 use config::access::{CredentialLocation, TokenAccess};
-use config::action::{Action, Partition, PartitionBy, Split, SplitBy, SplitOverride};
+use config::action::{Action, SplitBy};
 use config::flag::{Flag, FlagName};
 use config::gateway::GatewayConfiguration;
 use config::identity::{Issuer, SecretSource};
@@ -37,6 +40,7 @@ use state::ids::{LimitId, Revision};
 use state::key::limit_id;
 use state::secret::SecretKey;
 
+use self::reuse::Reusable;
 use super::charges::{ChargePhase, ChargeRule, CostRule};
 use super::cors::CorsRule;
 use super::decision_headers::{DecisionHeaders, headers_read};
@@ -60,7 +64,7 @@ use super::{Common, PreRoutingAuth};
 use crate::contract::store::ContractSet;
 use crate::contract_rule::{self, ContractRule, Served};
 use crate::message::edits::{HeaderEdits, RouteEdits};
-use crate::message::header_names::{Lookalikes, lookalike_of};
+use crate::message::header_names::Lookalikes;
 use crate::message::identity_headers::IdentityHeaders;
 
 /// A compiled revision: everything that requests read. Immutable.
@@ -88,6 +92,11 @@ pub struct Published {
     issuers: Vec<Issuer>,
     /// Claims that routes match on: `verifiers` keeps their values.
     claims: BTreeSet<String>,
+    /// What the next revision is compared with.
+    pub(super) source: Source,
+    header_names: Arc<BTreeSet<String>>,
+    /// In the order of the configuration.
+    pub(super) rules: Vec<Arc<RouteRule>>,
 }
 
 impl Published {
@@ -156,14 +165,19 @@ pub fn compile(
         quotas: document.quotas.iter().map(|quota| (quota.name.clone(), Arc::new(quota.clone()))).collect(),
         rules: &quotas,
         flags: document.flags.iter().map(|flag| (flag.name.clone(), Arc::new(flag.clone()))).collect(),
-        header_names: Arc::new(header_names(document)),
+        header_names: Arc::new(lookalikes::shared_names(document)),
         trusted: TrustedHeaders::of(document),
         contracts: contract_rule::serve_all(source, &mut problems),
         usage: OnceCell::new(),
         ip_restriction: document.ip_restriction.as_ref().map(IpRule::top_level).map(Arc::new),
     };
     let mut rules = Vec::with_capacity(document.routes.len());
+    let reusable = last.and_then(|last| Reusable::of(last, &compiler));
     for (index, route) in document.routes.iter().enumerate() {
+        if let Some(rule) = reusable.as_ref().and_then(|reusable| reusable.rule(route)) {
+            rules.push(rule);
+            continue;
+        }
         let rule = compiler.route_with_contract(&meter::with_defaults(route)).unwrap_or_else(|error| {
             problems.push(Unusable { path: format!("routes[{index}]"), why: error.to_string() });
             RouteRule {
@@ -175,7 +189,10 @@ pub fn compile(
         });
         rules.push(Arc::new(rule));
     }
-    let table = Table::new(rules.iter().map(|rule| (&rule.route, Arc::clone(rule))));
+    drop(reusable);
+    let header_names = Arc::clone(&compiler.header_names);
+    let table =
+        Table::with_listeners(&document.listeners, rules.iter().map(|rule| (&rule.route, Arc::clone(rule))));
     let by_claims = document.routes.iter().filter(|route| !route.matches.claims.is_empty());
     let by_claims: Vec<&TokenAccess> = by_claims.filter_map(|route| route.access.token()).collect();
     let uses_introspection = |access: &&TokenAccess| {
@@ -220,6 +237,9 @@ pub fn compile(
         problems,
         issuers,
         claims,
+        source: source.clone(),
+        header_names,
+        rules,
     }
 }
 
@@ -228,6 +248,7 @@ pub fn compile(
 pub fn prepare(
     document: &mut GatewayConfiguration,
     contracts: &ContractSet,
+    active: Option<&Published>,
     read_file: impl Fn(&str) -> io::Result<Vec<u8>>,
     mut read_secret: impl FnMut(&SecretSource) -> Result<Secret, SecretError>,
 ) -> Vec<Unusable> {
@@ -240,14 +261,19 @@ pub fn prepare(
             problems.push(Unusable::of_credential(&upstream.name, error.to_string()));
         }
     }
-    // The cluster secret affects only hashes, so any value will do.
+    // The cluster secret affects only hashes, so any value will do. That of `active` lets its routes be reused.
     let source = Source {
-        revision: Revision(0),
-        document: Arc::new(document.clone()),
+        revision: Revision(active.map_or(0, |active| active.revision.0 + 1)),
+        document: Arc::new(std::mem::take(document)),
         contracts: contracts.clone(),
-        secret: SecretKey::new([0; 16]),
+        secret: active.map_or(SecretKey::new([0; 16]), |active| active.source.secret),
     };
-    let unusable = compile(&source, None, read_secret).problems;
+    // Reused verifiers would hide that a secret has disappeared since they were compiled.
+    let active = active.filter(|_| {
+        Verifiers::compile(source.revision, &source.document.issuers, &mut read_secret).1.is_empty()
+    });
+    let unusable = compile(&source, active, read_secret).problems;
+    *document = Arc::unwrap_or_clone(source.document);
     let is_new = |problem: &Unusable| problems.iter().all(|known| known.path != problem.path);
     let others: Vec<Unusable> = unusable.into_iter().filter(is_new).collect();
     problems.extend(others);
@@ -402,7 +428,7 @@ impl Compiler<'_> {
             host: host_of(route)?,
             lookalikes: Lookalikes {
                 keeps_underscores: route.accept.contains(&Accept::Underscores),
-                known: Arc::clone(&self.header_names),
+                known: self.known_header_names(route),
             },
             edits: Arc::new(RouteEdits::compile(route, request_edits)?),
             identity_headers: match route.access.token() {
@@ -411,6 +437,7 @@ impl Compiler<'_> {
             },
             decision_headers,
             revision: self.source.revision,
+            reused_in: Default::default(),
             access: self.access(&route.access, &parts),
             pre_auth_charges,
             charges,
@@ -538,35 +565,6 @@ fn credential_parameters(document: &GatewayConfiguration) -> BTreeSet<String> {
         _ => None,
     });
     parameters.collect()
-}
-
-/// The request headers that the configuration reads, removes or sets, with underscores normalized as an
-/// upstream may do.
-fn header_names(document: &GatewayConfiguration) -> BTreeSet<String> {
-    let of_route = |route: &Route| {
-        let edits = &route.headers.request;
-        let chosen_by = match &route.action {
-            Action::Split(Split { chosen_by: Some(SplitOverride::Header(name)), .. })
-            | Action::Partition(Partition { by: PartitionBy::Header(name), .. }) => Some(name),
-            _ => None,
-        };
-        let places = route.access.token().into_iter().flat_map(|access| access.credential_locations());
-        let credentials = places.filter_map(|place| match place {
-            CredentialLocation::Header(name) => Some(name),
-            _ => None,
-        });
-        let edited = edits.remove.iter().chain(edits.set.keys()).chain(edits.add.keys());
-        let names =
-            route.matches.headers.keys().chain(edited).chain(identity_headers(route)).chain(chosen_by);
-        names.cloned().chain(credentials).collect::<Vec<_>>()
-    };
-    let of_flags = document.flags.iter().filter_map(|flag| flag.header.clone());
-    let counted = document.quotas.iter().flat_map(|quota| &quota.key).filter_map(|part| match part {
-        KeyPart::Header(name) => Some(name.clone()),
-        _ => None,
-    });
-    let names = document.routes.iter().flat_map(of_route).chain(of_flags).chain(counted);
-    names.map(|name| lookalike_of(&name).unwrap_or(name)).collect()
 }
 
 /// The identity attribute that a split needs to choose a branch.

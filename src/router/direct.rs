@@ -11,8 +11,8 @@ use http::{Response, StatusCode};
 
 use super::RouteRule;
 use super::error::RouteError;
-use crate::message::paths;
 use crate::message::received::Received;
+use crate::message::{grpc, paths};
 use crate::rejection::Rejection;
 
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
@@ -49,12 +49,21 @@ impl Direct {
                 let matched = &rule.route.matches.path;
                 let query = rule.query_to_show(received.query());
                 let request = (received.scheme(), received.host(), received.sent_path(), query.as_deref());
+                let absolute = for_configured_listener(redirect, received);
+                let redirect = absolute.as_ref().unwrap_or(redirect);
                 let mut response = Response::new(Bytes::new());
                 *response.status_mut() = *status;
                 if let Ok(location) = HeaderValue::try_from(location(redirect, matched, request)?) {
                     response.headers_mut().insert(header::LOCATION, location);
                 }
                 response
+            }
+            // The Gateway API requires UNAVAILABLE, but gRPC clients read a plain 500 as UNKNOWN.
+            Self::Respond(StatusCode::INTERNAL_SERVER_ERROR, ..)
+                if received.arrival().caller.public_port.is_some()
+                    && grpc::content_type(received.headers()).is_some() =>
+            {
+                return Err(Rejection::NoBackend);
             }
             Self::Respond(status, body, content_type) => {
                 let mut response = Response::new(body.clone());
@@ -66,6 +75,15 @@ impl Direct {
             }
         })
     }
+}
+
+/// On a listener of the configuration, a redirect without a scheme is absolute too, and keeps the listener's public port.
+fn for_configured_listener(redirect: &Redirect, received: &Received) -> Option<Redirect> {
+    let caller = &received.arrival().caller;
+    let public_port = caller.public_port.filter(|_| redirect.scheme.is_none())?;
+    // If a load balancer has terminated TLS, the client did not connect to this port.
+    let port = redirect.port.or((received.scheme() == caller.scheme).then_some(public_port));
+    Some(Redirect { scheme: Some(received.scheme()), port, ..redirect.clone() })
 }
 
 /// The status, body and content type of a static response.
@@ -99,6 +117,7 @@ impl Fallback {
     pub fn instead_of(&self, rejection: Rejection) -> Rejection {
         match rejection {
             Rejection::UpstreamUnreachable { .. }
+            | Rejection::NoEndpoints { .. }
             | Rejection::UpstreamBroken { .. }
             | Rejection::UpstreamSlow { .. } => {
                 Rejection::Fallback { answer: Box::new(self.0.clone()), why: Box::new(rejection) }

@@ -17,6 +17,8 @@ pub struct Entry<T> {
     matches: Match,
     rank: Rank,
     accept: Vec<Accept>,
+    /// Its position in `routes`, if it is an ordered route: one that names a listener of the configuration.
+    pub(crate) position: Option<usize>,
     pub(crate) value: T,
 }
 
@@ -58,6 +60,11 @@ impl HostFit {
     pub(crate) fn wildcard(below: &str) -> Self {
         Self(below.len())
     }
+
+    /// For a name, a wildcard or `*`.
+    pub(crate) fn of(pattern: &str) -> Self {
+        pattern.strip_prefix('*').map_or(Self::EXACT, Self::wildcard)
+    }
 }
 
 /// A condition of a route that does not hold.
@@ -65,6 +72,8 @@ impl HostFit {
 pub enum Unmet<'e> {
     Path,
     Host,
+    /// The request belongs to this virtual host, which is closer than the route's host, or to none.
+    VirtualHost(Option<&'e str>),
     Method,
     /// The header of this name.
     Header(&'e str, &'e Condition),
@@ -106,7 +115,14 @@ impl<T> Entry<T> {
             listeners: !matches.listeners.is_empty(),
             scheme: matches.scheme.is_some(),
         };
-        Self { name: route.name.clone(), matches: matches.clone(), rank, accept: route.accept.clone(), value }
+        Self {
+            name: route.name.clone(),
+            matches: matches.clone(),
+            rank,
+            accept: route.accept.clone(),
+            position: None,
+            value,
+        }
     }
 
     pub fn name(&self) -> &RouteName {
@@ -155,7 +171,14 @@ impl<T> Entry<T> {
         }
     }
 
-    /// A route for GET also matches HEAD.
+    /// Whether the host matches. The table has found `fit` already, but has not counted the labels.
+    pub(crate) fn fits_labels(&self, fit: HostFit, host: &str) -> bool {
+        !self.matches.single_label_wildcards
+            || matches!(fit, HostFit::ANY | HostFit::EXACT)
+            || host.find('.') == Some(host.len() - fit.0)
+    }
+
+    /// A route for GET also matches HEAD, unless it is ordered.
     pub(crate) fn fits_method(&self, method: &str) -> bool {
         self.matches.methods.is_empty() || self.lists_method(method) || self.matches_head_as_get(method)
     }
@@ -166,14 +189,17 @@ impl<T> Entry<T> {
 
     /// Whether it matches a HEAD request only because it lists GET.
     fn matches_head_as_get(&self, method: &str) -> bool {
-        method == "HEAD" && !self.lists_method("HEAD") && self.lists_method("GET")
+        method == "HEAD" && self.position.is_none() && !self.lists_method("HEAD") && self.lists_method("GET")
     }
 
     /// The first condition that does not hold, except for path, host, method and claims.
     pub(crate) fn unmet(&self, request: &MatchInput<'_>) -> Option<Unmet<'_>> {
         let Match { headers, query, cookies, sources, scheme, .. } = &self.matches;
         let mut header = headers.iter().filter(|(name, condition)| !fits(condition, request.header(name)));
-        let mut query = query.iter().filter(|(name, condition)| !fits(condition, request.parameter(name)));
+        let values_max = if self.position.is_some() { 1 } else { usize::MAX };
+        let mut query = query
+            .iter()
+            .filter(|(name, condition)| !fits(condition, request.parameter(name).take(values_max)));
         let mut cookie = cookies.iter().filter(|(name, condition)| !fits(condition, request.cookie(name)));
         let source = || {
             let address = request.address.to_canonical();
@@ -224,6 +250,8 @@ pub enum Preference {
     Scheme,
     /// The first by name.
     Name,
+    /// Among ordered routes, the first in the configuration.
+    Position,
 }
 
 impl fmt::Display for Preference {
@@ -245,6 +273,7 @@ impl fmt::Display for Preference {
             Self::Listeners => "it lists listeners",
             Self::Scheme => "it names a scheme",
             Self::Name => "its name sorts first",
+            Self::Position => "it comes first in `routes`",
         })
     }
 }
@@ -302,6 +331,12 @@ impl<'e, T> Candidate<'e, T> {
 
     /// `Less`: this route is preferred. Also returns the rule that decided.
     pub fn compare(&self, other: &Self) -> (Ordering, Preference) {
+        if let Some((own, theirs)) = self.entry.position.zip(other.entry.position) {
+            return match other.host.cmp(&self.host) {
+                Ordering::Equal => (own.cmp(&theirs), Preference::Position),
+                order => (order, Preference::Host),
+            };
+        }
         let decided = Self::ORDER.iter().find_map(|(preference, compare)| {
             let order = compare(self, other);
             order.is_ne().then_some((order, *preference))

@@ -40,12 +40,16 @@ impl<T> Table<T> {
         let (searched, _) = self.search(request, &mut { has_claims });
         let found = searched.best;
         let mut with_path = BTreeSet::new();
-        self.walk(request.path, &mut |bucket| {
-            with_path.extend(bucket.all().filter(|index| self.entries[*index].fits_path(request.path)));
-        });
+        for root in self.roots() {
+            self.walk(root, request.path, &mut |bucket| {
+                with_path.extend(bucket.all().filter(|index| self.entries[*index].fits_path(request.path)));
+            });
+        }
+        let scope = self.scope(request.listener, request.host);
         let mut with_host: BTreeMap<usize, HostFit> = BTreeMap::new();
         for (host, indexes) in self.buckets().flat_map(|bucket| bucket.of_host(request.host)) {
-            for index in indexes {
+            for index in indexes.iter().filter(|index| self.entries[**index].fits_labels(host, request.host))
+            {
                 let closest = with_host.entry(*index).or_insert(host);
                 *closest = host.max(*closest);
             }
@@ -55,12 +59,16 @@ impl<T> Table<T> {
             let fits_path = with_path.contains(&index);
             let host = with_host.get(&index).copied();
             let wins = found.is_some_and(|found| std::ptr::eq(found.entry, entry));
-            if wins || (!fits_path && host.is_none()) {
+            let is_in_scope = self.roots_of(entry.matches()).contains(&scope.root);
+            let is_near = if is_in_scope { fits_path || host.is_some() } else { fits_path && host.is_some() };
+            if wins || !is_near {
                 continue;
             }
             let unmet = match host {
                 _ if !fits_path => Some(Unmet::Path),
                 None => Some(Unmet::Host),
+                Some(_) if !is_in_scope => Some(Unmet::Listener),
+                Some(host) if !scope.admits(host) => Some(Unmet::VirtualHost(scope.virtual_host)),
                 Some(_) if !entry.fits_method(request.method) => Some(Unmet::Method),
                 Some(_) => entry.unmet(request).or_else(|| entry.unmet_claim(has)),
             };
@@ -112,10 +120,20 @@ impl Unmet<'_> {
             Self::Path => ("path".to_owned(), request.path.to_owned(), {
                 format!("{} {}", matches.path.kind(), matches.path.text())
             }),
+            Self::Host if matches.single_label_wildcards => {
+                ("hosts".to_owned(), request.host.to_owned(), list(&matches.hosts) + " (`*` is one label)")
+            }
+            Self::VirtualHost(Some(host)) => {
+                return format!("hosts: the request belongs to the more specific virtual host {host}");
+            }
+            Self::VirtualHost(None) => return format!("hosts: the listener does not serve {}", request.host),
             Self::Host => ("hosts".to_owned(), request.host.to_owned(), list(&matches.hosts)),
             Self::Method => ("methods".to_owned(), request.method.to_owned(), list(&matches.methods)),
             Self::Header(name, expected) => {
                 (format!("headers.{name}"), values(request.header(name)), expected.to_string())
+            }
+            Self::Query(name, expected) if entry.position.is_some() => {
+                (format!("query.{name}"), values(request.parameter(name).take(1)), expected.to_string())
             }
             Self::Query(name, expected) => {
                 (format!("query.{name}"), values(request.parameter(name)), expected.to_string())
@@ -126,6 +144,9 @@ impl Unmet<'_> {
             Self::Source => {
                 let nets: Vec<String> = matches.sources.iter().map(ToString::to_string).collect();
                 ("sources".to_owned(), request.address.to_string(), list(&nets))
+            }
+            Self::Listener if matches.listeners.is_empty() => {
+                return format!("listeners: {} serves only the routes that name it", request.listener);
             }
             Self::Listener => {
                 let names: Vec<String> = matches.listeners.iter().map(ToString::to_string).collect();

@@ -157,8 +157,15 @@ pub trait FindRoute: Send + Sync {
     /// [`Rejection::NoConfiguration`], [`Rejection::NoRoute`] or [`Rejection::MethodNotAllowed`].
     fn find(&self, received: &Received, looked: Option<&Verification>) -> Result<Found, Rejection>;
 
-    /// See [`Table::nearest`].
-    fn nearest(&self, _: Option<&Cohort>, _method: &str, _host: &str, _path: &str) -> Option<Arc<RouteRule>> {
+    /// See [`Table::nearest_on`].
+    fn nearest(
+        &self,
+        _: Option<&Cohort>,
+        _listener: &str,
+        _method: &str,
+        _host: &str,
+        _path: &str,
+    ) -> Option<Arc<RouteRule>> {
         None
     }
 

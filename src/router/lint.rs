@@ -6,6 +6,7 @@
 
 mod detours;
 mod example;
+mod ordered;
 mod protection;
 mod subject;
 
@@ -14,6 +15,7 @@ use std::collections::BTreeMap;
 
 use config::action::Action;
 use config::diagnostic::{DIAGNOSTICS_MAX, Diagnostic};
+use config::listener::Listener;
 use config::path::{Path, PathPattern};
 use config::route::Route;
 
@@ -31,8 +33,8 @@ const EXAMPLE_STEPS: usize = 20;
 const REDIRECTS_MAX: usize = 8;
 
 /// At most one warning per route, without positions.
-pub fn warnings(routes: &[Route]) -> Vec<Diagnostic> {
-    Analysis::new(routes, STEPS_MAX).run()
+pub fn warnings(listeners: &[Listener], routes: &[Route]) -> Vec<Diagnostic> {
+    Analysis::new(listeners, routes, STEPS_MAX).run()
 }
 
 struct Analysis<'a> {
@@ -44,10 +46,16 @@ struct Analysis<'a> {
 }
 
 impl<'a> Analysis<'a> {
-    fn new(routes: &'a [Route], steps: usize) -> Self {
+    fn new(listeners: &[Listener], routes: &'a [Route], steps: usize) -> Self {
+        let table = Table::with_listeners(listeners, routes.iter().zip(0..));
+        let subject = |(index, route): (usize, &'a Route)| {
+            let mut subject = Subject::new(index, route);
+            subject.entry.position = table.is_ordered(&route.matches).then_some(index);
+            subject
+        };
         Self {
-            subjects: routes.iter().enumerate().map(|(index, route)| Subject::new(index, route)).collect(),
-            table: Table::new(routes.iter().zip(0..)),
+            subjects: routes.iter().enumerate().map(subject).collect(),
+            table,
             rewriters: detours::rewriters(routes),
             steps_left: Cell::new(steps),
         }
@@ -58,6 +66,10 @@ impl<'a> Analysis<'a> {
         for subject in &self.subjects {
             if self.is_exhausted() || found.len() > DIAGNOSTICS_MAX {
                 break;
+            }
+            if subject.entry.position.is_some() {
+                found.extend(self.check_ordered(subject).map(|warning| (subject.index, warning)));
+                continue;
             }
             let own = self
                 .never_wins(subject)
@@ -290,7 +302,9 @@ fn describe_loss(example: &Example<'_>, winner: &Subject<'_>, loser: &Subject<'_
 
 /// How to put a route ahead of those with this priority.
 fn outrank(subject: &Subject<'_>, priority: i16) -> String {
-    if priority < Route::PRIORITY_MAX {
+    if subject.entry.position.is_some() {
+        format!("move route {subject} before the other route")
+    } else if priority < Route::PRIORITY_MAX {
         format!("give route {subject} `priority: {}`", priority + 1)
     } else {
         format!("give the other route a lower `priority` than route {subject}")

@@ -9,6 +9,9 @@
 //! The replica is notified after the switch, when new requests no longer use the previous revision. So a
 //! successful `apply` means that the change is active, not merely committed.
 
+use std::collections::BTreeSet;
+mod listeners;
+
 use std::io;
 use std::net::IpAddr;
 use std::panic::AssertUnwindSafe;
@@ -38,6 +41,7 @@ use world::fatal::panic_message;
 use world::hooks::panic_point;
 use world::{BoxFuture, World};
 
+pub use self::listeners::ListenerId;
 use super::compile::{Published, Source, compile, prepare};
 use super::entry::Entry;
 use super::error::CompileError;
@@ -71,6 +75,7 @@ struct Shared {
     on_switch: OnSwitch,
     active: ArcSwapOption<Active>,
     problem: ArcSwapOption<String>,
+    listener_problem: ArcSwapOption<String>,
     /// The revision that introduced the active verification keys.
     keys: watch::Sender<Revision>,
 }
@@ -125,8 +130,20 @@ impl Routes {
     ) -> Self {
         let active = ArcSwapOption::empty();
         let problem = ArcSwapOption::empty();
+        let listener_problem = ArcSwapOption::empty();
         let keys = watch::Sender::new(Revision(0));
-        Self { shared: Arc::new(Shared { world, secrets, views, on_switch, active, problem, keys }) }
+        Self {
+            shared: Arc::new(Shared {
+                world,
+                secrets,
+                views,
+                on_switch,
+                active,
+                problem,
+                listener_problem,
+                keys,
+            }),
+        }
     }
 
     /// Starts the actor under `supervisor`, on the calling runtime. The published revision survives a
@@ -152,6 +169,20 @@ impl Routes {
         let Some(active) = self.shared.active.load_full() else { return Vec::new() };
         let revisions = active.baseline.iter().map(|baseline| &baseline.published).chain([&active.newest]);
         revisions.flat_map(|published| published.upstreams.values().cloned()).collect()
+    }
+
+    /// The route names under which new requests can be counted, including that of the quota service.
+    pub fn names(&self) -> BTreeSet<RouteName> {
+        let Some(active) = self.shared.active.load_full() else { return BTreeSet::new() };
+        let revisions = active.baseline.iter().map(|baseline| &baseline.published).chain([&active.newest]);
+        let rules = revisions.flat_map(|it| it.rules.iter().chain([&it.common.named_quotas.rule]));
+        rules.map(|rule| rule.route.name.clone()).collect()
+    }
+
+    /// The revisions whose upstreams [`Routes::upstreams`] returns.
+    pub fn revisions(&self) -> Option<(Option<Revision>, Revision)> {
+        let active = self.shared.active.load_full()?;
+        Some((active.baseline.as_ref().map(|baseline| baseline.published.revision), active.newest.revision))
     }
 
     /// A route that accepts this issuer's tokens, in the newest revision or in the baseline of a canary.
@@ -190,12 +221,13 @@ impl Routes {
     ) -> Result<GatewayConfiguration, CompileError> {
         let disk = Arc::clone(&self.shared.world.disk);
         let folder = self.shared.secrets.clone();
+        let active = self.load();
         let prepared = self.shared.run_blocking(move || {
             let read_file = |file: &str| {
                 disk.read(&folder.join(file))?.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))
             };
             let read_secret = |secret: &SecretSource| secrets::load(secret, &folder, disk.as_ref());
-            let problems = prepare(&mut document, &contracts, read_file, read_secret);
+            let problems = prepare(&mut document, &contracts, active.as_deref(), read_file, read_secret);
             if problems.is_empty() { Ok(document) } else { Err(CompileError::Unusable { problems }) }
         });
         prepared.await?
@@ -214,12 +246,13 @@ impl FindRoute for Routes {
     fn nearest(
         &self,
         cohort: Option<&Cohort>,
+        listener: &str,
         method: &str,
         host: &str,
         path: &str,
     ) -> Option<Arc<RouteRule>> {
         let active = self.shared.active.load_full()?;
-        active.of(cohort).table.nearest(method, host, path).cloned()
+        active.of(cohort).table.nearest_on(listener, method, host, path).cloned()
     }
 
     fn cohort(&self, received: &Received) -> Option<Cohort> {
@@ -233,11 +266,18 @@ impl FindRoute for Routes {
         let active = active.as_ref().ok_or(Rejection::NoConfiguration)?;
         let tried = if active.baseline.is_some() { active.cohort(received.address()) } else { None };
         let published = active.of(tried.as_ref());
+        listeners::check_connection(&published.source.document, received)?;
         // If the token was verified with the keys of another revision, it is verified again.
         let looked = looked.filter(|looked| looked.is_from(&published.verifiers));
         let who_first = || Ok(Found::NeedsToken(Arc::clone(&published.pre_routing_auth)));
         let method = received.method();
-        let request = MatchInput::of(received);
+        let mut request = MatchInput::of(received);
+        if received.arrival().caller.public_port.is_none()
+            && published.source.document.listener(request.listener).is_some()
+        {
+            // A listener of the node file does not get the routes of its namesake in the configuration.
+            request.listener = "";
+        }
         let mut needs_token = false;
         let mut has_claims = |entry: &Entry<Arc<RouteRule>>| {
             let rule = match &entry.value().access {
@@ -377,7 +417,11 @@ impl Shared {
         let trial = view.trial.filter(|trial| trial.clients.is_some());
         if let Some(newest) = last.clone().filter(|last| trial.is_none() && last.revision == view.revision) {
             // The canary, if there was one, has been confirmed.
-            self.active.store(Some(Arc::new(Active { newest, baseline: None })));
+            let previous = self.active.swap(Some(Arc::new(Active { newest, baseline: None })));
+            if previous.is_some_and(|previous| previous.baseline.is_some()) {
+                // The node can close the listeners that only the baseline had.
+                self.report(view.revision, self.problem());
+            }
         }
         let same = last.as_ref().filter(|last| last.revision == view.revision);
         if same.is_some_and(|same| same.problems.is_empty()) {
@@ -416,6 +460,7 @@ impl Shared {
             }
             None => None,
         };
+        newest.rules.iter().for_each(|rule| rule.activate_in(view.revision));
         self.active.store(Some(Arc::new(Active { newest, baseline })));
         self.keys.send_if_modified(|current| std::mem::replace(current, keys) != keys);
         info!(revision = view.revision.0, routes = document.routes.len(), "gateway configuration activated");
@@ -437,8 +482,9 @@ impl Shared {
     ) -> Result<Baseline, CompileError> {
         let kept = view.history.iter().find(|stored| stored.revision == trial.back_to);
         let kept = kept.ok_or(CompileError::BaselineMissing { revision: trial.back_to })?;
-        let json = Arc::clone(&kept.json);
-        let parsed = self.run_blocking(move || GatewayConfiguration::from_canonical_json(&json)).await?;
+        let kept = kept.clone();
+        let parsed =
+            self.run_blocking(move || GatewayConfiguration::from_canonical_json(&kept.json())).await?;
         let mut document = parsed.map_err(|_| CompileError::BaselineInvalid { revision: trial.back_to })?;
         // The providers may have rotated their keys since that revision.
         if let Some(newest) = &view.configuration {

@@ -92,6 +92,8 @@ pub enum Rejection {
 
     #[error("no route for {method} {path}")]
     NoRoute { method: Method, path: String },
+    #[error("{why}")]
+    Misdirected { why: &'static str },
     /// Routes match the host and path, but not the method. `allowed` is sorted and has no duplicates.
     #[error("method {method} not allowed (allowed: {})", allowed.join(", "))]
     MethodNotAllowed { method: Method, allowed: Vec<String> },
@@ -99,6 +101,8 @@ pub enum Rejection {
     VersionGone { version: VersionName },
     #[error("no upstream of the route serves the request's partition")]
     NoPartition,
+    #[error("the route has no valid backend for this request")]
+    NoBackend,
 
     /// Only the log shows which `list` of which configuration `key` excludes the client.
     #[error("the client address is {list} of {key}")]
@@ -157,6 +161,8 @@ pub enum Rejection {
     /// The request was not sent, because this node cannot read the upstream's credential.
     #[error("upstream {upstream}: no credential: {why}")]
     UpstreamCredential { upstream: UpstreamName, why: Arc<CredentialsError> },
+    #[error("upstream {upstream}: the endpoint set {set} is empty or does not exist")]
+    NoEndpoints { upstream: UpstreamName, set: config::ids::EndpointSetName },
     #[error("upstream {upstream}: no connection: {why}")]
     UpstreamUnreachable { upstream: UpstreamName, why: String },
     /// The connection failed, or the response was not valid HTTP.
@@ -228,6 +234,7 @@ impl Rejection {
             | Self::NotSupported { .. }
             | Self::ExpectationFailed
             | Self::NoRoute { .. }
+            | Self::Misdirected { .. }
             | Self::MethodNotAllowed { .. }
             | Self::VersionGone { .. }
             | Self::NoPartition
@@ -244,8 +251,10 @@ impl Rejection {
             | Self::TooManyKeys { .. } => Fault::Client,
             Self::Account(rejection) => rejection.fault(),
             Self::UpstreamUnreachable { .. }
+            | Self::NoEndpoints { .. }
             | Self::UpstreamBroken { .. }
             | Self::UpstreamSlow { .. }
+            | Self::NoBackend
             | Self::ProviderDown
             | Self::LoginFailed(_)
             | Self::QuotaService(_)
@@ -281,9 +290,11 @@ impl Rejection {
             }
             Self::StaleView => ProblemType::StaleView,
             Self::NoRoute { .. } => ProblemType::NoRoute,
+            Self::Misdirected { .. } => ProblemType::MisdirectedRequest,
             Self::MethodNotAllowed { .. } => ProblemType::MethodNotAllowed,
             Self::VersionGone { .. } => ProblemType::VersionGone,
             Self::NoPartition => ProblemType::NoPartition,
+            Self::NoBackend => ProblemType::NoBackend,
             Self::AddressDenied { .. } => ProblemType::AddressDenied,
             Self::Auth(AuthError::Missing) => ProblemType::NoToken,
             Self::Auth(AuthError::InsufficientScope { .. }) => ProblemType::InsufficientScope,
@@ -310,6 +321,7 @@ impl Rejection {
             Self::SlotExpired => ProblemType::SlotExpired,
             Self::QuotaService(error) => error.problem_type(),
             Self::Overloaded { .. } => ProblemType::Overloaded,
+            Self::NoEndpoints { .. } => ProblemType::NoEndpoints,
             Self::UpstreamUnreachable { .. } => ProblemType::UpstreamUnreachable,
             Self::UpstreamBroken { .. } => ProblemType::UpstreamBroken,
             Self::UpstreamSlow { .. } => ProblemType::UpstreamSlow,

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use auth::AccessRule;
 use config::access::CredentialLocation;
@@ -75,6 +76,8 @@ pub struct RouteRule {
     pub decision_headers: DecisionHeaders,
     /// The revision that the route was compiled from.
     pub revision: Revision,
+    /// See [`Self::newest_revision`].
+    pub reused_in: AtomicU64,
     /// Authentication and authorization.
     pub access: AccessRule,
     /// The token buckets that are charged before authentication.
@@ -108,10 +111,20 @@ impl RouteRule {
             identity_headers: Default::default(),
             decision_headers: Default::default(),
             revision,
+            reused_in: AtomicU64::default(),
             access: AccessRule::Closed,
             pre_auth_charges: ChargePhase::default(),
             charges: ChargePhase::default(),
         }
+    }
+
+    /// The newest activated revision that has this compiled route. Revisions share the routes that do not change.
+    pub fn newest_revision(&self) -> Revision {
+        self.revision.max(Revision(self.reused_in.load(Relaxed)))
+    }
+
+    pub(crate) fn activate_in(&self, revision: Revision) {
+        self.reused_in.store(revision.0, Relaxed);
     }
 
     /// The unit of one of the route's enforced token buckets.
@@ -158,7 +171,8 @@ impl RouteRule {
         match choice {
             Choice::Split(split) => {
                 let name = self.route.name.as_str();
-                Ok(Some(split.branch(name, &request, identity, received.arrival().id)))
+                let branch = split.branch(name, &request, identity, received.arrival().id);
+                split.upstream_index(branch).map(Some).ok_or(Rejection::NoBackend)
             }
             Choice::Partition(partition) => {
                 partition.upstream_index(&request, identity).map(Some).ok_or(Rejection::NoPartition)

@@ -6,6 +6,7 @@
 
 use auth::Identity;
 use config::action::{Split, SplitBy, SplitOverride};
+use config::ids::UpstreamName;
 use state::key::{ShareKey, ShareSalt, share};
 use state::secret::SecretKey;
 
@@ -18,8 +19,8 @@ use crate::message::request_id::RequestId;
 pub struct SplitRule {
     by: SplitBy,
     chosen_by: Option<SplitOverride>,
-    /// The upstream of each branch, and the sum of the weights up to it.
-    branches: Box<[(Box<str>, u64)]>,
+    /// The upstream of each branch, unless it responds with an error, and the sum of the weights up to it.
+    branches: Box<[(Option<UpstreamName>, u64)]>,
     /// The cluster's secret.
     secret: SecretKey,
 }
@@ -31,7 +32,7 @@ impl SplitRule {
         let mut sum = 0;
         let branches = split.branches.iter().map(|branch| {
             sum += u64::from(branch.weight);
-            (branch.upstream.as_str().into(), sum)
+            (branch.upstream().cloned(), sum)
         });
         let branches: Box<[_]> = branches.collect();
         if sum == 0 {
@@ -63,9 +64,19 @@ impl SplitRule {
         self.at(share(&self.secret, ShareSalt::Split(route), drawn))
     }
 
+    /// The index of a branch's upstream among those of the route. `None`: the branch responds with an error.
+    pub fn upstream_index(&self, branch: usize) -> Option<usize> {
+        self.branches[branch].0.as_ref()?;
+        Some(self.branches[..branch].iter().filter(|(upstream, _)| upstream.is_some()).count())
+    }
+
     /// The branch that the request selects with the override header or cookie.
     fn chosen(&self, request: &MatchInput<'_>) -> Option<usize> {
-        let index = |name: &str| self.branches.iter().position(|(upstream, _)| **upstream == *name);
+        let index = |name: &str| {
+            self.branches
+                .iter()
+                .position(|(upstream, _)| upstream.as_ref().is_some_and(|it| it.as_str() == name))
+        };
         match self.chosen_by.as_ref()? {
             SplitOverride::Header(name) => {
                 request.header(name).flatten().find_map(|value| index(value.trim()))
@@ -87,13 +98,18 @@ impl SplitRule {
 mod tests {
     use std::net::IpAddr;
 
-    use config::action::Branch;
-    use config::ids::{TenantId, UpstreamName};
+    use config::action::{Branch, BranchTarget};
+    use config::ids::TenantId;
     use http::HeaderMap;
 
     use super::*;
 
     const TENANTS: usize = 10_000;
+
+    fn target(name: &str) -> BranchTarget {
+        let upstream = || BranchTarget::Upstream(UpstreamName::parse(name).expect("a name"));
+        if name == "500" { BranchTarget::Status(500) } else { upstream() }
+    }
 
     fn rule(by: SplitBy, chosen_by: Option<SplitOverride>, weights: &[(&str, u32)]) -> SplitRule {
         rule_under(SecretKey::new([5; 16]), by, chosen_by, weights)
@@ -105,10 +121,7 @@ mod tests {
         chosen_by: Option<SplitOverride>,
         weights: &[(&str, u32)],
     ) -> SplitRule {
-        let branch = |(name, weight): &(&str, u32)| Branch {
-            upstream: UpstreamName::parse(name).expect("a name"),
-            weight: *weight,
-        };
+        let branch = |(name, weight): &(&str, u32)| Branch { target: target(name), weight: *weight };
         let split = Split { by, branches: weights.iter().map(branch).collect(), chosen_by };
         SplitRule::compile(&split, secret).expect("there are weights")
     }
@@ -154,6 +167,23 @@ mod tests {
         ] {
             assert_shares(&by_tenant(&weights), &weights, 0.01);
         }
+    }
+
+    #[test]
+    fn an_error_branch_takes_only_its_share_and_has_no_upstream() {
+        let weights = [("blue", 1_000_000), ("500", 200_000), ("green", 800_000)];
+        assert_shares(&by_tenant(&weights), &weights, 0.015);
+        let rule = rule(SplitBy::Request, None, &weights);
+        assert_eq!([0, 1, 2].map(|branch| rule.upstream_index(branch)), [Some(0), None, Some(1)]);
+    }
+
+    #[test]
+    fn a_zero_weight_is_skipped_even_at_the_ends_of_the_largest_split() {
+        let mut weights = [("blue", Branch::WEIGHT_MAX); 16];
+        weights[0].1 = 0;
+        weights[15].1 = 0;
+        let rule = rule(SplitBy::Request, None, &weights);
+        assert_eq!([0, u64::MAX / 2, u64::MAX].map(|point| rule.at(point)), [1, 7, 14]);
     }
 
     #[test]
@@ -229,8 +259,7 @@ mod tests {
 
     #[test]
     fn all_zero_weights_are_rejected() {
-        let branches = ["blue", "green"]
-            .map(|name| Branch { upstream: UpstreamName::parse(name).expect("a name"), weight: 0 });
+        let branches = ["blue", "green"].map(|name| Branch { target: target(name), weight: 0 });
         let split = Split { by: SplitBy::Request, branches: branches.into(), chosen_by: None };
         assert!(SplitRule::compile(&split, SecretKey::new([7; 16])).is_err());
     }

@@ -15,20 +15,26 @@
 //!
 //! So the order of routes in the configuration does not matter, and all nodes choose alike.
 //!
+//! Listeners of the configuration have other rules; see `table/ordered.rs`.
+//!
 //! Paths form a tree of segments; a regular expression is at the node of its literal segments. A search visits every node
 //! that the path reaches: one for each segment, and more only where a template has a capture beside a literal. At a node, the
 //! routes of one host are sorted by the rules above: the first that matches is the best of them, and the search ends there
 //! once the best so far is preferred to the next one. So its cost grows with the path, and with the routes that share a path
 //! and a host, but not with the number of routes.
 
+mod ordered;
+
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
+use config::listener::Listener;
 use config::path::{Path, Segment};
 use config::path_normalization::decoded;
 use config::route::Route;
 use rustc_hash::FxHashMap;
 
+use self::ordered::ListenerTree;
 use super::entry::{Candidate, Entry, HostFit};
 use super::match_input::MatchInput;
 
@@ -39,6 +45,8 @@ pub struct Table<T> {
     pub(crate) entries: Vec<Entry<T>>,
     /// The first is the root, `/`. Nothing depends on the maps' own order.
     nodes: Vec<Node>,
+    /// Each listener of the configuration has a tree of its own in `nodes`.
+    listeners: FxHashMap<Box<str>, ListenerTree>,
 }
 
 /// A prefix of paths.
@@ -85,20 +93,40 @@ pub(crate) struct Search<'t, T> {
 }
 
 impl<T> Table<T> {
+    /// A table without ordered routes.
     pub fn new<'a>(routes: impl IntoIterator<Item = (&'a Route, T)>) -> Self {
+        Self::with_listeners(&[], routes)
+    }
+
+    /// `routes` are in the order of the configuration.
+    pub fn with_listeners<'a>(
+        listeners: &[Listener],
+        routes: impl IntoIterator<Item = (&'a Route, T)>,
+    ) -> Self {
+        let nodes = (0..=listeners.len()).map(|_| Node::default()).collect();
+        let mut table = Self { entries: Vec::new(), nodes, listeners: ListenerTree::by_name(listeners) };
         let mut entries: Vec<_> = routes.into_iter().map(|(route, value)| Entry::new(route, value)).collect();
-        entries.sort_by(|a, b| Candidate::of_any_host(a).compare(&Candidate::of_any_host(b)).0);
-        let mut table = Self { entries, nodes: vec![Node::default()] };
+        for (position, entry) in entries.iter_mut().enumerate() {
+            entry.position = table.is_ordered(entry.matches()).then_some(position);
+        }
+        entries.sort_by(|a, b| {
+            a.position
+                .cmp(&b.position)
+                .then_with(|| Candidate::of_any_host(a).compare(&Candidate::of_any_host(b)).0)
+        });
+        table.entries = entries;
         for index in 0..table.entries.len() {
-            table.insert(index);
+            for root in table.roots_of(table.entries[index].matches()) {
+                table.insert(root, index);
+            }
         }
         table
     }
 
-    fn insert(&mut self, index: usize) {
-        let Self { entries, nodes } = self;
+    fn insert(&mut self, root: usize, index: usize) {
+        let Self { entries, nodes, .. } = self;
         let matches = entries[index].matches();
-        let mut at = 0;
+        let mut at = root;
         let mut has_rest = false;
         for segment in matches.path.segments() {
             let next = match segment {
@@ -164,11 +192,12 @@ impl<T> Table<T> {
     ) -> (Search<'_, T>, usize) {
         let (mut best, mut compared): (Option<Candidate<'_, T>>, usize) = (None, 0);
         let mut lacking = None;
+        let scope = self.scope(request.listener, request.host);
         // Buckets are sorted for all other methods: a route that lists HEAD may come after one that lists
         // GET.
-        let is_head = request.method == "HEAD";
-        self.walk(request.path, &mut |bucket| {
-            for (host, indexes) in bucket.of_host(request.host) {
+        let is_head = request.method == "HEAD" && !scope.is_ordered();
+        self.walk(scope.root, request.path, &mut |bucket| {
+            for (host, indexes) in bucket.of_host(request.host).filter(|(fit, _)| scope.admits(*fit)) {
                 for index in indexes {
                     compared += 1;
                     let next = Candidate::new(&self.entries[*index], host, request.method);
@@ -178,7 +207,7 @@ impl<T> Table<T> {
                         }
                         break;
                     }
-                    if !next.entry.is_match(request) {
+                    if !next.entry.fits_labels(host, request.host) || !next.entry.is_match(request) {
                         continue;
                     }
                     if next.entry.has_claims() && !has_claims(next.entry) {
@@ -202,9 +231,13 @@ impl<T> Table<T> {
         lacking: Option<Candidate<'t, T>>,
         has_claims: &mut impl FnMut(&Entry<T>) -> bool,
     ) -> NoMatch<'t, T> {
+        let scope = self.scope(request.listener, request.host);
+        if scope.is_ordered() {
+            return NoMatch { allowed: Vec::new(), lacking: None };
+        }
         let mut methods = BTreeSet::new();
         let mut with_claims = Vec::new();
-        self.walk(request.path, &mut |bucket| {
+        self.walk(scope.root, request.path, &mut |bucket| {
             for (host, indexes) in bucket.of_host(request.host) {
                 let all =
                     indexes.iter().map(|index| Candidate::new(&self.entries[*index], host, request.method));
@@ -241,12 +274,18 @@ impl<T> Table<T> {
     /// The route that a rejected request was probably meant for: the best one for its host and path, whatever the other
     /// conditions. Routes for its method come first.
     pub fn nearest(&self, method: &str, host: &str, path: &str) -> Option<&T> {
+        self.nearest_on("http", method, host, path)
+    }
+
+    /// Like [`Table::nearest`], for a listener that may belong to the configuration.
+    pub fn nearest_on(&self, listener: &str, method: &str, host: &str, path: &str) -> Option<&T> {
+        let scope = self.scope(listener, host);
         let mut with_method = None;
         let mut without_method = None;
-        self.walk(path, &mut |bucket| {
-            for (fit, indexes) in bucket.of_host(host) {
-                for entry in indexes.iter().map(|index| &self.entries[*index]).filter(|it| it.fits_path(path))
-                {
+        self.walk(scope.root, path, &mut |bucket| {
+            for (fit, indexes) in bucket.of_host(host).filter(|(fit, _)| scope.admits(*fit)) {
+                let entries = indexes.iter().map(|index| &self.entries[*index]);
+                for entry in entries.filter(|it| it.fits_path(path) && it.fits_labels(fit, host)) {
                     let best = if entry.fits_method(method) { &mut with_method } else { &mut without_method };
                     prefer(best, Candidate::new(entry, fit, method));
                 }
@@ -260,7 +299,7 @@ impl<T> Table<T> {
         self.nodes.iter().flat_map(|node| [&node.here, &node.below, &node.beyond])
     }
 
-    /// The buckets whose routes can share a request path with `path`, and have no more segments.
+    /// The buckets of unordered routes that can share a request path with `path`, and have no more segments.
     pub(crate) fn buckets_along(&self, path: &Path) -> Vec<&Bucket> {
         let mut buckets = Vec::new();
         let mut level = vec![&self.nodes[0]];
@@ -281,9 +320,9 @@ impl<T> Table<T> {
     }
 
     /// Calls `visit` with the non-empty buckets that match the path, the longest first.
-    pub(crate) fn walk<'t>(&'t self, path: &str, visit: &mut impl FnMut(&'t Bucket)) {
+    pub(crate) fn walk<'t>(&'t self, root: usize, path: &str, visit: &mut impl FnMut(&'t Bucket)) {
         if let Some(inner) = path.strip_prefix('/') {
-            self.descend(0, (!inner.is_empty()).then_some(inner), visit);
+            self.descend(root, (!inner.is_empty()).then_some(inner), visit);
         }
     }
 

@@ -2,14 +2,14 @@
 //!
 //! A service trusts the headers that any route sets for it with `identity_headers` or
 //! `forward_auth.copy_headers`, whether it is that route's upstream, mirror or forward auth service. Services
-//! are compared by endpoint, because several upstreams may name the same one.
+//! are compared by endpoint or endpoint set, because several upstreams may name the same one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use config::gateway::GatewayConfiguration;
 use config::ids::UpstreamName;
 use config::route::Route;
-use config::upstream::Endpoint;
+use config::upstream::{Endpoint, Upstream};
 
 type Names<'c> = BTreeSet<&'c String>;
 
@@ -30,17 +30,17 @@ impl<'c> TrustedHeaders<'c> {
                 by_upstream.entry(&forward_auth.upstream).or_default().extend(access_headers(route));
             }
         }
-        let mut by_endpoint: BTreeMap<(String, u16), Names<'_>> = BTreeMap::new();
+        let mut by_endpoint: BTreeMap<Service<'_>, Names<'_>> = BTreeMap::new();
         for upstream in &configuration.upstreams {
             let Some(names) = by_upstream.get(&upstream.name).filter(|names| !names.is_empty()) else {
                 continue;
             };
-            for endpoint in &upstream.endpoints {
-                by_endpoint.entry(address(endpoint)).or_default().extend(names);
+            for service in services(upstream) {
+                by_endpoint.entry(service).or_default().extend(names);
             }
         }
         let of_upstreams = configuration.upstreams.iter().map(|upstream| {
-            let names = upstream.endpoints.iter().filter_map(|endpoint| by_endpoint.get(&address(endpoint)));
+            let names = services(upstream).filter_map(|service| by_endpoint.get(&service));
             (&upstream.name, names.flatten().copied().collect())
         });
         Self(of_upstreams.collect())
@@ -61,12 +61,23 @@ fn access_headers(route: &Route) -> impl Iterator<Item = &String> {
     route.access.token().into_iter().flat_map(|access| access.identity_headers.keys())
 }
 
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Service<'c> {
+    Address(String, u16),
+    EndpointSet(&'c str),
+}
+
+fn services(upstream: &Upstream) -> impl Iterator<Item = Service<'_>> {
+    let set = upstream.endpoint_set.iter().map(|name| Service::EndpointSet(name.as_str()));
+    upstream.endpoints.iter().map(address).chain(set)
+}
+
 /// Equal for different spellings of one host. Names are not resolved, except `localhost`.
-fn address(endpoint: &Endpoint) -> (String, u16) {
+fn address(endpoint: &Endpoint) -> Service<'_> {
     let host = match endpoint.host.parse::<std::net::IpAddr>().map(|address| address.to_canonical()) {
         Ok(address) if matches!(address.to_string().as_str(), "127.0.0.1" | "::1") => "localhost".to_owned(),
         Ok(address) => address.to_string(),
         Err(_) => endpoint.host.trim_end_matches('.').to_ascii_lowercase(),
     };
-    (host, endpoint.port)
+    Service::Address(host, endpoint.port)
 }

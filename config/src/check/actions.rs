@@ -24,7 +24,8 @@ pub(super) fn check(
             let branches = path.key("branches");
             for (index, branch) in split.branches.iter().enumerate() {
                 let branch_path = branches.index(index);
-                check_upstream(names, branch.upstream.as_str(), &branch_path.key("upstream"), findings);
+                let Some(upstream) = branch.upstream() else { continue };
+                check_upstream(names, upstream.as_str(), &branch_path.key("upstream"), findings);
             }
             let by = match split.by {
                 SplitBy::Tenant => Some("tenant"),
@@ -74,7 +75,7 @@ pub(super) fn check(
         let name = mirror.upstream.as_str();
         check_upstream(names, name, &path, findings);
         let is_own = route.action.iter().flat_map(Action::upstreams).any(|it| *it == mirror.upstream);
-        if is_own && names.upstreams.contains(name) {
+        if is_own && names.upstreams.contains(name) && !names.is_ordered(route) {
             let found = format!("{}, which already serves the route", quote(name));
             findings.error(&path, found, "another upstream");
         }
@@ -131,6 +132,7 @@ fn check_upstream_only_keys(
     let headers = path.key("headers");
     let given = [
         (path.key("timeout"), "timeout", matches!(route.timeout, Some(Some(_)))),
+        (path.key("total_timeout"), "total_timeout", matches!(route.total_timeout, Some(Some(_)))),
         (path.key("strip_prefix"), "strip_prefix", route.strip_prefix == Some(true)),
         (path.key("rewrite"), "rewrite", matches!(route.rewrite, Some(Some(_)))),
         (path.key("rewrite_cookies"), "rewrite_cookies", matches!(route.rewrite_cookies, Some(Some(_)))),

@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use super::names::Names;
 use crate::action::{Action, Scheme};
 use crate::configuration::PartialConfiguration;
 use crate::findings::{Findings, ValuePath};
@@ -26,8 +27,10 @@ struct Candidate<'a> {
     action: &'a Action,
 }
 
-pub(super) fn check(configuration: &PartialConfiguration, findings: &mut Findings<'_>) {
-    let routes = configuration.routes.iter().enumerate().filter_map(|(index, route)| {
+pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, findings: &mut Findings<'_>) {
+    // Ordered routes share no listener with the others, and their order states what falls through.
+    let routes = configuration.routes.iter().enumerate().filter(|(_, route)| !names.is_ordered(route));
+    let routes = routes.filter_map(|(index, route)| {
         Some(Candidate {
             index,
             name: route.name.as_ref()?.as_str(),

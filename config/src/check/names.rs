@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::configuration::PartialConfiguration;
 use crate::identity::Login;
 use crate::quota::Quota;
+use crate::route::Route;
 use crate::section::Partial;
 
 pub(super) struct Names<'a> {
@@ -15,6 +16,7 @@ pub(super) struct Names<'a> {
     pub quotas: BTreeMap<&'a str, &'a Partial<Quota>>,
     pub plans: BTreeSet<&'a str>,
     pub models: BTreeSet<&'a str>,
+    pub listeners: BTreeSet<&'a str>,
     pub flags: BTreeSet<&'a str>,
 }
 
@@ -31,8 +33,18 @@ impl<'a> Names<'a> {
             quotas: quotas.iter().filter_map(|it| Some((it.name.as_ref()?.as_str(), it))).collect(),
             plans: plans.iter().filter_map(|it| Some(it.name.as_ref()?.as_str())).collect(),
             models: models.iter().filter_map(|it| Some(it.name.as_ref()?.as_str())).collect(),
+            listeners: configuration
+                .listeners
+                .iter()
+                .filter_map(|it| Some(it.name.as_ref()?.as_str()))
+                .collect(),
             flags: flags.iter().filter_map(|it| Some(it.name.as_ref()?.as_str())).collect(),
         }
+    }
+
+    /// Whether the route names a listener of the configuration.
+    pub fn is_ordered(&self, route: &Partial<Route>) -> bool {
+        route.matches.iter().flat_map(|it| &it.listeners).any(|name| self.listeners.contains(name.as_str()))
     }
 }
 

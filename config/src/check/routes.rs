@@ -43,7 +43,16 @@ pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, fin
         check_matched_identity_headers(route, &path, findings);
         if let Some(matches) = &route.matches {
             check_parameters(matches, &path, findings);
-            check_overlap(&mut taken, index, route.priority.unwrap_or_default(), matches, &path, findings);
+            if !names.is_ordered(route) {
+                check_overlap(
+                    &mut taken,
+                    index,
+                    route.priority.unwrap_or_default(),
+                    matches,
+                    &path,
+                    findings,
+                );
+            }
             if route.strip_prefix == Some(true) && !matches!(matches.path, Path::Prefix(_)) {
                 let found = format!("true for the path {}", matches.path);
                 let wanted = "false, or a path that is a prefix";

@@ -48,7 +48,7 @@ impl Part {
         let mut from = 0.0;
         for branch in &split.branches {
             let until = from + f64::from(branch.weight);
-            if branch.upstream.as_str() == upstream {
+            if branch.upstream().is_some_and(|name| name.as_str() == upstream) {
                 return (from < until).then_some(Self(from / sum, until / sum));
             }
             from = until;

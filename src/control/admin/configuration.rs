@@ -2,6 +2,7 @@
 
 mod change;
 mod contracts;
+mod listeners;
 mod plan;
 pub mod source;
 
@@ -20,23 +21,25 @@ use axum::response::{IntoResponse, Response};
 use config::alias::spell_for_protocol;
 use router::content_id::content_id;
 use state::ids::Revision;
-use state::revisions::{StoredRevision, last_tracked};
+use state::revisions::{ChangeKind, StoredRevision, last_tracked};
 use state::view::View;
 
 pub use self::change::Change;
 use self::source::VerifiedSource;
 use super::AdminState;
-use super::access::{Principal, authorization};
+use super::access::{Principal, authorization, controller};
 use super::extract::JsonBody;
 use super::offload::Lane;
 use super::rejection::AdminRejection;
 use crate::monitor::drift::ContentIds;
 use crate::revisions;
 
-/// The largest configuration or tenant import in a request body.
+/// The largest tenant import in a request body.
 pub const BODY_BYTES_MAX: usize = 4 << 20;
+/// The largest configuration in a request body.
+pub const YAML_BYTES_MAX: usize = config::gateway::GatewayConfiguration::JSON_BYTES_MAX;
 /// The largest [`ConfigSource`]. Its contracts are JSON within JSON strings.
-pub const SOURCE_BYTES_MAX: usize = BODY_BYTES_MAX + config::contract::Contract::TOTAL_BYTES_MAX * 3 / 2;
+pub const SOURCE_BYTES_MAX: usize = YAML_BYTES_MAX + config::contract::Contract::TOTAL_BYTES_MAX * 3 / 2;
 
 /// Whether the request body is a [`ConfigSource`], and not YAML.
 pub fn is_parsed(headers: &HeaderMap) -> bool {
@@ -54,8 +57,8 @@ pub async fn get(
     let revision = stored(&view, query.revision)?;
     let number = revision.revision.0;
     let (content_type, body) = if prefers_json(&headers) {
-        // Embeds the stored JSON as it is, because parsing megabytes would stall this thread.
-        ("application/json", format!(r#"{{"revision":{number},"document":{}}}"#, revision.json))
+        let to_json = move || Ok(format!(r#"{{"revision":{number},"document":{}}}"#, revision.json()));
+        ("application/json", admin.offload.run(Lane::Reports, to_json).await?)
     } else {
         let to_yaml = move || {
             let yaml = VerifiedSource::of_revision(&revision)?.into_yaml();
@@ -113,10 +116,20 @@ pub async fn rollout(State(admin): State<Arc<AdminState>>) -> Json<Rollout> {
     // Read first, so that the view is at least as new as its confirmation.
     let quorum = admin.quorum().is_held();
     let view = admin.replica.view();
+    let listeners = view.configuration.as_ref().map_or(0, |active| active.listeners.len());
+    let mut notes = view.history.iter().rev().filter_map(|stored| stored.note.as_ref());
+    let last_change = notes.find(|note| note.lasting != ChangeKind::KeyRefresh);
+    // Once the controller is turned off, `apply --if-changed` must replace its routes, whose endpoints are no longer updated.
+    let is_orphaned = admin.controller.is_none()
+        && listeners > 0
+        && last_change.is_some_and(|note| note.by == controller::NAME);
     Json(Rollout {
         quorum,
         revision: view.revision.0,
-        content_id: applied_content_id(&view),
+        content_id: applied_content_id(&view).filter(|_| !is_orphaned),
+        untracked: last_change.is_some_and(|note| !matches!(note.lasting, ChangeKind::Tracked(_))),
+        listeners,
+        controller: admin.controller.as_ref().map(|access| access.state(admin.world.clock.boot())),
         voters: view
             .members
             .iter()
@@ -175,12 +188,11 @@ pub async fn apply(
     let keeps_keys = is_parsed || principal.team.is_some();
     let view = admin.replica.view();
     let read = move || {
-        // A client that parses the YAML has reported its warnings.
-        let warnings = if is_parsed { Vec::new() } else { yaml_warnings(&body) };
         let mut source = VerifiedSource::from_request(body, is_parsed)?;
         if keeps_keys {
             source.keep_active_keys(&view);
         }
+        let warnings = source.take_warnings();
         Ok((source, warnings))
     };
     let (source, warnings) = admin.offload.run(Lane::Configuration, read).await?;
@@ -190,12 +202,6 @@ pub async fn apply(
         ChangeResponse::Applied(applied) => applied.warnings.extend(warnings),
     }
     Ok(response)
-}
-
-fn yaml_warnings(text: &str) -> Vec<String> {
-    let Ok(checked) = config::gateway::parse(text) else { return Vec::new() };
-    let warnings = router::lint::warnings(&checked.value.routes).into_iter().chain(checked.warnings);
-    warnings.take(config::diagnostic::DIAGNOSTICS_MAX).map(|warning| warning.summary()).collect()
 }
 
 pub async fn roll_back(

@@ -45,5 +45,6 @@ fn nearest_route(gateway: &Gateway, exchange: &Exchange) -> Option<Arc<RouteRule
     let host = host::normalize(authority.host())?;
     let normalized = path_normalization::read(uri.path()).ok().flatten();
     let path = normalized.as_ref().map_or(uri.path(), |path| path.normalized.as_str());
-    gateway.services.routes.nearest(exchange.cohort.as_ref(), exchange.method.as_str(), &host, path)
+    let listener = exchange.arrival.caller.listener();
+    gateway.services.routes.nearest(exchange.cohort.as_ref(), listener, exchange.method.as_str(), &host, path)
 }

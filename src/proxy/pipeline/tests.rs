@@ -200,7 +200,14 @@ impl AccountLedger for NoLedger {
 struct OneRoute(Arc<RouteRule>);
 
 impl FindRoute for OneRoute {
-    fn nearest(&self, _: Option<&router::Cohort>, _: &str, host: &str, path: &str) -> Option<Arc<RouteRule>> {
+    fn nearest(
+        &self,
+        _: Option<&router::Cohort>,
+        _: &str,
+        _: &str,
+        host: &str,
+        path: &str,
+    ) -> Option<Arc<RouteRule>> {
         (host == "api.test" && path.starts_with("/v1")).then(|| self.0.clone())
     }
 
@@ -356,7 +363,7 @@ impl Client {
         let slot = ConnectionLimit::new(1).admit().await;
         let peer = ([192, 0, 2, 9], 4000).into();
         let (node, _) = Actor::spawn(None, Node, ()).await.expect("the node starts");
-        let handlers = Handlers::new(gateway.clone(), node.get_cell(), tokio::sync::watch::Sender::new(0));
+        let handlers = Handlers::new(gateway.clone(), node.get_cell(), tokio::sync::watch::Sender::new(0), 1);
         handlers.accept(Accepted { stream: Box::new(theirs), peer, entrance }, slot).await;
         Self { stream, handlers, net, telemetry, gateway }
     }

@@ -44,7 +44,7 @@ pub struct Outgoing {
     pub(super) body: ClientBody,
     /// `None`: they are in `request`, or it gets none.
     pub(super) proxy_headers: Option<ProxyHeaders>,
-    /// From the route's `timeout` or a shorter `grpc-timeout`: the instant, and its distance from the arrival.
+    /// From the route's timeouts or a shorter `grpc-timeout`: the instant, and its distance from the arrival.
     pub(super) deadline: Option<(Instant, Duration)>,
     pub(super) arrival: Arrival,
     /// The scheme of the client's request, as in `X-Forwarded-Proto`.
@@ -96,7 +96,8 @@ impl Outgoing {
         let variables = admitted.received().variables().cloned();
         let (mut parts, mut body, arrival, spent) = admitted.into_parts();
         let takes_trailers = present.has(HeaderSet::HOP_BY_HOP) && head::accepts_trailers(&parts.headers);
-        let route_timeout = rule.route.timeout.unwrap_or(upstream.response_timeout);
+        let head_timeout = rule.route.timeout.into_iter().chain(rule.route.total_timeout).min();
+        let route_timeout = head_timeout.unwrap_or(upstream.response_timeout);
         let grpc_timeout = if present.has(HeaderSet::GRPC) { grpc::timeout(&parts.headers) } else { None };
         let grpc_timeout = grpc_timeout.filter(|timeout| *timeout < route_timeout);
         let nonce = || {
@@ -160,7 +161,7 @@ impl Outgoing {
         // Time in a budget's queue must not shorten the time of the model, because a timeout loses the reservation.
         let is_llm = rule.route.meter.as_ref().is_some_and(|meter| meter.is_llm());
         let start = if is_llm { Instant::now() } else { arrival.at };
-        let deadline = grpc_timeout.or(rule.route.timeout).map(|timeout| (start + timeout, timeout));
+        let deadline = grpc_timeout.or(head_timeout).map(|timeout| (start + timeout, timeout));
         if body.size_hint().exact().is_some() {
             if present.has(HeaderSet::FRAMING) {
                 // A body of known length has no trailers.

@@ -24,6 +24,8 @@ pub struct UpstreamBody {
     idle_timeout: Duration,
     /// Set while the reader waits for data, so that a slow client does not count against the upstream.
     idle_at: Option<Instant>,
+    /// From the route's `total_timeout`.
+    deadline: Option<Instant>,
     /// `None`: the body has ended.
     lease: Option<(Box<PooledConnection>, RequestEnd)>,
     /// Set if the response is being stored for `stale_if_error`.
@@ -58,6 +60,7 @@ impl UpstreamBody {
         let mut body = Self {
             idle_timeout,
             idle_at: None,
+            deadline: None,
             error: None,
             lease: Some((lease, request_end)),
             cache_writer: None,
@@ -67,6 +70,11 @@ impl UpstreamBody {
             body.release();
         }
         body
+    }
+
+    /// Aborts the body if it has not ended by then.
+    pub(super) fn set_deadline(&mut self, deadline: Instant) {
+        self.deadline = Some(deadline);
     }
 
     /// Stores the body in the stale-if-error cache if it completes.
@@ -147,16 +155,24 @@ impl Body for UpstreamBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let Self { lease: Some((lease, _)), idle_at, idle_timeout, .. } = &mut *self else {
+        let Self { lease: Some((lease, _)), idle_at, idle_timeout, deadline, .. } = &mut *self else {
             return Poll::Ready(self.error.map(Err));
         };
+        let deadline = *deadline;
+        let is_overdue = || deadline.is_some_and(|at| at <= Instant::now());
+        if is_overdue() {
+            // One route's short timeout must not eject an endpoint that other routes use.
+            self.lease = None;
+            return self.fail(BodyError::TimedOut, cx);
+        }
         let Poll::Ready(next) = Pin::new(&mut **lease).poll_frame(cx) else {
-            let expiry = lease.poll_until(*idle_at.get_or_insert_with(|| Instant::now() + *idle_timeout), cx);
+            let idle_at = *idle_at.get_or_insert_with(|| Instant::now() + *idle_timeout);
+            let expiry = lease.poll_until(deadline.map_or(idle_at, |at| at.min(idle_at)), cx);
             if self.is_upload_timed_out(cx) {
                 return self.fail(BodyError::Broken, cx);
             }
             ready!(expiry);
-            if matches!(self.kind, BodyKind::Stream) {
+            if matches!(self.kind, BodyKind::Stream) || is_overdue() {
                 // A healthy endpoint may have nothing to send.
                 self.lease = None;
             }

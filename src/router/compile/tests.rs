@@ -2,7 +2,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use config::access::TokenAccess;
-use config::action::{Branch, Partition, PartitionBy, Respond, Split};
+use config::action::{Branch, BranchTarget, Partition, PartitionBy, Respond, Split};
 use config::cost::Cost;
 use config::identity::{Algorithm, Key, KeyMaterial};
 use config::ids::{IssuerName, RouteName};
@@ -240,15 +240,19 @@ fn unusable_keys_are_retried_for_the_same_revision() {
 
 #[test]
 fn a_split_by_tenant_requires_a_tenant_claim() {
-    let branch = |name: &str| Branch { upstream: UpstreamName::parse(name).expect("a name"), weight: 1 };
+    let branch = |name: &str| Branch {
+        target: BranchTarget::Upstream(UpstreamName::parse(name).expect("a name")),
+        weight: 1,
+    };
     let split = |by, other: &str| {
         Action::Split(Split { by, branches: vec![branch("echo"), branch(other)], chosen_by: None })
     };
     // given a route without quotas that is split by tenant
     let mut split_by_tenant = document();
-    split_by_tenant
-        .upstreams
-        .push(Upstream { name: branch("other").upstream, ..document().upstreams[0].clone() });
+    split_by_tenant.upstreams.push(Upstream {
+        name: UpstreamName::parse("other").expect("a name"),
+        ..document().upstreams[0].clone()
+    });
     let route = &mut split_by_tenant.routes[0];
     (route.charges, route.action) = (vec![], split(SplitBy::Tenant, "other"));
     // when it is compiled, then it has both upstreams, and requires a tenant in the token

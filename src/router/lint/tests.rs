@@ -16,7 +16,7 @@ fn routes(lines: &[&str]) -> Vec<Route> {
 /// Asserts that there is one warning, about the first route, and returns its help.
 #[track_caller]
 fn assert_warns(lines: &[&str], parts: &[&str]) -> String {
-    let found = warnings(&routes(lines));
+    let found = warnings(&[], &routes(lines));
     let [warning] = found.as_slice() else { panic!("{lines:?}: {found:#?}") };
     assert_eq!(warning.path, "routes[0].match", "{lines:?}");
     assert!(parts.iter().all(|part| warning.found.contains(part)), "no {parts:?} in {warning}");
@@ -31,7 +31,7 @@ fn assert_priorities_help(lines: &[&str], help: &str) {
         let (index, rest) = advice.split_once("\" `priority: ").expect(help);
         let mut routes = routes(lines);
         routes[index.parse::<usize>().expect(help)].priority = rest[..1].parse().expect(help);
-        assert_eq!(warnings(&routes), [], "{lines:?} after {advice}");
+        assert_eq!(warnings(&[], &routes), [], "{lines:?} after {advice}");
     }
 }
 
@@ -98,7 +98,7 @@ fn a_regex_that_misses_the_paths_below_it_is_reported() {
         let help = assert_warns(&[&line(""), "/"], &["whole path", "/a/x`"]);
         for end in [suffix, "$"] {
             assert!(help.contains(&format!("`{end}`")), "{help}");
-            assert_eq!(warnings(&routes(&[&line(end), "/"])), []);
+            assert_eq!(warnings(&[], &routes(&[&line(end), "/"])), []);
         }
     }
 }
@@ -128,7 +128,7 @@ fn a_detour_to_a_protected_path_is_reported_until_it_is_closed() {
         ),
     ] {
         assert_warns(&[protected, open], &[example, "requires no credential"]);
-        assert_eq!(warnings(&routes(&[protected, open, fix])), []);
+        assert_eq!(warnings(&[], &routes(&[protected, open, fix])), []);
     }
 }
 
@@ -137,10 +137,10 @@ fn a_detour_from_another_listener_is_reported() {
     let internal = "/admin, listeners: [internal]";
     for open in ["/v1; strip_prefix: true", "/v1, listeners: [https]; strip_prefix: true"] {
         assert_warns(&[internal, open], &["/v1/admin`", "serves other listeners"]);
-        assert_eq!(warnings(&routes(&[internal, open, "/v1/admin; BLOCK"])), []);
+        assert_eq!(warnings(&[], &routes(&[internal, open, "/v1/admin; BLOCK"])), []);
     }
     for other in ["/v1; KEY, strip_prefix: true", "/v1, listeners: [internal]; strip_prefix: true"] {
-        assert_eq!(warnings(&routes(&[internal, other])), []);
+        assert_eq!(warnings(&[], &routes(&[internal, other])), []);
     }
 }
 
@@ -173,7 +173,7 @@ fn exceptions_and_partial_overlaps_are_not_reported() {
         &["/, scheme: http; priority: 1, redirect: {status: 308, scheme: https}", "/a; KEY"],
         &["/; redirect: {status: 302, path: /app}", "/app"],
     ] {
-        assert_eq!(warnings(&routes(lines)), [], "{lines:?}");
+        assert_eq!(warnings(&[], &routes(lines)), [], "{lines:?}");
     }
 }
 
@@ -192,12 +192,12 @@ fn ten_thousand_routes_take_a_few_steps_each() {
     let mut all: Vec<Route> = (0..10_000).map(route).collect();
     // when the last host gets a dead route, then it is found within 50 steps per route
     all[9_999].priority = -1;
-    let found = Analysis::new(&all, 50 * all.len()).run();
+    let found = Analysis::new(&[], &all, 50 * all.len()).run();
     assert_eq!(found.iter().map(|it| it.path.as_str()).collect::<Vec<_>>(), ["routes[9999].match"]);
 }
 
 #[test]
 fn an_incomplete_analysis_is_reported() {
-    let found = Analysis::new(&routes(&["/a", "/b"]), 1).run();
+    let found = Analysis::new(&[], &routes(&["/a", "/b"]), 1).run();
     assert!(matches!(found.as_slice(), [only] if only.found.contains("only some were checked")), "{found:?}");
 }

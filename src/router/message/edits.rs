@@ -104,13 +104,17 @@ impl HeaderEdits {
     /// # Errors
     /// A name or value is invalid, or the header may not be modified.
     pub fn compile(edits: &Edits) -> Result<Self, HeaderError> {
+        Self::compile_with(edits, Edits::may_set)
+    }
+
+    fn compile_with(edits: &Edits, may_set: fn(&str) -> bool) -> Result<Self, HeaderError> {
         let name = |text: &String, is_allowed: fn(&str) -> bool| {
             // Parsing converts to lower case, however the configuration spells the name.
             let name = Some(parse_name(text)?).filter(|name| is_allowed(name.as_str()));
             name.ok_or_else(|| HeaderError::Protected { name: text.clone() })
         };
         let pair = |(text, value): (&String, &EditValue)| {
-            let name = name(text, Edits::may_set)?;
+            let name = name(text, may_set)?;
             Ok((
                 name,
                 ValueRule::compile(value).ok_or_else(|| HeaderError::InvalidValue { name: text.clone() })?,
@@ -136,7 +140,8 @@ impl HeaderEdits {
     /// # Errors
     /// See [`HeaderEdits::compile`].
     pub fn of_request(edits: &Edits) -> Result<Self, HeaderError> {
-        let compiled = Self::compile(edits)?;
+        // Validation decides which routes may set `authorization`.
+        let compiled = Self::compile_with(edits, Edits::may_remove)?;
         let names = compiled.remove.iter().chain(compiled.set.iter().map(|(name, _)| name));
         let others = names.filter_map(|name| lookalike_of(name.as_str())?.parse::<HeaderName>().ok());
         let remove = others.chain(compiled.remove.iter().cloned()).collect();

@@ -145,6 +145,11 @@ problem_types! {
         cause: "`Expect` has a value other than `100-continue`.",
         remedy: "Remove the header.",
     }
+    MisdirectedRequest("misdirected-request", MISDIRECTED_REQUEST, Unavailable) {
+        title: "Misdirected request",
+        cause: "The host has other certificates than the TLS server name, or the listener was removed.",
+        remedy: "Retry on a new connection.",
+    }
     NoRoute("no-route", NOT_FOUND, Unimplemented) {
         title: "No matching route",
         cause: "No route matches the request.",
@@ -164,6 +169,11 @@ problem_types! {
         title: "No upstream for this partition",
         cause: "The route is partitioned, and none of its upstreams serves the request's partition key.",
         remedy: "Check the key in the request, or give the route's `partition` a `default` upstream.",
+    }
+    NoBackend("no-backend", INTERNAL_SERVER_ERROR, Unavailable) {
+        title: "No valid backend",
+        cause: "The route responds to some or all requests with `status: 500`.",
+        remedy: "On Kubernetes, read the route's `ResolvedRefs` condition.",
     }
     AddressDenied("address-denied", FORBIDDEN, PermissionDenied) {
         title: "Client address not allowed",
@@ -359,6 +369,11 @@ problem_types! {
             sent.",
         remedy: "Wait for records to expire, run `quorumgate idempotency purge`, or shorten the route's \
             `keep_for`.",
+    }
+    NoEndpoints("no-endpoints", SERVICE_UNAVAILABLE, Unavailable) {
+        title: "The upstream service has no endpoints",
+        cause: "The upstream's endpoint set is empty or does not exist.",
+        remedy: "Check `quorumgate endpoint-set list`, and that the Service has ready pods.",
     }
     UpstreamUnreachable("upstream-unreachable", BAD_GATEWAY, Unavailable) {
         title: "The upstream service is unreachable",

@@ -705,6 +705,7 @@ fn all_routes() -> impl Strategy<Value = Vec<SizedRoute>> {
             let sources: Vec<&str> = sources;
             let sources = sources.iter().map(|net| net.parse().expect("a network")).collect();
             let matches = Match {
+                single_label_wildcards: false,
                 path,
                 methods: owned(methods),
                 hosts: owned(hosts),

@@ -106,3 +106,24 @@ async fn a_quiet_stream_does_not_count_against_its_endpoint() {
         assert_eq!(endpoints.addresses()[0].report(BootNs(0)).failures, failures);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_total_timeout_covers_head_and_body_and_blames_no_endpoint() {
+    let cases: [(Script, &str); 2] = [
+        (|_, _| UpstreamAction::RespondAfter(Duration::from_secs(9), OK), "HTTP/1.1 504"),
+        (|_, _| UpstreamAction::RespondAfter(Duration::from_secs(2), CHUNKED), "HTTP/1.1 200"),
+    ];
+    for (script, status) in cases {
+        let rule = public_route("match: {path: /v1}, upstream: blue, total_timeout: 3s");
+        let upstream = Arc::clone(&rule.upstreams[0]);
+        let mut client = Client::connect_to(script, rule).await;
+        let begin = Instant::now();
+        client.send(GET).await;
+        let head = read_head(&mut client.stream).await.expect("a response");
+        assert!(head.starts_with(status), "{head}");
+        assert!(status.ends_with("504") || client.is_closed().await);
+        assert_eq!(begin.elapsed().as_secs(), 3, "{status}");
+        let endpoints = client.gateway.pool.endpoints(&upstream, crate::upstream::pool::Traffic::Requests);
+        assert_eq!(endpoints.addresses()[0].report(BootNs(0)).failures, 0);
+    }
+}

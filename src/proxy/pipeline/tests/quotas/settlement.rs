@@ -56,6 +56,11 @@ async fn a_request_that_reaches_no_upstream_is_not_billed() {
     assert_eq!(unreachable.outcome(GET).await, "502 upstream-unreachable");
     assert_eq!(unreachable.booked().await, [0, 0, 0]);
 
+    let split = "split: {by: request, branches: [{upstream: blue, weight: 0}, {status: 500, weight: 1}]}";
+    let invalid = Fixture::public(MONTHLY, &format!("{split}, refund_on: [], {FIXED}"), script).await;
+    assert_eq!(invalid.outcome(GET).await, "500 no-backend");
+    assert_eq!(invalid.booked().await, [0, 0, 0]);
+
     let replayed =
         Fixture::public(MONTHLY, &format!("upstream: blue, idempotency_keys: {{}}, {FIXED}"), script).await;
     for _ in 0..3 {
