@@ -3,6 +3,7 @@
 
 mod audit;
 mod billing;
+mod controller;
 mod stored_yaml;
 mod teams;
 

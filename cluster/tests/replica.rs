@@ -90,6 +90,7 @@ fn file(n: &str, port: u16, data: &Path, peers: BTreeMap<NodeName, String>) -> N
         quota_service: None,
         admin: local(0),
         admin_https: None,
+        admin_controller: None,
         health: None,
         limits: Limits::default(),
         access_log: None,

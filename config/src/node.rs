@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-pub use self::admin::HealthFile;
 use self::admin::{AdminFile, AdminHttps};
+pub use self::admin::{ControllerFile, HealthFile};
 pub use self::environment::Environment;
 pub use self::limits::{Http2Limits, Limits};
 pub use self::listeners::{CertificateFiles, ClientCertificate, HttpFile, HttpsFile, TlsVersion};
@@ -90,6 +90,8 @@ pub struct NodeFile {
     pub admin: SocketAddr,
     /// The remote admin API listener.
     pub admin_https: Option<HttpsFile>,
+    /// The admin API listener for the Kubernetes controller.
+    pub admin_controller: Option<ControllerFile>,
     /// The health check listener.
     pub health: Option<HealthFile>,
     pub limits: Limits,
@@ -192,6 +194,7 @@ impl NodeSections {
             quota_service,
             admin: admin.listen,
             admin_https: admin.https.map(AdminHttps::into_file),
+            admin_controller: admin.controller,
             health,
             limits,
             log,

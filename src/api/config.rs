@@ -153,6 +153,20 @@ pub struct Rollout {
     pub content_id: Option<String>,
     /// The names of the voters.
     pub voters: Vec<String>,
+    /// Whether the last change had no `content_id`.
+    pub untracked: bool,
+    /// The number of `listeners` in the active revision.
+    pub listeners: usize,
+    /// Null unless this node has `admin.controller`.
+    pub controller: Option<ControllerState>,
+}
+
+/// Whether the Kubernetes controller has called a node in the last 90 s.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum ControllerState {
+    Disconnected,
+    Connected,
 }
 
 /// The files that `apply --watch --report-drift` has last read.

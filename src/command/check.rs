@@ -124,7 +124,12 @@ fn validate_node(folder: &Path, name: &str, text: &str) -> Validation {
     }
     let mut warnings = render(name, text, &checked.warnings);
     let quota_service = node.quota_service.as_ref().and_then(|service| service.https());
-    for (path, https) in [("admin.https", &node.admin_https), ("quota_service.tls", &quota_service)] {
+    let controller = node.admin_controller.as_ref().map(|controller| controller.https());
+    for (path, https) in [
+        ("admin.https", &node.admin_https),
+        ("admin.controller", &controller),
+        ("quota_service.tls", &quota_service),
+    ] {
         if let Some(Err(error)) = https.as_ref().map(|https| CertificateStore::read(&world, https)) {
             warnings += &render_at(name, text, Severity::Warning, path, &error.to_string());
         }

@@ -14,6 +14,7 @@ mod console;
 mod contracts;
 mod cookie_key;
 mod drain;
+mod endpoint_sets;
 mod events;
 mod extract;
 mod health;
@@ -55,8 +56,9 @@ use world::World;
 use crate::monitor::Monitor;
 use crate::monitor::health::Probe;
 use crate::provider::Providers;
+pub use access::controller::ControllerAccess;
 pub use offload::Offload;
-pub use server::{serve, serve_health, serve_remote};
+pub use server::{serve, serve_controller, serve_health, serve_remote};
 
 /// The state shared by all handlers of the admin API.
 pub struct AdminState {
@@ -84,6 +86,8 @@ pub struct AdminState {
     pub folder: std::path::PathBuf,
     /// The names of this node's client listeners.
     pub listeners: Vec<String>,
+    /// Set if the Kubernetes controller is the only writer of the configuration.
+    pub controller: Option<ControllerAccess>,
     pub world: World,
 }
 

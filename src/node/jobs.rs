@@ -11,6 +11,7 @@ use router::message::caller::Proxies;
 use tokio::sync::{mpsc, watch};
 
 use super::background_job::{critical_job, job};
+use super::listener_manager::ListenerManager;
 use super::services::Services;
 use super::sockets::{AdminSockets, Certificates};
 use super::supervisor::Child;
@@ -37,6 +38,10 @@ pub fn actors(services: &Services) -> Vec<Child> {
     ]
 }
 
+pub fn listener_manager(manager: Arc<ListenerManager>) -> Child {
+    job("listener-manager", manager, |manager| Box::pin(manager.run()))
+}
+
 /// The admin API and the health endpoint. Each owns its socket, so none can be restarted.
 pub fn admin_listeners(
     services: &Services,
@@ -44,8 +49,15 @@ pub fn admin_listeners(
     certificates: &Certificates,
 ) -> Vec<Child> {
     let Services { admin: state, file, descriptors, .. } = services;
+    // The controller's listener shares the budget of the loopback listener.
+    let connections_max = descriptors.admin / if sockets.controller.is_some() { 2 } else { 1 };
     let mut jobs =
-        vec![critical_job("admin-api", admin::serve(state.clone(), sockets.local, descriptors.admin))];
+        vec![critical_job("admin-api", admin::serve(state.clone(), sockets.local, connections_max))];
+    if let Some((socket, files)) = sockets.controller.zip(certificates.controller.as_ref()) {
+        let tls = files.acceptor(file.limits.tls_handshakes_max, file.limits.tls_handshake_timeout);
+        let serve = admin::serve_controller(state.clone(), socket, tls, connections_max);
+        jobs.push(critical_job("admin-api-controller", serve));
+    }
     if let Some((socket, files)) = sockets.https.zip(certificates.admin.as_ref()) {
         let tls = files.acceptor(file.limits.tls_handshakes_max, file.limits.tls_handshake_timeout);
         jobs.push(critical_job(
@@ -87,6 +99,7 @@ pub fn certificate_reload(
     let built_in = [
         ("https-certificates", certificates.clients),
         ("admin-certificates", certificates.admin),
+        ("controller-certificates", certificates.controller),
         ("quota-service-certificates", certificates.quota_service),
     ];
     for (name, files) in built_in.into_iter().chain(named) {
@@ -110,6 +123,9 @@ pub fn monitoring(services: &Services, receivers: Receivers, looks: mpsc::Receiv
         }),
         job("traffic-minutes", services.clone(), |services| {
             Box::pin(services.telemetry.snapshot_slos_periodically(&services.world))
+        }),
+        job("removed-routes", services.clone(), |services| {
+            Box::pin(services.telemetry.forget_removed_routes_periodically(&services.routes, &services.world))
         }),
         job("machine-samples", monitor.clone(), |monitor| monitor.clone().sample_machine_periodically()),
         job("peer-queries", (monitor.clone(), looks), |(monitor, looks)| monitor.serve_peers(looks)),

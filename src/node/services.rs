@@ -20,9 +20,10 @@ use router::Routes;
 use router::freshness::Freshness;
 use router::jwks_refresh::JwksRefresh;
 use state::lease::Push;
+use state::view::Serving;
 use telemetry::Telemetry;
 use telemetry::traces::Tracer;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use world::World;
 
 use super::descriptors::DescriptorBudget;
@@ -41,6 +42,8 @@ pub struct Services {
     pub connections: ConnectionLimit,
     pub replica: Replica,
     pub routes: Routes,
+    /// The revision that `routes` has activated. The listener manager reports it to the replica.
+    pub activated: watch::Sender<Serving>,
     pub freshness: Arc<Freshness>,
     pub quota_manager: QuotaManager,
     pub accounts: AccountManager,
@@ -68,7 +71,8 @@ impl Services {
         tls_listeners: Vec<monitor::TlsListener>,
     ) -> Self {
         let world = descriptors.for_services(&worker_world);
-        let routes = routes(&world, &file, &replica);
+        let activated = watch::Sender::default();
+        let routes = routes(&world, &file, &replica, activated.clone());
         let providers = Providers::new(world.clone(), file.folder.clone(), replica.clone());
         let quota_manager = quota_manager(&world, &file, &replica, pushes);
         let accounts = AccountManager::new(&world, Arc::new(ReplicatedLedger(replica.clone())), &file.limits);
@@ -82,7 +86,9 @@ impl Services {
             providers.clone(),
             file.cluster.advertise.as_str().into(),
         );
-        let endpoints = AllEndpoints::in_zone(file.zone.as_deref()).following(Arc::new(routes.clone()));
+        let endpoints = AllEndpoints::in_zone(file.zone.as_deref())
+            .following(Arc::new(routes.clone()))
+            .with_sets(replica.views());
         let stale_cache = StaleCache::new(file.limits.last_good_bytes_max);
         let capacity = SharedCapacity::default();
         let sources = monitor::Sources {
@@ -127,6 +133,7 @@ impl Services {
             descriptors,
             replica,
             routes,
+            activated,
             freshness,
             quota_manager,
             accounts,
@@ -154,6 +161,10 @@ fn admin_state(file: &NodeFile, node: &monitor::Sources, providers: &Providers) 
         serves_https: file.https.is_some(),
         folder: file.folder.clone(),
         listeners: file.listener_names().map(str::to_owned).collect(),
+        controller: file
+            .admin_controller
+            .as_ref()
+            .map(|it| admin::ControllerAccess::new(it.token_file.clone())),
         world: node.world.clone(),
     })
 }
@@ -173,9 +184,8 @@ fn quota_manager(
     )
 }
 
-fn routes(world: &World, file: &NodeFile, replica: &Replica) -> Routes {
-    let reporter = replica.clone();
-    let report_serving = Box::new(move |serving| reporter.set_serving(serving));
+fn routes(world: &World, file: &NodeFile, replica: &Replica, activated: watch::Sender<Serving>) -> Routes {
+    let report_serving = Box::new(move |serving| drop(activated.send_replace(serving)));
     Routes::new(world.clone(), file.folder.clone(), replica.views(), report_serving)
 }
 

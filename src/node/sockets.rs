@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use config::ids::ListenerName;
-use config::node::{HttpsFile, NodeFile, QuotaServiceFile};
+use config::node::{ControllerFile, HttpsFile, NodeFile, QuotaServiceFile};
 use world::fatal::Fatal;
 use world::{Listener, Reserved, Share, World};
 
@@ -23,6 +23,7 @@ use router::message::caller::Proxies;
 pub struct AdminSockets {
     pub local: Box<dyn Listener>,
     pub https: Option<Box<dyn Listener>>,
+    pub controller: Option<Box<dyn Listener>>,
     pub health: Option<Box<dyn Listener>>,
 }
 
@@ -35,6 +36,11 @@ impl AdminSockets {
         let https = file.admin_https.as_ref();
         Ok(Self {
             local: bind("admin.listen", file.admin, Share::Private)?,
+            controller: file
+                .admin_controller
+                .as_ref()
+                .map(|it| bind("admin.controller.listen", it.listen, Share::Exclusive))
+                .transpose()?,
             health: health
                 .map(|health| bind("health.listen", health.listen, Share::Exclusive))
                 .transpose()?,
@@ -51,6 +57,7 @@ pub struct Certificates {
     /// For the named listeners that have their own `client_ca`. The others use `clients`.
     pub mutual_tls: BTreeMap<ListenerName, CertificateStore>,
     pub admin: Option<CertificateStore>,
+    pub controller: Option<CertificateStore>,
     pub quota_service: Option<CertificateStore>,
     pub service_tokens: Arc<ServiceTokens>,
 }
@@ -73,6 +80,10 @@ impl Certificates {
             clients,
             mutual_tls,
             admin: read("admin.https", file.admin_https.as_ref())?,
+            controller: read(
+                "admin.controller",
+                file.admin_controller.as_ref().map(ControllerFile::https).as_ref(),
+            )?,
             quota_service: read("quota_service.tls", service.as_ref())?,
             service_tokens: tokens
                 .map_err(|error| Fatal::Setup(format!("quota_service.tokens: {error}")))?
@@ -146,6 +157,11 @@ impl ClientPorts {
             ports.push(Port { setting, reserved, entrance });
         }
         Ok(Self(ports))
+    }
+
+    /// The key in the node configuration of each port.
+    pub fn settings_by_port(&self) -> BTreeMap<u16, String> {
+        self.0.iter().map(|port| (port.reserved.address.port(), port.setting.clone())).collect()
     }
 
     /// Opens one socket per worker and port.

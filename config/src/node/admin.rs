@@ -16,6 +16,30 @@ section! {
         listen: SocketAddr = text(parse_loopback).or("127.0.0.1:9101"),
         /// A TLS listener for remote operators, who authenticate with a token or a client certificate.
         https: Option<AdminHttps> = section().optional("none"),
+        /// A TLS listener for the Kubernetes controller, which becomes the only writer of the configuration.
+        controller: Option<ControllerFile> = section().optional("none"),
+    }
+}
+
+section! {
+    /// The admin API listener for the Kubernetes controller.
+    pub struct ControllerFile {
+        /// The listen address.
+        listen: SocketAddr = text(parse_socket).required(),
+        /// PEM file of the server certificate.
+        certificate: PathBuf = FilePath.required(),
+        /// PEM file of its private key.
+        key: PathBuf = FilePath.required(),
+        /// The controller's bearer token, of at least 32 bytes. The file may appear or change at any time.
+        token_file: PathBuf = FilePath.required(),
+    }
+}
+
+impl ControllerFile {
+    /// The TLS settings of the listener.
+    pub fn https(&self) -> HttpsFile {
+        let Self { listen, certificate, key, .. } = self.clone();
+        AdminHttps { listen, certificate, key, client_ca: None }.into_file()
     }
 }
 

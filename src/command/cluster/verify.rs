@@ -2,6 +2,7 @@
 //!
 //! It reads the health listener, so a Helm hook or a CI job needs no credentials.
 
+mod controller;
 mod node_file;
 
 use std::collections::BTreeSet;
@@ -15,6 +16,7 @@ use futures_util::future::join_all;
 use router::content_id::content_id;
 use serde::Serialize;
 
+use self::controller::ControllerCheck;
 use crate::command::error::CommandError;
 use crate::command::input::{Input, OverlayArgs};
 use crate::command::print::{self, Format};
@@ -35,8 +37,11 @@ pub struct Verify {
     /// Fail unless `apply --if-changed` has last applied this gateway configuration.
     #[arg(long, value_name = "FILE", group = "check")]
     applied: Option<PathBuf>,
+    /// Fail if turning the Kubernetes controller on or off would remove routes, or unless it is connected.
+    #[arg(long, value_name = "CHECK", group = "check")]
+    controller: Option<ControllerCheck>,
     /// Instead of querying a cluster, fail if this node configuration is invalid. Unlike `check`, this needs no certificates.
-    #[arg(long, value_name = "FILE", group = "check", conflicts_with_all = ["health", "voters", "applied", "overlays"])]
+    #[arg(long, value_name = "FILE", group = "check", conflicts_with_all = ["health", "voters", "applied", "controller", "overlays"])]
     node_file: Option<PathBuf>,
     /// A variable of --node-file that the deployment may create later. While it is unset, it is no error. Repeatable.
     #[arg(long = "optional-variable", value_name = "NAME", requires = "node_file")]
@@ -71,7 +76,11 @@ impl Verify {
         let content_id = source.map(|source| content_id(&source.document));
         let deadline = Instant::now() + self.wait;
         loop {
-            let verdict = evaluate(newest_rollout(&health).await, &self.voters, content_id.as_deref());
+            let rollout = newest_rollout(&health).await;
+            let verdict = match self.controller.map(|check| check.evaluate(rollout.as_ref())) {
+                Some(Err(error)) => Verdict { passed: false, message: error.to_string() },
+                _ => evaluate(rollout, &self.voters, content_id.as_deref()),
+            };
             if verdict.passed || Instant::now() >= deadline {
                 return verdict.print(format);
             }
@@ -85,7 +94,9 @@ async fn newest_rollout(health: &str) -> Option<Rollout> {
     let call = ROLLOUT.call();
     let addresses = tokio::net::lookup_host(health).await.ok()?;
     let replies = join_all(addresses.map(|address| client::send(address, &call, RESPONSE_TIMEOUT))).await;
-    let rollouts = replies.into_iter().flatten().map(|reply| reply.value);
+    // The controller calls only one voter.
+    let controller = replies.iter().flatten().filter_map(|reply| reply.value.controller).max();
+    let rollouts = replies.into_iter().flatten().map(|reply| Rollout { controller, ..reply.value });
     rollouts
         .filter(|rollout| !rollout.voters.is_empty())
         .max_by_key(|rollout| (rollout.quorum, rollout.revision))
@@ -110,6 +121,9 @@ fn evaluate(rollout: Option<Rollout>, voters: &[NodeName], content_id: Option<&s
     }
     if content_id.is_some() && rollout.content_id.as_deref() != content_id {
         let message = match rollout.quorum {
+            true if rollout.controller.is_some() => {
+                "The configuration has not been applied. The controller's log has the reason."
+            }
             true => {
                 "The configuration has not been applied. The output of `quorumgate apply --if-changed` has the reason."
             }
@@ -132,6 +146,7 @@ mod tests {
             revision: 2,
             content_id: Some("1".to_owned()),
             voters: vec!["a".to_owned(), "b".to_owned()],
+            ..Rollout::default()
         };
         let names = ["a", "b", "c"].map(|name| NodeName::parse(name).expect("a name"));
         assert!(evaluate(Some(rollout.clone()), &names, Some("1")).passed);

@@ -7,6 +7,7 @@
 mod audit;
 pub mod authentication;
 pub mod authorization;
+pub mod controller;
 pub mod credentials;
 mod team;
 

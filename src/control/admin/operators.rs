@@ -125,6 +125,9 @@ pub async fn whoami(State(admin): State<Arc<AdminState>>, principal: Principal) 
         .map(|route| route.description)
         .filter(|it| !non_voter || it.method.is_safe())
         .filter(|it| authentication::is_permitted(&principal, it.method, it.path))
+        .filter(|it| {
+            admin.controller.is_none() || !super::access::controller::is_reserved(it.method, it.path)
+        })
         .map(|it| it.id.to_owned())
         .collect();
     let Principal { name, team, role } = principal;

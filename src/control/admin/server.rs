@@ -14,7 +14,7 @@ use config::node::HealthFile;
 use router::message::caller::Proxies;
 use world::{BoxFuture, Listener};
 
-use super::access::authentication;
+use super::access::{authentication, controller};
 use super::connection::Transport;
 use super::metrics::render_metrics;
 use super::rejection::AdminRejection;
@@ -46,6 +46,22 @@ pub fn serve_remote(
         let router =
             router(&admin).layer(axum::middleware::from_fn_with_state(admin, authentication::remote));
         connection::serve(listener, Transport::Tls(tls), router, connections_max).await;
+    })
+}
+
+/// Serves the listener for the Kubernetes controller until dropped. It requires TLS and [`AdminState::controller`].
+pub fn serve_controller(
+    admin: Arc<AdminState>,
+    listener: Box<dyn Listener>,
+    tls: TlsAcceptor,
+    connections_max: usize,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let Some(access) = &admin.controller else { return };
+        let router = router(&admin)
+            .layer(axum::middleware::from_fn_with_state(admin.clone(), controller::authenticate));
+        let serve = connection::serve(listener, Transport::Tls(tls.http1_only()), router, connections_max);
+        futures_util::future::join(access.reload_forever(&admin.world), serve).await;
     })
 }
 

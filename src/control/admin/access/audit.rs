@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::config::{APPLY_CONFIG, REPORT_SOURCE, ROLL_BACK_CONFIG};
+use api::endpoint_sets::WRITE_ENDPOINT_SETS;
 use api::operators::Role;
 use api::revocations::REVOKE;
 use api::tenants::SET_TENANTS;
@@ -23,12 +24,12 @@ use state::audit::AuditEntry;
 use state::proposal::ProposeError;
 use tokio::time::timeout;
 
-use super::{Principal, QUOTAS_PREFIX, TENANTS_PREFIX, authorization, required_role};
+use super::{Principal, QUOTAS_PREFIX, TENANTS_PREFIX, authorization, controller, required_role};
 use crate::admin::offload::Lane;
 use crate::admin::rejection::AdminRejection;
-use crate::admin::{AdminState, configuration};
+use crate::admin::{AdminState, configuration, endpoint_sets};
 
-/// The limit for every body except configurations and tenant imports.
+/// The limit for every body except configurations, tenant imports and endpoint sets.
 const JSON_BODY_BYTES_MAX: usize = 64 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long an oversized body is discarded, so that a client that is still sending receives the error.
@@ -69,6 +70,7 @@ enum Field {
     #[serde(rename = "billing_anchor")]
     Anchor,
     Reason,
+    Sets,
     #[serde(other)]
     Unrecorded,
 }
@@ -110,7 +112,10 @@ async fn try_handle(
 ) -> Result<Response, AdminRejection> {
     request.extensions_mut().insert(principal.clone());
     if required_role(request.method(), request.uri().path()) == Role::Viewer {
-        return Ok(next.run(request).await);
+        return match rejection {
+            Some(rejection) => Err(rejection),
+            None => Ok(next.run(request).await),
+        };
     }
     let (head, body) = request.into_parts();
     let path = head.uri.path();
@@ -118,9 +123,14 @@ async fn try_handle(
     let is_import = matches!(head.method, Method::POST | Method::PATCH) && SET_TENANTS.has_path(path);
     let has_contracts =
         APPLY_CONFIG.has_path(path) && configuration::is_parsed(&head.headers) && rejection.is_none();
+    let writes_endpoints = WRITE_ENDPOINT_SETS.has_path(path) && rejection.is_none();
+    // The controller copies every change of a pod, which Kubernetes has audited. Where it runs, no operator may write endpoint sets.
+    let is_routine = writes_endpoints && admin.controller.is_some() && principal.name == controller::NAME;
     let limit = match has_yaml || is_import {
         true if has_contracts => configuration::SOURCE_BYTES_MAX,
+        true if APPLY_CONFIG.has_path(path) && rejection.is_none() => configuration::YAML_BYTES_MAX,
         true => configuration::BODY_BYTES_MAX,
+        false if writes_endpoints => endpoint_sets::BODY_BYTES_MAX,
         false => JSON_BODY_BYTES_MAX,
     };
     let body = read_body(body, limit, head.headers.contains_key(header::EXPECT)).await?;
@@ -136,7 +146,7 @@ async fn try_handle(
         if body.trim_ascii_start().starts_with(b"[") {
             rejection.get_or_insert_with(|| AdminRejection::invalid("The body must be a JSON object."));
         }
-        if !is_import {
+        if !is_import && !is_routine {
             fields = recorded_fields(path, &body);
         }
     }
@@ -164,8 +174,10 @@ async fn try_handle(
         path.starts_with(QUOTAS_PREFIX) || path.starts_with(TENANTS_PREFIX) || head.method == Method::PATCH;
     let is_apply = APPLY_CONFIG.has_path(path);
     let is_certificate = path.starts_with("/v1/certificates/");
-    let is_recorded =
-        !is_dry_run(&head.uri) && !REPORT_SOURCE.has_path(path) && !path.starts_with("/v1/test/");
+    let is_recorded = !is_routine
+        && !is_dry_run(&head.uri)
+        && !REPORT_SOURCE.has_path(path)
+        && !path.starts_with("/v1/test/");
     if is_recorded {
         entry.record(None).await.map_err(unavailable)?;
     }
@@ -191,7 +203,7 @@ async fn try_handle(
 }
 
 /// Whether the request changes nothing. A handler without dry runs ignores the parameter, so its requests are always recorded.
-fn is_dry_run(uri: &Uri) -> bool {
+pub(super) fn is_dry_run(uri: &Uri) -> bool {
     let path = uri.path();
     let has_dry_runs = APPLY_CONFIG.has_path(path)
         || ROLL_BACK_CONFIG.has_path(path)

@@ -18,7 +18,7 @@ use config::ids::{IssuerName, TeamName};
 use state::keyring::KeyHash;
 use state::keyring::operators::ExternalCredential;
 
-use super::{Principal, audit, credentials, required_role};
+use super::{Principal, audit, controller, credentials, required_role};
 use crate::admin::connection::Peer;
 use crate::admin::rejection::AdminRejection;
 use crate::admin::{AdminState, console};
@@ -90,7 +90,8 @@ pub async fn local(State(admin): State<Arc<AdminState>>, request: Request, next:
     }
     let name = header_text(request.headers(), HeaderName::from_static(CALLER_HEADER)).unwrap_or_default();
     let principal = Principal { name: printable_name(&name), team: None, role: Role::Owner };
-    audit::handle(&admin, principal, None, request, next).await
+    let denied = controller::reject_other_writer(&admin, request.method(), request.uri());
+    audit::handle(&admin, principal, denied, request, next).await
 }
 
 /// The middleware of the remote listener.
@@ -120,6 +121,7 @@ pub async fn remote(
     };
     let denied =
         check_role(&principal, request.method(), request.uri().path()).err().map(AdminRejection::forbidden);
+    let denied = denied.or_else(|| controller::reject_other_writer(&admin, request.method(), request.uri()));
     audit::handle(&admin, principal, denied, request, next).await
 }
 
