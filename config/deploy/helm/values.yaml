@@ -30,6 +30,44 @@ gateway:
     requests: {cpu: 10m, memory: 32Mi}
     limits: {memory: 256Mi}
 
+# The controller for the Gateway API and Ingress. It merges their routes with `gateway.config`, and is then the only writer of revisions.
+controller:
+  # Changing this value restarts the voters.
+  enabled: false
+  # Turn the controller on or off, or change `className`, even if that removes routes. Set it for one upgrade only.
+  allowRouteLoss: false
+  # The name of the GatewayClass and the IngressClass, and the prefix of the ClusterRoles. Each release needs its own.
+  className: quorumgate
+  # Whether to create the GatewayClass. `auto` does if its CRD exists, which `helm template` cannot detect.
+  gatewayClass: auto
+  # Also serve Ingresses that name no class.
+  defaultIngressClass: false
+  # Install the RoutePolicy CRD, unless another release has. It stays after an uninstall.
+  installCRD: true
+  # Add routes and policies to the roles `admin`, `edit` and `view`. For Gateways, bind the ClusterRole CLASSNAME-gateway-editor.
+  aggregateRoles: true
+  # The Service of each Gateway, and the one that all Ingresses share.
+  service:
+    type: LoadBalancer
+    annotations: {}
+    labels: {}
+    externalTrafficPolicy: ""
+    loadBalancerClass: ""
+    loadBalancerSourceRanges: []
+    ipFamilyPolicy: ""
+  # One replica writes, and the others stand by.
+  replicas: 2
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+    limits: {memory: 1Gi}
+  affinity: {}
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+  podAnnotations: {}
+  podLabels: {}
+  extraEnv: []
+
 # Settings that are merged into the node file, such as `log`, `limits`, `alerts` or `http.trusted_proxies`. `${NAME}` is expanded.
 # `http.workers` defaults to the CPU request, rounded up, and is at least 2.
 node: {}

@@ -272,3 +272,14 @@ groups:
         annotations:
           summary: "{{ $labels.certificate }} on {{ $labels.instance }} has expired"
           description: Clients reject the TLS handshake. Replace the certificate and its key. The node reloads the new files automatically.
+
+      - alert: QuorumgateControllerStuck
+        # The job `quorumgate-controller` has the pods of the Kubernetes controller, if there is one.
+        expr: >-
+          max by (cluster) (max_over_time(up{job="quorumgate-controller"}[1h]))
+          unless max by (cluster) (quorumgate_controller_leader * quorumgate_controller_synced) == 1
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: No replica of the Kubernetes controller is applying changes
+          description: The gateway keeps its last routes and endpoints, so requests fail once backend pods are replaced. Read the controller's log.

@@ -9,7 +9,7 @@
 {{- $isIPv6 := eq $.Values.ipFamily "IPv6" -}}
 {{- $any := ternary "[::]" "0.0.0.0" $isIPv6 -}}
 {{- /* A dual-stack Service also sends clients to the pods' other address. */ -}}
-{{- $clients := ternary "[::]" $any (hasSuffix "DualStack" ($.Values.service.ipFamilyPolicy | default "")) -}}
+{{- $clients := ternary "[::]" $any (contains "DualStack" (cat $.Values.service.ipFamilyPolicy (($.Values.controller).service).ipFamilyPolicy)) -}}
 {{- $domain := include "quorumgate.votersDomain" $ -}}
 name: ${POD_NAME}
 # A subdirectory, because a node must own its directory and the root of a volume belongs to root.
@@ -41,9 +41,15 @@ https:
     - {certificate: /tls/https-{{ $index }}/tls.crt, key: /tls/https-{{ $index }}/tls.key}
     {{- end }}
 {{- end }}
-{{- if $.Values.admin.tlsSecret }}
+{{- $hasController := and ($.Values.controller).enabled (eq (last .) "voter") }}
+{{- if or $.Values.admin.tlsSecret $hasController }}
 admin:
+  {{- if $hasController }}
+  controller: {listen: "{{ $any }}:9444", certificate: /tls/cluster/tls.crt, key: /tls/cluster/tls.key, token_file: /tls/controller/token}
+  {{- end }}
+  {{- if $.Values.admin.tlsSecret }}
   https: {listen: "{{ $any }}:9443", certificate: /tls/admin/tls.crt, key: /tls/admin/tls.key}
+  {{- end }}
 {{- end }}
 {{- with $.Values.quotaService }}
 {{- if .enabled }}
@@ -83,6 +89,10 @@ quota_service:
 {{- $files := deepCopy .Values.gateway.files -}}
 {{- with .Values.gateway.config -}}
 {{- $_ := set $files "gateway.yaml" (ternary . (toYaml .) (kindIs "string" .)) -}}
+{{- end -}}
+{{- /* With the controller, a configuration needs no routes of its own. The lists of all files are concatenated. */ -}}
+{{- if and $files (.Values.controller).enabled -}}
+{{- $files = merge $files (dict "zz-optional-routes.yaml" "routes: []\n") -}}
 {{- end -}}
 {{- $files | default (dict ".placeholder" (.Files.Get "files/placeholder.yaml")) | toYaml -}}
 {{- end }}

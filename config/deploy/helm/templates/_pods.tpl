@@ -60,6 +60,7 @@ storageClassName: {{ . }}
 {{- $ := first . -}}
 {{- $role := last . -}}
 {{- $isVoter := eq $role "voter" -}}
+{{- $hasController := and $isVoter ($.Values.controller).enabled -}}
 {{- $workload := ternary $.Values.voters $.Values.nonVoters $isVoter -}}
 {{- $labels := set (include "quorumgate.selector" $ | fromYaml) "app.kubernetes.io/component" $role -}}
 {{- $secrets := dict "cluster" (include (ternary "quorumgate.votersSecret" "quorumgate.nonVotersSecret" $isVoter) $) -}}
@@ -76,6 +77,9 @@ metadata:
     kubectl.kubernetes.io/default-container: node
     quorumgate/{{ $role }}.yaml: |
       {{- include "quorumgate.nodeFile" . | nindent 6 }}
+    {{- if $hasController }}
+    quorumgate/placeholder.yaml: {{ $.Files.Get "files/placeholder.yaml" | quote }}
+    {{- end }}
     {{- with $.Values.podAnnotations }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
@@ -110,6 +114,9 @@ spec:
         - {name: peers, containerPort: 7100}
         - {name: http, containerPort: 8080}
         - {name: health, containerPort: 9102}
+        {{- if $hasController }}
+        - {name: controller, containerPort: 9444}
+        {{- end }}
         {{- if $.Values.https.secrets }}
         - {name: https, containerPort: 8443}
         {{- end }}
@@ -130,6 +137,9 @@ spec:
         {{- range $name, $_ := $secrets }}
         - {name: tls-{{ $name }}, mountPath: /tls/{{ $name }}, readOnly: true}
         {{- end }}
+        {{- if $hasController }}
+        - {name: controller-token, mountPath: /tls/controller, readOnly: true}
+        {{- end }}
         {{- with $.Values.extraVolumeMounts }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -141,6 +151,10 @@ spec:
         - /gateway
         - --watch=2s
         - --if-changed
+        {{- if $hasController }}
+        # The directory holds only the placeholder, which makes a new cluster ready. The controller applies everything else.
+        - --initial=/gateway/.placeholder
+        {{- else }}
         - --require-secrets
         - --report-drift
         - --message=ConfigMap {{ include "quorumgate.gatewayConfigMap" $ }}
@@ -153,12 +167,18 @@ spec:
         {{- if $.Values.gateway.allowDataLoss }}
         - --allow-data-loss
         {{- end }}
+        {{- end }}
       resources: {{ toJson $.Values.gateway.resources }}
       volumeMounts:
-        - {name: gateway, mountPath: /gateway, readOnly: true}
+        - {name: {{ if $hasController }}placeholder{{ else }}gateway{{ end }}, mountPath: /gateway, readOnly: true}
     {{- end }}
   volumes:
-    {{- if $isVoter }}
+    {{- if $hasController }}
+    - name: placeholder
+      downwardAPI: {items: [{path: .placeholder, fieldRef: {fieldPath: "metadata.annotations['quorumgate/placeholder.yaml']"}}]}
+    # Optional, so that a voter never depends on the controller to start.
+    - {name: controller-token, secret: {secretName: {{ include "quorumgate.fullname" $ }}-controller, optional: true}}
+    {{- else if $isVoter }}
     - {name: gateway, configMap: {name: {{ include "quorumgate.gatewayConfigMap" $ }}}}
     {{- else }}
     - {name: data, emptyDir: {}}

@@ -3,6 +3,8 @@
 {{- $fullname := include "quorumgate.fullname" . }}
 {{- $health := printf "%s:9102" (include "quorumgate.votersDomain" .) }}
 {{- $hasFiles := or .Values.gateway.config .Values.gateway.files }}
+{{- $hasConfig := or $hasFiles .Values.gateway.existingConfigMap }}
+{{- $controller := .Values.controller | default dict }}
 {{- $extras := include "quorumgate.optionalExtras" . | fromJson }}
 {{- $roles := ternary (list "voter" "non-voter") (list "voter") .Values.nonVoters.enabled }}
 {{- $nodeFiles := dict }}
@@ -25,7 +27,7 @@ data:
   {{- include "quorumgate.gatewayFiles" . | nindent 2 }}
 {{- end }}
 ---
-# Fails the release before it changes anything, if a configuration is invalid or a voter would be stopped for good.
+# Fails the release before it changes anything, if a configuration is invalid, a voter would be stopped for good, or routes would be lost.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -68,7 +70,12 @@ spec:
         {{- end }}
         - name: voters
           {{- include "quorumgate.containerDefaults" . | nindent 10 }}
-          args: [cluster, verify, --health, {{ quote $health }}, --voters, {{ include "quorumgate.voterNames" . | quote }}]
+          {{- $args := list "cluster" "verify" "--health" $health "--voters" (include "quorumgate.voterNames" .) }}
+          {{- /* Without a configuration, the controller keeps the routes of the active revision. */}}
+          {{- if and (not $controller.allowRouteLoss) (or $hasConfig (not $controller.enabled)) }}
+          {{- $args = append $args (ternary "--controller=off" "--controller=on" (not $controller.enabled)) }}
+          {{- end }}
+          args: {{ toJson $args }}
           resources: {{ toJson .Values.gateway.resources }}
       volumes:
         {{- include "quorumgate.nodeFileVolume" $roles | nindent 8 }}
@@ -78,7 +85,7 @@ spec:
         - {{ toJson . }}
         {{- end }}
         {{- end }}
-{{- if or $hasFiles .Values.gateway.existingConfigMap }}
+{{- if or $hasConfig $controller.enabled }}
 ---
 # Fails the release unless the cluster accepts the configuration.
 apiVersion: batch/v1
@@ -97,7 +104,10 @@ spec:
       containers:
         - name: applied
           {{- include "quorumgate.containerDefaults" . | nindent 10 }}
-          args: [cluster, verify, --health, {{ quote $health }}, --applied, /gateway, --wait, {{ .Values.gateway.timeout }}]
+          {{- $args := list "cluster" "verify" "--health" $health "--wait" .Values.gateway.timeout }}
+          {{- if $hasConfig }}{{ $args = concat $args (list "--applied" "/gateway") }}{{ end }}
+          {{- if $controller.enabled }}{{ $args = append $args "--controller=connected" }}{{ end }}
+          args: {{ toJson $args }}
           resources: {{ toJson .Values.gateway.resources }}
           volumeMounts:
             - {name: gateway, mountPath: /gateway, readOnly: true}

@@ -32,6 +32,26 @@ spec:
         - {action: replace, targetLabel: job, replacement: quorumgate}
         - {action: replace, targetLabel: cluster, replacement: {{ .Release.Namespace }}/{{ include "quorumgate.fullname" . }}}
         - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
+{{- if (.Values.controller).enabled }}
+        - action: replace
+          sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_name]
+          regex: quorumgate-controller
+          targetLabel: job
+          replacement: quorumgate-controller
+---
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "quorumgate.metadata" (list . "-controller-metrics") | nindent 2 }}
+    app.kubernetes.io/component: metrics
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "quorumgate.controllerSelector" . | nindent 4 }}
+  ports:
+    - {name: health, port: 9102, targetPort: health}
+{{- end }}
 {{- end }}
 {{- if .Values.prometheusRule.enabled }}
 ---

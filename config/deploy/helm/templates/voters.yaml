@@ -36,6 +36,9 @@ spec:
   ports:
     - {name: peers, port: 7100, targetPort: peers}
     - {name: health, port: 9102, targetPort: health}
+    {{- if (.Values.controller).enabled }}
+    - {name: controller, port: 9444, targetPort: 9444}
+    {{- end }}
 {{- if gt (int .Values.voters.replicas) 1 }}
 ---
 apiVersion: policy/v1

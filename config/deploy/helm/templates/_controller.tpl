@@ -1,0 +1,26 @@
+{{/* The values under `controller`. `helm upgrade --reuse-values` does not add the defaults of a newer chart, so they are repeated here. */}}
+{{- define "quorumgate.controllerValues" -}}
+{{- $values := dict "replicas" 2 "className" "quorumgate" "gatewayClass" "auto" "installCRD" true "aggregateRoles" true "service" dict -}}
+{{- $_ := set $values "resources" (dict "requests" (dict "cpu" "100m" "memory" "128Mi") "limits" (dict "memory" "1Gi")) -}}
+{{- range $key, $value := .Values.controller }}{{ $_ := set $values $key $value }}{{ end -}}
+{{- /* Each class has its own controller name, so that two releases never serve the same Gateway. */ -}}
+{{- $suffix := ternary "" (printf "/%s" $values.className) (eq $values.className "quorumgate") -}}
+{{- $_ := set $values "controllerName" (printf "quorumgate.dev/controller%s" $suffix) -}}
+{{- if eq (toString $values.gatewayClass) "auto" -}}
+{{- $_ := set $values "gatewayClass" (.Capabilities.APIVersions.Has "gateway.networking.k8s.io/v1/GatewayClass") -}}
+{{- end -}}
+{{- toJson $values -}}
+{{- end }}
+
+{{/* Selects the controller's pods, which no Service of the gateway may match. */}}
+{{- define "quorumgate.controllerSelector" -}}
+app.kubernetes.io/name: quorumgate-controller
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{/* The metadata of a resource outside the release's namespace. Takes the root context and the whole name. */}}
+{{- define "quorumgate.clusterMetadata" -}}
+name: {{ last . | quote }}
+labels:
+  {{- (include "quorumgate.metadata" (list (first .) "") | fromYaml).labels | toYaml | nindent 2 }}
+{{- end }}

@@ -1,0 +1,93 @@
+{{- $controller := include "quorumgate.controllerValues" . | fromJson }}
+{{- if $controller.enabled }}
+{{- $name := printf "%s-controller" (include "quorumgate.fullname" .) }}
+{{- /* Unique in the Kubernetes cluster, unlike the name of a release. */}}
+{{- $class := $controller.className }}
+{{- $edit := "[get, list, watch, create, update, patch, delete, deletecollection]" }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "quorumgate.metadata" (list . "-controller") | nindent 2 }}
+automountServiceAccountToken: false
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  {{- include "quorumgate.clusterMetadata" (list $ (print $class "-controller")) | nindent 2 }}
+rules:
+  - {apiGroups: [""], resources: [namespaces, services, secrets], verbs: [list, watch]}
+  - {apiGroups: [""], resources: [events], verbs: [create]}
+  - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
+  - {apiGroups: [networking.k8s.io], resources: [ingressclasses, ingresses], verbs: [list, watch]}
+  - {apiGroups: [networking.k8s.io], resources: [ingresses/status], verbs: [patch]}
+  - apiGroups: [gateway.networking.k8s.io]
+    resources: [gatewayclasses, gateways, httproutes, grpcroutes, referencegrants, backendtlspolicies]
+    verbs: [list, watch]
+  - apiGroups: [gateway.networking.k8s.io]
+    resources: [gatewayclasses/status, gateways/status, httproutes/status, grpcroutes/status]
+    verbs: [patch]
+  - {apiGroups: [quorumgate.dev], resources: [routepolicies], verbs: [list, watch]}
+  - {apiGroups: [quorumgate.dev], resources: [routepolicies/status], verbs: [patch]}
+  # To confirm that a kind is not installed, before it counts as having no objects.
+  - apiGroups: [apiextensions.k8s.io]
+    resources: [customresourcedefinitions]
+    resourceNames:
+      - routepolicies.quorumgate.dev
+      {{- range list "gatewayclasses" "gateways" "httproutes" "grpcroutes" "referencegrants" "backendtlspolicies" }}
+      - {{ . }}.gateway.networking.k8s.io
+      {{- end }}
+    verbs: [get]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  {{- include "quorumgate.clusterMetadata" (list $ (print $class "-controller")) | nindent 2 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $class }}-controller}
+subjects: [{kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote .Release.Namespace }}}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  {{- include "quorumgate.metadata" (list . "-controller") | nindent 2 }}
+rules:
+  - {apiGroups: [""], resources: [services], verbs: [create, patch, delete]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}], verbs: [get]}
+  - {apiGroups: [""], resources: [secrets], resourceNames: [{{ $name }}], verbs: [get, patch]}
+  # Kubernetes cannot limit `create` to a name.
+  - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create]}
+  - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [{{ $name }}], verbs: [get, update]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  {{- include "quorumgate.metadata" (list . "-controller") | nindent 2 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
+subjects: [{kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote .Release.Namespace }}}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  {{- include "quorumgate.clusterMetadata" (list $ (print $class "-route-viewer")) | nindent 2 }}
+    rbac.authorization.k8s.io/aggregate-to-view: {{ quote $controller.aggregateRoles }}
+rules:
+  - {apiGroups: [gateway.networking.k8s.io], resources: [gateways, httproutes, grpcroutes, referencegrants], verbs: [get, list, watch]}
+  - {apiGroups: [quorumgate.dev], resources: [routepolicies], verbs: [get, list, watch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  {{- include "quorumgate.clusterMetadata" (list $ (print $class "-route-editor")) | nindent 2 }}
+    rbac.authorization.k8s.io/aggregate-to-edit: {{ quote $controller.aggregateRoles }}
+    rbac.authorization.k8s.io/aggregate-to-admin: {{ quote $controller.aggregateRoles }}
+rules:
+  - {apiGroups: [gateway.networking.k8s.io], resources: [httproutes, grpcroutes, referencegrants], verbs: {{ $edit }}}
+  - {apiGroups: [quorumgate.dev], resources: [routepolicies], verbs: {{ $edit }}}
+---
+# Not aggregated, because each Gateway costs a load balancer. Bind it in the namespaces that may have Gateways.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  {{- include "quorumgate.clusterMetadata" (list $ (print $class "-gateway-editor")) | nindent 2 }}
+rules:
+  - {apiGroups: [gateway.networking.k8s.io], resources: [gateways], verbs: {{ $edit }}}
+{{- end }}
