@@ -10,6 +10,7 @@ mod cookie_key;
 mod demo;
 mod dev;
 mod echo;
+mod endpoint_set;
 pub mod error;
 mod explain;
 mod help;
@@ -54,6 +55,15 @@ use gateway_io::say;
 
 use self::print::Format;
 use crate::command::error::{CommandError, CommandFailure};
+
+/// What `quorumgate-controller` shares with the commands.
+pub mod shared {
+    pub use super::apply::read_deployed;
+    pub use super::client::{AdminAddress, CHANGE_TIMEOUT, ConnectOptions, round_trip};
+    pub use super::input::list_files;
+    pub use super::log_writer::EscapingWriter;
+    pub use super::run::signals::terminated;
+}
 
 /// An API gateway cluster whose cluster-wide quotas are exact.
 #[derive(Debug, Parser)]
@@ -117,6 +127,8 @@ enum Command {
     Key(key::Key),
     /// Add, list, remove and renew the TLS certificates that all nodes serve.
     Certificate(certificate::Certificate),
+    /// Change the endpoints of upstreams without a revision.
+    EndpointSet(endpoint_set::EndpointSet),
     /// Manage the plans and limits of tenants, and suspend them.
     Tenant(tenant::Tenant),
     /// Show the usage of calendar quotas, as a table, JSON or CSV.
@@ -232,6 +244,7 @@ impl Cli {
             Command::Incident(command) => command.run(format).await?,
             Command::Versions(command) => command.run(format).await?,
             Command::Certificate(command) => command.run(format).await?,
+            Command::EndpointSet(command) => command.run(format).await?,
             Command::Key(command) => command.run(format).await?,
             Command::Tenant(command) => command.run(format).await?,
             Command::Usage(command) => command.run(format).await?,

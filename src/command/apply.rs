@@ -328,6 +328,15 @@ pub fn read_configuration(path: &Path, overlays: &OverlayArgs) -> Result<ConfigS
     Ok(load(path, overlays)?.print_warnings())
 }
 
+/// Reads a gateway configuration as `apply` does, and returns it with its warnings. `None` for a directory without a configuration.
+pub fn read_deployed(path: &Path) -> Result<Option<(ConfigSource, String)>, CommandError> {
+    match load(path, &OverlayArgs::default()) {
+        Ok(Loaded { source, warnings }) => Ok(Some((source, warnings))),
+        Err(ApplyError::Unreadable(InputError::FileCount { count: 0, .. })) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
 fn load(path: &Path, overlays: &OverlayArgs) -> Result<Loaded, ApplyError> {
     load_input(&Input::load_with(path, overlays)?, &[])
 }

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-pub use self::transport::{AdminAddress, Download};
+pub use self::transport::{AdminAddress, ConnectOptions, Download, round_trip};
 use super::print::{self, Format};
 use crate::command::error::{CommandError, CommandFailure, TransportError};
 
@@ -78,7 +78,10 @@ impl AdminArgs {
     /// See [`send`].
     pub async fn download<R: Payload>(self, call: &Call<R>) -> Result<Download, CommandError> {
         let request = call.request().map_err(CommandError::other)?;
-        let (head, body) = transport::start(self.address, request, CHANGE_TIMEOUT).await?.into_parts();
+        let (head, body) =
+            transport::start(self.address, &ConnectOptions::default(), request, CHANGE_TIMEOUT)
+                .await?
+                .into_parts();
         if head.status.is_success() {
             return Ok(body);
         }
@@ -97,7 +100,8 @@ pub async fn send<R: Payload>(
     timeout: Duration,
 ) -> Result<Reply<R>, CommandError> {
     let request = call.request().map_err(CommandError::other)?;
-    let (head, body) = transport::round_trip(node.into(), request, timeout).await?.into_parts();
+    let (head, body) =
+        round_trip(node.into(), &ConnectOptions::default(), request, timeout).await?.into_parts();
     Ok(call.decode(head.status, body)?)
 }
 

@@ -106,12 +106,27 @@ impl Input {
                 return Err(failed(path, bounded_read::too_large()));
             }
         }
-        skipped.sort();
-        let warning =
-            |(path, why): &(PathBuf, &str)| format!("{}: warning: skipped, because {why}\n", path.display());
-        let warnings = skipped.iter().take(DIAGNOSTICS_MAX).map(warning).collect();
-        Ok(Self { name, folder: path.to_owned(), text, warnings })
+        Ok(Self { name, folder: path.to_owned(), text, warnings: skip_warnings(skipped) })
     }
+}
+
+/// The YAML and JSON files of a directory tree, sorted, and a warning for each file that was skipped.
+pub fn list_files(path: &Path) -> Result<(Vec<PathBuf>, String), InputError> {
+    let mut listing = Listing::default();
+    listing.visit(path, DEPTH_MAX).map_err(|source| InputError::Io { path: path.to_owned(), source })?;
+    let Listing { mut files, skipped, .. } = listing;
+    if files.is_empty() || files.len() > FILES_MAX {
+        return Err(InputError::FileCount { path: path.to_owned(), count: files.len() });
+    }
+    files.sort();
+    Ok((files, skip_warnings(skipped)))
+}
+
+fn skip_warnings(mut skipped: Vec<(PathBuf, &str)>) -> String {
+    skipped.sort();
+    let warning =
+        |(path, why): &(PathBuf, &str)| format!("{}: warning: skipped, because {why}\n", path.display());
+    skipped.iter().take(DIAGNOSTICS_MAX).map(warning).collect()
 }
 
 /// The files of a directory tree, except hidden ones.

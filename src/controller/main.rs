@@ -1,1 +1,52 @@
-fn main() {}
+//! `quorumgate-controller`: programs a quorumgate cluster from Gateway API and Ingress objects.
+//!
+//! The crate `kubernetes` decides what the objects mean. This program does the I/O around it; `leader` has the overview.
+
+mod activation;
+mod admin;
+mod api_server;
+mod base;
+mod cache;
+mod certificates;
+mod election;
+mod endpoints;
+mod garbage;
+mod health;
+mod leader;
+mod manifests;
+mod reconciler;
+mod revision;
+mod run;
+mod system;
+mod token;
+mod watcher;
+mod write_queue;
+mod writes;
+
+use std::process::ExitCode;
+
+use clap::Parser;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// The Gateway API and Ingress controller of quorumgate.
+#[derive(Parser)]
+#[command(version, propagate_version = true, arg_required_else_help = true)]
+enum Command {
+    /// Watch Kubernetes, and program a quorumgate cluster, until SIGTERM or Ctrl-C.
+    Run(Box<run::Options>),
+    /// Print the problems of manifests, without a cluster. The exit code is 1 if an object has an error.
+    Check(manifests::Options),
+    /// Print the gateway configuration that manifests result in. The exit code is 1 if an object has an error.
+    Translate(manifests::Options),
+}
+
+fn main() -> ExitCode {
+    let result = match Command::parse() {
+        Command::Run(options) => run::run(*options),
+        Command::Check(options) => manifests::check(&options),
+        Command::Translate(options) => manifests::translate(&options),
+    };
+    result.unwrap_or_else(|error| gateway_io::print::failed(&format!("quorumgate-controller: {error}")))
+}

@@ -24,7 +24,7 @@ use crate::command::error::TransportError;
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
-const BODY_BYTES_MAX: usize = 16 << 20;
+const BODY_BYTES_MAX: usize = 64 << 20;
 /// After this time, a command reports what it is waiting for.
 const REPORT_WAIT_AFTER: Duration = Duration::from_secs(5);
 
@@ -35,6 +35,19 @@ pub enum AdminAddress {
     Local(SocketAddr),
     /// The host and port of the TLS listener. The host is parsed once from the command line, and leaked.
     Remote(&'static str, u16),
+}
+
+/// Overrides of how a request reaches a node. Without `Debug`, because of the token.
+#[derive(Default)]
+pub struct ConnectOptions {
+    /// Replaces QUORUMGATE_TOKEN.
+    pub token: Option<String>,
+    /// The name to verify in the node's certificate. Default: the host.
+    pub server_name: Option<String>,
+    /// For the TCP and TLS handshakes. Default: the timeout of the request.
+    pub timeout: Option<Duration>,
+    /// Whether to print nothing about a slow response.
+    pub is_quiet: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -113,7 +126,7 @@ impl AdminAddress {
         }
     }
 
-    async fn connect(self) -> Result<Box<dyn Stream>, Failure> {
+    async fn connect(self, options: &ConnectOptions) -> Result<Box<dyn Stream>, Failure> {
         let (host, port) = match self {
             Self::Local(address) => {
                 return Ok(Box::new(TcpStream::connect(address).await.map_err(Failure::Connect)?));
@@ -121,6 +134,7 @@ impl AdminAddress {
             Self::Remote(host, port) => (host, port),
         };
         let stream = TcpStream::connect((host, port)).await.map_err(Failure::Connect)?;
+        stream.set_nodelay(true).map_err(Failure::Connect)?;
         let world = gateway_io::os::real();
         let ca = std::env::var("QUORUMGATE_CA").ok();
         let client = match std::env::var("QUORUMGATE_CERTIFICATE") {
@@ -130,7 +144,7 @@ impl AdminAddress {
             }
             Err(_) => None,
         };
-        let tls = UpstreamTls { ca, server_name: None, client };
+        let tls = UpstreamTls { ca, server_name: options.server_name.clone(), client };
         let directory = std::env::current_dir().map_err(|error| Failure::Tls(error.into()))?;
         let connector = TlsClient::new(world, directory, tls, Protocol::Http1);
         connector.connect(Box::new(stream), host).await.map_err(|error| match error {
@@ -146,10 +160,11 @@ impl AdminAddress {
 /// If there is no complete response within `timeout`.
 pub async fn round_trip(
     node: AdminAddress,
+    options: &ConnectOptions,
     request: Request<Bytes>,
     timeout: Duration,
 ) -> Result<Response<Bytes>, TransportError> {
-    let (head, body) = start(node, request, timeout).await?.into_parts();
+    let (head, body) = start(node, options, request, timeout).await?.into_parts();
     Ok(Response::from_parts(head, body.collect().await?))
 }
 
@@ -159,17 +174,21 @@ pub async fn round_trip(
 /// If it does not arrive within `timeout`.
 pub async fn start(
     node: AdminAddress,
+    options: &ConnectOptions,
     request: Request<Bytes>,
     timeout: Duration,
 ) -> Result<Response<Download>, TransportError> {
     let label = format!("{} {node}{}", request.method(), request.uri());
     let deadline = Instant::now() + timeout;
-    let stream = report_if_slow(&label, timeout_at(deadline, node.connect()))
-        .await
-        .unwrap_or(Err(Failure::ConnectTimeout(timeout)))
-        .map_err(|failure| failure.of(&label, false))?;
+    let connect_timeout = options.timeout.unwrap_or(timeout);
+    let stream =
+        report_if_slow(&label, options, tokio::time::timeout(connect_timeout, node.connect(options)))
+            .await
+            .unwrap_or(Err(Failure::ConnectTimeout(connect_timeout)))
+            .map_err(|failure| failure.of(&label, false))?;
     let mut driver = JoinSet::new();
-    let response = report_if_slow(&label, timeout_at(deadline, exchange(node, stream, request, &mut driver)))
+    let response = exchange(node, options, stream, request, &mut driver);
+    let response = report_if_slow(&label, options, timeout_at(deadline, response))
         .await
         .map_or(Err(Failure::ResponseTimeout(timeout)), |response| response.map_err(Failure::Exchange))
         .map_err(|failure| failure.of(&label, true))?;
@@ -216,6 +235,7 @@ impl Download {
 /// Spawns the connection's task in `driver`.
 async fn exchange(
     node: AdminAddress,
+    options: &ConnectOptions,
     stream: Box<dyn Stream>,
     mut request: Request<Bytes>,
     driver: &mut JoinSet<hyper::Result<()>>,
@@ -223,7 +243,8 @@ async fn exchange(
     let headers = request.headers_mut();
     headers.insert(header::HOST, HeaderValue::try_from(node.authority())?);
     headers.insert(CALLER_HEADER, HeaderValue::try_from(system_user())?);
-    if let (AdminAddress::Remote(..), Ok(token)) = (node, std::env::var("QUORUMGATE_TOKEN")) {
+    let token = options.token.clone().or_else(|| std::env::var("QUORUMGATE_TOKEN").ok());
+    if let (AdminAddress::Remote(..), Some(token)) = (node, token) {
         headers.insert(header::AUTHORIZATION, HeaderValue::try_from(format!("Bearer {}", token.trim()))?);
     }
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
@@ -237,12 +258,12 @@ fn system_user() -> String {
     name.unwrap_or_else(|| format!("uid-{}", rustix::process::getuid().as_raw()))
 }
 
-async fn report_if_slow<T>(label: &str, work: impl Future<Output = T>) -> T {
+async fn report_if_slow<T>(label: &str, options: &ConnectOptions, work: impl Future<Output = T>) -> T {
     tokio::pin!(work);
     tokio::select! {
         biased;
         output = &mut work => return output,
-        () = tokio::time::sleep(REPORT_WAIT_AFTER) => note!("{label}: waiting for the response …"),
+        () = tokio::time::sleep(REPORT_WAIT_AFTER), if !options.is_quiet => note!("{label}: waiting for the response …"),
     }
     work.await
 }

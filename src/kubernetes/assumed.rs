@@ -1,0 +1,46 @@
+//! Stand-ins for Gateways, so that a developer can check routes without the platform team's manifests.
+
+use std::collections::BTreeMap;
+
+use serde_json::json;
+
+use crate::object::{Kind, Object, ObjectKey, Objects};
+use crate::spec::Spec;
+
+/// The first port of the listeners whose port no route names.
+const FIRST_PORT: u16 = 40_000;
+
+/// A Gateway of `class` for each parent that is not among `objects`. It has the listeners that routes name, and accepts any route.
+pub fn assumed_gateways(objects: &Objects, class: &str) -> Vec<Object> {
+    let mut missing: BTreeMap<ObjectKey, BTreeMap<String, Option<u16>>> = BTreeMap::new();
+    for route in objects.of_kind(Kind::HttpRoute).chain(objects.of_kind(Kind::GrpcRoute)) {
+        let Spec::Route(spec) = &route.spec else { continue };
+        for parent in &spec.parent_refs {
+            let namespace = parent.namespace.as_ref().unwrap_or(&route.key.namespace);
+            if parent.group == Kind::Gateway.group()
+                && parent.kind == Kind::Gateway.name()
+                && objects.get(Kind::Gateway, namespace, &parent.name).is_none()
+            {
+                let listeners =
+                    missing.entry(ObjectKey::new(Kind::Gateway, namespace, &parent.name)).or_default();
+                let name = parent
+                    .section_name
+                    .clone()
+                    .unwrap_or_else(|| format!("port-{}", parent.port.unwrap_or_default()));
+                let port = listeners.entry(name).or_default();
+                *port = port.or(parent.port);
+            }
+        }
+    }
+    let gateway = |(key, ports): (ObjectKey, BTreeMap<String, Option<u16>>)| {
+        let listeners = ports.into_iter().zip(FIRST_PORT..=u16::MAX).map(|((name, port), free)| {
+            json!({"name": name, "port": port.unwrap_or(free), "protocol": "HTTP", "allowedRoutes": {"namespaces": {"from": "All"}}})
+        });
+        let spec = json!({"gatewayClassName": class, "listeners": Vec::from_iter(listeners)});
+        Object::new(
+            Kind::Gateway,
+            json!({"metadata": {"namespace": key.namespace, "name": key.name}, "spec": spec}),
+        )
+    };
+    missing.into_iter().map(gateway).collect()
+}
