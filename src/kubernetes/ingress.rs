@@ -1,0 +1,171 @@
+//! Translates Ingresses, which share one implicit gateway on the ports 80 and 443.
+//!
+//! The Ingresses of a host affect each other: one's `tls` entry redirects the paths of all to HTTPS, for
+//! example. So the hosts of all Ingresses are assigned first, and the rules of each follow.
+
+mod active_hosts;
+mod annotations;
+mod catalog;
+mod regex_path;
+mod rules;
+mod spec;
+#[cfg(test)]
+mod tests;
+mod virtual_hosts;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+pub use self::active_hosts::ActiveIngressHosts;
+use self::annotations::Annotations;
+use self::catalog::Handling;
+use self::spec::{IngressClasses, IngressSpec};
+use self::virtual_hosts::{HostRules, IngressHosts, is_too_large};
+use crate::builder::Builder;
+use crate::object::{Kind, Object, ObjectKey};
+use crate::service::Address;
+
+const CANARY: &str = "A canary Ingress is not served, so the main Ingress gets all requests. Use an HTTPRoute with \
+                      weighted backendRefs or header matches.";
+
+/// An Ingress of our classes that is not a canary.
+struct Ingress {
+    object: Arc<Object>,
+    spec: IngressSpec,
+    annotations: Annotations,
+}
+
+pub(crate) struct Ingresses {
+    /// `None` if there is no implicit gateway.
+    hosts: Option<IngressHosts>,
+    /// The Ingresses that have got a host.
+    admitted: BTreeMap<ObjectKey, (Ingress, Vec<HostRules>)>,
+    /// Those of them that have a working rule.
+    served: BTreeSet<ObjectKey>,
+}
+
+impl Ingresses {
+    pub(crate) fn new(builder: &mut Builder<'_>) -> Self {
+        let mut ingresses = Self { hosts: None, admitted: BTreeMap::new(), served: BTreeSet::new() };
+        let objects = builder.objects;
+        let classes = IngressClasses::new(objects, &builder.settings.controller_name);
+        let selected: Vec<&Arc<Object>> =
+            objects.oldest_first(&[Kind::Ingress]).into_iter().filter(|it| classes.selects(it)).collect();
+        // A load balancer costs money, so the first Ingress creates it. It outlives the last, because DNS
+        // records point to it.
+        if classes.is_empty() || (selected.is_empty() && !builder.has_service(None)) {
+            return ingresses;
+        }
+        let mut hosts = match IngressHosts::open(builder) {
+            Ok(hosts) => hosts,
+            Err(error) => {
+                for object in selected {
+                    builder.error(object, "LimitExceeded", error);
+                }
+                return ingresses;
+            }
+        };
+        let parsed: Vec<Ingress> =
+            selected.into_iter().filter_map(|object| Ingress::parse(object, builder)).collect();
+        for ingress in &parsed {
+            hosts.keep_active(ingress, builder);
+        }
+        for ingress in parsed {
+            let claimed = hosts.claim(&ingress, builder);
+            if !claimed.is_empty() {
+                ingresses.admitted.insert(ingress.object.key.clone(), (ingress, claimed));
+            }
+        }
+        hosts.add_to_listeners(builder);
+        ingresses.hosts = Some(hosts);
+        ingresses
+    }
+
+    /// Ignores an Ingress of another controller.
+    pub(crate) fn add(&mut self, object: &Arc<Object>, builder: &mut Builder<'_>) {
+        if let Some(hosts) = &self.hosts
+            && let Some((ingress, claimed)) = self.admitted.get(&object.key)
+            && rules::add(ingress, claimed, hosts, builder)
+        {
+            self.served.insert(object.key.clone());
+        }
+    }
+
+    /// Publishes the address of the implicit gateway.
+    ///
+    /// external-dns follows that status. So an Ingress gets the address only once it is served, and keeps it
+    /// through an error while it has a host. The address of another controller is never removed.
+    pub(crate) fn finish(self, builder: &mut Builder<'_>) {
+        if self.hosts.is_none() {
+            return;
+        }
+        let exposure = builder.expose(None);
+        if exposure.addresses.is_empty() || !exposure.has_ports || builder.observed.pending.is_some() {
+            return;
+        }
+        let entry = |address: &Address| match address {
+            Address::Ip(ip) => json!({"ip": ip}),
+            Address::Hostname(hostname) => json!({"hostname": hostname}),
+        };
+        let addresses: Value = exposure.addresses.iter().map(entry).collect();
+        let objects = builder.objects;
+        for object in objects.of_kind(Kind::Ingress) {
+            if self.served.contains(&object.key) {
+                builder.set_status(object, json!({"loadBalancer": {"ingress": addresses}}));
+            } else if !self.admitted.contains_key(&object.key)
+                && object.status["loadBalancer"]["ingress"] == addresses
+            {
+                builder.set_status(object, json!({"loadBalancer": {"ingress": []}}));
+            }
+        }
+    }
+}
+
+impl Ingress {
+    fn parse(object: &Arc<Object>, builder: &mut Builder<'_>) -> Option<Self> {
+        let mut annotations = Annotations::parse(&object.metadata.annotations);
+        if annotations.is_canary {
+            builder.error(object, "UnsupportedAnnotation", CANARY);
+            return None;
+        }
+        let mut spec = IngressSpec::deserialize(object.raw_spec())
+            .inspect_err(|error| builder.error(object, "Invalid", format!("The spec is invalid: {error}.")))
+            .ok()?;
+        if is_too_large(&spec) {
+            spec.tls = None;
+            let advice = "Split it into Ingresses with at most 1,000 paths and TLS hosts.";
+            annotations.untranslated.insert("its size".to_owned(), Handling::ClosePaths(advice));
+        }
+        report(object, &annotations, builder);
+        Some(Self { object: Arc::clone(object), spec, annotations })
+    }
+}
+
+/// Annotations with the same advice share an event, which bounds the events of an Ingress.
+fn report(object: &Object, annotations: &Annotations, builder: &mut Builder<'_>) {
+    const NAMES_MAX: usize = 6;
+    let mut groups: BTreeMap<Handling, Vec<&str>> = BTreeMap::new();
+    for (name, handling) in &annotations.untranslated {
+        groups.entry(*handling).or_default().push(name);
+    }
+    for (handling, mut names) in groups {
+        if names.len() > NAMES_MAX {
+            names.truncate(NAMES_MAX);
+            names.push("and others");
+        }
+        let names = names.join(", ");
+        match handling {
+            Handling::Redundant => {}
+            Handling::Ignore(advice) => {
+                builder.warn(object, "IgnoredAnnotation", format!("Ignored: {names}. {advice}"))
+            }
+            Handling::ClosePaths(advice) | Handling::CloseHosts(advice) => {
+                let message = format!("The Ingress responds with 500 because of {names}. {advice}");
+                builder.error(object, "UnsupportedAnnotation", message);
+            }
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! The rules of one Ingress.
+//!
+//! A path that cannot be served keeps its rule, which responds with 500. Otherwise its requests would reach a
+//! shorter path of the host, without the protection that they should have.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Map, json};
+
+use super::Ingress;
+use super::annotations::{HttpsRedirect, redirect_to};
+use super::regex_path::{RegexPath, RegexPathError, has_operators, string_prefix};
+use super::spec::{IngressBackend, IngressPath, PathType};
+use super::virtual_hosts::{HostRules, IngressHost, IngressHosts};
+use crate::backend::Backend;
+use crate::builder::Builder;
+use crate::rule::{PathMatch, Rule, RuleMatch};
+
+// The lowest tier wins. That of a prefix or an expression is its negative length.
+const SOLVER_TIER: i32 = i32::MIN;
+const CLOSED_HOST_TIER: i32 = i32::MIN + 1;
+const APP_ROOT_TIER: i32 = i32::MIN + 2;
+const EXACT_TIER: i32 = i32::MIN + 3;
+const DEFAULT_BACKEND_TIER: i32 = 1;
+
+/// Returns whether any path of the Ingress is served.
+pub(super) fn add(
+    ingress: &Ingress,
+    claimed: &[HostRules],
+    hosts: &IngressHosts,
+    builder: &mut Builder<'_>,
+) -> bool {
+    let mut rules = Vec::new();
+    for HostRules { host: name, paths } in claimed {
+        if let Some(host) = hosts.get(name) {
+            HostTranslator { ingress, hosts, name, host, builder, rules: &mut rules }.translate(paths);
+        }
+    }
+    // The first of two equal paths wins.
+    let mut ids = BTreeSet::new();
+    rules.retain(|rule| ids.insert(rule.id.clone()));
+
+    let is_checked = |rule: &Rule| rule.failure.is_none() && !rule.settings.contains_key("redirect");
+    let mut working: BTreeSet<usize> = (0..rules.len()).filter(|index| is_checked(&rules[*index])).collect();
+    for problem in builder.add_rules(&ingress.object, &rules) {
+        let rule = &rules[problem.rule];
+        let message = format!("{}: {}", rule.id, problem.error);
+        if problem.error.is_warning() {
+            builder.warn(&ingress.object, problem.error.reason(), message);
+        } else if rule.failure.is_none() {
+            working.remove(&problem.rule);
+            builder.error(&ingress.object, problem.error.reason(), message);
+        }
+    }
+    !working.is_empty()
+}
+
+/// Translates what one Ingress has on one host. It reports each `failure` that it sets.
+struct HostTranslator<'a, 'b> {
+    ingress: &'a Ingress,
+    hosts: &'a IngressHosts,
+    name: &'a str,
+    host: &'a IngressHost,
+    builder: &'a mut Builder<'b>,
+    rules: &'a mut Vec<Rule>,
+}
+
+impl HostTranslator<'_, '_> {
+    fn translate(&mut self, paths: &[IngressPath]) {
+        let ingress = self.ingress;
+        for path in paths.iter().filter(|path| path.is_acme_solver()) {
+            let mut rule = self.rule(path.text(), PathMatch::Exact(path.text().to_owned()), SOLVER_TIER);
+            rule.backends = vec![(self.backend(&path.backend), 1)];
+            self.rules.push(rule);
+        }
+        if let Some(cause) = &self.host.closed_by {
+            let message =
+                format!("All of {} responds with 500, because of an annotation of {cause}.", self.name);
+            self.builder.error(&ingress.object, "UnsupportedAnnotation", &message);
+            if *cause == ingress.object.key {
+                let rule = self.rule("/", everything(), CLOSED_HOST_TIER);
+                self.rules.push(Rule { failure: Some(message), is_restricted: true, ..rule });
+            }
+            return;
+        }
+        if let Some(root) = ingress.annotations.app_root.as_ref().filter(|_| !ingress.annotations.is_closed())
+        {
+            let rule = self.rule(" (app-root)", PathMatch::Exact("/".to_owned()), APP_ROOT_TIER);
+            self.rules.push(Rule { settings: redirect_to(302, &json!(root)), ..rule });
+        }
+        for path in paths.iter().filter(|path| !path.is_acme_solver()) {
+            let rule = self.path_rule(path);
+            self.serve(rule, &path.backend, !path.is_acme_challenge());
+        }
+        if let Some(backend) = &ingress.spec.default_backend {
+            let rule = self.rule(" (defaultBackend)", everything(), DEFAULT_BACKEND_TIER);
+            self.serve(rule, backend, true);
+        }
+    }
+
+    /// A rule on both listeners, without an action.
+    fn rule(&self, id: &str, path: PathMatch, tier: i32) -> Rule {
+        let mut settings = Map::new();
+        if self.name.starts_with("*.") {
+            settings.insert("single_label_wildcards".into(), true.into());
+        }
+        let listeners = [&self.hosts.http, &self.hosts.https];
+        Rule {
+            id: format!("{}{id}", self.name),
+            hosts: BTreeMap::from(listeners.map(|it| (it.clone(), BTreeSet::from([self.name.to_owned()])))),
+            matches: vec![RuleMatch { path, settings, ..RuleMatch::default() }],
+            tier,
+            ..Rule::default()
+        }
+    }
+
+    fn path_rule(&mut self, path: &IngressPath) -> Rule {
+        let ingress = self.ingress;
+        let text = path.text();
+        let is_exact = path.path_type == PathType::Exact;
+        let id = if is_exact { format!("{text} (Exact)") } else { text.to_owned() };
+        // In ingress-nginx, one expression turns all paths of its host into expressions. A restricted path must
+        // follow suit, or `/ADMIN` would bypass it.
+        let is_restricted = ingress.annotations.is_restricted() && text != "/";
+        if ingress.annotations.makes_regex(text)
+            || (self.host.has_regex && (is_restricted || has_operators(text)))
+        {
+            return self.regex_rule(&id, text, is_exact);
+        }
+        if has_operators(text) {
+            let message =
+                format!("The path {text} is matched literally. For a regular expression, set `use-regex`.");
+            self.builder.warn(&ingress.object, "LiteralPath", message);
+        }
+        let tier = length_tier(text.trim_end_matches('/').len().max(1));
+        match path.path_type {
+            PathType::Exact => self.rule(&id, PathMatch::Exact(text.to_owned()), EXACT_TIER),
+            // nginx protects `/admin.php` as well as `/admin`.
+            PathType::ImplementationSpecific if is_restricted && !text.ends_with('/') => {
+                self.rule(&id, PathMatch::Regex(string_prefix(text)), tier)
+            }
+            _ => self.rule(&id, PathMatch::Prefix(text.to_owned()), tier),
+        }
+    }
+
+    fn regex_rule(&mut self, id: &str, text: &str, is_exact: bool) -> Rule {
+        let ingress = self.ingress;
+        // `/app(/|$)(.*)` is longer than a restricted `/app/admin`, but must not take its requests.
+        let len = self.host.shortest_restricted_below(text).map_or(text.len(), |len| text.len().min(len - 1));
+        let tier = if is_exact { EXACT_TIER } else { length_tier(len) };
+        let regex = match RegexPath::new(text, is_exact) {
+            Ok(regex) => regex,
+            Err(error) => {
+                let tier = if ingress.annotations.is_restricted() { tier } else { DEFAULT_BACKEND_TIER + 1 };
+                let rule = self.rule(id, everything(), tier);
+                return self.fail(rule, &error);
+            }
+        };
+        let mut rule = self.rule(id, PathMatch::Regex(regex.expression.clone()), tier);
+        match ingress.annotations.rewrite_target(text).map(|target| regex.rewrite(target)) {
+            Some(Ok((key, value))) => {
+                rule.settings.insert("rewrite".into(), json!({key: value}));
+                rule
+            }
+            Some(Err(error)) => self.fail(rule, &error),
+            None => rule,
+        }
+    }
+
+    fn fail(&mut self, rule: Rule, error: &RegexPathError) -> Rule {
+        let message = format!("{} is not served: {error}.", rule.id);
+        self.builder.error(&self.ingress.object, "UnsupportedValue", &message);
+        Rule { failure: Some(message), ..rule }
+    }
+
+    /// Gives `rule` its action, and adds it after its redirect to HTTPS.
+    fn serve(&mut self, mut rule: Rule, backend: &IngressBackend, may_redirect: bool) {
+        let ingress = self.ingress;
+        let annotations = &ingress.annotations;
+        rule.is_restricted = annotations.is_restricted();
+        if annotations.is_closed() {
+            rule.failure = Some("an annotation is not supported".to_owned());
+        }
+        if rule.failure.is_some() {
+            self.rules.push(rule);
+            return;
+        }
+        let needs_https = match annotations.https_redirect {
+            HttpsRedirect::Never => false,
+            HttpsRedirect::WithTls => self.host.has_tls,
+            HttpsRedirect::Always => true,
+        };
+        if needs_https && may_redirect {
+            let redirect = self.https_redirect(&rule);
+            self.rules.push(redirect);
+        }
+        rule.policy.clone_from(&annotations.policy);
+        if let Some(redirect) = &annotations.redirect {
+            rule.settings.clone_from(redirect);
+        } else {
+            rule.settings.extend(annotations.route.clone());
+            if let Some(host) = &annotations.upstream_host {
+                rule.settings.entry("rewrite").or_insert_with(|| json!({}))["host"] = json!(host);
+            }
+            let mut backend = self.backend(backend);
+            if let Some(backend) = &mut backend {
+                backend.is_http2 |= annotations.is_grpc;
+                backend.settings.extend(annotations.upstream.clone());
+            }
+            rule.backends = vec![(backend, 1)];
+        }
+        self.rules.push(rule);
+    }
+
+    /// Matches by scheme, because a load balancer that terminates TLS sends HTTPS requests to port 80.
+    fn https_redirect(&self, rule: &Rule) -> Rule {
+        let mut redirect = rule.clone();
+        redirect.id.push_str(" (redirect to HTTPS)");
+        redirect.hosts.remove(&self.hosts.https);
+        redirect.settings =
+            Map::from_iter([("redirect".to_owned(), json!({"status": 308, "scheme": "https"}))]);
+        for matched in &mut redirect.matches {
+            matched.settings.insert("scheme".into(), "http".into());
+        }
+        redirect
+    }
+
+    fn backend(&mut self, backend: &IngressBackend) -> Option<Backend> {
+        let object = &self.ingress.object;
+        let Some(service) = &backend.service else {
+            self.builder.error(
+                object,
+                "InvalidKind",
+                "A `resource` backend responds with 500. Name a `service`.",
+            );
+            return None;
+        };
+        let found = self.builder.backend(&object.key.namespace, &service.name, &service.port());
+        found.inspect_err(|error| self.builder.error(object, error.reason(), error)).ok()
+    }
+}
+
+fn everything() -> PathMatch {
+    PathMatch::Prefix("/".to_owned())
+}
+
+fn length_tier(len: usize) -> i32 {
+    -i32::from(u16::try_from(len).unwrap_or(u16::MAX))
+}

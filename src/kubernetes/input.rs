@@ -1,0 +1,72 @@
+//! The translator's input apart from the objects.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use serde_json::{Map, Value};
+use world::UnixMs;
+
+use crate::ingress::ActiveIngressHosts;
+use crate::ports::PortHistory;
+
+/// The default of [`Settings::controller_name`].
+pub const CONTROLLER_NAME: &str = "quorumgate.dev/controller";
+
+/// The settings of one installation.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Settings {
+    /// Selects the GatewayClasses and IngressClasses.
+    pub controller_name: String,
+    /// The namespace of the gateway pods, and so of the generated Services.
+    pub namespace: String,
+    /// The prefix of the Services' names, and the value of their [`OWNER_LABEL`](crate::OWNER_LABEL).
+    pub release: String,
+    /// The labels of the gateway pods.
+    pub selector: BTreeMap<String, String>,
+    pub service_type: String,
+    /// These and `service_annotations` take precedence over a Gateway's `infrastructure`.
+    pub service_labels: BTreeMap<String, String>,
+    pub service_annotations: BTreeMap<String, String>,
+    /// Further fields of each Service's `spec`.
+    pub service_spec: Map<String, Value>,
+    /// The ports of the gateway pods that listeners may use.
+    pub ports: RangeInclusive<u16>,
+    /// Whether missing Services and Secrets are assumed to exist, because the objects are only a part of a cluster.
+    pub assumes_references: bool,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            controller_name: CONTROLLER_NAME.to_owned(),
+            namespace: "quorumgate".to_owned(),
+            release: "quorumgate".to_owned(),
+            selector: BTreeMap::new(),
+            service_type: "LoadBalancer".to_owned(),
+            service_labels: BTreeMap::new(),
+            service_annotations: BTreeMap::new(),
+            service_spec: Map::new(),
+            ports: 10_000..=10_999,
+            assumes_references: false,
+        }
+    }
+}
+
+/// The time, and the state of the gateway cluster.
+#[derive(Clone, Debug, Default)]
+pub struct Observed {
+    pub now: UnixMs,
+    /// The port of each listener of the active configuration.
+    pub listeners: BTreeMap<String, u16>,
+    pub ingress_hosts: ActiveIngressHosts,
+    /// The listeners that a node could not open, with the reason.
+    pub failed_listeners: BTreeMap<String, String>,
+    /// The names of the stored certificates.
+    pub certificates: BTreeSet<String>,
+    /// The certificates that the cluster did not accept, with the reason.
+    pub rejected_certificates: BTreeMap<String, String>,
+    /// From the previous translation.
+    pub ports: PortHistory,
+    /// Why the nodes do not serve this translation. With `None`, statuses are those that hold once they do.
+    pub pending: Option<String>,
+}
