@@ -15,6 +15,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("src/quota", &["*", "meter"]),
     ("src/router", &["rejection", "message", "contract", "*", "settlement"]),
     ("src/proxy", &["*", "steps", "upstream", "response", "pipeline", "client"]),
+    ("src/kubernetes", &["kind", "hosts", "spec", "*", "gateway", "route", "ingress", "translator"]),
     ("src/control", &["*", "provider", "revisions", "metrics", "monitor", "admin"]),
 ];
 
@@ -23,6 +24,8 @@ const LIBRARIES: &[(&str, &[&str])] = &[
     ("openraft", &["cluster/src/raft"]),
     ("bincode", &["cluster/state/codec"]),
     ("jsonschema", &["src/router/contract", "simulation/src/plan/schema.rs"]),
+    ("kube", &["src/controller"]),
+    ("k8s_openapi", &["src/controller"]),
     ("axum", &["src/control/admin"]),
     ("instant_acme", &["src/control/acme"]),
     ("prometheus_client", &["src/control/metrics"]),
@@ -30,6 +33,7 @@ const LIBRARIES: &[(&str, &[&str])] = &[
         "rcgen",
         &[
             "src/command/pki.rs",
+            "src/kubernetes/tests",
             "simulation/src/simulated_cluster/ca.rs",
             "src/auth/tls",
             "src/io/stream/tls_client",

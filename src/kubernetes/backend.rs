@@ -1,0 +1,166 @@
+//! Resolves a reference to a Service port into an upstream.
+
+use std::collections::HashSet;
+use std::fmt;
+
+use serde_json::{Map, Value, json};
+
+use crate::builder::Builder;
+use crate::names;
+use crate::object::{Kind, ObjectKey, Objects};
+use crate::spec::Spec;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum PortRef {
+    Number(u16),
+    Name(String),
+}
+
+impl fmt::Display for PortRef {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Number(number) => number.fmt(f),
+            Self::Name(name) => name.fmt(f),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum BackendError {
+    #[error("{0} does not exist.")]
+    NotFound(ObjectKey),
+    #[error("{0} has no TCP port {1}. Name the Service's `port`, not its `targetPort`.")]
+    NoPort(ObjectKey, PortRef),
+    #[error(
+        "{0} has the type ExternalName, which is not supported because it can point into other namespaces."
+    )]
+    ExternalName(ObjectKey),
+    #[error(
+        "{0} requires TLS by its `appProtocol` or a BackendTLSPolicy, and TLS to backends is not supported."
+    )]
+    Tls(ObjectKey),
+    #[error("{0} has the unsupported `appProtocol` {1}. Use http, kubernetes.io/h2c or kubernetes.io/ws.")]
+    Protocol(ObjectKey, String),
+}
+
+impl BackendError {
+    pub(crate) fn reason(&self) -> &'static str {
+        match self {
+            Self::NotFound(_) | Self::NoPort(..) => "BackendNotFound",
+            Self::ExternalName(_) => "InvalidKind",
+            Self::Tls(_) | Self::Protocol(..) => "UnsupportedProtocol",
+        }
+    }
+}
+
+/// The source of one endpoint set.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ServicePort {
+    pub service: ObjectKey,
+    number: String,
+    /// EndpointSlices identify a port by its name, which may be empty.
+    pub name: String,
+}
+
+impl ServicePort {
+    pub(crate) fn endpoint_set(&self) -> String {
+        self.generate_name(&[])
+    }
+
+    fn generate_name(&self, hidden: &[&str]) -> String {
+        names::generate(&[&self.service.namespace, &self.service.name, &self.number], hidden)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Backend {
+    pub port: ServicePort,
+    pub is_http2: bool,
+    /// Further keys of the upstream, in the syntax of the configuration.
+    pub settings: Map<String, Value>,
+}
+
+impl Backend {
+    /// The upstream's name and definition. Routes share an upstream only if they agree on its settings.
+    pub(crate) fn upstream(&self) -> (String, Value) {
+        let mut upstream = json!({
+            "endpoint_set": self.port.endpoint_set(),
+            "preserve_host": true,
+            "connect_timeout": "5s",
+            "response_timeout": "1h",
+            "body_idle_timeout": "1h",
+            "tunnel_idle_timeout": "1h",
+        });
+        let mut own = self.settings.clone();
+        own.extend(self.is_http2.then(|| ("protocol".to_owned(), json!("http2"))));
+        let name = if own.is_empty() {
+            self.port.endpoint_set()
+        } else {
+            self.port.generate_name(&[&json!(own).to_string()])
+        };
+        for (key, value) in own {
+            upstream[key] = value;
+        }
+        (name, upstream)
+    }
+}
+
+/// The namespace, name and optional port name of each Service that a BackendTLSPolicy targets.
+pub(crate) type TlsTargets<'a> = HashSet<(&'a str, &'a str, Option<&'a str>)>;
+
+pub(crate) fn tls_targets(objects: &Objects) -> TlsTargets<'_> {
+    let mut targets = HashSet::new();
+    for object in objects.of_kind(Kind::BackendTlsPolicy) {
+        let Spec::BackendTlsPolicy(policy) = &object.spec else { continue };
+        for target in policy.target_refs.iter().filter(|target| target.kind == Kind::Service.name()) {
+            targets.insert((
+                object.key.namespace.as_str(),
+                target.name.as_str(),
+                target.section_name.as_deref(),
+            ));
+        }
+    }
+    targets
+}
+
+impl Builder<'_> {
+    pub(crate) fn backend(
+        &self,
+        namespace: &str,
+        name: &str,
+        wanted: &PortRef,
+    ) -> Result<Backend, BackendError> {
+        let service = ObjectKey::new(Kind::Service, namespace, name);
+        let spec = match self.objects.get(Kind::Service, namespace, name).map(|object| &object.spec) {
+            Some(Spec::Service(spec)) => spec,
+            None if self.settings.assumes_references => {
+                let port = ServicePort { service, number: wanted.to_string(), name: String::new() };
+                return Ok(Backend { port, is_http2: false, settings: Map::new() });
+            }
+            _ => return Err(BackendError::NotFound(service)),
+        };
+        if spec.r#type.as_deref() == Some("ExternalName") {
+            return Err(BackendError::ExternalName(service));
+        }
+        let port = spec.ports.iter().filter(|port| port.is_tcp()).find(|port| match wanted {
+            PortRef::Number(number) => port.port == *number,
+            PortRef::Name(name) => port.name == *name,
+        });
+        let Some(port) = port else { return Err(BackendError::NoPort(service, wanted.clone())) };
+        if [None, Some(port.name.as_str())]
+            .iter()
+            .any(|port| self.tls_targets.contains(&(namespace, name, *port)))
+        {
+            return Err(BackendError::Tls(service));
+        }
+        let protocol = port.app_protocol.as_deref().unwrap_or("http").to_ascii_lowercase();
+        let is_http2 = match protocol.strip_prefix("kubernetes.io/").unwrap_or(&protocol) {
+            "http" | "ws" | "tcp" | "grpc-web" => false,
+            "h2c" | "http2" | "grpc" => true,
+            "https" | "wss" | "grpcs" | "tls" | "h2" => return Err(BackendError::Tls(service)),
+            _ => return Err(BackendError::Protocol(service, protocol)),
+        };
+        let port = ServicePort { service, number: port.port.to_string(), name: port.name.clone() };
+        Ok(Backend { port, is_http2, settings: Map::new() })
+    }
+}

@@ -1,0 +1,111 @@
+//! Shares the bounds of the gateway cluster between namespaces.
+//!
+//! Of 10,000 routes, one namespace can take 5,000, and a second one half of the rest, so there is room for another.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use config::gateway::GatewayConfiguration;
+use config::listener::Listener;
+use config::pattern::Pattern;
+use state::certificates::StoredCertificates;
+use state::stored_json;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Resource {
+    Routes,
+    Upstreams,
+    Regexes,
+    /// Of the canonical JSON.
+    Bytes,
+    /// Bytes that users chose, which compression may not shrink.
+    StringBytes,
+    /// Bytes given to the parser, valid or not. Bounds the time and memory of a translation.
+    ValidationBytes,
+    Ports,
+    VirtualHosts,
+    Certificates,
+    CertificateBytes,
+}
+
+impl fmt::Display for Resource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Routes => "routes",
+            Self::Upstreams => "upstreams",
+            Self::Regexes => "regular expressions",
+            Self::Bytes | Self::StringBytes | Self::ValidationBytes => "configuration size",
+            Self::Ports => "listener ports",
+            Self::VirtualHosts => "listener hosts",
+            Self::Certificates | Self::CertificateBytes => "certificates",
+        })
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("The namespace has used its share of the gateway's {0}. Remove objects that it does not need.")]
+pub(crate) struct LimitExceeded(pub Resource);
+
+/// How much a namespace may take of what the others leave.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Portion {
+    Half,
+    /// For the routes that respond with 500 in place of protected routes that do not fit.
+    TwoThirds,
+}
+
+#[derive(Clone)]
+pub(crate) struct Budget {
+    free: BTreeMap<Resource, usize>,
+    held: BTreeMap<String, BTreeMap<Resource, usize>>,
+}
+
+impl Budget {
+    /// What `base` leaves.
+    pub(crate) fn new(base: &GatewayConfiguration) -> Self {
+        // For the listeners, and the public keys that nodes add.
+        const SPARE_BYTES: usize = 1 << 20;
+        // Leaves room for base64, and for the compressed structure around the strings.
+        const STRING_BYTES_MAX: usize = stored_json::REVISION_BYTES_MAX / 7 * 4;
+        let json = base.to_canonical_json();
+        let packed =
+            stored_json::pack(&json, stored_json::COMPRESSED_SINCE).map_or(usize::MAX, |packed| packed.len());
+        let regexes = base.routes.iter().flat_map(|route| route.matches.patterns()).count();
+        let bounds = [
+            (Resource::Routes, GatewayConfiguration::ROUTES_MAX, base.routes.len()),
+            (Resource::Upstreams, GatewayConfiguration::UPSTREAMS_MAX, base.upstreams.len()),
+            (Resource::Regexes, Pattern::ALL_MAX, regexes),
+            (Resource::Bytes, GatewayConfiguration::JSON_BYTES_MAX, json.len() + SPARE_BYTES),
+            (Resource::StringBytes, STRING_BYTES_MAX, packed),
+            (Resource::ValidationBytes, 64 << 20, 0),
+            (Resource::VirtualHosts, Listener::HOSTS_MAX, 0),
+            // New certificates are stored before the unused ones are removed, and operators store their own.
+            (Resource::Certificates, StoredCertificates::COUNT_MAX / 3, 0),
+            (Resource::CertificateBytes, StoredCertificates::BYTES_MAX / 3, 0),
+        ];
+        let free = bounds.map(|(resource, bound, used)| (resource, bound.saturating_sub(used)));
+        Self { free: free.into(), held: BTreeMap::new() }
+    }
+
+    /// Takes all of the amounts or none. Each resource may be listed once.
+    pub(crate) fn take(
+        &mut self,
+        namespace: &str,
+        portion: Portion,
+        amounts: &[(Resource, usize)],
+    ) -> Result<(), LimitExceeded> {
+        let factor = if portion == Portion::Half { 1 } else { 2 };
+        let held = self.held.entry(namespace.to_owned()).or_default();
+        for &(resource, amount) in amounts.iter().filter(|(_, amount)| *amount > 0) {
+            let left = self.free.entry(resource).or_default().saturating_sub(amount);
+            if *held.entry(resource).or_default() + amount > left * factor {
+                return Err(LimitExceeded(resource));
+            }
+        }
+        for &(resource, amount) in amounts {
+            *self.free.entry(resource).or_default() -= amount;
+            *held.entry(resource).or_default() += amount;
+        }
+        Ok(())
+    }
+}

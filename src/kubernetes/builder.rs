@@ -1,0 +1,225 @@
+//! The state of one translation. The modules for backends, certificates, policies and Services add their own methods.
+
+mod drafts;
+mod placement;
+mod routes;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::sync::Arc;
+
+use config::gateway::GatewayConfiguration;
+use config::ids::ListenerName;
+use config::listener::{Listener, VirtualHost};
+use serde_json::Value;
+
+use self::routes::GeneratedRoutes;
+use crate::backend::{TlsTargets, tls_targets};
+use crate::budget::{Budget, LimitExceeded, Portion, Resource};
+use crate::certificate::Certificate;
+use crate::condition::Cause;
+use crate::endpoints::Backends;
+use crate::hosts::{self, ReservedHosts};
+use crate::input::{Observed, Settings};
+use crate::installation::{Installation, Memos};
+use crate::names;
+use crate::object::{Kind, Object, ObjectKey, Objects};
+use crate::output::{Event, StatusUpdate, Translation};
+use crate::policy::{Policy, PolicyError};
+use crate::ports::Ports;
+use crate::reference_grant::ReferenceGrants;
+use crate::service::{self, DesiredService};
+use crate::spec::builtin::ServiceSpec;
+use crate::validation::{RouteValidator, json_bytes};
+
+pub(crate) struct Builder<'a> {
+    pub objects: &'a Objects,
+    pub settings: &'a Settings,
+    pub observed: &'a Observed,
+    pub base: &'a GatewayConfiguration,
+    pub validator: &'a RouteValidator,
+    pub memos: &'a mut Memos,
+    reserved: &'a ReservedHosts,
+    public_policy: &'a Arc<Policy>,
+
+    pub grants: ReferenceGrants<'a>,
+    pub tls_targets: TlsTargets<'a>,
+    pub namespaces: BTreeSet<&'a str>,
+    pub existing_services: BTreeMap<&'a str, (&'a Object, &'a ServiceSpec)>,
+
+    pub budget: Budget,
+    pub policies: BTreeMap<ObjectKey, Result<Arc<Policy>, PolicyError>>,
+    pub certificates: BTreeMap<String, Option<Arc<Certificate>>>,
+    pub services: Vec<DesiredService>,
+    /// For each Service, the target port of each public port.
+    pub service_ports: BTreeMap<String, BTreeMap<u16, u16>>,
+    /// Services that stay even without listeners, so that an invalid edit does not cost a Gateway its address.
+    pub retained_services: BTreeSet<String>,
+    ports: Ports,
+    listeners: BTreeMap<ListenerName, Listener>,
+    routes: GeneratedRoutes,
+    statuses: Vec<StatusUpdate>,
+    events: BTreeSet<Event>,
+}
+
+impl<'a> Builder<'a> {
+    pub(crate) fn new(
+        installation: &'a mut Installation,
+        objects: &'a Objects,
+        observed: &'a Observed,
+    ) -> Self {
+        let base = &installation.validator.base;
+        let settings = &installation.settings;
+        let existing_services = service::existing(objects, settings);
+        let targeted = existing_services
+            .values()
+            .flat_map(|(_, spec)| &spec.ports)
+            .filter_map(|port| port.target_number());
+        let ports = Ports::new(base, settings, observed, targeted);
+        // Files need not contain their Namespace objects.
+        let implied = objects.of_kind(Kind::RoutePolicy).map(|object| object.key.namespace.as_str());
+        Self {
+            objects,
+            settings,
+            observed,
+            base,
+            validator: &installation.validator,
+            memos: &mut installation.memos,
+            reserved: &installation.reserved,
+            public_policy: &installation.public_policy,
+            grants: ReferenceGrants::new(objects),
+            tls_targets: tls_targets(objects),
+            namespaces: objects
+                .of_kind(Kind::Namespace)
+                .map(|object| object.key.name.as_str())
+                .chain(implied)
+                .collect(),
+            existing_services,
+            budget: installation.budget.clone(),
+            policies: BTreeMap::new(),
+            certificates: BTreeMap::new(),
+            services: Vec::new(),
+            service_ports: BTreeMap::new(),
+            retained_services: BTreeSet::new(),
+            ports,
+            listeners: BTreeMap::new(),
+            routes: GeneratedRoutes::new(base),
+            statuses: Vec::new(),
+            events: BTreeSet::new(),
+        }
+    }
+
+    /// The listener for one port of a Gateway, or with `None` of the Ingresses.
+    pub(crate) fn open_listener(
+        &mut self,
+        gateway: Option<&ObjectKey>,
+        public_port: u16,
+        is_tls: bool,
+    ) -> Result<ListenerName, LimitExceeded> {
+        let number = public_port.to_string();
+        let name = match gateway {
+            Some(key) => names::generate(&[&key.namespace, &key.name, &number], &[]),
+            None => names::generate(&["ingress", &number], &[]),
+        };
+        let name = ListenerName::parse(&name).expect("generated names are valid");
+        if self.listeners.contains_key(&name) {
+            return Ok(name);
+        }
+        let service = service::name(self.settings, gateway);
+        let existing = self.existing_services.get(service.as_str());
+        let targeted = existing
+            .and_then(|(_, spec)| spec.ports.iter().find(|it| it.port == public_port)?.target_number());
+        let port = self.ports.allocate(name.as_str(), gateway.map(|key| key.namespace.as_str()), targeted)?;
+        self.service_ports.entry(service).or_default().insert(public_port, port);
+        let listener = Listener {
+            name: name.clone(),
+            port,
+            public_port: Some(public_port),
+            tls: is_tls,
+            hosts: BTreeMap::new(),
+        };
+        self.listeners.insert(name.clone(), listener);
+        Ok(name)
+    }
+
+    /// Has no effect if the listener has the host, or if the host is invalid, which the rules for it report.
+    pub(crate) fn add_virtual_host(
+        &mut self,
+        listener: &ListenerName,
+        namespace: &str,
+        host: &str,
+        mut certificates: Vec<String>,
+    ) -> Result<(), LimitExceeded> {
+        let Some(listener) = self.listeners.get_mut(listener) else { return Ok(()) };
+        if listener.hosts.contains_key(host) || !hosts::is_valid(host) {
+            return Ok(());
+        }
+        let mut seen = BTreeSet::new();
+        certificates.retain(|name| seen.insert(name.clone()));
+        if certificates.len() > VirtualHost::CERTIFICATES_MAX {
+            return Err(LimitExceeded(Resource::Certificates));
+        }
+        let virtual_host = VirtualHost { certificates };
+        let bytes = json_bytes(&(host, &virtual_host));
+        self.budget.take(
+            namespace,
+            Portion::Half,
+            &[(Resource::VirtualHosts, 1), (Resource::Bytes, bytes), (Resource::StringBytes, bytes)],
+        )?;
+        listener.hosts.insert(host.to_owned(), virtual_host);
+        Ok(())
+    }
+
+    /// The closest virtual host that covers a host pattern.
+    pub(crate) fn virtual_host(&self, listener: &ListenerName, host: &str) -> Option<&str> {
+        self.listeners.get(listener)?.virtual_host(host)
+    }
+
+    pub(crate) fn may_use_host(&self, namespace: &str, host: &str) -> bool {
+        self.reserved.allows(namespace, host)
+    }
+
+    /// Reports that a part of the object is not served.
+    pub(crate) fn error(&mut self, object: &Object, reason: &'static str, message: impl Display) {
+        self.events.insert(Event::error(object, reason, message));
+    }
+
+    pub(crate) fn warn(&mut self, object: &Object, reason: &'static str, message: impl Display) {
+        self.events.insert(Event { is_error: false, ..Event::error(object, reason, message) });
+    }
+
+    pub(crate) fn report<'c>(&mut self, object: &Object, errors: impl IntoIterator<Item = &'c Cause>) {
+        for cause in errors {
+            self.error(object, cause.reason, &cause.message);
+        }
+    }
+
+    pub(crate) fn set_status(&mut self, object: &Arc<Object>, status: Value) {
+        self.statuses.push(StatusUpdate { object: object.clone(), status });
+    }
+
+    pub(crate) fn finish(mut self) -> Translation {
+        let mut configuration = self.base.clone();
+        for listener in std::mem::take(&mut configuration.listeners) {
+            self.listeners.entry(listener.name.clone()).or_insert(listener);
+        }
+        configuration.listeners = self.listeners.into_values().collect();
+        let named: BTreeSet<&String> =
+            configuration.listeners.iter().flat_map(Listener::certificate_names).collect();
+        self.certificates.retain(|name, _| named.contains(name));
+        let backends = Backends::new(self.routes.merge_into(&mut configuration), &self.base.teams);
+        self.retained_services.extend(self.services.iter().map(|service| service.name.clone()));
+        let stale = self.existing_services.into_keys().filter(|name| !self.retained_services.contains(*name));
+        Translation {
+            configuration,
+            endpoint_sets: backends.endpoint_sets(self.objects),
+            backends,
+            certificates: self.certificates,
+            services: self.services,
+            stale_services: stale.map(str::to_owned).collect(),
+            statuses: self.statuses,
+            events: self.events.into_iter().collect(),
+            ports: self.ports.into_history(),
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Turns TLS Secrets into stored certificates. A renewal keeps the name, so it needs no revision.
+
+use std::fmt;
+use std::sync::Arc;
+
+use auth::tls::stored::{self, InvalidCertificate};
+use world::UnixMs;
+
+use crate::budget::{LimitExceeded, Portion, Resource};
+use crate::builder::Builder;
+use crate::names;
+use crate::object::{Kind, Object, ObjectKey};
+use crate::spec::Spec;
+use crate::spec::builtin::TlsSecret;
+
+/// Begins the stored name of each Secret: `k8s_NAMESPACE_NAME`. Kubernetes names have no underscores.
+pub const CERTIFICATE_PREFIX: &str = "k8s_";
+/// How far the clock of a CA may be ahead. The admin API allows more.
+const NOT_BEFORE_LEEWAY_MS: u64 = 30_000;
+
+/// A validated chain and its key, in PEM.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Certificate {
+    pub chain: String,
+    pub key: String,
+    /// As the admin API lists it.
+    pub chain_fingerprint: String,
+    pub secret: ObjectKey,
+    not_before: UnixMs,
+    not_after: UnixMs,
+}
+
+impl fmt::Debug for Certificate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Certificate").field("secret", &self.secret).finish_non_exhaustive()
+    }
+}
+
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum CertificateError {
+    #[error("{0} does not exist, or its type is not kubernetes.io/tls.")]
+    NotFound(ObjectKey),
+    #[error("{0}: {1}")]
+    Invalid(ObjectKey, Arc<InvalidCertificate>),
+    #[error("The certificate in {} is only valid from {} to {}.", .0.secret, api::rfc3339(.0.not_before), api::rfc3339(.0.not_after))]
+    OutsideValidity(Arc<Certificate>),
+    #[error("The gateway rejected {0}: {1}")]
+    Rejected(ObjectKey, String),
+    #[error(transparent)]
+    Limit(#[from] LimitExceeded),
+}
+
+impl Builder<'_> {
+    /// Adds the certificate of a Secret that `user` may refer to, and returns its stored name.
+    pub(crate) fn certificate(
+        &mut self,
+        user: &Object,
+        namespace: &str,
+        secret: &str,
+    ) -> Result<String, CertificateError> {
+        let key = ObjectKey::new(Kind::Secret, namespace, secret);
+        let name = format!("{CERTIFICATE_PREFIX}{namespace}_{secret}");
+        let secret = match self.objects.get(Kind::Secret, namespace, secret).map(|object| &object.spec) {
+            Some(Spec::Secret(secret)) => secret,
+            None if self.settings.assumes_references && config::listener::is_certificate_name(&name) => {
+                return Ok(name);
+            }
+            _ => return Err(CertificateError::NotFound(key)),
+        };
+        let digest = names::digest(&[&name, &secret.chain, &secret.key]);
+        let parsed = self
+            .memos
+            .certificates
+            .get(digest, || parse(&name, &key, secret).map(Arc::new).map_err(Arc::new));
+        let certificate = parsed.map_err(|error| CertificateError::Invalid(key.clone(), error))?;
+        let now = self.observed.now;
+        let obstacle =
+            if now > certificate.not_after || now.0 + NOT_BEFORE_LEEWAY_MS < certificate.not_before.0 {
+                Some(CertificateError::OutsideValidity(certificate.clone()))
+            } else {
+                self.observed
+                    .rejected_certificates
+                    .get(&name)
+                    .map(|why| CertificateError::Rejected(key, why.clone()))
+            };
+        let upload = match obstacle {
+            None => Some(certificate),
+            Some(error) if self.observed.certificates.contains(&name) => {
+                self.warn(
+                    user,
+                    "InvalidCertificateRef",
+                    format_args!("{error} The stored certificate stays in use."),
+                );
+                None
+            }
+            Some(error) => return Err(error),
+        };
+        if !self.certificates.contains_key(&name) {
+            // The size of a certificate that stays is unknown, so it counts as the largest that the cluster stores.
+            let bytes = if upload.is_some() { secret.chain.len() + secret.key.len() } else { 96 << 10 };
+            self.budget.take(
+                &user.key.namespace,
+                Portion::Half,
+                &[(Resource::Certificates, 1), (Resource::CertificateBytes, bytes)],
+            )?;
+            self.certificates.insert(name.clone(), upload);
+        }
+        Ok(name)
+    }
+}
+
+/// Applies the checks of the admin API that do not depend on the time.
+fn parse(name: &str, key: &ObjectKey, secret: &TlsSecret) -> Result<Certificate, InvalidCertificate> {
+    let parsed = stored::parse(name.to_owned(), &secret.chain, stored::parse_key(&secret.key)?)?;
+    stored::validate_for_listeners(name, &secret.chain, &secret.key, parsed.not_before)?;
+    Ok(Certificate {
+        chain: secret.chain.clone(),
+        key: secret.key.clone(),
+        chain_fingerprint: stored::fingerprint(&parsed.chain),
+        secret: key.clone(),
+        not_before: parsed.not_before,
+        not_after: parsed.not_after,
+    })
+}

@@ -1,0 +1,158 @@
+//! Kubernetes objects. Each is deserialized once, when it arrives.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use serde::Deserialize;
+use serde_json::Value;
+
+pub(crate) use crate::kind::Kind;
+use crate::spec::{Malformed, Spec};
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ObjectKey {
+    pub kind: Kind,
+    /// Empty if the kind is cluster-scoped.
+    pub namespace: String,
+    pub name: String,
+}
+
+impl ObjectKey {
+    pub fn new(kind: Kind, namespace: &str, name: &str) -> Self {
+        let namespace = if kind.is_namespaced() { namespace } else { "" };
+        Self { kind, namespace: namespace.to_owned(), name: name.to_owned() }
+    }
+}
+
+impl fmt::Display for ObjectKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let separator = if self.namespace.is_empty() { "" } else { "/" };
+        write!(f, "{} {}{separator}{}", self.kind, self.namespace, self.name)
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Metadata {
+    pub uid: String,
+    pub resource_version: String,
+    pub generation: i64,
+    pub creation_timestamp: Option<String>,
+    pub deletion_timestamp: Option<String>,
+    pub labels: BTreeMap<String, String>,
+    /// Kept only for the kinds whose annotations have an effect.
+    pub annotations: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Object {
+    pub key: ObjectKey,
+    pub metadata: Metadata,
+    /// `Null` if there is none.
+    pub status: Value,
+    pub(crate) spec: Spec,
+}
+
+impl Object {
+    /// Reads a whole object. If it is malformed, the translation reports that.
+    pub fn new(kind: Kind, mut object: Value) -> Self {
+        remove_nulls(&mut object);
+        let text = |field| object["metadata"][field].as_str().unwrap_or_default();
+        let key = ObjectKey::new(kind, text("namespace"), text("name"));
+        let (mut metadata, spec) = match Metadata::deserialize(&object["metadata"]) {
+            Ok(metadata) => (metadata, Spec::read(kind, &object)),
+            Err(error) => (Metadata::default(), Spec::Malformed(Malformed(format!("metadata: {error}")))),
+        };
+        let has_annotations = matches!(kind, Kind::Service | Kind::Ingress | Kind::IngressClass);
+        metadata.annotations.retain(|name, _| has_annotations && !name.starts_with("kubectl.kubernetes.io/"));
+        let status = object.get_mut("status").map(Value::take).unwrap_or_default();
+        Self { key, metadata, status, spec }
+    }
+
+    /// The `spec` of a kind without a type in [`Spec`].
+    pub(crate) fn raw_spec(&self) -> &Value {
+        match &self.spec {
+            Spec::Raw(spec) => spec,
+            _ => &Value::Null,
+        }
+    }
+
+    fn translates_like(&self, other: &Self) -> bool {
+        let resource_version = other.metadata.resource_version.clone();
+        self.spec == other.spec
+            && self.status == other.status
+            && other.metadata == Metadata { resource_version, ..self.metadata.clone() }
+    }
+}
+
+/// As the API server does before it applies defaults.
+fn remove_nulls(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
+        Value::Object(entries) => {
+            entries.retain(|_, value| !value.is_null());
+            // In a RoutePolicy, `scopes: null` must reach the gateway's parser instead of lifting the requirement.
+            let others = entries.iter_mut().filter(|(key, _)| !crate::policy::KEYS.contains(&key.as_str()));
+            others.for_each(|(_, value)| remove_nulls(value));
+        }
+        _ => {}
+    }
+}
+
+/// A set of objects. A clone shares each kind until that kind changes.
+#[derive(Clone, Debug, Default)]
+pub struct Objects(BTreeMap<Kind, Arc<BTreeMap<ObjectKey, Arc<Object>>>>);
+
+impl Objects {
+    /// Adds or replaces an object. Returns whether that can change the translation.
+    pub fn insert(&mut self, object: Object) -> bool {
+        let object = Arc::new(object);
+        let previous = self.kind_mut(object.key.kind).insert(object.key.clone(), object.clone());
+        previous.is_none_or(|previous| !previous.translates_like(&object))
+    }
+
+    /// Returns whether the object existed.
+    pub fn remove(&mut self, key: &ObjectKey) -> bool {
+        self.kind_mut(key.kind).remove(key).is_some()
+    }
+
+    /// Replaces all objects of a kind.
+    pub fn replace(&mut self, kind: Kind, objects: Vec<Object>) {
+        let by_key = objects.into_iter().map(|object| (object.key.clone(), Arc::new(object)));
+        self.0.insert(kind, Arc::new(by_key.collect()));
+    }
+
+    pub fn get(&self, kind: Kind, namespace: &str, name: &str) -> Option<&Arc<Object>> {
+        self.0.get(&kind)?.get(&ObjectKey::new(kind, namespace, name))
+    }
+
+    /// Sorted by namespace and name.
+    pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &Arc<Object>> {
+        self.0.get(&kind).into_iter().flat_map(|objects| objects.values())
+    }
+
+    /// In the order by which the Gateway API resolves conflicts. An object that has not been created yet is the newest.
+    pub(crate) fn oldest_first(&self, kinds: &[Kind]) -> Vec<&Arc<Object>> {
+        let mut objects: Vec<_> = kinds.iter().flat_map(|kind| self.of_kind(*kind)).collect();
+        objects.sort_by_cached_key(|&object| {
+            let created = object.metadata.creation_timestamp.as_deref();
+            (created.is_none(), created, format!("{}/{}", object.key.namespace, object.key.name))
+        });
+        objects
+    }
+
+    fn kind_mut(&mut self, kind: Kind) -> &mut BTreeMap<ObjectKey, Arc<Object>> {
+        Arc::make_mut(self.0.entry(kind).or_default())
+    }
+}
+
+impl FromIterator<Object> for Objects {
+    fn from_iter<I: IntoIterator<Item = Object>>(objects: I) -> Self {
+        let mut all = Self::default();
+        for object in objects {
+            all.insert(object);
+        }
+        all
+    }
+}

@@ -1,0 +1,233 @@
+//! RoutePolicy: the protections of a route, limited to what `teams` grants to its namespace.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use config::access::{Access, ForwardAuth};
+use config::gateway::GatewayConfiguration;
+use config::ids::QuotaName;
+use config::ip_restriction::IpRestriction;
+use config::route::{Charge, Route};
+use config::team::Team;
+use serde_json::Value;
+
+use crate::budget::{LimitExceeded, Portion, Resource};
+use crate::builder::Builder;
+use crate::condition::{self, ACCEPTED, Cause, StatusCondition};
+use crate::input::CONTROLLER_NAME;
+use crate::names;
+use crate::object::{Kind, Object};
+use crate::validation::{self, InvalidRoute, RouteValidator};
+
+/// The keys of a route that `spec` may have.
+pub(crate) const KEYS: [&str; 4] = ["access", "quotas", "ip_restriction", "forward_auth"];
+/// Distinct claims and identity headers per namespace. Nodes keep the claims with every cached token.
+const IDENTITY_NAMES_MAX: usize = 64;
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum PolicyError {
+    #[error("It does not exist in this namespace.")]
+    NotFound,
+    #[error("`spec.{0}` is unknown. The keys are {keys}.", keys = KEYS.join(", "))]
+    UnknownKey(String),
+    #[error("`spec.access` is missing. Write `access: public` for routes without authentication.")]
+    NoAccess,
+    #[error(transparent)]
+    Invalid(#[from] InvalidRoute),
+    #[error(
+        "{name} is not granted to this namespace. An operator can add it to `teams.{namespace}.{section}`."
+    )]
+    NotGranted { namespace: String, section: &'static str, name: String },
+    #[error("Quota {0} is in `route_defaults`, so a policy cannot change its cost.")]
+    DefaultCost(QuotaName),
+    #[error(
+        "`identity_headers` cannot be combined with `forward_auth`, because other routes to that service would lose these headers."
+    )]
+    SharedIdentityHeaders,
+    #[error("The policies of a namespace may name at most {IDENTITY_NAMES_MAX} claims and identity headers.")]
+    TooManyNames,
+    #[error(transparent)]
+    Limit(#[from] LimitExceeded),
+}
+
+impl PolicyError {
+    pub(crate) fn reason(&self) -> &'static str {
+        match self {
+            Self::NotFound => "PolicyNotFound",
+            Self::NotGranted { .. } => "RefNotPermitted",
+            _ => "InvalidPolicy",
+        }
+    }
+}
+
+/// A valid policy.
+pub(crate) struct Policy {
+    /// Of its `spec`.
+    pub digest: String,
+    /// The size of its `spec`.
+    pub bytes: usize,
+    /// The definitions that it refers to.
+    pub context: GatewayConfiguration,
+    access: Access,
+    /// Includes those of `route_defaults`.
+    charges: Vec<Charge>,
+    ip_restriction: Option<IpRestriction>,
+    forward_auth: Option<ForwardAuth>,
+}
+
+impl Policy {
+    /// The policy of rules that name none.
+    pub(crate) fn public(validator: &RouteValidator) -> Self {
+        Self {
+            digest: "public".to_owned(),
+            bytes: 0,
+            context: validator.context(BTreeSet::new()),
+            access: Access::Public,
+            charges: validator.default_charges().to_vec(),
+            ip_restriction: None,
+            forward_auth: None,
+        }
+    }
+
+    fn parse(spec: &Value, validator: &RouteValidator) -> Result<Self, PolicyError> {
+        let keys = spec.as_object().ok_or(PolicyError::NoAccess)?;
+        if let Some(unknown) = keys.keys().find(|key| !KEYS.contains(&key.as_str())) {
+            return Err(PolicyError::UnknownKey(unknown.clone()));
+        }
+        if !keys.contains_key("access") {
+            return Err(PolicyError::NoAccess);
+        }
+        let context = validator.context(strings(spec).into_iter().collect());
+        let Route { access, charges: own, ip_restriction, forward_auth, .. } =
+            validation::parse_keys(&context, keys)?;
+        if forward_auth.is_some() && access.token().is_some_and(|access| !access.identity_headers.is_empty())
+        {
+            return Err(PolicyError::SharedIdentityHeaders);
+        }
+        let mut charges = validator.default_charges().to_vec();
+        for charge in own {
+            match charges.iter().find(|default| default.quota == charge.quota) {
+                None => charges.push(charge),
+                Some(default) if *default == charge => {}
+                Some(_) => return Err(PolicyError::DefaultCost(charge.quota)),
+            }
+        }
+        let text = spec.to_string();
+        let digest = names::digest(&[&text]).map(|byte| format!("{byte:02x}")).concat();
+        Ok(Self { digest, bytes: text.len(), context, access, charges, ip_restriction, forward_auth })
+    }
+
+    pub(crate) fn apply(&self, route: &mut Route) {
+        route.access = self.access.clone();
+        route.charges = self.charges.clone();
+        route.ip_restriction = self.ip_restriction.clone().or(route.ip_restriction.take());
+        route.forward_auth = self.forward_auth.clone();
+    }
+
+    fn identity_names(&self) -> impl Iterator<Item = String> {
+        let access = self.access.token().into_iter();
+        let own = access.flat_map(|access| {
+            access.claims().map(str::to_owned).chain(access.identity_headers.keys().cloned())
+        });
+        own.chain(self.forward_auth.iter().flat_map(|forward_auth| forward_auth.copy_headers.clone()))
+    }
+}
+
+fn strings(value: &Value) -> Vec<&str> {
+    match value {
+        Value::Array(items) => items.iter().flat_map(strings).collect(),
+        Value::Object(entries) => entries.values().flat_map(strings).collect(),
+        other => other.as_str().into_iter().collect(),
+    }
+}
+
+impl Builder<'_> {
+    /// Validates all policies, and sets their statuses.
+    pub(crate) fn add_policies(&mut self) {
+        // A policy has no class, so all installations of a cluster see it. They must not overwrite each other's condition.
+        let r#type = match self.settings.controller_name.as_str() {
+            CONTROLLER_NAME => ACCEPTED.to_owned(),
+            other => format!("{}/{ACCEPTED}", names::dns_label(&[other])),
+        };
+        let mut identity_names = BTreeMap::new();
+        for object in self.objects.oldest_first(&[Kind::RoutePolicy]) {
+            let policy = self.accept_policy(object, identity_names.entry(&object.key.namespace).or_default());
+            let problem = policy.as_ref().err().map(|error| Cause::new(error.reason(), error));
+            self.report(object, &problem);
+            let accepted =
+                StatusCondition { r#type: &r#type, ..StatusCondition::unless(ACCEPTED, problem.as_ref()) };
+            let conditions = condition::merge(object, &object.status, vec![accepted], self.observed);
+            self.set_status(object, condition::status_with(object, [("conditions", conditions)]));
+            self.policies.insert(object.key.clone(), policy);
+        }
+    }
+
+    fn accept_policy(
+        &mut self,
+        object: &Object,
+        identity_names: &mut BTreeSet<String>,
+    ) -> Result<Arc<Policy>, PolicyError> {
+        let spec = object.raw_spec();
+        let text = spec.to_string();
+        self.budget.take(&object.key.namespace, Portion::Half, &[(Resource::ValidationBytes, text.len())])?;
+        let policy = self
+            .memos
+            .policies
+            .get(names::digest(&[&text]), || Policy::parse(spec, self.validator).map(Arc::new))?;
+        self.check_grants(&object.key.namespace, &policy)?;
+        let added: BTreeSet<String> =
+            policy.identity_names().filter(|name| !identity_names.contains(name)).collect();
+        if identity_names.len() + added.len() > IDENTITY_NAMES_MAX {
+            return Err(PolicyError::TooManyNames);
+        }
+        identity_names.extend(added);
+        Ok(policy)
+    }
+
+    fn check_grants(&self, namespace: &str, policy: &Policy) -> Result<(), PolicyError> {
+        let team = self.team(namespace);
+        let check = |section, name: &str, is_granted: &dyn Fn(&Team) -> bool| {
+            if team.is_some_and(|team| is_granted(team) || self.owner(name) == Some(namespace)) {
+                return Ok(());
+            }
+            Err(PolicyError::NotGranted { namespace: namespace.to_owned(), section, name: name.to_owned() })
+        };
+        for charge in &policy.charges[self.validator.default_charges().len()..] {
+            let credit =
+                policy.context.quota(charge.quota.as_str()).and_then(|quota| quota.overflow.as_ref());
+            for name in [&charge.quota].into_iter().chain(credit) {
+                check("quotas", name.as_str(), &|team| team.quotas.contains(name))?;
+            }
+        }
+        if let Some(access) = policy.access.token() {
+            for name in &access.issuers {
+                check("issuers", name.as_str(), &|team| team.issuers.contains(name))?;
+            }
+            if let Some(name) = &access.login_client {
+                check("login_clients", name, &|team| team.login_clients.contains(name))?;
+            }
+        }
+        // Ownership is not enough: the upstream may have an operator's credential.
+        if let Some(ForwardAuth { upstream, .. }) = &policy.forward_auth
+            && !team.is_some_and(|team| team.upstreams.contains(upstream))
+        {
+            return Err(PolicyError::NotGranted {
+                namespace: namespace.to_owned(),
+                section: "upstreams",
+                name: upstream.to_string(),
+            });
+        }
+        Ok(())
+    }
+
+    fn team(&self, name: &str) -> Option<&Team> {
+        let teams = &self.base.teams;
+        teams.binary_search_by(|team| team.name.as_str().cmp(name)).ok().map(|index| &teams[index])
+    }
+
+    /// The longest prefix of `name` that is a team or a namespace: `shop-eu-daily` belongs to `shop-eu`, not to `shop`.
+    fn owner<'n>(&self, name: &'n str) -> Option<&'n str> {
+        let mut prefixes = [name].into_iter().chain(name.rmatch_indices('-').map(|(end, _)| &name[..end]));
+        prefixes.find(|prefix| self.team(prefix).is_some() || self.namespaces.contains(prefix))
+    }
+}

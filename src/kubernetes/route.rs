@@ -1,0 +1,171 @@
+//! HTTPRoute and GRPCRoute: attaches a route to its Gateways, adds its rules, and sets its status.
+
+mod attachment;
+mod filters;
+mod rules;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+
+use self::attachment::Attachment;
+use crate::builder::Builder;
+use crate::condition::{
+    self, ACCEPTED, Cause, PARTIALLY_INVALID, PROGRAMMED, RESOLVED_REFS, StatusCondition,
+};
+use crate::gateway::Gateways;
+use crate::object::Object;
+use crate::rule::{ListenerHosts, Rule, RuleError, RuleProblem};
+use crate::spec::Spec;
+use crate::spec::route::{RouteBody, RouteSpec};
+
+/// The limit of the CRDs.
+const PARENTS_MAX: usize = 32;
+
+/// What became of a route's rules. It is the same for all parents.
+#[derive(Default)]
+struct RulesReport {
+    /// Why no rule is valid.
+    rejection: Option<Cause>,
+    /// Why some rules are not valid.
+    dropped: Option<Cause>,
+    unresolved: Vec<Cause>,
+    /// Why no rule takes effect.
+    ineffective: Option<Cause>,
+}
+
+pub(crate) fn add(object: &Arc<Object>, gateways: &mut Gateways<'_>, builder: &mut Builder<'_>) {
+    let mut parents = match &object.spec {
+        Spec::Route(spec) => translate(object, spec, gateways, builder),
+        _ => Vec::new(),
+    };
+    let current = condition::items(&object.status["parents"]);
+    let is_foreign = |entry: &Value| entry["controllerName"] != builder.settings.controller_name;
+    if parents.is_empty() && current.iter().all(is_foreign) {
+        return;
+    }
+    // Entries keep their positions. Otherwise two controllers could reorder them forever.
+    let mut merged = Vec::new();
+    for entry in current {
+        if is_foreign(entry) {
+            merged.push(entry.clone());
+        } else if let Some(index) = parents.iter().position(|own| own["parentRef"] == entry["parentRef"]) {
+            merged.push(parents.remove(index));
+        }
+    }
+    merged.append(&mut parents);
+    merged.truncate(PARENTS_MAX);
+    builder.set_status(object, condition::status_with(object, [("parents", merged.into())]));
+}
+
+/// Returns our entries of `status.parents`.
+fn translate(
+    object: &Object,
+    spec: &RouteSpec,
+    gateways: &mut Gateways<'_>,
+    builder: &mut Builder<'_>,
+) -> Vec<Value> {
+    let hostnames = spec.body.0.as_ref().map_or(&[][..], |body| &body.hostnames);
+    let attachments = spec
+        .parent_refs
+        .iter()
+        .filter_map(|parent| Attachment::new(object, parent, hostnames, gateways, builder));
+    let attachments: Vec<Attachment<'_>> = attachments.collect();
+    if attachments.is_empty() {
+        return Vec::new();
+    }
+    let report = match &spec.body.0 {
+        Ok(body) => add_rules(object, body, &attachments, builder),
+        Err(error) => RulesReport { rejection: Some(Cause::unsupported(error)), ..RulesReport::default() },
+    };
+    builder.report(object, report.rejection.iter().chain(&report.unresolved));
+    if report.rejection.is_none() {
+        attachment::record(&object.key, hostnames, &attachments, gateways, builder);
+    }
+    attachments.iter().map(|attachment| parent_status(object, attachment, &report, builder)).collect()
+}
+
+fn add_rules(
+    object: &Object,
+    body: &RouteBody,
+    attachments: &[Attachment<'_>],
+    builder: &mut Builder<'_>,
+) -> RulesReport {
+    let hosts = union(attachments.iter().map(|attachment| &attachment.hosts));
+    let contested = union(attachments.iter().map(|attachment| &attachment.contested));
+    let mut unresolved = Vec::new();
+    let (mut rules, mut invalid) = rules::convert(object, body, &hosts, &mut unresolved, builder);
+    let count = rules.len();
+    // The route of the other kind must not receive the requests that this one protects.
+    let protected = rules.iter().filter(|rule| rule.is_protected() && !contested.is_empty());
+    let closed: Vec<Rule> = protected
+        .map(|rule| Rule {
+            id: format!("{}/closed", rule.id),
+            hosts: contested.clone(),
+            matches: rule.matches.clone(),
+            is_restricted: true,
+            ..Rule::default()
+        })
+        .collect();
+    rules.extend(closed);
+    let mut ineffective = BTreeMap::new();
+    for RuleProblem { rule, error } in
+        builder.add_rules(object, &rules).into_iter().filter(|it| it.rule < count)
+    {
+        let cause = Cause::new(error.reason(), &error).within(format_args!("Rule {rule}"));
+        match error {
+            // Already listed, with a more specific reason.
+            RuleError::Failure(_) => {}
+            RuleError::Policy(..) => unresolved.push(cause.clone()),
+            _ if error.is_warning() => builder.warn(object, cause.reason, &cause.message),
+            _ => drop(invalid.insert(rule, cause.clone())),
+        }
+        ineffective.entry(rule).or_insert(cause);
+    }
+    builder.report(object, invalid.values());
+    let first = invalid.values().next();
+    let messages: Vec<&str> = invalid.values().map(|cause| cause.message.as_str()).collect();
+    RulesReport {
+        rejection: first.filter(|_| invalid.len() == count).cloned(),
+        // The API requires the prefix "Dropped Rule".
+        dropped: first.map(|_| Cause::unsupported(format_args!("Dropped {}", messages.join(" ")))),
+        unresolved,
+        ineffective: ineffective.values().next().filter(|_| ineffective.len() == count).cloned(),
+    }
+}
+
+fn union<'a>(all: impl Iterator<Item = &'a ListenerHosts>) -> ListenerHosts {
+    let mut union: BTreeMap<_, BTreeSet<String>> = BTreeMap::new();
+    for (listener, hosts) in all.flatten() {
+        union.entry(listener.clone()).or_default().extend(hosts.iter().cloned());
+    }
+    union
+}
+
+fn parent_status(
+    object: &Object,
+    attachment: &Attachment<'_>,
+    report: &RulesReport,
+    builder: &Builder<'_>,
+) -> Value {
+    let rejection = attachment.rejection.as_ref().or(report.rejection.as_ref());
+    let unserved = rejection.or(attachment.unserved.as_ref()).or(report.ineffective.as_ref());
+    let mut conditions = vec![
+        StatusCondition::unless(ACCEPTED, rejection),
+        StatusCondition::unless(RESOLVED_REFS, report.unresolved.first()),
+        StatusCondition::unless(PROGRAMMED, unserved),
+    ];
+    let dropped = report.dropped.clone().filter(|_| rejection.is_none());
+    conditions.extend(dropped.map(|cause| StatusCondition {
+        r#type: PARTIALLY_INVALID,
+        status: true,
+        cause,
+    }));
+    let mut entry =
+        json!({"parentRef": attachment.parent, "controllerName": builder.settings.controller_name});
+    let is_same = |old: &&Value| ["parentRef", "controllerName"].iter().all(|key| old[key] == entry[key]);
+    let current = condition::items(&object.status["parents"]).iter().find(is_same).unwrap_or(&Value::Null);
+    entry["conditions"] = condition::merge(object, current, conditions, builder.observed);
+    entry
+}

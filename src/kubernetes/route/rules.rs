@@ -1,0 +1,199 @@
+//! Converts the rules of an HTTPRoute or a GRPCRoute: matches, backends and timeouts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use config::units::{parse_duration, show_duration};
+use serde_json::{Value, json};
+
+use crate::backend::{Backend, PortRef};
+use crate::builder::Builder;
+use crate::condition::Cause;
+use crate::object::{Kind, Object, ObjectKey};
+use crate::rule::{ListenerHosts, PathMatch, Rule, RuleMatch};
+use crate::spec::route::{
+    BackendRef, Filter, MatchSpec, MatchType, MethodSpec, PathMatchType, RouteBody, RuleBody, RuleSpec,
+    Timeouts, ValueMatch,
+};
+use crate::spec::{Isolated, refers_to};
+
+const TIMEOUT_MAX: Duration = Duration::from_secs(86_400);
+
+/// Returns all rules, and the causes of the invalid ones by index.
+pub(super) fn convert(
+    object: &Object,
+    body: &RouteBody,
+    hosts: &ListenerHosts,
+    unresolved: &mut Vec<Cause>,
+    builder: &mut Builder<'_>,
+) -> (Vec<Rule>, BTreeMap<usize, Cause>) {
+    let default = (body.rules.is_empty() && object.key.kind == Kind::HttpRoute).then(|| RuleSpec {
+        name: None,
+        matches: Vec::new(),
+        body: Isolated(Ok(RuleBody::default())),
+    });
+    let mut rules = Vec::new();
+    let mut invalid = BTreeMap::new();
+    let mut ids = BTreeSet::new();
+    for (index, spec) in body.rules.iter().chain(&default).enumerate() {
+        if spec.body.0.as_ref().is_ok_and(|body| body.retry.is_some() || body.session_persistence.is_some()) {
+            builder.warn(
+                object,
+                "UnsupportedValue",
+                format_args!(
+                    "Rule {index}: `retry` and `sessionPersistence` are not supported, and have no effect."
+                ),
+            );
+        }
+        // The standard CRDs do not require unique names.
+        let mut id = spec.name.clone().unwrap_or_else(|| index.to_string());
+        if !ids.insert(id.clone()) {
+            id = format!("{id}/{index}");
+        }
+        let matches =
+            spec.matches.iter().map(rule_match).chain(spec.matches.is_empty().then(RuleMatch::default));
+        let rule = Rule { id, hosts: hosts.clone(), matches: matches.collect(), ..Rule::default() };
+        let mut converter = RuleConverter { route: &object.key, builder, rule, unresolved: Vec::new() };
+        if let Err(cause) = converter.convert(spec) {
+            invalid.insert(index, cause.within(format_args!("Rule {index}")));
+            converter.rule.failure = Some(cause.message);
+        }
+        unresolved
+            .extend(converter.unresolved.iter().map(|cause| cause.within(format_args!("Rule {index}"))));
+        rules.push(converter.rule);
+    }
+    (rules, invalid)
+}
+
+pub(super) struct RuleConverter<'a> {
+    pub route: &'a ObjectKey,
+    builder: &'a Builder<'a>,
+    pub rule: Rule,
+    pub unresolved: Vec<Cause>,
+}
+
+impl RuleConverter<'_> {
+    fn convert(&mut self, spec: &RuleSpec) -> Result<(), Cause> {
+        // What cannot be read may be a restriction.
+        self.rule.is_restricted = true;
+        let body = spec.body.0.as_ref().map_err(Cause::unsupported)?;
+        for reference in &body.backend_refs {
+            let backend = self.backend(reference);
+            self.rule.backends.push((backend, reference.weight.unwrap_or(1)));
+        }
+        if body.backend_refs.iter().any(|reference| !reference.filters.is_empty()) {
+            return Err(Cause::unsupported(
+                "Filters in `backendRefs` are not supported. Move them to the rule.",
+            ));
+        }
+        self.rule.is_restricted =
+            body.filters.iter().any(|filter| matches!(filter, Filter::ExtensionRef { .. }));
+        if !spec.matches.iter().all(|it| suits(it, self.route.kind)) {
+            return Err(Cause::unsupported(format_args!(
+                "A match has a field that {} does not have.",
+                self.route.kind
+            )));
+        }
+        if self.rule.matches.iter().any(|it| matches!(it.method.as_deref(), Some("TRACE" | "CONNECT"))) {
+            return Err(Cause::unsupported("The methods TRACE and CONNECT are not supported."));
+        }
+        self.apply_filters(&body.filters)?;
+        if self.rule.responds_itself() {
+            return Ok(());
+        }
+        if self.route.kind == Kind::GrpcRoute {
+            // A stream is one body.
+            self.set("body_bytes_max", json!("1024GiB"));
+            self.set("stream_idle_timeout", json!("24h"));
+        }
+        self.apply_timeouts(&body.timeouts)
+    }
+
+    pub(super) fn set(&mut self, key: &str, value: Value) {
+        self.rule.settings.insert(key.to_owned(), value);
+    }
+
+    /// Records the cause if the reference is invalid.
+    pub(super) fn backend(&mut self, reference: &BackendRef) -> Option<Backend> {
+        self.resolve(reference).map_err(|cause| self.unresolved.push(cause)).ok()
+    }
+
+    fn resolve(&self, reference: &BackendRef) -> Result<Backend, Cause> {
+        let name = &reference.name;
+        if !refers_to(Kind::Service, &reference.group, &reference.kind) {
+            return Err(Cause::new(
+                "InvalidKind",
+                format_args!("Backend {name} must be a Service of the core group."),
+            ));
+        }
+        let namespace = reference.namespace.as_ref().unwrap_or(&self.route.namespace);
+        self.builder.grants.check(self.route, Kind::Service, namespace, name)?;
+        let port = reference
+            .port
+            .ok_or_else(|| Cause::new("BackendNotFound", format_args!("Backend {name} needs a `port`.")))?;
+        let backend = self.builder.backend(namespace, name, &PortRef::Number(port));
+        let mut backend = backend.map_err(|error| Cause::new(error.reason(), error))?;
+        backend.is_http2 |= self.route.kind == Kind::GrpcRoute;
+        Ok(backend)
+    }
+
+    /// A request that timed out is not retried, so the shorter timeout decides. `0s` means none.
+    fn apply_timeouts(&mut self, timeouts: &Timeouts) -> Result<(), Cause> {
+        let mut durations = Vec::new();
+        for text in timeouts.request.iter().chain(&timeouts.backend_request) {
+            durations.push(
+                parse_duration(text)
+                    .map_err(|error| Cause::unsupported(format_args!("timeouts: {error}")))?,
+            );
+            self.set("ignore_defaults", json!(["timeout"]));
+        }
+        if let Some(shortest) = durations.into_iter().filter(|duration| !duration.is_zero()).min() {
+            self.set("total_timeout", show_duration(shortest.min(TIMEOUT_MAX)).into());
+        }
+        Ok(())
+    }
+}
+
+fn suits(spec: &MatchSpec, kind: Kind) -> bool {
+    match kind {
+        Kind::GrpcRoute => {
+            spec.path.is_none()
+                && spec.query_params.is_empty()
+                && !matches!(spec.method, Some(MethodSpec::Http(_)))
+        }
+        _ => !matches!(spec.method, Some(MethodSpec::Grpc(_))),
+    }
+}
+
+fn rule_match(spec: &MatchSpec) -> RuleMatch {
+    let path = spec.path.clone().unwrap_or_default();
+    let value = path.value.unwrap_or_else(|| "/".to_owned());
+    let mut converted = RuleMatch {
+        path: match path.r#type {
+            PathMatchType::Exact => PathMatch::Exact(value),
+            PathMatchType::PathPrefix => PathMatch::Prefix(value),
+            PathMatchType::RegularExpression => PathMatch::Regex(value),
+        },
+        headers: conditions(&spec.headers, str::to_ascii_lowercase),
+        query: conditions(&spec.query_params, str::to_owned),
+        ..RuleMatch::default()
+    };
+    match &spec.method {
+        Some(MethodSpec::Http(method)) => converted.method = Some(method.clone()),
+        Some(MethodSpec::Grpc(call)) => converted.path = PathMatch::Grpc(call.clone()),
+        None => {}
+    }
+    converted
+}
+
+/// Of entries with equivalent names, the first counts.
+fn conditions(entries: &[ValueMatch], normalize: fn(&str) -> String) -> BTreeMap<String, Value> {
+    let mut conditions = BTreeMap::new();
+    for entry in entries {
+        conditions.entry(normalize(&entry.name)).or_insert_with(|| match entry.r#type {
+            MatchType::Exact => json!(entry.value),
+            MatchType::RegularExpression => json!({"regex": entry.value}),
+        });
+    }
+    conditions
+}

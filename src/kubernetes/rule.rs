@@ -1,0 +1,172 @@
+//! A routing rule, as HTTPRoute, GRPCRoute and Ingress have it, and its form in the syntax of the configuration.
+
+mod matching;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use config::ids::ListenerName;
+use serde_json::{Map, Value, json};
+
+pub(crate) use self::matching::{PathMatch, Precedence, RuleMatch, escape_path};
+use crate::backend::Backend;
+use crate::budget::LimitExceeded;
+use crate::hosts::InvalidHostname;
+use crate::object::ObjectKey;
+use crate::policy::PolicyError;
+use crate::validation::InvalidRoute;
+
+const WEIGHT_MAX: u64 = 1_000_000;
+
+/// Host patterns by listener.
+pub(crate) type ListenerHosts = BTreeMap<ListenerName, BTreeSet<String>>;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Rule {
+    /// Unique and stable within the object. It is part of the routes' names.
+    pub id: String,
+    pub hosts: ListenerHosts,
+    /// Alternatives, each of which becomes a route.
+    pub matches: Vec<RuleMatch>,
+    /// With their weights. The share of an invalid backend, which is `None`, gets 500.
+    pub backends: Vec<(Option<Backend>, u32)>,
+    /// With its percentage, such as `100%`.
+    pub mirror: Option<(Backend, String)>,
+    /// Further keys of the route, in the syntax of the configuration.
+    pub settings: Map<String, Value>,
+    /// The name of a RoutePolicy in the object's namespace.
+    pub policy: Option<String>,
+    /// Why the rule must respond with 500.
+    pub failure: Option<String>,
+    /// Whether it may restrict access by other means than `policy`.
+    pub is_restricted: bool,
+    /// Among the rules of a host, a lower tier comes first whatever the match.
+    pub tier: i32,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct RuleProblem {
+    /// The index of the rule.
+    pub rule: usize,
+    pub error: RuleError,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum RuleError {
+    /// From [`Rule::failure`].
+    #[error("{0}")]
+    Failure(String),
+    #[error("RoutePolicy {0}: {1}")]
+    Policy(String, PolicyError),
+    #[error(transparent)]
+    Invalid(#[from] InvalidRoute),
+    #[error(transparent)]
+    Hostname(#[from] InvalidHostname),
+    #[error("A path with `;` cannot be matched.")]
+    Semicolon,
+    #[error("Host {0} is reserved for another namespace by `teams`.")]
+    ReservedHost(String),
+    #[error("The generated route name {0} is already in use. Give each rule a unique name.")]
+    DuplicateName(String),
+    #[error(transparent)]
+    Limit(#[from] LimitExceeded),
+    #[error("{0} has the same host and match, and takes precedence.")]
+    Shadowed(ObjectKey),
+}
+
+impl RuleError {
+    pub(crate) fn reason(&self) -> &'static str {
+        match self {
+            Self::Policy(_, error) => error.reason(),
+            Self::ReservedHost(_) => "HostnameReserved",
+            Self::Limit(_) => "LimitExceeded",
+            Self::Shadowed(_) => "Shadowed",
+            _ => "UnsupportedValue",
+        }
+    }
+
+    /// Whether the rule is valid nevertheless.
+    pub(crate) fn is_warning(&self) -> bool {
+        matches!(self, Self::Shadowed(_))
+    }
+}
+
+/// A route without its match, and the upstreams that it uses.
+pub(crate) struct Handling {
+    pub route: Value,
+    pub upstreams: Value,
+}
+
+impl Handling {
+    pub(crate) fn respond(status: u16) -> Self {
+        let mut handling = Self::without_action();
+        handling.route["respond"] = json!({"status": status});
+        handling
+    }
+
+    fn without_action() -> Self {
+        let route =
+            json!({"access": "public", "accept": ["encoded-slashes", "empty-segments", "underscores"]});
+        Self { route, upstreams: json!({}) }
+    }
+
+    fn add_upstream(&mut self, backend: &Backend) -> String {
+        let (name, upstream) = backend.upstream();
+        self.upstreams[&name] = upstream;
+        name
+    }
+}
+
+impl Rule {
+    /// Whether its requests must not reach another route.
+    pub(crate) fn is_protected(&self) -> bool {
+        self.is_restricted || self.policy.is_some()
+    }
+
+    pub(crate) fn responds_itself(&self) -> bool {
+        self.settings.contains_key("redirect") || self.settings.contains_key("respond")
+    }
+
+    /// The valid backends that get traffic.
+    pub(crate) fn targets(&self) -> impl Iterator<Item = &Backend> {
+        self.backends.iter().filter(|(_, weight)| *weight > 0).filter_map(|(backend, _)| backend.as_ref())
+    }
+
+    /// `None` if the rule has nowhere to send its requests.
+    pub(crate) fn handling(&self) -> Option<Handling> {
+        let mut handling = Handling::without_action();
+        if !self.responds_itself() {
+            self.targets().next()?;
+            self.forward(&mut handling);
+        }
+        for (key, value) in &self.settings {
+            handling.route[key] = value.clone();
+        }
+        Some(handling)
+    }
+
+    fn forward(&self, handling: &mut Handling) {
+        let mut weights: BTreeMap<Option<String>, u64> = BTreeMap::new();
+        for (backend, weight) in self.backends.iter().filter(|(_, weight)| *weight > 0) {
+            let upstream = backend.as_ref().map(|backend| handling.add_upstream(backend));
+            *weights.entry(upstream).or_default() += u64::from(*weight);
+        }
+        if weights.len() == 1 {
+            handling.route["upstream"] = json!(weights.keys().next());
+        } else {
+            let divisor = weights.values().max().map_or(1, |largest| largest.div_ceil(WEIGHT_MAX));
+            let branches = weights.iter().map(|(upstream, weight)| match upstream {
+                Some(upstream) => json!({"upstream": upstream, "weight": weight.div_ceil(divisor)}),
+                None => json!({"status": 500, "weight": weight.div_ceil(divisor)}),
+            });
+            handling.route["split"] = json!({"by": "request", "branches": Value::from_iter(branches)});
+        }
+        if let Some((backend, percentage)) = &self.mirror {
+            let upstream = handling.add_upstream(backend);
+            handling.route["mirror"] =
+                json!({"upstream": upstream, "percentage": percentage, "body_bytes_max": "1MiB"});
+        }
+        handling.route["rewrite_location"] = false.into();
+        let has_http2 = self.targets().any(|backend| backend.is_http2);
+        handling.route["upgrades"] = if has_http2 { json!([]) } else { json!(["websocket"]) };
+    }
+}

@@ -1,0 +1,149 @@
+//! Services, EndpointSlices, Secrets and label selectors.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::Deserialize;
+use serde_json::Value;
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct ServiceSpec {
+    pub r#type: Option<String>,
+    pub ports: Vec<Port>,
+    pub selector: BTreeMap<String, String>,
+    #[serde(rename = "clusterIPs")]
+    pub cluster_ips: Vec<String>,
+    /// The primary family comes first.
+    pub ip_families: Vec<String>,
+    #[serde(flatten)]
+    pub others: BTreeMap<String, Value>,
+}
+
+/// A port of a Service or of an EndpointSlice.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Port {
+    pub name: String,
+    pub port: u16,
+    protocol: Option<String>,
+    pub app_protocol: Option<String>,
+    /// A number or a name.
+    target_port: Value,
+}
+
+impl Port {
+    pub(crate) fn is_tcp(&self) -> bool {
+        self.protocol.as_ref().is_none_or(|protocol| protocol == "TCP")
+    }
+
+    pub(crate) fn target_number(&self) -> Option<u16> {
+        self.target_port.as_u64()?.try_into().ok()
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct EndpointSlice {
+    pub ports: Vec<Port>,
+    pub endpoints: Vec<SliceEndpoint>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(crate) struct SliceEndpoint {
+    /// Only the first has a defined meaning.
+    pub addresses: Vec<String>,
+    pub conditions: EndpointConditions,
+    pub zone: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
+#[serde(default)]
+pub(crate) struct EndpointConditions {
+    pub ready: bool,
+    pub serving: bool,
+    pub terminating: bool,
+}
+
+impl Default for EndpointConditions {
+    fn default() -> Self {
+        Self { ready: true, serving: true, terminating: false }
+    }
+}
+
+/// Both parts are PEM, or empty if they cannot be decoded.
+#[derive(Clone, PartialEq)]
+pub(crate) struct TlsSecret {
+    pub chain: String,
+    pub key: String,
+}
+
+impl TlsSecret {
+    /// `None` for a Secret of another type. Does without serde, whose errors quote values.
+    pub(super) fn read(secret: &Value) -> Option<Self> {
+        let decoded = |name: &str| {
+            let encoded = secret["data"][name].as_str()?.replace(['\r', '\n'], "");
+            String::from_utf8(STANDARD.decode(encoded).ok()?).ok()
+        };
+        let entry = |name: &str| {
+            secret["stringData"][name]
+                .as_str()
+                .map(str::to_owned)
+                .or_else(|| decoded(name))
+                .unwrap_or_default()
+        };
+        (secret["type"] == "kubernetes.io/tls")
+            .then(|| Self { chain: entry("tls.crt"), key: entry("tls.key") })
+    }
+}
+
+impl fmt::Debug for TlsSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TlsSecret").finish_non_exhaustive()
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub(crate) struct LabelSelector {
+    match_labels: BTreeMap<String, String>,
+    match_expressions: Vec<Requirement>,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Requirement {
+    key: String,
+    operator: SelectorOperator,
+    #[serde(default)]
+    values: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
+enum SelectorOperator {
+    In,
+    NotIn,
+    Exists,
+    DoesNotExist,
+}
+
+impl LabelSelector {
+    pub(crate) fn matches<'a>(&self, label: impl Fn(&str) -> Option<&'a str>) -> bool {
+        let is_met = |requirement: &Requirement| {
+            let value = label(&requirement.key);
+            let is_listed = requirement.values.iter().any(|listed| Some(listed.as_str()) == value);
+            match requirement.operator {
+                SelectorOperator::In => is_listed,
+                // Without values, the requirement is invalid.
+                SelectorOperator::NotIn => !is_listed && !requirement.values.is_empty(),
+                SelectorOperator::Exists => value.is_some(),
+                SelectorOperator::DoesNotExist => value.is_none(),
+            }
+        };
+        self.match_labels.iter().all(|(key, value)| label(key) == Some(value.as_str()))
+            && self.match_expressions.iter().all(is_met)
+    }
+}

@@ -1,0 +1,58 @@
+use super::*;
+
+/// The endpoints of `shop/cart`, computed without a translation, and the number of events.
+fn endpoints(base: &str, slices: &[&str]) -> (Vec<String>, usize) {
+    let mut cluster = TestCluster::new(base);
+    cluster.route("shop/r", "", &rule("/", ""));
+    let before = cluster.translate();
+    for (index, endpoints) in slices.iter().enumerate() {
+        for (namespace, port) in [("shop", 3000), ("blog", 4000)] {
+            let id = format!("{namespace}/s{index}, labels: {{kubernetes.io/service-name: cart}}");
+            let fields = format!(
+                "ports: [{{name: metrics, port: 80}}, {{name: http, port: {port}}}], endpoints: {endpoints}"
+            );
+            cluster.apply(&manifest(Kind::EndpointSlice, &id, &fields));
+        }
+    }
+    let result = before.backends.endpoint_sets(&cluster.objects);
+    let after = cluster.translate();
+    assert!(after.configuration == before.configuration && after.endpoint_sets == result);
+    let name = before.configuration.upstreams[0].endpoint_set.as_ref().expect("an endpoint set");
+    let shown = result.sets[name.as_str()]
+        .iter()
+        .map(|it| format!("{}{}", it.address, if it.terminating { " terminating" } else { "" }));
+    (shown.collect(), result.events.len())
+}
+
+#[test]
+fn conditions_decide_which_endpoints_of_all_slices_are_used() {
+    let first = "[{addresses: [10.0.0.1, 10.9.9.9], conditions: {ready: null}}, {addresses: [10.0.0.2], conditions: {ready: false}},
+        {addresses: [10.0.0.3], conditions: {ready: false, terminating: true}},
+        {addresses: [10.0.0.4], conditions: {ready: false, serving: false, terminating: true}},
+        {addresses: [10.0.0.5], conditions: {ready: true, serving: false, terminating: true}}]";
+    let second = "[{addresses: [10.0.0.1], conditions: {ready: false, terminating: true}}]";
+    assert_eq!(
+        endpoints("", &[first, second, "null"]).0,
+        ["10.0.0.1:3000", "10.0.0.3:3000 terminating", "10.0.0.5:3000"]
+    );
+}
+
+#[test]
+fn the_second_address_family_is_only_a_fallback() {
+    let ipv6 = "[{addresses: ['2001:db8::1']}]";
+    assert_eq!(endpoints("", &[ipv6, "[{addresses: [10.0.0.1]}]"]).0, ["10.0.0.1:3000"]);
+    assert_eq!(endpoints("", &[ipv6, "[]"]).0, ["[2001:db8::1]:3000"]);
+}
+
+#[test]
+fn local_addresses_and_those_outside_the_teams_networks_are_dropped() {
+    for address in ["127.0.0.2", "::1", "::ffff:127.0.0.1", "0.0.0.0", "169.254.1.1", "fe80::1", "a.test"] {
+        assert_eq!(
+            endpoints("", &[&format!("[{{addresses: ['{address}']}}]")]),
+            (Vec::new(), 1),
+            "{address}"
+        );
+    }
+    let base = "{routes: [], teams: {shop: {endpoint_networks: [10.1.0.0/16]}}}";
+    assert_eq!(endpoints(base, &["[{addresses: [10.1.0.1]}, {addresses: [10.2.0.1]}]"]).0, ["10.1.0.1:3000"]);
+}

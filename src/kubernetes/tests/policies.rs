@@ -1,0 +1,97 @@
+use super::*;
+
+const BASE: &str = "
+upstreams: {sso: {endpoints: 'http://sso.test'}}
+issuers:
+  main: {issuer: dev, audiences: [a], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
+  staff: {issuer: 'https://id.test', audiences: [a]}
+quotas:
+  everyone: {key: address, limit: 100/s}
+  granted: {key: tenant, limit: 100/s}
+  shop-own: {key: all, limit: 100/s}
+  shop-eu-x: {key: all, limit: 100/s}
+  blog-own: {key: all, limit: 100/s}
+  shop-monthly: {key: tenant, limit: 20, period: month, overflow: credit}
+  credit: {key: tenant, limit: 0, period: never}
+tenants: {small: {limits: {granted: 2/s}}}
+teams: {shop: {issuers: [main], quotas: [granted], upstreams: [sso]}}
+route_defaults: {quotas: [everyone]}
+routes: []
+";
+
+fn protect(namespace: &str, policy: &str) -> Translation {
+    let mut cluster = TestCluster::new(BASE);
+    cluster.put(Kind::Namespace, "/shop-eu", "");
+    cluster.put(Kind::RoutePolicy, &format!("{namespace}/p"), policy);
+    cluster.route(
+        &format!("{namespace}/r"),
+        "",
+        &[rule("/", ""), rule("/admin", &with_policy("p"))].join(","),
+    );
+    cluster.translate()
+}
+
+fn quotas<'t>(translation: &'t Translation, url: &str) -> Vec<&'t str> {
+    find(translation, url).expect("a route").charges.iter().map(|charge| charge.quota.as_str()).collect()
+}
+
+#[test]
+fn a_policy_adds_its_protections_to_the_default_quotas() {
+    let policy = "access: {issuers: [main]}, quotas: [granted, shop-own], ip_restriction: {allow: [10.0.0.0/8]}, \
+                  forward_auth: {upstream: sso, path: /check}";
+    let translation = protect("shop", policy);
+    assert_eq!(translation.events, []);
+    let route = find(&translation, "h/admin").expect("a route");
+    assert!(route.access.token().is_some() && route.ip_restriction.is_some() && route.forward_auth.is_some());
+    assert_eq!(quotas(&translation, "h/admin"), ["everyone", "granted", "shop-own"]);
+    assert_eq!(quotas(&translation, "h/"), ["everyone"]);
+    assert_eq!(quotas(&protect("blog", "access: public, quotas: []"), "h/admin"), ["everyone"]);
+}
+
+#[test]
+fn a_forbidden_or_invalid_policy_gives_500() {
+    for (namespace, policy, reason) in [
+        ("shop", "access: {issuers: [staff]}", "RefNotPermitted"),
+        ("shop", "access: public, quotas: [shop-eu-x]", "RefNotPermitted"),
+        ("shop", "access: {issuers: [main]}, quotas: [shop-monthly]", "RefNotPermitted"),
+        ("blog", "access: public, quotas: [blog-own]", "RefNotPermitted"),
+        ("blog", "access: public, forward_auth: {upstream: sso, path: /}", "RefNotPermitted"),
+        ("shop", "quotas: [shop-own]", "InvalidPolicy"),
+        ("shop", "access: public, quota: [shop-own]", "InvalidPolicy"),
+        ("shop", "access: {issuers: [main], scope: [admin]}", "InvalidPolicy"),
+        ("shop", "access: public, quotas: [granted]", "InvalidPolicy"),
+        ("shop", "access: public, quotas: [{quota: everyone, cost: 2}]", "InvalidPolicy"),
+        ("shop", "access: {issuers: [main]}, quotas: [{quota: granted, cost: 5}]", "InvalidPolicy"),
+    ] {
+        let translation = protect(namespace, policy);
+        assert_eq!(outcome(&translation, "h/admin"), "500", "{policy}");
+        assert_eq!(outcome(&translation, "h/"), format!("{namespace}.r.0"));
+        assert_eq!(condition(status(&translation, "p"), "Accepted"), format!("False {reason}"), "{policy}");
+        assert_eq!(route_condition(&translation, "r", "ResolvedRefs"), format!("False {reason}"));
+    }
+}
+
+#[test]
+fn a_route_follows_the_changes_of_the_policy_in_its_own_namespace() {
+    let mut cluster = TestCluster::new(BASE);
+    cluster.put(Kind::RoutePolicy, "blog/p", "access: public");
+    cluster.route("shop/r", "", &rule("/", &with_policy("p")));
+    assert_eq!(outcome(&cluster.translate(), "h/"), "500");
+    cluster.put(Kind::RoutePolicy, "shop/p", "access: public");
+    assert_eq!(outcome(&cluster.translate(), "h/"), "shop.r.0");
+    cluster.put(Kind::RoutePolicy, "shop/p", "access: {api_keys: true}");
+    assert!(find(&cluster.translate(), "h/").expect("a route").access.token().is_some());
+}
+
+#[test]
+fn two_installations_do_not_overwrite_each_others_condition() {
+    let mut cluster = TestCluster::empty(BASE);
+    cluster.put(Kind::RoutePolicy, "shop/p", "access: {issuers: [main]}");
+    cluster.reconcile();
+    let settings = Settings { controller_name: "quorumgate.dev/internal".to_owned(), ..Settings::default() };
+    let translator = Translator::new(Default::default(), settings);
+    let mut other = TestCluster { translator, objects: cluster.objects, ..TestCluster::empty("") };
+    assert_eq!(status(&other.reconcile(), "p")["conditions"][1]["status"], "False");
+    cluster.objects = other.objects;
+    assert!(!cluster.translate().statuses[0].is_changed());
+}

@@ -1,0 +1,166 @@
+//! Validates one route alone, with the parser, the checks and the compiler of the gateway.
+//!
+//! The route is placed in a small configuration that has only what it refers to, so the cost does not grow with the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use auth::secrets::SecretError;
+use config::diagnostic::{Diagnostic, Severity};
+use config::gateway::{self, GatewayConfiguration};
+use config::ids::{PlanName, QuotaName};
+use config::quota::{LimitValue, Plan};
+use config::route::{Charge, Route};
+use config::route_defaults::{DefaultKey, RouteDefaults};
+use config::upstream::Upstream;
+use router::compile::{Source, compile};
+use serde_json::{Map, Value, json};
+use state::ids::Revision;
+use state::secret::SecretKey;
+
+use crate::policy::Policy;
+
+/// The name of the route and its listener during validation.
+const PLACEHOLDER: &str = "kubernetes.placeholder";
+
+/// The gateway's first error about a route.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct InvalidRoute(String);
+
+impl InvalidRoute {
+    fn check(diagnostics: Vec<Diagnostic>) -> Result<(), Self> {
+        let Some(mut first) = diagnostics.into_iter().find(|it| it.severity == Severity::Error) else {
+            return Ok(());
+        };
+        first.path = first.path.trim_start_matches("routes[0]").trim_start_matches('.').to_owned();
+        Err(Self(first.summary()))
+    }
+}
+
+/// A valid route that still needs its name, listeners and hosts.
+pub(crate) struct RouteTemplate {
+    pub route: Route,
+    /// The size of its canonical JSON.
+    pub bytes: usize,
+    /// Each with the size of its canonical JSON.
+    pub upstreams: Vec<(Upstream, usize)>,
+}
+
+/// A configuration file with one route.
+pub(crate) fn source(mut route: Value, upstreams: &Value) -> String {
+    route["name"] = PLACEHOLDER.into();
+    route["match"]["listeners"] = json!([PLACEHOLDER]);
+    route["match"]["hosts"] = json!(["*.example"]);
+    format!(r#"{{"listeners":{{"{PLACEHOLDER}":{{"port":1}}}},"upstreams":{upstreams},"routes":[{route}]}}"#)
+}
+
+pub(crate) struct RouteValidator {
+    pub base: GatewayConfiguration,
+    /// `route_defaults` as YAML, without the quotas, which are part of each [`Policy`].
+    defaults: String,
+    /// For each rate limit, the override of a plan or tenant that allows the lowest cost.
+    smallest_bursts: BTreeMap<QuotaName, LimitValue>,
+}
+
+impl RouteValidator {
+    pub(crate) fn new(base: GatewayConfiguration) -> Self {
+        let route_defaults =
+            base.route_defaults.clone().map(|defaults| RouteDefaults { charges: Vec::new(), ..defaults });
+        let defaults =
+            config::export::to_yaml(&GatewayConfiguration { route_defaults, ..Default::default() });
+        let overrides = base
+            .plans
+            .iter()
+            .flat_map(|plan| &plan.limits)
+            .chain(base.tenants.iter().flat_map(|tenant| &tenant.limits));
+        let burst = |limit: &LimitValue| limit.rate().map(|rate| rate.burst);
+        let mut smallest_bursts = BTreeMap::new();
+        for (quota, limit) in overrides.filter(|(_, limit)| limit.rate().is_some()) {
+            let smallest = smallest_bursts.entry(quota.clone()).or_insert(*limit);
+            *smallest = std::cmp::min_by_key(*smallest, *limit, burst);
+        }
+        Self { base, defaults, smallest_bursts }
+    }
+
+    pub(crate) fn default_charges(&self) -> &[Charge] {
+        self.base.route_defaults.as_ref().map_or(&[], |defaults| &defaults.charges)
+    }
+
+    /// The definitions in the base configuration that have one of these names, and the default quotas.
+    pub(crate) fn context<'a>(&'a self, mut names: BTreeSet<&'a str>) -> GatewayConfiguration {
+        let base = &self.base;
+        names.extend(self.default_charges().iter().map(|charge| charge.quota.as_str()));
+        let named = base.quotas.iter().filter(|quota| names.contains(quota.name.as_str()));
+        let credits: Vec<&str> = named.filter_map(|quota| Some(quota.overflow.as_ref()?.as_str())).collect();
+        names.extend(credits);
+        let mut limits = self.smallest_bursts.clone();
+        limits.retain(|quota, _| names.contains(quota.as_str()));
+        GatewayConfiguration {
+            quotas: base.quotas.iter().filter(|it| names.contains(it.name.as_str())).cloned().collect(),
+            issuers: base.issuers.iter().filter(|it| names.contains(it.name.as_str())).cloned().collect(),
+            upstreams: base.upstreams.iter().filter(|it| names.contains(it.name.as_str())).cloned().collect(),
+            plans: vec![Plan { name: PlanName::parse("any").expect("a valid name"), limits, models: None }],
+            ..Default::default()
+        }
+    }
+
+    /// Without a policy, the route is public and charges no quota.
+    pub(crate) fn template(
+        &self,
+        source: &str,
+        policy: Option<&Policy>,
+    ) -> Result<RouteTemplate, InvalidRoute> {
+        let mut parsed = parse(&self.defaults, source)?;
+        let mut route = parsed.routes.remove(0);
+        match policy {
+            Some(policy) => policy.apply(&mut route),
+            None => route.ignore_defaults.push(DefaultKey::Quotas),
+        }
+        let mut document = policy.map(|policy| policy.context.clone()).unwrap_or_default();
+        document.listeners = parsed.listeners;
+        document.routes = vec![route.clone()];
+        document.upstreams.extend(parsed.upstreams.iter().cloned());
+        document.upstreams.sort_by(|a, b| a.name.cmp(&b.name));
+        InvalidRoute::check(document.check())?;
+        // Only nodes can load the keys of issuers, and a route compiles without them.
+        document.issuers.clear();
+        let source = Source {
+            revision: Revision(0),
+            document: Arc::new(document),
+            contracts: Default::default(),
+            secret: SecretKey::new([0; 16]),
+        };
+        if let Some(problem) = compile(&source, None, |_| Err(SecretError::Empty)).problems.first() {
+            return Err(InvalidRoute(problem.why.clone()));
+        }
+        let upstreams =
+            parsed.upstreams.iter().map(|upstream| (upstream.clone(), json_bytes(upstream))).collect();
+        Ok(RouteTemplate { bytes: json_bytes(&route), route, upstreams })
+    }
+}
+
+/// Parses a forwarding route that has these keys, and whose references are defined in `context`.
+pub(crate) fn parse_keys(
+    context: &GatewayConfiguration,
+    keys: &Map<String, Value>,
+) -> Result<Route, InvalidRoute> {
+    let mut route = json!(keys);
+    route["match"] = json!({"path": "/"});
+    route["upstream"] = PLACEHOLDER.into();
+    let source = source(route, &json!({PLACEHOLDER: {"endpoint_set": PLACEHOLDER}}));
+    Ok(parse(&config::export::to_yaml(context), &source)?.routes.remove(0))
+}
+
+fn parse(context: &str, source: &str) -> Result<GatewayConfiguration, InvalidRoute> {
+    match gateway::parse(&format!("{context}---\n{source}\n")) {
+        Ok(checked) => Ok(checked.value),
+        Err(diagnostics) => {
+            InvalidRoute::check(diagnostics).and(Err(InvalidRoute("The route is invalid.".to_owned())))
+        }
+    }
+}
+
+pub(crate) fn json_bytes(value: &impl serde::Serialize) -> usize {
+    serde_json::to_vec(value).map_or(0, |json| json.len())
+}
