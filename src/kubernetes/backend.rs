@@ -81,10 +81,9 @@ pub(crate) struct Backend {
 }
 
 impl Backend {
-    /// The upstream's name and definition. Routes share an upstream only if they agree on its settings.
+    /// The upstream's name, and its keys except `endpoint_set`. Routes share an upstream only if they agree on its settings.
     pub(crate) fn upstream(&self) -> (String, Value) {
         let mut upstream = json!({
-            "endpoint_set": self.port.endpoint_set(),
             "preserve_host": true,
             "connect_timeout": "5s",
             "response_timeout": "1h",

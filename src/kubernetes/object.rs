@@ -57,7 +57,11 @@ pub struct Object {
 impl Object {
     /// Reads a whole object. If it is malformed, the translation reports that.
     pub fn new(kind: Kind, mut object: Value) -> Self {
-        remove_nulls(&mut object);
+        // In a policy, `scopes: null` is an error instead of no requirement.
+        match object.get_mut("metadata") {
+            Some(metadata) if kind == Kind::RoutePolicy => remove_nulls(metadata),
+            _ => remove_nulls(&mut object),
+        }
         let text = |field| object["metadata"][field].as_str().unwrap_or_default();
         let key = ObjectKey::new(kind, text("namespace"), text("name"));
         let (mut metadata, spec) = match Metadata::deserialize(&object["metadata"]) {
@@ -92,9 +96,7 @@ fn remove_nulls(value: &mut Value) {
         Value::Array(items) => items.iter_mut().for_each(remove_nulls),
         Value::Object(entries) => {
             entries.retain(|_, value| !value.is_null());
-            // In a RoutePolicy, `scopes: null` must reach the gateway's parser instead of lifting the requirement.
-            let others = entries.iter_mut().filter(|(key, _)| !crate::policy::KEYS.contains(&key.as_str()));
-            others.for_each(|(_, value)| remove_nulls(value));
+            entries.values_mut().for_each(remove_nulls);
         }
         _ => {}
     }

@@ -20,7 +20,7 @@ use crate::object::{Kind, Object};
 use crate::validation::{self, InvalidRoute, RouteValidator};
 
 /// The keys of a route that `spec` may have.
-pub(crate) const KEYS: [&str; 4] = ["access", "quotas", "ip_restriction", "forward_auth"];
+const KEYS: [&str; 4] = ["access", "quotas", "ip_restriction", "forward_auth"];
 /// Distinct claims and identity headers per namespace. Nodes keep the claims with every cached token.
 const IDENTITY_NAMES_MAX: usize = 64;
 
@@ -32,6 +32,8 @@ pub(crate) enum PolicyError {
     UnknownKey(String),
     #[error("`spec.access` is missing. Write `access: public` for routes without authentication.")]
     NoAccess,
+    #[error("`{0}` has no value. Give it one, or remove it.")]
+    NoValue(String),
     #[error(transparent)]
     Invalid(#[from] InvalidRoute),
     #[error(
@@ -97,6 +99,9 @@ impl Policy {
         if !keys.contains_key("access") {
             return Err(PolicyError::NoAccess);
         }
+        if let Some(key) = key_without_value(spec) {
+            return Err(PolicyError::NoValue(key.clone()));
+        }
         let context = validator.context(strings(spec).into_iter().collect());
         let Route { access, charges: own, ip_restriction, forward_auth, .. } =
             validation::parse_keys(&context, keys)?;
@@ -131,6 +136,14 @@ impl Policy {
         });
         own.chain(self.forward_auth.iter().flat_map(|forward_auth| forward_auth.copy_headers.clone()))
     }
+}
+
+/// A template with a missing variable leaves such a key, which would lift a restriction.
+fn key_without_value(value: &Value) -> Option<&String> {
+    value
+        .as_object()?
+        .iter()
+        .find_map(|(key, value)| if value.is_null() { Some(key) } else { key_without_value(value) })
 }
 
 fn strings(value: &Value) -> Vec<&str> {

@@ -13,7 +13,7 @@ use crate::budget::LimitExceeded;
 use crate::hosts::InvalidHostname;
 use crate::object::ObjectKey;
 use crate::policy::PolicyError;
-use crate::validation::InvalidRoute;
+use crate::validation::{InvalidRoute, UpstreamBinding, upstream_placeholder};
 
 const WEIGHT_MAX: u64 = 1_000_000;
 
@@ -93,7 +93,10 @@ impl RuleError {
 /// A route without its match, and the upstreams that it uses.
 pub(crate) struct Handling {
     pub route: Value,
+    /// Named by placeholders, so that routes which differ only in their Services are validated once.
     pub upstreams: Value,
+    /// In the order of the placeholders.
+    pub bindings: Vec<UpstreamBinding>,
 }
 
 impl Handling {
@@ -106,13 +109,19 @@ impl Handling {
     fn without_action() -> Self {
         let route =
             json!({"access": "public", "accept": ["encoded-slashes", "empty-segments", "underscores"]});
-        Self { route, upstreams: json!({}) }
+        Self { route, upstreams: json!({}), bindings: Vec::new() }
     }
 
     fn add_upstream(&mut self, backend: &Backend) -> String {
-        let (name, upstream) = backend.upstream();
-        self.upstreams[&name] = upstream;
-        name
+        let (name, mut upstream) = backend.upstream();
+        if let Some(index) = self.bindings.iter().position(|binding| binding.upstream == name) {
+            return upstream_placeholder(index);
+        }
+        let placeholder = upstream_placeholder(self.bindings.len());
+        self.bindings.push(UpstreamBinding { upstream: name, endpoint_set: backend.port.endpoint_set() });
+        upstream["endpoint_set"] = json!(placeholder);
+        self.upstreams[&placeholder] = upstream;
+        placeholder
     }
 }
 

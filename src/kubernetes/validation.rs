@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use auth::secrets::SecretError;
+use config::action::{Action, BranchTarget};
 use config::diagnostic::{Diagnostic, Severity};
 use config::gateway::{self, GatewayConfiguration};
-use config::ids::{PlanName, QuotaName};
+use config::ids::{EndpointSetName, PlanName, QuotaName, UpstreamName};
 use config::quota::{LimitValue, Plan};
 use config::route::{Charge, Route};
 use config::route_defaults::{DefaultKey, RouteDefaults};
@@ -45,6 +46,56 @@ pub(crate) struct RouteTemplate {
     pub bytes: usize,
     /// Each with the size of its canonical JSON.
     pub upstreams: Vec<(Upstream, usize)>,
+}
+
+/// The generated names that replace one [`upstream_placeholder`].
+pub(crate) struct UpstreamBinding {
+    pub upstream: String,
+    pub endpoint_set: String,
+}
+
+pub(crate) fn upstream_placeholder(index: usize) -> String {
+    format!("{PLACEHOLDER}.{index}")
+}
+
+impl RouteTemplate {
+    fn new(route: Route, upstreams: Vec<Upstream>) -> Self {
+        let sizes: Vec<usize> = upstreams.iter().map(json_bytes).collect();
+        Self { bytes: json_bytes(&route), route, upstreams: upstreams.into_iter().zip(sizes).collect() }
+    }
+
+    /// Replaces the placeholders of the upstreams.
+    pub(crate) fn bind(&self, bindings: &[UpstreamBinding]) -> Self {
+        let by_placeholder: BTreeMap<String, &UpstreamBinding> =
+            (0..).map(upstream_placeholder).zip(bindings).collect();
+        let rename = |name: &mut UpstreamName| {
+            *name = UpstreamName::parse(&by_placeholder[name.as_str()].upstream)
+                .expect("generated names are valid");
+        };
+        let mut route = self.route.clone();
+        match &mut route.action {
+            Action::Upstream(name) => rename(name),
+            Action::Split(split) => {
+                for branch in &mut split.branches {
+                    if let BranchTarget::Upstream(name) = &mut branch.target {
+                        rename(name);
+                    }
+                }
+            }
+            _ => {}
+        }
+        if let Some(mirror) = &mut route.mirror {
+            rename(&mut mirror.upstream);
+        }
+        let mut upstreams: Vec<Upstream> =
+            self.upstreams.iter().map(|(upstream, _)| upstream.clone()).collect();
+        for upstream in &mut upstreams {
+            let set = &by_placeholder[upstream.name.as_str()].endpoint_set;
+            upstream.endpoint_set = Some(EndpointSetName::parse(set).expect("generated names are valid"));
+            rename(&mut upstream.name);
+        }
+        Self::new(route, upstreams)
+    }
 }
 
 /// A configuration file with one route.
@@ -134,9 +185,7 @@ impl RouteValidator {
         if let Some(problem) = compile(&source, None, |_| Err(SecretError::Empty)).problems.first() {
             return Err(InvalidRoute(problem.why.clone()));
         }
-        let upstreams =
-            parsed.upstreams.iter().map(|upstream| (upstream.clone(), json_bytes(upstream))).collect();
-        Ok(RouteTemplate { bytes: json_bytes(&route), route, upstreams })
+        Ok(RouteTemplate::new(route, parsed.upstreams))
     }
 }
 

@@ -53,8 +53,7 @@ impl Builder<'_> {
             Some(name) => self.policy(namespace, name)?,
         };
         let Some(handling) = rule.handling() else { return Ok(None) };
-        let upstream_names =
-            handling.upstreams.as_object().into_iter().flat_map(|upstreams| upstreams.keys());
+        let upstream_names = handling.bindings.iter().map(|binding| &binding.upstream);
         let string_bytes =
             json_bytes(&rule.settings) + policy.bytes + upstream_names.map(String::len).sum::<usize>();
         let mut drafts = Vec::new();
@@ -124,9 +123,12 @@ impl Builder<'_> {
         let source = validation::source(route, &handling.upstreams);
         let bytes = source.len() + policy.map_or(0, |policy| policy.bytes) + regexes * REGEX_VALIDATION_BYTES;
         self.budget.take(namespace, portion, &[(Resource::ValidationBytes, bytes)])?;
-        let key = names::digest(&[&source, policy.map_or("", |policy| &policy.digest)]);
-        let template =
-            self.memos.routes.get(key, || self.validator.template(&source, policy).map(Arc::new))?;
+        let mut key = vec![source.as_str(), policy.map_or("", |policy| &policy.digest)];
+        let memo = &mut self.memos.routes;
+        let unbound =
+            memo.get(names::digest(&key), || self.validator.template(&source, policy).map(Arc::new))?;
+        key.extend(handling.bindings.iter().map(|binding| binding.upstream.as_str()));
+        let template = memo.get(names::digest(&key), || Ok(Arc::new(unbound.bind(&handling.bindings))))?;
         Ok(Draft {
             template,
             string_bytes: conditions.len(),

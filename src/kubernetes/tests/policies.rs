@@ -56,6 +56,7 @@ fn a_forbidden_or_invalid_policy_gives_500() {
         ("shop", "access: {issuers: [main]}, quotas: [shop-monthly]", "RefNotPermitted"),
         ("blog", "access: public, quotas: [blog-own]", "RefNotPermitted"),
         ("blog", "access: public, forward_auth: {upstream: sso, path: /}", "RefNotPermitted"),
+        ("shop", "access: {issuers: [main], scopes: null}", "InvalidPolicy"),
         ("shop", "quotas: [shop-own]", "InvalidPolicy"),
         ("shop", "access: public, quota: [shop-own]", "InvalidPolicy"),
         ("shop", "access: {issuers: [main], scope: [admin]}", "InvalidPolicy"),

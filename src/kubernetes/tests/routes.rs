@@ -188,3 +188,17 @@ fn a_route_attaches_only_where_the_listener_allows_it() {
     let translation = cluster.translate();
     assert_eq!(["a.b.test/", "own.test/"].map(|url| outcome(&translation, url)), ["shop.r.0", "404"]);
 }
+
+#[test]
+fn routes_that_differ_only_in_their_services_keep_their_own_endpoints() {
+    let mut cluster = TestCluster::new("");
+    cluster.route("shop/r", "shop", &rule("/", ""));
+    cluster.route("blog/r", "blog", &rule("/", ""));
+    let translation = cluster.translate();
+    for (namespace, upstream) in ["blog", "shop"].iter().zip(&translation.configuration.upstreams) {
+        let route = find(&translation, &format!("{namespace}/")).expect("a route");
+        assert_eq!(route.action, Action::Upstream(upstream.name.clone()));
+        assert!(upstream.endpoint_set.as_ref().is_some_and(|set| set.as_str().starts_with(namespace)));
+    }
+    assert_eq!(translation.configuration.upstreams.len(), 2);
+}
