@@ -58,6 +58,11 @@ impl<'a> Endpoints<'a> {
         self.users.borrow_mut().active = Some(active);
     }
 
+    /// Lists the sets again before the next write.
+    pub async fn invalidate(&self) {
+        self.records.lock().await.version = None;
+    }
+
     /// Writes the sets of a translation before its revision.
     pub async fn prepare(&self, translation: &Arc<Translation>) -> Result<(), AdminError> {
         self.users.borrow_mut().upcoming = Some(Arc::clone(translation));

@@ -29,7 +29,7 @@ pub struct Options {
     /// Manifests in YAML or JSON: files, directories, or `-` for standard input.
     #[arg(value_name = "PATH", required = true)]
     paths: Vec<PathBuf>,
-    /// The chart's gateway configuration, with the issuers, quotas and teams that RoutePolicies need.
+    /// The chart's gateway configuration, with the issuers, quotas and teams that RoutePolicies need. `quorumgate check` prints its warnings.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// The namespace of objects that name none.
@@ -80,7 +80,6 @@ fn evaluate(options: &Options) -> Result<(GatewayConfiguration, Report), Command
         Some(path) => base::read(path)?.ok_or(InputError::EmptyConfiguration)?,
         None => base::Base::default(),
     };
-    notice(&base.warnings);
     let mut report = Report::default();
     let mut objects = Objects::default();
     for file in files_of(&options.paths)? {

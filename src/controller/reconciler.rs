@@ -129,6 +129,7 @@ impl<'a> Reconciler<'a> {
             None => {
                 self.reconciled_at = None;
                 self.certificates.invalidate();
+                self.endpoints.invalidate().await;
                 let document = self.context.admin.configuration(rollout.revision).await?;
                 Arc::new(Active { revision: rollout.revision, content_id: rollout.content_id, document })
             }
