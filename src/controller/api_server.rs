@@ -16,6 +16,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub enum KubeError {
     #[error("the API server responded with {code}: {message}")]
     Status { code: u16, message: String },
+    #[error("the namespace is being deleted")]
+    NamespaceTerminating,
     #[error("the API server did not respond in time")]
     TimedOut,
     #[error("the API server's response is not valid: {0}")]
@@ -33,6 +35,15 @@ fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static)
 impl From<kube::Error> for KubeError {
     fn from(error: kube::Error) -> Self {
         match error {
+            kube::Error::Api(status)
+                if status
+                    .details
+                    .iter()
+                    .flat_map(|it| &it.causes)
+                    .any(|it| it.reason == "NamespaceTerminating") =>
+            {
+                Self::NamespaceTerminating
+            }
             kube::Error::Api(status) => Self::Status { code: status.code, message: status.message },
             kube::Error::SerdeError(error) => error.into(),
             error => Self::Transport(error.into()),
@@ -96,5 +107,18 @@ impl ApiServer {
             uid: owner.metadata.uid.unwrap_or_default(),
             ..OwnerReference::default()
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_terminating_namespace_is_not_mistaken_for_a_missing_right() {
+        let error = |json| KubeError::from(kube::Error::Api(serde_json::from_str(json).expect("a status")));
+        let terminating = r#"{"code": 403, "details": {"causes": [{"reason": "NamespaceTerminating"}]}}"#;
+        assert!(matches!(error(terminating), KubeError::NamespaceTerminating));
+        assert!(matches!(error(r#"{"code": 403}"#), KubeError::Status { code: 403, .. }));
     }
 }

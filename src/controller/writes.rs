@@ -141,7 +141,9 @@ async fn run(
 /// Returns false if the write should be retried.
 async fn attempt(context: &Context, task: &str, write: &Write) -> bool {
     let error = match send(context, write).await {
-        Ok(()) | Err(KubeError::Status { code: 404 | 409, .. }) => return true,
+        Ok(()) | Err(KubeError::Status { code: 404 | 409, .. } | KubeError::NamespaceTerminating) => {
+            return true;
+        }
         Err(error) => error,
     };
     // A Gateway's own annotations or a ResourceQuota can be the cause.
