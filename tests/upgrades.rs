@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 use crate::support::{self, Cluster, GATEWAY, TIMEOUT, assert_fails, ok, request};
 
 /// Admin API responses that depend only on the replicated state.
-const KNOWN: [&str; 10] = [
+const KNOWN: [&str; 11] = [
+    "/v1/endpoint-sets",
     "/v1/certificates",
     "/v1/document",
     "/v1/document?revision=2",
@@ -140,6 +141,13 @@ fn add_credentials(cluster: &Cluster, name: &str) {
     ok(&cluster.run(&["key", "set", name, "--limit", "per-key=20"]));
 }
 
+/// Stores a set with every kind of endpoint, and removes another.
+fn change_endpoint_sets(cluster: &Cluster, name: &str) {
+    ok(&cluster.run(&["endpoint-set", "set", name, "127.0.0.1:1@eu-1a", "--terminating", "[::1]:1"]));
+    ok(&cluster.run(&["endpoint-set", "set", "passing", "127.0.0.1:1"]));
+    ok(&cluster.run(&["endpoint-set", "remove", "passing"]));
+}
+
 /// Records a data directory of the current version.
 fn keep(name: &str) {
     let mut cluster = Cluster::start_with(1, &gateway_with_accounts(), SETTINGS);
@@ -149,6 +157,7 @@ fn keep(name: &str) {
     usage(&cluster, 2 * 3);
     change_billing(&cluster, "initech");
     add_credentials(&cluster, "in-snapshot");
+    change_endpoint_sets(&cluster, "in-snapshot");
     let mut done = vec![ok(&cluster.run(&["key", "create", "ci", "--tenant", "globex"]))];
     for args in [
         &["operator", "add", "anna", "--role", "owner"][..],
@@ -157,7 +166,9 @@ fn keep(name: &str) {
         &["rollback", "1", "--message", "as it was"],
     ] {
         if args[0] == "rollback" {
-            ok(&cluster.apply(&gateway_with_accounts().replace("limit: 5/min", "limit: 50/min")));
+            let with_set = gateway_with_accounts()
+                .replace("upstreams:\n", "upstreams:\n  pods: {endpoint_set: in-snapshot}\n");
+            ok(&cluster.apply(&with_set.replace("limit: 5/min", "limit: 50/min")));
         }
         done.push(ok(&cluster.run(args)));
     }
@@ -176,6 +187,7 @@ fn keep(name: &str) {
     ok(&cluster.run(&["cluster", "backup", BACKUP]));
     change_billing(&cluster, "umbrella");
     add_credentials(&cluster, "in-log");
+    change_endpoint_sets(&cluster, "in-log");
     cluster.spend(4, "/hourly", &cluster.token("acme", &[]));
     cluster.spend(2, "/paid", &cluster.token("acme", &[]));
     let usage = usage(&cluster, 2 * 5);
@@ -295,6 +307,7 @@ fn a_downgrade_is_possible_until_the_protocol_switch() {
     cluster.wait_until_ready();
     // then it writes nothing that the previous version cannot read
     assert_fails(&cluster.run(&limited), "nodes of an older version do not support tenant records");
+    assert_fails(&cluster.run(&["endpoint-set", "remove", "pods"]), "do not support endpoint sets");
     // when the pin is removed
     cluster.terminate(0);
     cluster.edit_file(0, |text| text.replace("  protocol_max: 2\n", ""));

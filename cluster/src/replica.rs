@@ -45,12 +45,14 @@ use state::accounts::Accounts;
 use state::audit::AuditEntry;
 use state::certificates::CertificateChange;
 use state::contracts::ContractChunk;
+use state::endpoint_sets::EndpointSetsChange;
 use state::idempotency::{IdempotencyChange, IdempotencyStatus};
 use state::ids::{Revision, SessionId};
 use state::keyring::KeyringChange;
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
 use state::proposal::ProposeError;
 use state::revisions::RevisionNote;
+use state::stored_json;
 use state::tenants::{TenantUpdate, TenantsChange};
 use state::view::{Serving, View};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
@@ -405,8 +407,13 @@ impl Replica {
         expected: Option<Revision>,
         note: Option<RevisionNote>,
     ) -> Result<Applied, ProposeError> {
-        let json = serde_json::to_string(&*document).map_err(|e| ProposeError::Rejected(e.to_string()))?;
-        let json = json.into();
+        let too_large = |error: stored_json::TooLarge| ProposeError::Rejected(error.to_string());
+        let json =
+            stored_json::pack(&document.to_canonical_json(), self.view().protocol).map_err(too_large)?;
+        // The proposal can take seconds, during which this node builds its own copy.
+        drop(document);
+        stored_json::check_size(&json, note.as_ref().and_then(|note| note.text.as_deref()))
+            .map_err(too_large)?;
         let note = note.map(Arc::new);
         self.propose(|reply| Request::Apply { json, expected, note, reply }).await
     }
@@ -433,6 +440,18 @@ impl Replica {
     /// See [`ProposeError`].
     pub async fn change_certificates(&self, change: CertificateChange) -> Result<Applied, ProposeError> {
         self.propose(|reply| Request::Certificates(change, reply)).await
+    }
+
+    /// Replaces or removes endpoint sets. With `wait`, returns once every member uses them, and otherwise once they are committed.
+    ///
+    /// # Errors
+    /// See [`ProposeError`].
+    pub async fn change_endpoint_sets(
+        &self,
+        change: EndpointSetsChange,
+        wait: bool,
+    ) -> Result<Applied, ProposeError> {
+        self.propose(|reply| Request::EndpointSets { change, wait, reply }).await
     }
 
     /// Appends an entry to the audit log.

@@ -13,11 +13,13 @@ use super::rate_shares::{RATE_SHARES_SINCE, ShareBatch, ShareOutcome};
 use super::records::audit::AuditEntry;
 use super::records::certificates::{CertificateChange, CertificateChangeError};
 use super::records::contracts::ContractChunk;
+use super::records::endpoint_sets::{EndpointSetsChange, EndpointSetsError};
 use super::records::idempotency::{IdempotencyChange, IdempotencyStatus};
 use super::records::keyring::{KeyringChange, KeyringError};
 use super::records::tenants::{TenantsChange, TenantsError};
 use super::revisions::{ChangeKind, RevisionNote};
 use crate::secret::SecretKey;
+use crate::stored_json;
 
 /// The protocol that introduced accounts and the calendar.
 pub const ACCOUNTS_SINCE: u16 = 4;
@@ -70,6 +72,8 @@ pub enum Command {
     RemoveNonVoters(Vec<RaftId>),
     /// Changes TLS certificates or ACME orders.
     Certificates(CertificateChange),
+    /// Replaces or removes endpoint sets.
+    EndpointSets(EndpointSetsChange),
 }
 
 impl Command {
@@ -77,6 +81,11 @@ impl Command {
     pub fn protocol(&self) -> u16 {
         match self {
             Self::Keyring(change) => change.protocol(),
+            Self::Stamped(Stamped { document: Some(change), .. })
+                if stored_json::is_compressed(&change.json) =>
+            {
+                stored_json::COMPRESSED_SINCE
+            }
             Self::Stamped(stamped) if stamped.needs_billing() => BILLING_SINCE,
             Self::Stamped(stamped) if stamped.has_shares() => RATE_SHARES_SINCE,
             Self::Stamped(Stamped { accounts: Some(_), .. }) => ACCOUNTS_SINCE,
@@ -92,6 +101,7 @@ impl Command {
             Self::Idempotency(change) => change.protocol(),
             Self::Contract(_) => ContractChunk::SINCE,
             Self::Certificates(_) => CertificateChange::SINCE,
+            Self::EndpointSets(_) => EndpointSetsChange::SINCE,
             Self::Confirm(_) | Self::Audit(_) => 2,
             Self::AdmitNonVoter(_) | Self::RemoveNonVoters(_) => NON_VOTERS_SINCE,
             Self::Stamped(_)
@@ -137,7 +147,7 @@ impl Stamped {
 /// A new gateway configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigChange {
-    /// Canonical JSON.
+    /// Canonical JSON, in its [stored form](crate::stored_json).
     pub json: Arc<str>,
     /// If set, the change is rejected unless this is the active revision.
     pub expected: Option<Revision>,
@@ -215,6 +225,8 @@ pub enum Outcome {
     Confirmed(Result<u64, ConfigChangeError>),
     /// On success, the log index at which the change took effect.
     Certificates(Result<u64, CertificateChangeError>),
+    /// On success, the log index at which the change took effect.
+    EndpointSets(Result<u64, EndpointSetsError>),
     /// The entry has no result, or was ignored.
     None,
 }

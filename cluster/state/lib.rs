@@ -5,10 +5,11 @@
 //! | --- | --- |
 //! | [`command`] | log entries and their outcomes |
 //! | [`revisions`] | configuration revisions, trials and rollback |
+//! | [`stored_json`] | the compression of configurations |
 //! | [`members`] | Raft IDs, and the membership change in progress |
 //! | `ledger` | token buckets and leases for rate limits |
 //! | [`accounts`] | usage of calendar quotas, and concurrency slots |
-//! | `records` | API keys, revocations, operators, tenants, idempotency keys, audit trail, contracts, certificates; how to add a record type |
+//! | `records` | API keys, revocations, operators, tenants, idempotency keys, audit trail, contracts, certificates, endpoint sets; how to add a record type |
 //! | `tenant_limits` | applies the tenants' settings and scheduled changes to the ledger and the accounts |
 //! | `key_limits` | does the same for the limits of API keys |
 //! | [`snapshot`] | the whole state as plain data, in parts of bounded size |
@@ -49,6 +50,7 @@ mod records;
 pub mod revisions;
 pub mod secret;
 pub mod snapshot;
+pub mod stored_json;
 mod tenant_limits;
 #[cfg(test)]
 mod tests;
@@ -77,10 +79,11 @@ use self::members::Members;
 use self::records::audit::AuditTrail;
 use self::records::certificates::StoredCertificates;
 use self::records::contracts::ContractStore;
+use self::records::endpoint_sets::EndpointSets;
 use self::records::keyring::Keyring;
 use self::records::tenants::Tenants;
 use self::records::{EntryContext, Record, Records};
-pub use self::records::{audit, certificates, contracts, idempotency, keyring, tenants};
+pub use self::records::{audit, certificates, contracts, endpoint_sets, idempotency, keyring, tenants};
 use self::revisions::RevisionHistory;
 use crate::secret::SecretKey;
 
@@ -93,7 +96,7 @@ use crate::secret::SecretKey;
 /// - 5: rate shares; pipelined reports and appends.
 /// - 6: soft limits, voids, finality by key, renamed quotas, suspensions and scheduled changes.
 /// - 7: certificates and ACME orders; limits and models of API keys.
-/// - 8: endpoint sets; listeners in the configuration; the route settings that the Kubernetes controller needs.
+/// - 8: compressed configurations; endpoint sets; listeners in the configuration; the route settings that the Kubernetes controller needs.
 pub const PROTOCOL_MAX: u16 = 8;
 
 /// Extra items that a tenant change adds to the sweep's budget, on top of one per tenant.
@@ -176,6 +179,9 @@ impl State {
             }
             Command::Certificates(change) => {
                 Outcome::Certificates(Arc::make_mut(&mut self.records.certificates).apply(change, entry))
+            }
+            Command::EndpointSets(change) => {
+                Outcome::EndpointSets(Arc::make_mut(&mut self.records.endpoint_sets).apply(change, entry))
             }
             Command::Confirm(since) => Outcome::Confirmed(self.revisions.confirm(*since).map(|()| index)),
             Command::Stamped(stamped) if stamped.term != term => Outcome::Fenced,
@@ -260,18 +266,20 @@ impl State {
         if let Some(expected) = change.expected.filter(|expected| *expected != found) {
             return Err(ConfigChangeError::Stale { found, expected });
         }
+        let json = stored_json::unpack(&change.json)
+            .map_err(|error| ConfigChangeError::Unreadable(error.to_string()))?;
         if let Some(note) = change.note.as_deref() {
             self.revisions.check_allowed(note)?;
             // The same JSON means something different in format 1, so it needs a revision of its own.
             let ends_migration = self.protocol() >= 4 && self.revisions.is_migrated();
-            if self.revisions.is_active(&change.json) && !ends_migration {
+            if self.revisions.is_active(&json) && !ends_migration {
                 self.revisions.replace_source(note);
                 self.revisions.update_trial(Some(note), None);
                 return Ok(found);
             }
         }
-        let document = revisions::read(&change.json)
-            .map_err(|error| ConfigChangeError::Unreadable(error.to_string()))?;
+        let document =
+            revisions::read(&json).map_err(|error| ConfigChangeError::Unreadable(error.to_string()))?;
         if let Some(name) = self.contracts().missing(&document) {
             return Err(ConfigChangeError::ContractMissing(name.clone()));
         }
@@ -359,6 +367,11 @@ impl State {
     /// TLS certificates and ACME orders.
     pub fn certificates(&self) -> &Arc<StoredCertificates> {
         &self.records.certificates
+    }
+
+    /// The addresses of upstreams with `endpoint_set`.
+    pub fn endpoint_sets(&self) -> &Arc<EndpointSets> {
+        &self.records.endpoint_sets
     }
 
     /// API keys, revocations and operators.

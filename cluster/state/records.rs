@@ -19,6 +19,7 @@
 pub mod audit;
 pub mod certificates;
 pub mod contracts;
+pub mod endpoint_sets;
 pub mod idempotency;
 pub mod keyring;
 pub mod tenants;
@@ -101,6 +102,7 @@ records! {
     accounts: super::accounts::Accounts,
     contracts: contracts::ContractStore,
     certificates: certificates::StoredCertificates,
+    endpoint_sets: endpoint_sets::EndpointSets,
 }
 
 impl Records {

@@ -34,6 +34,7 @@ use super::records::Records;
 use super::records::audit::AuditEntry;
 use super::records::certificates::CertificatesPartV1;
 use super::records::contracts::ContractChunk;
+use super::records::endpoint_sets::EndpointSetsPartV1;
 use super::records::idempotency::{IdempotencyKey, IdempotencyRecord, Origin};
 use super::records::keyring::operators::Operator;
 use super::records::keyring::{ApiKey, RevocationTarget};
@@ -132,6 +133,8 @@ pub enum PartV1 {
     Certificates(CertificatesPartV1),
     /// From protocol 7: the limits and models of a few API keys.
     KeySettings(Vec<(config::ids::KeyName, crate::keyring::KeySettings)>),
+    /// From protocol 8: endpoint sets.
+    EndpointSets(EndpointSetsPartV1),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,6 +10,7 @@ use world::capacity::Usage;
 use crate::audit::AuditEntry;
 use crate::certificates::StoredCertificates;
 use crate::contracts::ContractStore;
+use crate::endpoint_sets::EndpointSets;
 use crate::ids::{RaftId, Revision};
 use crate::keyring::Keyring;
 use crate::limits::EffectiveLimits;
@@ -46,6 +47,8 @@ pub struct View {
     pub contracts: Arc<ContractStore>,
     /// TLS certificates and ACME orders.
     pub certificates: Arc<StoredCertificates>,
+    /// The addresses of upstreams with `endpoint_set`.
+    pub endpoint_sets: Arc<EndpointSets>,
     /// API keys and revocations.
     pub keyring: Arc<Keyring>,
     /// Tenants with limits of their own.

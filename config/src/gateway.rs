@@ -54,14 +54,15 @@ pub fn section_names() -> Vec<&'static str> {
 }
 
 impl GatewayConfiguration {
-    /// Maximum size of the canonical JSON. A configuration must fit into one log entry and one message.
-    pub const JSON_BYTES_MAX: usize = 2 << 20;
+    /// Maximum size of the canonical JSON. A cluster also limits the size of its compressed form.
+    pub const JSON_BYTES_MAX: usize = 16 << 20;
 
     /// Validates a configuration that did not come from a file. Returns errors and warnings, without
     /// positions (line 0).
     pub fn check(&self) -> Vec<Diagnostic> {
         let mut findings = Findings::default();
         check(&PartialConfiguration::from(self), &mut findings);
+        crate::upstream::check_endpoint_sources(&self.upstreams, &mut findings);
         self.check_values(&mut findings);
         findings.finish()
     }

@@ -107,6 +107,8 @@ names! {
     RouteName,
     /// A set of endpoints that serve the same thing.
     UpstreamName,
+    /// Endpoints that the cluster stores outside the configuration.
+    EndpointSetName,
     /// A quota.
     QuotaName,
     /// A plan: a set of limits that tenants subscribe to.
@@ -121,6 +123,11 @@ names! {
     ContractName,
     /// A team of operators.
     TeamName,
+}
+
+impl ListenerName {
+    /// The listeners that have a section of their own in the node file.
+    pub(crate) const BUILT_IN: [&str; 3] = ["http", "https", "quota-service"];
 }
 
 impl NodeName {

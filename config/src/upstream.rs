@@ -1,6 +1,7 @@
 //! Upstream settings: endpoints, load balancing, retries, outlier detection, health checks, timeouts and TLS.
 
 mod credential;
+mod endpoint_source;
 mod endpoint_url;
 
 use std::time::Duration;
@@ -8,6 +9,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub use self::credential::UpstreamCredential;
+use self::endpoint_source::alternative;
+pub(crate) use self::endpoint_source::check_endpoint_sources;
 pub(crate) use self::endpoint_url::ENDPOINT_RULE;
 use self::endpoint_url::parse_endpoint;
 use crate::access::parse_target;
@@ -15,8 +18,8 @@ use crate::declare::{choice, section};
 use crate::findings::{Findings, ValuePath};
 use crate::host::{parse_host_header, split_port};
 use crate::http::{parse_cookie_name, parse_header_name};
-use crate::ids::UpstreamName;
-use crate::kind::{Boolean, DurationIn, Kind, Number, Words, any_text, short_or, text, texts, timeout};
+use crate::ids::{EndpointSetName, UpstreamName};
+use crate::kind::{Boolean, DurationIn, Kind, Number, Words, any_text, name, short_or, text, texts, timeout};
 use crate::reader::{Diagnostics, Expected, Fields};
 use crate::section::{OwnName, Partial, Section, Source, one_key, section};
 use crate::shape::{Key, Presence};
@@ -29,7 +32,9 @@ section! {
         name: UpstreamName = OwnName(UpstreamName::parse),
         /// Endpoint URLs such as `http://10.0.0.1:8080`, either all `http` or all `https`. A host name
         /// expands to all of its addresses. `host:port` means `http`, unless the upstream uses TLS.
-        endpoints: Vec<Endpoint> = texts(endpoint(), 1_000).at_least(1, "at least one endpoint").required(),
+        endpoints: Vec<Endpoint> = alternative(texts(endpoint(), 1_000).at_least(1, "at least one endpoint").or_empty("")),
+        /// The name of an endpoint set, whose addresses change without a revision.
+        endpoint_set: Option<EndpointSetName> = alternative(name(EndpointSetName::parse).optional("").since(8)),
         /// The load balancing algorithm.
         balance: Balance = balance().or("least-requests"),
         /// Consistent hashing with bounded loads: the maximum load of an endpoint, in percent of the average.
@@ -343,6 +348,7 @@ fn check_health_check(check: &mut Partial<HealthCheck>, fields: &Fields<'_>, dia
 }
 
 fn check_upstream(upstream: &mut Partial<Upstream>, fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
+    endpoint_source::check_keys(fields, diagnostics);
     let is_http1 = fields.get("protocol").is_none() || upstream.protocol == Some(Protocol::Http1);
     let checks_grpc = upstream.health_check.iter().flatten().any(|check| check.grpc.is_some());
     if let Some(value) = fields.get("health_check").filter(|_| is_http1 && checks_grpc) {

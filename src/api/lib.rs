@@ -12,6 +12,7 @@ pub mod certificates;
 pub mod cluster;
 pub mod config;
 pub mod contracts;
+pub mod endpoint_sets;
 pub mod idempotency;
 pub mod keys;
 pub mod meta;

@@ -13,7 +13,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 9] = [
             "diff",
         ],
     ),
-    ("Traffic commands", &["upstreams", "tenant", "idempotency"]),
+    ("Traffic commands", &["upstreams", "endpoint-set", "tenant", "idempotency"]),
     ("Billing commands", &["usage", "quota"]),
     ("Credential commands", &["key", "certificate", "revoke", "cookie-key"]),
     ("Access control commands", &["operator", "audit"]),

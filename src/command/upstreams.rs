@@ -42,6 +42,7 @@ fn render(response: &monitoring::Upstreams) -> String {
     let mut out = format!("{}\n", response.node);
     for upstream in &response.upstreams {
         out += &format!("  {}\n", upstream.name);
+        out.extend(upstream.endpoints.is_empty().then_some("    no endpoints\n"));
         out.extend(upstream.endpoints.iter().map(endpoint_row));
     }
     out

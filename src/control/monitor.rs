@@ -29,6 +29,7 @@ mod tenant_search;
 #[cfg(test)]
 pub(crate) mod test_cluster;
 mod timeline;
+mod upstreams;
 mod usage_history;
 
 use std::path::PathBuf;

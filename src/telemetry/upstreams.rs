@@ -11,7 +11,17 @@ pub trait UpstreamReports: Send + Sync {
     fn endpoints_of(&self, upstream: &Upstream, now: BootNs) -> Vec<ReportedEndpoint>;
     /// The first `count_max` endpoints of the upstreams that are in use, sorted by upstream.
     fn endpoints(&self, count_max: usize, now: BootNs) -> Vec<ReportedEndpoint>;
+    /// The upstreams with recent requests or health checks, sorted by name.
+    fn in_use(&self, now: BootNs) -> Vec<UpstreamInUse>;
     fn usage(&self, resource: UpstreamResource) -> Usage;
+}
+
+#[derive(Clone, Debug)]
+pub struct UpstreamInUse {
+    pub name: UpstreamName,
+    pub endpoint_count: usize,
+    /// Whether all its endpoints are healthy.
+    pub is_healthy: bool,
 }
 
 /// A bounded resource of the upstream side that all tenants share.
@@ -58,6 +68,11 @@ pub struct EndpointReport {
 }
 
 impl EndpointReport {
+    /// Whether it neither fails nor is ejected.
+    pub fn is_healthy(&self) -> bool {
+        api::monitoring::EndpointState::from_name(self.state).is_healthy()
+    }
+
     /// Whether it gets requests.
     pub fn is_up(&self) -> bool {
         matches!(self.state, "good" | "unasked" | "standby" | "failing-in-use")

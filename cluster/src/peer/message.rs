@@ -108,4 +108,6 @@ pub mod kind {
     pub const ADVERTISED: u16 = 61;
     /// [`state::certificates::CertificateChange`] → `super::control::ApplyResponseV1`.
     pub const CERTIFICATES: u16 = 62;
+    /// [`state::endpoint_sets::EndpointSetsChange`], and whether to wait for its activation → `super::control::ApplyResponseV1`.
+    pub const ENDPOINT_SETS: u16 = 63;
 }

@@ -1,16 +1,16 @@
-//! Proposes a change (configuration, keyring, tenants, contract, certificate, audit entry or idempotency record) through the leader,
-//! and waits until it is active on all members.
+//! Proposes a change (configuration, keyring, tenants, contract, certificate, endpoint sets, audit entry or idempotency record)
+//! through the leader, and waits until it is active on all members.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::gateway::GatewayConfiguration;
 use config::ids::TenantId;
 use state::audit::AuditEntry;
 use state::certificates::CertificateChange;
 use state::codec;
 use state::command::{BILLING_SINCE, Command, ConfigChange, Outcome};
 use state::contracts::ContractChunk;
+use state::endpoint_sets::{EndpointSetsChange, EndpointSetsError};
 use state::idempotency::{IdempotencyChange, IdempotencyStatus};
 use state::ids::Revision;
 use state::keyring::KeyringChange;
@@ -60,6 +60,11 @@ pub(crate) enum Change {
     TenantUpdate(TenantUpdate),
     Contract(Arc<ContractChunk>),
     Certificates(CertificateChange),
+    /// `wait`: whether to wait until the change is active.
+    EndpointSets {
+        change: EndpointSetsChange,
+        wait: bool,
+    },
 }
 
 impl Change {
@@ -96,6 +101,7 @@ impl Change {
             | Self::Confirm(_)
             | Self::Record(_)
             | Self::Contract(_)
+            | Self::EndpointSets { .. }
             | Self::Certificates(_) => false,
         }
     }
@@ -124,7 +130,7 @@ pub(crate) enum Attempt {
 }
 
 /// Proposes `change` until the result is known.
-pub(crate) async fn propose(context: &Context, change: Change) -> Result<Applied, ProposeError> {
+pub(crate) async fn propose(context: &Context, mut change: Change) -> Result<Applied, ProposeError> {
     let protocol = context.raft_node().map_or(1, |it| it.shared.replicated.lock().state.protocol());
     if protocol < TENANTS_SINCE && matches!(change, Change::Tenants(_) | Change::TenantUpdate(_)) {
         return Err(too_old("tenant records"));
@@ -141,24 +147,20 @@ pub(crate) async fn propose(context: &Context, change: Change) -> Result<Applied
     if protocol < CertificateChange::SINCE && matches!(change, Change::Certificates(_)) {
         return Err(too_old("stored certificates"));
     }
+    if protocol < EndpointSetsChange::SINCE && matches!(change, Change::EndpointSets { .. }) {
+        return Err(too_old("endpoint sets"));
+    }
     if protocol < TenantId::EXTENDED_SINCE && change.has_extended_tenant_id() {
         return Err(too_old(TenantId::EXTENDED));
-    }
-    if let Change::Document(ConfigChange { json, .. }) = &change
-        && json.len() > GatewayConfiguration::JSON_BYTES_MAX
-    {
-        let found = json.len();
-        let text = format!(
-            "the configuration has {found} bytes as JSON, the form in which it is replicated, but may have at most {} bytes",
-            GatewayConfiguration::JSON_BYTES_MAX
-        );
-        return Err(ProposeError::Rejected(text));
     }
     // The audited action waits for its entry.
     let within = if matches!(change, Change::Record(_)) { AUDIT_TIMEOUT } else { PROPOSE_TIMEOUT };
     let end = Instant::now() + within;
     let mut may_have_been = false;
     while Instant::now() < end {
+        if let Change::EndpointSets { change, .. } = &mut change {
+            change.based_on = context.view.borrow().endpoint_sets.changed_at();
+        }
         match attempt(context, &change).await {
             Attempt::Done(applied) => return Ok(applied),
             // An earlier attempt may be what has changed the version.
@@ -209,6 +211,7 @@ async fn attempt(context: &Context, change: &Change) -> Attempt {
         Change::Tenants(change) => (kind::TENANTS, codec::encode(change)),
         Change::TenantUpdate(update) => (kind::PEER_QUERY, tenant_update::encode(update.clone())),
         Change::Contract(chunk) => (kind::CONTRACT, codec::encode(chunk)),
+        Change::EndpointSets { change, wait } => (kind::ENDPOINT_SETS, codec::encode(&(change, wait))),
         Change::Certificates(change) => (kind::CERTIFICATES, codec::encode(change)),
     };
     let within = LEADER_TIMEOUT + VIEW_LEASE + Duration::from_secs(1);
@@ -258,6 +261,9 @@ pub(crate) async fn attempt_on_leader(context: &Context, raft_node: &RaftNode, c
         }
         Change::Contract(chunk) => attempt_commit(context, raft_node, Command::Contract(chunk)).await,
         Change::Certificates(change) => attempt_certificates(context, raft_node, change).await,
+        Change::EndpointSets { change, wait } => {
+            attempt_endpoint_sets(context, raft_node, change, wait).await
+        }
         Change::Confirm(since) => match raft_node.propose(Command::Confirm(since)).await {
             // Until then, clients outside the canary get the previous configuration.
             Ok(Outcome::Confirmed(Ok(index))) => Attempt::Done(
@@ -284,6 +290,32 @@ async fn attempt_certificates(context: &Context, raft_node: &RaftNode, change: C
             Attempt::Done(activation_status(context, raft_node, &|_| true))
         }
         Ok(Outcome::Certificates(Err(error))) => Attempt::Refused(error.to_string()),
+        Ok(_) => Attempt::NotDone,
+        Err(_) => Attempt::Unknown,
+    }
+}
+
+async fn attempt_endpoint_sets(
+    context: &Context,
+    raft_node: &RaftNode,
+    change: EndpointSetsChange,
+    wait: bool,
+) -> Attempt {
+    if !change.is_within_limits() {
+        return Attempt::Refused("the change of endpoint sets is too large".to_owned());
+    }
+    match raft_node.propose(Command::EndpointSets(change)).await {
+        Ok(Outcome::EndpointSets(Ok(index))) if wait => {
+            Attempt::Done(await_activation(context, raft_node, |received| received.applied >= index).await)
+        }
+        Ok(Outcome::EndpointSets(Ok(_))) => {
+            publish(context, raft_node, false);
+            Attempt::Done(activation_status(context, raft_node, &|_| true))
+        }
+        Ok(Outcome::EndpointSets(Err(error @ EndpointSetsError::Full))) => {
+            Attempt::Refused(error.to_string())
+        }
+        // A stale change is proposed again, based on a newer view.
         Ok(_) => Attempt::NotDone,
         Err(_) => Attempt::Unknown,
     }

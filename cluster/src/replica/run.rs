@@ -18,6 +18,7 @@ use state::calendar::VoterClocks;
 use state::certificates::CertificateChange;
 use state::command::ConfigChange;
 use state::contracts::ContractChunk;
+use state::endpoint_sets::EndpointSetsChange;
 use state::idempotency::{IdempotencyChange, IdempotencyStatus};
 use state::ids::{RaftId, Revision, SessionId};
 use state::keyring::KeyringChange;
@@ -90,6 +91,11 @@ pub(crate) enum Request {
     TenantUpdate(TenantUpdate, oneshot::Sender<Result<Applied, ProposeError>>),
     Contract(Arc<ContractChunk>, oneshot::Sender<Result<Applied, ProposeError>>),
     Certificates(CertificateChange, oneshot::Sender<Result<Applied, ProposeError>>),
+    EndpointSets {
+        change: EndpointSetsChange,
+        wait: bool,
+        reply: oneshot::Sender<Result<Applied, ProposeError>>,
+    },
     Record(AuditEntry, oneshot::Sender<Result<Applied, ProposeError>>),
     Confirm(Revision, oneshot::Sender<Result<Applied, ProposeError>>),
     Idempotency(IdempotencyChange, oneshot::Sender<Result<IdempotencyStatus, ProposeError>>),
@@ -301,6 +307,9 @@ async fn work(context: &Arc<Context>, request: Request) {
         Request::Certificates(change, reply) => {
             drop(reply.send(change::propose(context, Change::Certificates(change)).await));
         }
+        Request::EndpointSets { change, wait, reply } => {
+            drop(reply.send(change::propose(context, Change::EndpointSets { change, wait }).await));
+        }
         Request::Contract(chunk, reply) => {
             drop(reply.send(change::propose(context, Change::Contract(chunk)).await));
         }
@@ -403,6 +412,7 @@ fn refuse(request: Request) {
         | Request::Confirm(_, reply)
         | Request::Contract(_, reply)
         | Request::Certificates(_, reply)
+        | Request::EndpointSets { reply, .. }
         | Request::Record(_, reply)
         | Request::TenantUpdate(_, reply)
         | Request::Tenants(_, reply) => {

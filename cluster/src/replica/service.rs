@@ -5,7 +5,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::gateway::GatewayConfiguration;
 use config::ids::NodeName;
 use state::accounts::AccountCommand;
 use state::codec;
@@ -268,9 +267,8 @@ async fn control(context: &Arc<Context>, from: Caller, kind: u16, payload: &[u8]
             };
             let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
             // A larger one might fit this message, but not the one that replicates the log entry.
-            if apply.json.len() > GatewayConfiguration::JSON_BYTES_MAX {
-                return Err(RpcError::ConfigurationTooLarge { len: apply.json.len() });
-            }
+            let source = note.as_ref().and_then(|note| note.text.as_deref());
+            state::stored_json::check_size(&apply.json, source).map_err(RpcError::ConfigurationTooLarge)?;
             let change = ConfigChange {
                 json: apply.json.into(),
                 expected: apply.expected.map(Revision),
@@ -304,6 +302,12 @@ async fn control(context: &Arc<Context>, from: Caller, kind: u16, payload: &[u8]
         kind::CERTIFICATES => {
             let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
             let change = Change::Certificates(read(payload)?);
+            codec::encode(&applied(change::attempt_on_leader(context, &raft_node, change).await))
+        }
+        kind::ENDPOINT_SETS => {
+            let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
+            let (change, wait) = read(payload)?;
+            let change = Change::EndpointSets { change, wait };
             codec::encode(&applied(change::attempt_on_leader(context, &raft_node, change).await))
         }
         kind::IDEMPOTENCY => {

@@ -40,7 +40,9 @@ pub(crate) fn publish(context: &Context, raft_node: &RaftNode, index_too: bool) 
     let index_too = index_too || is_adjusted;
     let next = build(raft_node);
     let keyring_at = next.keyring.changed_at();
-    let records_at = |view: &View| (view.tenants.changed_at(), view.certificates.changed_at());
+    let records_at = |view: &View| {
+        (view.tenants.changed_at(), view.certificates.changed_at(), view.endpoint_sets.changed_at())
+    };
     let are_new = records_at(&next) != records_at(&context.view.borrow());
     context.view.send_if_modified(|held| {
         let index_only = View {
@@ -103,6 +105,7 @@ fn build(raft_node: &RaftNode) -> View {
         amounts: Arc::clone(state.ledger().effective_limits()),
         contracts: state.contracts().clone(),
         certificates: state.certificates().clone(),
+        endpoint_sets: state.endpoint_sets().clone(),
         keyring: state.keyring().clone(),
         tenants: state.tenants().clone(),
         audit_log: state.audit_trail().clone(),
@@ -133,5 +136,6 @@ fn same(a: &View, b: &View) -> bool {
         && a.keyring.changed_at() == b.keyring.changed_at()
         && a.tenants.changed_at() == b.tenants.changed_at()
         && a.certificates.changed_at() == b.certificates.changed_at()
+        && a.endpoint_sets.changed_at() == b.endpoint_sets.changed_at()
         && a.configuration.is_some() == b.configuration.is_some()
 }

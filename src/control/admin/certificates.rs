@@ -8,7 +8,7 @@ use api::certificates::{
     PutCertificateRequest, RenewCertificateRequest,
 };
 use api::rfc3339;
-use auth::tls::stored::{self, InvalidCertificate, fingerprint};
+use auth::tls::stored::{self, CertificateScope, InvalidCertificate, fingerprint};
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use config::gateway::GatewayConfiguration;
@@ -22,33 +22,17 @@ use super::{AdminState, time};
 use crate::acme::Schedule;
 use crate::clocks::TimeRange;
 
-/// Enough for the namespace and the name of a Kubernetes Secret, with a prefix.
-const NAME_BYTES_MAX: usize = 400;
-/// How far the clock of a CA may be ahead.
-const NOT_BEFORE_LEEWAY_MS: u64 = 60_000;
 const NAMED_HOSTS_MAX: usize = 5;
 
 #[derive(Debug, thiserror::Error)]
 enum InvalidRequest {
-    #[error(
-        "The name of a certificate must be 1 to {NAME_BYTES_MAX} of a-z, 0-9, '-', '_' and '.', beginning with a letter or a digit."
-    )]
-    Name,
     /// The parser's own message could quote the key.
     #[error(
-        "The body must be a JSON object with the strings `chain` and `key`, and optionally the boolean `default`."
+        "The body must be a JSON object with the strings `chain` and `key`, and optionally one of the booleans `default` and `listeners_only`."
     )]
     Body,
     #[error(transparent)]
     Certificate(#[from] InvalidCertificate),
-    #[error(
-        "The certificate has no DNS name among its subject alternative names, so it can only be added as the default."
-    )]
-    NoHosts,
-    #[error("The certificate expired at {}.", rfc3339(*.0))]
-    Expired(UnixMs),
-    #[error("The certificate is not valid before {}. Add it then.", rfc3339(*.0))]
-    NotYetValid(UnixMs),
 }
 
 pub async fn put(
@@ -57,10 +41,12 @@ pub async fn put(
     body: String,
 ) -> Result<Json<CertificateChanged>, AdminRejection> {
     let now = time::now(&admin).await?;
-    let work = move || validate(name, &body, now).map_err(AdminRejection::invalid);
+    let work = move || validate(&name, &body, now).map_err(AdminRejection::invalid);
     let certificate = Arc::new(admin.offload.run(Lane::Configuration, work).await?);
     let mut warnings = put_warnings(&admin.replica.view().certificates, &certificate);
-    warnings.extend(listener_warning(&admin));
+    if !certificate.hosts.is_empty() && listeners_with(&admin, &certificate.name).is_none() {
+        warnings.extend(listener_warning(&admin));
+    }
     // Proposed even if it seems unchanged, because this node's view may lag.
     let unconfirmed = commit(&admin, CertificateChange::Put(certificate.clone())).await?;
     let certificate = info(&certificate);
@@ -68,23 +54,15 @@ pub async fn put(
     Ok(Json(CertificateChanged { certificate, warnings, unconfirmed }))
 }
 
-fn validate(name: String, body: &str, now: TimeRange) -> Result<StoredCertificate, InvalidRequest> {
-    let is_plain = name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.'));
-    if !is_plain || name.len() > NAME_BYTES_MAX || !name.starts_with(char::is_alphanumeric) {
-        return Err(InvalidRequest::Name);
-    }
+fn validate(name: &str, body: &str, now: TimeRange) -> Result<StoredCertificate, InvalidRequest> {
     let request: PutCertificateRequest = serde_json::from_str(body).map_err(|_| InvalidRequest::Body)?;
-    let mut certificate = stored::parse(name, &request.chain, stored::parse_key(&request.key)?)?;
-    certificate.hosts.extend(request.default.then(|| StoredCertificate::ANY_HOST.to_owned()));
-    if certificate.hosts.is_empty() {
-        Err(InvalidRequest::NoHosts)
-    } else if certificate.not_after < now.earliest {
-        Err(InvalidRequest::Expired(certificate.not_after))
-    } else if certificate.not_before.0 > now.latest.0 + NOT_BEFORE_LEEWAY_MS {
-        Err(InvalidRequest::NotYetValid(certificate.not_before))
-    } else {
-        Ok(certificate)
-    }
+    let scope = match (request.default, request.listeners_only) {
+        (false, false) => CertificateScope::OwnHosts,
+        (true, false) => CertificateScope::Default,
+        (false, true) => CertificateScope::ListenersOnly,
+        (true, true) => return Err(InvalidRequest::Body),
+    };
+    Ok(stored::validate(name, &request.chain, &request.key, scope, now.earliest..=now.latest)?)
 }
 
 fn put_warnings(stored: &StoredCertificates, new: &StoredCertificate) -> Vec<String> {
@@ -98,7 +76,19 @@ fn put_warnings(stored: &StoredCertificates, new: &StoredCertificate) -> Vec<Str
             other.name
         ))
     });
-    dropped.into_iter().chain(shared).collect()
+    let was_listeners_only = stored.get(&new.name).is_some_and(|previous| previous.hosts.is_empty());
+    let widened = some_of(new.hosts.iter().filter(|_| was_listeners_only)).map(|hosts| {
+        format!("The replaced certificate was only for `listeners`. The new one is also served on `https`, for {hosts}.")
+    });
+    dropped.into_iter().chain(shared).chain(widened).collect()
+}
+
+/// The listeners of the active revision that name a certificate. `None` if there is none.
+fn listeners_with(admin: &AdminState, certificate: &str) -> Option<String> {
+    let view = admin.replica.view();
+    let all = view.configuration.iter().flat_map(|active| &active.listeners);
+    let users = all.filter(|listener| listener.certificate_names().any(|name| name == certificate));
+    some_of(Vec::from_iter(users.map(|listener| listener.name.to_string())).iter())
 }
 
 fn listener_warning(admin: &AdminState) -> Option<String> {
@@ -138,8 +128,8 @@ pub fn acme_warnings(
     removed.into_iter().chain(moved).chain(listeners).collect()
 }
 
-/// `None` if there is no host.
-fn some_of<'a>(mut hosts: impl Iterator<Item = &'a String>) -> Option<String> {
+/// Lists the first few names. `None` if there is none.
+pub(super) fn some_of<'a>(mut hosts: impl Iterator<Item = &'a String>) -> Option<String> {
     let named = Vec::from_iter(hosts.by_ref().take(NAMED_HOSTS_MAX).map(String::as_str)).join(", ");
     match hosts.count() {
         0 => (!named.is_empty()).then_some(named),
@@ -166,7 +156,14 @@ pub async fn delete(
             "There is no certificate {name:?}. `quorumgate certificate list` shows all names."
         ))
     })?;
-    Ok(Json(CertificateChanged { certificate: info(removed), warnings: Vec::new(), unconfirmed }))
+    let warning = listeners_with(&admin, &name).map(|listeners| {
+        format!("These listeners still name the certificate, so their handshakes may fail: {listeners}.")
+    });
+    Ok(Json(CertificateChanged {
+        certificate: info(removed),
+        warnings: Vec::from_iter(warning),
+        unconfirmed,
+    }))
 }
 
 pub async fn renew(

@@ -25,6 +25,10 @@ enum DrainError {
     UnconfirmedRevision,
     #[error("Upstream {upstream:?} does not exist.")]
     UnknownUpstream { upstream: String },
+    #[error(
+        "Upstream {upstream} uses an endpoint set. Remove the endpoint with `quorumgate endpoint-set set`."
+    )]
+    EndpointSet { upstream: String },
     #[error("{url:?} is not a valid endpoint; expected {expected}.")]
     InvalidEndpoint { url: String, expected: String },
     #[error("Upstream {upstream} has no endpoint {endpoint}.")]
@@ -60,6 +64,9 @@ fn edit_config(
     let mut document = view.configuration.as_deref().cloned().unwrap_or_default();
     let upstream = document.upstreams.iter_mut().find(|upstream| upstream.name.as_str() == name);
     let upstream = upstream.ok_or_else(|| DrainError::UnknownUpstream { upstream: name.to_owned() })?;
+    if upstream.endpoint_set.is_some() {
+        return Err(DrainError::EndpointSet { upstream: name.to_owned() });
+    }
     let scheme = if upstream.tls.is_some() { "https" } else { "http" };
     // `quorumgate upstreams` prints endpoints without a scheme.
     let url = if request.endpoint.contains("://") {

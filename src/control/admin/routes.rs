@@ -9,8 +9,8 @@ use axum::Json;
 use super::access::required_role;
 use super::route::{Route, route, unchecked_route};
 use super::{
-    audit, backup, calendar, certificates, configuration, contracts, cookie_key, idempotency, keys, metrics,
-    monitoring, operators, quotas, revocations, tenants, usage,
+    audit, backup, calendar, certificates, configuration, contracts, cookie_key, endpoint_sets, idempotency,
+    keys, metrics, monitoring, operators, quotas, revocations, tenants, usage,
 };
 
 /// Every operation, except the health checks for load balancers.
@@ -50,6 +50,8 @@ pub fn all() -> Vec<Route> {
         route(&api::certificates::PUT_CERTIFICATE, certificates::put),
         route(&api::certificates::DELETE_CERTIFICATE, certificates::delete),
         route(&api::certificates::RENEW_CERTIFICATE, certificates::renew),
+        route(&api::endpoint_sets::LIST_ENDPOINT_SETS, endpoint_sets::list),
+        route(&api::endpoint_sets::WRITE_ENDPOINT_SETS, endpoint_sets::write),
         route(&api::revocations::LIST_REVOCATIONS, revocations::list),
         route(&api::revocations::REVOKE, revocations::revoke),
         route(&api::idempotency::PURGE_IDEMPOTENCY, idempotency::purge),

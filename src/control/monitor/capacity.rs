@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use api::monitoring::{Alert, AlertRule, ResourceUsage};
 use config::node::Severity;
+use state::endpoint_sets::{ENDPOINTS_MAX, SETS_MAX};
 use state::keyring::RevocationKind;
 use state::tenants::Tenants;
 use state::view::View;
@@ -39,6 +40,8 @@ impl Resource {
     }
 }
 
+const ENDPOINT_SET_REMEDY: &str = "Delete unused sets with `quorumgate endpoint-set remove`";
+
 const RESOURCES: &[Resource] = &[
     Resource {
         name: "idempotency_bytes",
@@ -69,6 +72,16 @@ const RESOURCES: &[Resource] = &[
         name: "tenant_records",
         remedy: Some("Delete unused records with `quorumgate tenant remove`"),
         usage: |_, view| Usage::undivided(view.tenants.count() as u64, Tenants::RECORDS_MAX as u64),
+    },
+    Resource {
+        name: "endpoint_sets",
+        remedy: Some(ENDPOINT_SET_REMEDY),
+        usage: |_, view| Usage::undivided(view.endpoint_sets.set_count() as u64, SETS_MAX as u64),
+    },
+    Resource {
+        name: "set_endpoints",
+        remedy: Some(ENDPOINT_SET_REMEDY),
+        usage: |_, view| Usage::undivided(view.endpoint_sets.endpoint_count() as u64, ENDPOINTS_MAX as u64),
     },
     Resource {
         name: "ledger_buckets",

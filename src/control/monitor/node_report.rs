@@ -2,8 +2,8 @@
 
 use api::cluster::{Health, QuotaDecisions, RaftRole};
 use api::monitoring::{
-    EndpointState, EndpointStatus, FailingComponent, NodeState, RequestRecord, RequestsQuery,
-    TenantQuotaUsage, TenantRequests, TopTenants, TrafficPoint, UpstreamStatus,
+    FailingComponent, NodeState, RequestRecord, RequestsQuery, TenantQuotaUsage, TenantRequests, TopTenants,
+    TrafficPoint, UpstreamStatus,
 };
 use cluster::replica::Quorum;
 use config::ids::TenantId;
@@ -70,7 +70,7 @@ impl Monitor {
             fine,
             coarse,
             failed_requests: telemetry.failed_requests(&RequestsQuery::default(), FAILED_REQUESTS_MAX),
-            upstreams: self.upstreams(),
+            upstreams: self.upstreams_for_overview(),
             quotas: self.quota_decisions(),
             slo_counts: telemetry.slo_windows(),
         }
@@ -83,7 +83,7 @@ impl Monitor {
         AlertReport {
             state: self.state(),
             last_point: fine.last().copied(),
-            upstreams: self.upstreams(),
+            upstreams: self.unhealthy_upstreams(),
             rate_limited: top_tenants(&recent.refused).tenants,
             quota_usage: self.local_quota_usage(&recent.busiest),
             slo_counts: telemetry.slo_windows(),
@@ -132,32 +132,6 @@ impl Monitor {
     /// This node's decisions on each quota.
     pub fn quota_decisions(&self) -> Vec<QuotaDecisions> {
         metrics::decisions(&self.node.quota_manager.stats(), &self.node.account_manager.stats())
-    }
-
-    /// This node's view of every upstream in the active configuration, including those without traffic.
-    pub fn upstreams(&self) -> Vec<UpstreamStatus> {
-        let now = self.node.world.clock.boot();
-        let view = self.node.replica.view();
-        let mut upstreams = Vec::new();
-        for upstream in view.configuration.iter().flat_map(|config| &config.upstreams) {
-            let endpoints = self.node.upstreams.endpoints_of(upstream, now).into_iter().map(|endpoint| {
-                let report = endpoint.report;
-                EndpointStatus {
-                    host: endpoint.host,
-                    port: endpoint.port,
-                    state: EndpointState::from_name(report.state),
-                    ejected_for_s: report.since_s,
-                    ejected_total_s: report.ejected_s,
-                    in_flight: report.in_flight,
-                    requests: report.requests,
-                    failures: report.failures,
-                    latency_us: report.latency_us,
-                }
-            });
-            upstreams
-                .push(UpstreamStatus { name: upstream.name.to_string(), endpoints: endpoints.collect() });
-        }
-        upstreams
     }
 }
 

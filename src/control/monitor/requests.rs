@@ -139,7 +139,7 @@ fn advice(record: &RequestRecord, config: &GatewayConfiguration) -> Option<Strin
         "quota-reserved" => {
             "Requests in progress had reserved what is left. The client can retry, or request fewer output tokens."
         }
-        "upstream-unreachable" | "upstream-broken" | "upstream-slow" | "upstream-cut" => {
+        "no-endpoints" | "upstream-unreachable" | "upstream-broken" | "upstream-slow" | "upstream-cut" => {
             return Some(format!(
                 "Run `quorumgate upstreams` against {} to see each endpoint's health.",
                 record.node

@@ -181,7 +181,9 @@ fn add_status_headers(headers: &mut HeaderMap, rejection: &Rejection) {
 /// The `Proxy-Status` error type (RFC 9209 section 2.3).
 fn proxy_error(rejection: &Rejection) -> Option<&'static str> {
     match rejection {
-        Rejection::UpstreamUnreachable { .. } => Some("destination_unavailable"),
+        Rejection::UpstreamUnreachable { .. } | Rejection::NoEndpoints { .. } => {
+            Some("destination_unavailable")
+        }
         Rejection::UpstreamBroken { .. } => Some("http_response_incomplete"),
         Rejection::UpstreamSlow { .. } => Some("http_response_timeout"),
         Rejection::Overloaded { .. } => Some("connection_limit_reached"),

@@ -3,6 +3,7 @@
 mod adaptive_concurrency;
 mod cooldown;
 mod ejection;
+mod endpoint_set;
 mod load_balancing;
 pub mod outlier;
 mod path_history;
@@ -27,6 +28,7 @@ use world::{BootNs, Service};
 
 use self::adaptive_concurrency::ConcurrencyLimiter;
 use self::cooldown::Cooldowns;
+use self::endpoint_set::{FollowedSet, Views};
 use self::load_balancing::{Candidate, Candidates, consistent_hash, least_busy, round_robin};
 use self::outlier::{EjectionReason, EndpointHealth, Gate};
 pub use self::path_history::PathHash;
@@ -41,6 +43,8 @@ pub struct Endpoints {
     zone: Option<Arc<str>>,
     /// One or more per endpoint.
     addresses: ArcSwap<Vec<Arc<Address>>>,
+    /// The source of `addresses`, for an upstream with `endpoint_set`.
+    set: Option<FollowedSet>,
     turn: AtomicU64,
     retries: RetryBudget,
     pub cooldowns: Cooldowns,
@@ -61,7 +65,7 @@ struct Due {
 /// One resolved address of an endpoint. Load balancing and health tracking work on addresses.
 #[derive(Debug)]
 pub struct Address {
-    /// The index of its endpoint in the configuration.
+    /// The index of its endpoint in the configuration, or 0 in an endpoint set.
     pub endpoint: usize,
     pub location: Location,
     /// Stable for the same endpoint, host and port.
@@ -71,6 +75,8 @@ pub struct Address {
     /// The `Host` header for it.
     pub host_header: Option<HeaderValue>,
     is_drained: bool,
+    /// It is shutting down, so its failures raise no alert.
+    is_terminating: bool,
     /// It is in another zone.
     is_other_zone: bool,
     state: Arc<AddressState>,
@@ -230,13 +236,19 @@ pub fn hash(text: &[u8]) -> u64 {
 }
 
 impl Endpoints {
-    fn new(upstream: Arc<Upstream>, zone: Option<Arc<str>>, before: Option<&Self>) -> Self {
+    fn new(
+        upstream: Arc<Upstream>,
+        zone: Option<Arc<str>>,
+        views: Option<&Views>,
+        before: Option<&Self>,
+    ) -> Self {
         let held = before.map(|before| before.addresses.load_full()).unwrap_or_default();
         let is_checked_alike =
             before.is_some_and(|before| before.upstream.health_check == upstream.health_check);
         let has_check = upstream.health_check.is_some();
         let generation = next_generation(&held);
-        let state_of = |id| match held.iter().find(|it| it.id == id) {
+        let held_by_id = by_id(&held);
+        let state_of = |id: u64| match held_by_id.get(&id) {
             Some(known) if is_checked_alike => Arc::clone(&known.state),
             // During a canary rollout both definitions are in use, and each must follow its own health check.
             Some(known) => Arc::new(known.state.fork(has_check)),
@@ -261,13 +273,20 @@ impl Endpoints {
             }
             let upstream = &upstream;
             let zone = zone.as_deref();
-            locations.into_iter().map(move |location| address_of(upstream, index, location, zone, state_of))
+            locations
+                .into_iter()
+                .map(move |location| address_of(upstream, index, endpoint, location, zone, state_of))
         });
-        let addresses = ArcSwap::from_pointee(addresses.collect::<Vec<_>>());
+        let set = upstream.endpoint_set.clone().zip(views).map(|(name, views)| FollowedSet::new(name, views));
+        let addresses = ArcSwap::from_pointee(match &set {
+            Some(set) => set.addresses(&upstream, zone.as_deref(), state_of),
+            None => addresses.collect(),
+        });
         Self {
             upstream,
             zone,
             addresses,
+            set,
             turn: AtomicU64::default(),
             retries: RetryBudget::default(),
             cooldowns: Cooldowns::default(),
@@ -281,6 +300,7 @@ impl Endpoints {
     }
 
     pub fn addresses(&self) -> Arc<Vec<Arc<Address>>> {
+        self.follow_set();
         self.addresses.load_full()
     }
 
@@ -290,6 +310,7 @@ impl Endpoints {
     /// Healthy endpoints come first, then backup endpoints by priority, then those that await their first health
     /// check, then ejected ones. Drained endpoints are never selected.
     pub fn pick(&self, wish: &EndpointConstraints, now: impl Fn() -> BootNs) -> Option<Arc<Address>> {
+        self.follow_set();
         let addresses = self.addresses.load();
         if self.is_pinned(&addresses, wish, &now) {
             return None;
@@ -391,6 +412,7 @@ impl Endpoints {
 
     /// Whether there is a healthy address that the request has not tried, and may go to.
     pub fn has_other(&self, wish: &EndpointConstraints, now: BootNs) -> bool {
+        self.follow_set();
         let addresses = self.addresses.load();
         let is_other =
             |it: &Arc<Address>| !it.is_drained && !wish.tried.contains(&it.id) && it.lets_pass(|| now, 0);
@@ -453,7 +475,8 @@ impl Endpoints {
             Some(known) => Arc::clone(&known.state),
             None => AddressState::new(self.upstream.health_check.is_some(), generation),
         };
-        let address = |location| address_of(&self.upstream, index, location, self.zone.as_deref(), state_of);
+        let address =
+            |location| address_of(&self.upstream, index, endpoint, location, self.zone.as_deref(), state_of);
         next.extend(found.into_iter().map(address));
         next.sort_by(|a, b| (a.endpoint, &a.location).cmp(&(b.endpoint, &b.location)));
         tracing::debug!(upstream = %self.upstream.name, name = endpoint.host, addresses = next.len(), "DNS addresses changed");
@@ -466,6 +489,10 @@ impl Endpoints {
     }
 }
 
+fn by_id(addresses: &[Arc<Address>]) -> BTreeMap<u64, &Address> {
+    addresses.iter().map(|address| (address.id, &**address)).collect()
+}
+
 fn next_generation(addresses: &[Arc<Address>]) -> u64 {
     addresses.iter().map(|it| it.state.generation + 1).max().unwrap_or(0)
 }
@@ -473,11 +500,11 @@ fn next_generation(addresses: &[Arc<Address>]) -> u64 {
 fn address_of(
     upstream: &Upstream,
     index: usize,
+    endpoint: &Endpoint,
     location: Location,
     own_zone: Option<&str>,
     state_of: impl Fn(u64) -> Arc<AddressState>,
 ) -> Arc<Address> {
-    let endpoint = &upstream.endpoints[index];
     let Location { host, port, name, .. } = &location;
     let text = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
     // A TLS connection that was verified for one name must not be reused for another.
@@ -491,6 +518,7 @@ fn address_of(
         location,
         is_other_zone: own_zone.zip(endpoint.zone.as_deref()).is_some_and(|(own, its)| own != its),
         is_drained: upstream.drained.iter().any(is_same),
+        is_terminating: upstream.endpoint_set.is_some() && endpoint.is_standby,
         state: state_of(id),
     })
 }
@@ -515,15 +543,26 @@ impl Address {
         self.state.health.lock().awaits_first_check()
     }
 
+    /// The host as the configuration or the endpoint set has it, before DNS resolution.
+    pub fn configured_host<'a>(&'a self, upstream: &'a Upstream) -> &'a str {
+        upstream.endpoints.get(self.endpoint).map_or(&*self.location.host, |endpoint| endpoint.host.as_str())
+    }
+
     /// The address that `check` connects to. On another port it has a state of its own, so that a failed
     /// connection counts only as a failed check.
     pub fn for_check(self: &Arc<Self>, upstream: &Upstream, check: &HealthCheck) -> Arc<Self> {
         let Some(port) = check.port.filter(|port| *port != self.location.port) else {
             return Arc::clone(self);
         };
-        address_of(upstream, self.endpoint, Location { port, ..self.location.clone() }, None, |_| {
-            AddressState::new(true, 0)
-        })
+        let endpoint = Endpoint::new(self.configured_host(upstream), port);
+        address_of(
+            upstream,
+            self.endpoint,
+            &endpoint,
+            Location { port, ..self.location.clone() },
+            None,
+            |_| AddressState::new(true, 0),
+        )
     }
 
     /// The typical time until the response head. Zero before the first response.

@@ -162,6 +162,7 @@ impl Group {
     }
 
     fn sweep(&self) {
+        self.endpoints.follow_set();
         let idle_timeout = self.upstream.idle_timeout;
         let has = |address| self.endpoints.has(address);
         self.shared.lock().retain(|address, shared| {
@@ -242,7 +243,7 @@ impl Pool {
     ///
     /// # Errors
     /// [`Rejection::Overloaded`] if no connection became free in time, [`Rejection::UpstreamUnreachable`] if no
-    /// endpoint is reachable.
+    /// endpoint is reachable, [`Rejection::NoEndpoints`] if there is none.
     pub async fn checkout(
         &self,
         upstream: &Arc<Upstream>,
@@ -252,12 +253,13 @@ impl Pool {
         wish: &EndpointConstraints,
     ) -> Result<Box<PooledConnection>, Rejection> {
         let group = self.group(upstream, traffic);
+        group.endpoints.require_any()?;
         let permit = group.permit(owner).await?;
         let mut wish = wish.clone();
         let mut why = "no endpoint available".to_owned();
         let begun = Instant::now();
         let mut is_first = true;
-        while let Some(address) = group.endpoints.pick(&wish, || self.world.clock.boot()) {
+        while let Some(address) = group.endpoints.pick_or_wait(&wish, || self.world.clock.boot()).await {
             group.endpoints.advance();
             let opened = match (!fresh).then(|| group.ready(&address, &wish, Instant::now())).flatten() {
                 Some(ready) => Ok(ready),
@@ -280,6 +282,7 @@ impl Pool {
             }
             is_first = false;
         }
+        group.endpoints.require_any()?;
         Err(Rejection::UpstreamUnreachable { upstream: upstream.name.clone(), why })
     }
 

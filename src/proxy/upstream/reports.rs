@@ -1,9 +1,7 @@
 //! Reports the endpoints and the shared limits of the upstream side to monitoring.
 
-use std::sync::Arc;
-
 use config::upstream::Upstream;
-use telemetry::upstreams::{ReportedEndpoint, UpstreamReports, UpstreamResource};
+use telemetry::upstreams::{ReportedEndpoint, UpstreamInUse, UpstreamReports, UpstreamResource};
 use world::BootNs;
 use world::capacity::Usage;
 
@@ -20,11 +18,23 @@ pub struct Reports {
 
 impl UpstreamReports for Reports {
     fn endpoints_of(&self, upstream: &Upstream, now: BootNs) -> Vec<ReportedEndpoint> {
-        report(&self.endpoints.of(&Arc::new(upstream.clone())), now)
+        report(&self.endpoints.peek(upstream), now)
     }
 
     fn endpoints(&self, count_max: usize, now: BootNs) -> Vec<ReportedEndpoint> {
         self.endpoints.all().iter().flat_map(|endpoints| report(endpoints, now)).take(count_max).collect()
+    }
+
+    fn in_use(&self, now: BootNs) -> Vec<UpstreamInUse> {
+        let summaries = self.endpoints.all().into_iter().map(|endpoints| {
+            let addresses = endpoints.addresses();
+            UpstreamInUse {
+                name: endpoints.upstream().name.clone(),
+                endpoint_count: addresses.len(),
+                is_healthy: addresses.iter().all(|address| address.report(now).is_healthy()),
+            }
+        });
+        summaries.collect()
     }
 
     fn usage(&self, resource: UpstreamResource) -> Usage {

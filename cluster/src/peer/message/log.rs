@@ -11,6 +11,7 @@ use state::certificates::CertificateChange;
 use state::codec::CodecError;
 use state::command::{Batch, Command, ConfigChange, Item, Member, Register, Stamped};
 use state::contracts::ContractChunk;
+use state::endpoint_sets::EndpointSetsChange;
 use state::idempotency::IdempotencyChange;
 use state::ids::{ClusterTime, Key, LeaseId, LimitId, RaftId, Revision, SessionId};
 use state::keyring::KeyringChange;
@@ -120,6 +121,8 @@ pub enum CommandV1 {
     RateShares(StampedV1, Option<AccountsChange>, Vec<Option<ShareBatch>>),
     /// [`Command::Certificates`].
     Certificates(CertificateChange),
+    /// [`Command::EndpointSets`].
+    EndpointSets(EndpointSetsChange),
 }
 
 /// [`MemberChange`].
@@ -302,6 +305,7 @@ impl From<&Command> for CommandV1 {
             Command::Audit(act) => Self::Record(act.clone()),
             Command::Contract(chunk) => Self::Contract(chunk.clone()),
             Command::Certificates(change) => Self::Certificates(change.clone()),
+            Command::EndpointSets(change) => Self::EndpointSets(change.clone()),
             Command::AdmitNonVoter(member) => Self::AdmitNonVoter(member.into()),
             Command::RemoveNonVoters(ids) => Self::RemoveNonVoters(ids.clone()),
         }
@@ -326,6 +330,7 @@ impl TryFrom<CommandV1> for Command {
             CommandV1::Record(act) => Self::Audit(act),
             CommandV1::Contract(chunk) => Self::Contract(chunk),
             CommandV1::Certificates(change) => Self::Certificates(change),
+            CommandV1::EndpointSets(change) => Self::EndpointSets(change),
             CommandV1::AdmitNonVoter(member) => Self::AdmitNonVoter(member.try_into()?),
             CommandV1::RemoveNonVoters(ids) => Self::RemoveNonVoters(ids),
             CommandV1::Tenants(stamped, change) => {

@@ -47,6 +47,9 @@ pub fn changes(backup: &State, later: &State) -> Vec<String> {
         lines.push(format!("the configuration was changed, up to revision {}", later.revision().0));
     }
     lines.extend(certificates(backup.certificates(), later.certificates()));
+    if backup.endpoint_sets() != later.endpoint_sets() {
+        lines.push("endpoint sets were changed".to_owned());
+    }
     lines.sort();
     lines.extend(tenants::suspensions(backup.tenants(), later.tenants()));
     lines.extend(grants::changes(backup.accounts(), later.accounts()));

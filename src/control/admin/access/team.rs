@@ -12,7 +12,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use config::gateway::GatewayConfiguration;
-use config::ids::{QuotaName, RouteName, TeamName, UpstreamName};
+use config::ids::{EndpointSetName, QuotaName, RouteName, TeamName, UpstreamName};
 use config::route::{Charge, Route};
 use config::team::{Team, is_named_after};
 use config::upstream::Upstream;
@@ -28,6 +28,10 @@ pub enum Violation {
         "Team \"{team}\" may change only its own upstreams and routes. Is the file based on the active revision?"
     )]
     ForeignSection { team: TeamName },
+    #[error(
+        "Route \"{route}\" is on a listener of the configuration, so only an owner can add, change, move or remove it."
+    )]
+    ConfiguredListener { route: RouteName },
     #[error("The path of route \"{route}\" must be below /{team}, and must not be a regular expression.")]
     ForeignPath { team: TeamName, route: RouteName },
     #[error(
@@ -54,6 +58,11 @@ pub enum Violation {
     )]
     ForeignEndpoint { upstream: UpstreamName, other: UpstreamName },
     #[error(
+        "The endpoint set \"{set}\" does not belong to team \"{team}\". A team may use a set that is named after the team, unless an \
+         upstream outside the team uses that set."
+    )]
+    ForeignEndpointSet { team: TeamName, set: EndpointSetName },
+    #[error(
         "The endpoint {host:?} of upstream \"{upstream}\" is an ambiguous IP address. Write it as four decimal numbers."
     )]
     AmbiguousAddress { upstream: UpstreamName, host: String },
@@ -76,13 +85,13 @@ pub enum Violation {
     ShareExceeded { team: TeamName, what: &'static str, used: usize, max: usize },
 }
 
-/// A quarter of each limit that all teams share.
+/// A quarter of each limit that all teams share, in a cluster of any protocol.
 const SHARES: [(&str, usize); 5] = [
     ("routes", GatewayConfiguration::ROUTES_MAX / 4),
     ("upstreams", 250),
     ("regular expressions", 250),
     ("claims that select a route or upstream", 8),
-    ("bytes of configuration", GatewayConfiguration::JSON_BYTES_MAX / 4),
+    ("bytes of configuration", state::stored_json::PLAIN_BYTES_MAX / 4),
 ];
 
 /// What one team owns and was granted.
@@ -129,6 +138,7 @@ impl Scope {
         before: &GatewayConfiguration,
         after: &GatewayConfiguration,
     ) -> Result<(), Violation> {
+        let on_listeners = check_listener_routes(before, after);
         let before = self.split(before);
         let after = self.split(after);
         // A change of the defaults is reported as such, and not as a change of the first route that inherits them.
@@ -140,6 +150,7 @@ impl Scope {
         if before.foreign != after.foreign {
             return Err(Violation::ForeignSection { team: self.team() });
         }
+        on_listeners?;
         self.check_shares(&before, &after)?;
         let routes = changed(&before.routes, &after.routes);
         references::check_upstreams(self, &before, &after)?;
@@ -193,6 +204,21 @@ impl Split {
         let claims: BTreeSet<&str> = self.routes.iter().flat_map(Route::deciding_claims).collect();
         let json = serde_json::to_vec(&(&self.upstreams, &self.routes)).unwrap_or_default();
         [self.routes.len(), self.upstreams.len(), patterns.count(), claims.len(), json.len()]
+    }
+}
+
+/// On a listener of the configuration the first matching route wins, so a team may not even change their order.
+fn check_listener_routes(
+    before: &GatewayConfiguration,
+    after: &GatewayConfiguration,
+) -> Result<(), Violation> {
+    let is_attached =
+        |route: &&Route| route.matches.listeners.iter().any(|name| before.listener(name.as_str()).is_some());
+    let mut old = before.routes.iter().filter(is_attached);
+    let differing = after.routes.iter().filter(is_attached).find(|route| old.next() != Some(*route));
+    match differing.or(old.next()) {
+        Some(route) => Err(Violation::ConfiguredListener { route: route.name.clone() }),
+        None => Ok(()),
     }
 }
 

@@ -20,6 +20,7 @@ use state::command::ConfigChangeError;
 use state::ids::Revision;
 use state::proposal::ProposeError;
 use state::revisions::{ChangeKind, RevisionNote};
+use state::stored_json;
 use state::view::{UPGRADE_ALL, View};
 use tokio::time::timeout;
 
@@ -27,6 +28,7 @@ use super::source::VerifiedSource;
 use super::{contracts, plan};
 use crate::admin::access::{Principal, authorization};
 use crate::admin::certificates::acme_warnings;
+use crate::admin::endpoint_sets::missing_sets_warning;
 use crate::admin::extract::optional_duration;
 use crate::admin::offload::{Lane, Slot};
 use crate::admin::rejection::AdminRejection;
@@ -107,7 +109,7 @@ impl Change {
     /// Runs every check of [`Self::apply`], and reports what would change.
     pub async fn plan(self, admin: &AdminState) -> Result<ConfigPlan, AdminRejection> {
         let (slot, checked) = Attempts::start(admin, self).await?.check().await?;
-        let mut plan = slot.run(move || checked.into_plan()).await;
+        let mut plan = slot.run(move || checked.into_plan()).await.map_err(AdminRejection::conflict)?;
         drop(slot);
         plan.warnings.extend(contracts::add_callers(admin, &mut plan.operations).await);
         Ok(plan)
@@ -271,6 +273,8 @@ impl<'a> Attempts<'a> {
         };
         let (mut draft, contracts) = slot.run(authorize).await?;
         let active = view.configuration.clone().unwrap_or_default();
+        draft.warnings.extend(missing_sets_warning(&view.endpoint_sets, &draft.document));
+        draft.warnings.extend(super::listeners::warnings(&active, &draft.document, &view.certificates));
         draft.warnings.extend(acme_warnings(self.admin, &active, &draft.document));
         self.admin
             .providers
@@ -361,15 +365,16 @@ impl Checked {
         Ok(Self { view, document, contracts, operations, losses, text, warnings, tenants_with_records })
     }
 
-    fn into_plan(self) -> ConfigPlan {
-        let changed =
-            self.view.history.back().is_none_or(|active| *active.json != *self.document.to_canonical_json());
+    fn into_plan(self) -> Result<ConfigPlan, stored_json::TooLarge> {
+        let json = self.document.to_canonical_json();
+        stored_json::check_size(&stored_json::pack(&json, self.view.protocol)?, self.text.as_deref())?;
+        let changed = self.view.history.back().is_none_or(|active| active.json() != json);
         let changes = if changed {
             plan::changes(&self.view, &self.document, self.text.as_deref())
         } else {
             Vec::new()
         };
-        ConfigPlan {
+        Ok(ConfigPlan {
             revision: self.view.revision.0,
             changed,
             changes: changes.into_iter().map(Into::into).collect(),
@@ -377,7 +382,7 @@ impl Checked {
             loses_data: self.losses.is_destructive(),
             warnings: self.warnings,
             tenants_with_records: self.tenants_with_records,
-        }
+        })
     }
 }
 
@@ -387,7 +392,11 @@ fn check_cluster_state(
     document: &GatewayConfiguration,
     is_canary: bool,
 ) -> Result<(), Conflict> {
-    let unsupported = document.keys_newer_than(view.protocol);
+    let unsupported = if view.protocol < state::PROTOCOL_MAX {
+        document.keys_newer_than(view.protocol)
+    } else {
+        Vec::new()
+    };
     if !unsupported.is_empty() {
         return Err(Conflict::UnsupportedKeys(unsupported.iter().map(ToString::to_string).collect()));
     }

@@ -8,18 +8,31 @@ use config::ids::UpstreamName;
 use config::upstream::{Balance, Upstream};
 use parking_lot::Mutex;
 use router::Routes;
+use state::ids::Revision;
 
-use super::Endpoints;
+use super::{Endpoints, Views};
+
+/// That of a canary's baseline, and the newest.
+type Revisions = (Option<Revision>, Revision);
 
 /// The source of the upstream definitions that new requests may use.
 pub trait ActiveUpstreams: Debug + Send + Sync {
     /// Those of a canary's baseline come first.
     fn active_upstreams(&self) -> Vec<Arc<Upstream>>;
+
+    /// The revisions that they are from, if known.
+    fn active_revisions(&self) -> Option<Revisions> {
+        None
+    }
 }
 
 impl ActiveUpstreams for Routes {
     fn active_upstreams(&self) -> Vec<Arc<Upstream>> {
         self.upstreams()
+    }
+
+    fn active_revisions(&self) -> Option<Revisions> {
+        self.revisions()
     }
 }
 
@@ -31,6 +44,16 @@ pub struct AllEndpoints {
     /// This node's zone.
     zone: Option<Arc<str>>,
     configuration: Option<Arc<dyn ActiveUpstreams>>,
+    maintained: Arc<Mutex<Maintained>>,
+    /// The source of endpoint sets.
+    views: Option<Views>,
+}
+
+/// The last result of [`AllEndpoints::always_maintained`], which spares each tick a scan of all upstreams.
+#[derive(Debug, Default)]
+struct Maintained {
+    revisions: Option<Revisions>,
+    upstreams: Vec<Arc<Upstream>>,
 }
 
 impl AllEndpoints {
@@ -45,12 +68,27 @@ impl AllEndpoints {
         Self { configuration: Some(configuration), ..self }
     }
 
+    /// Reads endpoint sets from the node's views.
+    #[must_use]
+    pub fn with_sets(self, views: Views) -> Self {
+        Self { views: Some(views), ..self }
+    }
+
     /// The upstreams that need maintenance even without traffic: those with health checks, and those with
     /// consistent hashing, whose keys would move if DNS names were resolved only after the first request.
     pub fn always_maintained(&self) -> Vec<Arc<Upstream>> {
-        let mut upstreams = self.configuration.as_ref().map(|it| it.active_upstreams()).unwrap_or_default();
-        upstreams.retain(|it| it.health_check.is_some() || matches!(it.balance, Balance::Hash(_)));
-        upstreams
+        let Some(configuration) = &self.configuration else { return Vec::new() };
+        let mut maintained = self.maintained.lock();
+        let revisions = configuration.active_revisions();
+        if revisions.is_none() || revisions != maintained.revisions {
+            let mut upstreams = configuration.active_upstreams();
+            upstreams.retain(|it| {
+                it.health_check.is_some()
+                    || (matches!(it.balance, Balance::Hash(_)) && it.endpoint_set.is_none())
+            });
+            *maintained = Maintained { revisions, upstreams };
+        }
+        maintained.upstreams.clone()
     }
 
     /// The endpoints of an upstream. An address keeps its state when a new revision still has it.
@@ -62,9 +100,24 @@ impl AllEndpoints {
             return Arc::clone(same);
         }
         let before = held.last().map(|before| &**before);
-        let endpoints = Arc::new(Endpoints::new(Arc::clone(upstream), self.zone.clone(), before));
+        let endpoints =
+            Arc::new(Endpoints::new(Arc::clone(upstream), self.zone.clone(), self.views.as_ref(), before));
         held.push(Arc::clone(&endpoints));
         endpoints
+    }
+
+    /// Like [`AllEndpoints::of`], but keeps nothing for an upstream that is not in use.
+    pub fn peek(&self, upstream: &Upstream) -> Arc<Endpoints> {
+        let held = self.known.lock().get(&upstream.name).cloned().unwrap_or_default();
+        held.iter().find(|it| *it.upstream == *upstream).cloned().unwrap_or_else(|| {
+            let before = held.last().map(|before| &**before);
+            Arc::new(Endpoints::new(
+                Arc::new(upstream.clone()),
+                self.zone.clone(),
+                self.views.as_ref(),
+                before,
+            ))
+        })
     }
 
     /// Drops the definitions that no pool uses any more.

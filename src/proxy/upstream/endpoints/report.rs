@@ -20,6 +20,7 @@ impl Address {
         EndpointReport {
             state: match rest {
                 _ if self.is_drained => "drained",
+                _ if self.is_terminating => "standby",
                 Some(rest) => rest.why.as_str(),
                 None if self.location.is_standby => "standby",
                 None if !is_known => "unasked",

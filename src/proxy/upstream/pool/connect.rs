@@ -122,7 +122,7 @@ impl Pool {
         match &group.tls_client {
             Some(tls) => {
                 // The certificate is verified against the configured name, not the address that it resolves to.
-                let name = &group.upstream.endpoints[address.endpoint].host;
+                let name = address.configured_host(&group.upstream);
                 tls.connect(stream, name).await.map_err(ConnectError::Tls)
             }
             None => Ok(stream),

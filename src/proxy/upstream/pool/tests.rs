@@ -1,5 +1,7 @@
 //! The pool with endpoints that respond, hang and recover, under paused time.
 
+mod endpoint_sets;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;

@@ -1,11 +1,12 @@
 use std::sync::Arc;
 
-use config::ids::NodeName;
+use config::ids::{EndpointSetName, NodeName};
 use state::blob::Blob;
 use state::certificates::CertificateChange;
 use state::codec::encode;
 use state::command::{Command, Member};
 use state::contracts::ContractChunk;
+use state::endpoint_sets::{EndpointSetsChange, StoredEndpoint};
 use state::idempotency::{IdempotencyChange, IdempotencyKey, StoredResponse};
 use state::keyring::KeyringChange;
 use state::secret::SecretKey;
@@ -41,4 +42,16 @@ fn a_contract_chunk_keeps_its_bytes() {
 #[test]
 fn a_certificate_change_keeps_its_bytes() {
     assert_eq!(encode(&CommandV1::Certificates(CertificateChange::Remove("a".to_owned()))), [17, 1, 1, b'a']);
+}
+
+#[test]
+fn a_change_of_endpoint_sets_keeps_its_bytes() {
+    let name = EndpointSetName::parse("a").expect("a name");
+    let endpoint =
+        StoredEndpoint { address: ([10, 0, 0, 7], 80).into(), zone: Some("z".into()), is_terminating: true };
+    let change = EndpointSetsChange { sets: [(name, Some([endpoint].into()))].into(), based_on: 9 };
+    assert_eq!(
+        encode(&CommandV1::EndpointSets(change)),
+        [18, 1, 1, b'a', 1, 1, 0, 10, 0, 0, 7, 80, 1, 1, b'z', 1, 9]
+    );
 }

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use config::access::IdentityPart;
 use config::gateway::GatewayConfiguration;
 use config::identity::SecretSource;
-use config::ids::{RouteName, UpstreamName};
+use config::ids::{EndpointSetName, RouteName, UpstreamName};
 use config::route::Route;
 use config::upstream::{Endpoint, Upstream};
 use router::message::header_names::lookalike_of;
@@ -81,11 +81,18 @@ pub fn check_upstreams(scope: &Scope, before: &Split, after: &Split) -> Result<(
         let is_sent_as_before = |old: &Upstream| {
             (&old.credential, &old.endpoints, &old.tls, &old.health_check)
                 == (&upstream.credential, &upstream.endpoints, &upstream.tls, &upstream.health_check)
+                && old.endpoint_set == upstream.endpoint_set
         };
         let redirected = credential(upstream)
             .filter(|name| !is_granted(name) && !before.upstreams.iter().any(is_sent_as_before));
         if let Some(file) = files(upstream).find(|file| !allowed_files.contains(file)).or(redirected) {
             return Err(not_granted(scope, upstream.name.as_str(), "files", &file));
+        }
+        if let Some(set) = &upstream.endpoint_set
+            && !own_addresses.contains(&set_address(set))
+            && (!scope.owns(set.as_str()) || foreign_addresses.contains_key(&set_address(set)))
+        {
+            return Err(Violation::ForeignEndpointSet { team: scope.team(), set: set.clone() });
         }
         for endpoint in targets(upstream).filter(|endpoint| !own_addresses.contains(&address(endpoint))) {
             if let Some(other) = foreign_addresses.get(&address(&endpoint)) {
@@ -146,7 +153,12 @@ pub fn credential(upstream: &Upstream) -> Option<String> {
 type Address = (String, u16);
 
 fn addresses(upstream: &Upstream) -> impl Iterator<Item = Address> {
-    targets(upstream).map(|endpoint| address(&endpoint))
+    targets(upstream).map(|endpoint| address(&endpoint)).chain(upstream.endpoint_set.iter().map(set_address))
+}
+
+/// Stands for all endpoints of a set. No host has a space.
+fn set_address(set: &EndpointSetName) -> Address {
+    (format!("set {set}"), 0)
 }
 
 /// What the gateway connects to: the endpoints, and their health check ports.

@@ -315,3 +315,43 @@ fn deleting_a_route_does_not_free_an_owners_credential() {
     assert_verdict(&both, &both.replace("pay-new,", "pay-new, timeout: 9s,"), "");
     assert_verdict(&open.replace("path: /pay}", "path: /pay/models}"), &open, "`match`");
 }
+
+#[test]
+fn a_team_uses_only_its_own_endpoint_sets() {
+    let with = |keys: &str| {
+        ACTIVE.replace(
+            r#"pay: {endpoints: "http://10.0.0.2:80"}"#,
+            &format!("pay: {{{keys}}}\n  ops: {{endpoint_set: pay-admin}}"),
+        )
+    };
+    let active = with("endpoint_set: legacy");
+    for (keys, expected) in [
+        ("endpoint_set: pay-pods", ""),
+        ("endpoint_set: legacy, retries_max: 1", ""),
+        ("endpoint_set: shop", "does not belong to team"),
+        ("endpoint_set: pay-eu-pods", "does not belong to team"),
+        ("endpoint_set: pay-admin", "does not belong to team"),
+    ] {
+        assert_verdict(&active, &with(keys), expected);
+    }
+    let with_credential = with("endpoint_set: legacy, credential: {env: KEY}");
+    assert_verdict(
+        &with_credential,
+        &with_credential.replace("set: legacy", "set: pay-pods"),
+        "teams.pay.files",
+    );
+}
+
+#[test]
+fn a_team_changes_neither_listeners_nor_their_routes() {
+    let route = |name| {
+        format!("- {{name: {name}, match: {{path: /pay, listeners: pay}}, access: public, upstream: pay}}\n")
+    };
+    let empty = format!("listeners: {{pay: {{port: 10001}}}}{ACTIVE}");
+    let active = format!("{empty}{}{}", route("web"), route("pay-web"));
+    assert_verdict(ACTIVE, &empty, "only its own upstreams");
+    assert_verdict(&empty, &format!("{empty}{}", route("pay-web")), "only an owner");
+    assert_verdict(&active, &format!("{empty}{}", route("web")), "only an owner");
+    assert_verdict(&active, &format!("{empty}{}{}", route("pay-web"), route("web")), "only an owner");
+    assert_verdict(&active, &active.replace("10.0.0.2", "10.0.0.9"), "");
+}

@@ -1,0 +1,73 @@
+//! An upstream has exactly one of `endpoints` and `endpoint_set`.
+
+use super::Upstream;
+use crate::findings::{Findings, ValuePath};
+use crate::kind::{Kind, Setting};
+use crate::reader::{Diagnostics, Fields};
+use crate::shape::Presence;
+
+const RULE: &str = "exactly one of `endpoints` and `endpoint_set`";
+
+/// Marks a key as one of the two, for the schema and the reference.
+pub(super) fn alternative<K: Kind>(setting: Setting<K>) -> Setting<K> {
+    Setting { presence: Presence::OneOf, ..setting }
+}
+
+/// Validates an upstream of a file.
+pub(super) fn check_keys(fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
+    let Some(set) = fields.get("endpoint_set") else {
+        fields.get_required(diagnostics, "endpoints");
+        return;
+    };
+    if fields.get("endpoints").is_some() {
+        set.report_key(diagnostics, "`endpoint_set` together with `endpoints`", RULE);
+    }
+}
+
+/// Validates upstreams that did not come from a file.
+pub(crate) fn check_endpoint_sources(upstreams: &[Upstream], findings: &mut Findings<'_>) {
+    let section = ValuePath::section("upstreams");
+    for upstream in upstreams.iter().filter(|it| it.endpoints.is_empty() == it.endpoint_set.is_none()) {
+        let found = if upstream.endpoints.is_empty() { "0 entries" } else { "also `endpoint_set`" };
+        findings.error(&section.key(upstream.name.as_str()).key("endpoints"), found, RULE);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gateway::{self, GatewayConfiguration};
+    use crate::upstream::Endpoint;
+
+    fn parse(upstream: &str) -> Result<GatewayConfiguration, String> {
+        let route = "{name: r, match: {path: /}, upstream: u, access: public}";
+        let parsed = gateway::parse(&format!("upstreams: {{u: {{{upstream}}}}}\nroutes: [{route}]\n"));
+        parsed.map(|checked| checked.value).map_err(|diagnostics| format!("{diagnostics:?}"))
+    }
+
+    #[test]
+    fn an_endpoint_set_is_stored_and_exported_and_needs_protocol_8() {
+        let configuration = parse("endpoint_set: pods").expect("it is valid");
+        let stored = GatewayConfiguration::from_canonical_json(&configuration.to_canonical_json());
+        assert_eq!(stored.as_ref(), Ok(&configuration));
+        let exported = gateway::parse(&crate::export::to_yaml(&configuration)).expect("it is valid");
+        assert_eq!(exported.value, configuration);
+        assert_eq!(configuration.keys_newer_than(7), ["endpoint_set"]);
+    }
+
+    #[test]
+    fn an_upstream_has_one_source_of_endpoints() {
+        for (upstream, expected) in [
+            ("endpoint_set: pods, endpoints: 'http://a'", RULE),
+            ("retries_max: 1", "a value for `endpoints`"),
+            ("endpoints: []", "at least one endpoint"),
+            ("endpoint_set: pods, drained: 'http://a'", "one of `endpoints`"),
+        ] {
+            let errors = parse(upstream).expect_err(upstream);
+            assert!(errors.contains(expected), "{upstream}: {errors}");
+        }
+        let mut replicated = parse("endpoint_set: pods").expect("it is valid");
+        replicated.upstreams[0].endpoints.push(Endpoint::new("a", 80));
+        assert!(format!("{:?}", replicated.check()).contains(RULE));
+    }
+}
