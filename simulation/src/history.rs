@@ -1,6 +1,7 @@
 //! The history of a run: its events, in order.
 
 pub mod certificates;
+pub mod endpoint_sets;
 pub mod event;
 pub mod recorder;
 pub mod request;

@@ -19,6 +19,7 @@ pub mod config_durability;
 pub mod crashes;
 pub mod election_safety;
 pub mod endpoint_failover;
+mod endpoint_sets;
 pub mod excessive_drift;
 pub mod expectations;
 pub mod false_rejection;
@@ -27,6 +28,7 @@ pub mod jwks_rotation;
 pub mod leader_failover;
 pub mod leader_rejection;
 mod limit_changes;
+mod listeners;
 pub mod local_share;
 pub mod message_integrity;
 pub mod mixed_cost_rejection;
@@ -113,6 +115,7 @@ pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
         Box::new(header_timeout::HeaderTimeout::default()),
         Box::new(partial_partition::PartialPartition::new(plan)),
         Box::new(endpoint_failover::EndpointFailover::new(plan)),
+        Box::new(endpoint_sets::EndpointSets::new(plan)),
         Box::new(steady_state::SteadyState::new(plan)),
         Box::new(leader_rejection::LeaderRejection::default()),
         Box::new(mixed_cost_rejection::MixedCostRejection::new(plan)),
@@ -126,6 +129,7 @@ pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
         Box::new(token_conservation::TokenConservation::new(plan)),
         Box::new(resource_bounds::ResourceBounds::new(plan)),
         Box::new(accounts::Accounts::new(plan)),
+        Box::new(listeners::Listeners::new(plan)),
         Box::new(acme_orders::AcmeOrders::new(plan)),
         Box::new(stored_certificates::StoredCertificates::default()),
     ]

@@ -107,6 +107,8 @@ impl Plan {
     ) -> Vec<Fault> {
         let possible = |kind: &&'static str| match *kind {
             "revision" => setup.gateway.len() > 1,
+            "rollout" => !setup.upstreams_with_sets().is_empty(),
+            "upgrade" => setup.upstreams_with_sets().is_empty(),
             "provider" | "new-key" => setup.has_published_keys(),
             _ => true,
         };
@@ -117,6 +119,7 @@ impl Plan {
             Workload::SlotQueues => faults::with_slot_queues,
             Workload::Snapshots => faults::with_snapshots,
             Workload::Certificates => faults::with_certificates,
+            Workload::Rollouts => faults::with_rollouts,
             Workload::Machines => faults::with_machines,
             Workload::RateShares => faults::with_rate_shares,
             Workload::Billing if setup.has_accounts() => faults::with_billing,

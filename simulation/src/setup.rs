@@ -182,6 +182,12 @@ impl Setup {
         issuers.any(Issuer::has_published_keys)
     }
 
+    /// The names of the upstreams that have an endpoint set in any revision.
+    pub fn upstreams_with_sets(&self) -> BTreeSet<String> {
+        let upstreams = self.gateway.iter().flat_map(|revision| &revision.document.upstreams);
+        upstreams.filter(|it| it.endpoint_set.is_some()).map(|it| it.name.to_string()).collect()
+    }
+
     /// The names of all upstreams, in the order of their hosts.
     pub fn upstreams(&self) -> Vec<String> {
         revision::upstreams(&self.gateway)

@@ -7,9 +7,11 @@ mod ca;
 mod certificates;
 mod clients;
 mod crash_loop;
+mod endpoint_sets;
 mod extra_hosts;
 mod faults;
 mod http;
+mod listeners;
 mod majority;
 mod members;
 mod metered;
@@ -34,6 +36,7 @@ use world::fatal::Fatal;
 use world::hooks;
 
 use crate::faults::ProviderFault;
+use crate::history::endpoint_sets::RING_SIZE;
 use crate::history::event::Event;
 use crate::history::recorder::{self, Recorder};
 use crate::history::request::{Protocol, Token};
@@ -459,11 +462,15 @@ impl SimulatedCluster {
         let screens: Arc<BTreeSet<String>> = Arc::new(screens.collect());
         for (index, (name, faults)) in self.upstream_faults.iter().enumerate() {
             let all = revisions.iter().flat_map(|revision| &revision.document.upstreams);
-            let counts = all.filter(|it| it.name.as_str() == name).map(|it| it.endpoints.len());
+            let definitions: Vec<_> = all.filter(|it| it.name.as_str() == name).collect();
+            let counts = definitions
+                .iter()
+                .map(|it| if it.endpoint_set.is_some() { RING_SIZE.into() } else { it.endpoints.len() });
             let upstream = Upstream {
                 host: upstream_host(index),
                 name: name.as_str().into(),
                 endpoint: 1,
+                has_set: definitions.iter().all(|it| it.endpoint_set.is_some()),
                 endpoints: u16::try_from(counts.max().unwrap_or(0))
                     .expect("a configuration has few endpoints"),
                 screens: screens.clone(),

@@ -242,6 +242,8 @@ pub enum FaultKind {
     Ca { fault: CaFault },
     /// The operator adds, replaces or removes the certificate with this number.
     Certificate { number: u8, is_added: bool },
+    /// The operator replaces one endpoint of every endpoint set.
+    Rollout,
 }
 
 /// One fault. It is written as a sentence, see [`sentence`](super::sentence).
@@ -299,6 +301,7 @@ impl FaultKind {
             | Self::Provider { .. }
             | Self::Ca { .. }
             | Self::Certificate { .. }
+            | Self::Rollout
             | Self::NewKey
             | Self::Revision
             | Self::Trial { .. }
@@ -352,6 +355,7 @@ impl FaultKind {
             Self::Provider { .. } => "provider",
             Self::Ca { .. } => "ca",
             Self::Certificate { .. } => "certificate",
+            Self::Rollout => "rollout",
             Self::NewKey => "new-key",
             Self::Revision => "revision",
             Self::Trial { .. } => "trial",
@@ -387,7 +391,7 @@ impl FaultKind {
 }
 
 /// The names of all kinds.
-pub const NAMES: [&str; 58] = [
+pub const NAMES: [&str; 59] = [
     "kill",
     "power-cut",
     "cut-commit",
@@ -446,10 +450,11 @@ pub const NAMES: [&str; 58] = [
     "tenant",
     "ca",
     "certificate",
+    "rollout",
 ];
 
-/// The kinds that are generated only for the workload `non-voters`, `snapshots`, `machines`, `billing` or `certificates`.
-pub const OF_ONE_WORKLOAD: [&str; 11] = [
+/// The kinds that are generated only for the workload `non-voters`, `snapshots`, `machines`, `billing`, `certificates` or `rollouts`.
+pub const OF_ONE_WORKLOAD: [&str; 12] = [
     "scale",
     "non-voters",
     "slow-snapshot",
@@ -461,6 +466,7 @@ pub const OF_ONE_WORKLOAD: [&str; 11] = [
     "tenant",
     "ca",
     "certificate",
+    "rollout",
 ];
 
 /// The kinds that are generated only for plans with accounts.
@@ -480,7 +486,7 @@ pub fn current_name(name: &str) -> &str {
 }
 
 /// The names of kinds that have no duration.
-pub const MOMENTARY: [&str; 20] = [
+pub const MOMENTARY: [&str; 21] = [
     "quota-void",
     "tenant",
     "scale",
@@ -501,6 +507,7 @@ pub const MOMENTARY: [&str; 20] = [
     "leave",
     "replace",
     "certificate",
+    "rollout",
 ];
 
 impl FaultKind {

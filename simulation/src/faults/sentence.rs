@@ -102,7 +102,7 @@ fn usage(name: &str) -> &'static str {
         "ca" => "fails|limits|rejects|resets|crawls",
         "certificate" => "NUMBER added|removed",
         "provider" => "refuses|hangs|fails|garbage|forgets",
-        "rolling-restart" | "new-key" | "revision" | "join" => "",
+        "rolling-restart" | "new-key" | "revision" | "rollout" | "join" => "",
         _ => "NODE",
     }
 }
@@ -132,7 +132,11 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "at {} {}", duration::show(self.at_ms), self.kind.name())?;
         match &self.kind {
-            FaultKind::RollingRestart | FaultKind::NewKey | FaultKind::Revision | FaultKind::Join => {}
+            FaultKind::RollingRestart
+            | FaultKind::Rollout
+            | FaultKind::NewKey
+            | FaultKind::Revision
+            | FaultKind::Join => {}
             FaultKind::Trial { within_ms } | FaultKind::Canary { within_ms } => {
                 write!(f, " of {}", duration::show(*within_ms))?;
             }
@@ -433,6 +437,7 @@ impl<'a> Words<'a> {
                 number: self.next()?.parse().ok()?,
                 is_added: self.one_of(&IS_ADDED)?,
             },
+            "rollout" => FaultKind::Rollout,
             "new-key" => FaultKind::NewKey,
             "revision" => FaultKind::Revision,
             "trial" => FaultKind::Trial { within_ms: self.trial()? },
@@ -523,6 +528,7 @@ mod tests {
             "at 5s new-key",
             "at 5s ca limits for 4s",
             "at 5s certificate 2 removed",
+            "at 5s rollout",
             "at 5s quota-grant monthly acme 25",
             "at 5s quota-reset monthly acme",
             "at 5s quota-void monthly acme",

@@ -178,6 +178,34 @@ pub fn with_certificates(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&st
     with_general(faults, seed, setup, until_ms, allowed)
 }
 
+/// Endpoints are replaced about every two seconds, and a node often fails while the change is replicated.
+pub fn with_rollouts(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
+    let mut random = Random::new(seed, "rollout faults");
+    let mut faults = vec![Fault { at_ms: random.within(0..=until_ms), for_ms: 0, kind: FaultKind::Revision }];
+    let mut at_ms = 500;
+    while at_ms < until_ms {
+        faults.push(Fault { at_ms, for_ms: 0, kind: FaultKind::Rollout });
+        if random.one_in(3) {
+            let node = which_node(setup.nodes, &mut random);
+            let kinds = [
+                FaultKind::Kill { node },
+                FaultKind::Isolate { node },
+                FaultKind::Pause { node },
+                FaultKind::AllPower { unsynced: Unsynced::Torn },
+            ];
+            let for_ms = random.within(500..=3_000);
+            faults.push(Fault {
+                at_ms: at_ms + random.within(0..=100),
+                for_ms,
+                kind: random.pick(&kinds).clone(),
+            });
+            at_ms += for_ms;
+        }
+        at_ms += random.within(200..=2_500);
+    }
+    with_general(faults, seed, setup, until_ms, allowed)
+}
+
 fn with_general(
     mut faults: Vec<Fault>,
     seed: u64,

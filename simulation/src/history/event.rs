@@ -1,11 +1,13 @@
 //! The events that invariants check. The `Debug` form of each is one line of the history.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::usage::UsageRow;
 
 use crate::faults::TenantChange;
 use crate::history::certificates::CertificateEvent;
+use crate::history::endpoint_sets::EndpointSetEvent;
 use crate::history::request::{RequestNumber, Target, Token};
 use crate::history::script::Script;
 use crate::machine::addresses::HostNumber;
@@ -333,8 +335,15 @@ pub enum Event {
         revision: u64,
         applied: u64,
     },
+    /// The response of each open port of a node that accepts traffic.
+    ListenersProbed {
+        host: HostNumber,
+        cluster_revision: u64,
+        open: BTreeMap<u16, String>,
+    },
     Holdings(Holdings),
     Certificate(CertificateEvent),
+    EndpointSet(EndpointSetEvent),
     /// The non-voters in the status of a leader with a quorum. Recorded only in plans with non-voters.
     NonVotersListed {
         names: Vec<String>,

@@ -436,6 +436,12 @@ impl Reader<'_> {
                     let wanted = format!("one of the upstreams {}", upstreams.join(", "));
                     entry.report(&mut self.diagnostics, wanted).help = help;
                 }
+                FaultKind::Rollout if !setup.gateway.is_empty() && setup.upstreams_with_sets().is_empty() => {
+                    entry.report(
+                        &mut self.diagnostics,
+                        "an upstream with `endpoint_set` for this fault to change",
+                    );
+                }
                 FaultKind::Revision if setup.gateway.len() == 1 => {
                     entry.report(
                         &mut self.diagnostics,

@@ -12,6 +12,7 @@ use std::time::Duration;
 use config::acme::Acme;
 use config::gateway::GatewayConfiguration;
 use config::identity::{Algorithm, Issuer, Key, KeyMaterial, SecretSource};
+use config::ids::EndpointSetName;
 use config::route::Route;
 use config::upstream::Endpoint;
 use config::web_url::WebUrl;
@@ -61,6 +62,9 @@ impl Revision {
             upstream.tls = None;
             // Simulated nodes have no provider's API key.
             upstream.credential = None;
+            if let Some(set) = &mut upstream.endpoint_set {
+                *set = EndpointSetName::parse(upstream.name.as_str()).expect("all names have the same rule");
+            }
             let index = upstreams.iter().position(|name| name == upstream.name.as_str());
             let host = upstream_host(index.expect("every revision's upstreams are among them"));
             for (number, endpoint) in (0..).zip(&mut upstream.endpoints) {
@@ -72,6 +76,7 @@ impl Revision {
             route.mirror = None;
             route.lifecycle = None;
         }
+        super::listeners::simulate(&mut document);
         document.routes.push(trial.route());
         if let Some(acme) = &mut document.acme {
             let directory = Some(WebUrl::parse(&ca_url("directory")).expect("a valid URL"));

@@ -213,6 +213,8 @@ pub const COVERAGE: &[&str] = &[
     "fault: wrong-address",
     "fault: ca",
     "fault: certificate",
+    "fault: rollout",
+    "requests after an endpoint was removed",
     "ACME certificates downloaded",
     "reverted disks detected",
     "duplicate nodes rejected",

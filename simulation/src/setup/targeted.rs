@@ -108,6 +108,28 @@ pub fn certificates(seed: u64, machines: Setup) -> Setup {
     }
 }
 
+/// An upstream with an endpoint set. The second revision changes its protocol.
+pub fn rollouts(seed: u64, machines: Setup) -> Setup {
+    let mut random = Random::new(seed, "rollouts");
+    let mut protocols = ["http1", "http2"];
+    random.shuffle(&mut protocols);
+    let with_list = document("rate: {key: tenant, limit: 100/s}", "rate");
+    let gateway = protocols.map(|protocol| {
+        let text = with_list.text.replace(
+            "endpoints: [\"http://api.example\"]",
+            &format!("endpoint_set: api, protocol: {protocol}"),
+        );
+        Revision::parse("generated gateway document", &text)
+            .unwrap_or_else(|diagnostics| panic!("{diagnostics}"))
+    });
+    Setup {
+        snapshot_after: *random.pick(&[16, 100]),
+        gateway: gateway.into(),
+        clients: vec![client(50, Spread::Turns, (0, 300), &mut random)],
+        ..machines
+    }
+}
+
 fn concurrency_limit(slots: u64) -> Revision {
     document(&format!("parallel: {{key: tenant, concurrent: {slots}}}"), "parallel")
 }

@@ -28,13 +28,15 @@ pub enum Workload {
     Machines,
     /// ACME orders and added certificates, while leaders and the CA fail.
     Certificates,
+    /// Endpoint sets change while nodes fail.
+    Rollouts,
     /// Up to 25 non-voters that come and go. No seed has it by default.
     NonVoters,
 }
 
 impl Workload {
     /// The names in plan files.
-    pub const WORDS: [(&str, Self); 12] = [
+    pub const WORDS: [(&str, Self); 13] = [
         ("rate-limits", Self::RateLimits),
         ("rate-shares", Self::RateShares),
         ("accounts", Self::Accounts),
@@ -47,6 +49,7 @@ impl Workload {
         ("machines", Self::Machines),
         ("non-voters", Self::NonVoters),
         ("certificates", Self::Certificates),
+        ("rollouts", Self::Rollouts),
     ];
 
     /// Each aims at one situation that the other workloads rarely reach.
@@ -57,6 +60,9 @@ impl Workload {
     pub fn of_seed(seed: u64) -> Self {
         if Random::new(seed, "certificate workload").one_in(25) {
             return Self::Certificates;
+        }
+        if Random::new(seed, "rollout workload").one_in(30) {
+            return Self::Rollouts;
         }
         if Random::new(seed, "billing workload").one_in(8) {
             return Self::Billing;
@@ -87,6 +93,7 @@ impl Workload {
             Self::Snapshots => targeted::snapshots(seed, three_or_more()),
             Self::Machines => targeted::steady(seed, three_or_more()),
             Self::Certificates => targeted::certificates(seed, machines),
+            Self::Rollouts => targeted::rollouts(seed, machines),
             Self::NonVoters => non_voters::draw(seed, machines),
         }
     }

@@ -243,6 +243,7 @@ impl SimulatedCluster {
                 self.operator.ca.state().faults.push((fault, until));
                 Undo::Nothing
             }
+            FaultKind::Rollout => self.order(Order::Rollout),
             FaultKind::Certificate { number, is_added } => {
                 self.order(Order::Certificate { number, is_added })
             }

@@ -96,6 +96,8 @@ pub enum Order {
     Replace { old: HostNumber, new: HostNumber },
     /// Add, replace or remove a certificate.
     Certificate { number: u8, is_added: bool },
+    /// Write the next generation of the endpoint sets.
+    Rollout,
 }
 
 /// The tenant of an [`Order::Revoke`].
@@ -118,6 +120,7 @@ pub async fn operate(operator: Operator) -> Ended {
         tokio::spawn(operator.clone().probe_non_voter(*host));
     }
     tokio::spawn(operator.clone().watch_convergence());
+    tokio::spawn(operator.clone().watch_listeners());
     tokio::spawn(operator.clone().init_wiped_nodes());
     if operator.setup.has_accounts() || !operator.changed_tenants.is_empty() {
         tokio::spawn(operator.clone().execute_billing_orders());
@@ -152,6 +155,7 @@ impl Operator {
 
     async fn execute_orders(&self) {
         let mut revision = 0;
+        let mut generation = 0;
         loop {
             let order = self.orders().front().copied();
             match order {
@@ -164,6 +168,10 @@ impl Operator {
                 }
                 Some(Order::Certificate { number, is_added }) => {
                     self.change_certificate(number, is_added).await
+                }
+                Some(Order::Rollout) => {
+                    generation += 1;
+                    self.write_endpoint_sets(generation).await;
                 }
                 Some(Order::Revoke(number)) => self.revoke(revoked_tenant(number)).await,
                 Some(order @ Order::Leave(node)) => {
@@ -219,6 +227,7 @@ impl Operator {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }
+        self.write_endpoint_sets(0).await;
         self.apply(0).await;
         for node in &self.founders {
             while !self.is_ready(*node).await {
@@ -379,7 +388,7 @@ impl Operator {
     }
 
     /// The hosts that may serve stale routes after a change. A non-voter that was removed meanwhile is not among the `names`.
-    fn unconfirmed(&self, names: &[String]) -> Vec<HostNumber> {
+    pub(super) fn unconfirmed(&self, names: &[String]) -> Vec<HostNumber> {
         names
             .iter()
             .filter_map(|name| addresses::node(name))

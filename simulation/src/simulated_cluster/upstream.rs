@@ -23,6 +23,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use self::exchange::{Exchange, ExchangeBody};
 use self::scripted::ScriptedResponse;
 use crate::faults::UpstreamFault;
+use crate::history::endpoint_sets::EndpointSetEvent;
 use crate::history::event::{Charge, Event};
 use crate::history::recorder::Recorder;
 use crate::history::request::RequestNumber;
@@ -52,6 +53,8 @@ pub struct Upstream {
     pub endpoints: u16,
     /// Which of them this is, from 1.
     pub endpoint: u16,
+    /// Whether it has an endpoint set in every revision.
+    pub has_set: bool,
     /// Quotas that are charged before authentication.
     pub screens: Arc<BTreeSet<String>>,
     pub renames: Arc<FirstNames>,
@@ -80,6 +83,10 @@ impl Upstream {
         let number = text(headers, NUMBER).and_then(|number| number.parse().ok()).unwrap_or(u64::MAX);
         let charges = charges(headers, &self.screens, &self.renames, &self.clocks[&node]);
         self.recorder.record(Event::Arrived { number, node, upstream: self.name.clone(), charges });
+        if self.has_set {
+            self.recorder
+                .record(Event::EndpointSet(EndpointSetEvent::Reached { number, endpoint: self.endpoint }));
+        }
         (number, Exchange::new(self.records_exchanges.then(|| self.recorder.clone()), number, node))
     }
 }
