@@ -29,11 +29,11 @@ fn rejected_changes_report_the_reason_and_change_nothing() {
 
     // when a body is too large or a query is invalid, then the response is a problem document
     let post = |path: &str, body: &str| request(admin, "POST", path, &[], body).expect("the node runs");
-    let large = post("/v1/document", &"x".repeat((4 << 20) + 1));
+    let large = post("/v1/document", &"x".repeat((16 << 20) + 1));
     assert_eq!(large.status, 413, "{large:?}");
     assert_eq!(
         large.json()["detail"],
-        "The request body of 4194305 bytes exceeds the limit of 4194304 bytes.",
+        "The request body of 16777217 bytes exceeds the limit of 16777216 bytes.",
         "{large:?}"
     );
     let query = post("/v1/document?expected=nine", GATEWAY);

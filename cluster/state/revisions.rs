@@ -1,5 +1,6 @@
 //! The active gateway configuration, its revision history, and trials with automatic rollback.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use super::command::{ConfigChange, ConfigChangeError};
 use super::digest::Digester;
 use super::ids::{ClusterTime, Revision};
 use super::snapshot::format1;
+use super::stored_json::unpack;
 
 /// Who changed the configuration, and why.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,8 +86,8 @@ pub struct StoredRevision {
     pub revision: Revision,
     /// When it was applied, in cluster time.
     pub tau: ClusterTime,
-    /// Canonical JSON, as this version interprets it.
-    pub json: Arc<str>,
+    /// Canonical JSON, as this version interprets it. It may be compressed.
+    pub(super) json: Arc<str>,
     /// The JSON in the log and in snapshots. It differs from `json` only for a revision of format 1.
     pub(super) stored_json: Arc<str>,
     /// Identifies the request that created it.
@@ -95,6 +97,12 @@ pub struct StoredRevision {
 }
 
 impl StoredRevision {
+    /// The canonical JSON. Decompressing it takes milliseconds for thousands of routes.
+    pub fn json(&self) -> Cow<'_, str> {
+        // It was decompressed when it was applied. If it is corrupt nevertheless, the caller's parser reports that.
+        unpack(&self.json).unwrap_or(Cow::Borrowed(&self.json))
+    }
+
     /// Applies the migration from format 1, if the revision needs it, to its JSON and to `document`, which was read from it.
     fn migrate(&mut self, document: &mut GatewayConfiguration) {
         if self.note.is_none() && format1::migrate(document) {
@@ -193,7 +201,9 @@ impl RevisionHistory {
 
     /// Whether `json` is the active configuration.
     pub(super) fn is_active(&self, json: &str) -> bool {
-        self.history.back().is_some_and(|newest| *newest.stored_json == *json)
+        self.history
+            .back()
+            .is_some_and(|newest| unpack(&newest.stored_json).is_ok_and(|active| active == json))
     }
 
     /// Whether the active revision was changed by the migration from format 1.
@@ -290,7 +300,7 @@ impl RevisionHistory {
     }
 }
 
-/// Parses canonical JSON.
+/// Parses canonical JSON, or its stored form.
 pub(super) fn read(json: &str) -> serde_json::Result<GatewayConfiguration> {
-    serde_json::from_str(json)
+    serde_json::from_str(&unpack(json).map_err(serde_json::Error::io)?)
 }

@@ -15,6 +15,7 @@ use crate::flag::Flag;
 use crate::identity::Issuer;
 use crate::ids::{PlanName, TenantId};
 use crate::ip_restriction::IpRestriction;
+use crate::listener::Listener;
 use crate::meter::Model;
 use crate::quota::{Plan, Quota, Tenant};
 use crate::reader::{ConfigValue, Diagnostics, Fields};
@@ -150,7 +151,7 @@ macro_rules! configuration {
 
 configuration! {
     /// The services that requests are forwarded to.
-    upstreams: Upstream by name = (Optional("none"), 1_000),
+    upstreams: Upstream by name = (Optional("none"), GatewayConfiguration::UPSTREAMS_MAX),
     /// The identity providers whose tokens are accepted.
     issuers: Issuer by name = (Optional("none"), 1_000),
     /// Rate limits and quotas per tenant, client or address, enforced across the cluster.
@@ -174,7 +175,10 @@ configuration! {
     /// What each team's operators may use in addition to the team's own upstreams and routes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     teams: Team by name = (Optional("no grants"), 1_000),
-    /// Which requests go where, and who may send them. The order of routes does not matter.
+    /// Client listeners that every node opens without a restart.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    listeners: Listener by name = (Optional("only those of the node file"), Listener::COUNT_MAX),
+    /// Which requests go where, and who may send them. Their order matters only on `listeners`.
     routes: Route = (Optional("none; allowed only with `quotas` and without `upstreams`, for the quota service"), GatewayConfiguration::ROUTES_MAX),
     /// Custom bodies for the gateway's own errors, on all routes and for requests that match none. The first match
     /// applies.
@@ -200,11 +204,18 @@ configuration! {
 impl GatewayConfiguration {
     /// Maximum number of routes.
     pub const ROUTES_MAX: usize = 10_000;
+    /// Maximum number of upstreams.
+    pub const UPSTREAMS_MAX: usize = 10_000;
     /// Maximum number of tenants.
     pub const TENANTS_MAX: usize = 100_000;
 
     pub fn quota(&self, name: &str) -> Option<&Quota> {
         self.quotas.iter().find(|quota| quota.name.as_str() == name)
+    }
+
+    pub fn listener(&self, name: &str) -> Option<&Listener> {
+        let index = self.listeners.binary_search_by(|listener| listener.name.as_str().cmp(name)).ok()?;
+        Some(&self.listeners[index])
     }
 
     pub fn plan(&self, name: &PlanName) -> Option<&Plan> {

@@ -120,3 +120,15 @@ fn messages_about_paths_are_capped() {
     assert_eq!(report.matches("f:1:16: error: upstreams.u: unusable").count(), DIAGNOSTICS_MAX);
     assert!(report.ends_with("the rest are not shown\n"), "{report}");
 }
+
+#[test]
+fn ten_thousand_routes_and_upstreams_are_valid_from_protocol_8() {
+    let upstreams = lines(10_000, |number| format!("  u{number}: {{endpoints: \"http://a\"}}"));
+    let routes = lines(10_000, |number| {
+        format!("- {{name: r{number}, match: {{path: /{number}}}, upstream: u{number}, access: public}}")
+    });
+    let configuration =
+        gateway::parse(&format!("upstreams:\n{upstreams}routes:\n{routes}")).expect("valid").value;
+    assert_eq!(configuration.keys_newer_than(7), ["more than 1,000 upstreams"]);
+    assert_eq!(configuration.keys_newer_than(8), [""; 0]);
+}

@@ -130,11 +130,11 @@ fn copies_of_long_headers_are_bounded() {
     let route = |index| {
         format!("- {{name: r{index}, match: {{path: /{index}}}, respond: {{status: 200}}, access: public}}\n")
     };
-    let routes: String = (0..200).map(route).collect();
+    let routes: String = (0..1_100).map(route).collect();
     let long = "x".repeat(16_000);
     let text =
         format!("route_defaults: {{headers: {{response: {{always: {{a: {long}}}}}}}}}\nroutes:\n{routes}");
-    assert!(parse(&text).expect_err("too large")[0].found.contains("in the first 131 routes"));
+    assert!(parse(&text).expect_err("too large")[0].found.contains("in the first 1047 routes"));
 }
 
 #[test]

@@ -117,10 +117,11 @@ fn an_error_names_a_pasted_character() {
 
 #[test]
 fn a_configuration_that_cannot_be_replicated_says_how_large_it_is() {
-    let tenants: String = (0..60_000).map(|n| format!("  tenant-{n}: {{plan: gold}}\n")).collect();
-    let report = report(&format!("{GOOD}plans: {{gold: {{}}}}\ntenants:\n{tenants}"));
+    let plan = "p".repeat(64);
+    let tenants: String = (0..78_000).map(|n| format!("  t{n:0127}: {{plan: {plan}}}\n")).collect();
+    let report = report(&format!("{GOOD}plans: {{{plan}: {{}}}}\ntenants:\n{tenants}"));
     assert_contains(
         &report,
-        &["error: found a configuration of ", " bytes as JSON", "expected at most 2097152 bytes"],
+        &["error: found a configuration of ", " bytes as JSON", "expected at most 16777216 bytes"],
     );
 }

@@ -58,8 +58,9 @@ pub fn find(view: &View, revision: Option<u64>) -> Result<&StoredRevision, Revis
 /// # Errors
 /// If this version rejects it.
 pub fn parse(stored: &StoredRevision) -> Result<ConfigSource, RevisionError> {
-    let document = GatewayConfiguration::from_canonical_json(&stored.json).map_err(|errors| {
-        RevisionError::Invalid { diagnostics: config::diagnostic::render("document", &stored.json, &errors) }
+    let json = stored.json();
+    let document = GatewayConfiguration::from_canonical_json(&json).map_err(|errors| {
+        RevisionError::Invalid { diagnostics: config::diagnostic::render("document", &json, &errors) }
     })?;
     Ok(ConfigSource {
         document,

@@ -72,7 +72,7 @@ fn both_configuration_paths_take_large_yaml_and_audit_changes_but_not_plans() {
 #[test]
 fn an_oversized_body_is_rejected_before_it_is_sent() {
     let cluster = Cluster::start(1, GATEWAY);
-    for (path, bytes) in [("/v1/config", 5 << 20), ("/v1/document", 5 << 20), ("/v1/keys", 1 << 20)] {
+    for (path, bytes) in [("/v1/config", 17 << 20), ("/v1/document", 17 << 20), ("/v1/keys", 1 << 20)] {
         assert_eq!(
             send(&cluster, &format!("POST {path} HTTP/1.1\r\ncontent-length: {bytes}"), ""),
             "HTTP/1.1 413"

@@ -1,6 +1,5 @@
 //! Why this node rejects or fails a peer's RPC. The message is sent to the caller.
 
-use config::gateway::GatewayConfiguration;
 use config::ids::NodeName;
 use state::codec::CodecError;
 
@@ -48,11 +47,8 @@ pub(super) enum RpcError {
          `cluster.protocol_max`"
     )]
     ProtocolTooOld { node: NodeName, supported: u16, in_use: u16 },
-    #[error(
-        "the configuration has {len} bytes, but may have at most {}",
-        GatewayConfiguration::JSON_BYTES_MAX
-    )]
-    ConfigurationTooLarge { len: usize },
+    #[error(transparent)]
+    ConfigurationTooLarge(state::stored_json::TooLarge),
     #[error("the account command has too many items, or a name that is too long")]
     AccountCommandTooLarge,
     #[error("the relay lane does not carry RPCs")]

@@ -1,6 +1,7 @@
 //! Snapshots: transfer to a lagging follower, restart from a snapshot and the log, and rejection of corrupt
 //! files.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::atomic::AtomicU64;
 
 use config::ids::TenantId;
@@ -31,8 +32,12 @@ fn nodes_with(names: &[&str], after: u64) -> Vec<Node> {
 
 /// A configuration with so many tenant limits that a snapshot with a few of them needs several chunks.
 fn large(turn: u64) -> Arc<GatewayConfiguration> {
+    // Revisions are compressed, so the names must look random.
+    let hash = |seed| BuildHasherDefault::<DefaultHasher>::default().hash_one(seed);
+    let noise =
+        |n: u64| (0..7_u8).map(|part| format!("{:016x}", hash((n, part)))).collect::<Vec<_>>().concat();
     let own = |n: u64| Tenant {
-        id: TenantId::parse(&format!("tenant-{n:06}")).expect("a valid name"),
+        id: TenantId::parse(&format!("tenant-{n:06}-{}", noise(n))).expect("a valid name"),
         plan: None,
         limits: [(quota().name, Limit { tokens: 1000, per_ns: 1_000_000_000, burst: 2 + turn }.into())]
             .into(),

@@ -71,10 +71,12 @@ fn check_timeout(
     findings: &mut Findings<'_>,
 ) {
     let (Some(Some(timeout)), Some(action)) = (route.timeout, &route.action) else { return };
-    let mut slower = upstreams.iter().filter(|upstream| upstream.response_timeout > Some(timeout));
+    let mut positions = action
+        .upstreams()
+        .filter_map(|name| upstreams.binary_search_by(|it| it.name.as_ref().cmp(&Some(name))).ok());
     let replaced = if route.meter.iter().flatten().any(|meter| meter.is_llm()) && timeout.as_secs() < 600 {
         "the 10 minutes that a language model gets"
-    } else if slower.any(|upstream| action.upstreams().any(|name| upstream.name.as_ref() == Some(name))) {
+    } else if positions.any(|position| upstreams[position].response_timeout > Some(timeout)) {
         "the longer `response_timeout` of the upstream"
     } else {
         return;
