@@ -15,6 +15,7 @@ mod pairs;
 mod recent;
 pub mod recorder;
 pub mod records;
+mod removed_routes;
 pub mod slo;
 pub mod tenant_counts;
 pub mod top_tenants;

@@ -1,6 +1,6 @@
 //! Per-thread request and connection counters.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -150,8 +150,10 @@ pub struct Tally {
     pub connections_failed: BTreeMap<&'static str, u64>,
     /// Bounded by `ResponseLabels::LEN_MAX` per thread.
     pub responses: BTreeMap<ResponseLabels, DurationBuckets>,
-    /// Responses by route, status class and `Rejection::slug`. This map and the following ones keep the routes
-    /// of old revisions, so they are bounded by the routes of all revisions.
+    /// The counts that `responses` had for forgotten routes, with coarse labels. Only the totals include them.
+    pub forgotten: BTreeMap<ResponseLabels, u64>,
+    /// Responses by route, status class and `Rejection::slug`. This map and the following ones are bounded by the
+    /// routes of recent revisions.
     pub classes: BTreeMap<(Option<RouteName>, u16, Option<&'static str>), u64>,
     /// Late costs that were missing or invalid.
     pub cost_errors: BTreeMap<(QuotaName, &'static str), u64>,
@@ -300,6 +302,30 @@ impl Recorder {
         sum.add(&self.tally.lock().objectives);
     }
 
+    /// Drops the series of `routes`. Returns the routes that still have some, with duplicates.
+    pub(super) fn forget(&self, routes: &BTreeSet<RouteName>) -> Vec<RouteName> {
+        let tally = &mut *self.tally.lock();
+        let mut kept = Vec::new();
+        let mut keeps = |route: &RouteName| {
+            let is_kept = !routes.contains(route);
+            kept.extend(is_kept.then(|| route.clone()));
+            is_kept
+        };
+        tally.responses.retain(|labels, timed| {
+            let is_kept = labels.route.as_ref().is_none_or(&mut keeps);
+            if !is_kept {
+                *tally.forgotten.entry(labels.clone().coarse()).or_default() += timed.count;
+            }
+            is_kept
+        });
+        tally.classes.retain(|(route, ..), _| route.as_ref().is_none_or(&mut keeps));
+        tally.branches.retain(|route, _| keeps(route));
+        tally.objectives.0.retain(|route, _| keeps(route));
+        tally.mirrors.retain(|route, _| keeps(route));
+        tally.callers.retain(|(route, _), _| keeps(route));
+        kept
+    }
+
     pub(crate) fn add_to(&self, sum: &mut Tally) {
         sum.received += self.received.load(Ordering::Relaxed);
         sum.admitted += self.admitted.load(Ordering::Relaxed);
@@ -317,6 +343,9 @@ impl Recorder {
         }
         for (outcome, timed) in &tally.responses {
             sum.responses.entry(outcome.clone()).or_default().add(timed);
+        }
+        for (outcome, count) in &tally.forgotten {
+            *sum.forgotten.entry(outcome.clone()).or_default() += count;
         }
         for (class, count) in &tally.classes {
             *sum.classes.entry(class.clone()).or_default() += count;
@@ -395,8 +424,9 @@ impl Tally {
 
     pub fn summary(&self) -> RequestTotals {
         let count = |is_counted: &dyn Fn(&ResponseLabels) -> bool| {
-            let all = self.responses.iter().filter(|(outcome, _)| is_counted(outcome));
-            all.map(|(_, timed)| timed.count).sum::<u64>()
+            let all =
+                self.responses.iter().map(|(outcome, timed)| (outcome, &timed.count)).chain(&self.forgotten);
+            all.filter(|(outcome, _)| is_counted(outcome)).map(|(_, count)| count).sum::<u64>()
         };
         let class = |class: u16| count(&|outcome| outcome.status / 100 == class);
         let rejection = |slug: &str| count(&|outcome| outcome.rejection == Some(slug));

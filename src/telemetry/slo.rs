@@ -1,6 +1,6 @@
 //! SLO counters per route: since the node started, and over the burn-rate windows. Pure.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use config::ids::RouteName;
@@ -18,8 +18,7 @@ pub type Counts = [u64; 2];
 /// The counts of each route with SLOs, indexed like [`NAMES`] and then like [`WINDOWS_MIN`].
 pub type SloWindows = BTreeMap<RouteName, [[Counts; WINDOWS_MIN.len()]; NAMES.len()]>;
 
-/// The counts of each route with SLOs since the node started, indexed like [`NAMES`]. Routes of old revisions
-/// are kept.
+/// The counts of each route with SLOs since the node started, indexed like [`NAMES`].
 #[derive(Debug, Default)]
 pub struct SloCounters(pub BTreeMap<RouteName, [Counts; NAMES.len()]>);
 
@@ -58,6 +57,10 @@ pub fn add_counts(sum: &mut Counts, more: Counts) {
 pub struct SloSnapshots(BTreeMap<RouteName, VecDeque<[Counts; NAMES.len()]>>);
 
 impl SloSnapshots {
+    pub(super) fn forget(&mut self, routes: &BTreeSet<RouteName>) {
+        self.0.retain(|route, _| !routes.contains(route));
+    }
+
     /// Takes the snapshot for the minute that has just passed.
     pub fn snapshot(&mut self, now: &SloCounters) {
         for (route, counts) in &now.0 {

@@ -14,7 +14,8 @@ const INTRODUCTION: &str = "\
 <!-- Generated from src/control/metrics/catalog.rs. To update: WRITE_SCHEMAS=1 cargo test -p quorumgate-control metrics::reference -->
 
 Every node exports Prometheus metrics (text format 0.0.4) at `GET /metrics` on the admin API, and on the health listener if
-`health.metrics` is set. Counters start at zero when the process starts. Values describe the scraped node, so scrape every
+`health.metrics` is set. Counters start at zero when the process starts. The series of a removed route disappear
+after 5 to 10 minutes. Values describe the scraped node, so scrape every
 node. See [monitoring](../operate/monitoring.md) for alert rules and a Grafana dashboard.
 ";
 
