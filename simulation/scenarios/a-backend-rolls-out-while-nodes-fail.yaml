@@ -14,7 +14,7 @@ faults:
   - at 3.100s rollout
   - at 3.200s rollout
   - at 10s rollout
-  - at 10.030s kill leader for 2s
+  - at 10.060s kill leader for 2s
   - at 14s rollout
   - at 16s all-power torn for 1s
   - at 19s join
