@@ -69,11 +69,21 @@ macro_rules! section {
         }
 
         const _: () = {
-            use $crate::section::{Section, Source};
+            use $crate::section::{Section, Source, source_of};
 
             #$derive
             pub struct Partial {
                 $(#$stored $(#[serde($($serde)+)])? pub $field: Option<$type>,)+
+            }
+
+            /// Defaults are declared as YAML, which is too slow to parse for each of thousands of sections.
+            static DEFAULTS: std::sync::LazyLock<Partial> =
+                std::sync::LazyLock::new($name::parse_defaults);
+
+            impl $name {
+                fn parse_defaults() -> Partial {
+                    Partial { $($field: source_of::<$type, _>($source).absent(),)+ }
+                }
             }
 
             impl Section for $name {
@@ -82,7 +92,7 @@ macro_rules! section {
                 fn keys() -> Vec<$crate::shape::Key> {
                     let mut keys = Vec::new();
                     $(
-                        let source = $crate::section::source_of::<$type, _>($source);
+                        let source = source_of::<$type, _>($source);
                         let declared = source.keys(section!(@key $field $($key)?), concat!($($doc),+));
                         let alias = section!(@alias $($alias)?);
                         keys.extend(declared.into_iter().map(|key| $crate::shape::Key { alias, ..key }));
@@ -107,17 +117,20 @@ macro_rules! section {
                 }
 
                 fn complete(partial: Partial) -> Result<Self, &'static str> {
+                    let defaults: &Partial = &DEFAULTS;
                     Ok(Self {
                         $($field: match partial.$field {
                             Some(value) => value,
-                            None => Source::absent(&$source).ok_or(section!(@key $field $($key)?))?,
+                            None => Clone::clone(&defaults.$field).ok_or(section!(@key $field $($key)?))?,
                         },)+
                     })
                 }
 
                 fn partial(&self) -> Partial {
+                    let defaults: &Partial = &DEFAULTS;
                     Partial {
-                        $($field: Source::is_stored(&$source, &self.$field).then(|| self.$field.clone()),)+
+                        $($field: (defaults.$field.as_ref() != Some(&self.$field) || source_of::<$type, _>($source).is_always_stored())
+                            .then(|| self.$field.clone()),)+
                     }
                 }
 
@@ -126,7 +139,10 @@ macro_rules! section {
                     path: &$crate::findings::ValuePath<'_>,
                     findings: &mut $crate::findings::Findings<'_>,
                 ) {
-                    $(Source::check(&$source, section!(@key $field $($key)?), &self.$field, path, findings);)+
+                    let defaults: &Partial = &DEFAULTS;
+                    $(if source_of::<$type, _>($source).checks_default() || defaults.$field.as_ref() != Some(&self.$field) {
+                        Source::check(&$source, section!(@key $field $($key)?), &self.$field, path, findings);
+                    })+
                 }
             }
         };
@@ -170,6 +186,10 @@ macro_rules! choice {
                     $($($key => $crate::kind::Kind::read(&$kind, value, diagnostics).map(Self::$variant),)?)+
                     _ => None,
                 }
+            }
+
+            fn names() -> Vec<&'static str> {
+                vec![$($($key,)?)+]
             }
 
             fn key(&self) -> &'static str {

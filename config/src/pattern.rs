@@ -6,25 +6,22 @@
 //! configuration from an operator, and when a node is about to use them.
 
 mod examples;
+mod interned;
 
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use regex::{Regex, RegexBuilder};
 use regex_syntax::hir::{Hir, HirKind};
 use serde::{Deserialize, Serialize};
 
+use self::interned::{Interned, intern};
 use crate::diagnostic::Expected;
 
 /// An anchored regular expression. Equality compares the source.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
-pub struct Pattern {
-    text: Arc<str>,
-    /// `None`: the expression is invalid.
-    regex: Arc<OnceLock<Option<Regex>>>,
-    examples: Arc<OnceLock<Vec<String>>>,
-}
+pub struct Pattern(Arc<Interned>);
 
 impl Pattern {
     /// Maximum length of the source.
@@ -32,13 +29,14 @@ impl Pattern {
     /// Maximum compiled size. Each thread's DFA cache may use as much again.
     const SIZE_BYTES_MAX: usize = 256 << 10;
     /// Maximum expressions per configuration, all of which are compiled at once.
-    pub(crate) const ALL_MAX: usize = 1_000;
+    pub const ALL_MAX: usize = 1_000;
 
     /// # Errors
     /// If the expression is too long, malformed, or too large when compiled.
     pub fn parse(text: &str) -> Result<Self, Expected> {
-        let regex = Self::compiled(text)?;
-        Ok(Self { text: text.into(), regex: Arc::new(OnceLock::from(Some(regex))), examples: Arc::default() })
+        let pattern = Self(intern(text));
+        pattern.validate()?;
+        Ok(pattern)
     }
 
     /// Compiles the expression, unless it is already compiled.
@@ -46,11 +44,11 @@ impl Pattern {
     /// # Errors
     /// As [`Pattern::parse`].
     pub fn validate(&self) -> Result<(), Expected> {
-        if self.regex.get().is_some_and(Option::is_some) {
+        if self.0.regex.get().is_some_and(Option::is_some) {
             return Ok(());
         }
-        let regex = Self::compiled(&self.text)?;
-        self.regex.get_or_init(|| Some(regex));
+        let regex = Self::compiled(&self.0.text)?;
+        self.0.regex.get_or_init(|| Some(regex));
         Ok(())
     }
 
@@ -82,7 +80,7 @@ impl Pattern {
     }
 
     pub fn as_str(&self) -> &str {
-        &self.text
+        &self.0.text
     }
 
     /// Whether the whole value matches. An invalid expression matches everything: its route then rejects the
@@ -92,7 +90,7 @@ impl Pattern {
     }
 
     fn regex(&self) -> Option<&Regex> {
-        self.regex.get_or_init(|| Self::compiled(&self.text).ok()).as_ref()
+        self.0.regex.get_or_init(|| Self::compiled(&self.0.text).ok()).as_ref()
     }
 
     pub(crate) fn group_names(&self) -> impl Iterator<Item = &str> {
@@ -107,8 +105,8 @@ impl Pattern {
 
     /// Some values that match, the most readable first. There may be none, even if the expression can match.
     pub fn examples(&self) -> &[String] {
-        self.examples.get_or_init(|| {
-            let candidates = regex_syntax::parse(&self.text).map(|hir| examples::of(&hir));
+        self.0.examples.get_or_init(|| {
+            let candidates = regex_syntax::parse(&self.0.text).map(|hir| examples::of(&hir));
             candidates.unwrap_or_default().into_iter().filter(|value| self.is_match(value)).collect()
         })
     }
@@ -116,7 +114,7 @@ impl Pattern {
     /// The literal prefix of every matching value, and whether that prefix is the whole value.
     pub fn beginning(&self) -> (String, bool) {
         let mut text = String::new();
-        let whole = regex_syntax::parse(&self.text).is_ok_and(|hir| literal(&hir, &mut text));
+        let whole = regex_syntax::parse(&self.0.text).is_ok_and(|hir| literal(&hir, &mut text));
         (text, whole)
     }
 }
@@ -155,25 +153,25 @@ fn literal(hir: &Hir, text: &mut String) -> bool {
 
 impl From<String> for Pattern {
     fn from(text: String) -> Self {
-        Self { text: text.into(), regex: Arc::default(), examples: Arc::default() }
+        Self(intern(&text))
     }
 }
 
 impl From<Pattern> for String {
     fn from(pattern: Pattern) -> String {
-        pattern.text.as_ref().to_owned()
+        pattern.0.text.as_ref().to_owned()
     }
 }
 
 impl fmt::Debug for Pattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Pattern({:?})", self.text)
+        write!(f, "Pattern({:?})", self.0.text)
     }
 }
 
 impl PartialEq for Pattern {
     fn eq(&self, other: &Self) -> bool {
-        self.text == other.text
+        self.0.text == other.0.text
     }
 }
 

@@ -62,8 +62,14 @@ pub(crate) trait Source {
         None
     }
 
-    fn is_stored(&self, value: &Self::Value) -> bool {
-        self.absent().as_ref() != Some(value)
+    /// Whether [`Source::check`] must run for the default value too.
+    fn checks_default(&self) -> bool {
+        true
+    }
+
+    /// Whether the canonical JSON has the value even if it is the default.
+    fn is_always_stored(&self) -> bool {
+        false
     }
 
     fn check(
@@ -110,8 +116,12 @@ impl<K: Kind> Source for Setting<K> {
         }
     }
 
-    fn is_stored(&self, value: &K::Value) -> bool {
-        self.is_always_stored || self.absent().as_ref() != Some(value)
+    fn is_always_stored(&self) -> bool {
+        self.is_always_stored
+    }
+
+    fn checks_default(&self) -> bool {
+        false
     }
 
     fn check(
@@ -165,9 +175,7 @@ pub(crate) trait Choice: Sized {
 
     fn check(&self, path: &ValuePath<'_>, findings: &mut Findings<'_>);
 
-    fn names() -> Vec<&'static str> {
-        Self::keys(Presence::OneOf).iter().map(|key| key.name).collect()
-    }
+    fn names() -> Vec<&'static str>;
 
     /// All keys, formatted for a diagnostic.
     fn listed() -> String {

@@ -192,8 +192,13 @@ impl Providers {
                     info!(issuer = %name, revision = applied.revision.0, "activated the provider's new keys");
                     return true;
                 }
-                // The configuration was changed concurrently.
-                Err(ProposeError::Rejected(_)) => self.caller.world.clock.sleep(RETRY_DELAY).await,
+                // The configuration was changed concurrently. A controller may do that continuously, and its next change
+                // is furthest away right after this one.
+                Err(ProposeError::Rejected(_)) => {
+                    let mut views = self.replica.views();
+                    let is_newer = async { views.wait_for(|it| it.revision > view.revision).await.is_ok() };
+                    let _ = tokio::time::timeout(RETRY_DELAY, is_newer).await;
+                }
                 Err(error) => {
                     warn!(issuer = %name, %error, "the provider's new keys could not be activated yet");
                     return false;

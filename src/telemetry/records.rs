@@ -248,7 +248,7 @@ impl Record {
             ended: now,
             method: truncate(exchange.method.as_str()),
             address: exchange.arrival.caller.peer.ip(),
-            route: exchange.rule.as_ref().map(|rule| (rule.route.name.clone(), rule.revision)),
+            route: exchange.rule.as_ref().map(|rule| (rule.route.name.clone(), rule.newest_revision())),
             operation: validation.and_then(|it| it.operation.clone()),
             violation: validation.and_then(|it| it.violation.as_ref()).map(|it| truncate(&it.detail)),
             tenant: exchange.tenant().cloned(),

@@ -161,6 +161,9 @@ pub async fn report_source(
 
 /// The content ID of the files that the active revision came from. Its own differs from theirs if a node has resolved a rename.
 fn active_content_id(view: &View) -> Option<String> {
+    if last_tracked(&view.history).is_some_and(|(revision, _)| revision == view.revision) {
+        return applied_content_id(view);
+    }
     let own = content_id(view.configuration.as_ref()?);
     let tracked = last_tracked(&view.history)
         .and_then(|(revision, _)| revisions::find(view, Some(revision.0)).and_then(revisions::parse).ok());

@@ -45,8 +45,16 @@ pub fn resolve_in(
     if quotas == active {
         return Ok(Vec::new());
     }
+    let is_current = |quota: &Quota| {
+        namesake(active, quota)
+            .is_some_and(|it| quota.renamed_from.is_none() || quota.renamed_from == it.renamed_from)
+    };
+    // Reading the history is slow, and only a new or renamed quota needs it.
+    if quotas.iter().all(is_current) {
+        return resolve(quotas, active, &[]);
+    }
     let revisions = view.history.iter().rev().skip(1);
-    let revisions = revisions.filter_map(|stored| serde_json::from_str::<QuotasSection>(&stored.json).ok());
+    let revisions = revisions.filter_map(|stored| serde_json::from_str::<QuotasSection>(&stored.json()).ok());
     // Credit can outlast the revisions that had its quota.
     let with_accounts = accounts.quotas().map(|(_, quota)| Quota::clone(quota));
     let mut seen = BTreeSet::new();

@@ -95,7 +95,7 @@ async fn each_revision_is_published_atomically() {
         fixture.until(|routes| routes.load().is_some_and(|published| published.revision.0 == revision)).await;
         let published = fixture.routes.load().expect("active");
         let rule = find(&published);
-        assert_eq!(rule.revision.0, revision);
+        assert_eq!(rule.newest_revision().0, revision);
         let auth::AccessRule::Token(access) = &rule.access else { panic!("the route wants a token") };
         assert!(Arc::ptr_eq(&access.verifiers, &published.verifiers));
     }

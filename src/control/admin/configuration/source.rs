@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use api::config::ConfigSource;
+use config::diagnostic::{DIAGNOSTICS_MAX, Severity};
 use config::gateway::GatewayConfiguration;
 use config::identity::{Issuer, KeyMaterial};
 use config::ids::IssuerName;
@@ -27,6 +28,8 @@ pub struct VerifiedSource {
     key_files: KeyFiles,
     /// Documents of contracts that the request brought.
     contracts: Vec<String>,
+    /// About plain YAML. A client that parses the YAML has reported them itself.
+    warnings: Vec<String>,
 }
 
 impl VerifiedSource {
@@ -35,8 +38,8 @@ impl VerifiedSource {
         if is_parsed {
             let ConfigSource { document, text, contracts } =
                 serde_json::from_str(&body).map_err(AdminRejection::invalid)?;
-            // Deserializing does not validate.
-            let document = without_published(canonical(&document.to_canonical_json())?);
+            drop(body);
+            let document = without_published(validated(document)?);
             let Some(text) = text else { return Ok(Self { contracts, ..Self::without_text(document) }) };
             let mismatch = "`text` does not describe the configuration in `document`. Nothing was changed.";
             let key_files = verify(&text, &document).ok_or_else(|| AdminRejection::invalid(mismatch))?;
@@ -45,11 +48,15 @@ impl VerifiedSource {
         match config::gateway::parse(&body) {
             Ok(checked) => {
                 let key_files = key_files(&checked.value);
-                Ok(Self::verified(checked.value, body, key_files))
+                let warnings = router::lint::warnings(&checked.value.listeners, &checked.value.routes)
+                    .into_iter()
+                    .chain(checked.warnings);
+                let warnings = warnings.take(DIAGNOSTICS_MAX).map(|warning| warning.summary()).collect();
+                Ok(Self { warnings, ..Self::verified(checked.value, body, key_files) })
             }
             // The canonical form ignores unknown keys, so only its exact bytes are accepted.
-            Err(errors) => match canonical(&body) {
-                Ok(document) if document.to_canonical_json() == body.trim() => {
+            Err(errors) => match serde_json::from_str(&body).map(validated) {
+                Ok(Ok(document)) if document.to_canonical_json() == body.trim() => {
                     Ok(Self::without_text(without_published(document)))
                 }
                 _ => Err(AdminRejection::invalid(config::diagnostic::render("document", &body, &errors))),
@@ -110,7 +117,11 @@ impl VerifiedSource {
         if !is_printable || text.len() > RevisionNote::TEXT_BYTES_MAX {
             return Self::without_text(document);
         }
-        Self { document, text: Some(text), key_files, contracts: Vec::new() }
+        Self { document, text: Some(text), key_files, ..Self::default() }
+    }
+
+    pub fn take_warnings(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.warnings)
     }
 
     pub fn document(&self) -> &GatewayConfiguration {
@@ -202,9 +213,13 @@ fn without_published(mut document: GatewayConfiguration) -> GatewayConfiguration
     document
 }
 
-fn canonical(json: &str) -> Result<GatewayConfiguration, AdminRejection> {
-    let document = GatewayConfiguration::from_canonical_json(json)
-        .map_err(|errors| AdminRejection::invalid(config::diagnostic::render("document", json, &errors)))?;
+/// Deserializing does not validate.
+fn validated(document: GatewayConfiguration) -> Result<GatewayConfiguration, AdminRejection> {
+    let mut errors = document.check();
+    errors.retain(|diagnostic| diagnostic.severity == Severity::Error);
+    if !errors.is_empty() {
+        return Err(AdminRejection::invalid(config::diagnostic::render("document", "", &errors)));
+    }
     document.validate_patterns().map_err(AdminRejection::invalid)?;
     Ok(document)
 }
