@@ -61,6 +61,7 @@ pub mod identity;
 pub mod ip_restriction;
 pub mod lifecycle;
 mod limit;
+pub mod listener;
 mod matching;
 pub mod meter;
 pub mod model_routing;

@@ -50,7 +50,7 @@ pub struct CertificateList {
 pub struct CertificateInfo {
     /// `acme:HOST` for a certificate from ACME.
     pub name: String,
-    /// Its DNS names, and `*` if it is a default certificate.
+    /// Its DNS names, and `*` if it is a default certificate. Empty with `listeners_only`.
     pub hosts: Vec<String>,
     /// The SHA-256 of the server's certificate in DER, in hexadecimal.
     pub fingerprint: Option<String>,
@@ -82,6 +82,9 @@ pub struct PutCertificateRequest {
     /// Whether to serve it also to clients whose server name matches no certificate.
     #[serde(default)]
     pub default: bool,
+    /// Whether to serve it only where the configuration's `listeners` name it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub listeners_only: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]

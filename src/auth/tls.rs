@@ -10,6 +10,7 @@ mod sni;
 pub mod stored;
 #[cfg(test)]
 mod tests;
+pub mod virtual_hosts;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -28,7 +29,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{Accepted, Acceptor, NoServerSessionStorage, ProducesTickets, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
-use rustls::{InvalidMessage, RootCertStore, ServerConfig};
+use rustls::{ConfigBuilder, InvalidMessage, RootCertStore, ServerConfig, WantsVerifier};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -143,6 +144,8 @@ pub struct TlsConnection {
     pub is_http2: bool,
     /// The client's verified certificate, if it sent one.
     pub certificate: Option<PeerCertificate>,
+    /// The normalized server name (SNI), if the client sent one.
+    pub server_name: Option<Box<str>>,
 }
 
 impl TlsAcceptor {
@@ -189,8 +192,13 @@ impl TlsAcceptor {
         let is_http2 = session.alpn_protocol() == Some(H2);
         let leaf = session.peer_certificates().and_then(<[_]>::first);
         let certificate = leaf.and_then(parse_client_certificate);
-        Ok(TlsConnection { stream: Box::new(stream), is_http2, certificate })
+        let server_name = session.server_name().map(normalize_server_name);
+        Ok(TlsConnection { stream: Box::new(stream), is_http2, certificate, server_name })
     }
+}
+
+fn normalize_server_name(name: &str) -> Box<str> {
+    name.trim_end_matches('.').to_ascii_lowercase().into()
 }
 
 /// Enough for any ClientHello. A connection can use this much memory before it has a handshake slot.
@@ -339,12 +347,7 @@ pub(crate) fn compile(
         keys.push((names, Arc::new(key)));
     }
     let names = CertificateResolver::new(keys, stored.clone(), file.strict, clock.clone());
-    let versions: &[_] = match file.min_version {
-        TlsVersion::Tls12 => &[&rustls::version::TLS13, &rustls::version::TLS12],
-        TlsVersion::Tls13 => &[&rustls::version::TLS13],
-    };
-    let builder = ServerConfig::builder_with_details(provider.clone(), Arc::new(WallClock(clock.clone())))
-        .with_protocol_versions(versions)?;
+    let builder = server_builder(provider.clone(), file.min_version, clock)?;
     let mut server = match (&file.client_ca, &pem.client_ca) {
         (Some(path), Some(pem)) => {
             let verifier = verifier(path, pem, file.client_certificate, provider)?;
@@ -362,6 +365,19 @@ pub(crate) fn compile(
     server.alpn_protocols = vec![H2.to_vec(), HTTP11.to_vec()];
     let expires = expiries.values().copied().min().unwrap_or(UnixMs(u64::MAX));
     Ok(ActiveTls { server: Arc::new(server), expires, expiries })
+}
+
+fn server_builder(
+    provider: Arc<CryptoProvider>,
+    min_version: TlsVersion,
+    clock: &Arc<dyn Clock>,
+) -> Result<ConfigBuilder<ServerConfig, WantsVerifier>, rustls::Error> {
+    let versions: &[_] = match min_version {
+        TlsVersion::Tls12 => &[&rustls::version::TLS13, &rustls::version::TLS12],
+        TlsVersion::Tls13 => &[&rustls::version::TLS13],
+    };
+    ServerConfig::builder_with_details(provider, Arc::new(WallClock(clock.clone())))
+        .with_protocol_versions(versions)
 }
 
 fn verifier(

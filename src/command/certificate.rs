@@ -38,6 +38,9 @@ enum CertificateCommand {
         /// Also serve it to clients whose server name matches no certificate.
         #[arg(long)]
         default: bool,
+        /// Serve it only where the configuration's `listeners` name it.
+        #[arg(long, conflicts_with = "default")]
+        listeners_only: bool,
         #[command(flatten)]
         admin: AdminArgs,
     },
@@ -65,8 +68,13 @@ enum CertificateCommand {
 impl Certificate {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
         match self.command {
-            CertificateCommand::Add { name, certificate, key, default, admin } => {
-                let request = PutCertificateRequest { chain: read(&certificate)?, key: read(&key)?, default };
+            CertificateCommand::Add { name, certificate, key, default, listeners_only, admin } => {
+                let request = PutCertificateRequest {
+                    chain: read(&certificate)?,
+                    key: read(&key)?,
+                    default,
+                    listeners_only,
+                };
                 change(admin, &PUT_CERTIFICATE.with_body(&request).path(&name), "Stored", format).await
             }
             CertificateCommand::List { admin } => list(admin, format).await,
@@ -100,7 +108,7 @@ async fn change(
 ) -> Result<ExitCode, CommandError> {
     let reply = admin.change(call).await?;
     print_reply(format, &reply, |CertificateChanged { certificate, .. }| {
-        format!("{verb} certificate {} for {}.\n", certificate.name, certificate.hosts.join(", "))
+        format!("{verb} certificate {} for {}.\n", certificate.name, served_for(certificate, ", "))
     })?;
     print_warnings(&reply.value.warnings);
     Ok(report_unconfirmed(
@@ -127,8 +135,13 @@ async fn list(admin: AdminArgs, format: Format) -> Result<ExitCode, CommandError
     Ok(ExitCode::SUCCESS)
 }
 
+fn served_for(certificate: &CertificateInfo, separator: &str) -> String {
+    if certificate.hosts.is_empty() { "listeners only".to_owned() } else { certificate.hosts.join(separator) }
+}
+
 fn describe(certificate: &CertificateInfo) -> String {
-    let mut text = format!("{}  {}  ", certificate.name, certificate.hosts.join(","));
+    let hosts = served_for(certificate, ",");
+    let mut text = format!("{}  {hosts}  ", certificate.name);
     text += &match certificate.fingerprint.as_ref().zip(certificate.expires_ms) {
         Some((fingerprint, expires)) => format!("sha256 {fingerprint:.16}  expires {}", print::date(expires)),
         None => "not issued yet".to_owned(),

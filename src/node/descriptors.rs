@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use config::listener::Listener;
 use config::node::NodeFile;
 use tracing::{info, warn};
 use world::World;
@@ -13,8 +14,8 @@ use super::limited_net;
 const BASE: u64 = 64;
 /// A data-plane thread's runtime and listening sockets, and a connection per socket that has no slot yet.
 const PER_THREAD: u64 = 8;
-/// The socket and that connection for each of the node file's `listeners`, per thread.
-const PER_NAMED_LISTENER: u64 = 2;
+/// The socket and that connection for each named listener, per thread.
+pub const PER_NAMED_LISTENER: u64 = 2;
 /// The admin API, the admin API over TLS, and the health port.
 const ADMIN_LISTENERS: u64 = 3;
 const ADMIN_CONNECTIONS_MAX: u64 = 64;
@@ -30,6 +31,8 @@ pub struct DescriptorBudget {
     pub clients: usize,
     /// Per admin listener, and for the health port.
     pub admin: usize,
+    /// Descriptors for the listeners of the gateway configuration. Further listeners take the slots of `clients`.
+    pub listeners: usize,
     /// Per data-plane thread, to upstreams.
     upstreams_per_thread: usize,
     /// To identity providers, alert receivers and the trace collector.
@@ -78,13 +81,16 @@ impl DescriptorBudget {
         let traffic = limit.saturating_sub(reserved);
         // Each client may need an upstream connection.
         let clients = (traffic / 2).min(connections_max.into());
-        let upstreams_per_thread = (traffic - clients) / threads;
+        let listeners =
+            ((traffic - 2 * clients) / 2).min(Listener::COUNT_MAX as u64 * PER_NAMED_LISTENER * threads);
+        let upstreams_per_thread = (traffic - clients - listeners) / threads;
         if clients == 0 || upstreams_per_thread == 0 {
             return Err(LimitTooLow { limit, threads });
         }
         Ok(Self {
             clients: clients as usize,
             admin: admin as usize,
+            listeners: listeners as usize,
             upstreams_per_thread: upstreams_per_thread as usize,
             services: services as usize,
         })
@@ -111,7 +117,8 @@ mod tests {
             for threads in [1, 2, 8] {
                 let budget = DescriptorBudget::new(Some(limit), threads, 1_000_000).expect("enough");
                 let upstreams = usize::from(threads) * budget.upstreams_per_thread;
-                let connections = budget.clients + upstreams + 3 * budget.admin + budget.services;
+                let connections =
+                    budget.clients + budget.listeners + upstreams + 3 * budget.admin + budget.services;
                 let left = limit - connections as u64;
                 assert!(left >= BASE + cluster::peer::descriptors_reserved(limit), "{limit}: {budget:?}");
             }

@@ -6,6 +6,7 @@
 //!      │    ├─ quota manager
 //!      │    ├─ accounts           calendar quotas and concurrency limits
 //!      │    ├─ route manager
+//!      │    ├─ listener manager   the listeners of the gateway configuration
 //!      │    ├─ auth actor          token cache, introspection, JWKS refresh
 //!      │    └─ background jobs     admin API, certificate reload, alerts, ...
 //!      └─ worker 0 … n             one thread each
@@ -17,6 +18,7 @@ mod bootstrap;
 mod descriptors;
 mod jobs;
 mod limited_net;
+mod listener_manager;
 mod renewal_leader;
 mod replicated;
 mod services;
@@ -31,6 +33,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use auth::tls::stored::StoredKeys;
+use auth::tls::virtual_hosts::SharedTls;
 use cluster::replica::{LeaveState, Replica, Started};
 use config::node::NodeFile;
 use control::monitor::health::DataPlane;
@@ -43,6 +46,7 @@ use world::fatal::Fatal;
 use world::{BoxFuture, World};
 
 use self::descriptors::DescriptorBudget;
+use self::listener_manager::ListenerManager;
 use self::services::Services;
 use self::sockets::{AdminSockets, Certificates, ClientPorts};
 use self::supervisor::Supervisor;
@@ -129,7 +133,9 @@ async fn run_as_member(
 
     let Started { replica, pushes, peer_queries: looks, fatal } =
         Replica::start(world.clone(), file.clone()).await?;
-    certificates.serve_stored(&StoredKeys::new(replica.views()));
+    let stored_keys = StoredKeys::new(replica.views());
+    certificates.serve_stored(&stored_keys);
+    let tls = SharedTls::new(&file, stored_keys, world.clock.clone());
     let services = Services::new(world, file, descriptors, replica, pushes, certificates.listeners());
     match cluster::last_reports::load(&services.world).await {
         Ok(reports) => reports.into_iter().for_each(|reports| services.accounts.inherit(reports)),
@@ -137,7 +143,9 @@ async fn run_as_member(
             warn!(%error, "cannot read the usage that the previous process saved; it counts as crashed")
         }
     }
+    let listeners = ListenerManager::new(&services, tls, &ports, &stopping);
     let mut children = jobs::actors(&services);
+    children.push(jobs::listener_manager(listeners.clone()));
     children.extend(jobs::admin_listeners(&services, admin_sockets, &certificates));
     children.extend(jobs::certificate_reload(&services, certificates, &reloads));
     children.extend(jobs::monitoring(&services, receivers, looks));
@@ -150,6 +158,7 @@ async fn run_as_member(
         leave_states: services.replica.leave_states(),
         services,
         supervisor,
+        listeners,
         workers: JoinSet::new(),
         drain: watch::Sender::new(None),
         stopping,
@@ -165,6 +174,7 @@ async fn run_as_member(
 struct Node {
     services: Services,
     supervisor: Supervisor,
+    listeners: Arc<ListenerManager>,
     /// Empty until the node is ready.
     workers: JoinSet<Result<(), WorkerError>>,
     /// Set to the drain timeout to make the workers drain.
@@ -202,6 +212,7 @@ impl Node {
                 () = &mut ready => {}
             }
             self.start_workers(ports)?;
+            self.listeners.open().await;
             probe.data_plane(DataPlane::Open);
         }
     }
@@ -212,7 +223,14 @@ impl Node {
             for socket in &sockets {
                 info!(node = %file.name, worker = number, address = %socket.address(), tls = socket.is_tls(), "listening");
             }
-            self.workers.spawn(worker::spawn(&self.services, number, sockets, self.drain.subscribe()));
+            let configured = self.listeners.subscribe(number);
+            self.workers.spawn(worker::spawn(
+                &self.services,
+                number,
+                sockets,
+                configured,
+                self.drain.subscribe(),
+            ));
         }
         Ok(())
     }

@@ -1,8 +1,12 @@
-//! One data-plane thread: the supervisor of its listener, with the thread's upstream connection pool and metrics recorder.
+//! One data-plane thread: the supervisor of its listeners, with the thread's upstream connection pool and metrics recorder.
+//!
+//! The ports of the node file share one listener actor. Each listener of the gateway configuration has its own, so that it can drain alone.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use gateway_io::restart_budget::{RestartBudget, RestartDecision};
 use gateway_io::stream::connection_limit::ConnectionLimit;
 use proxy::client::listener::{ListenSocket, Listener, TooManyPanics};
@@ -16,10 +20,12 @@ use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SpawnErr, Supervision
 use router::message::request_id::RequestIds;
 use router::tenant_cache::TenantCache;
 use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tracing::{error, warn};
 use world::{BoxFuture, ThreadError};
 
+use super::listener_manager::WorkerSockets;
 use super::replicated::ReplicatedStore;
 use super::services::Services;
 use super::worker_count;
@@ -46,10 +52,11 @@ pub fn spawn(
     services: &Services,
     number: usize,
     sockets: Vec<ListenSocket>,
+    configured: watch::Receiver<WorkerSockets>,
     drain: watch::Receiver<Option<Duration>>,
 ) -> BoxFuture<'static, Result<(), WorkerError>> {
     let (report, result) = oneshot::channel();
-    let worker = run(services.clone(), sockets, drain);
+    let worker = run(services.clone(), sockets, configured, drain);
     let main = async move {
         // The receiver is gone if the node has already stopped.
         let _ = report.send(worker.await);
@@ -64,6 +71,7 @@ pub fn spawn(
 async fn run(
     services: Services,
     sockets: Vec<ListenSocket>,
+    mut configured: watch::Receiver<WorkerSockets>,
     mut drain: watch::Receiver<Option<Duration>>,
 ) -> Result<(), WorkerError> {
     let (report, mut failure) = oneshot::channel();
@@ -72,16 +80,24 @@ async fn run(
         connections: services.connections.clone(),
         gateway: Arc::new(gateway(services)),
         restarts: RestartBudget::default(),
-        listener: None,
+        configured: WorkerSockets::new(),
+        listeners: BTreeMap::new(),
+        draining: JoinSet::new(),
         report: Some(report),
     };
     let (supervisor, running) = Actor::spawn(None, WorkerActor, worker).await?;
-    let drain_timeout = tokio::select! {
-        biased;
-        // An error means that the node has stopped: drain without waiting.
-        drain = drain.wait_for(Option::is_some) => drain.ok().and_then(|timeout| *timeout).unwrap_or_default(),
-        error = &mut failure => return Err(error.unwrap_or(WorkerError::Exited)),
+    let drain_timeout = loop {
+        tokio::select! {
+            biased;
+            // An error means that the node has stopped: drain without waiting.
+            drain = drain.wait_for(Option::is_some) => break drain.ok().and_then(|timeout| *timeout).unwrap_or_default(),
+            error = &mut failure => return Err(error.unwrap_or(WorkerError::Exited)),
+            // If the supervisor has exited, `failure` reports it.
+            Ok(()) = configured.changed() => drop(supervisor.cast(Msg::Configure(configured.borrow_and_update().clone()))),
+        }
     };
+    // From now on, the node opens no listener.
+    drop(configured);
     // These fail only if the supervisor has exited, which has closed its connections.
     let _ = supervisor.cast(Msg::Drain(drain_timeout));
     let _ = running.await;
@@ -146,6 +162,16 @@ fn gateway(services: Services) -> Gateway {
 enum Msg {
     /// Let the connections finish within this timeout, then exit.
     Drain(Duration),
+    /// The listeners of the gateway configuration have changed.
+    Configure(WorkerSockets),
+}
+
+/// The ports of one listener actor.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum PortGroup {
+    NodeFile,
+    /// A key of [`WorkerSockets`].
+    Configured(u64),
 }
 
 /// The state of a worker's supervisor.
@@ -154,40 +180,81 @@ struct Worker {
     gateway: Arc<Gateway>,
     connections: ConnectionLimit,
     restarts: RestartBudget,
-    /// Replaced at each restart.
-    listener: Option<Listener>,
+    configured: WorkerSockets,
+    /// Each is replaced at its restart.
+    listeners: BTreeMap<PortGroup, Listener>,
+    draining: JoinSet<()>,
     report: Option<oneshot::Sender<WorkerError>>,
 }
 
 impl Worker {
-    async fn listen(&mut self, me: &ActorRef<Msg>) -> Result<(), SpawnErr> {
-        let listener = Listener::start(
-            self.sockets.clone(),
-            self.gateway.clone(),
-            self.connections.clone(),
-            me.get_cell(),
-        )
-        .await?;
-        self.listener = Some(listener);
+    async fn listen(&mut self, group: PortGroup, me: &ActorRef<Msg>) -> Result<(), SpawnErr> {
+        let sockets = match group {
+            PortGroup::NodeFile => self.sockets.clone(),
+            PortGroup::Configured(number) => vec![self.configured[&number].clone()],
+        };
+        let listener =
+            Listener::start(sockets, self.gateway.clone(), self.connections.clone(), me.get_cell()).await?;
+        self.listeners.insert(group, listener);
         Ok(())
     }
 
-    /// Whether `id` is the current listener, and not a replaced one.
-    fn is_current(&self, id: ActorId) -> bool {
-        self.listener.as_ref().is_some_and(|listener| listener.cell().get_id() == id)
+    async fn configure(&mut self, sockets: WorkerSockets, me: &ActorRef<Msg>) -> Result<(), SpawnErr> {
+        while self.draining.try_join_next().is_some() {}
+        let previous = std::mem::replace(&mut self.configured, sockets);
+        for number in previous.keys().filter(|number| !self.configured.contains_key(number)) {
+            if let Some(listener) = self.listeners.remove(&PortGroup::Configured(*number)) {
+                self.draining.spawn(drain_listener(listener, self.gateway.limits.drain_timeout));
+            }
+        }
+        let added: Vec<u64> =
+            self.configured.keys().copied().filter(|number| !previous.contains_key(number)).collect();
+        for number in added {
+            self.listen(PortGroup::Configured(number), me).await?;
+        }
+        Ok(())
     }
 
-    async fn restart(&mut self, reason: ActorProcessingErr, me: &ActorRef<Msg>) -> Result<(), WorkerError> {
+    async fn drain(&mut self, timeout: Duration) {
+        let deadline = Instant::now() + timeout;
+        join_all(self.listeners.values().cloned().map(|listener| drain_listener(listener, timeout))).await;
+        // The remaining connections of removed listeners close with the worker.
+        let _ = timeout_at(deadline, async { while self.draining.join_next().await.is_some() {} }).await;
+        if timeout_at(deadline, self.gateway.detached.finished()).await.is_err() {
+            warn!(
+                "cancelled upstream requests whose clients had disconnected; their reservations count as lost"
+            );
+        }
+    }
+
+    /// `None` for a listener that was replaced or removed.
+    fn group_of(&self, id: ActorId) -> Option<PortGroup> {
+        self.listeners.iter().find(|(_, listener)| listener.cell().get_id() == id).map(|(group, _)| *group)
+    }
+
+    async fn restart(
+        &mut self,
+        group: PortGroup,
+        reason: ActorProcessingErr,
+        me: &ActorRef<Msg>,
+    ) -> Result<(), WorkerError> {
         if reason.is::<TooManyPanics>() {
             return Err(WorkerError::ListenerGaveUp { reason });
         }
         match self.restarts.try_restart(self.gateway.services.world.clock.boot()) {
             RestartDecision::Allowed => {
                 warn!(%reason, "listener failed and its connections were closed; restarting it");
-                Ok(self.listen(me).await?)
+                Ok(self.listen(group, me).await?)
             }
             RestartDecision::Exhausted => Err(WorkerError::TooManyRestarts { reason }),
         }
+    }
+}
+
+async fn drain_listener(listener: Listener, timeout: Duration) {
+    let connections = listener.drain(timeout).await;
+    if connections > 0 {
+        warn!(connections, "closed connections that did not finish within the drain timeout");
     }
 }
 
@@ -199,29 +266,23 @@ impl Actor for WorkerActor {
     type Arguments = Worker;
 
     async fn pre_start(&self, me: ActorRef<Msg>, mut worker: Worker) -> Result<Worker, ActorProcessingErr> {
-        worker.listen(&me).await?;
+        worker.listen(PortGroup::NodeFile, &me).await?;
         Ok(worker)
     }
 
     async fn handle(
         &self,
         me: ActorRef<Msg>,
-        Msg::Drain(timeout): Msg,
+        message: Msg,
         worker: &mut Worker,
     ) -> Result<(), ActorProcessingErr> {
-        let deadline = Instant::now() + timeout;
-        if let Some(listener) = &worker.listener {
-            let connections = listener.drain(timeout).await;
-            if connections > 0 {
-                warn!(connections, "closed connections that did not finish within the drain timeout");
+        match message {
+            Msg::Configure(sockets) => worker.configure(sockets, &me).await?,
+            Msg::Drain(timeout) => {
+                worker.drain(timeout).await;
+                me.stop(None);
             }
         }
-        if timeout_at(deadline, worker.gateway.detached.finished()).await.is_err() {
-            warn!(
-                "cancelled upstream requests whose clients had disconnected; their reservations count as lost"
-            );
-        }
-        me.stop(None);
         Ok(())
     }
 
@@ -232,10 +293,8 @@ impl Actor for WorkerActor {
         worker: &mut Worker,
     ) -> Result<(), ActorProcessingErr> {
         let SupervisionEvent::ActorFailed(child, reason) = event else { return Ok(()) };
-        if !worker.is_current(child.get_id()) {
-            return Ok(());
-        }
-        if let Err(error) = worker.restart(reason, &me).await {
+        let Some(group) = worker.group_of(child.get_id()) else { return Ok(()) };
+        if let Err(error) = worker.restart(group, reason, &me).await {
             error!(%error, "the listener cannot be restarted");
             if let Some(report) = worker.report.take() {
                 // The receiver is gone if the node is already stopping.

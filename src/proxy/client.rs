@@ -6,6 +6,7 @@
 //! connection        PROXY protocol, TLS, then HTTP/1.1 or HTTP/2; passes each request to the pipeline
 //! ```
 
+pub mod configured_port;
 pub mod connection;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

@@ -14,9 +14,7 @@ use crate::reader::{Diagnostics, Fields};
 use crate::section::Partial;
 
 /// The listener name of requests that the quota service authorizes for another proxy.
-pub const QUOTA_SERVICE_LISTENER: &str = "quota-service";
-/// The listeners that have a section of their own.
-const BUILT_IN: [&str; 3] = ["http", "https", QUOTA_SERVICE_LISTENER];
+pub const QUOTA_SERVICE_LISTENER: &str = ListenerName::BUILT_IN[2];
 
 section! {
     /// A named client listener.
@@ -37,7 +35,7 @@ fn check_listener(listener: &mut Partial<ListenerFile>, fields: &Fields<'_>, dia
 }
 
 pub(super) fn parse_name(name: &str) -> Result<ListenerName, Expected> {
-    if BUILT_IN.contains(&name) {
+    if ListenerName::BUILT_IN.contains(&name) {
         return Err(
             "a name other than `http`, `https` and `quota-service`, which have their own sections".into()
         );
@@ -82,8 +80,10 @@ impl NodeFile {
     /// The names that `match.listeners` can match on this node.
     pub fn listener_names(&self) -> impl Iterator<Item = &str> {
         let is_configured = [self.http.listen.is_some(), self.https.is_some(), self.quota_service.is_some()];
-        let built_in =
-            BUILT_IN.into_iter().zip(is_configured).filter_map(|(name, exists)| exists.then_some(name));
+        let built_in = ListenerName::BUILT_IN
+            .into_iter()
+            .zip(is_configured)
+            .filter_map(|(name, exists)| exists.then_some(name));
         built_in.chain(self.listeners.keys().map(ListenerName::as_str))
     }
 

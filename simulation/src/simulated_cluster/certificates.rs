@@ -21,7 +21,7 @@ impl Operator {
         let expires = is_added.then(|| self.ca.now_ms() + LIFETIME_MS);
         let call = match expires.map(|expires| ca::self_signed(&name, expires)) {
             Some((chain, key)) => {
-                PUT_CERTIFICATE.with_body(&PutCertificateRequest { chain, key, default: false })
+                PUT_CERTIFICATE.with_body(&PutCertificateRequest { chain, key, ..Default::default() })
             }
             None => DELETE_CERTIFICATE.call(),
         };

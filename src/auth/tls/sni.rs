@@ -74,7 +74,7 @@ impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let schemes = hello.signature_schemes();
         let matching = hello.server_name().and_then(|name| {
-            let name = name.trim_end_matches('.').to_ascii_lowercase();
+            let name = super::normalize_server_name(name);
             match name.split_once('.') {
                 Some((_, parent)) => self.select(&[&name, &format!("*.{parent}")], schemes),
                 None => self.select(&[&name], schemes),

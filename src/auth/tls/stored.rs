@@ -4,19 +4,22 @@
 //! effect as soon as the node has applied it.
 
 use std::collections::{BTreeSet, HashMap};
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Weak};
 
 use aws_lc_rs::digest;
 use config::encoding::{EncryptedKey, normalize_pem, private_key_pem};
+use config::listener::{CERTIFICATE_NAME_BYTES_MAX, is_certificate_name};
 use parking_lot::Mutex;
 use rustls::crypto::aws_lc_rs as provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use state::blob::Blob;
-use state::certificates::{StoredCertificate, StoredCertificates};
+use state::certificates::{CertificateChange, StoredCertificate, StoredCertificates};
 use state::view::View;
 use tokio::sync::watch;
+use world::UnixMs;
 
 use super::{dns_names, unix_ms};
 
@@ -33,6 +36,83 @@ pub enum InvalidCertificate {
     KeyMismatch,
     #[error("The certificate cannot be used for TLS: {0}.")]
     Unusable(String),
+    #[error(
+        "The name of a certificate must be 1 to {CERTIFICATE_NAME_BYTES_MAX} of a-z, 0-9, '-', '_' and '.', beginning with a letter or a digit."
+    )]
+    Name,
+    #[error(
+        "The certificate has no DNS name among its subject alternative names, so it can only be added as the default."
+    )]
+    NoHosts,
+    #[error("The certificate chain is too large. Remove the certificates that clients do not need.")]
+    TooLarge,
+    #[error("The certificate expired at {}.", rfc3339(*.0))]
+    Expired(UnixMs),
+    #[error("The certificate is not valid before {}. Add it then.", rfc3339(*.0))]
+    NotYetValid(UnixMs),
+}
+
+fn rfc3339(at: UnixMs) -> String {
+    let Ok(at) = x509_parser::time::ASN1Time::from_timestamp((at.0 / 1_000).cast_signed()) else {
+        return String::new();
+    };
+    let at = at.to_datetime();
+    format!("{}T{:02}:{:02}:{:02}Z", at.date(), at.hour(), at.minute(), at.second())
+}
+
+/// How far the clock of a CA may be ahead.
+const NOT_BEFORE_LEEWAY_MS: u64 = 60_000;
+
+/// Which clients of the node file's listeners get a certificate. A listener of the gateway configuration may name any certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CertificateScope {
+    /// Those whose server name it has.
+    OwnHosts,
+    /// Also those whose server name matches no certificate.
+    Default,
+    /// None. It is stored without hosts, so that no lookup by server name can find it.
+    ListenersOnly,
+}
+
+/// All checks of a certificate that an operator adds. `chain` and `key` are in PEM, and `now` spans the clocks of the cluster.
+pub fn validate(
+    name: &str,
+    chain: &str,
+    key: &str,
+    scope: CertificateScope,
+    now: RangeInclusive<UnixMs>,
+) -> Result<StoredCertificate, InvalidCertificate> {
+    if !is_certificate_name(name) {
+        return Err(InvalidCertificate::Name);
+    }
+    let mut certificate = parse(name.to_owned(), chain, parse_key(key)?)?;
+    match scope {
+        CertificateScope::OwnHosts if certificate.hosts.is_empty() => {
+            return Err(InvalidCertificate::NoHosts);
+        }
+        CertificateScope::OwnHosts => {}
+        CertificateScope::Default => certificate.hosts.push(StoredCertificate::ANY_HOST.to_owned()),
+        CertificateScope::ListenersOnly => certificate.hosts.clear(),
+    }
+    if !CertificateChange::Put(Arc::new(certificate.clone())).is_within_limits() {
+        Err(InvalidCertificate::TooLarge)
+    } else if certificate.not_after < *now.start() {
+        Err(InvalidCertificate::Expired(certificate.not_after))
+    } else if certificate.not_before.0 > now.end().0.saturating_add(NOT_BEFORE_LEEWAY_MS) {
+        Err(InvalidCertificate::NotYetValid(certificate.not_before))
+    } else {
+        Ok(certificate)
+    }
+}
+
+/// What the admin API stores for a request with `listeners_only`, or why it rejects the request.
+pub fn validate_for_listeners(
+    name: &str,
+    chain: &str,
+    key: &str,
+    now: UnixMs,
+) -> Result<StoredCertificate, InvalidCertificate> {
+    validate(name, chain, key, CertificateScope::ListenersOnly, now..=now)
 }
 
 /// Converts a private key from PEM to DER.

@@ -35,7 +35,7 @@ pub async fn show(State(state): State<Arc<AdminState>>) -> Json<Status> {
         applied_index: view.applied_index,
         revision: view.revision.0,
         serving_revision: state.routes.load().map(|published| published.revision.0),
-        problem: state.routes.problem().map(|problem| problem.to_string()),
+        problem: state.routes.all_problems(),
         members: view.members.iter().map(|member| member_status(&view, member, report.as_ref())).collect(),
         membership: members::membership(&state.replica, &view, report.as_ref()),
         requests: state.telemetry.summary(),

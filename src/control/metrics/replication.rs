@@ -32,7 +32,7 @@ pub(super) fn collect(scrape: &mut Scrape, sources: &Sources<'_>) {
 
     scrape.set(&catalog::CONFIG_REVISION, view.revision.0);
     scrape.set(&catalog::SERVING_REVISION, routes.load().map_or(0, |published| published.revision.0));
-    scrape.set(&catalog::CONFIG_INCOMPLETE, routes.problem().is_some());
+    scrape.set(&catalog::CONFIG_INCOMPLETE, routes.all_problems().is_some());
     scrape.set(&catalog::CONFIG_DRIFT, sources.has_config_drift);
 
     let validity = replica.certificate().remaining(world.clock.wall());

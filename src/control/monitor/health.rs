@@ -281,7 +281,10 @@ impl Probe {
             DataPlane::Closed => {
                 unready("listeners-closed", "client listeners open when no other component is unready")
             }
-            DataPlane::Open => ready(),
+            DataPlane::Open => self
+                .routes
+                .listener_problem()
+                .map_or_else(ready, |problem| degraded("listener-not-open", problem)),
             DataPlane::Draining => planned("draining", "draining"),
             DataPlane::Broken => unready("worker-exited", "a worker thread has exited; see the log"),
         }

@@ -87,6 +87,14 @@ impl ConnectionLimit {
         }
     }
 
+    /// Lowers the limit by `count` until the permit is dropped. `None` if less than half of the slots would remain free.
+    pub fn try_reserve(&self, count: u32) -> Option<OwnedSemaphorePermit> {
+        if self.permits.available_permits() < self.connections_max / 2 + count as usize {
+            return None;
+        }
+        self.permits.clone().try_acquire_many_owned(count).ok()
+    }
+
     /// Open connections. There is no share to report, because one address may use them all.
     pub fn usage(&self) -> Usage {
         let used = self.connections_max - self.permits.available_permits();

@@ -40,6 +40,7 @@ use tokio::time::{Instant, timeout};
 use world::Stream;
 use world::hooks::panic_point;
 
+use super::configured_port::ConfiguredPort;
 use super::http1::interim::{InterimQueue, InterimWriter};
 use super::http1::linger::Linger;
 use super::http1::scan::Progress;
@@ -62,6 +63,8 @@ pub struct Accepted {
 pub struct PortSettings {
     /// Set for the node file's `listeners`.
     pub name: Option<ListenerName>,
+    /// Set for a listener of the gateway configuration, instead of `name` and `tls`.
+    pub configured: Option<Arc<ConfiguredPort>>,
     /// `None`: plaintext.
     pub tls: Option<TlsAcceptor>,
     /// Trusted proxies and PROXY protocol sources.
@@ -190,7 +193,7 @@ async fn open(
     gateway: &Arc<Gateway>,
     drain: &Arc<Drain>,
 ) -> ControlFlow<CloseReason, (Idle, Instant)> {
-    let Accepted { mut stream, mut peer, entrance } = accepted;
+    let Accepted { mut stream, mut peer, mut entrance } = accepted;
     let limits = &gateway.limits;
     if entrance.proxies.sends_proxy_protocol(peer.ip()) {
         match Box::pin(proxy_protocol::read_header(&mut stream, limits.head_timeout)).await {
@@ -204,6 +207,9 @@ async fn open(
     // Below TLS, because TLS buffers writes.
     let stalls = WriteTimeout::new(stream, limits.body_idle_timeout).with_min_rate(limits.body_rate_min);
     stream = Box::new(stalls);
+    if let Some(port) = &entrance.configured {
+        entrance.tls = port.acceptor(peer.ip());
+    }
     let scheme = if entrance.tls.is_some() { Scheme::Https } else { Scheme::Http };
     let mut caller = Caller::new(peer, scheme, entrance.port, entrance.proxies);
     caller.named_listener = entrance.name;
@@ -213,7 +219,8 @@ async fn open(
         caller.quota_service = entrance.quota_service;
     }
     let mut protocol = ExpectedProtocol::Either;
-    if let Some(tls) = &entrance.tls {
+    let mut server_name = None;
+    if let Some(tls) = entrance.tls.take() {
         // Boxed, like everything that runs once per connection: otherwise this future would stay that large until the end.
         let secured = match Box::pin(tls.handshake(stream)).await {
             Ok(secured) => secured,
@@ -225,7 +232,11 @@ async fn open(
         // Over TLS, only ALPN selects HTTP/2 (RFC 9113 section 3.2).
         protocol = if secured.is_http2 { ExpectedProtocol::Http2 } else { ExpectedProtocol::Http1 };
         caller.certificate = secured.certificate;
+        server_name = secured.server_name;
         stream = secured.stream;
+    }
+    if let Some(port) = &entrance.configured {
+        port.attach(&mut caller, server_name);
     }
     let caller = Arc::new(caller);
     let opening = ProtocolDetector::new(

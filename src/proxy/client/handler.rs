@@ -25,6 +25,8 @@ use crate::upstream::tunnel::Tunnel;
 
 /// Size of one thread's pool of spare handlers. A handler that does not fit stops.
 pub(super) const SPARE_MAX: usize = 128;
+/// The same for each listener of the gateway configuration, of which a thread may have 1,000.
+pub(super) const CONFIGURED_SPARE_MAX: usize = 16;
 
 /// The handlers and the open connections of one listener.
 pub(crate) struct Handlers {
@@ -32,6 +34,7 @@ pub(crate) struct Handlers {
     /// Its children are the handlers.
     supervisor: ActorCell,
     spare: Mutex<Vec<ActorRef<Serve>>>,
+    spare_max: usize,
     /// The drain signal of each handler's connection. A busy handler does not read its mailbox.
     busy: Mutex<BTreeMap<ActorId, Arc<Drain>>>,
     open: watch::Sender<u32>,
@@ -41,12 +44,18 @@ pub(crate) struct Handlers {
 
 impl Handlers {
     /// - `open`: counts the open connections. Its receivers are woken only when the last one closes.
-    pub(crate) fn new(gateway: Arc<Gateway>, supervisor: ActorCell, open: watch::Sender<u32>) -> Arc<Self> {
+    pub(crate) fn new(
+        gateway: Arc<Gateway>,
+        supervisor: ActorCell,
+        open: watch::Sender<u32>,
+        spare_max: usize,
+    ) -> Arc<Self> {
         let draining = watch::Sender::new(false);
         Arc::new(Self {
             gateway,
             supervisor,
             spare: Mutex::default(),
+            spare_max,
             busy: Mutex::default(),
             open,
             draining,
@@ -232,7 +241,7 @@ impl Actor for Handler {
             open.serve(connection).await;
             drop(busy);
             let mut spare = handlers.spare.lock();
-            if spare.len() < SPARE_MAX {
+            if spare.len() < handlers.spare_max {
                 spare.push(me)
             } else {
                 me.stop(None)

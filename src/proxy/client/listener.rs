@@ -23,7 +23,7 @@ use world::hooks::panic_point;
 use world::{BoxFuture, Listener as Socket, Stream};
 
 use super::connection::{Accepted, PortSettings};
-use super::handler::Handlers;
+use super::handler::{CONFIGURED_SPARE_MAX, Handlers, SPARE_MAX};
 use crate::pipeline::Gateway;
 
 /// A listening socket that outlives the listener actor.
@@ -56,7 +56,12 @@ impl ListenSocket {
 
     /// Whether it accepts TLS connections.
     pub fn is_tls(&self) -> bool {
-        self.entrance.tls.is_some()
+        self.entrance.tls.is_some() || self.entrance.configured.as_ref().is_some_and(|port| port.id.is_tls)
+    }
+
+    /// Closes the socket. If a listener accepts from it, waits until that listener drains or stops.
+    pub async fn close(&self) {
+        *self.socket.lock().await = None;
     }
 }
 
@@ -170,7 +175,9 @@ impl Actor for ListenerActor {
 
     async fn pre_start(&self, me: ActorRef<Msg>, arguments: Arguments) -> Result<State, ActorProcessingErr> {
         let Arguments { ports, gateway, connections, open } = arguments;
-        let handlers = Handlers::new(gateway.clone(), me.get_cell(), open);
+        let is_configured = ports.iter().any(|port| port.entrance.configured.is_some());
+        let spare_max = if is_configured { CONFIGURED_SPARE_MAX } else { SPARE_MAX };
+        let handlers = Handlers::new(gateway.clone(), me.get_cell(), open, spare_max);
         let (closing, closed) = watch::channel(false);
         let accept_loop = |port| AcceptLoop {
             port,
@@ -321,7 +328,6 @@ mod tests {
 
     use super::*;
     use crate::client::connection::PARK_AFTER;
-    use crate::client::handler::SPARE_MAX;
     use crate::pipeline::tests::{Node, quiet_gateway};
 
     /// A socket whose connections come from a channel.
@@ -493,7 +499,7 @@ mod tests {
         let (node, _) = Actor::spawn(None, Node, ()).await.expect("the node starts");
         let gateway = quiet_gateway(&Telemetry::new());
         let (open, counted) = watch::channel(0);
-        let handlers = Handlers::new(gateway.clone(), node.get_cell(), open);
+        let handlers = Handlers::new(gateway.clone(), node.get_cell(), open, SPARE_MAX);
         let (clients, socket) = mpsc::channel(8);
         let (_closes, closing) = watch::channel(false);
         let port = ListenSocket::new(Box::new(Channel(socket)), PortSettings::default());
@@ -574,7 +580,12 @@ mod tests {
             port: ListenSocket::new(Box::new(Aborting(socket)), PortSettings::default()),
             gateway: quiet_gateway(&telemetry),
             connections: ConnectionLimit::new(8),
-            handlers: Handlers::new(quiet_gateway(&telemetry), node.get_cell(), watch::Sender::new(0)),
+            handlers: Handlers::new(
+                quiet_gateway(&telemetry),
+                node.get_cell(),
+                watch::Sender::new(0),
+                SPARE_MAX,
+            ),
             closing: watch::channel(true).1,
         };
         accept(accept_loop).await;

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use config::action::Scheme;
 use config::ids::ListenerName;
@@ -40,14 +41,29 @@ fn is_in(networks: &[IpNet], address: IpAddr) -> bool {
     networks.iter().any(|network| network.contains(&address))
 }
 
+/// What ties a connection to its listener of the gateway configuration.
+#[derive(Debug)]
+pub struct ConfiguredConnection {
+    /// The port of the listener's socket.
+    pub port: u16,
+    /// The normalized server name (SNI) of the TLS handshake.
+    pub server_name: Option<Box<str>>,
+    /// Set for good when the listener is removed, even if a later one has the same name and port.
+    pub is_removed: Arc<AtomicBool>,
+}
+
 /// The client side of one connection.
 #[derive(Debug)]
 pub struct Caller {
     /// The socket's peer address, or the one from a PROXY header.
     pub peer: SocketAddr,
     pub scheme: Scheme,
-    /// Set if it connected to one of the node file's `listeners`.
+    /// Set if it connected to one of the `listeners` of the node file or the gateway configuration.
     pub named_listener: Option<ListenerName>,
+    /// The port that clients connect to. Set only on a listener of the gateway configuration.
+    pub public_port: Option<u16>,
+    /// Set if a listener of the gateway configuration accepted the connection.
+    pub configured: Option<ConfiguredConnection>,
     /// The verified client certificate.
     pub certificate: Option<PeerCertificate>,
     /// Which other hops are trusted.
@@ -71,6 +87,8 @@ impl Caller {
             peer,
             scheme,
             named_listener: None,
+            public_port: None,
+            configured: None,
             certificate: None,
             is_trusted: proxies.is_trusted(address),
             proxies,

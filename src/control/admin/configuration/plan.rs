@@ -78,8 +78,9 @@ pub fn warnings(before: &GatewayConfiguration, after: &GatewayConfiguration) -> 
 /// Warns about routes that name a listener which this node lacks. `check` cannot know that, because it is in the node file.
 pub fn listener_warnings(document: &GatewayConfiguration, known: &[String]) -> Vec<String> {
     let warning = |route: &Route| {
-        let unknown =
-            route.matches.listeners.iter().find(|name| known.iter().all(|it| it != name.as_str()))?;
+        let unknown = route.matches.listeners.iter().find(|name| {
+            document.listener(name.as_str()).is_none() && known.iter().all(|it| it != name.as_str())
+        })?;
         Some(format!(
             "Route \"{}\" matches the listener \"{unknown}\", but this node has only: {}. Correct the name, or add the listener to the node files.",
             route.name,

@@ -1,0 +1,108 @@
+//! The `listeners` of the gateway configuration, which every node opens and closes without a restart.
+
+mod failures;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+pub use self::failures::{ListenerFailure, describe_failures};
+use crate::declare::section;
+use crate::diagnostic::Expected;
+use crate::host::parse_host;
+use crate::ids::{BadName, ListenerName};
+use crate::kind::{Boolean, Kind, Number, map, name, texts};
+use crate::section::{OwnName, section};
+
+section! {
+    /// A client listener on every node. It serves only the routes that name it.
+    stored pub struct Listener {
+        /// The name that routes use in `match.listeners`.
+        name: ListenerName = OwnName(ListenerName::parse),
+        /// The port, on the IP address of each node's `http.listen`, or else `https.listen`.
+        port: u16 = Number(1..=u16::MAX).required(),
+        /// The port that clients connect to, for redirects and `X-Forwarded-Port`.
+        public_port: Option<u16> = Number(1..=u16::MAX).optional("`port`"),
+        /// Whether it serves HTTPS.
+        tls: bool = Boolean.or("false"),
+        /// Its virtual hosts: names, wildcards or `*`. A request belongs to the closest one.
+        hosts: BTreeMap<String, VirtualHost> = map(parse_virtual_host, section(), Listener::HOSTS_MAX).or_empty("any host"),
+    }
+}
+
+section! {
+    /// One host of a listener.
+    stored pub struct VirtualHost {
+        /// Names of stored certificates.
+        certificates: Vec<String> =
+            texts(name(parse_certificate_reference), VirtualHost::CERTIFICATES_MAX).or_empty("those of the next wider host"),
+    }
+}
+
+impl VirtualHost {
+    pub const CERTIFICATES_MAX: usize = 64;
+}
+
+impl Listener {
+    pub const COUNT_MAX: usize = 1_000;
+    pub const HOSTS_MAX: usize = 10_000;
+    /// The virtual host of the requests that belong to no other.
+    pub const ANY_HOST: &str = "*";
+
+    /// The port that clients connect to.
+    pub fn client_port(&self) -> u16 {
+        self.public_port.unwrap_or(self.port)
+    }
+
+    /// The closest virtual host of a normalized host. `None` if the listener does not serve the host.
+    pub fn virtual_host(&self, host: &str) -> Option<&str> {
+        if self.hosts.is_empty() {
+            return Some(Self::ANY_HOST);
+        }
+        self.covering(host).next().map(|(name, _)| name.as_str())
+    }
+
+    /// The names of the certificates for a normalized host, or for [`Self::ANY_HOST`].
+    pub fn certificates(&self, host: &str) -> &[String] {
+        let mut lists = self.covering(host).map(|(_, host)| host.certificates.as_slice());
+        lists.find(|names| !names.is_empty()).unwrap_or_default()
+    }
+
+    /// The certificates of all virtual hosts, with repetitions.
+    pub fn certificate_names(&self) -> impl Iterator<Item = &String> {
+        self.hosts.values().flat_map(|host| &host.certificates)
+    }
+
+    /// The virtual hosts that match `host`, closest first.
+    fn covering<'a>(&'a self, host: &str) -> impl Iterator<Item = (&'a String, &'a VirtualHost)> {
+        let wildcards = host.match_indices('.').filter_map(move |(dot, _)| {
+            // On the stack, because this runs for every request. No virtual host has a longer name.
+            let mut buffer = [b'*'; 253];
+            let wildcard = buffer.get_mut(..=host.len() - dot)?;
+            wildcard[1..].copy_from_slice(&host.as_bytes()[dot..]);
+            self.hosts.get_key_value(str::from_utf8(wildcard).ok()?)
+        });
+        let any = std::iter::once_with(|| self.hosts.get_key_value(Self::ANY_HOST)).flatten();
+        self.hosts.get_key_value(host).into_iter().chain(wildcards).chain(any)
+    }
+}
+
+fn parse_virtual_host(text: &str) -> Result<String, Expected> {
+    if text == Listener::ANY_HOST { Ok(text.to_owned()) } else { parse_host(text) }
+}
+
+/// Enough for the namespace and the name of a Kubernetes Secret, with a prefix.
+pub const CERTIFICATE_NAME_BYTES_MAX: usize = 400;
+
+/// Whether an operator may store a certificate under this name.
+pub fn is_certificate_name(name: &str) -> bool {
+    let is_plain = name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.'));
+    is_plain && name.len() <= CERTIFICATE_NAME_BYTES_MAX && name.starts_with(char::is_alphanumeric)
+}
+
+fn parse_certificate_reference(text: &str) -> Result<String, BadName> {
+    if is_certificate_name(text.strip_prefix("acme:").unwrap_or(text)) {
+        return Ok(text.to_owned());
+    }
+    Err(BadName { found: text.to_owned(), expected: "a name from `quorumgate certificate list`" })
+}

@@ -1,0 +1,119 @@
+//! TLS for the listeners of the gateway configuration. Each virtual host names its stored certificates, so the names inside a
+//! certificate never attract the clients of another host.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use config::listener::Listener;
+use config::node::{NodeFile, TlsVersion};
+use rustls::ServerConfig;
+use rustls::client::verify_server_name;
+use rustls::pki_types::ServerName;
+use rustls::server::{
+    ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert, ResolvesServerCertUsingSni,
+};
+use rustls::sign::CertifiedKey;
+use tokio::sync::watch;
+use world::{Clock, UnixMs};
+
+use super::handshakes::HandshakeSlots;
+use super::stored::StoredKeys;
+use super::{ActiveTls, H2, HTTP11, TlsAcceptor, TlsError, provider, server_builder, tickets};
+
+/// What the TLS listeners of the gateway configuration share on one node.
+#[derive(Clone)]
+pub struct SharedTls {
+    keys: Arc<StoredKeys>,
+    clock: Arc<dyn Clock>,
+    min_version: TlsVersion,
+    slots: HandshakeSlots,
+    handshake_timeout: Duration,
+}
+
+impl SharedTls {
+    pub fn new(file: &NodeFile, keys: Arc<StoredKeys>, clock: Arc<dyn Clock>) -> Self {
+        Self {
+            keys,
+            clock,
+            min_version: file.https.as_ref().map_or(TlsVersion::Tls12, |https| https.min_version),
+            slots: HandshakeSlots::new(file.limits.tls_handshakes_max as usize),
+            handshake_timeout: file.limits.tls_handshake_timeout,
+        }
+    }
+
+    /// Each listener gets its own ticket keys, so that it cannot resume the sessions of another.
+    ///
+    /// # Errors
+    /// If the keys cannot be generated.
+    pub fn for_listener(&self) -> Result<ListenerTls, TlsError> {
+        let builder = server_builder(Arc::new(provider::default_provider()), self.min_version, &self.clock)?;
+        let mut server =
+            builder.with_no_client_auth().with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()));
+        server.ticketer = tickets()?;
+        server.session_storage = Arc::new(NoServerSessionStorage {});
+        server.alpn_protocols = vec![H2.to_vec(), HTTP11.to_vec()];
+        Ok(ListenerTls { shared: self.clone(), server })
+    }
+}
+
+/// Returns the names of the certificates for a normalized server name, or for [`Listener::ANY_HOST`].
+pub type CertificateNames = Box<dyn Fn(&str) -> Vec<String> + Send + Sync>;
+
+/// The TLS settings of one listener, without certificates.
+pub struct ListenerTls {
+    shared: SharedTls,
+    server: ServerConfig,
+}
+
+impl ListenerTls {
+    /// The acceptor for one connection. During a canary, the certificates depend on the client.
+    pub fn acceptor(&self, names: CertificateNames) -> TlsAcceptor {
+        let SharedTls { keys, clock, slots, handshake_timeout, .. } = self.shared.clone();
+        let mut server = self.server.clone();
+        server.cert_resolver = Arc::new(VirtualHostResolver { names, keys, clock });
+        let active =
+            ActiveTls { server: Arc::new(server), expires: UnixMs(u64::MAX), expiries: BTreeMap::new() };
+        TlsAcceptor {
+            active: watch::channel(Arc::new(active)).1,
+            slots,
+            handshake_timeout,
+            is_http1_only: false,
+        }
+    }
+}
+
+struct VirtualHostResolver {
+    names: CertificateNames,
+    keys: Arc<StoredKeys>,
+    clock: Arc<dyn Clock>,
+}
+
+impl std::fmt::Debug for VirtualHostResolver {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("VirtualHostResolver")
+    }
+}
+
+impl ResolvesServerCert for VirtualHostResolver {
+    /// Of the certificates whose signature scheme the client supports, prefers one with the server name, then a valid one.
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let host =
+            hello.server_name().map_or_else(|| Listener::ANY_HOST.into(), super::normalize_server_name);
+        let now = self.clock.wall();
+        let stored = self.keys.certificates();
+        let candidates = (self.names)(&host).into_iter().filter_map(|name| {
+            let certificate = stored.get(&name)?;
+            let key = self.keys.key_of(certificate)?;
+            key.key.choose_scheme(hello.signature_schemes())?;
+            Some((key, certificate.is_valid_at(now)))
+        });
+        candidates.min_by_key(|(key, is_valid)| (!has_name(key, &host), !is_valid)).map(|(key, _)| key)
+    }
+}
+
+fn has_name(key: &CertifiedKey, host: &str) -> bool {
+    let Ok(name) = ServerName::try_from(host) else { return false };
+    let leaf = key.end_entity_cert().and_then(ParsedCertificate::try_from);
+    leaf.is_ok_and(|leaf| verify_server_name(&leaf, &name).is_ok())
+}
