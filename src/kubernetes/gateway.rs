@@ -14,6 +14,7 @@ use crate::condition::{self, ACCEPTED, Cause, PROGRAMMED, StatusCondition};
 use crate::gateway_class;
 use crate::input::Settings;
 use crate::object::{Kind, Object, ObjectKey};
+use crate::policy;
 use crate::service::{self, Address, Exposure, ServiceRequest};
 use crate::spec::Spec;
 use crate::spec::gateway::{GatewayBody, GatewaySpec};
@@ -84,6 +85,9 @@ impl<'a> Gateway<'a> {
         let specs = body.listeners.iter().take(LISTENERS_MAX);
         gateway.listeners = specs.map(|spec| GatewayListener::new(object, body, spec, builder)).collect();
         let address = match class
+            .and_then(|()| {
+                policy::reject_annotation(object).map_err(|cause| Cause::new("Invalid", cause.message))
+            })
             .and_then(|()| validate(body))
             .and_then(|()| requested_address(body, builder.settings))
         {

@@ -8,6 +8,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 pub(crate) use crate::kind::Kind;
+use crate::policy::POLICY_ANNOTATION;
 use crate::spec::{Malformed, Spec};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -41,7 +42,7 @@ pub struct Metadata {
     pub creation_timestamp: Option<String>,
     pub deletion_timestamp: Option<String>,
     pub labels: BTreeMap<String, String>,
-    /// Kept only for the kinds whose annotations have an effect.
+    /// Only annotations that can have an effect are kept.
     pub annotations: BTreeMap<String, String>,
 }
 
@@ -69,7 +70,9 @@ impl Object {
             Err(error) => (Metadata::default(), Spec::Malformed(Malformed(format!("metadata: {error}")))),
         };
         let has_annotations = matches!(kind, Kind::Service | Kind::Ingress | Kind::IngressClass);
-        metadata.annotations.retain(|name, _| has_annotations && !name.starts_with("kubectl.kubernetes.io/"));
+        metadata.annotations.retain(|name, _| {
+            name == POLICY_ANNOTATION || (has_annotations && !name.starts_with("kubectl.kubernetes.io/"))
+        });
         let status = object.get_mut("status").map(Value::take).unwrap_or_default();
         Self { key, metadata, status, spec }
     }

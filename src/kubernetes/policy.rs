@@ -19,6 +19,8 @@ use crate::names;
 use crate::object::{Kind, Object};
 use crate::validation::{self, InvalidRoute, RouteValidator};
 
+/// Names the policy of an Ingress.
+pub(crate) const POLICY_ANNOTATION: &str = "quorumgate.dev/policy";
 /// The keys of a route that `spec` may have.
 const KEYS: [&str; 4] = ["access", "quotas", "ip_restriction", "forward_auth"];
 /// Distinct claims and identity headers per namespace. Nodes keep the claims with every cached token.
@@ -136,6 +138,16 @@ impl Policy {
         });
         own.chain(self.forward_auth.iter().flat_map(|forward_auth| forward_auth.copy_headers.clone()))
     }
+}
+
+/// Rejects the Ingress annotation on a Gateway or route. Ignoring it would leave routes public that were meant to be protected.
+pub(crate) fn reject_annotation(object: &Object) -> Result<(), Cause> {
+    if !object.metadata.annotations.contains_key(POLICY_ANNOTATION) {
+        return Ok(());
+    }
+    Err(Cause::unsupported(format_args!(
+        "The annotation `{POLICY_ANNOTATION}` applies only to Ingresses. Replace it with an `ExtensionRef` filter in each route rule."
+    )))
 }
 
 /// A template with a missing variable leaves such a key, which would lift a restriction.

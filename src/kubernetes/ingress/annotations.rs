@@ -6,9 +6,9 @@ use config::reader::nearest;
 use serde_json::{Map, Value, json};
 
 use super::catalog::{BACKEND_TLS, Handling, UNKNOWN, classify};
+use crate::policy::POLICY_ANNOTATION;
 
 const NGINX_PREFIX: &str = "nginx.ingress.kubernetes.io/";
-const POLICY: &str = "quorumgate.dev/policy";
 /// Parts of the prefixes of other ingress controllers, and of misspellings of ingress-nginx's.
 const OTHER_CONTROLLERS: [&str; 5] =
     ["nginx", "ingress.kubernetes.io", "haproxy", "konghq.com", "pomerium.io"];
@@ -56,7 +56,7 @@ impl Annotations {
             let value = value.trim();
             if let Some(name) = key.strip_prefix(NGINX_PREFIX) {
                 parser.unread.insert(name, value);
-            } else if key == POLICY {
+            } else if key == POLICY_ANNOTATION {
                 parser.result.policy = Some(value.chars().take(VALUE_BYTES_MAX).collect());
             } else if let Some(handling) = classify_other(&key.to_ascii_lowercase(), value) {
                 parser.result.untranslated.insert(key.clone(), handling);
@@ -104,7 +104,7 @@ impl Annotations {
 /// `None` for an annotation that is not meant for an ingress controller, such as cert-manager's.
 fn classify_other(key: &str, value: &str) -> Option<Handling> {
     let (prefix, name) = key.split_once('/').unwrap_or((key, key));
-    if prefix.contains("quorumgate") || nearest(key, [POLICY]).is_some() {
+    if prefix.contains("quorumgate") || nearest(key, [POLICY_ANNOTATION]).is_some() {
         return Some(Handling::ClosePaths("The only annotation of quorumgate is `quorumgate.dev/policy`."));
     }
     OTHER_CONTROLLERS.iter().any(|part| prefix.contains(part)).then(|| match name {

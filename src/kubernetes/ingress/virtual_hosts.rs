@@ -68,7 +68,9 @@ impl IngressHosts {
     pub fn claim(&mut self, ingress: &Ingress, builder: &mut Builder<'_>) -> Vec<HostRules> {
         let object = &ingress.object;
         let mut claimed = Vec::new();
-        for (host, paths) in paths_by_host(&ingress.spec) {
+        let hosts = paths_by_host(&ingress.spec);
+        warn_of_unused_tls(ingress, &hosts.keys().collect::<Vec<_>>(), builder);
+        for (host, paths) in hosts {
             if self.is_available(&host, &object.key.namespace, builder) {
                 let shared = self.hosts.entry(host.clone()).or_insert_with(|| IngressHost::new(object));
                 shared.add_paths(ingress, &paths);
@@ -176,6 +178,20 @@ impl IngressHost {
         let prefix = literal_prefix(regex).to_ascii_lowercase();
         let after = self.restricted.range::<str, _>((Bound::Excluded(prefix.as_str()), Bound::Unbounded));
         after.take_while(|path| path.starts_with(&prefix)).map(String::len).min()
+    }
+}
+
+/// A misspelled name in `tls` leaves the intended host on plain HTTP.
+fn warn_of_unused_tls(ingress: &Ingress, hosts: &[&String], builder: &mut Builder<'_>) {
+    let Some(plain) = hosts.iter().find(|host| tls_entry(&ingress.spec, host).is_none()) else { return };
+    let used: BTreeSet<String> =
+        hosts.iter().flat_map(|&host| wildcard_of(host).into_iter().chain([host.clone()])).collect();
+    let mut listed = ingress.spec.tls.iter().flatten().flat_map(|tls| tls.hosts.iter().flatten());
+    if let Some(unused) = listed.find(|host| !used.contains(*host)) {
+        let message = format!(
+            "`tls` lists {unused}, which matches no rule, and does not list {plain}. Check the spelling."
+        );
+        builder.warn(&ingress.object, "UnusedTlsHost", message);
     }
 }
 

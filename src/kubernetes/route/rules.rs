@@ -10,6 +10,7 @@ use crate::backend::{Backend, PortRef};
 use crate::builder::Builder;
 use crate::condition::Cause;
 use crate::object::{Kind, Object, ObjectKey};
+use crate::policy;
 use crate::rule::{ListenerHosts, PathMatch, Rule, RuleMatch};
 use crate::spec::route::{
     BackendRef, Filter, MatchSpec, MatchType, MethodSpec, PathMatchType, RouteBody, RuleBody, RuleSpec,
@@ -54,7 +55,7 @@ pub(super) fn convert(
             spec.matches.iter().map(rule_match).chain(spec.matches.is_empty().then(RuleMatch::default));
         let rule = Rule { id, hosts: hosts.clone(), matches: matches.collect(), ..Rule::default() };
         let mut converter = RuleConverter { route: &object.key, builder, rule, unresolved: Vec::new() };
-        if let Err(cause) = converter.convert(spec) {
+        if let Err(cause) = converter.convert(object, spec) {
             invalid.insert(index, cause.within(format_args!("Rule {index}")));
             converter.rule.failure = Some(cause.message);
         }
@@ -73,9 +74,10 @@ pub(super) struct RuleConverter<'a> {
 }
 
 impl RuleConverter<'_> {
-    fn convert(&mut self, spec: &RuleSpec) -> Result<(), Cause> {
+    fn convert(&mut self, object: &Object, spec: &RuleSpec) -> Result<(), Cause> {
         // What cannot be read may be a restriction.
         self.rule.is_restricted = true;
+        policy::reject_annotation(object)?;
         let body = spec.body.0.as_ref().map_err(Cause::unsupported)?;
         for reference in &body.backend_refs {
             let backend = self.backend(reference);

@@ -88,19 +88,22 @@ impl RuleMatch {
     }
 
     /// Ever wider matches that cover this one, for when it cannot be expressed. The last has no regular expression.
-    pub(crate) fn widened(&self) -> [(Self, Precedence); 3] {
+    pub(crate) fn widened(&self) -> Vec<(Self, Precedence)> {
         let mut literal = self.clone();
         literal.headers.retain(|name, condition| name != "host" && condition.is_string());
         literal.query.retain(|_, condition| condition.is_string());
         let path_only = Self { path: self.path.clone(), settings: self.settings.clone(), ..Self::default() };
         let prefix = Self { path: PathMatch::Prefix(self.path.literal_prefix()), ..path_only.clone() };
         let mut precedence = Precedence { is_widened: true, ..self.precedence() };
-        let [literal, path_only] = [literal, path_only].map(|wider| (wider, precedence));
+        let mut widened = vec![(literal, precedence), (path_only, precedence)];
         // With the precedence of an expression, `/` would take the requests of every route of the host.
         if prefix.path == PathMatch::default() {
+            widened
+                .extend(self.path.literal_start().map(|path| (Self { path, ..prefix.clone() }, precedence)));
             precedence = Precedence { is_exact: false, is_regex: false, path_length: 0, ..precedence };
         }
-        [literal, path_only, (prefix, precedence)]
+        widened.push((prefix, precedence));
+        widened
     }
 }
 
@@ -123,6 +126,22 @@ impl PathMatch {
                 (service, method) => json!({"exact": format!("/{service}/{method}")}),
             },
         }
+    }
+
+    /// An expression for all paths that begin like this expression: `/(?is)admin.*` for `(?i)/admin(?!x)`.
+    fn literal_start(&self) -> Option<Self> {
+        let expression = match self {
+            Self::Regex(expression) if !has_outer_alternative(expression) => rooted(unanchored(expression)),
+            _ => return None,
+        };
+        let text = ["/(?is)", "/(?i)", "/"].iter().find_map(|start| expression.strip_prefix(start))?;
+        let mut len =
+            text.bytes().take_while(|byte| byte.is_ascii_alphanumeric() || b"/-_~".contains(byte)).count();
+        // In `/ab?`, the `b` is optional.
+        if text[len..].starts_with(['?', '*', '{']) {
+            len = len.saturating_sub(1);
+        }
+        (len > 0).then(|| Self::Regex(format!("/(?is){}.*", &text[..len])))
     }
 
     /// Whole segments that each matching path begins with. The expression need not be valid.

@@ -96,3 +96,36 @@ fn two_installations_do_not_overwrite_each_others_condition() {
     cluster.objects = other.objects;
     assert!(!cluster.translate().statuses[0].is_changed());
 }
+
+#[test]
+fn the_ingress_annotation_on_a_route_or_gateway_leaves_no_public_route() {
+    let annotated = |id| format!("{id}, annotations: {{quorumgate.dev/policy: p}}");
+    let mut cluster = TestCluster::new(BASE);
+    cluster.put(Kind::RoutePolicy, "shop/p", "access: {issuers: [main]}");
+    cluster.route("shop/open", "", &rule("/", ""));
+    cluster.route(&annotated("shop/r"), "", &rule("/admin", ""));
+    let translation = cluster.translate();
+    assert_eq!(outcome(&translation, "h/admin"), "500");
+    assert_eq!(outcome(&translation, "h/"), "shop.open.0");
+    assert_eq!(route_condition(&translation, "r", "Accepted"), "False UnsupportedValue");
+
+    cluster.objects.replace(Kind::Gateway, Vec::new());
+    cluster.gateway(&annotated("infra/web"), OPEN_LISTENER);
+    let translation = cluster.translate();
+    assert!(translation.configuration.routes.is_empty());
+    assert_eq!(condition(status(&translation, "web"), "Accepted"), "False Invalid");
+}
+
+#[test]
+fn a_protected_invalid_expression_closes_only_the_paths_that_begin_like_it() {
+    for expression in ["(?i)/api/(?!x).*", "/(?is)API/(?!x).*", "/api(?!x).*", "/apis?/(?!x).*"] {
+        let mut cluster = TestCluster::new(BASE);
+        cluster.put(Kind::RoutePolicy, "shop/p", "access: {issuers: [main]}");
+        cluster.route("shop/open", "", &[rule("/", ""), rule("/api", "")].join(","));
+        let matches = format!("matches: [{{path: {{type: RegularExpression, value: '{expression}'}}}}]");
+        cluster.route("shop/r", "", &format!("{{{matches}, {TO_CART}, {}}}", with_policy("p")));
+        let translation = cluster.translate();
+        assert_eq!(outcome(&translation, "h/api/users"), "500", "{expression}");
+        assert_eq!(outcome(&translation, "h/web"), "shop.open.0", "{expression}");
+    }
+}

@@ -216,3 +216,19 @@ fn an_ingress_gets_the_address_once_it_is_served_and_loses_it_with_its_class() {
     assert_eq!(written, [("i0", status("192.0.2.1")), ("i1", json!({"loadBalancer": {"ingress": []}}))]);
     assert_eq!(serve_with("", &service, &[]).0.services.len(), 1);
 }
+
+#[test]
+fn a_misspelled_tls_host_gets_a_warning() {
+    serve(&[ingress("shop").prefix("shop.test/", "web").tls("shpo.test")])
+        .assert_events(&["i0 warning UnusedTlsHost"]);
+}
+
+#[test]
+fn a_restricted_invalid_expression_does_not_close_unrelated_paths() {
+    let invalid = ingress("shop")
+        .prefix("a.test/api/(?!x)", "api")
+        .annotate("use-regex", "true")
+        .annotate("auth-url", "x");
+    serve(&[ingress("shop").prefix("a.test/", "web"), invalid])
+        .assert_routes(&[("a.test/API/users", "500"), ("a.test/web", "shop.web")]);
+}
