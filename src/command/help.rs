@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn help_lists_commands_under_their_headings() {
         let help = Cli::definition().render_help().to_string();
-        assert!(help.contains("\nCluster commands:\n  run          Run a node"), "{help}");
+        assert!(help.contains("\nCluster commands:\n  run           Run a node"), "{help}");
         assert!(help.contains("--output") && help.contains("\nExit codes:\n"), "{help}");
     }
 
