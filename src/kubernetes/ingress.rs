@@ -3,7 +3,6 @@
 //! The Ingresses of a host affect each other: one's `tls` entry redirects the paths of all to HTTPS, for
 //! example. So the hosts of all Ingresses are assigned first, and the rules of each follow.
 
-mod active_hosts;
 mod annotations;
 mod catalog;
 mod regex_path;
@@ -19,7 +18,6 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-pub use self::active_hosts::ActiveIngressHosts;
 use self::annotations::Annotations;
 use self::catalog::Handling;
 use self::spec::{IngressClasses, IngressSpec};

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use serde_json::{Map, Value};
 use world::UnixMs;
 
-use crate::ingress::ActiveIngressHosts;
+use crate::active_hosts::ActiveIngressHosts;
 use crate::ports::PortHistory;
 
 /// The default of [`Settings::controller_name`].

@@ -7,6 +7,7 @@
 //! is validated alone, and each bound of the configuration is shared out per namespace, oldest object first.
 
 // Input and output.
+mod active_hosts;
 mod assumed;
 mod input;
 mod kind;
@@ -43,10 +44,10 @@ mod translator;
 #[cfg(test)]
 mod tests;
 
+pub use active_hosts::ActiveIngressHosts;
 pub use assumed::assumed_gateways;
 pub use certificate::{CERTIFICATE_PREFIX, Certificate};
 pub use endpoints::{Backends, EndpointSets};
-pub use ingress::ActiveIngressHosts;
 pub use input::{CONTROLLER_NAME, Observed, Settings};
 pub use kind::Kind;
 pub use manifest::{ManifestError, read_manifests};

@@ -32,7 +32,7 @@ impl ActiveIngressHosts {
         Self(first_routes)
     }
 
-    pub(super) fn serves(&self, namespace: &str, host: &str) -> bool {
+    pub(crate) fn serves(&self, namespace: &str, host: &str) -> bool {
         let name = names::generate(&[namespace, ""], &[]);
         let prefix = name.rsplit_once("--").map_or(name.as_str(), |(readable, _)| readable);
         self.0.get(host).is_some_and(|route| route.as_str().starts_with(prefix))
