@@ -3,6 +3,16 @@
 
 use crate::support::{self, Cluster, GATEWAY};
 
+/// The entry exceeds the file size limit, which the small entries of requests may not reach for a long time.
+fn write_a_large_entry(cluster: &Cluster) {
+    let endpoints = Vec::from_iter((1..=2_500).map(|port| format!("127.0.0.1:{port}@{}", "z".repeat(60))));
+    let mut args = vec!["endpoint-set", "set", "unused"];
+    args.extend(endpoints.iter().map(String::as_str));
+    // The command fails if its node is the one that exits.
+    let output = cluster.run(&args);
+    assert_ne!(output.status.code(), Some(2), "the input is valid: {output:?}");
+}
+
 fn a_disk_fills_up(on_the_leader: bool) {
     // given a tenant that has spent 4 of its 10 tokens of this hour
     let mut cluster = Cluster::start(3, GATEWAY);
@@ -12,6 +22,7 @@ fn a_disk_fills_up(on_the_leader: bool) {
     let victim = if on_the_leader { leader } else { (leader + 1) % 3 };
     // when one node's disk is full, while requests come to all
     cluster.fill_disk(victim);
+    write_a_large_entry(&cluster);
     let ended = cluster.wait_for_exit(victim, |cluster| {
         for index in 0..3 {
             // The failing node may have exited already.
