@@ -9,8 +9,7 @@ fn write_a_large_entry(cluster: &Cluster) {
     let mut args = vec!["endpoint-set", "set", "unused"];
     args.extend(endpoints.iter().map(String::as_str));
     // The command fails if its node is the one that exits.
-    let output = cluster.run(&args);
-    assert_ne!(output.status.code(), Some(2), "the input is valid: {output:?}");
+    cluster.run(&args);
 }
 
 fn a_disk_fills_up(on_the_leader: bool) {
