@@ -1027,3 +1027,16 @@ routes:
     let message = diagnostics[0].to_string();
     assert!(message.contains("routes[1].access: found different credential locations"), "{message}");
 }
+
+#[test]
+fn a_definition_that_is_granted_to_a_team_is_not_reported_as_unused() {
+    let text = "
+upstreams: {sso: {endpoints: 'http://sso.test'}}
+issuers: {main: {issuer: 'https://id.test', audiences: [a]}}
+quotas: {orders: {key: tenant, limit: 100/s}}
+routes: [{name: r, match: {path: /}, access: public, respond: {status: 200}}]
+";
+    let warnings = |teams: &str| gateway::parse(&format!("{text}{teams}")).expect("valid").warnings.len();
+    assert_eq!(warnings(""), 3);
+    assert_eq!(warnings("teams: {shop: {upstreams: [sso], issuers: [main], quotas: [orders]}}"), 0);
+}

@@ -297,21 +297,28 @@ fn check_unused(configuration: &PartialConfiguration, names: &Names<'_>, finding
         let name = model.name.as_ref()?;
         model.upstream.as_ref()?.as_ref().filter(|_| meters().any(|meter| meter.serves(name)))
     });
-    let upstreams: BTreeSet<&str> =
+    let mut upstreams: BTreeSet<&str> =
         upstreams.chain(of_models).chain(mirrors).chain(forward_auth).map(|name| name.as_str()).collect();
     let quotas = routes().flat_map(|route| route.charges.iter().flatten());
     let credits = configuration.quotas.iter().filter_map(overflow::credit_of);
     let matched =
         configuration.descriptors.iter().filter_map(|rule| Some(rule.quota.as_ref()?.as_ref()?.as_str()));
-    let quotas: BTreeSet<&str> =
+    let mut quotas: BTreeSet<&str> =
         quotas.map(|charge| charge.quota.as_str()).chain(credits).chain(matched).collect();
     let issuers = routes().filter_map(|route| match &route.access {
         Some(Access::Token(TokenAccess { issuers, .. })) => Some(issuers),
         _ => None,
     });
-    let issuers: BTreeSet<&str> = issuers.flatten().map(|name| name.as_str()).collect();
+    let mut issuers: BTreeSet<&str> = issuers.flatten().map(|name| name.as_str()).collect();
     let flags = routes().flat_map(|route| route.flags.iter().flatten());
-    let flags: BTreeSet<&str> = flags.map(|name| name.as_str()).collect();
+    let mut flags: BTreeSet<&str> = flags.map(|name| name.as_str()).collect();
+    // A team's routes may be elsewhere, such as in its Kubernetes namespace.
+    for team in &configuration.teams {
+        upstreams.extend(team.upstreams.iter().flatten().map(|name| name.as_str()));
+        quotas.extend(team.quotas.iter().flatten().map(|name| name.as_str()));
+        issuers.extend(team.issuers.iter().flatten().map(|name| name.as_str()));
+        flags.extend(team.flags.iter().flatten().map(|name| name.as_str()));
+    }
     let mut check = |section: &'static str, kind: &str, name: &str, used: &BTreeSet<&str>| {
         if !used.contains(name) {
             let mut sentence = format!("{kind} {} is not used by any route.", quote(name));
