@@ -477,6 +477,14 @@ fn parse_server_name(text: &str) -> Result<String, Expected> {
 
 #[cfg(test)]
 mod tests {
+    use crate::gateway::{self, GatewayConfiguration};
+
+    pub(super) fn parse(upstream: &str) -> Result<GatewayConfiguration, String> {
+        let route = "{name: r, match: {path: /}, upstream: u, access: public}";
+        let parsed = gateway::parse(&format!("upstreams: {{u: {{{upstream}}}}}\nroutes: [{route}]\n"));
+        parsed.map(|checked| checked.value).map_err(|diagnostics| format!("{diagnostics:?}"))
+    }
+
     #[test]
     fn a_balance_factor_needs_hashing_and_a_check_host_needs_a_request() {
         let parse = |keys: &str| {

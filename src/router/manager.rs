@@ -9,9 +9,9 @@
 //! The replica is notified after the switch, when new requests no longer use the previous revision. So a
 //! successful `apply` means that the change is active, not merely committed.
 
-use std::collections::BTreeSet;
 mod listeners;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 use std::panic::AssertUnwindSafe;

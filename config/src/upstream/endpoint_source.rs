@@ -38,12 +38,7 @@ mod tests {
     use super::*;
     use crate::gateway::{self, GatewayConfiguration};
     use crate::upstream::Endpoint;
-
-    fn parse(upstream: &str) -> Result<GatewayConfiguration, String> {
-        let route = "{name: r, match: {path: /}, upstream: u, access: public}";
-        let parsed = gateway::parse(&format!("upstreams: {{u: {{{upstream}}}}}\nroutes: [{route}]\n"));
-        parsed.map(|checked| checked.value).map_err(|diagnostics| format!("{diagnostics:?}"))
-    }
+    use crate::upstream::tests::parse;
 
     #[test]
     fn an_endpoint_set_is_stored_and_exported_and_needs_protocol_8() {

@@ -94,12 +94,7 @@ fn urls(endpoints: &Value) -> impl Iterator<Item = &String> {
 mod tests {
     use super::*;
     use crate::gateway::{self, GatewayConfiguration};
-
-    fn parse(upstream: &str) -> Result<GatewayConfiguration, String> {
-        let route = "{name: r, match: {path: /}, upstream: u, access: public}";
-        let parsed = gateway::parse(&format!("upstreams: {{u: {{{upstream}}}}}\nroutes: [{route}]\n"));
-        parsed.map(|checked| checked.value).map_err(|diagnostics| format!("{diagnostics:?}"))
-    }
+    use crate::upstream::tests::parse;
 
     #[test]
     fn endpoints_are_hosts_with_a_port() {
