@@ -195,10 +195,15 @@ impl Http1Client {
             self.body.is_finished() && self.buffer.is_empty() && self.socket.lock().writer.is_complete();
         self.upload = Upload::Finished;
         if std::mem::replace(&mut self.read_bytes, READ_BYTES_MIN) > READ_BYTES_MIN {
-            self.buffer = BytesMut::new();
+            self.release_buffer();
         }
         self.keeps_alive &= is_clean;
         self.keeps_alive
+    }
+
+    /// Frees the read buffer between two exchanges. The next read allocates another.
+    pub fn release_buffer(&mut self) {
+        self.buffer = BytesMut::new();
     }
 
     /// Whether the server has neither closed an idle connection nor sent anything on it. A quiet socket needs no system call.

@@ -171,7 +171,10 @@ impl Group {
         });
         let is_usable =
             |it: &mut Idle| it.link.client.is_quiet() && it.since.elapsed() < idle_timeout && has(it.address);
-        self.idle.lock().retain_mut(is_usable);
+        let mut idle = self.idle.lock();
+        idle.retain_mut(is_usable);
+        // With 5,000 upstreams, the buffers of one idle connection each would take 40 MB.
+        idle.iter_mut().for_each(|it| it.link.client.release_buffer());
     }
 
     /// Time since the group was last used.
