@@ -215,6 +215,7 @@ pub const COVERAGE: &[&str] = &[
     "fault: certificate",
     "fault: rollout",
     "requests after an endpoint was removed",
+    "listener probes",
     "ACME certificates downloaded",
     "reverted disks detected",
     "duplicate nodes rejected",

@@ -108,17 +108,20 @@ pub fn certificates(seed: u64, machines: Setup) -> Setup {
     }
 }
 
-/// An upstream with an endpoint set. The second revision changes its protocol.
+/// An upstream with an endpoint set. The second revision changes its protocol, and draws new ports for two listeners.
 pub fn rollouts(seed: u64, machines: Setup) -> Setup {
     let mut random = Random::new(seed, "rollouts");
     let mut protocols = ["http1", "http2"];
     random.shuffle(&mut protocols);
     let with_list = document("rate: {key: tenant, limit: 100/s}", "rate");
     let gateway = protocols.map(|protocol| {
-        let text = with_list.text.replace(
+        let mut ports = [10_001, 10_002, 10_003];
+        random.shuffle(&mut ports);
+        let mut text = with_list.text.replace(
             "endpoints: [\"http://api.example\"]",
             &format!("endpoint_set: api, protocol: {protocol}"),
         );
+        text += &format!("\nlisteners: {{shop: {{port: {}}}, blog: {{port: {}}}}}\n", ports[0], ports[1]);
         Revision::parse("generated gateway document", &text)
             .unwrap_or_else(|diagnostics| panic!("{diagnostics}"))
     });

@@ -28,7 +28,7 @@ pub enum Workload {
     Machines,
     /// ACME orders and added certificates, while leaders and the CA fail.
     Certificates,
-    /// Endpoint sets change while nodes fail.
+    /// Endpoint sets and listeners change while nodes fail.
     Rollouts,
     /// Up to 25 non-voters that come and go. No seed has it by default.
     NonVoters,
