@@ -12,6 +12,7 @@ use http::Method;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use k8s_openapi::jiff::Timestamp;
+use kubernetes::NamespaceUsage;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -25,6 +26,7 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+const USAGE_ANNOTATION: &str = "quorumgate.dev/namespace-usage";
 
 pub struct Election<'a> {
     context: &'a Context,
@@ -92,6 +94,7 @@ impl<'a> Election<'a> {
         }
         spec.renew_time = time;
         spec.lease_duration_seconds = LEASE_DURATION.as_secs().try_into().ok();
+        exchange_usage(&mut lease, &mut self.context.usage.lock(), is_ahead(&self.deadline.borrow()))?;
         self.write(lease).await?;
         self.deadline.send_replace(Some(now + RENEW_DEADLINE));
         Ok(())
@@ -147,6 +150,17 @@ impl<'a> Election<'a> {
         };
         api_server.send(method, &path, JSON, serde_json::to_vec(&lease)?).await.map(drop)
     }
+}
+
+/// The leader stores its usage in the Lease, and a replica that begins a term loads it.
+fn exchange_usage(lease: &mut Lease, usage: &mut NamespaceUsage, is_leader: bool) -> serde_json::Result<()> {
+    let stored =
+        lease.metadata.annotations.get_or_insert_default().entry(USAGE_ANNOTATION.to_owned()).or_default();
+    if !is_leader && let Ok(inherited) = serde_json::from_str(stored) {
+        *usage = inherited;
+    }
+    *stored = serde_json::to_string(usage)?;
+    Ok(())
 }
 
 fn is_ahead(deadline: &Option<Instant>) -> bool {
@@ -233,6 +247,17 @@ mod tests {
         observer.synced_at = Some(now);
         assert!(observer.is_eligible("a", now + LEASE_DURATION));
         assert!(!observer.is_eligible("b", now + LEASE_DURATION));
+    }
+
+    #[test]
+    fn a_new_leader_inherits_the_usage_of_namespaces() {
+        let mut lease = Lease::default();
+        let mut usage = NamespaceUsage::default();
+        exchange_usage(&mut lease, &mut usage, false).expect("plain data");
+        let grown: NamespaceUsage = serde_json::from_str(r#"{"Routes": [["shop", 7]]}"#).expect("valid");
+        exchange_usage(&mut lease, &mut grown.clone(), true).expect("plain data");
+        exchange_usage(&mut lease, &mut usage, false).expect("plain data");
+        assert_eq!(usage, grown);
     }
 
     #[tokio::test(start_paused = true)]

@@ -6,7 +6,7 @@
 //! EndpointSlices ─ endpoints                     └─ events
 //! ```
 //!
-//! A term starts with no state. It compares the objects with what the cluster has, and writes the difference.
+//! A term inherits only [`Context::usage`]. It compares the objects with what the cluster has, and writes the difference.
 
 use std::sync::Arc;
 

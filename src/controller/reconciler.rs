@@ -178,6 +178,7 @@ impl<'a> Reconciler<'a> {
         self.set_active(&active);
         self.endpoints.commit();
         self.ports.clone_from(&translation.ports);
+        self.context.usage.lock().clone_from(&translation.usage);
         self.merger = Some(merger);
         self.reconciled_at = Some(Instant::now());
         self.channels.services.send_replace(Some(Arc::clone(&translation)));
@@ -203,6 +204,7 @@ impl<'a> Reconciler<'a> {
             certificates: self.certificates.stored(),
             rejected_certificates: self.certificates.rejected(),
             ports: self.ports.clone(),
+            usage: self.context.usage.lock().clone(),
             pending: activation.pending,
             failed_listeners: activation.failed_listeners,
         };

@@ -7,7 +7,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use kubernetes::{CONTROLLER_NAME, Kind, Settings};
+use kubernetes::{CONTROLLER_NAME, Kind, NamespaceUsage, Settings};
+use parking_lot::Mutex;
 use quorumgate::command::error::CommandError;
 use quorumgate::command::print::Format;
 use quorumgate::command::shared::{AdminAddress, EscapingWriter, terminated};
@@ -134,6 +135,8 @@ pub struct Context {
     pub admin: Admin,
     pub cache: Cache,
     pub files: watch::Sender<Files>,
+    /// Of the active revision. The Lease passes it on to the next leader.
+    pub usage: Mutex<NamespaceUsage>,
     pub health: Arc<Health>,
 }
 
@@ -167,6 +170,7 @@ async fn serve(options: Options) -> Result<(), CommandError> {
         api_server,
         cache: Cache::default(),
         files: watch::Sender::new(Files::Unread),
+        usage: Mutex::default(),
         health: Arc::default(),
     };
     let election = Election::new(&context);

@@ -1,17 +1,20 @@
 //! Shares the bounds of the gateway cluster between namespaces.
 //!
-//! Of 10,000 routes, one namespace can take 5,000, and a second one half of the rest, so there is room for another.
+//! Of 10,000 routes, one namespace can take 5,000, and a second one half of the rest, so there is room for another. What a
+//! namespace already uses stays reserved for it. Otherwise an older object could grow, and evict the routes of that namespace.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 
 use config::gateway::GatewayConfiguration;
 use config::listener::Listener;
 use config::pattern::Pattern;
+use serde::{Deserialize, Serialize};
 use state::certificates::StoredCertificates;
 use state::stored_json;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Resource {
     Routes,
     Upstreams,
@@ -54,10 +57,27 @@ pub(crate) enum Portion {
     TwoThirds,
 }
 
+/// The namespaces that [`NamespaceUsage`] lists for each resource. Every other one uses less than a 33rd of it.
+const LARGEST_USERS: usize = 32;
+
+/// What the largest namespaces use of each resource, from one translation to the next.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NamespaceUsage(BTreeMap<Resource, Vec<(String, usize)>>);
+
+/// One namespace's part of one resource.
+#[derive(Clone, Copy, Default)]
+struct Holding {
+    used: usize,
+    /// What has left [`Budget::free`]. At least `used`.
+    reserved: usize,
+    /// What the next translation reserves. It leaves out the excess of [`Portion::TwoThirds`].
+    kept: usize,
+}
+
 #[derive(Clone)]
 pub(crate) struct Budget {
     free: BTreeMap<Resource, usize>,
-    held: BTreeMap<String, BTreeMap<Resource, usize>>,
+    held: BTreeMap<String, BTreeMap<Resource, Holding>>,
 }
 
 impl Budget {
@@ -87,6 +107,36 @@ impl Budget {
         Self { free: free.into(), held: BTreeMap::new() }
     }
 
+    /// The budget for one translation.
+    pub(crate) fn reserving(&self, previous: &NamespaceUsage) -> Self {
+        let mut budget = self.clone();
+        for (&resource, users) in &previous.0 {
+            let free = budget.free.entry(resource).or_default();
+            // If the base configuration has grown, the largest namespace gives way.
+            for (namespace, amount) in users.iter().rev() {
+                let amount = (*amount).min(*free);
+                *free -= amount;
+                budget.held.entry(namespace.clone()).or_default().entry(resource).or_default().reserved +=
+                    amount;
+            }
+        }
+        budget
+    }
+
+    pub(crate) fn into_usage(self) -> NamespaceUsage {
+        let mut usage = NamespaceUsage::default();
+        for (namespace, holdings) in self.held {
+            for (resource, holding) in holdings.into_iter().filter(|(_, holding)| holding.kept > 0) {
+                usage.0.entry(resource).or_default().push((namespace.clone(), holding.kept));
+            }
+        }
+        for users in usage.0.values_mut() {
+            users.sort_by_key(|(_, amount)| Reverse(*amount));
+            users.truncate(LARGEST_USERS);
+        }
+        usage
+    }
+
     /// Takes all of the amounts or none. Each resource may be listed once.
     pub(crate) fn take(
         &mut self,
@@ -96,15 +146,22 @@ impl Budget {
     ) -> Result<(), LimitExceeded> {
         let factor = if portion == Portion::Half { 1 } else { 2 };
         let held = self.held.entry(namespace.to_owned()).or_default();
-        for &(resource, amount) in amounts.iter().filter(|(_, amount)| *amount > 0) {
-            let left = self.free.entry(resource).or_default().saturating_sub(amount);
-            if *held.entry(resource).or_default() + amount > left * factor {
+        for &(resource, amount) in amounts {
+            let holding = held.entry(resource).or_default();
+            let wanted = holding.used + amount;
+            let growth = wanted.saturating_sub(holding.reserved);
+            if growth > 0 && wanted > self.free.entry(resource).or_default().saturating_sub(growth) * factor {
                 return Err(LimitExceeded(resource));
             }
         }
-        for &(resource, amount) in amounts {
-            *self.free.entry(resource).or_default() -= amount;
-            *held.entry(resource).or_default() += amount;
+        for &(resource, amount) in amounts.iter().filter(|(_, amount)| *amount > 0) {
+            let holding = held.entry(resource).or_default();
+            holding.used += amount;
+            *self.free.entry(resource).or_default() -= holding.used.saturating_sub(holding.reserved);
+            holding.reserved = holding.reserved.max(holding.used);
+            if portion == Portion::Half {
+                holding.kept = holding.used;
+            }
         }
         Ok(())
     }

@@ -1,7 +1,9 @@
 //! The state of one translation. The modules for backends, certificates, policies and Services add their own methods.
 
+mod bypass;
 mod drafts;
 mod placement;
+mod policy_warnings;
 mod routes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +15,7 @@ use config::ids::ListenerName;
 use config::listener::{Listener, VirtualHost};
 use serde_json::Value;
 
+use self::bypass::UnroutedRules;
 use self::routes::GeneratedRoutes;
 use crate::backend::{TlsTargets, tls_targets};
 use crate::budget::{Budget, LimitExceeded, Portion, Resource};
@@ -23,7 +26,7 @@ use crate::hosts::{self, ReservedHosts};
 use crate::input::{Observed, Settings};
 use crate::installation::{Installation, Memos};
 use crate::names;
-use crate::object::{Kind, Object, ObjectKey, Objects};
+use crate::object::{Object, ObjectKey, Objects};
 use crate::output::{Event, StatusUpdate, Translation};
 use crate::policy::{Policy, PolicyError};
 use crate::ports::Ports;
@@ -44,7 +47,6 @@ pub(crate) struct Builder<'a> {
 
     pub grants: ReferenceGrants<'a>,
     pub tls_targets: TlsTargets<'a>,
-    pub namespaces: BTreeSet<&'a str>,
     pub existing_services: BTreeMap<&'a str, (&'a Object, &'a ServiceSpec)>,
 
     pub budget: Budget,
@@ -55,6 +57,8 @@ pub(crate) struct Builder<'a> {
     pub service_ports: BTreeMap<String, BTreeMap<u16, u16>>,
     /// Services that stay even without listeners, so that an invalid edit does not cost a Gateway its address.
     pub retained_services: BTreeSet<String>,
+    pub unrouted: UnroutedRules,
+    named_policies: BTreeSet<ObjectKey>,
     ports: Ports,
     listeners: BTreeMap<ListenerName, Listener>,
     routes: GeneratedRoutes,
@@ -76,8 +80,6 @@ impl<'a> Builder<'a> {
             .flat_map(|(_, spec)| &spec.ports)
             .filter_map(|port| port.target_number());
         let ports = Ports::new(base, settings, observed, targeted);
-        // Files need not contain their Namespace objects.
-        let implied = objects.of_kind(Kind::RoutePolicy).map(|object| object.key.namespace.as_str());
         Self {
             objects,
             settings,
@@ -89,18 +91,15 @@ impl<'a> Builder<'a> {
             public_policy: &installation.public_policy,
             grants: ReferenceGrants::new(objects),
             tls_targets: tls_targets(objects),
-            namespaces: objects
-                .of_kind(Kind::Namespace)
-                .map(|object| object.key.name.as_str())
-                .chain(implied)
-                .collect(),
             existing_services,
-            budget: installation.budget.clone(),
+            budget: installation.budget.reserving(&observed.usage),
             policies: BTreeMap::new(),
             certificates: BTreeMap::new(),
             services: Vec::new(),
             service_ports: BTreeMap::new(),
             retained_services: BTreeSet::new(),
+            unrouted: UnroutedRules::default(),
+            named_policies: BTreeSet::new(),
             ports,
             listeners: BTreeMap::new(),
             routes: GeneratedRoutes::new(base),
@@ -220,6 +219,7 @@ impl<'a> Builder<'a> {
             statuses: self.statuses,
             events: self.events.into_iter().collect(),
             ports: self.ports.into_history(),
+            usage: self.budget.into_usage(),
         }
     }
 }

@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 use world::UnixMs;
 
 use crate::active_hosts::ActiveIngressHosts;
+use crate::budget::NamespaceUsage;
 use crate::ports::PortHistory;
 
 /// The default of [`Settings::controller_name`].
@@ -65,8 +66,9 @@ pub struct Observed {
     pub certificates: BTreeSet<String>,
     /// The certificates that the cluster did not accept, with the reason.
     pub rejected_certificates: BTreeMap<String, String>,
-    /// From the previous translation.
+    /// This and `usage` are from the previous translation.
     pub ports: PortHistory,
+    pub usage: NamespaceUsage,
     /// Why the nodes do not serve this translation. With `None`, statuses are those that hold once they do.
     pub pending: Option<String>,
 }

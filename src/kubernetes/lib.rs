@@ -46,6 +46,7 @@ mod tests;
 
 pub use active_hosts::ActiveIngressHosts;
 pub use assumed::assumed_gateways;
+pub use budget::NamespaceUsage;
 pub use certificate::{CERTIFICATE_PREFIX, Certificate};
 pub use endpoints::{Backends, EndpointSets};
 pub use input::{CONTROLLER_NAME, Observed, Settings};

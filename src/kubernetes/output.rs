@@ -7,6 +7,7 @@ use std::sync::Arc;
 use config::gateway::GatewayConfiguration;
 use serde_json::Value;
 
+use crate::budget::NamespaceUsage;
 use crate::certificate::Certificate;
 use crate::endpoints::{Backends, EndpointSets};
 use crate::object::{Object, ObjectKey};
@@ -30,8 +31,9 @@ pub struct Translation {
     pub statuses: Vec<StatusUpdate>,
     /// All current problems, except those in `endpoint_sets`.
     pub events: Vec<Event>,
-    /// For the next translation.
+    /// This and `usage` are for the next translation.
     pub ports: PortHistory,
+    pub usage: NamespaceUsage,
 }
 
 /// The whole `status` of an object, including the entries of other controllers.

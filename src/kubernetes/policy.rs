@@ -7,6 +7,7 @@ use config::access::{Access, ForwardAuth};
 use config::gateway::GatewayConfiguration;
 use config::ids::QuotaName;
 use config::ip_restriction::IpRestriction;
+use config::quota::KeyPart;
 use config::route::{Charge, Route};
 use config::team::Team;
 use serde_json::Value;
@@ -131,6 +132,12 @@ impl Policy {
         route.forward_auth = self.forward_auth.clone();
     }
 
+    /// One of its quotas that counts each route separately.
+    pub(crate) fn quota_per_route(&self) -> Option<&QuotaName> {
+        let mut quotas = self.charges.iter().filter_map(|charge| self.context.quota(charge.quota.as_str()));
+        quotas.find(|quota| quota.key.contains(&KeyPart::Route)).map(|quota| &quota.name)
+    }
+
     fn identity_names(&self) -> impl Iterator<Item = String> {
         let access = self.access.token().into_iter();
         let own = access.flat_map(|access| {
@@ -209,10 +216,11 @@ impl Builder<'_> {
         Ok(policy)
     }
 
+    /// Only listed names count. Namespaces come and go, so `shop-api-daily` could be named after `shop` or after `shop-api`.
     fn check_grants(&self, namespace: &str, policy: &Policy) -> Result<(), PolicyError> {
         let team = self.team(namespace);
         let check = |section, name: &str, is_granted: &dyn Fn(&Team) -> bool| {
-            if team.is_some_and(|team| is_granted(team) || self.owner(name) == Some(namespace)) {
+            if team.is_some_and(is_granted) {
                 return Ok(());
             }
             Err(PolicyError::NotGranted { namespace: namespace.to_owned(), section, name: name.to_owned() })
@@ -232,15 +240,8 @@ impl Builder<'_> {
                 check("login_clients", name, &|team| team.login_clients.contains(name))?;
             }
         }
-        // Ownership is not enough: the upstream may have an operator's credential.
-        if let Some(ForwardAuth { upstream, .. }) = &policy.forward_auth
-            && !team.is_some_and(|team| team.upstreams.contains(upstream))
-        {
-            return Err(PolicyError::NotGranted {
-                namespace: namespace.to_owned(),
-                section: "upstreams",
-                name: upstream.to_string(),
-            });
+        if let Some(ForwardAuth { upstream, .. }) = &policy.forward_auth {
+            check("upstreams", upstream.as_str(), &|team| team.upstreams.contains(upstream))?;
         }
         Ok(())
     }
@@ -248,11 +249,5 @@ impl Builder<'_> {
     fn team(&self, name: &str) -> Option<&Team> {
         let teams = &self.base.teams;
         teams.binary_search_by(|team| team.name.as_str().cmp(name)).ok().map(|index| &teams[index])
-    }
-
-    /// The longest prefix of `name` that is a team or a namespace: `shop-eu-daily` belongs to `shop-eu`, not to `shop`.
-    fn owner<'n>(&self, name: &'n str) -> Option<&'n str> {
-        let mut prefixes = [name].into_iter().chain(name.rmatch_indices('-').map(|(end, _)| &name[..end]));
-        prefixes.find(|prefix| self.team(prefix).is_some() || self.namespaces.contains(prefix))
     }
 }

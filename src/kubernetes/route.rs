@@ -15,10 +15,10 @@ use crate::condition::{
     self, ACCEPTED, Cause, PARTIALLY_INVALID, PROGRAMMED, RESOLVED_REFS, StatusCondition,
 };
 use crate::gateway::Gateways;
-use crate::object::Object;
+use crate::object::{Object, ObjectKey};
 use crate::rule::{ListenerHosts, Rule, RuleError, RuleProblem};
 use crate::spec::Spec;
-use crate::spec::route::{RouteBody, RouteSpec};
+use crate::spec::route::{RouteBody, RouteOutline};
 
 /// The limit of the CRDs.
 const PARENTS_MAX: usize = 32;
@@ -35,55 +35,77 @@ struct RulesReport {
     ineffective: Option<Cause>,
 }
 
-pub(crate) fn add(object: &Arc<Object>, gateways: &mut Gateways<'_>, builder: &mut Builder<'_>) {
-    let mut parents = match &object.spec {
-        Spec::Route(spec) => translate(object, spec, gateways, builder),
-        _ => Vec::new(),
-    };
-    let current = condition::items(&object.status["parents"]);
-    let is_foreign = |entry: &Value| entry["controllerName"] != builder.settings.controller_name;
-    if parents.is_empty() && current.iter().all(is_foreign) {
-        return;
-    }
-    // Entries keep their positions. Otherwise two controllers could reorder them forever.
-    let mut merged = Vec::new();
-    for entry in current {
-        if is_foreign(entry) {
-            merged.push(entry.clone());
-        } else if let Some(index) = parents.iter().position(|own| own["parentRef"] == entry["parentRef"]) {
-            merged.push(parents.remove(index));
-        }
-    }
-    merged.append(&mut parents);
-    merged.truncate(PARENTS_MAX);
-    builder.set_status(object, condition::status_with(object, [("parents", merged.into())]));
+/// A route whose rules have been added. Its status follows later, because a newer object can still close a rule.
+pub(crate) struct AddedRoute<'a> {
+    object: &'a Arc<Object>,
+    attachments: Vec<Attachment<'a>>,
+    report: RulesReport,
 }
 
-/// Returns our entries of `status.parents`.
-fn translate(
-    object: &Object,
-    spec: &RouteSpec,
-    gateways: &mut Gateways<'_>,
-    builder: &mut Builder<'_>,
-) -> Vec<Value> {
-    let hostnames = spec.body.0.as_ref().map_or(&[][..], |body| &body.hostnames);
-    let attachments = spec
-        .parent_refs
-        .iter()
-        .filter_map(|parent| Attachment::new(object, parent, hostnames, gateways, builder));
-    let attachments: Vec<Attachment<'_>> = attachments.collect();
-    if attachments.is_empty() {
-        return Vec::new();
+impl<'a> AddedRoute<'a> {
+    pub(crate) fn add(
+        object: &'a Arc<Object>,
+        gateways: &mut Gateways<'_>,
+        builder: &mut Builder<'_>,
+    ) -> Self {
+        let unattached = Self { object, attachments: Vec::new(), report: RulesReport::default() };
+        let Spec::Route(spec) = &object.spec else { return unattached };
+        let hostnames = spec.body.0.as_ref().map_or(&[][..], |body| &body.hostnames);
+        let attach = |parent| Attachment::new(object, parent, hostnames, gateways, builder);
+        let attachments: Vec<Attachment<'a>> = spec.parent_refs.iter().filter_map(attach).collect();
+        if attachments.is_empty() {
+            return unattached;
+        }
+        let report = match &spec.body.0 {
+            Ok(body) => add_rules(object, body, &attachments, builder),
+            Err(error) => {
+                if let Ok(outline) = &spec.outline.0 {
+                    builder.unrouted.insert(&object.key, &outlined_rule(outline, &attachments));
+                }
+                RulesReport { rejection: Some(Cause::unsupported(error)), ..RulesReport::default() }
+            }
+        };
+        builder.report(object, report.rejection.iter().chain(&report.unresolved));
+        if report.rejection.is_none() {
+            attachment::record(&object.key, hostnames, &attachments, gateways, builder);
+        }
+        Self { object, attachments, report }
     }
-    let report = match &spec.body.0 {
-        Ok(body) => add_rules(object, body, &attachments, builder),
-        Err(error) => RulesReport { rejection: Some(Cause::unsupported(error)), ..RulesReport::default() },
-    };
-    builder.report(object, report.rejection.iter().chain(&report.unresolved));
-    if report.rejection.is_none() {
-        attachment::record(&object.key, hostnames, &attachments, gateways, builder);
+
+    /// `closed`: the result of [`Builder::close_bypasses`].
+    pub(crate) fn set_status(self, closed: &BTreeMap<ObjectKey, Cause>, builder: &mut Builder<'_>) {
+        let Self { object, attachments, mut report } = self;
+        report.ineffective = closed.get(&object.key).cloned().or(report.ineffective);
+        let mut parents: Vec<Value> = attachments
+            .iter()
+            .map(|attachment| parent_status(object, attachment, &report, builder))
+            .collect();
+        let current = condition::items(&object.status["parents"]);
+        let is_foreign = |entry: &Value| entry["controllerName"] != builder.settings.controller_name;
+        if parents.is_empty() && current.iter().all(is_foreign) {
+            return;
+        }
+        // Entries keep their positions. Otherwise two controllers could reorder them forever.
+        let mut merged = Vec::new();
+        for entry in current {
+            if is_foreign(entry) {
+                merged.push(entry.clone());
+            } else if let Some(index) = parents.iter().position(|own| own["parentRef"] == entry["parentRef"])
+            {
+                merged.push(parents.remove(index));
+            }
+        }
+        merged.append(&mut parents);
+        merged.truncate(PARENTS_MAX);
+        builder.set_status(object, condition::status_with(object, [("parents", merged.into())]));
     }
-    attachments.iter().map(|attachment| parent_status(object, attachment, &report, builder)).collect()
+}
+
+/// Stands for all rules of a malformed route.
+fn outlined_rule(outline: &RouteOutline, attachments: &[Attachment<'_>]) -> Rule {
+    let mut hosts = union(attachments.iter().map(|attachment| &attachment.hosts));
+    hosts.values_mut().for_each(|hosts| hosts.extend(outline.hostnames.iter().cloned()));
+    Rule { hosts, is_restricted: outline.is_protected(), ..Rule::default() }
 }
 
 fn add_rules(

@@ -140,6 +140,22 @@ impl Rule {
         self.backends.iter().filter(|(_, weight)| *weight > 0).filter_map(|(backend, _)| backend.as_ref())
     }
 
+    /// The Services that get its requests, or copies of them.
+    pub(crate) fn services(&self) -> impl Iterator<Item = ObjectKey> {
+        let mirror = self.mirror.iter().map(|(backend, _)| backend);
+        self.targets().chain(mirror).map(|backend| backend.port.service.clone())
+    }
+
+    /// Whether it does nothing but redirect to the same URL with HTTPS.
+    pub(crate) fn only_redirects_to_https(&self) -> bool {
+        let Some(Value::Object(redirect)) = self.settings.get("redirect") else { return false };
+        let keeps_url = redirect
+            .iter()
+            .all(|(key, value)| key == "status" || key == "scheme" || (key == "port" && value == 443));
+        let is_https = redirect.get("scheme").is_some_and(|scheme| scheme == "https");
+        keeps_url && is_https && self.settings.len() == 1 && !self.is_protected()
+    }
+
     /// `None` if the rule has nowhere to send its requests.
     pub(crate) fn handling(&self) -> Option<Handling> {
         let mut handling = Handling::without_action();

@@ -149,6 +149,7 @@ impl TestCluster {
             listeners.map(|listener| (listener.name.to_string(), listener.port)).collect();
         self.observed.certificates = translation.certificates.keys().cloned().collect();
         self.observed.ports = translation.ports.clone();
+        self.observed.usage = translation.usage.clone();
         translation
     }
 }
@@ -191,6 +192,10 @@ fn condition(status: &Value, r#type: &str) -> String {
 
 fn route_condition(translation: &Translation, name: &str, r#type: &str) -> String {
     condition(&status(translation, name)["parents"][0], r#type)
+}
+
+fn reasons(translation: &Translation) -> Vec<&str> {
+    translation.events.iter().map(|event| event.reason).collect()
 }
 
 /// A rule that forwards a prefix to `cart`.

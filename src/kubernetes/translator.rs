@@ -4,13 +4,14 @@ use config::gateway::GatewayConfiguration;
 
 use crate::builder::Builder;
 use crate::gateway::Gateways;
+use crate::gateway_class;
 use crate::ingress::Ingresses;
 use crate::input::{Observed, Settings};
 use crate::installation::Installation;
 use crate::object::{Kind, Objects};
 use crate::output::Translation;
+use crate::route::AddedRoute;
 use crate::spec::Spec;
-use crate::{gateway_class, route};
 
 /// Translates objects on top of one base configuration. Earlier calls affect only the speed of later ones.
 pub struct Translator(Installation);
@@ -33,12 +34,18 @@ impl Translator {
         builder.add_policies();
         let mut ingresses = Ingresses::new(&mut builder);
         let mut gateways = Gateways::new(&mut builder);
+        let mut routes = Vec::new();
         for object in objects.oldest_first(&[Kind::HttpRoute, Kind::GrpcRoute, Kind::Ingress]) {
             match (object.key.kind, &object.spec) {
                 (Kind::Ingress, Spec::Malformed(_)) => {}
                 (Kind::Ingress, _) => ingresses.add(object, &mut builder),
-                _ => route::add(object, &mut gateways, &mut builder),
+                _ => routes.push(AddedRoute::add(object, &mut gateways, &mut builder)),
             }
+        }
+        builder.warn_about_policies();
+        let closed = builder.close_bypasses();
+        for route in routes {
+            route.set_status(&closed, &mut builder);
         }
         ingresses.finish(&mut builder);
         gateways.set_statuses(&mut builder);

@@ -72,8 +72,8 @@ impl Builder<'_> {
             .map_err(|error| RuleError::Policy(name.to_owned(), error))
     }
 
-    /// Routes that respond with 500, and the error of a match that cannot be expressed. Such a match is widened if the rule is
-    /// protected, and dropped otherwise.
+    /// Routes that respond with 500, and the error of a match that cannot be expressed. Such a match is dropped, unless the
+    /// rule is protected and the match can be widened.
     pub(super) fn closed_drafts(
         &mut self,
         namespace: &str,
@@ -86,7 +86,8 @@ impl Builder<'_> {
         for conditions in &rule.matches {
             let mut candidates = vec![(conditions.clone(), conditions.precedence())];
             if rule.is_protected() {
-                candidates.extend(conditions.widened());
+                let precedence = conditions.precedence().widened();
+                candidates.extend(conditions.widened().into_iter().map(|wider| (wider, precedence)));
             }
             let skipped = if attempt == Attempt::CloseProtectedPrefixes { candidates.len() - 1 } else { 0 };
             for (candidate, precedence) in candidates.into_iter().skip(skipped) {

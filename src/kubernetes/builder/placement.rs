@@ -2,7 +2,7 @@
 //!
 //! A request that matches no route for `shop.example.com` falls back to the routes for `*.example.com`. If `teams` reserves
 //! `shop.example.com`, a *guard* route responds with 404 before that happens. The owner's own wildcard routes are repeated for the
-//! reserved host, ahead of the guard.
+//! reserved host, ahead of the guard. So is any namespace's redirect to HTTPS, which takes nothing from the owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +19,8 @@ const LIST_MAX: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum HostSource {
     Guard,
+    /// They are reserved for other namespaces, and the route redirects them to HTTPS.
+    HttpsRedirect,
     /// They are reserved hosts below a wildcard of this length.
     Wildcard(usize),
     Listed,
@@ -72,19 +74,23 @@ impl Builder<'_> {
                     continue;
                 }
                 add(HostSource::Listed, pattern);
-                for host in self
-                    .reserved
-                    .of(namespace)
-                    .iter()
-                    .filter(|host| *host != pattern && hosts::covers(pattern, host))
-                {
+                let is_reached = |host: &&String| {
                     let is_too_deep = is_single_label
                         && pattern != ANY
                         && host.matches('.').count() > pattern.matches('.').count();
-                    if !is_too_deep
+                    *host != pattern
+                        && hosts::covers(pattern, host)
+                        && !is_too_deep
                         && self.virtual_host(listener, host) == self.virtual_host(listener, pattern)
+                };
+                let own = self.reserved.of(namespace);
+                for host in own.iter().filter(is_reached) {
+                    add(HostSource::Wildcard(pattern.len()), host);
+                }
+                if rule.only_redirects_to_https() && self.listeners.get(listener).is_some_and(|it| !it.tls) {
+                    for host in self.reserved.below(pattern).filter(is_reached).filter(|it| !own.contains(it))
                     {
-                        add(HostSource::Wildcard(pattern.len()), host);
+                        add(HostSource::HttpsRedirect, host);
                     }
                 }
             }

@@ -4,6 +4,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::ops::Range;
 
 use config::gateway::GatewayConfiguration;
 use config::ids::{ListenerName, NAME_LEN_BYTES_MAX, RouteName, UpstreamName};
@@ -16,8 +17,8 @@ use super::placement::{HostSource, Placement};
 use crate::backend::ServicePort;
 use crate::budget::{LimitExceeded, Portion, Resource};
 use crate::names::{self, Digest};
-use crate::object::{Object, ObjectKey};
-use crate::rule::{Handling, Precedence, Rule, RuleError, RuleMatch, RuleProblem};
+use crate::object::{Kind, Object, ObjectKey};
+use crate::rule::{Handling, ListenerHosts, Precedence, Rule, RuleError, RuleMatch, RuleProblem};
 
 /// The greater value wins.
 type Rank = (HostSource, Reverse<i32>, Precedence);
@@ -25,7 +26,8 @@ type Rank = (HostSource, Reverse<i32>, Precedence);
 #[derive(Default)]
 pub(super) struct GeneratedRoutes {
     /// Oldest object first.
-    routes: Vec<(Rank, Route)>,
+    pub routes: Vec<(Rank, Route)>,
+    pub forwarding: Vec<ForwardingRule>,
     names: HashSet<RouteName>,
     upstreams: BTreeMap<UpstreamName, Upstream>,
     endpoint_sets: BTreeMap<String, ServicePort>,
@@ -33,6 +35,16 @@ pub(super) struct GeneratedRoutes {
     guarded: HashSet<(ListenerName, String)>,
     /// The first object with each combination of listener, host, tier and conditions.
     first_users: HashMap<Digest, ObjectKey>,
+}
+
+/// A rule whose routes forward to Services.
+pub(super) struct ForwardingRule {
+    pub object: ObjectKey,
+    pub hosts: ListenerHosts,
+    pub policy: Option<String>,
+    pub services: Vec<ObjectKey>,
+    /// Indexes of [`GeneratedRoutes::routes`].
+    pub routes: Range<usize>,
 }
 
 /// One route for each combination of a draft and a placement.
@@ -63,14 +75,16 @@ impl RouteGroup<'_> {
 impl Builder<'_> {
     /// Adds all rules of an object. Objects must be added oldest first.
     pub(crate) fn add_rules(&mut self, object: &Object, rules: &[Rule]) -> Vec<RuleProblem> {
+        for name in rules.iter().filter_map(|rule| rule.policy.as_ref()) {
+            self.named_policies.insert(ObjectKey::new(Kind::RoutePolicy, &object.key.namespace, name));
+        }
         let error = match self.try_rules(&object.key, rules, Attempt::Serve) {
             Ok(problems) => return problems,
             Err(error) => error,
         };
-        for attempt in [Attempt::Close, Attempt::CloseProtected, Attempt::CloseProtectedPrefixes] {
-            if self.try_rules(&object.key, rules, attempt).is_ok() {
-                break;
-            }
+        let attempts = [Attempt::Close, Attempt::CloseProtected, Attempt::CloseProtectedPrefixes];
+        if attempts.into_iter().all(|attempt| self.try_rules(&object.key, rules, attempt).is_err()) {
+            rules.iter().for_each(|rule| self.unrouted.insert(&object.key, rule));
         }
         (0..rules.len()).map(|rule| RuleProblem { rule, error: error.clone() }).collect()
     }
@@ -96,6 +110,9 @@ impl Builder<'_> {
             };
             if let Some(error @ RuleError::Limit(_)) = closed_error {
                 return Err(error);
+            }
+            if drafts.len() < rule.matches.len() {
+                self.unrouted.insert(object, rule);
             }
             let (placements, host_error) = self.place(&object.namespace, rule);
             let errors = open_error.or(closed_error).into_iter().chain(host_error);
@@ -195,6 +212,7 @@ impl GeneratedRoutes {
         let mut shadowed = Vec::new();
         for group in groups {
             let tier = group.rule.map_or(0, |(_, rule)| rule.tier);
+            let start = self.routes.len();
             for ((draft, placement), name) in group.routes().zip(&mut names) {
                 let mut route = Route { name, ..draft.template.route.clone() };
                 route.matches.listeners = placement.listeners.clone();
@@ -202,7 +220,16 @@ impl GeneratedRoutes {
                 self.routes.push(((placement.source, Reverse(tier), draft.precedence), route));
             }
             let Some((index, rule)) = group.rule else { continue };
-            self.add_upstreams(rule, &group.drafts[0]);
+            if !group.drafts[0].template.upstreams.is_empty() {
+                self.add_upstreams(rule, &group.drafts[0]);
+                self.forwarding.push(ForwardingRule {
+                    object: object.clone(),
+                    hosts: rule.hosts.clone(),
+                    policy: rule.policy.clone(),
+                    services: rule.services().collect(),
+                    routes: start..self.routes.len(),
+                });
+            }
             let older = self.shadowing_object(object, group, tier);
             shadowed
                 .extend(older.map(|older| RuleProblem { rule: index, error: RuleError::Shadowed(older) }));
@@ -211,9 +238,6 @@ impl GeneratedRoutes {
     }
 
     fn add_upstreams(&mut self, rule: &Rule, draft: &Draft) {
-        if draft.template.upstreams.is_empty() {
-            return;
-        }
         for (upstream, _) in &draft.template.upstreams {
             self.upstreams.entry(upstream.name.clone()).or_insert_with(|| upstream.clone());
         }

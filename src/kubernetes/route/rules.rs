@@ -37,15 +37,6 @@ pub(super) fn convert(
     let mut invalid = BTreeMap::new();
     let mut ids = BTreeSet::new();
     for (index, spec) in body.rules.iter().chain(&default).enumerate() {
-        if spec.body.0.as_ref().is_ok_and(|body| body.retry.is_some() || body.session_persistence.is_some()) {
-            builder.warn(
-                object,
-                "UnsupportedValue",
-                format_args!(
-                    "Rule {index}: `retry` and `sessionPersistence` are not supported, and have no effect."
-                ),
-            );
-        }
         // The standard CRDs do not require unique names.
         let mut id = spec.name.clone().unwrap_or_else(|| index.to_string());
         if !ids.insert(id.clone()) {
@@ -54,7 +45,8 @@ pub(super) fn convert(
         let matches =
             spec.matches.iter().map(rule_match).chain(spec.matches.is_empty().then(RuleMatch::default));
         let rule = Rule { id, hosts: hosts.clone(), matches: matches.collect(), ..Rule::default() };
-        let mut converter = RuleConverter { route: &object.key, builder, rule, unresolved: Vec::new() };
+        let mut converter =
+            RuleConverter { route: &object.key, builder, rule, unresolved: Vec::new(), warnings: Vec::new() };
         if let Err(cause) = converter.convert(object, spec) {
             invalid.insert(index, cause.within(format_args!("Rule {index}")));
             converter.rule.failure = Some(cause.message);
@@ -62,6 +54,9 @@ pub(super) fn convert(
         unresolved
             .extend(converter.unresolved.iter().map(|cause| cause.within(format_args!("Rule {index}"))));
         rules.push(converter.rule);
+        for warning in converter.warnings {
+            builder.warn(object, "UnsupportedValue", format_args!("Rule {index}: {warning}"));
+        }
     }
     (rules, invalid)
 }
@@ -71,6 +66,7 @@ pub(super) struct RuleConverter<'a> {
     builder: &'a Builder<'a>,
     pub rule: Rule,
     pub unresolved: Vec<Cause>,
+    warnings: Vec<&'static str>,
 }
 
 impl RuleConverter<'_> {
@@ -79,6 +75,9 @@ impl RuleConverter<'_> {
         self.rule.is_restricted = true;
         policy::reject_annotation(object)?;
         let body = spec.body.0.as_ref().map_err(Cause::unsupported)?;
+        if body.retry.is_some() || body.session_persistence.is_some() {
+            self.warnings.push("`retry` and `sessionPersistence` are not supported, and have no effect.");
+        }
         for reference in &body.backend_refs {
             let backend = self.backend(reference);
             self.rule.backends.push((backend, reference.weight.unwrap_or(1)));
@@ -150,6 +149,10 @@ impl RuleConverter<'_> {
             self.set("ignore_defaults", json!(["timeout"]));
         }
         if let Some(shortest) = durations.into_iter().filter(|duration| !duration.is_zero()).min() {
+            if shortest > TIMEOUT_MAX {
+                self.warnings
+                    .push("The timeout is lowered to the maximum of 24h. For longer streams, write `0s`.");
+            }
             self.set("total_timeout", show_duration(shortest.min(TIMEOUT_MAX)).into());
         }
         Ok(())

@@ -48,6 +48,12 @@ pub(crate) struct Precedence {
     pub is_widened: bool,
 }
 
+impl Precedence {
+    pub(crate) fn widened(self) -> Self {
+        Self { is_widened: true, ..self }
+    }
+}
+
 impl RuleMatch {
     pub(crate) fn to_value(&self) -> Value {
         let mut value = json!(self.settings);
@@ -87,22 +93,19 @@ impl RuleMatch {
         matches!(&self.path, PathMatch::Exact(path) | PathMatch::Prefix(path) if decoded(path).contains(';'))
     }
 
-    /// Ever wider matches that cover this one, for when it cannot be expressed. The last has no regular expression.
-    pub(crate) fn widened(&self) -> Vec<(Self, Precedence)> {
+    /// Ever wider matches that cover this one, for when it cannot be expressed. None of them covers a whole host, where
+    /// other namespaces may have routes.
+    pub(crate) fn widened(&self) -> Vec<Self> {
         let mut literal = self.clone();
         literal.headers.retain(|name, condition| name != "host" && condition.is_string());
         literal.query.retain(|_, condition| condition.is_string());
         let path_only = Self { path: self.path.clone(), settings: self.settings.clone(), ..Self::default() };
-        let prefix = Self { path: PathMatch::Prefix(self.path.literal_prefix()), ..path_only.clone() };
-        let mut precedence = Precedence { is_widened: true, ..self.precedence() };
-        let mut widened = vec![(literal, precedence), (path_only, precedence)];
-        // With the precedence of an expression, `/` would take the requests of every route of the host.
-        if prefix.path == PathMatch::default() {
-            widened
-                .extend(self.path.literal_start().map(|path| (Self { path, ..prefix.clone() }, precedence)));
-            precedence = Precedence { is_exact: false, is_regex: false, path_length: 0, ..precedence };
-        }
-        widened.push((prefix, precedence));
+        let prefix = Some(self.path.literal_prefix()).filter(|prefix| prefix != "/").map(PathMatch::Prefix);
+        let start =
+            prefix.or_else(|| self.path.literal_start()).map(|path| Self { path, ..path_only.clone() });
+        let mut widened = Vec::from_iter([literal, path_only].into_iter().chain(start));
+        widened
+            .retain(|it| it.path != PathMatch::default() || !it.headers.is_empty() || !it.query.is_empty());
         widened
     }
 }

@@ -14,6 +14,34 @@ pub(crate) struct RouteSpec {
     pub parent_refs: Vec<ParentRef>,
     #[serde(flatten)]
     pub body: Isolated<RouteBody>,
+    #[serde(flatten)]
+    pub outline: Isolated<RouteOutline>,
+}
+
+/// What is still known about a route whose body is malformed.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(crate) struct RouteOutline {
+    pub hostnames: Vec<String>,
+    rules: Vec<RuleOutline>,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+struct RuleOutline {
+    #[serde(default)]
+    filters: Vec<FilterOutline>,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+struct FilterOutline {
+    r#type: String,
+}
+
+impl RouteOutline {
+    pub(crate) fn is_protected(&self) -> bool {
+        let mut filters = self.rules.iter().flat_map(|rule| &rule.filters);
+        filters.any(|filter| matches!(filter.r#type.as_str(), "ExtensionRef" | "ExternalAuth"))
+    }
 }
 
 /// Serialized with its defaults, which the API server would otherwise add to the status.

@@ -59,6 +59,70 @@ fn a_namespace_cannot_use_up_routes_expressions_or_bytes() {
     }
 }
 
+/// A rule with the exact paths `/p0`, `/p1` and so on, each of which becomes a route.
+fn exact_paths(count: usize, fields: &str) -> String {
+    let matches =
+        Vec::from_iter((0..count).map(|index| format!("{{path: {{type: Exact, value: /p{index}}}}}")));
+    format!("{{matches: [{}], {TO_CART}, {fields}}}", matches.join(","))
+}
+
+/// A cluster whose base configuration leaves room for 100 routes.
+fn nearly_full() -> TestCluster {
+    let mut cluster = TestCluster::new(
+        "listeners: {z: {port: 1}}
+routes: [{name: r, match: {path: /, listeners: [z]}, access: public, respond: {status: 200}}]",
+    );
+    let route = cluster.base.routes.remove(0);
+    let name = |index| config::ids::RouteName::parse(&format!("r{index}")).expect("a valid name");
+    cluster.base.routes = (100..GatewayConfiguration::ROUTES_MAX)
+        .map(|index| Route { name: name(index), ..route.clone() })
+        .collect();
+    cluster.translator = Translator::new(cluster.base.clone(), Settings::default());
+    cluster
+}
+
+#[test]
+fn a_protected_route_far_above_the_share_of_its_namespace_does_not_become_public() {
+    let mut cluster = nearly_full();
+    cluster.put(Kind::RoutePolicy, "shop/p", "access: {api_keys: true}");
+    cluster.route("shop/open", "h", &rule("/", ""));
+    cluster.route("shop/protected", "h", &exact_paths(80, &with_policy("p")));
+    assert_eq!(outcome(&cluster.translate(), "h/p1"), "500");
+}
+
+#[test]
+fn an_old_object_that_grows_does_not_evict_the_routes_of_another_namespace() {
+    let mut cluster = nearly_full();
+    cluster.route("shop/old", "shop", &exact_paths(1, ""));
+    cluster.route("blog/new", "blog", &exact_paths(45, ""));
+    cluster.reconcile();
+    for (count, expected) in [(25, "True Accepted"), (40, "False LimitExceeded")] {
+        cluster.route("shop/old", "shop", &exact_paths(count, ""));
+        let translation = cluster.reconcile();
+        assert_eq!(outcome(&translation, "blog/p1"), "blog.new.0");
+        assert_eq!(route_condition(&translation, "old", "Accepted"), expected);
+    }
+}
+
+#[test]
+fn only_a_plain_redirect_to_https_applies_to_the_reserved_hosts_of_other_namespaces() {
+    let mut cluster = TestCluster::new(RESERVING);
+    cluster.route("shop/own", "", &rule("/own", ""));
+    for (target, expected) in [
+        ("scheme: https, statusCode: 301", "infra.redirect.0"),
+        ("scheme: https, port: 443", "infra.redirect.0"),
+        ("scheme: https, port: 8443", "404"),
+        ("scheme: https, hostname: other.test", "404"),
+    ] {
+        let filter = format!("{{type: RequestRedirect, requestRedirect: {{{target}}}}}");
+        let matches = "[{path: {value: /}}, {path: {value: /own/a}}]";
+        cluster.route("infra/redirect", "", &format!("{{matches: {matches}, filters: [{filter}]}}"));
+        let translation = cluster.translate();
+        let outcomes = ["shop.test/", "shop.test/own/a"].map(|url| outcome(&translation, url));
+        assert_eq!(outcomes, [expected, "shop.own.0"], "{target}");
+    }
+}
+
 #[test]
 fn five_thousand_routes_to_as_many_services_fit_into_ten_namespaces() {
     let mut cluster = TestCluster::new("");

@@ -10,18 +10,18 @@ quotas:
   granted: {key: tenant, limit: 100/s}
   shop-own: {key: all, limit: 100/s}
   shop-eu-x: {key: all, limit: 100/s}
+  per-route: {key: route, limit: 100/s}
   blog-own: {key: all, limit: 100/s}
   shop-monthly: {key: tenant, limit: 20, period: month, overflow: credit}
   credit: {key: tenant, limit: 0, period: never}
 tenants: {small: {limits: {granted: 2/s}}}
-teams: {shop: {issuers: [main], quotas: [granted], upstreams: [sso]}}
+teams: {shop: {issuers: [main], quotas: [granted, shop-own, shop-monthly, per-route], upstreams: [sso]}}
 route_defaults: {quotas: [everyone]}
 routes: []
 ";
 
 fn protect(namespace: &str, policy: &str) -> Translation {
     let mut cluster = TestCluster::new(BASE);
-    cluster.put(Kind::Namespace, "/shop-eu", "");
     cluster.put(Kind::RoutePolicy, &format!("{namespace}/p"), policy);
     cluster.route(
         &format!("{namespace}/r"),
@@ -128,4 +128,69 @@ fn a_protected_invalid_expression_closes_only_the_paths_that_begin_like_it() {
         assert_eq!(outcome(&translation, "h/api/users"), "500", "{expression}");
         assert_eq!(outcome(&translation, "h/web"), "shop.open.0", "{expression}");
     }
+}
+
+#[test]
+fn a_protected_rule_that_cannot_be_matched_closes_only_the_other_routes_to_its_service() {
+    for conditions in [
+        "path: {type: RegularExpression, value: '*.php'}",
+        "path: {type: RegularExpression, value: '/x|/api/(?!x).*'}",
+        "path: {value: '/a;b'}",
+        "headers: [{type: RegularExpression, name: x-a, value: '('}]",
+    ] {
+        let mut cluster = TestCluster::new(BASE);
+        cluster.put(Kind::RoutePolicy, "shop/p", "access: {issuers: [main]}");
+        cluster.apply(&service("shop", "docs"));
+        cluster.route("blog/home", "h", &rule("/", ""));
+        cluster.route("shop/open", "h", &rule("/api", ""));
+        cluster.route("shop/same-policy", "h", &rule("/account", &with_policy("p")));
+        cluster.route("shop/other-service", "h", &rule("/docs", "").replace("cart", "docs"));
+        cluster.route("shop/other-host", "g", &rule("/", ""));
+        let protected = format!("{{matches: [{{{conditions}}}], {TO_CART}, {}}}", with_policy("p"));
+        cluster.route("shop/r", "h", &protected);
+        let translation = cluster.translate();
+        assert_eq!(
+            ["h/api/a.php", "h/", "h/account", "h/docs", "g/"].map(|url| outcome(&translation, url)),
+            ["500", "blog.home.0", "shop.same-policy.0", "shop.other-service.0", "shop.other-host.0"],
+            "{conditions}"
+        );
+        assert_eq!(route_condition(&translation, "open", "Programmed"), "False PolicyBypass");
+    }
+}
+
+#[test]
+fn an_unreadable_route_closes_the_routes_of_its_namespace_only_if_it_names_a_policy() {
+    for (filters, expected) in [(with_policy("p"), "500"), (String::new(), "shop.open.0")] {
+        let mut cluster = TestCluster::new(BASE);
+        cluster.route("shop/open", "", &rule("/", ""));
+        cluster.route("blog/open", "", &rule("/blog", ""));
+        cluster.route("shop/r", "h", &format!("{{matches: [{{cookies: []}}], {TO_CART}, {filters}}}"));
+        let translation = cluster.translate();
+        assert_eq!(["h/", "h/blog"].map(|url| outcome(&translation, url)), [expected, "blog.open.0"]);
+    }
+}
+
+#[test]
+fn a_policy_that_no_rule_names_gets_a_warning_while_its_namespace_has_a_public_rule() {
+    let mut cluster = TestCluster::new(BASE);
+    cluster.put(Kind::RoutePolicy, "shop/p", "access: {issuers: [main]}");
+    assert_eq!(reasons(&cluster.translate()), [""; 0]);
+    cluster.route("shop/r", "", &rule("/", ""));
+    assert_eq!(reasons(&cluster.translate()), ["UnusedPolicy"]);
+    // One `kubectl apply` creates a policy just before its route.
+    cluster.observed.now = UnixMs(cluster.created);
+    assert_eq!(reasons(&cluster.translate()), [""; 0]);
+}
+
+#[test]
+fn a_quota_per_route_gets_a_warning_on_a_rule_with_several_matches() {
+    let mut cluster = TestCluster::new(BASE);
+    cluster.put(Kind::RoutePolicy, "shop/p", "access: public, quotas: [per-route]");
+    cluster.route("shop/r", "", &rule("/", &with_policy("p")));
+    assert_eq!(reasons(&cluster.translate()), [""; 0]);
+    let matches = "matches: [{method: GET}, {method: PUT}]";
+    cluster.route("shop/r", "", &format!("{{{matches}, {TO_CART}, {}}}", with_policy("p")));
+    let translation = cluster.translate();
+    assert_eq!(reasons(&translation), ["QuotaPerMatch"]);
+    assert_eq!(route_condition(&translation, "r", "Programmed"), "True Programmed");
 }

@@ -141,7 +141,7 @@ fn an_invalid_rule_gives_500_while_the_other_rules_are_served() {
         let translation = cluster.translate();
         assert_eq!(["h/", "h/admin/x"].map(|url| outcome(&translation, url)), ["shop.r.0", "500"], "{invalid}");
         assert_eq!(route_condition(&translation, "r", "PartiallyInvalid"), "True UnsupportedValue", "{invalid}");
-        assert_eq!(translation.events.len(), 1, "{invalid}");
+        assert_eq!(translation.events.iter().filter(|event| event.is_error).count(), 1, "{invalid}");
     }
 }
 
@@ -201,4 +201,13 @@ fn routes_that_differ_only_in_their_services_keep_their_own_endpoints() {
         assert!(upstream.endpoint_set.as_ref().is_some_and(|set| set.as_str().starts_with(namespace)));
     }
     assert_eq!(translation.configuration.upstreams.len(), 2);
+}
+
+#[test]
+fn a_timeout_above_the_maximum_gets_a_warning() {
+    let mut cluster = TestCluster::new("");
+    cluster.route("shop/r", "", &rule("/", "timeouts: {request: 48h}"));
+    let translation = cluster.translate();
+    assert_eq!(reasons(&translation), ["UnsupportedValue"]);
+    assert_eq!(outcome(&translation, "h/"), "shop.r.0");
 }

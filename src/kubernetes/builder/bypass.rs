@@ -1,0 +1,110 @@
+//! Keeps the requests of a protected rule from reaching its Service through another rule.
+//!
+//! Say that `*.php` has a policy, `/` has none, and both forward to `cart`. The expression is invalid, so no route can take its
+//! requests, and `/` would serve them without the policy. So `/` responds with 500. The rules of other namespaces, hosts and Services,
+//! and those with the same policy, stay as they are.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
+
+use config::gateway::GatewayConfiguration;
+use config::ids::ListenerName;
+use config::route::Route;
+
+use super::Builder;
+use super::routes::ForwardingRule;
+use crate::condition::Cause;
+use crate::hosts;
+use crate::object::ObjectKey;
+use crate::rule::{Handling, Rule, RuleMatch};
+use crate::validation::{self, RouteValidator};
+
+/// Responds with 500. It still needs its name and its match.
+static CLOSED_ROUTE: LazyLock<Route> = LazyLock::new(|| {
+    let Handling { mut route, upstreams, .. } = Handling::respond(500);
+    route["match"] = RuleMatch::default().to_value();
+    let validator = RouteValidator::new(GatewayConfiguration::default());
+    validator.template(&validation::source(route, &upstreams), None).expect("a valid constant").route
+});
+
+/// The protected rules that have a match without a route, by namespace and Service. `None`: the Service is unknown.
+#[derive(Default)]
+pub(crate) struct UnroutedRules(BTreeMap<String, BTreeMap<Option<ObjectKey>, Protection>>);
+
+/// The union of the unrouted rules for one Service.
+struct Protection {
+    oldest_object: ObjectKey,
+    listeners: BTreeSet<ListenerName>,
+    /// Includes the wider patterns, whose routes get the requests that match no closer route.
+    hosts: BTreeSet<String>,
+    /// The policy that all of the rules name.
+    policy: Option<String>,
+}
+
+impl UnroutedRules {
+    /// Ignores a rule that protects no Service.
+    pub(crate) fn insert(&mut self, object: &ObjectKey, rule: &Rule) {
+        if !rule.is_protected() || rule.responds_itself() || rule.hosts.is_empty() {
+            return;
+        }
+        let by_service = self.0.entry(object.namespace.clone()).or_default();
+        let listed: BTreeSet<&String> = rule.hosts.values().flatten().collect();
+        for service in rule.services().map(Some).chain(rule.backends.is_empty().then_some(None)) {
+            let protection = by_service.entry(service).or_insert_with(|| Protection {
+                oldest_object: object.clone(),
+                listeners: BTreeSet::new(),
+                hosts: BTreeSet::new(),
+                policy: rule.policy.clone(),
+            });
+            protection.listeners.extend(rule.hosts.keys().cloned());
+            protection.hosts.extend(listed.iter().flat_map(|host| hosts::enclosing(host)));
+            if protection.policy != rule.policy {
+                protection.policy = None;
+            }
+        }
+    }
+
+    /// An object whose protection `rule` would bypass.
+    fn bypassed_by(&self, rule: &ForwardingRule) -> Option<&ObjectKey> {
+        let by_service = self.0.get(&rule.object.namespace)?;
+        let services = rule.services.iter().cloned().map(Some).chain([None]);
+        let mut protections = services.filter_map(|service| by_service.get(&service));
+        protections.find(|it| it.is_bypassed_by(rule)).map(|it| &it.oldest_object)
+    }
+}
+
+impl Protection {
+    fn is_bypassed_by(&self, rule: &ForwardingRule) -> bool {
+        let has_same_policy = self.policy.is_some() && self.policy == rule.policy;
+        let mut shared = rule.hosts.iter().filter(|(listener, _)| self.listeners.contains(*listener));
+        !has_same_policy && shared.any(|(_, hosts)| !hosts.is_disjoint(&self.hosts))
+    }
+}
+
+impl Builder<'_> {
+    /// Call it after all rules have been added. Returns the objects that have a closed rule.
+    pub(crate) fn close_bypasses(&mut self) -> BTreeMap<ObjectKey, Cause> {
+        let mut closed = BTreeMap::new();
+        for rule in &self.routes.forwarding {
+            let Some(protected) = self.unrouted.bypassed_by(rule) else { continue };
+            for (_, route) in &mut self.routes.routes[rule.routes.clone()] {
+                *route = Route {
+                    name: route.name.clone(),
+                    matches: route.matches.clone(),
+                    ..CLOSED_ROUTE.clone()
+                };
+            }
+            let message = format!(
+                "A rule responds with 500, because it would serve the protected requests of {protected}, which has an error. \
+                 Correct that error."
+            );
+            closed.insert(rule.object.clone(), Cause::new("PolicyBypass", message));
+        }
+        for (key, cause) in &closed {
+            if let Some(object) = self.objects.get(key.kind, &key.namespace, &key.name) {
+                self.report(object, [cause]);
+            }
+        }
+        closed
+    }
+}
