@@ -1,5 +1,6 @@
 //! Selects the allocator and runs the command line.
 
+use std::ffi::c_long;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -11,6 +12,9 @@ use quorumgate::command::{Cli, print};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const RELEASE_MEMORY_EVERY: Duration = Duration::from_secs(5);
+/// Freed blocks of this size return to the operating system at once. A revision with 5,000 routes frees several, which would otherwise
+/// pile up during frequent changes. It is just above the allocator's largest page, so the buffers of requests are still reused.
+const RELEASE_AT_ONCE_KIB: c_long = (4 << 10) + 64;
 
 /// Returns free memory to the operating system. The allocator only does so by itself while it is busy.
 fn release_memory() {
@@ -24,6 +28,7 @@ fn release_memory() {
 
 fn main() -> ExitCode {
     let cli = Cli::from_arg_matches(&Cli::definition().get_matches()).unwrap_or_else(|error| error.exit());
+    mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_immediate_size, RELEASE_AT_ONCE_KIB);
     // Without the thread, memory is released later.
     let _ = std::thread::Builder::new().name("memory".to_owned()).spawn(release_memory);
     let format = cli.output;
