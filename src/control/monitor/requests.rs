@@ -126,10 +126,18 @@ pub(super) fn newest(by_node: Vec<(String, Vec<RequestRecord>)>) -> Vec<RequestR
     all
 }
 
+const OWN_ERROR_ADVICE: &str = "The route responded without calling an upstream. If it comes from a Kubernetes object, \
+                                `kubectl describe` shows the reason.";
+
 /// A remedy for the record's reason, which is the last part of a problem type.
 fn advice(record: &RequestRecord, config: &GatewayConfiguration) -> Option<String> {
     let Some(reason) = record.reason.as_deref() else {
-        return (record.status >= 500).then(|| "The upstream returned this error. Check its log.".to_owned());
+        let advice = if record.attempts == 0 {
+            OWN_ERROR_ADVICE
+        } else {
+            "The upstream returned this error. Check its log."
+        };
+        return (record.status >= 500).then(|| advice.to_owned());
     };
     let advice = match reason {
         "over-quota" => return Some(quota_advice(record, config, "RATE")),
@@ -145,6 +153,7 @@ fn advice(record: &RequestRecord, config: &GatewayConfiguration) -> Option<Strin
                 record.node
             ));
         }
+        "no-backend" => OWN_ERROR_ADVICE,
         "stale-view" => {
             "The node had no quorum. Run `quorumgate cluster status` to see which nodes are missing."
         }
