@@ -31,6 +31,21 @@ const FAILURES_UNTIL_PENDING: u32 = 7;
 /// Every namespace reads this, so it does not quote the error.
 const PENDING_MESSAGE: &str = "The controller cannot update the gateway cluster. Its log has the reason.";
 
+/// How many of the objects that a new base would break are logged.
+const REGRESSIONS_LOGGED_MAX: usize = 10;
+
+/// Why a new base was not applied.
+#[derive(Debug, thiserror::Error)]
+enum BaseError {
+    #[error(
+        "they would break {count} of the Kubernetes objects. Change those first, or upgrade with controller.allowRouteLoss=true. {}",
+        examples.join(" ")
+    )]
+    RouteLoss { count: usize, examples: Vec<String> },
+    #[error(transparent)]
+    Admin(#[from] AdminError),
+}
+
 /// A base, and the translator that was made from it.
 #[derive(Clone)]
 struct Merger {
@@ -107,7 +122,7 @@ impl<'a> Reconciler<'a> {
         }
         let Some(objects) = self.context.cache.snapshot(&Kind::ALL).map(Arc::new) else { return Ok(()) };
         if let Some(base) = candidate {
-            let result = self.pass(self.merger_of(base), &objects, &active).await;
+            let result = self.replace_base(base, &objects, &active).await;
             if self.context.health.leader.record(base::APPLY_TASK, result).is_some() {
                 return Ok(());
             }
@@ -159,6 +174,27 @@ impl<'a> Reconciler<'a> {
     fn merger_of(&self, base: Arc<Base>) -> Merger {
         let translator = Translator::new(base.document.clone(), self.context.options.settings());
         Merger { base, translator: Arc::new(Mutex::new(translator)) }
+    }
+
+    /// A pass with a new base, unless that would break objects that the current base serves.
+    async fn replace_base(
+        &mut self,
+        base: Arc<Base>,
+        objects: &Arc<Objects>,
+        active: &Arc<Active>,
+    ) -> Result<(), BaseError> {
+        let merger = self.merger_of(base);
+        if let Some(current) = self.merger.as_ref().filter(|_| !self.context.options.allow_route_loss) {
+            let before = self.translate(current, objects, active, Activation::default()).await;
+            let after = self.translate(&merger, objects, active, Activation::default()).await;
+            let regressions = after.regressions(&before);
+            if !regressions.is_empty() {
+                let logged = regressions.iter().take(REGRESSIONS_LOGGED_MAX);
+                let examples = logged.map(|event| format!("{}: {}", event.object, event.message)).collect();
+                return Err(BaseError::RouteLoss { count: regressions.len(), examples });
+            }
+        }
+        Ok(self.pass(merger, objects, active).await?)
     }
 
     async fn pass(

@@ -37,6 +37,9 @@ pub struct Options {
     /// Apply --config even if it deletes the usage of past periods, or removes unspent credit.
     #[arg(long)]
     pub allow_data_loss: bool,
+    /// Apply --config even if that breaks routes, for example by removing a quota that a RoutePolicy names.
+    #[arg(long)]
+    pub allow_route_loss: bool,
     /// What `quorumgate history` shows for a change of --config.
     #[arg(long, value_name = "TEXT", default_value = "Configuration files")]
     pub message: String,

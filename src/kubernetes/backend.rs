@@ -72,9 +72,17 @@ impl ServicePort {
     }
 }
 
+/// Equal for the Services of a namespace that have the same selector.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Workload {
+    Pods { namespace: String, selector: Vec<(String, String)> },
+    WithoutSelector(ObjectKey),
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Backend {
     pub port: ServicePort,
+    pub workload: Workload,
     pub is_http2: bool,
     /// Further keys of the upstream, in the syntax of the configuration.
     pub settings: Map<String, Value>,
@@ -133,8 +141,9 @@ impl Builder<'_> {
         let spec = match self.objects.get(Kind::Service, namespace, name).map(|object| &object.spec) {
             Some(Spec::Service(spec)) => spec,
             None if self.settings.assumes_references => {
+                let workload = Workload::WithoutSelector(service.clone());
                 let port = ServicePort { service, number: wanted.to_string(), name: String::new() };
-                return Ok(Backend { port, is_http2: false, settings: Map::new() });
+                return Ok(Backend { port, workload, is_http2: false, settings: Map::new() });
             }
             _ => return Err(BackendError::NotFound(service)),
         };
@@ -159,7 +168,15 @@ impl Builder<'_> {
             "https" | "wss" | "grpcs" | "tls" | "h2" => return Err(BackendError::Tls(service)),
             _ => return Err(BackendError::Protocol(service, protocol)),
         };
+        let workload = if spec.selector.is_empty() {
+            Workload::WithoutSelector(service.clone())
+        } else {
+            Workload::Pods {
+                namespace: namespace.to_owned(),
+                selector: Vec::from_iter(spec.selector.clone()),
+            }
+        };
         let port = ServicePort { service, number: port.port.to_string(), name: port.name.clone() };
-        Ok(Backend { port, is_http2, settings: Map::new() })
+        Ok(Backend { port, workload, is_http2, settings: Map::new() })
     }
 }

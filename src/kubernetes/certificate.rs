@@ -26,6 +26,7 @@ pub struct Certificate {
     /// As the admin API lists it.
     pub chain_fingerprint: String,
     pub secret: ObjectKey,
+    hosts: Vec<String>,
     not_before: UnixMs,
     not_after: UnixMs,
 }
@@ -72,20 +73,10 @@ impl Builder<'_> {
             .memos
             .certificates
             .get(digest, || parse(&name, &key, secret).map(Arc::new).map_err(Arc::new));
-        let certificate = parsed.map_err(|error| CertificateError::Invalid(key.clone(), error))?;
-        let now = self.observed.now;
-        let obstacle =
-            if now > certificate.not_after || now.0 + NOT_BEFORE_LEEWAY_MS < certificate.not_before.0 {
-                Some(CertificateError::OutsideValidity(certificate.clone()))
-            } else {
-                self.observed
-                    .rejected_certificates
-                    .get(&name)
-                    .map(|why| CertificateError::Rejected(key, why.clone()))
-            };
-        let upload = match obstacle {
-            None => Some(certificate),
-            Some(error) if self.observed.certificates.contains(&name) => {
+        let parsed = parsed.map_err(|error| CertificateError::Invalid(key, error));
+        let upload = match parsed.and_then(|certificate| self.check_usable(&name, certificate)) {
+            Ok(certificate) => Some(certificate),
+            Err(error) if self.observed.certificates.contains(&name) => {
                 self.warn(
                     user,
                     "InvalidCertificateRef",
@@ -93,7 +84,7 @@ impl Builder<'_> {
                 );
                 None
             }
-            Some(error) => return Err(error),
+            Err(error) => return Err(error),
         };
         if !self.certificates.contains_key(&name) {
             // The size of a certificate that stays is unknown, so it counts as the largest that the cluster stores.
@@ -107,6 +98,37 @@ impl Builder<'_> {
         }
         Ok(name)
     }
+
+    fn check_usable(
+        &self,
+        name: &str,
+        certificate: Arc<Certificate>,
+    ) -> Result<Arc<Certificate>, CertificateError> {
+        let now = self.observed.now;
+        if now > certificate.not_after || now.0 + NOT_BEFORE_LEEWAY_MS < certificate.not_before.0 {
+            return Err(CertificateError::OutsideValidity(certificate));
+        }
+        match self.observed.rejected_certificates.get(name) {
+            Some(why) => Err(CertificateError::Rejected(certificate.secret.clone(), why.clone())),
+            None => Ok(certificate),
+        }
+    }
+
+    /// Warns if none of the added certificates with these names is valid for an exact host.
+    pub(crate) fn check_certificate_hosts(&mut self, user: &Object, host: &str, names: &[String]) {
+        let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
+        let lacks_host = |name: &String| {
+            let certificate = self.certificates.get(name).and_then(Option::as_ref);
+            certificate
+                .is_some_and(|it| it.hosts.iter().all(|own| own != host && Some(own) != wildcard.as_ref()))
+        };
+        if !host.starts_with('*') && !names.is_empty() && names.iter().all(lacks_host) {
+            let message = format!(
+                "The certificate is not valid for {host}, so clients will reject it. Check the name of the Secret."
+            );
+            self.warn(user, "CertificateHostMismatch", message);
+        }
+    }
 }
 
 /// Applies the checks of the admin API that do not depend on the time.
@@ -118,6 +140,7 @@ fn parse(name: &str, key: &ObjectKey, secret: &TlsSecret) -> Result<Certificate,
         key: secret.key.clone(),
         chain_fingerprint: stored::fingerprint(&parsed.chain),
         secret: key.clone(),
+        hosts: parsed.hosts,
         not_before: parsed.not_before,
         not_after: parsed.not_after,
     })

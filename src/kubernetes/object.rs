@@ -44,7 +44,12 @@ pub struct Metadata {
     pub labels: BTreeMap<String, String>,
     /// Only annotations that can have an effect are kept.
     pub annotations: BTreeMap<String, String>,
+    pub owner_references: Vec<OwnerReference>,
 }
+
+/// Only its presence matters.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct OwnerReference {}
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Object {

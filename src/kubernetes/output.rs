@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::budget::NamespaceUsage;
 use crate::certificate::Certificate;
 use crate::endpoints::{Backends, EndpointSets};
-use crate::object::{Object, ObjectKey};
+use crate::object::{Kind, Object, ObjectKey};
 use crate::ports::PortHistory;
 use crate::service::DesiredService;
 
@@ -34,6 +34,28 @@ pub struct Translation {
     /// This and `usage` are for the next translation.
     pub ports: PortHistory,
     pub usage: NamespaceUsage,
+}
+
+impl Translation {
+    /// One new error of each object that has more errors than in `before`.
+    pub fn regressions(&self, before: &Self) -> Vec<&Event> {
+        let earlier = before.errors_by_object();
+        let regression = |(object, errors): (_, Vec<_>)| {
+            let known = earlier.get(object).map_or(&[][..], Vec::as_slice);
+            errors.iter().copied().find(|error| errors.len() > known.len() && !known.contains(error))
+        };
+        self.errors_by_object().into_iter().filter_map(regression).collect()
+    }
+
+    /// Leaves out policies, whose errors matter only through the routes that name them.
+    fn errors_by_object(&self) -> BTreeMap<&ObjectKey, Vec<&Event>> {
+        let mut errors: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let events = self.events.iter().chain(&self.endpoint_sets.events);
+        for event in events.filter(|event| event.is_error && event.object.kind != Kind::RoutePolicy) {
+            errors.entry(&event.object).or_default().push(event);
+        }
+        errors
+    }
 }
 
 /// The whole `status` of an object, including the entries of other controllers.

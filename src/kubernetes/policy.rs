@@ -199,7 +199,7 @@ impl Builder<'_> {
         object: &Object,
         identity_names: &mut BTreeSet<String>,
     ) -> Result<Arc<Policy>, PolicyError> {
-        let spec = object.raw_spec();
+        let spec = &self.with_current_quota_names(object);
         let text = spec.to_string();
         self.budget.take(&object.key.namespace, Portion::Half, &[(Resource::ValidationBytes, text.len())])?;
         let policy = self
@@ -214,6 +214,29 @@ impl Builder<'_> {
         }
         identity_names.extend(added);
         Ok(policy)
+    }
+
+    /// The `spec` of a policy. It follows `renamed_from`, because a quota and its policies cannot be changed at the same moment.
+    fn with_current_quota_names(&mut self, object: &Object) -> Value {
+        let mut spec = object.raw_spec().clone();
+        let base = self.base;
+        let charges = match spec.get_mut("quotas") {
+            Some(Value::Array(charges)) => charges.as_mut_slice(),
+            other => other.map(std::slice::from_mut).unwrap_or_default(),
+        };
+        for charge in charges {
+            let name = if charge.get("quota").is_some() { &mut charge["quota"] } else { charge };
+            let Some(old) = name.as_str().filter(|name| base.quota(name).is_none()) else { continue };
+            if let Some(quota) = base.quotas.iter().find(|quota| quota.original_name().as_str() == old) {
+                self.warn(
+                    object,
+                    "RenamedQuota",
+                    format_args!("Quota {old} has been renamed. Write {} instead.", quota.name),
+                );
+                *name = quota.name.as_str().into();
+            }
+        }
+        spec
     }
 
     /// Only listed names count. Namespaces come and go, so `shop-api-daily` could be named after `shop` or after `shop-api`.

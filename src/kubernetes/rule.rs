@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use config::ids::ListenerName;
 use serde_json::{Map, Value, json};
 
-pub(crate) use self::matching::{PathMatch, Precedence, RuleMatch, escape_path};
-use crate::backend::Backend;
+pub(crate) use self::matching::{PathMatch, Precedence, RuleMatch, escape_path, literal_beginning};
+use crate::backend::{Backend, Workload};
 use crate::budget::LimitExceeded;
 use crate::hosts::InvalidHostname;
 use crate::object::ObjectKey;
@@ -140,10 +140,10 @@ impl Rule {
         self.backends.iter().filter(|(_, weight)| *weight > 0).filter_map(|(backend, _)| backend.as_ref())
     }
 
-    /// The Services that get its requests, or copies of them.
-    pub(crate) fn services(&self) -> impl Iterator<Item = ObjectKey> {
+    /// The workloads that get its requests, or copies of them.
+    pub(crate) fn workloads(&self) -> impl Iterator<Item = Workload> {
         let mirror = self.mirror.iter().map(|(backend, _)| backend);
-        self.targets().chain(mirror).map(|backend| backend.port.service.clone())
+        self.targets().chain(mirror).map(|backend| backend.workload.clone())
     }
 
     /// Whether it does nothing but redirect to the same URL with HTTPS.

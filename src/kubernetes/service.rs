@@ -102,7 +102,9 @@ impl Builder<'_> {
             let mut fields = json!(spec.others);
             fields["type"] = json!(spec.r#type);
             fields["ipFamilies"] = json!(spec.ip_families);
+            // A Service without an owner was kept through a restore, and is adopted again.
             is_current = exposure.has_ports
+                && !service.metadata.owner_references.is_empty()
                 && includes(&json!(service.metadata.labels), &manifest["metadata"]["labels"])
                 && includes(&json!(service.metadata.annotations), &manifest["metadata"]["annotations"])
                 && includes(&fields, &self.service_fields(request));

@@ -142,7 +142,9 @@ impl TestCluster {
         }
         for service in &translation.services {
             let status = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}});
-            self.objects.insert(Object { status, ..Object::new(Kind::Service, service.manifest.clone()) });
+            let mut manifest = service.manifest.clone();
+            manifest["metadata"]["ownerReferences"] = json!([{"kind": "ConfigMap"}]);
+            self.objects.insert(Object { status, ..Object::new(Kind::Service, manifest) });
         }
         let listeners = translation.configuration.listeners.iter();
         self.observed.listeners =

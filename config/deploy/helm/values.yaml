@@ -34,7 +34,7 @@ gateway:
 controller:
   # Changing this value restarts the voters.
   enabled: false
-  # Turn the controller on or off, or change `className`, even if that removes routes. Set it for one upgrade only.
+  # Turn the controller on or off, or change `className` or `gateway.config`, even if that breaks routes. Set it for one upgrade only.
   allowRouteLoss: false
   # The name of the GatewayClass and the IngressClass, and the prefix of the ClusterRoles. Each release needs its own.
   className: quorumgate

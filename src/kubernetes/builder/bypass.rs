@@ -1,7 +1,7 @@
 //! Keeps the requests of a protected rule from reaching its Service through another rule.
 //!
 //! Say that `*.php` has a policy, `/` has none, and both forward to `cart`. The expression is invalid, so no route can take its
-//! requests, and `/` would serve them without the policy. So `/` responds with 500. The rules of other namespaces, hosts and Services,
+//! requests, and `/` would serve them without the policy. So `/` responds with 500. The rules of other namespaces, hosts and pods,
 //! and those with the same policy, stay as they are.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +13,7 @@ use config::route::Route;
 
 use super::Builder;
 use super::routes::ForwardingRule;
+use crate::backend::Workload;
 use crate::condition::Cause;
 use crate::hosts;
 use crate::object::ObjectKey;
@@ -27,16 +28,15 @@ static CLOSED_ROUTE: LazyLock<Route> = LazyLock::new(|| {
     validator.template(&validation::source(route, &upstreams), None).expect("a valid constant").route
 });
 
-/// The protected rules that have a match without a route, by namespace and Service. `None`: the Service is unknown.
+/// The protected rules that have a match without a route, by namespace and workload. `None`: the workload is unknown.
 #[derive(Default)]
-pub(crate) struct UnroutedRules(BTreeMap<String, BTreeMap<Option<ObjectKey>, Protection>>);
+pub(crate) struct UnroutedRules(BTreeMap<String, BTreeMap<Option<Workload>, Protection>>);
 
-/// The union of the unrouted rules for one Service.
+/// The union of the unrouted rules for one workload.
 struct Protection {
-    oldest_object: ObjectKey,
     listeners: BTreeSet<ListenerName>,
-    /// Includes the wider patterns, whose routes get the requests that match no closer route.
-    hosts: BTreeSet<String>,
+    /// Each with its oldest object. Includes the wider patterns, whose routes get the requests that match no closer route.
+    hosts: BTreeMap<String, ObjectKey>,
     /// The policy that all of the rules name.
     policy: Option<String>,
 }
@@ -47,17 +47,18 @@ impl UnroutedRules {
         if !rule.is_protected() || rule.responds_itself() || rule.hosts.is_empty() {
             return;
         }
-        let by_service = self.0.entry(object.namespace.clone()).or_default();
+        let by_workload = self.0.entry(object.namespace.clone()).or_default();
         let listed: BTreeSet<&String> = rule.hosts.values().flatten().collect();
-        for service in rule.services().map(Some).chain(rule.backends.is_empty().then_some(None)) {
-            let protection = by_service.entry(service).or_insert_with(|| Protection {
-                oldest_object: object.clone(),
+        for workload in rule.workloads().map(Some).chain(rule.backends.is_empty().then_some(None)) {
+            let protection = by_workload.entry(workload).or_insert_with(|| Protection {
                 listeners: BTreeSet::new(),
-                hosts: BTreeSet::new(),
+                hosts: BTreeMap::new(),
                 policy: rule.policy.clone(),
             });
             protection.listeners.extend(rule.hosts.keys().cloned());
-            protection.hosts.extend(listed.iter().flat_map(|host| hosts::enclosing(host)));
+            for host in listed.iter().flat_map(|host| hosts::enclosing(host)) {
+                protection.hosts.entry(host).or_insert_with(|| object.clone());
+            }
             if protection.policy != rule.policy {
                 protection.policy = None;
             }
@@ -66,18 +67,19 @@ impl UnroutedRules {
 
     /// An object whose protection `rule` would bypass.
     fn bypassed_by(&self, rule: &ForwardingRule) -> Option<&ObjectKey> {
-        let by_service = self.0.get(&rule.object.namespace)?;
-        let services = rule.services.iter().cloned().map(Some).chain([None]);
-        let mut protections = services.filter_map(|service| by_service.get(&service));
-        protections.find(|it| it.is_bypassed_by(rule)).map(|it| &it.oldest_object)
+        let by_workload = self.0.get(&rule.object.namespace)?;
+        let workloads = rule.workloads.iter().cloned().map(Some).chain([None]);
+        workloads.filter_map(|workload| by_workload.get(&workload)).find_map(|it| it.bypassed_by(rule))
     }
 }
 
 impl Protection {
-    fn is_bypassed_by(&self, rule: &ForwardingRule) -> bool {
-        let has_same_policy = self.policy.is_some() && self.policy == rule.policy;
-        let mut shared = rule.hosts.iter().filter(|(listener, _)| self.listeners.contains(*listener));
-        !has_same_policy && shared.any(|(_, hosts)| !hosts.is_disjoint(&self.hosts))
+    fn bypassed_by(&self, rule: &ForwardingRule) -> Option<&ObjectKey> {
+        if self.policy.is_some() && self.policy == rule.policy {
+            return None;
+        }
+        let shared = rule.hosts.iter().filter(|(listener, _)| self.listeners.contains(*listener));
+        shared.flat_map(|(_, hosts)| hosts).find_map(|host| self.hosts.get(host))
     }
 }
 

@@ -14,7 +14,7 @@ use config::upstream::Upstream;
 use super::Builder;
 use super::drafts::{Attempt, Draft};
 use super::placement::{HostSource, Placement};
-use crate::backend::ServicePort;
+use crate::backend::{ServicePort, Workload};
 use crate::budget::{LimitExceeded, Portion, Resource};
 use crate::names::{self, Digest};
 use crate::object::{Kind, Object, ObjectKey};
@@ -42,7 +42,7 @@ pub(super) struct ForwardingRule {
     pub object: ObjectKey,
     pub hosts: ListenerHosts,
     pub policy: Option<String>,
-    pub services: Vec<ObjectKey>,
+    pub workloads: Vec<Workload>,
     /// Indexes of [`GeneratedRoutes::routes`].
     pub routes: Range<usize>,
 }
@@ -226,7 +226,7 @@ impl GeneratedRoutes {
                     object: object.clone(),
                     hosts: rule.hosts.clone(),
                     policy: rule.policy.clone(),
-                    services: rule.services().collect(),
+                    workloads: rule.workloads().collect(),
                     routes: start..self.routes.len(),
                 });
             }

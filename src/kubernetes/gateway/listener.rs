@@ -54,6 +54,9 @@ impl<'a> GatewayListener<'a> {
                 Err(cause) => unresolved.push(cause),
             }
         }
+        if let Some(host) = &spec.hostname {
+            builder.check_certificate_hosts(gateway, &host.0, &certificates);
+        }
         let requested = spec.allowed_routes.kinds.iter();
         let requested: Vec<_> = requested
             .map(|it| Kind::in_group(it.group.as_deref().unwrap_or(GATEWAY_GROUP), &it.kind))

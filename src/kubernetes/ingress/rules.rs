@@ -199,6 +199,9 @@ impl HostTranslator<'_, '_> {
             rule.settings.clone_from(redirect);
         } else {
             rule.settings.extend(annotations.route.clone());
+            // ingress-nginx sets it by default.
+            rule.settings.entry("headers").or_insert_with(|| json!({}))["request"]["set"]["x-real-ip"] =
+                json!({"template": "{client_address}"});
             if let Some(host) = &annotations.upstream_host {
                 rule.settings.entry("rewrite").or_insert_with(|| json!({}))["host"] = json!(host);
             }

@@ -168,7 +168,10 @@ impl IngressHost {
                 );
                 builder.warn(object, "CertificateConflict", message);
             }
-            Ok(name) => self.certificate = Some(name),
+            Ok(name) => {
+                self.certificate = Some(name);
+                builder.check_certificate_hosts(object, host, self.certificate.as_slice());
+            }
             Err(error) => builder.error(object, "InvalidCertificateRef", error),
         }
     }

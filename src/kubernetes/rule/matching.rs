@@ -133,18 +133,10 @@ impl PathMatch {
 
     /// An expression for all paths that begin like this expression: `/(?is)admin.*` for `(?i)/admin(?!x)`.
     fn literal_start(&self) -> Option<Self> {
-        let expression = match self {
-            Self::Regex(expression) if !has_outer_alternative(expression) => rooted(unanchored(expression)),
-            _ => return None,
-        };
-        let text = ["/(?is)", "/(?i)", "/"].iter().find_map(|start| expression.strip_prefix(start))?;
-        let mut len =
-            text.bytes().take_while(|byte| byte.is_ascii_alphanumeric() || b"/-_~".contains(byte)).count();
-        // In `/ab?`, the `b` is optional.
-        if text[len..].starts_with(['?', '*', '{']) {
-            len = len.saturating_sub(1);
-        }
-        (len > 0).then(|| Self::Regex(format!("/(?is){}.*", &text[..len])))
+        let Self::Regex(expression) = self else { return None };
+        let expression = rooted(unanchored(expression));
+        let start = literal_beginning(&expression);
+        (!start.is_empty()).then(|| Self::Regex(format!("/(?is){start}.*")))
     }
 
     /// Whole segments that each matching path begins with. The expression need not be valid.
@@ -166,6 +158,16 @@ impl PathMatch {
         }
         format!("/{}", segments[..count].join("/"))
     }
+}
+
+/// What follows the first `/` in each path that an expression matches, in any case: `v` for `/v[0-9]/.*`.
+pub(crate) fn literal_beginning(expression: &str) -> &str {
+    let text = ["/(?is)", "/(?i)", "/"].iter().find_map(|start| expression.strip_prefix(start));
+    let text = text.filter(|_| !has_outer_alternative(expression)).unwrap_or_default();
+    let len = text.bytes().take_while(|byte| byte.is_ascii_alphanumeric() || b"/-_~".contains(byte)).count();
+    // In `/ab?`, the `b` is optional.
+    let optional = usize::from(text[len..].starts_with(['?', '*', '{']));
+    &text[..len.saturating_sub(optional)]
 }
 
 /// Whether a `|` may be outside all groups.

@@ -149,3 +149,30 @@ fn infrastructure_reaches_the_service_except_for_reserved_keys() {
     cluster.gateway("infra/web", OPEN_LISTENER);
     assert!(!cluster.translate().services[0].is_current);
 }
+
+#[test]
+fn an_invalid_renewal_keeps_the_stored_certificate() {
+    let mut cluster = TestCluster::new("");
+    cluster.gateway("infra/web", &https("name: tls"));
+    cluster.apply(&tls_secret("infra", "tls", "a.test"));
+    let before = cluster.reconcile();
+    cluster.apply(&tls_secret("infra", "tls", "a.test").replace("PRIVATE KEY", "OTHER"));
+    let after = cluster.translate();
+    assert_eq!(after.configuration, before.configuration);
+    assert_eq!(after.certificates["k8s_infra_tls"], None);
+    assert_eq!(reasons(&after), ["InvalidCertificateRef"]);
+}
+
+#[test]
+fn a_certificate_for_another_host_gets_a_warning() {
+    let mut cluster = TestCluster::new("");
+    cluster.gateway("infra/web", &https("name: tls").replace("port:", "hostname: a.b.test, port:"));
+    for (name, is_wrong) in [("a.b.test", false), ("*.b.test", false), ("*.test", true), ("b.test", true)] {
+        cluster.apply(&tls_secret("infra", "tls", name));
+        assert_eq!(
+            reasons(&cluster.translate()),
+            is_wrong.then_some("CertificateHostMismatch").as_slice(),
+            "{name}"
+        );
+    }
+}

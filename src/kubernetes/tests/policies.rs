@@ -8,7 +8,7 @@ issuers:
 quotas:
   everyone: {key: address, limit: 100/s}
   granted: {key: tenant, limit: 100/s}
-  shop-own: {key: all, limit: 100/s}
+  shop-own: {key: all, limit: 100/s, renamed_from: earlier}
   shop-eu-x: {key: all, limit: 100/s}
   per-route: {key: route, limit: 100/s}
   blog-own: {key: all, limit: 100/s}
@@ -29,6 +29,10 @@ fn protect(namespace: &str, policy: &str) -> Translation {
         &[rule("/", ""), rule("/admin", &with_policy("p"))].join(","),
     );
     cluster.translate()
+}
+
+fn expression_rule(expression: &str, fields: &str) -> String {
+    rule(expression, fields).replace("value:", "type: RegularExpression, value:")
 }
 
 fn quotas<'t>(translation: &'t Translation, url: &str) -> Vec<&'t str> {
@@ -122,8 +126,7 @@ fn a_protected_invalid_expression_closes_only_the_paths_that_begin_like_it() {
         let mut cluster = TestCluster::new(BASE);
         cluster.put(Kind::RoutePolicy, "shop/p", "access: {issuers: [main]}");
         cluster.route("shop/open", "", &[rule("/", ""), rule("/api", "")].join(","));
-        let matches = format!("matches: [{{path: {{type: RegularExpression, value: '{expression}'}}}}]");
-        cluster.route("shop/r", "", &format!("{{{matches}, {TO_CART}, {}}}", with_policy("p")));
+        cluster.route("shop/r", "", &expression_rule(expression, &with_policy("p")));
         let translation = cluster.translate();
         assert_eq!(outcome(&translation, "h/api/users"), "500", "{expression}");
         assert_eq!(outcome(&translation, "h/web"), "shop.open.0", "{expression}");
@@ -193,4 +196,57 @@ fn a_quota_per_route_gets_a_warning_on_a_rule_with_several_matches() {
     let translation = cluster.translate();
     assert_eq!(reasons(&translation), ["QuotaPerMatch"]);
     assert_eq!(route_condition(&translation, "r", "Programmed"), "True Programmed");
+}
+
+#[test]
+fn a_second_service_for_the_same_pods_is_closed_too_and_names_the_route_at_fault() {
+    let mut cluster = TestCluster::new(BASE);
+    for name in ["shop/cart", "shop/alias"] {
+        cluster.put(Kind::Service, name, "selector: {app: cart}, ports: [{port: 80}]");
+    }
+    cluster.route("shop/open", "h", &rule("/", "").replace("cart", "alias"));
+    for host in ["g", "h"] {
+        cluster.route(&format!("shop/{host}"), host, &expression_rule("*.php", &with_policy("p")));
+    }
+    let translation = cluster.translate();
+    assert_eq!(outcome(&translation, "h/a.php"), "500");
+    assert!(status(&translation, "open").to_string().contains("HTTPRoute shop/h,"));
+}
+
+#[test]
+fn a_protected_prefix_gets_a_warning_if_a_wider_public_expression_precedes_it() {
+    for (expression, is_wider) in
+        [("/.*", true), ("(?i)/Admin.*", true), ("/admin/static/.*", false), ("/v[0-9]/.*", false)]
+    {
+        let mut cluster = TestCluster::new(BASE);
+        cluster.put(Kind::RoutePolicy, "shop/p", "access: {issuers: [main]}");
+        cluster.route("shop/r", "h", &rule("/admin", &with_policy("p")));
+        cluster.route("shop/open", "h", &expression_rule(expression, ""));
+        assert_eq!(reasons(&cluster.translate()), is_wider.then_some("Shadowed").as_slice(), "{expression}");
+    }
+}
+
+#[test]
+fn a_policy_follows_a_renamed_quota() {
+    for charge in ["earlier", "{quota: earlier, cost: 2}"] {
+        let translation = protect("shop", &format!("access: public, quotas: [{charge}]"));
+        assert_eq!(quotas(&translation, "h/admin"), ["everyone", "shop-own"]);
+        assert_eq!(reasons(&translation), ["RenamedQuota"]);
+    }
+    assert_eq!(outcome(&protect("blog", "access: public, quotas: [earlier]"), "h/admin"), "500");
+}
+
+#[test]
+fn a_withdrawn_grant_is_a_regression_only_of_the_routes_that_worked() {
+    let mut cluster = TestCluster::new(BASE);
+    cluster.put(Kind::RoutePolicy, "shop/p", "access: {issuers: [main]}");
+    cluster.put(Kind::RoutePolicy, "shop/q", "access: {issuers: [staff]}, quotas: [granted]");
+    cluster.route("shop/working", "a", &rule("/", &with_policy("p")));
+    cluster.route("shop/broken", "b", &rule("/", &with_policy("q")));
+    let before = cluster.translate();
+    cluster.base.teams.clear();
+    cluster.translator = Translator::new(cluster.base.clone(), Settings::default());
+    let after = cluster.translate();
+    assert_eq!(Vec::from_iter(after.regressions(&before).iter().map(|it| &it.object.name)), ["working"]);
+    assert!(before.regressions(&after).is_empty());
 }

@@ -75,6 +75,9 @@ spec:
             {{- if .Values.gateway.allowDataLoss }}
             - --allow-data-loss
             {{- end }}
+            {{- if $controller.allowRouteLoss }}
+            - --allow-route-loss
+            {{- end }}
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
