@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::clock_drift::exceeds_drift_bound;
-use super::leader_failover::{BETWEEN_NODES, ELSEWHERE, SETTLE_NS};
+use super::leader_failover::{BETWEEN_NODES, ELSEWHERE, SETTLE_NS, disturbance_ns};
 use super::{Invariant, Verdict};
 use crate::faults::Fault;
 use crate::history::event::Event;
@@ -140,7 +140,7 @@ impl Invariant for AutomaticRollback {
                 let fault: Fault =
                     sentence.parse().map_err(|_| format!("found {sentence:?}, expected a fault"))?;
                 if !ELSEWHERE.contains(&fault.kind.name()) {
-                    self.disturbed_until = self.disturbed_until.max(at + fault.for_ms * MS_NS);
+                    self.disturbed_until = self.disturbed_until.max(at + disturbance_ns(&fault));
                 }
             }
             Event::Leads { host, term } if term >= self.term => {

@@ -100,6 +100,12 @@ pub(super) const BETWEEN_NODES: [&str; 12] = [
     "disk-error",
 ];
 
+/// How long a fault has an effect. A write that begins just before a disk recovers is still slow, and can have two syncs.
+pub(super) fn disturbance_ns(fault: &Fault) -> TrueNs {
+    let last_write_ms = if let FaultKind::SlowDisk { by_ms, .. } = fault.kind { 2 * by_ms } else { 0 };
+    (fault.for_ms + last_write_ms) * MS_NS
+}
+
 #[derive(Clone, Copy, Default)]
 struct Voter {
     /// Since when its process has run without a long pause, or `None` if it is down.
@@ -209,7 +215,7 @@ impl LeaderFailover {
             | FaultKind::SlowSnapshot { node, .. } => of_one(node),
             _ => fault.kind.nodes(),
         };
-        let until = at + fault.for_ms * MS_NS;
+        let until = at + disturbance_ns(fault);
         for (one, other) in voters.iter().flat_map(|one| voters.iter().map(move |other| (*one, *other))) {
             let is_hit = match hit[..] {
                 [node] => one == node || other == node,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::faults::{Fault, FaultKind};
 use crate::history::event::Event;
-use crate::invariant::leader_failover::{BETWEEN_NODES, ELSEWHERE, SETTLE_NS};
+use crate::invariant::leader_failover::{BETWEEN_NODES, ELSEWHERE, SETTLE_NS, disturbance_ns};
 use crate::machine::addresses::{HostNumber, NODES_MAX};
 use crate::machine::clock::{MS_NS, TrueNs};
 use crate::plan::Plan;
@@ -125,7 +125,7 @@ impl Disruptions {
         let name = fault.kind.name();
         if BETWEEN_NODES.contains(&name) || ["pause", "reset", "clients-cut-off", "no-secret"].contains(&name)
         {
-            self.disrupt(at, at + fault.for_ms * MS_NS + SETTLE_NS);
+            self.disrupt(at, at + disturbance_ns(fault) + SETTLE_NS);
         } else if name == "clock-runaway" {
             self.disrupt(at, NEVER);
         } else if !ELSEWHERE.contains(&name) && !["provider", "new-key"].contains(&name) {
