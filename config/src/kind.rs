@@ -30,6 +30,11 @@ pub(crate) trait Kind: Sized {
         Named(self, name)
     }
 
+    /// For a large value that most sections leave out. A node holds several copies of each of up to 10,000 routes.
+    fn boxed(self) -> Boxed<Self> {
+        Boxed(self)
+    }
+
     fn required(self) -> Setting<Self> {
         Setting::new(self, Presence::Required, || None)
     }
@@ -60,6 +65,24 @@ pub(crate) trait Kind: Sized {
     /// Maps the parsed value. The result is not validated again when it is received from another node.
     fn then<T: Clone + PartialEq>(self, make: fn(Self::Value) -> T) -> Then<Self, T> {
         Then(self, make)
+    }
+}
+
+pub(crate) struct Boxed<K>(K);
+
+impl<K: Kind> Kind for Boxed<K> {
+    type Value = Box<K::Value>;
+
+    fn read(&self, value: &ConfigValue<'_>, diagnostics: &mut Diagnostics) -> Option<Self::Value> {
+        self.0.read(value, diagnostics).map(Box::new)
+    }
+
+    fn shape(&self) -> Shape {
+        self.0.shape()
+    }
+
+    fn check(&self, value: &Self::Value, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
+        self.0.check(value, path, findings);
     }
 }
 

@@ -53,14 +53,14 @@ section! {
         /// Forward auth (external authorization): a service that allows or denies each request, after
         /// `access`.
         #[serde(rename = "permission")]
-        forward_auth alias "permission": Option<ForwardAuth> = section().optional("none"),
+        forward_auth alias "permission": Option<Box<ForwardAuth>> = section().boxed().optional("none"),
         /// Validates requests against an OpenAPI contract, after authentication.
-        contract: Option<RouteContract> = route_contract().optional("none").since(4),
+        contract: Option<Box<RouteContract>> = route_contract().boxed().optional("none").since(4),
         /// The quotas that each request is charged to. Charging has two phases, before and after
         /// authentication. Each phase charges all of its quotas, or none if one is exhausted.
         charges as "quotas": Vec<Charge> = list(charge(), 8).or_empty("none").always_stored(),
         /// Measures the tokens or the money that each request costs, for the route's quotas with such a `unit`.
-        meter: Option<Meter> = section().optional("none").since(4),
+        meter: Option<Box<Meter>> = section().boxed().optional("none").since(4),
         /// Response statuses for which calendar quotas, late costs and metered costs are refunded. Unless the list is empty, a
         /// late cost is also refunded if a 3xx or 4xx response does not report it.
         refund_on: Option<Vec<StatusPattern>> = texts(StatusOrClass, 32).optional("`5xx`; with a `meter`, also `4xx`").since(4),
@@ -96,16 +96,16 @@ section! {
         #[serde(rename = "last_good_for")]
         stale_if_error alias "last_good_for": Option<Duration> = DurationIn(Duration::from_secs(1)..=Duration::from_secs(7 * 86_400)).optional("never"),
         /// A static response for when no endpoint responds.
-        fallback: Option<Respond> = section().optional("an error response"),
+        fallback: Option<Box<Respond>> = section().boxed().optional("an error response"),
         /// Whether to remove the matched prefix from the path before forwarding.
         strip_prefix: bool = Boolean.or("false").always_stored(),
         /// Rewrites the path and host before forwarding.
-        rewrite: Option<Rewrite> = section().optional("none"),
+        rewrite: Option<Box<Rewrite>> = section().boxed().optional("none"),
         /// Whether a `Location`, `Content-Location` or `Refresh` that names the endpoint is rewritten to point to the
         /// gateway.
         rewrite_location: bool = Boolean.or("true").since(4),
         /// Rewrites the `Path` and `Domain` of the upstream's cookies.
-        rewrite_cookies: Option<RewriteCookies> = section().optional("none").since(7),
+        rewrite_cookies: Option<Box<RewriteCookies>> = section().boxed().optional("none").since(7),
         /// Whether the upstream and the client receive the `X-Request-Id` of a trusted proxy instead of the gateway's.
         keep_request_id: bool = Boolean.or("false").since(7),
         /// The keys of `route_defaults` that this route does not inherit.
@@ -115,9 +115,9 @@ section! {
         /// Request and response headers to remove, set or add.
         headers: Headers = section().or_empty("none"),
         /// The route's CORS policy.
-        cors: Option<Cors> = section().optional("none"),
+        cors: Option<Box<Cors>> = section().boxed().optional("none"),
         /// Response compression.
-        compression: Option<Compression> = section().optional("the top-level `compression`").since(4),
+        compression: Option<Box<Compression>> = section().boxed().optional("the top-level `compression`").since(4),
         /// Which rate limit headers responses carry.
         rate_limit_headers: Option<RateLimitHeaders> = section().optional("the top-level `rate_limit_headers`").since(4),
         /// Custom bodies for the gateway's own errors. The first match applies, and the top-level `error_responses`
@@ -126,7 +126,7 @@ section! {
         /// Request mirroring (traffic shadowing) to another upstream.
         mirror: Option<Mirror> = section().optional("none"),
         /// The API version that the route serves, with its deprecation and sunset dates.
-        lifecycle: Option<Lifecycle> = section().optional("none"),
+        lifecycle: Option<Box<Lifecycle>> = section().boxed().optional("none"),
         /// Service level objectives. An alert fires when the error budget burns too fast; see `alerts` in the
         /// node file.
         #[serde(rename = "objectives")]

@@ -76,7 +76,13 @@ impl GatewayConfiguration {
         if self.routes.iter().any(has_path_with_trailing_slash) {
             findings.versioned_keys.insert(("path with a trailing slash", 4));
         }
-        if self.routes.iter().flat_map(|route| &route.cors).chain(&self.cors).any(Cors::has_app_origin) {
+        if self
+            .routes
+            .iter()
+            .filter_map(|route| route.cors.as_deref())
+            .chain(&self.cors)
+            .any(Cors::has_app_origin)
+        {
             findings.versioned_keys.insert(("origins with an app scheme", 4));
         }
         if self.quotas.iter().any(|quota| quota.period == Some(PeriodKind::Year)) {

@@ -77,7 +77,7 @@ pub(crate) struct Policy {
     /// Includes those of `route_defaults`.
     charges: Vec<Charge>,
     ip_restriction: Option<IpRestriction>,
-    forward_auth: Option<ForwardAuth>,
+    forward_auth: Option<Box<ForwardAuth>>,
 }
 
 impl Policy {
@@ -263,7 +263,7 @@ impl Builder<'_> {
                 check("login_clients", name, &|team| team.login_clients.contains(name))?;
             }
         }
-        if let Some(ForwardAuth { upstream, .. }) = &policy.forward_auth {
+        if let Some(ForwardAuth { upstream, .. }) = policy.forward_auth.as_deref() {
             check("upstreams", upstream.as_str(), &|team| team.upstreams.contains(upstream))?;
         }
         Ok(())

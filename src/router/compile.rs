@@ -413,16 +413,16 @@ impl Compiler<'_> {
             },
             upstreams,
             choice,
-            mirror,
+            mirror: mirror.map(Box::new),
             contract: None,
             meter: self.meter(route)?,
             flags: FlagsRule::new(flags, self.source.secret),
-            forward_auth,
+            forward_auth: forward_auth.map(Box::new),
             cors: self.cors(route)?,
             ip_restrictions: self.ip_restrictions(route),
             responses: self.responses.for_route(route)?,
-            lifecycle: route.lifecycle.as_ref().map(LifecycleRule::compile).transpose()?,
-            fallback: route.fallback.as_ref().map(Fallback::compile).transpose()?,
+            lifecycle: route.lifecycle.as_deref().map(LifecycleRule::compile).transpose()?.map(Box::new),
+            fallback: route.fallback.as_deref().map(Fallback::compile).transpose()?.map(Box::new),
             direct,
             usage: is_usage.then(|| self.usage()),
             host: host_of(route)?,
@@ -455,8 +455,9 @@ impl Compiler<'_> {
         Arc::clone(self.usage.get_or_init(compile))
     }
 
-    fn cors(&self, route: &Route) -> Result<Option<CorsRule>, RouteError> {
-        route.cors.as_ref().or(self.source.document.cors.as_ref()).map(CorsRule::compile).transpose()
+    fn cors(&self, route: &Route) -> Result<Option<Box<CorsRule>>, RouteError> {
+        let cors = route.cors.as_deref().or(self.source.document.cors.as_ref());
+        Ok(cors.map(CorsRule::compile).transpose()?.map(Box::new))
     }
 
     fn ip_restrictions(&self, route: &Route) -> Box<[Arc<IpRule>]> {

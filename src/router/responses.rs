@@ -36,7 +36,7 @@ impl ResponseRules {
     /// # Errors
     /// An error body is invalid.
     pub fn for_route(&self, route: &Route) -> Result<Self, RouteError> {
-        self.overridden(route.compression.as_ref(), route.rate_limit_headers, &route.error_responses)
+        self.overridden(route.compression.as_deref(), route.rate_limit_headers, &route.error_responses)
     }
 
     fn overridden(

@@ -43,7 +43,7 @@ pub struct RouteRule {
     /// Chooses one of several upstreams. None: there is at most one.
     pub choice: Option<Choice>,
     /// Copies requests to another upstream.
-    pub mirror: Option<MirrorRule>,
+    pub mirror: Option<Box<MirrorRule>>,
     /// Validates each request.
     pub contract: Option<Box<ContractRule>>,
     /// Measures the cost of each request.
@@ -51,15 +51,15 @@ pub struct RouteRule {
     /// The feature flags that are sent upstream.
     pub flags: Option<FlagsRule>,
     /// Forward auth.
-    pub forward_auth: Option<ForwardAuthRule>,
-    pub cors: Option<CorsRule>,
+    pub forward_auth: Option<Box<ForwardAuthRule>>,
+    pub cors: Option<Box<CorsRule>>,
     /// The top-level IP lists and the route's own. A client must pass all of them.
     pub ip_restrictions: Box<[Arc<IpRule>]>,
     pub responses: ResponseRules,
     /// Deprecation and sunset of its API version.
-    pub lifecycle: Option<LifecycleRule>,
+    pub lifecycle: Option<Box<LifecycleRule>>,
     /// The static response for when no endpoint responds.
-    pub fallback: Option<Fallback>,
+    pub fallback: Option<Box<Fallback>>,
     /// The gateway's own response, if there is no upstream.
     pub direct: Option<Direct>,
     /// Set instead of `direct` if the route shows callers their usage.

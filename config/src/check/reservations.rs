@@ -20,7 +20,7 @@ pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, fin
     for (index, route) in configuration.routes.iter().enumerate() {
         let route_path = routes.index(index);
         let path = route_path.key("quotas");
-        let meter = route.meter.as_ref().and_then(Option::as_ref);
+        let meter = route.meter.as_ref().and_then(Option::as_deref);
         for (index, charge) in route.charges.iter().flatten().enumerate() {
             let name = charge.quota.as_str();
             let Some(quota) = names.quotas.get(name).filter(|quota| credit_of(quota).is_none()) else {

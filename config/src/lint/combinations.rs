@@ -36,7 +36,7 @@ pub(super) fn check_gateway(configuration: &GatewayConfiguration, findings: &mut
     let routes = section("routes");
     for (index, route) in configuration.routes.iter().enumerate() {
         let path = routes.index(index);
-        check_cors(route.cors.as_ref(), &path.key("cors"), findings);
+        check_cors(route.cors.as_deref(), &path.key("cors"), findings);
         check_ip_lists(route.ip_restriction.as_ref(), &path.key("ip_restriction"), findings);
         check_reset(route.rate_limit_headers, &path.key("rate_limit_headers"), findings);
         check_error_order(&route.error_responses, &path.key("error_responses"), findings);

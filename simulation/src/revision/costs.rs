@@ -74,7 +74,7 @@ impl CostSources {
                 }
             }
             if sources.meter.is_none() {
-                sources.meter = route.meter.clone();
+                sources.meter = route.meter.as_deref().cloned();
                 sources.model = revision.first_model(route).cloned();
             }
         }

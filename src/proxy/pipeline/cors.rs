@@ -27,7 +27,7 @@ pub(super) fn add_headers(
     let rule = exchange.rule.as_ref().or(nearest.as_ref());
     let common = if rule.is_none() { gateway.services.routes.common(exchange.cohort.as_ref()) } else { None };
     let policy = match rule {
-        Some(rule) => rule.cors.as_ref(),
+        Some(rule) => rule.cors.as_deref(),
         None => common.as_ref().and_then(|common| common.cors.as_ref()),
     };
     if let Some(policy) = policy {

@@ -159,7 +159,7 @@ mod tests {
     fn the_prefix_of_the_route_is_restored() {
         let stripping = Route { strip_prefix: true, ..route("shop", "/shop", "shop") };
         let rewrite = Rewrite { path: Some(NewPath::Prefix("/v2".into())), host: None };
-        let replacing = Route { rewrite: Some(rewrite), ..route("shop", "/shop", "shop") };
+        let replacing = Route { rewrite: Some(Box::new(rewrite)), ..route("shop", "/shop", "shop") };
         for (route, target, expected) in [
             (&stripping, "/cart/", "/shop/cart/"),
             (&stripping, "/", "/shop/"),

@@ -53,7 +53,7 @@ impl RouteEdits {
                 add: edits.add.clone(),
             })?,
             rejection: HeaderEdits::setting(&edits.always)?,
-            cookies: route.rewrite_cookies.clone(),
+            cookies: route.rewrite_cookies.as_deref().cloned(),
             needs_variables: route.keep_request_id || route.headers.templates().next().is_some(),
         })
     }

@@ -24,7 +24,7 @@ fn with_forward_auth() -> Arc<RouteRule> {
         cache_by: vec![],
     };
     rule.forward_auth =
-        Some(ForwardAuthRule::compile(&forward_auth, Arc::new(upstream)).expect("a valid rule"));
+        Some(Box::new(ForwardAuthRule::compile(&forward_auth, Arc::new(upstream)).expect("a valid rule")));
     Arc::new(rule)
 }
 
@@ -73,7 +73,7 @@ async fn an_approval_is_cached_per_caller_and_target_until_it_expires() {
     let service = rule.forward_auth.take().expect("it has one");
     let forward_auth = ForwardAuth { cache_for: Duration::from_secs(60), ..service.settings.clone() };
     rule.forward_auth =
-        Some(ForwardAuthRule::compile(&forward_auth, service.upstream).expect("a valid rule"));
+        Some(Box::new(ForwardAuthRule::compile(&forward_auth, service.upstream).expect("a valid rule")));
     let mut client = Client::connect_to(|_, _| UpstreamAction::Respond(OK), Arc::new(rule)).await;
     let auth_calls =
         |client: &Client| client.seen().iter().filter(|it| it.starts_with("GET /verify")).count();

@@ -20,7 +20,8 @@ fn rule_with(shadow: u16, body_bytes_max: u64) -> Arc<RouteRule> {
     let share = Percentage::parse("100%").expect("a part");
     let timeout = Duration::from_secs(5);
     let mirror = Mirror { upstream: upstream.name.clone(), share, body_bytes_max, timeout };
-    rule.mirror = Some(MirrorRule::new(mirror, Arc::new(upstream), state::secret::SecretKey::new([7; 16])));
+    rule.mirror =
+        Some(Box::new(MirrorRule::new(mirror, Arc::new(upstream), state::secret::SecretKey::new([7; 16]))));
     Arc::new(rule)
 }
 

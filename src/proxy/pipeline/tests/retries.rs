@@ -145,7 +145,7 @@ async fn a_hedged_request_does_not_wait_for_a_silent_endpoint() {
 #[tokio::test(start_paused = true)]
 async fn a_fallback_replaces_an_upstream_failure() {
     let respond = Respond { status: 203, body: "later".into(), content_type: None };
-    let rule = two(|rule| rule.fallback = Some(Fallback::compile(&respond).expect("valid")));
+    let rule = two(|rule| rule.fallback = Some(Box::new(Fallback::compile(&respond).expect("valid"))));
     let mut client = Client::connect_to(|_, _| UpstreamAction::HangUp, rule.clone()).await;
     let (head, body) = client.request(GET).await;
     assert!(head.starts_with("http/1.1 203") && body == "later", "{head}");
