@@ -72,11 +72,35 @@ impl ServicePort {
     }
 }
 
-/// Equal for the Services of a namespace that have the same selector.
+/// The pods behind a Service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Workload {
-    Pods { namespace: String, selector: Vec<(String, String)> },
+    /// The selector is sorted by key.
+    Pods {
+        namespace: String,
+        selector: Vec<(String, String)>,
+    },
     WithoutSelector(ObjectKey),
+}
+
+impl Workload {
+    /// A pod can match both `app=cart` and `track=canary`, but not both `app=cart` and `app=docs`. The controller does not read pods.
+    pub(crate) fn may_overlap(&self, other: &Self) -> bool {
+        match (self, other) {
+            (
+                Self::Pods { namespace, selector },
+                Self::Pods { namespace: other_namespace, selector: other },
+            ) => {
+                let conflicts = |(key, value): &(String, String)| {
+                    other
+                        .binary_search_by_key(&key, |(key, _)| key)
+                        .is_ok_and(|index| other[index].1 != *value)
+                };
+                namespace == other_namespace && !selector.iter().any(conflicts)
+            }
+            _ => self == other,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -20,6 +20,9 @@ use crate::object::ObjectKey;
 use crate::rule::{Handling, Rule, RuleMatch};
 use crate::validation::{self, RouteValidator};
 
+/// Each forwarding rule is compared with the workloads of its namespace's unrouted rules. Further workloads count as unknown.
+const WORKLOADS_MAX: usize = 256;
+
 /// Responds with 500. It still needs its name and its match.
 static CLOSED_ROUTE: LazyLock<Route> = LazyLock::new(|| {
     let Handling { mut route, upstreams, .. } = Handling::respond(500);
@@ -49,7 +52,10 @@ impl UnroutedRules {
         }
         let by_workload = self.0.entry(object.namespace.clone()).or_default();
         let listed: BTreeSet<&String> = rule.hosts.values().flatten().collect();
-        for workload in rule.workloads().map(Some).chain(rule.backends.is_empty().then_some(None)) {
+        let has_unknown =
+            rule.backends.is_empty() || rule.backends.iter().any(|(backend, _)| backend.is_none());
+        for workload in rule.workloads().map(Some).chain(has_unknown.then_some(None)) {
+            let workload = workload.filter(|_| by_workload.len() < WORKLOADS_MAX);
             let protection = by_workload.entry(workload).or_insert_with(|| Protection {
                 listeners: BTreeSet::new(),
                 hosts: BTreeMap::new(),
@@ -68,8 +74,10 @@ impl UnroutedRules {
     /// An object whose protection `rule` would bypass.
     fn bypassed_by(&self, rule: &ForwardingRule) -> Option<&ObjectKey> {
         let by_workload = self.0.get(&rule.object.namespace)?;
-        let workloads = rule.workloads.iter().cloned().map(Some).chain([None]);
-        workloads.filter_map(|workload| by_workload.get(&workload)).find_map(|it| it.bypassed_by(rule))
+        by_workload
+            .iter()
+            .filter(|(workload, _)| workload.as_ref().is_none_or(|it| rule.may_reach(it)))
+            .find_map(|(_, protection)| protection.bypassed_by(rule))
     }
 }
 
@@ -97,7 +105,7 @@ impl Builder<'_> {
                 };
             }
             let message = format!(
-                "A rule responds with 500, because it would serve the protected requests of {protected}, which has an error. \
+                "A rule responds with 500, because it could serve the protected requests of {protected}, which has an error. \
                  Correct that error."
             );
             closed.insert(rule.object.clone(), Cause::new("PolicyBypass", message));

@@ -100,7 +100,7 @@ impl Builder<'_> {
 }
 
 fn shares_host_and_workload(a: &ForwardingRule, b: &ForwardingRule) -> bool {
-    a.workloads.iter().any(|workload| b.workloads.contains(workload))
+    a.workloads.iter().any(|workload| b.may_reach(workload))
         && a.hosts
             .iter()
             .any(|(listener, hosts)| b.hosts.get(listener).is_some_and(|other| !hosts.is_disjoint(other)))

@@ -47,6 +47,12 @@ pub(super) struct ForwardingRule {
     pub routes: Range<usize>,
 }
 
+impl ForwardingRule {
+    pub(super) fn may_reach(&self, workload: &Workload) -> bool {
+        self.workloads.iter().any(|own| own.may_overlap(workload))
+    }
+}
+
 /// One route for each combination of a draft and a placement.
 struct RouteGroup<'r> {
     /// With its index. `None` for guards.

@@ -214,6 +214,31 @@ fn a_second_service_for_the_same_pods_is_closed_too_and_names_the_route_at_fault
 }
 
 #[test]
+fn two_services_count_as_separate_only_if_their_selectors_conflict() {
+    for (selector, may_overlap) in
+        [("app: cart", true), ("track: canary", true), ("app: docs, tier: web", false), ("tier: db", false)]
+    {
+        let mut cluster = TestCluster::new(BASE);
+        cluster.put(Kind::RoutePolicy, "shop/p", "access: {issuers: [main]}");
+        cluster.put(Kind::Service, "shop/cart", "selector: {app: cart, tier: web}, ports: [{port: 80}]");
+        cluster.put(Kind::Service, "shop/other", &format!("selector: {{{selector}}}, ports: [{{port: 80}}]"));
+        cluster.route("shop/open", "h", &expression_rule("/.*", "").replace("cart", "other"));
+        cluster.route("shop/r", "h", &rule("/admin", &with_policy("p")));
+        assert_eq!(reasons(&cluster.translate()) == ["Shadowed"], may_overlap, "{selector}");
+        cluster.route("shop/r", "h", &expression_rule("*.php", &with_policy("p")));
+        assert_eq!(outcome(&cluster.translate(), "h/a.php") == "500", may_overlap, "{selector}");
+    }
+}
+
+#[test]
+fn a_protected_rule_with_a_wrong_port_and_an_unusable_match_is_not_bypassed() {
+    let mut cluster = TestCluster::new(BASE);
+    cluster.route("shop/open", "h", &rule("/", ""));
+    cluster.route("shop/r", "h", &expression_rule("*.php", &with_policy("p")).replace("80", "8080"));
+    assert_eq!(outcome(&cluster.translate(), "h/a.php"), "500");
+}
+
+#[test]
 fn a_protected_prefix_gets_a_warning_if_a_wider_public_expression_precedes_it() {
     for (expression, is_wider) in
         [("/.*", true), ("(?i)/Admin.*", true), ("/admin/static/.*", false), ("/v[0-9]/.*", false)]
