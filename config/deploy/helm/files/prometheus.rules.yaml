@@ -283,3 +283,11 @@ groups:
         annotations:
           summary: No replica of the Kubernetes controller is applying changes
           description: The gateway keeps its last routes and endpoints, so requests fail once backend pods are replaced. Read the controller's log.
+
+      - alert: QuorumgateControllerObjectErrors
+        expr: max by (cluster) (quorumgate_controller_objects_with_errors) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} Kubernetes objects are not served as written"
+          description: Their requests may get 404 or 500. `kubectl events --all-namespaces --types Warning` lists the objects and their errors.
