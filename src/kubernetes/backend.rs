@@ -9,6 +9,7 @@ use crate::builder::Builder;
 use crate::names;
 use crate::object::{Kind, ObjectKey, Objects};
 use crate::spec::Spec;
+use crate::spec::builtin::ServiceSpec;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PortRef {
@@ -59,10 +60,16 @@ pub(crate) struct ServicePort {
     pub service: ObjectKey,
     number: String,
     /// EndpointSlices identify a port by its name, which may be empty.
-    pub name: String,
+    name: String,
 }
 
 impl ServicePort {
+    /// The port may have been renamed since the translation.
+    pub(crate) fn current_name<'a>(&'a self, service: &'a ServiceSpec) -> &'a str {
+        let port = service.ports.iter().find(|port| port.is_tcp() && self.number.parse() == Ok(port.port));
+        port.map_or(&self.name, |port| &port.name)
+    }
+
     pub(crate) fn endpoint_set(&self) -> String {
         self.generate_name(&[])
     }

@@ -1,5 +1,6 @@
 //! Turns EndpointSlices into endpoint sets. Nothing else depends on EndpointSlices, so their changes need no translation.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -9,18 +10,21 @@ use config::team::Team;
 use ipnet::IpNet;
 
 use crate::backend::ServicePort;
-use crate::object::{Kind, Objects};
+use crate::object::{Kind, Object, ObjectKey, Objects};
 use crate::output::Event;
 use crate::spec::Spec;
 use crate::spec::builtin::EndpointSlice;
 
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
+const MANAGER_LABEL: &str = "endpointslice.kubernetes.io/managed-by";
+const KUBERNETES_MANAGER: &str = "endpointslice-controller.k8s.io";
 /// Half of the cluster's bound, because new sets are written before the unused ones are removed.
 const TOTAL_MAX: usize = ENDPOINTS_MAX / 2;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct EndpointSets {
-    /// By name, in the form that the cluster stores. A set may be empty.
+    /// By name, in the form that the cluster stores. A set may be empty. While its port is being renamed, it is left out, so that
+    /// the cluster keeps its endpoints.
     pub sets: BTreeMap<String, Vec<SetEndpoint>>,
     pub events: Vec<Event>,
 }
@@ -45,6 +49,8 @@ impl Backends {
     /// All endpoint sets of the configuration.
     pub fn endpoint_sets(&self, objects: &Objects) -> EndpointSets {
         let slices = slices_by_service_port(objects);
+        let outdated = LazyCell::new(|| services_with_outdated_slices(objects));
+        let mut renamed = Vec::new();
         let mut events = BTreeSet::new();
         let mut by_namespace: BTreeMap<&str, Vec<_>> = BTreeMap::new();
         let mut sets: BTreeMap<_, _> = self.ports.keys().map(|name| (name.clone(), Vec::new())).collect();
@@ -52,8 +58,9 @@ impl Backends {
             let namespace = port.service.namespace.as_str();
             let Some(service) = objects.get(Kind::Service, namespace, &port.service.name) else { continue };
             let Spec::Service(spec) = &service.spec else { continue };
-            let Some(slices) = slices.get(&(namespace, port.service.name.as_str(), port.name.as_str()))
+            let Some(slices) = slices.get(&(namespace, port.service.name.as_str(), port.current_name(spec)))
             else {
+                renamed.extend(outdated.contains(&port.service).then(|| port.endpoint_set()));
                 continue;
             };
             let (endpoints, forbidden) = self.usable_endpoints(namespace, slices);
@@ -78,6 +85,9 @@ impl Backends {
                 let message = "The Service has more endpoints than the gateway can store for it, so some get no traffic.";
                 events.insert(Event::error(service, "LimitExceeded", message));
             }
+        }
+        for name in renamed {
+            sets.remove(&name);
         }
         EndpointSets { sets, events: events.into_iter().collect() }
     }
@@ -131,6 +141,22 @@ fn slices_by_service_port(objects: &Objects) -> SliceIndex<'_> {
         }
     }
     index
+}
+
+/// The Services with a slice that names a port which they do not have. Kubernetes is about to correct such a slice.
+fn services_with_outdated_slices(objects: &Objects) -> BTreeSet<&ObjectKey> {
+    let outdated = |object: &Object| {
+        let labels = &object.metadata.labels;
+        let service = objects.get(Kind::Service, &object.key.namespace, labels.get(SERVICE_LABEL)?)?;
+        let (Spec::EndpointSlice(slice), Spec::Service(spec)) = (&object.spec, &service.spec) else {
+            return None;
+        };
+        let is_managed = labels.get(MANAGER_LABEL)? == KUBERNETES_MANAGER && !spec.selector.is_empty();
+        let has_other_port =
+            slice.ports.iter().any(|port| spec.ports.iter().all(|own| own.name != port.name));
+        (is_managed && has_other_port).then_some(&service.key)
+    };
+    objects.of_kind(Kind::EndpointSlice).filter_map(|object| outdated(object)).collect()
 }
 
 /// The other addresses would reach the gateway's own admin API, or services of its machine.

@@ -56,3 +56,22 @@ fn local_addresses_and_those_outside_the_teams_networks_are_dropped() {
     let base = "{routes: [], teams: {shop: {endpoint_networks: [10.1.0.0/16]}}}";
     assert_eq!(endpoints(base, &["[{addresses: [10.1.0.1]}, {addresses: [10.2.0.1]}]"]).0, ["10.1.0.1:3000"]);
 }
+
+#[test]
+fn renaming_a_port_never_empties_its_endpoint_set() {
+    let labels = "kubernetes.io/service-name: cart, endpointslice.kubernetes.io/managed-by: endpointslice-controller.k8s.io";
+    let mut cluster = TestCluster::new("");
+    cluster.route("shop/r", "", &rule("/", ""));
+    let backends = cluster.translate().backends;
+    for (in_service, in_slice, size) in
+        [("web", "http", None), ("http", "web", None), ("web", "web", Some(1)), ("web", "metrics", Some(0))]
+    {
+        let ports = format!("[{{name: {in_service}, port: 80}}, {{name: metrics, port: 90}}]");
+        cluster.put(Kind::Service, "shop/cart", &format!("selector: {{app: cart}}, ports: {ports}"));
+        let fields =
+            format!("ports: [{{name: {in_slice}, port: 3000}}], endpoints: [{{addresses: [10.0.0.1]}}]");
+        cluster.apply(&manifest(Kind::EndpointSlice, &format!("shop/s, labels: {{{labels}}}"), &fields));
+        let sets = backends.endpoint_sets(&cluster.objects).sets;
+        assert_eq!(sets.values().next().map(Vec::len), size, "{in_service} {in_slice}");
+    }
+}
