@@ -28,6 +28,8 @@ const CONCURRENT_WRITES: usize = 4;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const OWNER_POLL_INTERVAL: Duration = Duration::from_secs(10);
 const REPEAT_AFTER: Duration = Duration::from_secs(10);
+/// Kubernetes deletes an event after an hour, and an Ingress has no condition that shows its error. A repeat before then stores nothing.
+const REPEAT_ERROR_AFTER: Duration = Duration::from_secs(300);
 const EVENT_MESSAGE_BYTES_MAX: usize = 1_024;
 
 #[derive(Clone, Default)]
@@ -215,6 +217,7 @@ fn event(event: &Event, now: &str) -> Write {
     Write {
         id: hash,
         namespace: namespace.to_owned(),
+        repeat_after: event.is_error.then_some(REPEAT_ERROR_AFTER),
         method: Method::POST,
         path: format!("/api/v1/namespaces/{namespace}/events"),
         content_type: JSON,
@@ -331,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_problem_has_one_event_for_each_generation() {
+    fn a_problem_has_one_event_for_each_generation_which_only_an_error_renews() {
         let object = kubernetes::ObjectKey::new(Kind::Ingress, "a", "b");
         let first = Event {
             object,
@@ -341,6 +344,9 @@ mod tests {
             message: "€".repeat(1_000),
             is_error: true,
         };
+        for is_error in [true, false] {
+            assert_eq!(event(&Event { is_error, ..first.clone() }, "now").repeat_after.is_some(), is_error);
+        }
         assert_eq!(event(&first, "now").id, event(&first, "after a restart").id);
         assert_ne!(event(&first, "now").id, event(&Event { generation: 2, ..first }, "now").id);
     }
