@@ -8,6 +8,7 @@ use world::UnixMs;
 
 use crate::budget::{LimitExceeded, Portion, Resource};
 use crate::builder::Builder;
+use crate::hosts::wildcard_of;
 use crate::names;
 use crate::object::{Kind, Object, ObjectKey};
 use crate::spec::Spec;
@@ -114,14 +115,17 @@ impl Builder<'_> {
         }
     }
 
+    /// The hosts that an added certificate is valid for, if its Secret could be read.
+    pub(crate) fn certificate_hosts(&self, name: &str) -> Option<&[String]> {
+        Some(&self.certificates.get(name)?.as_ref()?.hosts)
+    }
+
     /// Warns if none of the added certificates with these names is valid for an exact host.
     pub(crate) fn check_certificate_hosts(&mut self, user: &Object, host: &str, names: &[String]) {
-        let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
-        let lacks_host = |name: &String| {
-            let certificate = self.certificates.get(name).and_then(Option::as_ref);
-            certificate
-                .is_some_and(|it| it.hosts.iter().all(|own| own != host && Some(own) != wildcard.as_ref()))
-        };
+        let wildcard = wildcard_of(host);
+        let covers = |own: &String| own == host || Some(own) == wildcard.as_ref();
+        let lacks_host =
+            |name: &String| self.certificate_hosts(name).is_some_and(|all| !all.iter().any(covers));
         if !host.starts_with('*') && !names.is_empty() && names.iter().all(lacks_host) {
             let message = format!(
                 "The certificate is not valid for {host}, so clients will reject it. Check the name of the Secret."

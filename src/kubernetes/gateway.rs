@@ -85,10 +85,7 @@ impl<'a> Gateway<'a> {
         let specs = body.listeners.iter().take(LISTENERS_MAX);
         gateway.listeners = specs.map(|spec| GatewayListener::new(object, body, spec, builder)).collect();
         let address = match class
-            .and_then(|()| {
-                policy::reject_annotation(object).map_err(|cause| Cause::new("Invalid", cause.message))
-            })
-            .and_then(|()| validate(body))
+            .and_then(|()| validate(object, body))
             .and_then(|()| requested_address(body, builder.settings))
         {
             Ok(address) => address,
@@ -152,7 +149,9 @@ impl<'a> Gateway<'a> {
             StatusCondition::unless(PROGRAMMED, self.why_not_programmed(builder.settings).as_ref());
         let conditions =
             condition::merge(object, &object.status, vec![self.accepted(), programmed], builder.observed);
-        let addresses = self.exposure.addresses.iter().take(ADDRESSES_MAX).map(|address| match address {
+        // An invalid Gateway keeps its addresses, because external-dns would delete its records.
+        let addresses = builder.addresses_of(&object.key);
+        let addresses = addresses.iter().take(ADDRESSES_MAX).map(|address| match address {
             Address::Ip(ip) => json!({"type": "IPAddress", "value": ip}),
             Address::Hostname(name) => json!({"type": "Hostname", "value": name}),
         });
@@ -163,12 +162,17 @@ impl<'a> Gateway<'a> {
     }
 }
 
-fn validate(body: &GatewayBody) -> Result<(), Cause> {
+fn validate(object: &Object, body: &GatewayBody) -> Result<(), Cause> {
     let names: BTreeSet<&String> = body.listeners.iter().map(|listener| &listener.name).collect();
     if names.len() < body.listeners.len() || !(1..=LISTENERS_MAX).contains(&names.len()) {
         Err(Cause::new(
             "Invalid",
             format_args!("A Gateway needs 1 to {LISTENERS_MAX} listeners with unique names."),
+        ))
+    } else if policy::is_annotated(object) {
+        Err(Cause::new(
+            "Invalid",
+            "A Gateway cannot have a policy. Move `quorumgate.dev/policy` to each route.",
         ))
     } else if body.infrastructure.parameters_ref.is_some() {
         Err(Cause::new("InvalidParameters", "`infrastructure.parametersRef` is not supported."))

@@ -44,6 +44,11 @@ pub(crate) fn intersection<'a>(a: &'a str, b: &'a str) -> Option<&'a str> {
     if covers(a, b) { Some(b) } else { covers(b, a).then_some(a) }
 }
 
+/// The wildcard of a certificate or an Ingress that matches `host`. There, it stands for exactly one label.
+pub(crate) fn wildcard_of(host: &str) -> Option<String> {
+    host.split_once('.').map(|(_, parent)| format!("*.{parent}"))
+}
+
 /// All patterns that cover `host`, closest first: `a.example`, `*.example`, `*`.
 pub(crate) fn enclosing(host: &str) -> impl Iterator<Item = String> {
     let wildcards = host.match_indices('.').map(move |(dot, _)| format!("*{}", &host[dot..]));

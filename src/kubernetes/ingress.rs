@@ -5,11 +5,13 @@
 
 mod annotations;
 mod catalog;
+mod host_paths;
 mod regex_path;
 mod rules;
 mod spec;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod virtual_hosts;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,8 +22,9 @@ use serde_json::{Value, json};
 
 use self::annotations::Annotations;
 use self::catalog::Handling;
+use self::host_paths::HostPaths;
 use self::spec::{IngressClasses, IngressSpec};
-use self::virtual_hosts::{HostRules, IngressHosts, is_too_large};
+use self::virtual_hosts::IngressHosts;
 use crate::builder::Builder;
 use crate::object::{Kind, Object, ObjectKey};
 use crate::service::Address;
@@ -34,13 +37,14 @@ struct Ingress {
     object: Arc<Object>,
     spec: IngressSpec,
     annotations: Annotations,
+    paths: HostPaths,
 }
 
 pub(crate) struct Ingresses {
     /// `None` if there is no implicit gateway.
     hosts: Option<IngressHosts>,
     /// The Ingresses that have got a host.
-    admitted: BTreeMap<ObjectKey, (Ingress, Vec<HostRules>)>,
+    admitted: BTreeMap<ObjectKey, Ingress>,
     /// Those of them that have a working rule.
     served: BTreeSet<ObjectKey>,
 }
@@ -50,8 +54,11 @@ impl Ingresses {
         let mut ingresses = Self { hosts: None, admitted: BTreeMap::new(), served: BTreeSet::new() };
         let objects = builder.objects;
         let classes = IngressClasses::new(objects, &builder.settings.controller_name);
-        let selected: Vec<&Arc<Object>> =
-            objects.oldest_first(&[Kind::Ingress]).into_iter().filter(|it| classes.selects(it)).collect();
+        let selected: Vec<&Arc<Object>> = objects
+            .oldest_first(&[Kind::Ingress])
+            .into_iter()
+            .filter(|it| classes.class_of(it).is_some())
+            .collect();
         // A load balancer costs money, so the first Ingress creates it. It outlives the last, because DNS
         // records point to it.
         if classes.is_empty() || (selected.is_empty() && !builder.has_service(None)) {
@@ -66,18 +73,21 @@ impl Ingresses {
                 return ingresses;
             }
         };
-        let parsed: Vec<Ingress> =
-            selected.into_iter().filter_map(|object| Ingress::parse(object, builder)).collect();
+        let mut parsed: Vec<Ingress> =
+            selected.into_iter().filter_map(|object| Ingress::parse(object, &classes, builder)).collect();
+        host_paths::add_aliases(&mut parsed);
         for ingress in &parsed {
+            report(&ingress.object, &ingress.annotations, builder);
             hosts.keep_active(ingress, builder);
         }
-        for ingress in parsed {
-            let claimed = hosts.claim(&ingress, builder);
-            if !claimed.is_empty() {
-                ingresses.admitted.insert(ingress.object.key.clone(), (ingress, claimed));
+        for mut ingress in parsed {
+            hosts.claim(&mut ingress, builder);
+            if !ingress.paths.is_empty() {
+                ingresses.admitted.insert(ingress.object.key.clone(), ingress);
             }
         }
         hosts.add_to_listeners(builder);
+        hosts.report_missing_certificates(builder);
         ingresses.hosts = Some(hosts);
         ingresses
     }
@@ -85,8 +95,8 @@ impl Ingresses {
     /// Ignores an Ingress of another controller.
     pub(crate) fn add(&mut self, object: &Arc<Object>, builder: &mut Builder<'_>) {
         if let Some(hosts) = &self.hosts
-            && let Some((ingress, claimed)) = self.admitted.get(&object.key)
-            && rules::add(ingress, claimed, hosts, builder)
+            && let Some(ingress) = self.admitted.get(&object.key)
+            && rules::add(ingress, hosts, builder)
         {
             self.served.insert(object.key.clone());
         }
@@ -97,10 +107,15 @@ impl Ingresses {
     /// external-dns follows that status. So an Ingress gets the address only once it is served, and keeps it
     /// through an error while it has a host. The address of another controller is never removed.
     pub(crate) fn finish(self, builder: &mut Builder<'_>) {
-        if self.hosts.is_none() {
+        let Some(hosts) = &self.hosts else { return };
+        let exposure = builder.expose(None);
+        let failed = &builder.observed.failed_listeners;
+        if let Some(failure) = [&hosts.http, &hosts.https].iter().find_map(|name| failed.get(name.as_str())) {
+            for ingress in self.admitted.values() {
+                builder.error(&ingress.object, "PortUnavailable", failure);
+            }
             return;
         }
-        let exposure = builder.expose(None);
         if exposure.addresses.is_empty() || !exposure.has_ports || builder.observed.pending.is_some() {
             return;
         }
@@ -123,22 +138,23 @@ impl Ingresses {
 }
 
 impl Ingress {
-    fn parse(object: &Arc<Object>, builder: &mut Builder<'_>) -> Option<Self> {
+    fn parse(object: &Arc<Object>, classes: &IngressClasses, builder: &mut Builder<'_>) -> Option<Self> {
         let mut annotations = Annotations::parse(&object.metadata.annotations);
         if annotations.is_canary {
             builder.error(object, "UnsupportedAnnotation", CANARY);
             return None;
         }
-        let mut spec = IngressSpec::deserialize(object.raw_spec())
+        let spec = IngressSpec::deserialize(object.raw_spec())
             .inspect_err(|error| builder.error(object, "Invalid", format!("The spec is invalid: {error}.")))
             .ok()?;
-        if is_too_large(&spec) {
-            spec.tls = None;
-            let advice = "Split it into Ingresses with at most 1,000 paths and TLS hosts.";
-            annotations.untranslated.insert("its size".to_owned(), Handling::ClosePaths(advice));
+        let class = builder.objects.get(Kind::IngressClass, "", classes.class_of(object)?)?;
+        // They may have been meant to select an internal load balancer.
+        if !class.raw_spec()["parameters"].is_null() {
+            let handling =
+                Handling::ClosePaths("Remove them. All classes of a release share one load balancer.");
+            annotations.untranslated.insert("the `parameters` of its class".to_owned(), handling);
         }
-        report(object, &annotations, builder);
-        Some(Self { object: Arc::clone(object), spec, annotations })
+        Some(Self { object: Arc::clone(object), paths: host_paths::of_rules(&spec), spec, annotations })
     }
 }
 

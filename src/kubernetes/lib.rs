@@ -20,6 +20,7 @@ mod spec;
 mod backend;
 mod budget;
 mod builder;
+mod cert_manager;
 mod certificate;
 mod condition;
 mod endpoints;

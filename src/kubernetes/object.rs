@@ -7,8 +7,9 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::cert_manager;
 pub(crate) use crate::kind::Kind;
-use crate::policy::POLICY_ANNOTATION;
+use crate::policy::resembles_annotation;
 use crate::spec::{Malformed, Spec};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -74,9 +75,11 @@ impl Object {
             Ok(metadata) => (metadata, Spec::read(kind, &object)),
             Err(error) => (Metadata::default(), Spec::Malformed(Malformed(format!("metadata: {error}")))),
         };
-        let has_annotations = matches!(kind, Kind::Service | Kind::Ingress | Kind::IngressClass);
-        metadata.annotations.retain(|name, _| {
-            name == POLICY_ANNOTATION || (has_annotations && !name.starts_with("kubectl.kubernetes.io/"))
+        metadata.annotations.retain(|name, _| match kind {
+            Kind::Service | Kind::Ingress | Kind::IngressClass => !name.starts_with("kubectl.kubernetes.io/"),
+            Kind::Gateway => resembles_annotation(name) || cert_manager::names_issuer(name),
+            Kind::HttpRoute | Kind::GrpcRoute => resembles_annotation(name),
+            _ => false,
         });
         let status = object.get_mut("status").map(Value::take).unwrap_or_default();
         Self { key, metadata, status, spec }

@@ -8,6 +8,7 @@ use config::gateway::GatewayConfiguration;
 use config::ids::QuotaName;
 use config::ip_restriction::IpRestriction;
 use config::quota::KeyPart;
+use config::reader::nearest;
 use config::route::{Charge, Route};
 use config::team::Team;
 use serde_json::Value;
@@ -20,7 +21,7 @@ use crate::names;
 use crate::object::{Kind, Object};
 use crate::validation::{self, InvalidRoute, RouteValidator};
 
-/// Names the policy of an Ingress.
+/// Names the policy of an Ingress, or the default for the rules of a route.
 pub(crate) const POLICY_ANNOTATION: &str = "quorumgate.dev/policy";
 /// The keys of a route that `spec` may have.
 const KEYS: [&str; 4] = ["access", "quotas", "ip_restriction", "forward_auth"];
@@ -147,14 +148,27 @@ impl Policy {
     }
 }
 
-/// Rejects the Ingress annotation on a Gateway or route. Ignoring it would leave routes public that were meant to be protected.
-pub(crate) fn reject_annotation(object: &Object) -> Result<(), Cause> {
-    if !object.metadata.annotations.contains_key(POLICY_ANNOTATION) {
-        return Ok(());
+/// Whether `key` is [`POLICY_ANNOTATION`] or a misspelling of it. Ignoring either would leave routes public.
+pub(crate) fn resembles_annotation(key: &str) -> bool {
+    let key = key.to_ascii_lowercase();
+    let prefix = key.split('/').next().unwrap_or_default();
+    prefix.contains("quorumgate") || nearest(&key, [POLICY_ANNOTATION]).is_some()
+}
+
+/// The policy that the annotation of a route names.
+pub(crate) fn annotated(object: &Object) -> Result<Option<&String>, Cause> {
+    let annotations = &object.metadata.annotations;
+    match annotations.keys().find(|key| *key != POLICY_ANNOTATION && resembles_annotation(key)) {
+        Some(key) => Err(Cause::unsupported(format_args!(
+            "The annotation `{key}` is unknown. Write `{POLICY_ANNOTATION}`."
+        ))),
+        None => Ok(annotations.get(POLICY_ANNOTATION)),
     }
-    Err(Cause::unsupported(format_args!(
-        "The annotation `{POLICY_ANNOTATION}` applies only to Ingresses. Replace it with an `ExtensionRef` filter in each route rule."
-    )))
+}
+
+/// Whether the object has the annotation in any spelling.
+pub(crate) fn is_annotated(object: &Object) -> bool {
+    !matches!(annotated(object), Ok(None))
 }
 
 /// A template with a missing variable leaves such a key, which would lift a restriction.

@@ -16,6 +16,7 @@ use crate::condition::{
 };
 use crate::gateway::Gateways;
 use crate::object::{Object, ObjectKey};
+use crate::policy;
 use crate::rule::{ListenerHosts, Rule, RuleError, RuleProblem};
 use crate::spec::Spec;
 use crate::spec::route::{RouteBody, RouteOutline};
@@ -60,7 +61,7 @@ impl<'a> AddedRoute<'a> {
             Ok(body) => add_rules(object, body, &attachments, builder),
             Err(error) => {
                 if let Ok(outline) = &spec.outline.0 {
-                    builder.unrouted.insert(&object.key, &outlined_rule(outline, &attachments));
+                    builder.unrouted.insert(&object.key, &outlined_rule(object, outline, &attachments));
                 }
                 RulesReport { rejection: Some(Cause::unsupported(error)), ..RulesReport::default() }
             }
@@ -102,10 +103,10 @@ impl<'a> AddedRoute<'a> {
 }
 
 /// Stands for all rules of a malformed route.
-fn outlined_rule(outline: &RouteOutline, attachments: &[Attachment<'_>]) -> Rule {
+fn outlined_rule(object: &Object, outline: &RouteOutline, attachments: &[Attachment<'_>]) -> Rule {
     let mut hosts = union(attachments.iter().map(|attachment| &attachment.hosts));
     hosts.values_mut().for_each(|hosts| hosts.extend(outline.hostnames.iter().cloned()));
-    Rule { hosts, is_restricted: outline.is_protected(), ..Rule::default() }
+    Rule { hosts, is_restricted: outline.is_protected() || policy::is_annotated(object), ..Rule::default() }
 }
 
 fn add_rules(

@@ -85,6 +85,12 @@ impl Builder<'_> {
         self.existing_services.contains_key(name(self.settings, gateway).as_str())
     }
 
+    /// The addresses of a Gateway's Service, even if it has no open listener.
+    pub(crate) fn addresses_of(&self, gateway: &ObjectKey) -> Vec<Address> {
+        let existing = self.existing_services.get(name(self.settings, Some(gateway)).as_str());
+        existing.map(|(service, spec)| addresses(service, spec)).unwrap_or_default()
+    }
+
     /// Adds the Service for the open listeners of a Gateway, or with `None` for those of Ingresses.
     pub(crate) fn expose(&mut self, request: Option<ServiceRequest<'_>>) -> Exposure {
         let gateway = request.map(|request| request.gateway.key.clone());

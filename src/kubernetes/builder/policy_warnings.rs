@@ -43,7 +43,7 @@ impl Builder<'_> {
                 && policy.metadata.creation_timestamp < recently
         });
         let message = "No rule uses this policy, and the namespace has public rules. Name it in an `ExtensionRef` filter, or in the \
-                       Ingress annotation `quorumgate.dev/policy`.";
+                       annotation `quorumgate.dev/policy`.";
         unused.map(|policy| (policy.key.clone(), message.to_owned())).collect()
     }
 

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use crate::budget::LimitExceeded;
 use crate::builder::Builder;
+use crate::cert_manager;
 use crate::condition::{self, ACCEPTED, CONFLICTED, Cause, PROGRAMMED, RESOLVED_REFS, StatusCondition};
 use crate::hosts::ANY;
 use crate::kind::GATEWAY_GROUP;
@@ -56,6 +57,7 @@ impl<'a> GatewayListener<'a> {
         }
         if let Some(host) = &spec.hostname {
             builder.check_certificate_hosts(gateway, &host.0, &certificates);
+            cert_manager::check_solver_host(gateway, &host.0, builder);
         }
         let requested = spec.allowed_routes.kinds.iter();
         let requested: Vec<_> = requested

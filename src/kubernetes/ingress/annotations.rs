@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use config::reader::nearest;
 use serde_json::{Map, Value, json};
 
 use super::catalog::{BACKEND_TLS, Handling, UNKNOWN, classify};
-use crate::policy::POLICY_ANNOTATION;
+use crate::policy::{POLICY_ANNOTATION, resembles_annotation};
 
 const NGINX_PREFIX: &str = "nginx.ingress.kubernetes.io/";
 /// Parts of the prefixes of other ingress controllers, and of misspellings of ingress-nginx's.
@@ -58,7 +57,9 @@ impl Annotations {
                 parser.unread.insert(name, value);
             } else if key == POLICY_ANNOTATION {
                 parser.result.policy = Some(value.chars().take(VALUE_BYTES_MAX).collect());
-            } else if let Some(handling) = classify_other(&key.to_ascii_lowercase(), value) {
+            } else if let Some(handling) = classify_other(&key.to_ascii_lowercase(), value)
+                && !repeats_nginx(key, all)
+            {
                 parser.result.untranslated.insert(key.clone(), handling);
             }
         }
@@ -101,10 +102,15 @@ impl Annotations {
     }
 }
 
+/// Whether the annotation also exists with the prefix of ingress-nginx and the same value. Harbor's chart writes both.
+fn repeats_nginx(key: &str, all: &BTreeMap<String, String>) -> bool {
+    key.split_once('/').is_some_and(|(_, name)| all.get(&format!("{NGINX_PREFIX}{name}")) == all.get(key))
+}
+
 /// `None` for an annotation that is not meant for an ingress controller, such as cert-manager's.
 fn classify_other(key: &str, value: &str) -> Option<Handling> {
     let (prefix, name) = key.split_once('/').unwrap_or((key, key));
-    if prefix.contains("quorumgate") || nearest(key, [POLICY_ANNOTATION]).is_some() {
+    if resembles_annotation(key) {
         return Some(Handling::ClosePaths("The only annotation of quorumgate is `quorumgate.dev/policy`."));
     }
     OTHER_CONTROLLERS.iter().any(|part| prefix.contains(part)).then(|| match name {

@@ -18,6 +18,11 @@ pub(super) fn literal_prefix(path: &str) -> &str {
     path.split(|c| SPECIAL.contains(c)).next().unwrap_or(path)
 }
 
+/// Whether an expression names nothing after its literal prefix, as in `/app(/|$)(.*)`.
+pub(super) fn is_prefix_like(path: &str) -> bool {
+    !path[literal_prefix(path).len()..].contains(char::is_alphanumeric)
+}
+
 /// Whether a path looks like an expression. A dot alone does not count, because file names have one.
 pub(super) fn has_operators(path: &str) -> bool {
     path.contains(|c| c != '.' && SPECIAL.contains(c))

@@ -9,9 +9,9 @@ use serde_json::{Map, json};
 
 use super::Ingress;
 use super::annotations::{HttpsRedirect, redirect_to};
-use super::regex_path::{RegexPath, RegexPathError, has_operators, string_prefix};
+use super::regex_path::{RegexPath, RegexPathError, has_operators, is_prefix_like, string_prefix};
 use super::spec::{IngressBackend, IngressPath, PathType};
-use super::virtual_hosts::{HostRules, IngressHost, IngressHosts};
+use super::virtual_hosts::{IngressHost, IngressHosts};
 use crate::backend::Backend;
 use crate::builder::Builder;
 use crate::rule::{PathMatch, Rule, RuleMatch};
@@ -24,14 +24,9 @@ const EXACT_TIER: i32 = i32::MIN + 3;
 const DEFAULT_BACKEND_TIER: i32 = 1;
 
 /// Returns whether any path of the Ingress is served.
-pub(super) fn add(
-    ingress: &Ingress,
-    claimed: &[HostRules],
-    hosts: &IngressHosts,
-    builder: &mut Builder<'_>,
-) -> bool {
+pub(super) fn add(ingress: &Ingress, hosts: &IngressHosts, builder: &mut Builder<'_>) -> bool {
     let mut rules = Vec::new();
-    for HostRules { host: name, paths } in claimed {
+    for (name, paths) in &ingress.paths {
         if let Some(host) = hosts.get(name) {
             HostTranslator { ingress, hosts, name, host, builder, rules: &mut rules }.translate(paths);
         }
@@ -145,8 +140,11 @@ impl HostTranslator<'_, '_> {
 
     fn regex_rule(&mut self, id: &str, text: &str, is_exact: bool) -> Rule {
         let ingress = self.ingress;
-        // `/app(/|$)(.*)` is longer than a restricted `/app/admin`, but must not take its requests.
-        let len = self.host.shortest_restricted_below(text).map_or(text.len(), |len| text.len().min(len - 1));
+        // `/app(/|$)(.*)` is longer than a restricted `/app/admin`, but must not take its requests. A restricted `/.*/admin` keeps
+        // its rank, or it would also fall behind a public `/shop`.
+        let yields = !ingress.annotations.is_restricted() || is_prefix_like(text);
+        let restricted_len = self.host.shortest_restricted_below(text).filter(|_| yields);
+        let len = restricted_len.map_or(text.len(), |len| text.len().min(len - 1));
         let tier = if is_exact { EXACT_TIER } else { length_tier(len) };
         let regex = match RegexPath::new(text, is_exact) {
             Ok(regex) => regex,

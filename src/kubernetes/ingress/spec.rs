@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::Deserialize;
 
 use crate::backend::PortRef;
+use crate::cert_manager;
 use crate::object::{Kind, Object, Objects};
 
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
@@ -69,6 +70,12 @@ struct IngressPort {
     number: Option<u16>,
 }
 
+impl IngressSpec {
+    pub fn tls_hosts(&self) -> impl Iterator<Item = &String> {
+        self.tls.iter().flatten().flat_map(|tls| tls.hosts.iter().flatten())
+    }
+}
+
 impl IngressPath {
     pub fn text(&self) -> &str {
         self.path.as_deref().filter(|path| !path.is_empty()).unwrap_or("/")
@@ -82,7 +89,7 @@ impl IngressPath {
     /// Whether cert-manager has added the path, to an Ingress of its own or to the application's.
     pub fn is_acme_solver(&self) -> bool {
         let service = self.backend.service.as_ref();
-        self.is_acme_challenge() && service.is_some_and(|it| it.name.starts_with("cm-acme-http-solver-"))
+        self.is_acme_challenge() && service.is_some_and(|it| cert_manager::is_solver(&it.name))
     }
 }
 
@@ -98,8 +105,8 @@ impl IngressService {
 /// The IngressClasses that name this controller.
 pub(super) struct IngressClasses {
     names: BTreeSet<String>,
-    /// False if another controller is a default too, because both would then write each status.
-    is_default: bool,
+    /// `None` if another controller is a default too, because both would then write each status.
+    default: Option<String>,
 }
 
 impl IngressClasses {
@@ -114,17 +121,17 @@ impl IngressClasses {
                 defaults.insert(class.key.name.clone());
             }
         }
-        Self { is_default: !defaults.is_empty() && defaults.is_subset(&names), names }
+        Self { default: defaults.first().filter(|_| defaults.is_subset(&names)).cloned(), names }
     }
 
     pub fn is_empty(&self) -> bool {
         self.names.is_empty()
     }
 
-    /// The field takes precedence over the annotation, as in ingress-nginx.
-    pub fn selects(&self, ingress: &Object) -> bool {
+    /// `None` if the class is not ours. The field takes precedence over the annotation, as in ingress-nginx.
+    pub fn class_of(&self, ingress: &Object) -> Option<&String> {
         let annotation = ingress.metadata.annotations.get(CLASS_ANNOTATION).map(String::as_str);
         let class = ingress.raw_spec()["ingressClassName"].as_str().or(annotation);
-        class.map_or(self.is_default, |class| self.names.contains(class))
+        self.names.get(class.or(self.default.as_deref())?)
     }
 }

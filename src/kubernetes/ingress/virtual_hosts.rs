@@ -10,22 +10,19 @@ use config::ids::ListenerName;
 
 use super::Ingress;
 use super::regex_path::literal_prefix;
-use super::spec::{IngressPath, IngressSpec, IngressTls};
+use super::spec::{IngressPath, IngressTls};
+use super::tls::tls_entries;
 use crate::budget::LimitExceeded;
 use crate::builder::Builder;
-use crate::hosts::ANY;
+use crate::hosts::{ANY, enclosing, wildcard_of};
 use crate::object::{Object, ObjectKey};
-
-/// The paths that one Ingress has on one host. There are none if it only has a default backend there.
-pub(super) struct HostRules {
-    pub host: String,
-    pub paths: Arc<Vec<IngressPath>>,
-}
 
 pub(super) struct IngressHost {
     /// The oldest Ingress of the namespace that owns the host.
     owner: Arc<Object>,
     certificate: Option<String>,
+    /// An Ingress that relies on the certificate of another.
+    without_secret: Option<Arc<Object>>,
     /// True even while the Secret is missing, so that the host never falls back to plain HTTP.
     pub has_tls: bool,
     pub has_regex: bool,
@@ -55,29 +52,27 @@ impl IngressHosts {
     /// A namespace keeps the hosts that it already serves. Call it for all Ingresses before any claim.
     pub fn keep_active(&mut self, ingress: &Ingress, builder: &Builder<'_>) {
         let namespace = &ingress.object.key.namespace;
-        for host in paths_by_host(&ingress.spec).into_keys() {
-            if builder.observed.ingress_hosts.serves(namespace, &host)
-                && builder.may_use_host(namespace, &host)
+        for host in ingress.paths.keys() {
+            if builder.observed.ingress_hosts.serves(namespace, host) && builder.may_use_host(namespace, host)
             {
-                self.hosts.entry(host).or_insert_with(|| IngressHost::new(&ingress.object));
+                self.hosts.entry(host.clone()).or_insert_with(|| IngressHost::new(&ingress.object));
             }
         }
     }
 
-    /// Returns the hosts that the Ingress may use. Call it for the oldest Ingress first.
-    pub fn claim(&mut self, ingress: &Ingress, builder: &mut Builder<'_>) -> Vec<HostRules> {
+    /// Removes the hosts that the Ingress may not use from it. Call it for the oldest Ingress first.
+    pub fn claim(&mut self, ingress: &mut Ingress, builder: &mut Builder<'_>) {
         let object = &ingress.object;
-        let mut claimed = Vec::new();
-        let hosts = paths_by_host(&ingress.spec);
-        warn_of_unused_tls(ingress, &hosts.keys().collect::<Vec<_>>(), builder);
-        for (host, paths) in hosts {
-            if self.is_available(&host, &object.key.namespace, builder) {
+        let entries = tls_entries(ingress, builder);
+        let mut claimed = BTreeSet::new();
+        for (host, paths) in &ingress.paths {
+            if self.is_available(host, &object.key.namespace, builder) {
                 let shared = self.hosts.entry(host.clone()).or_insert_with(|| IngressHost::new(object));
-                shared.add_paths(ingress, &paths);
-                if let Some(tls) = tls_entry(&ingress.spec, &host) {
-                    shared.add_tls(object, &host, tls, builder);
+                shared.add_paths(ingress, paths);
+                if let Some(tls) = entries.get(host) {
+                    shared.add_tls(object, host, tls, builder);
                 }
-                claimed.push(HostRules { host, paths });
+                claimed.insert(host.clone());
             } else if host == ANY {
                 builder.error(
                     object,
@@ -93,7 +88,7 @@ impl IngressHosts {
                 builder.error(object, "HostConflict", message);
             }
         }
-        claimed
+        ingress.paths.retain(|host, _| claimed.contains(host));
     }
 
     /// Namespaces share a host only if `teams` lists that very host for each of them.
@@ -103,6 +98,21 @@ impl IngressHosts {
         let older = self.hosts.get(host).or_else(|| self.hosts.get(&wildcard_of(host)?));
         builder.may_use_host(namespace, host)
             && (is_listed || older.is_none_or(|it| it.owner.key.namespace == namespace))
+    }
+
+    /// A host without a Secret uses the certificate of a wider host. Call it after all claims.
+    pub fn report_missing_certificates(&self, builder: &mut Builder<'_>) {
+        let has_certificate = |name: String| self.get(&name).is_some_and(|host| host.certificate.is_some());
+        for (name, host) in &self.hosts {
+            if let Some(object) = &host.without_secret
+                && !enclosing(name).any(has_certificate)
+            {
+                let message = format!(
+                    "HTTPS fails for {name}, because no Ingress has a certificate for it. Add a `secretName`."
+                );
+                builder.error(object, "InvalidCertificateRef", message);
+            }
+        }
     }
 
     /// Drops the hosts that exceed their namespace's share.
@@ -132,6 +142,7 @@ impl IngressHost {
         Self {
             owner: Arc::clone(owner),
             certificate: None,
+            without_secret: None,
             has_tls: false,
             has_regex: false,
             closed_by: None,
@@ -151,14 +162,10 @@ impl IngressHost {
     }
 
     /// The oldest Ingress with a valid Secret provides the certificate.
-    fn add_tls(&mut self, object: &Object, host: &str, tls: &IngressTls, builder: &mut Builder<'_>) {
+    fn add_tls(&mut self, object: &Arc<Object>, host: &str, tls: &IngressTls, builder: &mut Builder<'_>) {
         self.has_tls = true;
         let Some(secret) = tls.secret_name.as_deref().filter(|name| !name.is_empty()) else {
-            if self.certificate.is_none() {
-                let message =
-                    format!("{host} has no `secretName`, so HTTPS needs the certificate of another Ingress.");
-                builder.warn(object, "InvalidCertificateRef", message);
-            }
+            self.without_secret.get_or_insert_with(|| Arc::clone(object));
             return;
         };
         match builder.certificate(object, &object.key.namespace, secret) {
@@ -182,61 +189,4 @@ impl IngressHost {
         let after = self.restricted.range::<str, _>((Bound::Excluded(prefix.as_str()), Bound::Unbounded));
         after.take_while(|path| path.starts_with(&prefix)).map(String::len).min()
     }
-}
-
-/// A misspelled name in `tls` leaves the intended host on plain HTTP.
-fn warn_of_unused_tls(ingress: &Ingress, hosts: &[&String], builder: &mut Builder<'_>) {
-    let Some(plain) = hosts.iter().find(|host| tls_entry(&ingress.spec, host).is_none()) else { return };
-    let used: BTreeSet<String> =
-        hosts.iter().flat_map(|&host| wildcard_of(host).into_iter().chain([host.clone()])).collect();
-    let mut listed = ingress.spec.tls.iter().flatten().flat_map(|tls| tls.hosts.iter().flatten());
-    if let Some(unused) = listed.find(|host| !used.contains(*host)) {
-        let message = format!(
-            "`tls` lists {unused}, which matches no rule, and does not list {plain}. Check the spelling."
-        );
-        builder.warn(&ingress.object, "UnusedTlsHost", message);
-    }
-}
-
-/// The wildcard that matches `host`. In an Ingress, it stands for exactly one label.
-fn wildcard_of(host: &str) -> Option<String> {
-    host.split_once('.').map(|(_, parent)| format!("*.{parent}"))
-}
-
-/// Bounds the work for one Ingress, which grows with the product of its TLS hosts and its paths.
-pub(super) fn is_too_large(spec: &IngressSpec) -> bool {
-    let tls_hosts: usize =
-        spec.tls.iter().flatten().map(|tls| tls.hosts.as_ref().map_or(0, Vec::len).max(1)).sum();
-    let paths: usize = paths_by_host(spec).values().map(|paths| paths.len().max(1)).sum();
-    tls_hosts.max(paths) > 1000
-}
-
-fn paths_by_host(spec: &IngressSpec) -> BTreeMap<String, Arc<Vec<IngressPath>>> {
-    let mut hosts: BTreeMap<String, Arc<Vec<IngressPath>>> = BTreeMap::new();
-    for rule in spec.rules.iter().flatten() {
-        let host = rule.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(ANY);
-        let paths = rule.http.iter().flat_map(|http| http.paths.iter().cloned());
-        Arc::make_mut(hosts.entry(host.to_owned()).or_default()).extend(paths);
-    }
-    if hosts.is_empty() {
-        hosts.insert(ANY.to_owned(), Arc::default());
-    }
-    // A certificate needs a virtual host, which then needs the paths of the wider rule.
-    for host in spec.tls.iter().flatten().flat_map(|tls| tls.hosts.iter().flatten()) {
-        if let Some(paths) =
-            wildcard_of(host).and_then(|it| hosts.get(&it)).or_else(|| hosts.get(ANY)).cloned()
-        {
-            hosts.entry(host.clone()).or_insert(paths);
-        }
-    }
-    hosts
-}
-
-/// The entry that lists the host, or else its wildcard, or else no hosts.
-fn tls_entry<'a>(spec: &'a IngressSpec, host: &str) -> Option<&'a IngressTls> {
-    let entries = spec.tls.as_deref()?;
-    let listing = |host: &str| entries.iter().find(|tls| tls.hosts.iter().flatten().any(|it| it == host));
-    listing(host)
-        .or_else(|| listing(&wildcard_of(host)?))
-        .or_else(|| entries.iter().find(|tls| tls.hosts.as_ref().is_none_or(Vec::is_empty)))
 }

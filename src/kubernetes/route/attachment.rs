@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::builder::Builder;
+use crate::cert_manager;
 use crate::condition::Cause;
 use crate::gateway::Gateways;
 use crate::gateway::listener::GatewayListener;
@@ -133,7 +134,8 @@ impl<'a> Attachment<'a> {
         }
         // Only equal, listed names conflict. Otherwise one route without `hostnames` would block all routes of the other kind.
         let mut older = usable.iter().filter_map(|host| listener.first_routes.get(*host));
-        let rival = older.find(|older| older.kind != route.key.kind && !hostnames.is_empty());
+        let can_conflict = !hostnames.is_empty() && !cert_manager::is_solver(&route.key.name);
+        let rival = older.find(|older| older.kind != route.key.kind && can_conflict);
         if let Some(name) = &listener.serving {
             let target = if rival.is_some() { &mut self.contested } else { &mut self.hosts };
             // A host that is closer to another listener belongs to the routes of that listener.
@@ -168,9 +170,9 @@ pub(super) fn record(
         let Some(gateway) = gateways.0.get_mut(key) else { continue };
         let listener = &mut gateway.listeners[index];
         listener.attached_routes += 1;
-        for host in listed_hosts(hostnames, listener.host())
-            .filter(|host| builder.may_use_host(&route.namespace, host))
-        {
+        for host in listed_hosts(hostnames, listener.host()).filter(|host| {
+            builder.may_use_host(&route.namespace, host) && !cert_manager::is_solver(&route.name)
+        }) {
             listener.first_routes.entry(host.to_owned()).or_insert_with(|| route.clone());
         }
     }

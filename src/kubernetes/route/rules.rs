@@ -73,7 +73,7 @@ impl RuleConverter<'_> {
     fn convert(&mut self, object: &Object, spec: &RuleSpec) -> Result<(), Cause> {
         // What cannot be read may be a restriction.
         self.rule.is_restricted = true;
-        policy::reject_annotation(object)?;
+        let default_policy = policy::annotated(object)?;
         let body = spec.body.0.as_ref().map_err(Cause::unsupported)?;
         if body.retry.is_some() || body.session_persistence.is_some() {
             self.warnings.push("`retry` and `sessionPersistence` are not supported, and have no effect.");
@@ -89,6 +89,7 @@ impl RuleConverter<'_> {
         }
         self.rule.is_restricted =
             body.filters.iter().any(|filter| matches!(filter, Filter::ExtensionRef { .. }));
+        self.rule.policy = default_policy.filter(|_| !self.rule.is_restricted).cloned();
         if !spec.matches.iter().all(|it| suits(it, self.route.kind)) {
             return Err(Cause::unsupported(format_args!(
                 "A match has a field that {} does not have.",

@@ -176,3 +176,25 @@ fn a_certificate_for_another_host_gets_a_warning() {
         );
     }
 }
+
+#[test]
+fn an_invalid_edit_keeps_the_address_in_the_status() {
+    let mut cluster = TestCluster::new("");
+    cluster.reconcile();
+    for listeners in ["", "{name: a, port: 80, protocol: TCP}"] {
+        cluster.gateway("infra/web", listeners);
+        assert_eq!(status(&cluster.translate(), "web")["addresses"][0]["value"], "192.0.2.1");
+    }
+}
+
+#[test]
+fn a_gateway_gets_a_warning_if_cert_manager_cannot_use_its_host() {
+    for (hosts, expected) in [("b.test", &["HostnameReserved"][..]), ("a.test", &[])] {
+        let teams = format!("shop: {{hosts: [a.test]}}, infra: {{hosts: [{hosts}]}}");
+        let mut cluster = TestCluster::new(&format!("{{routes: [], teams: {{{teams}}}}}"));
+        cluster.apply(&tls_secret("infra", "tls", "a.test"));
+        let listener = https("name: tls").replace("port:", "hostname: a.test, port:");
+        cluster.gateway("infra/shared, annotations: {cert-manager.io/cluster-issuer: acme}", &listener);
+        assert_eq!(reasons(&cluster.translate()), expected);
+    }
+}

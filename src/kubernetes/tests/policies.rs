@@ -102,12 +102,12 @@ fn two_installations_do_not_overwrite_each_others_condition() {
 }
 
 #[test]
-fn the_ingress_annotation_on_a_route_or_gateway_leaves_no_public_route() {
+fn a_misspelled_annotation_on_a_route_or_any_on_a_gateway_leaves_no_public_route() {
     let annotated = |id| format!("{id}, annotations: {{quorumgate.dev/policy: p}}");
     let mut cluster = TestCluster::new(BASE);
     cluster.put(Kind::RoutePolicy, "shop/p", "access: {issuers: [main]}");
     cluster.route("shop/open", "", &rule("/", ""));
-    cluster.route(&annotated("shop/r"), "", &rule("/admin", ""));
+    cluster.route(&annotated("shop/r").replace("policy", "polcy"), "", &rule("/admin", ""));
     let translation = cluster.translate();
     assert_eq!(outcome(&translation, "h/admin"), "500");
     assert_eq!(outcome(&translation, "h/"), "shop.open.0");
@@ -274,4 +274,20 @@ fn a_withdrawn_grant_is_a_regression_only_of_the_routes_that_worked() {
     let after = cluster.translate();
     assert_eq!(Vec::from_iter(after.regressions(&before).iter().map(|it| &it.object.name)), ["working"]);
     assert!(before.regressions(&after).is_empty());
+}
+
+#[test]
+fn the_annotation_of_a_route_is_the_policy_of_its_rules_without_a_filter() {
+    let id = "shop/r, annotations: {quorumgate.dev/policy: p}";
+    let mut cluster = TestCluster::new(BASE);
+    cluster.put(Kind::RoutePolicy, "shop/q", "access: public");
+    cluster.route("shop/open", "", &rule("/", ""));
+    cluster.route(id, "", &[rule("/a", ""), rule("/b", &with_policy("q"))].join(","));
+    assert_eq!(["h/a", "h/b"].map(|url| outcome(&cluster.translate(), url)), ["500", "shop.r.1"]);
+
+    cluster.put(Kind::RoutePolicy, "shop/p", "access: {issuers: [main]}, quotas: [granted]");
+    assert_eq!(quotas(&cluster.translate(), "h/a"), ["everyone", "granted"]);
+
+    cluster.route(id, "", "{matches: [{cookies: []}]}");
+    assert_eq!(outcome(&cluster.translate(), "h/a"), "500");
 }

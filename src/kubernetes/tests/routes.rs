@@ -211,3 +211,14 @@ fn a_timeout_above_the_maximum_gets_a_warning() {
     assert_eq!(reasons(&translation), ["UnsupportedValue"]);
     assert_eq!(outcome(&translation, "h/"), "shop.r.0");
 }
+
+#[test]
+fn a_solver_of_cert_manager_shares_its_host_with_a_grpc_route() {
+    let mut cluster = TestCluster::new("");
+    cluster.route("shop/cm-acme-http-solver-a", "h", &rule("/.well-known/acme-challenge/a", ""));
+    cluster.route_of_kind(Kind::GrpcRoute, "shop/grpc", "h", &format!("{{{TO_CART}}}"));
+    cluster.route("shop/cm-acme-http-solver-b", "h", &rule("/.well-known/acme-challenge/b", ""));
+    let translation = cluster.translate();
+    assert_eq!(translation.events, []);
+    assert_eq!(outcome(&translation, "h/.well-known/acme-challenge/b"), "shop.cm-acme-http-solver-b.0");
+}

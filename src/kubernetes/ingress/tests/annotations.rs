@@ -198,3 +198,27 @@ fn redirects_need_no_service() {
         ("c.test/app", "shop.web"),
     ]);
 }
+
+#[test]
+fn a_restricted_expression_yields_to_another_restricted_path_only_if_it_is_a_prefix() {
+    let with_expression = |url| {
+        let expression = ingress("shop").prefix(url, "admin").annotate("use-regex", "true");
+        let all = [
+            expression.annotate("quorumgate.dev/policy", "p"),
+            ingress("shop").prefix("a.test/ops", "api").annotate("auth-url", "x"),
+            ingress("shop").prefix("a.test/shop", "web"),
+        ];
+        serve_with(BASE, &policy("access: {api_keys: true}"), &all)
+    };
+    with_expression("a.test/.*/admin").assert_routes(&[("a.test/shop/admin", "shop.admin")]);
+    with_expression("a.test/?(.*)").assert_routes(&[("a.test/ops", "500")]);
+}
+
+#[test]
+fn an_annotation_may_be_repeated_with_the_prefix_of_another_controller() {
+    for (value, expected) in [("0", "shop.web"), ("1m", "500")] {
+        let plain = ingress("shop").prefix("a.test/", "web").annotate("proxy-body-size", "0");
+        serve(&[plain.annotate("ingress.kubernetes.io/proxy-body-size", value)])
+            .assert_routes(&[("a.test/", expected)]);
+    }
+}

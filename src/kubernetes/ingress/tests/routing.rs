@@ -4,6 +4,11 @@ use super::*;
 use crate::tests::tls_secret;
 use crate::{ActiveIngressHosts, Objects, Observed, Settings, Translator, read_manifests};
 
+fn serve_observing(observed: &Observed, oldest_first: &[TestIngress]) -> Served {
+    let objects = Objects::from_iter(read_manifests(&manifests(oldest_first), "").expect("valid manifests"));
+    Served(Translator::new(Default::default(), Settings::default()).translate(&objects, observed))
+}
+
 #[test]
 fn the_class_comes_from_the_field_then_the_annotation_then_the_only_default() {
     let without_class = |url| ingress("shop").prefix(url, "web").spec("ingressClassName", Value::Null);
@@ -91,17 +96,11 @@ fn editing_an_older_ingress_takes_no_host_until_its_owner_releases_it() {
     let owner = ingress("shop").prefix("a.test/", "web");
     let active = serve(&[ingress("blog").prefix("b.test/", "web"), owner.clone()]).0.configuration;
     let observed = Observed { ingress_hosts: ActiveIngressHosts::of(&active), ..Observed::default() };
-    let serve_next = |ingresses: &[TestIngress]| {
-        let mut objects = Objects::default();
-        for object in read_manifests(&manifests(ingresses), "").expect("valid manifests") {
-            objects.insert(object);
-        }
-        Served(Translator::new(Default::default(), Settings::default()).translate(&objects, &observed))
-    };
     for url in ["a.test/", "*.test/"] {
         let edited = ingress("blog").prefix(url, "web");
-        serve_next(&[edited.clone(), owner.clone()]).assert_routes(&[("a.test/", "shop.web")]);
-        serve_next(&[edited]).assert_routes(&[("a.test/", "blog.web")]);
+        serve_observing(&observed, &[edited.clone(), owner.clone()])
+            .assert_routes(&[("a.test/", "shop.web")]);
+        serve_observing(&observed, &[edited]).assert_routes(&[("a.test/", "blog.web")]);
     }
 }
 
@@ -231,4 +230,68 @@ fn a_restricted_invalid_expression_does_not_close_unrelated_paths() {
         .annotate("auth-url", "x");
     serve(&[ingress("shop").prefix("a.test/", "web"), invalid])
         .assert_routes(&[("a.test/API/users", "500"), ("a.test/web", "shop.web")]);
+}
+
+#[test]
+fn a_tls_host_below_a_wider_rule_keeps_the_paths_of_the_other_ingresses() {
+    for (own, wider) in [("*.a.test", "*.a.test"), ("", ""), ("", "*.a.test")] {
+        let all = [
+            ingress("shop").prefix(&format!("{own}/"), "web").tls("x.a.test"),
+            ingress("shop").prefix(&format!("{wider}/admin"), "web").annotate("auth-url", "x"),
+            ingress("shop").prefix(&format!("{wider}/api"), "api"),
+        ];
+        let served = serve_with("", &tls_secret("shop", "tls", "x.a.test"), &all);
+        served.assert_events(&["i1 error UnsupportedAnnotation"]);
+        served.assert_routes(&[("https://x.a.test/admin", "500"), ("https://x.a.test/api", "shop.api")]);
+        assert_eq!(served.certificate_owner("x.a.test"), Some("shop"));
+    }
+}
+
+#[test]
+fn a_tls_host_below_a_wider_rule_keeps_its_paths_during_a_renewal() {
+    let application = ingress("shop").prefix("*.a.test/", "web").tls("x.a.test");
+    serve(&[application.prefix("x.a.test/.well-known/acme-challenge/t", SERVICES[3])])
+        .assert_routes(&[("https://x.a.test/", "shop.web")]);
+}
+
+#[test]
+fn a_host_that_tls_omits_gets_a_certificate_that_is_valid_for_it() {
+    let hosts =
+        ingress("shop").prefix("a.b.test/", "web").prefix("www.b.test/", "web").prefix("c.test/", "web");
+    let served = serve_with("", &tls_secret("shop", "tls", "*.b.test"), &[hosts.tls("a.b.test")]);
+    served.assert_routes(&[("www.b.test/", "redirect"), ("c.test/", "shop.web")]);
+    assert_eq!(served.certificate_owner("www.b.test"), Some("shop"));
+}
+
+#[test]
+fn a_class_with_parameters_exposes_nothing() {
+    let class = class("ours", CONTROLLER_NAME, false)
+        .replace(r#""controller":"#, r#""parameters":{"name":"internal"},"controller":"#);
+    serve_with("", &class, &[ingress("shop").prefix("a.test/", "web")]).assert_routes(&[("a.test/", "500")]);
+}
+
+#[test]
+fn a_port_that_a_node_cannot_open_is_an_error_of_each_ingress() {
+    let all = [ingress("shop").prefix("a.test/", "web")];
+    let listener = serve(&all).0.configuration.listeners[0].name.to_string();
+    let observed =
+        Observed { failed_listeners: [(listener, "in use".to_owned())].into(), ..Observed::default() };
+    serve_observing(&observed, &all).assert_events(&["i0 error PortUnavailable"]);
+}
+
+#[test]
+fn a_tls_host_with_its_own_rule_gets_no_paths_of_a_wildcard() {
+    let protected = ingress("shop").prefix("x.a.test/", "web").annotate("auth-url", "x");
+    serve(&[ingress("shop").prefix("*.a.test/api", "web").tls("x.a.test"), protected])
+        .assert_routes(&[("https://x.a.test/api", "500")]);
+}
+
+#[test]
+fn tls_without_a_secret_is_an_error_unless_a_wider_host_has_a_certificate() {
+    let all = [
+        ingress("shop").prefix("x.a.test/", "web").spec("tls", json!([{"hosts": ["x.a.test"]}])),
+        ingress("blog").spec("defaultBackend", backend("web")).spec("tls", json!([{"secretName": "tls"}])),
+    ];
+    serve(&all[..1]).assert_events(&["i0 error InvalidCertificateRef"]);
+    serve_with("", &tls_secret("blog", "tls", "*.a.test"), &all).assert_events(&[]);
 }
