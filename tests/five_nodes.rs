@@ -27,8 +27,10 @@ fn three_tokens_on_five_nodes_are_all_used_by_whichever_nodes_get_requests() {
     let cluster = start();
     for first in 0..NODES {
         let token = cluster.token(&format!("tenant-{first}"), &[]);
-        let status = |turn: usize| cluster.decided((first + turn) % NODES, "/three", &token).status;
-        assert_eq!([0, 1, 2, 3, 4].map(status), [200, 200, 200, 429, 429], "from node {first}");
+        for (turn, status) in [200, 200, 200, 429, 429].into_iter().enumerate() {
+            let response = cluster.decided((first + turn) % NODES, "/three", &token);
+            assert_eq!(response.status, status, "turn {turn} from node {first}: {response:?}");
+        }
     }
 }
 

@@ -701,7 +701,8 @@ impl Cluster {
     pub fn hold_some_stock(&self, index: usize, token: &str) -> usize {
         let mut spent = 0;
         while self.status(index)["leases"]["tokens"].as_u64().expect("a number") == 0 {
-            assert_eq!(self.decided(index, "/stock", token).status, 200, "after {spent}");
+            let response = self.decided(index, "/stock", token);
+            assert_eq!(response.status, 200, "after {spent}: {response:?}");
             spent += 1;
         }
         spent
