@@ -97,7 +97,8 @@ use crate::secret::SecretKey;
 /// - 6: soft limits, voids, finality by key, renamed quotas, suspensions and scheduled changes.
 /// - 7: certificates and ACME orders; limits and models of API keys.
 /// - 8: compressed configurations; endpoint sets; listeners in the configuration; the route settings that the Kubernetes controller needs.
-pub const PROTOCOL_MAX: u16 = 8;
+/// - 9: draws from token buckets; a bucket for each header value; fixed windows by address.
+pub const PROTOCOL_MAX: u16 = 9;
 
 /// Extra items that a tenant change adds to the sweep's budget, on top of one per tenant.
 const TENANT_CHANGE_SWEEP_ITEMS: usize = 256;

@@ -272,10 +272,10 @@ mod tests {
             "other releases compare this message"
         );
         let mut newer = HelloV1::of(&identity("n2", Some(1), Some(2)), Lane::Raft);
-        newer.protocol = (9, 10);
+        newer.protocol = (99, 100);
         assert_eq!(
             newer.check_caller(&me, anyone),
-            Err(HandshakeError::Protocol { theirs: (9, 10), ours: (PROTOCOL_MIN, PROTOCOL_MAX) })
+            Err(HandshakeError::Protocol { theirs: (99, 100), ours: (PROTOCOL_MIN, PROTOCOL_MAX) })
         );
         let liar = HelloV1::of(&identity("n2", Some(1), Some(2)), Lane::Raft);
         let wrong_name = || NameError::NotDnsName(name("n2"));
