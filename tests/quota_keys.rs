@@ -198,3 +198,52 @@ routes:
     assert!(warnings.contains("7 requests of unspent credit in quota calls"), "{warnings}");
     cluster.spend(1, "/paid", &ok(&run("key create ci --tenant acme")));
 }
+
+const BY_CUSTOMER: &str = "
+upstreams: {}
+quotas: {customer: {key: {header: x-customer}, limit: 1/1d}}
+routes: [{name: all, match: {path: /}, respond: {status: 200}, access: public, quotas: [customer]}]
+";
+
+#[test]
+fn no_two_header_values_share_a_bucket() {
+    // Among 2^20 slots, 4,000 values would have about 8 collisions.
+    let cluster = Cluster::start(1, BY_CUSTOMER);
+    let status = |customer: usize| get(&cluster, "/", &[("x-customer", &customer.to_string())]).status;
+
+    std::thread::scope(|scope| {
+        for first in 0..40 {
+            scope.spawn(move || (first..4000).step_by(40).for_each(|it| assert_eq!(status(it), 200, "{it}")));
+        }
+    });
+
+    assert_eq!(status(0), 429);
+}
+
+#[test]
+fn a_header_value_gets_no_second_burst_from_the_switch_to_protocol_9() {
+    // given a customer that has spent its token under protocol 8
+    let mut cluster = Cluster::start(1, BY_CUSTOMER);
+    cluster.terminate(0);
+    std::fs::remove_dir_all(cluster.folder.path().join("data")).expect("the node has data");
+    cluster.edit_file(0, |text| text.replace("cluster:\n", "cluster:\n  protocol_max: 8\n"));
+    cluster.start_node(0);
+    cluster.wait(0, "/livez", "live", |response| response.status == 200);
+    ok(&cluster.cluster(0, &["init"]));
+    cluster.wait(0, "/v1/status", "using protocol 8", |response| response.json()["protocol"] == 8);
+    ok(&cluster.apply(BY_CUSTOMER));
+    cluster.wait_until_ready();
+    assert_eq!(get(&cluster, "/", &[("x-customer", "ann")]).status, 200);
+
+    // when the cluster switches
+    cluster.terminate(0);
+    cluster.edit_file(0, |text| text.replace("  protocol_max: 8\n", ""));
+    cluster.start_node(0);
+    cluster.wait_until_ready();
+    cluster.wait(0, "/v1/status", "using protocol 9", |response| {
+        response.json()["protocol"].as_u64() >= Some(9)
+    });
+
+    // then the token stays spent
+    assert_eq!(["ann", "bob"].map(|name| get(&cluster, "/", &[("x-customer", name)]).status), [429, 200]);
+}

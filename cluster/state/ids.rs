@@ -25,19 +25,19 @@ pub struct LimitId(pub u64);
 /// Identifies a bucket: a quota and a hashed key value.
 ///
 /// The tenant is hashed separately, so that the ledger can find a tenant's limit from the key alone. Both
-/// hashes are SipHash-2-4 under the cluster secret. Key spaces that a client can mint freely (addresses,
-/// before authentication) are folded into `Key::SHARED_SLOTS` slots.
+/// hashes are SipHash-2-4 under the cluster secret. Keys by address, without an authenticated part, are folded
+/// into `Key::SHARED_SLOTS` slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Key {
     pub limit: LimitId,
-    /// Hash of the tenant, or 0 if the quota is not keyed by tenant.
+    /// Hash of the tenant, or 0 if the quota is not keyed by tenant. The key of a header value has a constant here.
     pub tenant: u64,
     /// Hash of the whole value.
     pub value: u64,
 }
 
 impl Key {
-    /// Number of buckets of a quota whose keys a client can mint freely.
+    /// Number of buckets of a quota whose keys share slots.
     pub(crate) const SHARED_SLOTS: u64 = 1 << 20;
 }
 

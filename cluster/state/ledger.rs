@@ -11,6 +11,7 @@
 //! | `limit_change`, `removed_quotas` | what a changed or removed limit does to a bucket |
 //! | `default_buckets` | the starting level of a new key |
 //! | `client_keys` | migration of per-client buckets to protocol 4 |
+//! | `header_keys` | a bucket per header value: migration to protocol 9, and eviction during a flood |
 //! | `sessions` | registered gateway processes |
 //! | `pages`, `census` | bucket storage, and caps on the number of buckets |
 //! | `shadow` | a copy of a bucket for the leader's dry run |
@@ -24,6 +25,7 @@ pub(crate) mod bucket;
 pub(super) mod bucket_counts;
 pub(super) mod client_keys;
 mod default_buckets;
+mod header_keys;
 pub mod key;
 pub(super) mod limit_change;
 pub mod limits;
@@ -263,12 +265,15 @@ impl Ledger {
     }
 
     fn is_superseded(&self, key: Key) -> bool {
-        self.client_keys.is_superseded(&self.pages, key)
+        self.client_keys.is_superseded(&self.pages, key) || self.is_superseded_slot(key)
     }
 
     /// A new bucket at `to`: a copy of the key's predecessor, or else of its default bucket. A lease in it
     /// has the next ID.
     fn new_bucket(&self, key: Key, to: ClusterTime) -> Option<Bucket> {
+        if let Some(inherited) = self.inherit_header_bucket(key, to) {
+            return Some(inherited);
+        }
         let Some(mut inherited) =
             self.client_keys.inherit(&self.pages, &self.share_groups, key, LeaseId(self.next_lid + 1))
         else {
@@ -396,7 +401,7 @@ impl Ledger {
                 .advanced(&self.tables, key, self.cluster_time)
                 .is_some_and(|default| (default.central, default.rem) == (bucket.central, bucket.rem)),
         };
-        if bucket.out_total() == 0 && same {
+        if bucket.out_total() == 0 && (same || self.merge_if_crowded(key, &bucket, &mut tally)) {
             tally.forgotten += i128::from(bucket.total());
             self.pages.remove(&key);
             self.census.remove(key);
@@ -433,7 +438,8 @@ impl Ledger {
         let mut lids = BTreeSet::new();
         for (key, bucket) in self.pages.iter() {
             total += i128::from(bucket.total());
-            let has_groups = bucket.shares.iter().all(|share| self.share_groups.0.contains_key(&share.group));
+            let mut renewable = bucket.shares.iter().filter(|it| it.group.session != client_keys::NO_SESSION);
+            let has_groups = renewable.all(|share| self.share_groups.0.contains_key(&share.group));
             assert!(has_groups, "I13: the expiry of every rate share is known: {bucket:?}");
             let mut bucket = self.share_groups.renewed(bucket);
             let limit = self.tables.advance(*key, &mut bucket, self.cluster_time, &mut Tally::default());

@@ -16,7 +16,7 @@ mod wait;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicU16, AtomicU64};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -26,7 +26,7 @@ use ractor::{Actor, ActorCell, ActorRef, SpawnErr};
 use rustc_hash::FxBuildHasher;
 use state::allowance::allowance;
 use state::ids::{Key, SessionId};
-use state::key::ClientOrigin;
+use state::key::KeyScheme;
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
 use state::limits::EffectiveLimits;
 use state::view::View;
@@ -79,8 +79,8 @@ struct Shared {
     allowances: SharedAllowances,
     /// The limits that the actor has applied to allowances and rate shares.
     limits: ArcSwap<EffectiveLimits>,
-    /// See [`QuotaManager::keys_have_origin`].
-    keys_have_origin: AtomicBool,
+    /// The protocol that determines [`QuotaManager::key_scheme`].
+    key_protocol: AtomicU16,
     /// Since when the ledger has not responded, or 0 if no request is outstanding.
     silent_since_ns: AtomicU64,
     /// Batches sent.
@@ -100,17 +100,18 @@ impl Shared {
         quota.counts.0.get_or_init(by_name)
     }
 
-    /// Starts to include origins in keys once the cluster protocol has them. Returns whether it does.
-    fn follow_protocol(&self) -> bool {
-        if self.views.borrow().protocol < ClientOrigin::PROTOCOL {
-            return false;
+    /// Switches to the key scheme of the cluster protocol, and returns it.
+    fn follow_protocol(&self) -> KeyScheme {
+        let protocol = self.views.borrow().protocol;
+        let current = || KeyScheme::of(self.key_protocol.load(Acquire));
+        if current() < KeyScheme::of(protocol) {
+            let mut allowances = self.allowances.lock();
+            if current() < KeyScheme::of(protocol) {
+                allowances.rekey(self.world.clock.boot());
+                self.key_protocol.store(protocol, Release);
+            }
         }
-        let mut allowances = self.allowances.lock();
-        if !self.keys_have_origin.load(Acquire) {
-            allowances.rekey(self.world.clock.boot());
-            self.keys_have_origin.store(true, Release);
-        }
-        true
+        current()
     }
 }
 
@@ -152,7 +153,7 @@ impl QuotaManager {
             counts: papaya::HashMap::default(),
             allowances: Allowances::shared(bounds.keys_max),
             limits: ArcSwap::default(),
-            keys_have_origin: AtomicBool::new(false),
+            key_protocol: AtomicU16::new(0),
             silent_since_ns: AtomicU64::new(0),
             asked: AtomicU64::new(0),
             pushed: AtomicU64::new(0),
@@ -177,9 +178,10 @@ impl QuotaManager {
         })
     }
 
-    /// Whether the keys of charges must include the [`ClientOrigin`]. Once true, it stays true.
-    pub fn keys_have_origin(&self) -> bool {
-        self.shared.keys_have_origin.load(Acquire) || self.shared.follow_protocol()
+    /// How the keys of charges must be computed. It never reverts to an older scheme.
+    pub fn key_scheme(&self) -> KeyScheme {
+        let scheme = KeyScheme::of(self.shared.key_protocol.load(Acquire));
+        if scheme == KeyScheme::NEWEST { scheme } else { self.shared.follow_protocol() }
     }
 
     /// Charges one request on all its keys, or on none. If leases have the tokens, this takes a few atomic operations and one

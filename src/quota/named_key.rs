@@ -15,7 +15,7 @@ use config::route::Route;
 use smallvec::SmallVec;
 use state::accounts::{Label, LabelParts};
 use state::ids::{Key, LimitId};
-use state::key::{ClientOrigin, KeyValues, is_per_origin, key_in, limit_id, unshared_key_in};
+use state::key::{ClientOrigin, KeyScheme, KeyValues, is_per_origin, key_in, limit_id, unshared_key_in};
 use state::secret::SecretKey;
 
 /// The prefix of the entry for a claim.
@@ -99,11 +99,11 @@ impl KeyResolver {
         Self { limit: limit_id(&quota), quota, secret, has_authenticated_header, origins }
     }
 
-    /// - `with_origin`: see [`QuotaManager::keys_have_origin`](super::QuotaManager::keys_have_origin).
+    /// - `scheme`: see [`QuotaManager::key_scheme`](super::QuotaManager::key_scheme).
     ///
     /// # Errors
     /// An entry is missing, surplus, repeated or invalid.
-    pub fn resolve<'a>(&self, entries: &[KeyEntry<'a>], with_origin: bool) -> Result<NamedKey<'a>, KeyError> {
+    pub fn resolve<'a>(&self, entries: &[KeyEntry<'a>], scheme: KeyScheme) -> Result<NamedKey<'a>, KeyError> {
         let quota = &*self.quota;
         self.check_names(entries)?;
         let mut values = KeyValues::default();
@@ -124,14 +124,17 @@ impl KeyResolver {
         let tenant = values.tenant.map(TenantId::parse).transpose()?;
         values.route.map(RouteName::parse).transpose()?;
 
-        let hash = if self.has_authenticated_header { unshared_key_in } else { key_in };
-        let mut key = hash(self.limit, &self.secret, quota, &values);
+        let mut key = if self.has_authenticated_header {
+            unshared_key_in(self.limit, &self.secret, quota, &values)
+        } else {
+            key_in(self.limit, &self.secret, quota, &values, scheme)
+        };
         let mut origin = None;
         if let Some(origins) = &self.origins {
             let name = only(entries, |name| name == ORIGIN)?;
             let name = name.map_or_else(|| origins.infer(values.route), Ok)?;
             let parsed = origins.parse(name)?;
-            if with_origin {
+            if scheme.has_origins() {
                 key = parsed.qualify(key, quota);
             }
             origin = Some(name);

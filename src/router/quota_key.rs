@@ -11,7 +11,7 @@ use http::HeaderMap;
 use smallvec::SmallVec;
 use state::accounts::{Label, LabelParts};
 use state::ids::{Key, LimitId};
-use state::key::{ClientOrigin, KeyValues, is_per_origin, key_in, limit_id, unshared_key_in};
+use state::key::{ClientOrigin, KeyScheme, KeyValues, is_per_origin, key_in, limit_id, unshared_key_in};
 use state::secret::SecretKey;
 
 use auth::Identity;
@@ -56,7 +56,7 @@ impl QuotaKey {
     ) -> Self {
         let limit = limit_id(&quota);
         let route_only = KeyValues { route: Some(route.as_str()), ..KeyValues::default() };
-        let anonymous = key_in(limit, &secret, &quota, &route_only);
+        let anonymous = key_in(limit, &secret, &quota, &route_only, KeyScheme::NEWEST);
         let inputs = if quota.key.iter().any(KeyPart::is_client_controlled) || quota.is_per_model() {
             KeyInputs::Request
         } else if quota.is_pre_auth() {
@@ -136,7 +136,7 @@ impl QuotaKey {
         match (self.inputs, request.identity) {
             (KeyInputs::Constant(key), _) => key,
             (KeyInputs::Identity { expression }, Some(identity)) => {
-                let expression = expression ^ u64::from(request.with_origin);
+                let expression = expression ^ u64::from(request.scheme.has_origins());
                 identity.quota_keys.get_or_compute(expression, || self.compute(request))
             }
             _ => self.compute(request),
@@ -210,10 +210,13 @@ impl QuotaKey {
             address: Some(request.address),
             others: &others,
         };
-        let hash = if self.has_authenticated_header { unshared_key_in } else { key_in };
-        let key = hash(self.limit, &self.secret, &self.quota, &values);
+        let key = if self.has_authenticated_header {
+            unshared_key_in(self.limit, &self.secret, &self.quota, &values)
+        } else {
+            key_in(self.limit, &self.secret, &self.quota, &values, request.scheme)
+        };
         identity
-            .filter(|_| request.with_origin)
+            .filter(|_| request.scheme.has_origins())
             .map_or(key, |identity| origin(identity).qualify(key, &self.quota))
     }
 }
@@ -226,8 +229,8 @@ pub struct KeySource<'r> {
     pub address: IpAddr,
     /// `None` before authentication, and on public routes.
     pub identity: Option<&'r Identity>,
-    /// See [`QuotaManager::keys_have_origin`](quota::QuotaManager::keys_have_origin).
-    pub with_origin: bool,
+    /// See [`QuotaManager::key_scheme`](quota::QuotaManager::key_scheme).
+    pub scheme: KeyScheme,
     /// The name of an entry of `models`.
     pub model: Option<&'r str>,
 }

@@ -4,14 +4,19 @@
 //! in total      4 Mi, about 120 B each
 //! per quota     a quarter of the total
 //! per tenant    a quarter of its quota's cap, if the quota is keyed by tenant
+//! header keys   together, half of what other keys leave free; per quota, half of what other quotas leave of that
 //! ```
+//! A client can invent header values, so their buckets are counted apart from the others. From two thirds of its cap, a quota is
+//! *crowded*, and [`super::header_keys`] evicts its idle buckets.
+//!
 //! At a cap, no *new* key gets a bucket. Existing buckets keep working, and each one that refills completely
 //! frees a slot. The caps are part of the replicated state machine: every node must reach the same decision.
 
 use std::collections::BTreeMap;
 
-use world::capacity::{ShareUsage, Usage};
+use world::capacity::{Holdings, ShareUsage, Usage, is_within_share};
 
+use super::header_keys::is_header_key;
 use super::key::limit_id;
 use crate::ids::{Key, LimitId};
 use crate::paged::{PageKey, Paged};
@@ -44,35 +49,72 @@ impl PageKey for Tenant {
 pub(crate) struct BucketCounts {
     buckets_max: u64,
     all: u64,
+    header_keys: Holdings<LimitId>,
+    /// Without header keys.
     by_limit: BTreeMap<LimitId, u64>,
     by_tenant: Paged<Tenant, u64>,
 }
 
 impl BucketCounts {
     pub fn new(pages: usize, buckets_max: u64) -> Self {
-        Self { buckets_max, all: 0, by_limit: BTreeMap::new(), by_tenant: Paged::new(pages) }
+        Self {
+            buckets_max,
+            all: 0,
+            header_keys: Holdings::default(),
+            by_limit: BTreeMap::new(),
+            by_tenant: Paged::new(pages),
+        }
     }
 
     pub fn all(&self) -> u64 {
         self.all
     }
 
-    /// Buckets in use, and the quota that has most.
+    /// Buckets in use, and the quota that is closest to rejecting or evicting keys.
     ///
     /// - `name_of`: describes a quota for display.
     fn usage(&self, name_of: impl Fn(LimitId) -> String) -> Usage {
         let fullest = self.by_limit.iter().max_by_key(|(_, count)| **count);
         let limit = (self.buckets_max / PART).max(1);
-        let top = fullest.map(|(id, used)| ShareUsage { owner: name_of(*id), used: *used, limit });
+        let fullest = fullest.map(|(id, used)| (*id, *used, limit));
+        let by_header = self.header_keys.largest().map(|(id, used)| (*id, used, self.crowded_from(*id)));
+
+        let top =
+            fullest.into_iter().chain(by_header).max_by_key(|(_, used, limit)| used * BUCKETS_MAX / limit);
+        let top = top.map(|(id, used, limit)| ShareUsage { owner: name_of(id), used, limit });
         Usage { used: self.all, limit: self.buckets_max, top }
     }
 
     pub fn has(&self, limit: LimitId) -> bool {
-        self.by_limit.contains_key(&limit)
+        self.by_limit.contains_key(&limit) || self.has_header_keys(limit)
+    }
+
+    pub fn has_header_keys(&self, limit: LimitId) -> bool {
+        self.header_keys.held(&limit) > 0
+    }
+
+    /// Whether a quota has so many header keys that idle ones must make room.
+    pub fn is_crowded(&self, limit: LimitId) -> bool {
+        self.header_keys.held(&limit) >= self.crowded_from(limit)
+    }
+
+    fn crowded_from(&self, limit: LimitId) -> u64 {
+        let of_other_quotas = self.header_keys.total() - self.header_keys.held(&limit);
+        (self.header_keys_max().saturating_sub(of_other_quotas) / 3).max(1)
+    }
+
+    /// The cap on the header keys of all quotas together.
+    fn header_keys_max(&self) -> u64 {
+        self.buckets_max.saturating_sub(self.all - self.header_keys.total()) / 2
     }
 
     /// Whether a key that has no bucket may get one.
     pub fn has_room(&self, key: Key) -> bool {
+        if is_header_key(key) {
+            let held = self.header_keys.held(&key.limit);
+            return is_within_share(held, self.header_keys.total(), self.header_keys_max());
+        }
+
         let of_limit = self.by_limit.get(&key.limit).copied().unwrap_or(0);
         let of_tenant = self.by_tenant.get(&Tenant(key.limit, key.tenant)).copied().unwrap_or(0);
         self.all < self.buckets_max
@@ -82,6 +124,11 @@ impl BucketCounts {
 
     pub fn add(&mut self, key: Key) {
         self.all += 1;
+        if is_header_key(key) {
+            self.header_keys.add(&key.limit, 1);
+            return;
+        }
+
         *self.by_limit.entry(key.limit).or_default() += 1;
         if let Some(tenant) = Tenant::of(key) {
             let before = self.by_tenant.get(&tenant).copied().unwrap_or(0);
@@ -91,6 +138,11 @@ impl BucketCounts {
 
     pub fn remove(&mut self, key: Key) {
         self.all -= 1;
+        if is_header_key(key) {
+            self.header_keys.release(&key.limit, 1);
+            return;
+        }
+
         match self.by_limit.get(&key.limit).expect("a removed bucket was counted") {
             1 => drop(self.by_limit.remove(&key.limit)),
             count => drop(self.by_limit.insert(key.limit, count - 1)),

@@ -19,7 +19,7 @@ use super::rate_shares::ShareGroups;
 use crate::ids::{Key, LeaseId, LimitId, SessionId};
 
 /// Holds the copy of a predecessor's leases. The ledger numbers sessions from 1.
-const NO_SESSION: SessionId = SessionId(0);
+pub(super) const NO_SESSION: SessionId = SessionId(0);
 
 /// For each quota that is keyed by client, the offsets of the origins that its routes accept. Derived from
 /// the configuration and the protocol, so it is neither stored nor part of the digest.

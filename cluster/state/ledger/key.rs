@@ -9,6 +9,7 @@ use config::amount::Unit;
 use config::quota::{KeyPart, Quota, QuotaKind};
 use siphasher::sip::SipHasher24;
 
+use super::header_keys::value_key;
 use crate::ids::{Key, LimitId, Revision};
 
 /// Not secret, because a quota must have the same ID in every cluster.
@@ -29,6 +30,33 @@ pub struct KeyValues<'a> {
     pub address: Option<IpAddr>,
     /// The value of each claim, header and model in the quota's key, in order.
     pub others: &'a [Option<Cow<'a, str>>],
+}
+
+/// How keys are computed. It follows the cluster protocol, because all nodes must charge a caller to the same bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum KeyScheme {
+    /// Clients of the same name share a key, and header values share slots.
+    Plain,
+    /// A client's key includes its [`ClientOrigin`].
+    ClientOrigins,
+    /// In addition, each header value has its own token bucket.
+    HeaderValues,
+}
+
+impl KeyScheme {
+    pub const NEWEST: Self = Self::HeaderValues;
+
+    pub fn of(protocol: u16) -> Self {
+        match protocol {
+            9.. => Self::HeaderValues,
+            ClientOrigin::PROTOCOL..9 => Self::ClientOrigins,
+            _ => Self::Plain,
+        }
+    }
+
+    pub fn has_origins(self) -> bool {
+        self >= Self::ClientOrigins
+    }
 }
 
 /// The namespace of a client's name: equal names of different origins are different clients.
@@ -176,20 +204,33 @@ pub fn share(secret: &[u8; 16], draw: ShareSalt<'_>, drawn: ShareKey<'_>) -> u64
 /// All requests that lack an attribute share one bucket. For a quota keyed by tenant alone, the value equals
 /// the tenant hash, which shows the ledger that each tenant has only one bucket.
 ///
-/// Keys made of addresses and headers, with no authenticated part, are always folded into `Key::SHARED_SLOTS`
-/// slots: a key that moved between a slot and a bucket of its own would get a second burst.
+/// A client can invent keys that consist of addresses and headers. A token bucket by header gets a key that the ledger can evict
+/// (`header_keys`), and the other such keys are folded into `Key::SHARED_SLOTS` slots.
 pub fn key(secret: &[u8; 16], quota: &Quota, values: &KeyValues<'_>) -> Key {
-    key_in(limit_id(quota), secret, quota, values)
+    key_in(limit_id(quota), secret, quota, values, KeyScheme::NEWEST)
 }
 
-/// As [`key`], for a caller that knows the quota's [`limit_id`].
-pub fn key_in(limit: LimitId, secret: &[u8; 16], quota: &Quota, values: &KeyValues<'_>) -> Key {
+/// As [`key`], for a caller that knows the quota's [`limit_id`] and the cluster's scheme.
+pub fn key_in(
+    limit: LimitId,
+    secret: &[u8; 16],
+    quota: &Quota,
+    values: &KeyValues<'_>,
+    scheme: KeyScheme,
+) -> Key {
     let key = unshared_key_in(limit, secret, quota, values);
-    let shared = quota.is_pre_auth() && quota.key.iter().any(KeyPart::is_client_controlled);
-    if shared { Key { value: key.value % Key::SHARED_SLOTS, ..key } } else { key }
+    if !quota.is_pre_auth() || !quota.key.iter().any(KeyPart::is_client_controlled) {
+        return key;
+    }
+
+    let has_header = quota.key.iter().any(|part| matches!(part, KeyPart::Header(_)));
+    if has_header && scheme >= KeyScheme::HeaderValues && quota.kind() == QuotaKind::Rate {
+        return value_key(key);
+    }
+    Key { value: key.value % Key::SHARED_SLOTS, ..key }
 }
 
-/// As [`key_in`], but never a shared slot: for a header that authentication has set, whose values a client cannot make up.
+/// As [`key_in`], but never shared or evicted: for a header that authentication has set, whose values a client cannot make up.
 pub fn unshared_key_in(limit: LimitId, secret: &[u8; 16], quota: &Quota, values: &KeyValues<'_>) -> Key {
     let tenant = values.tenant.filter(|_| quota.key.contains(&KeyPart::Tenant));
     let tenant = tenant.map_or(0, |tenant| tenant_hash(secret, tenant));
@@ -362,6 +403,25 @@ mod tests {
         assert_eq!(of("2001:db8::1"), of("2001:db8::2"));
         assert_eq!(of("10.0.0.1"), of("::ffff:10.0.0.1"));
         assert_ne!(of("10.0.0.1"), of("10.0.0.2"));
+    }
+
+    #[test]
+    fn a_header_value_leaves_its_slot_with_protocol_9() {
+        let header = KeyPart::Header("x-customer".into());
+        let values = KeyValues { others: &[Some(Cow::Borrowed("c"))], ..KeyValues::default() };
+        let keys = |parts: &[KeyPart]| {
+            let quota = quota("a", parts, 1, 1);
+            [8, 9].map(|protocol| key_in(limit_id(&quota), &SECRET, &quota, &values, KeyScheme::of(protocol)))
+        };
+
+        for parts in [vec![header.clone()], vec![KeyPart::Address, header.clone()]] {
+            let [slot, own] = keys(&parts);
+            assert_eq!(crate::ledger::header_keys::slot_of(own), Some(slot));
+        }
+        for parts in [vec![KeyPart::Address], vec![KeyPart::Tenant, header]] {
+            let [before, after] = keys(&parts);
+            assert_eq!(before, after);
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::bucket::Bucket;
+use super::header_keys::slot_of;
 use super::rate_shares::ShareGroup;
 use crate::digest::Digester;
 use crate::ids::{Key, Tokens};
@@ -14,7 +15,9 @@ pub(crate) const PAGES: usize = 1 << 14;
 
 impl PageKey for Key {
     fn number(&self) -> u64 {
-        self.limit.0 ^ self.tenant.rotate_left(32) ^ self.value
+        // The header values of a slot share its page, where one search finds them.
+        let key = slot_of(*self).unwrap_or(*self);
+        key.limit.0 ^ key.tenant.rotate_left(32) ^ key.value
     }
 }
 
@@ -87,6 +90,11 @@ impl Pages {
     /// Up to `max_len` buckets of one page that follow `after`.
     pub fn chunk(&self, page: usize, after: Option<Key>, max_len: usize) -> Vec<(Key, Bucket)> {
         self.buckets.chunk(page, after, max_len).to_vec()
+    }
+
+    /// The first stored key that follows `key` in its page.
+    pub fn next_in_page(&self, key: Key) -> Option<Key> {
+        self.buckets.chunk(self.buckets.page_of(&key), Some(key), 1).first().map(|(next, _)| *next)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &(Key, Bucket)> {

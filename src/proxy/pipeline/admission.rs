@@ -68,7 +68,7 @@ async fn complete_authentication(
 /// Monitoring reports go to the other nodes, which before protocol 4 cannot decode an extended tenant ID. Quota keys get their
 /// origin with the same protocol.
 pub(super) fn for_monitoring(gateway: &Gateway, identity: Arc<Identity>) -> Arc<Identity> {
-    if !gateway.services.quotas.keys_have_origin()
+    if !gateway.services.quotas.key_scheme().has_origins()
         && identity.tenant.as_ref().is_some_and(TenantId::is_extended)
     {
         return Arc::new(Identity { tenant: None, ..Identity::clone(&identity) });

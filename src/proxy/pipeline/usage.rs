@@ -45,7 +45,7 @@ pub(super) fn respond(
         headers: received.headers(),
         address: received.address(),
         identity: admitted.identity().map(AsRef::as_ref),
-        with_origin: services.quotas.keys_have_origin(),
+        scheme: services.quotas.key_scheme(),
         model: None,
     };
     let periods = PeriodFilter::of_query(received.query())?;

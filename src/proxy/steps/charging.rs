@@ -238,8 +238,8 @@ impl Charging<'_> {
 
     fn key_source<'s>(&'s self, headers: &'s http::HeaderMap) -> KeySource<'s> {
         let identity = self.auth.identity;
-        let with_origin = identity.is_some() && self.services.quotas.keys_have_origin();
-        KeySource { headers, address: self.received.address(), identity, with_origin, model: self.model() }
+        let scheme = self.services.quotas.key_scheme();
+        KeySource { headers, address: self.received.address(), identity, scheme, model: self.model() }
     }
 
     #[inline]

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use rustc_hash::FxBuildHasher;
+use state::key::KeyScheme;
 
 use super::Check;
 
@@ -22,11 +23,11 @@ pub struct CheckCache(OnceLock<Box<[Slot]>>);
 type Slot = Mutex<Option<(Box<[u8]>, Arc<Check>)>>;
 
 impl CheckCache {
-    /// For `with_origin`, see [`Check::new`].
-    pub fn get(&self, message: &[u8], with_origin: bool) -> Option<Arc<Check>> {
+    /// For `scheme`, see [`Check::new`].
+    pub fn get(&self, message: &[u8], scheme: KeyScheme) -> Option<Arc<Check>> {
         let slot = self.slot(message).lock();
         let (cached, check) = slot.as_ref()?;
-        (**cached == *message && check.with_origin == with_origin).then(|| Arc::clone(check))
+        (**cached == *message && check.scheme == scheme).then(|| Arc::clone(check))
     }
 
     pub fn insert(&self, message: &[u8], check: &Arc<Check>) {

@@ -10,6 +10,7 @@ use quota::named_key::{KeyEntry, NamedKey};
 use quota::{Charge, QuotaRule};
 use smallvec::SmallVec;
 use state::ids::Key;
+use state::key::KeyScheme;
 
 use super::{Counter, NamedQuota, NamedQuotas};
 use crate::RouteRule;
@@ -28,7 +29,7 @@ pub enum Purpose {
 pub struct Check {
     /// See [`NamedQuotas::rule`].
     pub rule: Arc<RouteRule>,
-    pub(super) with_origin: bool,
+    pub(super) scheme: KeyScheme,
     pub purpose: Purpose,
     /// In the caller's order.
     pub entries: SmallVec<[CheckEntry; 2]>,
@@ -62,11 +63,11 @@ impl Check {
     /// As many as a route can have.
     pub const QUOTAS_MAX: usize = 8;
 
-    /// An empty check. For `with_origin`, see [`KeyResolver::resolve`](quota::named_key::KeyResolver::resolve).
-    pub fn new(all: &NamedQuotas, purpose: Purpose, with_origin: bool) -> Self {
+    /// An empty check. For `scheme`, see [`KeyResolver::resolve`](quota::named_key::KeyResolver::resolve).
+    pub fn new(all: &NamedQuotas, purpose: Purpose, scheme: KeyScheme) -> Self {
         Self {
             rule: Arc::clone(&all.rule),
-            with_origin,
+            scheme,
             purpose,
             entries: SmallVec::new(),
             descriptors: SmallVec::new(),
@@ -138,7 +139,7 @@ impl Check {
     }
 
     fn resolve<'a>(&self, named: &NamedQuota, key: &[KeyEntry<'a>]) -> Result<NamedKey<'a>, CallError> {
-        let resolved = named.resolver.resolve(key, self.with_origin);
+        let resolved = named.resolver.resolve(key, self.scheme);
         resolved.map_err(|error| CallError::Key { quota: named.quota.name.clone(), error })
     }
 

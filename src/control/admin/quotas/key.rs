@@ -11,6 +11,7 @@ use state::secret::SecretKey;
 
 use api::usage::UsageKey;
 use quota::named_key::{CLAIM, KeyError, KeyResolver};
+use state::key::KeyScheme;
 
 /// A wrong key would credit an account that no request uses, so a route must be one that charges the quota. If there is
 /// none, the callers of the quota service choose the names of routes.
@@ -56,7 +57,7 @@ pub fn resolve(
         named.chain(claims.iter().map(|(name, value)| (name.as_str(), value.as_str()))).collect();
     let resolver =
         KeyResolver::new(configuration, SecretKey::new(*secret), Arc::new(quota.clone()), routes(), false);
-    let resolved = resolver.resolve(&entries, true)?;
+    let resolved = resolver.resolve(&entries, KeyScheme::NEWEST)?;
     Ok((resolved.key, resolved.label.unwrap_or_default()))
 }
 

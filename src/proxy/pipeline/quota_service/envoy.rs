@@ -92,8 +92,8 @@ async fn decide(
     let received = received?;
     let revision = revision?;
     let message = read(body, gateway.limits.body_idle_timeout).await?;
-    let with_origin = gateway.services.quotas.keys_have_origin();
-    let Call { check, built } = Call::of(&revision.named_quotas, message, with_origin)?;
+    let scheme = gateway.services.quotas.key_scheme();
+    let Call { check, built } = Call::of(&revision.named_quotas, message, scheme)?;
     let mut statuses = QuotaStatuses::new();
     let denial = match check::charge(gateway, &check, built, &received, exchange, &mut statuses).await {
         Err(rejection) if !is_denial(&rejection) => {

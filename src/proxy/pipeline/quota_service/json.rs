@@ -117,7 +117,7 @@ async fn decide(
     let mut received = received?;
     let revision = revision?;
     let (purpose, request) = read(&mut received).await?;
-    let mut check = Check::new(&revision.named_quotas, purpose, gateway.services.quotas.keys_have_origin());
+    let mut check = Check::new(&revision.named_quotas, purpose, gateway.services.quotas.key_scheme());
     let built = request.quotas.iter().try_for_each(|quota| {
         let key: Vec<_> = quota.key.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let cost = match (&quota.cost, purpose) {

@@ -11,6 +11,7 @@ use router::named_quotas::Check;
 use router::quota_key::{KeySource, QuotaKey};
 use router::rejection::{AccountRejection, CallError, Rejection};
 use router::settlement::Settlement;
+use state::key::KeyScheme;
 
 use crate::steps::{Receipt, StepServices};
 
@@ -32,7 +33,7 @@ pub(super) fn book(
         headers: received.headers(),
         address: received.address(),
         identity: None,
-        with_origin: false,
+        scheme: KeyScheme::Plain,
         model: None,
     };
     let mut payers = Vec::new();

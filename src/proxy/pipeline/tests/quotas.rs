@@ -10,6 +10,7 @@ use quota::accounts::testing::TestLedger;
 use quota::testing::Leader;
 use router::Published;
 use router::quota_key::KeySource;
+use state::key::KeyScheme;
 use state::secret::SecretKey;
 use telemetry::exchange::{Exchange, ExchangeObserver, Observers};
 use world::Clock;
@@ -160,7 +161,7 @@ impl Fixture {
             headers: &headers,
             address: [192, 0, 2, 9].into(),
             identity: None,
-            with_origin: false,
+            scheme: KeyScheme::NEWEST,
             model: None,
         };
         let key = self.rule().charges.accounts[0].key.of(&source);

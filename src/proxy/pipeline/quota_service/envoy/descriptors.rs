@@ -7,6 +7,7 @@ use quota::named_key::KeyEntry;
 use router::named_quotas::{Check, NamedQuotas, Purpose};
 use router::rejection::Rejection;
 use smallvec::SmallVec;
+use state::key::KeyScheme;
 
 use super::matched;
 use super::messages::{Descriptor, Entry, RateLimitRequest};
@@ -22,12 +23,12 @@ pub(super) struct Call {
 }
 
 impl Call {
-    pub(super) fn of(quotas: &NamedQuotas, message: Bytes, with_origin: bool) -> Result<Self, Rejection> {
-        if let Some(check) = quotas.cache.get(&message, with_origin) {
+    pub(super) fn of(quotas: &NamedQuotas, message: Bytes, scheme: KeyScheme) -> Result<Self, Rejection> {
+        if let Some(check) = quotas.cache.get(&message, scheme) {
             return Ok(Self { check, built: Ok(()) });
         }
         let request: RateLimitRequest = grpc::decode(message.clone())?;
-        let mut check = Check::new(quotas, purpose(&request), with_origin);
+        let mut check = Check::new(quotas, purpose(&request), scheme);
         let built = match quotas.domains.get(&request.domain) {
             Some(tree) => matched::add_all(quotas, tree, &request, &mut check),
             None => {
