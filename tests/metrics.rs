@@ -88,3 +88,44 @@ fn a_node_exports_exactly_the_documented_metrics() {
     let exported = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")).map(str::to_owned);
     assert_eq!(exported.collect::<BTreeSet<_>>(), documented);
 }
+
+/// Sends a request that `ample` can pay on this node, and for which `scarce` needs the cluster.
+fn assert_wait_is_counted_for_the_scarce_quota(scarce: &str) {
+    let gateway = format!(
+        "
+upstreams: {{}}
+quotas: {{ample: {{key: all, limit: 1000000, period: month}}, scarce: {{key: all, wait: 10s, {scarce}}}}}
+routes:
+  - {{name: one, match: {{path: /one}}, respond: {{status: 200}}, access: public, quotas: [ample]}}
+  - {{name: both, match: {{path: /both}}, respond: {{status: 200}}, access: public, quotas: [ample, scarce]}}
+"
+    );
+    let cluster = Cluster::start(1, &gateway);
+    let read = |metric: &str, quota: &str| -> f64 {
+        let text = cluster.admin(0, "/metrics").body;
+        let prefix = format!("quorumgate_quota_{metric}{{quota=\"{quota}\"}} ");
+        let value = text.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok());
+        value.unwrap_or_else(|| panic!("no {prefix}in\n{text}"))
+    };
+    cluster.wait(0, "/readyz", "admitting without a wait", |_| {
+        let before = read("waits_total", "ample");
+        cluster.get(0, "/one", None).status == 200 && read("waits_total", "ample") == before
+    });
+    let before = read("waits_total", "ample");
+
+    assert_eq!(cluster.get(0, "/both", None).status, 200);
+
+    assert_eq!(read("waits_total", "ample"), before);
+    assert_eq!([read("waits_total", "scarce"), read("wait_seconds_count", "scarce")], [1.0, 1.0]);
+    assert!(read("wait_seconds_sum", "scarce") > 0.0);
+}
+
+#[test]
+fn a_wait_for_an_account_is_counted_only_for_the_quota_that_the_request_lacked() {
+    support::retry_on_stall(|| assert_wait_is_counted_for_the_scarce_quota("concurrent: 1"));
+}
+
+#[test]
+fn a_wait_for_tokens_is_counted_only_for_the_quota_that_the_request_lacked() {
+    support::retry_on_stall(|| assert_wait_is_counted_for_the_scarce_quota("limit: 1/1d"));
+}

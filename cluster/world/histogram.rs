@@ -1,7 +1,7 @@
 //! A histogram with fixed bucket bounds, as Prometheus exports it. The owner supplies the bounds.
 
 /// Counts values against `N` ascending upper bounds, which are inclusive.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FixedHistogram<const N: usize> {
     /// The count of each bucket, not cumulative. A value above the last bound is in none.
     pub buckets: [u64; N],

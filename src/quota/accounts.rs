@@ -11,6 +11,7 @@ mod rule;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod wait_timer;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,6 +34,8 @@ use world::{BootNs, BoxFuture, Clock, World};
 
 pub use self::hold::{AccountHold, AccountReservation};
 pub use self::rule::{AccountCharge, AccountError, AccountRule, AccountStatus};
+use self::wait_timer::WaitTimer;
+use crate::wait_times::WaitTimes;
 
 /// A request times out this long after its wait, even if the actor does not run its timers.
 const ACTOR_LATE_MAX: Duration = Duration::from_secs(1);
@@ -62,6 +65,8 @@ pub struct AccountStats {
     pub reports_sent: u64,
     /// The quotas of the active configuration.
     pub quotas: BTreeMap<QuotaName, QuotaCounters>,
+    /// The quotas for which a request has waited.
+    pub waits: BTreeMap<QuotaName, WaitTimes>,
 }
 
 /// Decides whether requests are within their calendar quotas and concurrency limits. Cheap to clone.
@@ -93,6 +98,7 @@ struct State {
     /// The wall clock minus the boot clock, in ms. It saves each request a second clock read.
     wall_offset_ms: u64,
     reports_sent: u64,
+    waits: BTreeMap<QuotaName, WaitTimes>,
 }
 
 impl State {
@@ -216,6 +222,7 @@ impl AccountManager {
             published_slot_epoch: 0,
             wall_offset_ms: 0,
             reports_sent: 0,
+            waits: BTreeMap::new(),
         };
         let shared = Shared {
             clock: Arc::clone(&world.clock),
@@ -273,10 +280,12 @@ impl AccountManager {
     ) -> Result<AccountReservation, AccountError> {
         let shared = &*self.shared;
         let (sender, verdict) = oneshot::channel();
+        let mut timer = WaitTimer::start(shared);
         let id = shared.update(|state| {
             let request = Request { tenant, charges: &holder_charges(charges), label };
             let id = state.holder.enqueue(shared.clock.boot(), &request);
             state.waiting.insert(id, sender);
+            timer.attribute(&state.holder, id, charges);
             id
         });
         let mut waiting = Waiting { shared, id, verdict };
@@ -337,6 +346,7 @@ impl AccountManager {
             waiting: state.holder.waiter_usage().used,
             reports_sent: state.reports_sent,
             quotas: quotas.collect(),
+            waits: state.waits.clone(),
         }
     }
 

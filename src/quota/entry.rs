@@ -15,61 +15,13 @@ use state::ids::Key;
 use world::BootNs;
 
 use self::share::PublishedShare;
+pub use super::counts::Counts;
 use super::lease_cell::LeaseCell;
 use super::rejection::LeaderRejection;
-use super::rule::{Charge, QuotaStats, QuotaStatus, Usage};
+use super::rule::{Charge, QuotaStatus, Usage};
 
 /// The longest `Retry-After` of a request that refunds could pay. They can come at any time.
 const RESERVED_RETRY_AFTER: Duration = Duration::from_secs(1);
-
-/// Counters of one quota, shared by its keys.
-#[derive(Debug, Default)]
-pub struct Counts {
-    admitted: AtomicU64,
-    rejected: AtomicU64,
-    undecided: AtomicU64,
-    shared: AtomicU64,
-    keys_full: AtomicU64,
-    shadow_rejected: AtomicU64,
-    shadow_undecided: AtomicU64,
-}
-
-impl Counts {
-    pub fn admitted(&self) {
-        self.admitted.fetch_add(1, Relaxed);
-    }
-    pub fn rejected(&self) {
-        self.rejected.fetch_add(1, Relaxed);
-    }
-    pub fn undecided(&self) {
-        self.undecided.fetch_add(1, Relaxed);
-    }
-    /// A request was paid from the local share.
-    pub fn shared(&self) {
-        self.shared.fetch_add(1, Relaxed);
-    }
-    /// A request was rejected because there is no room for its key.
-    pub fn keys_full(&self) {
-        self.keys_full.fetch_add(1, Relaxed);
-    }
-    pub fn shadow_rejected(&self) {
-        self.shadow_rejected.fetch_add(1, Relaxed);
-    }
-    pub fn shadow_undecided(&self) {
-        self.shadow_undecided.fetch_add(1, Relaxed);
-    }
-    pub fn read(&self) -> QuotaStats {
-        QuotaStats {
-            admitted: self.admitted.load(Relaxed),
-            rejected: self.rejected.load(Relaxed),
-            undecided: self.undecided.load(Relaxed),
-            shared: self.shared.load(Relaxed),
-            keys_full: self.keys_full.load(Relaxed),
-            shadow_rejected: self.shadow_rejected.load(Relaxed),
-            shadow_undecided: self.shadow_undecided.load(Relaxed),
-        }
-    }
-}
 
 #[derive(Debug)]
 pub struct Entry {

@@ -9,6 +9,8 @@
 //! share_cell    (atomics)  one rate share, which refills on this node      take | undo
 //! open_costs    (pure)     a lease's reservations for late costs          settle -> refund | debt
 //! entry         (atomics)  one key: its cells, and what the manager publishes
+//! counts        (atomics)  one quota's decisions, for metrics
+//! wait_times    (pure)     how long requests waited for one quota
 //! rejection     (pure)     a rejection by the leader                       cost -> Retry-After | not rejected
 //! late_cost                one request's reservation on one key, until its cost is known
 //! reservation              one request's tokens, on all its keys or none   -> admitted at one instant
@@ -19,6 +21,7 @@
 
 pub mod accounts;
 pub mod cost;
+mod counts;
 mod entry;
 mod late_cost;
 mod lease_cell;
@@ -34,9 +37,11 @@ mod share_cell;
 mod shares;
 mod sync;
 pub mod testing;
+mod wait_times;
 
 pub use manager::{LateCosts, Ledger, PendingAdmission, QuotaManager, ShadowAdmission};
 pub use rule::{
     Admission, CachedCounts, Charge, ChargeIndexes, QuotaError, QuotaRule, QuotaStats, QuotaStatus,
     QuotaStatuses, Stats, Usage, Violation,
 };
+pub use wait_times::WaitTimes;

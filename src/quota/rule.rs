@@ -10,8 +10,9 @@ use smallvec::SmallVec;
 use state::ids::{Key, LimitId};
 use world::BootNs;
 
-use super::entry::Counts;
+use super::counts::Counts;
 use super::manager::LateCosts;
+use super::wait_times::WaitTimes;
 
 /// A quota, compiled once for each revision of the gateway configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -187,4 +188,6 @@ pub struct QuotaStats {
     pub shadow_rejected: u64,
     /// Requests that this quota could not decide on in shadow mode.
     pub shadow_undecided: u64,
+    /// Requests that waited for the cluster because they lacked tokens of this quota.
+    pub waits: WaitTimes,
 }

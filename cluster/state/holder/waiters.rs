@@ -234,6 +234,20 @@ impl Holder {
         id
     }
 
+    /// Whether a request is waiting because of this charge, and not only because of its other charges.
+    pub fn waits_for(&self, id: WaiterId, charge: &Charge) -> bool {
+        let Some(waiter) = self.waiters.by_id.get(&id) else { return false };
+        if self.waiters.unready.contains(&id) {
+            return true;
+        }
+
+        let accounts = waiter.cells.iter().map(|(account, _)| *account);
+        accounts
+            .filter(|account| account.key == charge.key || Some(account.key) == charge.overflow)
+            .filter_map(|account| self.cells.get(account))
+            .any(|cell| cell.blocked.contains_key(&id) || cell.queued.contains_key(&id))
+    }
+
     /// Withdraws a request. Does nothing if it already has a verdict.
     pub fn cancel(&mut self, id: WaiterId) {
         if let Some((_, accounts)) = self.waiters.unpark(id, &mut self.cells) {

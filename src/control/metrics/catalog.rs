@@ -108,6 +108,12 @@ catalog! {
             "Requests that a quota would have rejected, had it not been in shadow mode.";
         QUOTA_LOCAL_SHARE: Counter "quorumgate_quota_local_share_total" ["quota"]
             "Requests admitted from this node's local share while no leader was reachable.";
+        QUOTA_WAITS: Counter "quorumgate_quota_waits_total" ["quota"]
+            "Requests that waited for the cluster before this node could decide on them, for quotas of all kinds."
+            "A request counts once for each quota that it lacked, whether or not it was admitted.";
+        QUOTA_WAIT_DURATION: Histogram "quorumgate_quota_wait_seconds" ["quota"]
+            "Time that requests waited for the cluster."
+            "Requests that did not wait are not included.";
         LEASE_CELLS: Gauge "quorumgate_lease_cells" []
             "Quota keys tracked by this node.";
         LEASE_TOKENS: Gauge "quorumgate_lease_tokens" []

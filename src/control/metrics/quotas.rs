@@ -1,12 +1,14 @@
 //! Metrics for this node's quota decisions, leases and concurrency slots.
 
+use std::collections::BTreeMap;
+
 use api::cluster::QuotaDecisions;
 use config::quota::{Quota, QuotaKind};
-use quota::Stats;
 use quota::accounts::AccountStats;
+use quota::{Stats, WaitTimes};
 
 use super::catalog;
-use super::registry::Scrape;
+use super::registry::{Sample, Scrape};
 
 /// This node's decisions on the quotas of all kinds.
 pub fn decisions(buckets: &Stats, accounts: &AccountStats) -> Vec<QuotaDecisions> {
@@ -42,6 +44,7 @@ pub(super) fn collect(scrape: &mut Scrape, buckets: &Stats, accounts: &AccountSt
     scrape.set(&catalog::LEDGER_SILENT, buckets.silent.unwrap_or_default());
     scrape.set(&catalog::ACCOUNT_REPORTS, accounts.reports_sent);
     add_decisions(scrape, &decisions(buckets, accounts));
+    add_waits(scrape, buckets, accounts);
 
     let counted = quotas.iter().filter_map(|quota| Some((quota, accounts.quotas.get(&quota.name)?)));
     let (concurrent, calendar): (Vec<_>, Vec<_>) =
@@ -82,4 +85,21 @@ fn add_decisions(scrape: &mut Scrape, quotas: &[QuotaDecisions]) {
     quotas.iter().for_each(|quota| local_share.add(&[&quota.name], quota.local_share));
     let shadow = scrape.family(&catalog::QUOTA_SHADOW_REJECTIONS);
     quotas.iter().for_each(|quota| shadow.add(&[&quota.name], quota.shadow_rejected));
+}
+
+fn add_waits(scrape: &mut Scrape, buckets: &Stats, accounts: &AccountStats) {
+    // A quota that has changed from a rate limit to another kind is in both, and its accounts replace its buckets.
+    let mut quotas: BTreeMap<_, _> = buckets.quotas.iter().map(|(name, quota)| (name, quota.waits)).collect();
+    for name in accounts.quotas.keys() {
+        quotas.insert(name, accounts.waits.get(name).copied().unwrap_or_default());
+    }
+
+    let counts = scrape.family(&catalog::QUOTA_WAITS);
+    for (name, waits) in &quotas {
+        counts.add(&[name.as_str()], waits.0.count);
+    }
+    let durations = scrape.family(&catalog::QUOTA_WAIT_DURATION);
+    for (name, waits) in &quotas {
+        durations.add(&[name.as_str()], Sample::from_histogram(&waits.0, &WaitTimes::BOUNDS_US, 1e6));
+    }
 }

@@ -111,3 +111,15 @@ async fn neither_an_actor_restart_nor_a_drain_loses_anything() {
     assert_eq!((row.used, row.lost, row.reserved, row.remaining), (100, 0, 0, Some(9900)));
     assert_eq!(fixture.reserve().await.expect_err("the node has drained").reason, RejectionReason::Undecided);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_abandoned_wait_is_counted_once_with_its_duration() {
+    let fixture = Fixture::new("concurrent: 1").await;
+    let waits = || fixture.manager.stats().waits[&fixture.charge.rule.name].0;
+    let _first = fixture.admit().await;
+    let before = waits();
+
+    assert!(timeout(Duration::from_millis(200), fixture.reserve()).await.is_err());
+
+    assert_eq!((waits().count - before.count, waits().sum - before.sum), (1, 200_000));
+}

@@ -1,10 +1,10 @@
 //! Quotas in shadow mode, through the handle.
 
 use super::*;
-use crate::QuotaStats;
+use crate::{QuotaStats, WaitTimes};
 
 fn counters(fixture: &Fixture) -> QuotaStats {
-    fixture.quota_manager.stats().quotas[&charge().quota.name]
+    QuotaStats { waits: WaitTimes::default(), ..fixture.quota_manager.stats().quotas[&charge().quota.name] }
 }
 
 #[tokio::test(start_paused = true)]
