@@ -294,6 +294,7 @@ fn a_rolling_upgrade_and_downgrade_fail_no_request() {
         support::assert_invariant(!output.contains("over the bound"), || output.clone());
         assert!(done.status.success(), "{output}{}", String::from_utf8_lossy(&done.stderr));
         assert_eq!(output.matches(" runs ").count(), 7, "{output}");
+        assert!(output.contains("waited for the cluster") && output.contains("per-minute"), "{output}");
     });
 }
 

@@ -12,6 +12,7 @@ mod sizing;
 mod table;
 mod upgrade;
 mod verdict;
+mod waits;
 mod workloads;
 
 use std::path::PathBuf;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use api::cluster::{Health, INIT, InitQuery, Readiness, STATUS, Status};
 use api::config::ConfigYaml;
+use api::meta::GET_METRICS;
 use api::{EmptyBody, NoQuery, Operation, PlainText};
 
 use super::client;
@@ -28,6 +29,11 @@ pub async fn is_ready(admin: SocketAddr, timeout: Duration) -> bool {
 
 pub async fn status(admin: SocketAddr, timeout: Duration) -> Result<Status, CommandError> {
     Ok(client::send(admin, &STATUS.call(), timeout).await?.value)
+}
+
+/// The node's metrics in the Prometheus text format.
+pub async fn metrics(admin: SocketAddr, timeout: Duration) -> Result<String, CommandError> {
+    Ok(client::send(admin, &GET_METRICS.call(), timeout).await?.value.0)
 }
 
 /// Creates a cluster with this node as its first member.

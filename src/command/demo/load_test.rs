@@ -13,6 +13,7 @@ use super::load::{Load, Target, boot_ns};
 use super::local_cluster::{Condition, LocalCluster};
 use super::upgrade::upgrade;
 use super::verdict::{Failover, Observations, Verdict};
+use super::waits::Waits;
 use super::workloads::Workload;
 use crate::command::error::CommandError;
 use crate::command::probe;
@@ -58,16 +59,23 @@ pub async fn run(
     let start = Instant::now();
     let killed = matches!(event, Event::Kill(..));
     let mut failover = None;
+    let mut waits = Waits::default();
     match event {
         Event::None => {}
         Event::Kill(kill, program) => {
             progress(&load, start, start + duration / 2).await?;
-            failover = kill_and_restart(cluster, &load, start, duration, (kill, program)).await?;
+            failover = kill_and_restart(cluster, &load, &mut waits, start, duration, (kill, program)).await?;
         }
-        Event::Upgrade(old, new) => upgrade(cluster, &load, (start, start + duration), old, new).await?,
+        Event::Upgrade(old, new) => {
+            upgrade(cluster, &load, &mut waits, (start, start + duration), old, new).await?
+        }
     }
     progress(&load, start, start + duration).await?;
     let (sent, skipped) = load.finish().await;
+    for node in &cluster.nodes {
+        waits.scrape(node).await;
+    }
+
     let failover = failover.map(|failover| failover.until_decided(workload.tenants, &sent));
     let nodes = cluster.nodes.len();
     let recorded = &cluster.recorder.recorded();
@@ -78,6 +86,7 @@ pub async fn run(
         sent,
         skipped,
         recorded,
+        waits,
         start_ns,
         duration,
         killed,
@@ -88,6 +97,7 @@ pub async fn run(
 async fn kill_and_restart(
     cluster: &mut LocalCluster,
     load: &Load,
+    waits: &mut Waits,
     start: Instant,
     duration: Duration,
     (kill, program): (Kill, &Path),
@@ -99,6 +109,7 @@ async fn kill_and_restart(
     };
     let name = cluster.nodes[victim].name.clone();
     let pid = cluster.nodes[victim].pid();
+    waits.scrape(&cluster.nodes[victim]).await;
     say!("{} SIGKILL {name} (pid {})", clock(start), pid.unwrap_or(0));
     load.targets()[victim].mark_killed();
     let killed_ns = boot_ns();

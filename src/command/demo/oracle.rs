@@ -37,14 +37,19 @@ pub fn check_bound(limit: Limit, admissions: &[(u64, u64)]) -> BoundCheck {
     }
 }
 
-/// The tokens that an ideal bucket would have admitted for these requests (instant in ns, cost), from
-/// `from_ns` on.
-pub fn perfect_admits(limit: Limit, arrivals: &[(u64, u64)], from_ns: u64) -> u64 {
-    let mut sorted = arrivals.to_vec();
+/// The most tokens that the bound allows for these requests (instant in ns, equal costs), from `from_ns` on.
+///
+/// An ideal bucket decides on each admitted request at the instant of its admission, because a request that waited can be paid by
+/// tokens that were refilled meanwhile. It starts with what the cluster had left at `from_ns`. So the cluster admits more than
+/// this only if it exceeds the bound.
+pub fn perfect_admits(limit: Limit, admitted: &[(u64, u64)], rejected: &[(u64, u64)], from_ns: u64) -> u64 {
+    let rejected = rejected.iter().filter(|(at_ns, _)| *at_ns >= from_ns);
+    let mut sorted: Vec<_> = admitted.iter().chain(rejected).collect();
     sorted.sort_unstable();
-    let mut bucket = PerfectBucket::full(limit, 0);
-    let admitted = sorted.iter().filter(|(at_ns, cost)| bucket.admit(*at_ns, *cost) && *at_ns >= from_ns);
-    admitted.map(|(_, cost)| cost).sum()
+
+    let mut bucket = PerfectBucket::full(limit, CLOCK_ERROR_PPM);
+    let counted = sorted.iter().filter(|(at_ns, cost)| bucket.admit(*at_ns, *cost) && *at_ns >= from_ns);
+    counted.map(|(_, cost)| cost).sum()
 }
 
 fn to_u64(value: i128) -> u64 {
@@ -93,8 +98,15 @@ mod tests {
         // given 30 simultaneous arrivals, and 30 more one second later
         let arrivals: Vec<(u64, u64)> = (0..60).map(|i| ((i / 30) * SECOND, 1)).collect();
         // when a perfect bucket decides, then it admits the burst and one second's refill
-        assert_eq!(perfect_admits(TEN_PER_SECOND, &arrivals, 0), 20);
-        assert_eq!(perfect_admits(TEN_PER_SECOND, &arrivals, SECOND), 10);
+        assert_eq!(perfect_admits(TEN_PER_SECOND, &[], &arrivals, 0), 20);
+        assert_eq!(perfect_admits(TEN_PER_SECOND, &[], &arrivals, SECOND), 10);
+    }
+
+    #[test]
+    fn tokens_that_were_left_before_the_counted_period_can_be_admitted_in_it() {
+        let rejected = [(SECOND - 1, 1); 10];
+        let admitted = [(SECOND, 1); 10];
+        assert_eq!(perfect_admits(TEN_PER_SECOND, &admitted, &rejected, SECOND), 10);
     }
 
     #[test]

@@ -1,11 +1,17 @@
 //! The live table of a demo: one line for each node and each quota.
 
-use std::fmt::Write as _;
+use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::time::Duration;
 
 use super::local_cluster::LocalCluster;
+use super::oracle::check_bound;
+use super::verdict::stamps;
+use super::waits::Waits;
+use super::workloads::MIXED;
+use crate::command::echo::Recorded;
 use crate::command::error::CommandError;
+use crate::command::usage::table::align;
 use crate::command::{print, probe};
 
 const EVERY: Duration = Duration::from_secs(1);
@@ -34,44 +40,66 @@ pub async fn watch(cluster: &LocalCluster) -> Result<(), CommandError> {
 }
 
 async fn render(cluster: &LocalCluster) -> String {
-    let mut text = format!(
-        "{:<8} {:<9} {:>5} {:>9} {:>9} {:>9} {:>10} {:>7} {:>8}\n",
-        "node", "role", "term", "requests", "admitted", "429", "undecided", "leases", "tokens"
-    );
-    let mut quotas: std::collections::BTreeMap<String, [u64; 3]> = std::collections::BTreeMap::new();
+    let headings = ["node", "role", "term", "requests", "admitted", "429", "undecided", "leases", "tokens"];
+    let mut nodes = vec![headings.map(String::from)];
+    let mut decisions = BTreeMap::<String, [u64; 3]>::new();
+    let mut waits = Waits::default();
     for node in &cluster.nodes {
         let Ok(status) = probe::status(node.admin, CALL_TIMEOUT).await else {
-            // Writing to a String cannot fail.
-            let _ = writeln!(text, "{:<8} down", node.name);
+            nodes.push([node.name.as_str(), "down", "", "", "", "", "", "", ""].map(String::from));
             continue;
         };
-        let _ = writeln!(
-            text,
-            "{:<8} {:<9} {:>5} {:>9} {:>9} {:>9} {:>10} {:>7} {:>8}",
-            node.name,
+        nodes.push([
+            node.name.clone(),
             status.role.to_string(),
-            status.term,
-            status.requests.received,
-            status.requests.admitted,
-            status.requests.refused_over_quota,
-            status.requests.undecided,
-            status.leases.cells,
-            status.leases.tokens,
-        );
+            status.term.to_string(),
+            status.requests.received.to_string(),
+            status.requests.admitted.to_string(),
+            status.requests.refused_over_quota.to_string(),
+            status.requests.undecided.to_string(),
+            status.leases.cells.to_string(),
+            status.leases.tokens.to_string(),
+        ]);
         for quota in status.quotas {
-            let [admitted, rejected, undecided] = quotas.entry(quota.name).or_default();
+            let [admitted, rejected, undecided] = decisions.entry(quota.name).or_default();
             *admitted += quota.admitted;
             *rejected += quota.refused;
             *undecided += quota.undecided;
         }
+        waits.scrape(node).await;
     }
-    let _ =
-        writeln!(text, "{:<18} {:>9} {:>9} {:>10}", "quota (cluster)", "admitted", "rejected", "undecided");
-    for (name, [admitted, rejected, undecided]) in quotas {
-        let _ = writeln!(text, "{name:<18} {admitted:>9} {rejected:>9} {undecided:>10}");
+
+    let tables =
+        [align(&nodes, 2..9), quota_table(decisions, &waits), bucket_table(&cluster.recorder.recorded())];
+    format!("{}\n\n", tables.join("\n").trim_end())
+}
+
+fn quota_table(decisions: BTreeMap<String, [u64; 3]>, waits: &Waits) -> String {
+    let mut lines =
+        vec![["quota (cluster)", "admitted", "rejected", "undecided", "waited"].map(String::from)];
+    for (quota, counts) in decisions {
+        let [admitted, rejected, undecided] = counts.map(|count| count.to_string());
+        let waited = waits.of(&quota).to_string();
+        lines.push([quota, admitted, rejected, undecided, waited]);
     }
-    for line in super::verdict::buckets(&cluster.recorder.recorded()) {
-        let _ = writeln!(text, "{line}");
+    align(&lines, 1..5)
+}
+
+/// Compares each bucket that has admissions with the bound.
+fn bucket_table(recorded: &Recorded) -> String {
+    let mut lines = vec![["tenant", "quota", "limit", "admitted", "bound", "over"].map(String::from)];
+    for tenant in MIXED.tenants {
+        let checked = check_bound(tenant.limit, &stamps(recorded, tenant.quota, tenant.name));
+        if checked.admitted > 0 {
+            lines.push([
+                tenant.name.to_owned(),
+                tenant.quota.to_owned(),
+                tenant.limit.to_string(),
+                checked.admitted.to_string(),
+                checked.bound.to_string(),
+                checked.over.to_string(),
+            ]);
+        }
     }
-    text
+    align(&lines, 3..6)
 }

@@ -10,6 +10,7 @@ use super::error::DemoError;
 use super::load::Load;
 use super::load_test::{RESTART_TIMEOUT, clock};
 use super::local_cluster::{Condition, LocalCluster};
+use super::waits::Waits;
 use crate::command::error::CommandError;
 
 /// How long a graceful shutdown may take.
@@ -32,6 +33,7 @@ fn steps(nodes: usize, old: &Path, new: &Path) -> Vec<(usize, PathBuf)> {
 pub async fn upgrade(
     cluster: &mut LocalCluster,
     load: &Load,
+    waits: &mut Waits,
     (start, until): (Instant, Instant),
     old: &Path,
     new: &Path,
@@ -41,6 +43,7 @@ pub async fn upgrade(
     for (done, (node, program)) in steps.into_iter().enumerate() {
         // As a load balancer would.
         load.targets()[node].drain();
+        waits.scrape(&cluster.nodes[node]).await;
         cluster.terminate(node, SHUTDOWN_TIMEOUT).await?;
         cluster.spawn(node, &program)?;
         let ready_until = std::time::Instant::now() + RESTART_TIMEOUT;

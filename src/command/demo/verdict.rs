@@ -1,5 +1,6 @@
 //! Evaluates a load test: over-admission, utilization, failures and failover time.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -7,8 +8,10 @@ use config::quota::Limit;
 
 use super::load::{Outcome, RequestResult};
 use super::oracle::{BoundCheck, check_bound, perfect_admits};
-use super::workloads::{MIXED, PER_CLIENT, QUOTA, TenantLoad, Workload};
+use super::waits::Waits;
+use super::workloads::{PER_CLIENT, TenantLoad, Workload};
 use crate::command::echo::Recorded;
+use crate::command::usage::table::align;
 
 /// Responses from the leaderless period may arrive this long after the new leader is known.
 const SETTLE_NS: u64 = 1_500_000_000;
@@ -53,6 +56,7 @@ pub struct Observations<'a> {
     pub skipped: u64,
     /// What reached the upstream.
     pub recorded: &'a Recorded,
+    pub waits: Waits,
     /// CLOCK_BOOTTIME, ns.
     pub start_ns: u64,
     pub duration: Duration,
@@ -66,6 +70,7 @@ pub struct Observations<'a> {
 #[derive(Debug)]
 struct Row {
     tenant: String,
+    quota: &'static str,
     limit: String,
     offered: u64,
     checked: BoundCheck,
@@ -83,6 +88,7 @@ struct Row {
 #[derive(Debug)]
 pub struct Verdict {
     rows: Vec<Row>,
+    waits: Waits,
     failover: Option<Failover>,
     failures: Vec<String>,
 }
@@ -109,8 +115,7 @@ impl Verdict {
         let mut rows = Vec::new();
         for (index, tenant) in workload.tenants.iter().enumerate() {
             let requests: Vec<&RequestResult> = sent.iter().filter(|sent| sent.tenant == index).collect();
-            let mut row = row(&requests, tenant.limit, stamps(recorded, QUOTA, tenant.name), observed);
-            row.tenant = format!("{} ({})", tenant.name, tenant.spread.word());
+            let mut row = row(&requests, tenant, observed);
             let is_unexcused = |sent: &&&RequestResult| {
                 sent.outcome == Outcome::Undecided && !failover.is_some_and(|f| f.covers(sent))
             };
@@ -140,7 +145,7 @@ impl Verdict {
                     .push(format!("per-client of {}: {} tokens over the bound", tenant.name, client.over));
             }
         }
-        Self { rows, failover, failures }
+        Self { rows, waits: observed.waits.clone(), failover, failures }
     }
 
     /// Whether every check passed.
@@ -148,11 +153,10 @@ impl Verdict {
         self.failures.is_empty() && self.rows.iter().all(|row| row.failures.is_empty())
     }
 
-    /// The verdict as a table.
-    pub fn render(&self) -> String {
-        let mut text = format!(
-            "{:<18} {:>16} {:>8} {:>9} {:>8} {:>6} {:>7} {:>7} {:>7} {:>10} {:>7} {:>7}  {}\n",
+    fn tenant_table(&self) -> String {
+        let headings = [
             "tenant (spread)",
+            "quota",
             "limit",
             "offered",
             "admitted",
@@ -164,28 +168,54 @@ impl Verdict {
             "undecided",
             "failed",
             "lost",
-            "verdict"
-        );
+            "verdict",
+        ];
+        let mut lines = vec![headings.map(String::from)];
         for row in &self.rows {
-            let percent = |per_mille: u64| format!("{}.{}", per_mille / 10, per_mille % 10);
-            // Writing to a String cannot fail.
-            let _ = writeln!(
-                text,
-                "{:<18} {:>16} {:>8} {:>9} {:>8} {:>6} {:>7} {:>7} {:>7} {:>10} {:>7} {:>7}  {}",
-                row.tenant,
-                row.limit,
-                row.offered,
-                row.checked.admitted,
-                row.checked.bound,
-                row.checked.over,
+            lines.push([
+                row.tenant.clone(),
+                row.quota.to_owned(),
+                row.limit.clone(),
+                row.offered.to_string(),
+                row.checked.admitted.to_string(),
+                row.checked.bound.to_string(),
+                row.checked.over.to_string(),
                 row.utilisation_per_mille.map_or("-".into(), percent),
                 percent(row.floor_per_mille),
-                row.rejected,
-                row.undecided,
-                row.failed,
-                row.lost,
-                if row.failures.is_empty() { "ok" } else { "FAILED" },
-            );
+                row.rejected.to_string(),
+                row.undecided.to_string(),
+                row.failed.to_string(),
+                row.lost.to_string(),
+                if row.failures.is_empty() { "ok" } else { "FAILED" }.to_owned(),
+            ]);
+        }
+        align(&lines, 3..headings.len() - 1)
+    }
+
+    fn wait_table(&self) -> String {
+        let mut offered = BTreeMap::<&str, u64>::new();
+        for row in &self.rows {
+            for quota in [row.quota, "per-client"] {
+                *offered.entry(quota).or_default() += row.offered;
+            }
+        }
+
+        let mut lines = vec![["quota", "offered", "waited for the cluster", "waited %"].map(String::from)];
+        for (quota, offered) in offered {
+            let waited = self.waits.of(quota);
+            let fraction = (waited * 1000).checked_div(offered).map_or("-".into(), percent);
+            lines.push([quota.to_owned(), offered.to_string(), waited.to_string(), fraction]);
+        }
+        align(&lines, 1..4)
+    }
+
+    /// The tables, followed by the failed checks.
+    pub fn render(&self) -> String {
+        let mut text = format!("{}\n{}\n", self.tenant_table(), self.wait_table());
+        if self.waits.unreported > 0 {
+            // Writing to a String cannot fail.
+            let _ =
+                writeln!(text, "node processes that did not report their waits: {}", self.waits.unreported);
         }
         if let Some(failover) = self.failover {
             let ms = (failover.recovered_ns - failover.killed_ns) / 1_000_000;
@@ -214,25 +244,8 @@ impl Verdict {
     }
 }
 
-/// One line for each bucket with admissions, comparing them with an ideal bucket.
-pub fn buckets(recorded: &Recorded) -> Vec<String> {
-    let line = |tenant: &str, quota: &str, limit: Limit, stamps: &[(u64, u64)]| {
-        let checked = check_bound(limit, stamps);
-        let over = if checked.over == 0 { "ok".to_owned() } else { format!("{} OVER", checked.over) };
-        format!(
-            "{tenant:<18} {quota:<12} {:>16}  admitted {}, bound {}, {over}",
-            limit.to_string(),
-            checked.admitted,
-            checked.bound
-        )
-    };
-    MIXED
-        .tenants
-        .iter()
-        .map(|tenant| (tenant, stamps(recorded, QUOTA, tenant.name)))
-        .filter(|(_, stamps)| !stamps.is_empty())
-        .map(|(tenant, stamps)| line(tenant.name, QUOTA, tenant.limit, &stamps))
-        .collect()
+fn percent(per_mille: u64) -> String {
+    format!("{}.{}", per_mille / 10, per_mille % 10)
 }
 
 /// Admissions of a tenant under a quota.
@@ -242,25 +255,26 @@ pub fn stamps(recorded: &Recorded, quota: &str, tenant: &str) -> Vec<(u64, u64)>
     requests.flat_map(|(_, stamps)| stamps.iter().copied()).collect()
 }
 
-fn row(
-    requests: &[&RequestResult],
-    limit: Limit,
-    stamps: Vec<(u64, u64)>,
-    observed: &Observations<'_>,
-) -> Row {
+fn row(requests: &[&RequestResult], tenant: &TenantLoad, observed: &Observations<'_>) -> Row {
+    let limit = tenant.limit;
+    let stamps = stamps(observed.recorded, tenant.quota, tenant.name);
     let count = |outcome: Outcome| requests.iter().filter(|sent| sent.outcome == outcome).count();
     let floor_per_mille = floor_per_mille(observed, limit);
     let from_ns = observed.start_ns + ns(observed.workload.counted_from);
-    // Requests that were lost with a killed node may never have reached a bucket.
-    let decided = requests.iter().filter(|sent| sent.outcome != Outcome::LostWithNode);
-    let arrivals: Vec<(u64, u64)> = decided.map(|sent| (sent.sent_ns, 1)).collect();
+    // A request that was lost with a killed node may never have reached a bucket, so it counts only if it has a stamp.
+    let rejected =
+        requests.iter().filter(|sent| !matches!(sent.outcome, Outcome::Served | Outcome::LostWithNode));
+    let rejected: Vec<(u64, u64)> = rejected.map(|sent| (sent.sent_ns, 1)).collect();
     let checked = check_bound(limit, &stamps);
-    let perfect = perfect_admits(limit, &arrivals, from_ns);
+    let perfect = perfect_admits(limit, &stamps, &rejected, from_ns);
     let admitted: u64 = stamps.iter().filter(|(at_ns, _)| *at_ns >= from_ns).map(|(_, cost)| cost).sum();
     let utilisation_per_mille = (admitted * 1000).checked_div(perfect);
     let mut failures = Vec::new();
     if checked.over > 0 {
         failures.push(format!("{} tokens over the bound", checked.over));
+    }
+    if count(Outcome::Served) > stamps.len() {
+        failures.push("requests were served without being charged".to_owned());
     }
     // The comparison is only exact to one token.
     if (admitted + 1) * 1000 < perfect * floor_per_mille {
@@ -274,7 +288,8 @@ fn row(
         failures.push("a node admitted nothing in 10 s".to_owned());
     }
     Row {
-        tenant: String::new(),
+        tenant: format!("{} ({})", tenant.name, tenant.spread.word()),
+        quota: tenant.quota,
         limit: limit.to_string(),
         offered: requests.len() as u64,
         checked,
@@ -327,6 +342,7 @@ mod tests {
     use std::sync::LazyLock;
 
     use super::*;
+    use crate::command::demo::workloads::{MIXED, QUOTA};
     use crate::command::echo::BucketName;
 
     const MS: u64 = 1_000_000;
@@ -347,7 +363,7 @@ mod tests {
                     responded_ns: at_ns + MS,
                     outcome: Outcome::Served,
                 });
-                recorded.admissions.entry(name(QUOTA)).or_default().push((at_ns, 1));
+                recorded.admissions.entry(name(tenant.quota)).or_default().push((at_ns, 1));
                 recorded.admissions.entry(name("per-client")).or_default().push((at_ns, 1));
             }
         }
@@ -363,6 +379,7 @@ mod tests {
             sent: &[],
             skipped: 0,
             recorded: &NOTHING,
+            waits: Waits::default(),
             start_ns: 0,
             duration: Duration::from_secs(seconds),
             killed: false,
@@ -407,7 +424,11 @@ mod tests {
             Workload { counted_from: Duration::from_secs(1), tenants: &MIXED.tenants[..1], ..MIXED };
         let late: Vec<RequestResult> = sent
             .iter()
-            .map(|sent| RequestResult { sent_ns: sent.sent_ns + 1_000 * MS, ..sent.clone() })
+            .map(|sent| RequestResult {
+                sent_ns: sent.sent_ns + 1_000 * MS,
+                outcome: Outcome::OverQuota,
+                ..sent.clone()
+            })
             .collect();
         recorded.admissions.retain(|name, _| name.tenant == "surge");
         // when counting starts there, then utilization is zero
@@ -420,6 +441,26 @@ mod tests {
         let (sent, recorded) = steady_test();
         let verdict = checked(&MIXED, &sent, &recorded, None);
         assert!(verdict.passed(), "{}", verdict.render());
+    }
+
+    #[test]
+    fn requests_that_waited_or_were_lost_do_not_raise_utilization_above_100_percent() {
+        // given requests that were all sent at once, and one that was admitted by a node that was then killed
+        let (mut sent, recorded) = steady_test();
+        sent.iter_mut().for_each(|sent| sent.sent_ns = 0);
+        sent[0].outcome = Outcome::LostWithNode;
+
+        let verdict = checked(&MIXED, &sent, &recorded, None);
+
+        assert!(verdict.rows.iter().all(|row| row.utilisation_per_mille == Some(1000)), "{verdict:?}");
+    }
+
+    #[test]
+    fn the_last_column_starts_at_the_same_position_in_every_line() {
+        let (sent, recorded) = steady_test();
+        let table = checked(&MIXED, &sent, &recorded, None).tenant_table();
+        let start = table.find(" verdict");
+        assert!(table.lines().all(|line| line.rfind(' ') == start), "{table}");
     }
 
     #[test]

@@ -62,7 +62,9 @@ impl Spread {
 #[derive(Clone, Copy, Debug)]
 pub struct TenantLoad {
     pub name: &'static str,
-    /// Its limit in the quota `per-tenant`.
+    /// The quota by tenant that `path` charges.
+    pub quota: &'static str,
+    /// Its limit in that quota.
     pub limit: Limit,
     pub offered_per_s: u64,
     pub spread: Spread,
@@ -75,7 +77,7 @@ impl TenantLoad {
     pub fn divided_by(self, divisor: u64) -> Self {
         let Limit { tokens, per_ns, burst } = self.limit;
         let offered_per_s = self.offered_per_s / divisor;
-        if tokens >= LARGE_LIMIT {
+        if tokens * SECOND_NS >= LARGE_LIMIT * per_ns {
             Self {
                 limit: Limit { tokens: tokens / divisor, per_ns, burst: burst / divisor },
                 offered_per_s,
@@ -103,8 +105,12 @@ const fn per_second(tokens: u64, burst: u64) -> Limit {
     Limit { tokens, per_ns: SECOND_NS, burst }
 }
 
+const fn per_minute(tokens: u64) -> Limit {
+    Limit { tokens, per_ns: 60 * SECOND_NS, burst: tokens }
+}
+
 const fn tenant(tenant: &'static str, limit: Limit, offered_per_s: u64, spread: Spread) -> TenantLoad {
-    TenantLoad { name: tenant, limit, offered_per_s, spread, path: "/orders/1" }
+    TenantLoad { name: tenant, quota: QUOTA, limit, offered_per_s, spread, path: "/orders/1" }
 }
 
 /// A scenario's load and its pass criteria.
@@ -129,7 +135,12 @@ pub const MIXED: Workload<'static> = Workload {
         tenant("hopper", per_second(60, 60), 90, Spread::Hopping),
         tenant("edge", per_second(50, 250), 50, Spread::Even),
         tenant("calm", per_second(100, 300), 30, Spread::Even),
-        tenant("trickle", Limit { tokens: 5, per_ns: 60 * SECOND_NS, burst: 5 }, 2, Spread::Even),
+        tenant("trickle", per_minute(5), 2, Spread::Even),
+        TenantLoad {
+            quota: MINUTE_QUOTA,
+            path: "/reports/1",
+            ..tenant("regular", per_minute(300), 2, Spread::Even)
+        },
     ],
     wait: ", wait: 2s",
     floor_per_mille: 990,
@@ -193,8 +204,10 @@ pub const UNAUTHORIZED: TenantLoad = TenantLoad {
 /// The name of the route, quota and tenant with which the demo measures the machine.
 pub const WARM_UP: &str = "warm-up";
 
-/// The quota that is checked.
+/// The quota of most tenants.
 pub const QUOTA: &str = "per-tenant";
+/// The quota of a tenant that stays within a limit per minute. It is separate because waits are counted by quota.
+const MINUTE_QUOTA: &str = "per-minute";
 
 /// The limit of the demo's second quota, by client. Every request is charged to both.
 pub const PER_CLIENT: Limit = per_second(500, 500);
@@ -204,7 +217,7 @@ pub const PER_CLIENT: Limit = per_second(500, 500);
 pub fn gateway_configuration(tenants: &[TenantLoad], wait: &str) -> String {
     let tenants: String = tenants
         .iter()
-        .map(|tenant| format!("  {}: {{limits: {{{QUOTA}: {}}}}}\n", tenant.name, tenant.limit))
+        .map(|tenant| format!("  {}: {{limits: {{{}: {}}}}}\n", tenant.name, tenant.quota, tenant.limit))
         .collect();
     format!(
         "upstreams:
@@ -216,12 +229,14 @@ issuers:
     keys: [{{kid: dev, algorithm: HS256, secret: {{file: dev.secret}}}}]
 quotas:
   {QUOTA}: {{key: tenant, limit: 10/s{wait}}}
+  {MINUTE_QUOTA}: {{key: tenant, limit: 60/min{wait}}}
   per-client: {{key: client, limit: 500/s}}
   per-address: {{key: address, limit: 1000/s}}
   {WARM_UP}: {{key: tenant, limit: 1000000/s}}
 tenants:
 {tenants}routes:
   - {{name: orders, match: {{path: /orders}}, upstream: echo, access: {{issuers: [dev], scopes: [\"orders:read\"], tell_upstream: {{{TENANT}: tenant}}}}, quotas: [{QUOTA}, per-client]}}
+  - {{name: reports, match: {{path: /reports}}, upstream: echo, access: {{issuers: [dev], scopes: [\"reports:read\"], tell_upstream: {{{TENANT}: tenant}}}}, quotas: [{MINUTE_QUOTA}, per-client]}}
   - {{name: locked, match: {{path: /locked}}, upstream: echo, access: {{issuers: [dev], scopes: [\"never:granted\"]}}, quotas: [{QUOTA}, per-client]}}
   - {{name: open, match: {{path: /open}}, upstream: echo, access: public, quotas: [per-address]}}
   - {{name: {WARM_UP}, match: {{path: /{WARM_UP}}}, upstream: echo, access: {{issuers: [dev], scopes: []}}, quotas: [{WARM_UP}]}}
@@ -250,9 +265,9 @@ mod tests {
     }
 
     #[test]
-    fn only_the_calm_tenant_is_below_its_limit() {
+    fn two_tenants_are_below_their_limits() {
         let under: Vec<&str> =
             MIXED.tenants.iter().filter(|tenant| tenant.is_under()).map(|tenant| tenant.name).collect();
-        assert_eq!(under, ["calm"]);
+        assert_eq!(under, ["calm", "regular"]);
     }
 }
