@@ -36,6 +36,7 @@ use state::accounts::Accounts;
 use state::codec;
 use state::ids::RaftId;
 use state::lease::Push;
+use state::replica::LedgerReplica;
 use state::view::View;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use world::World;
@@ -72,6 +73,7 @@ pub(crate) type StartTasks = fn(&Arc<Context>, &Arc<RaftNode>, mpsc::Receiver<Sl
 pub(crate) struct Published {
     pub view: watch::Sender<Arc<View>>,
     pub accounts: watch::Sender<Arc<Accounts>>,
+    pub ledger: watch::Sender<Arc<LedgerReplica>>,
     pub view_lease: Arc<ViewLease>,
     pub lifecycle: Arc<Lifecycle>,
     pub serving: Arc<ServingState>,
@@ -96,6 +98,7 @@ pub(crate) struct Context {
     pub peers: Peers,
     pub view: watch::Sender<Arc<View>>,
     pub accounts: watch::Sender<Arc<Accounts>>,
+    pub ledger: watch::Sender<Arc<LedgerReplica>>,
     /// Expiry of the replica's view. The gateway's own lease is in `serving`.
     pub view_lease: Arc<ViewLease>,
     pub lifecycle: Arc<Lifecycle>,
@@ -131,6 +134,7 @@ impl Context {
         let Published {
             view,
             accounts,
+            ledger,
             view_lease,
             lifecycle,
             serving,
@@ -146,6 +150,7 @@ impl Context {
             peers,
             view,
             accounts,
+            ledger,
             view_lease,
             lifecycle,
             serving,

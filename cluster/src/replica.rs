@@ -45,12 +45,14 @@ use state::accounts::Accounts;
 use state::audit::AuditEntry;
 use state::certificates::CertificateChange;
 use state::contracts::ContractChunk;
+use state::draws::{DrawReport, ReportPace};
 use state::endpoint_sets::EndpointSetsChange;
 use state::idempotency::{IdempotencyChange, IdempotencyStatus};
 use state::ids::{Revision, SessionId};
 use state::keyring::KeyringChange;
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
 use state::proposal::ProposeError;
+use state::replica::LedgerReplica;
 use state::revisions::RevisionNote;
 use state::stored_json;
 use state::tenants::{TenantUpdate, TenantsChange};
@@ -101,6 +103,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 pub struct Replica {
     view: watch::Receiver<Arc<View>>,
     accounts: watch::Receiver<Arc<Accounts>>,
+    ledger: watch::Receiver<Arc<LedgerReplica>>,
     view_lease: Arc<ViewLease>,
     certificate: watch::Receiver<CertificateStatus>,
     requests: mpsc::Sender<Request>,
@@ -137,6 +140,7 @@ impl Replica {
 
     async fn start_thread(world: World, file: Arc<NodeFile>) -> Result<Started, Fatal> {
         let (view, views) = watch::channel(Arc::new(View::default()));
+        let (published_ledger, ledger) = watch::channel(Arc::default());
         let (published_accounts, accounts) = watch::channel(Arc::default());
         let (certificate, certificates) = watch::channel(CertificateStatus::default());
         let (requests, asked) = mpsc::channel(REQUESTS_MAX);
@@ -154,6 +158,7 @@ impl Replica {
         let published = Published {
             view,
             accounts: published_accounts,
+            ledger: published_ledger,
             view_lease: view_lease.clone(),
             lifecycle: lifecycle.clone(),
             serving: serving.clone(),
@@ -188,6 +193,7 @@ impl Replica {
         let replica = Self {
             view: views,
             accounts,
+            ledger,
             view_lease,
             certificate,
             requests,
@@ -550,6 +556,18 @@ impl Replica {
         self.send(move |reply| Request::Ask(ask, reply))
     }
 
+    /// Sends a report of draws to the leader, and returns when it is queued there. [`Replica::ledger`] shows whether it is applied.
+    ///
+    /// # Errors
+    /// [`LeaseError`]. Send the same report again.
+    pub fn report_draws(
+        &self,
+        report: DrawReport,
+        pace: ReportPace,
+    ) -> impl Future<Output = Result<(), LeaseError>> + Send + 'static {
+        self.send(move |reply| Request::Draws(report, pace, reply))
+    }
+
     fn send<T: Send + 'static>(
         &self,
         request: impl FnOnce(oneshot::Sender<Result<T, LeaseError>>) -> Request + Send + 'static,
@@ -573,12 +591,9 @@ impl Replica {
         timeout(DIGEST_TIMEOUT, answer).await.ok()?.ok()?
     }
 
-    /// [`state::State::unspent_tokens`] in this node's replica.
-    pub fn unspent_tokens(&self, key: state::ids::Key) -> BoxFuture<'static, Option<u64>> {
-        let (reply, response) = oneshot::channel();
-        // If the mailbox is full, `reply` is dropped.
-        let _ = self.requests.try_send(Request::UnspentTokens(key, reply));
-        Box::pin(async move { timeout(DIGEST_TIMEOUT, response).await.ok()?.ok()? })
+    /// The token buckets in this node's replica. They are never older than the limits in its view.
+    pub fn ledger(&self) -> &watch::Receiver<Arc<LedgerReplica>> {
+        &self.ledger
     }
 
     /// Starts a backup of this node, named `node`, and returns the chunks of the file. It includes every change that was

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use config::ids::ContractName;
 
 use super::accounts::{AccountOutcome, AccountsChange};
+use super::draws::{DRAWS_SINCE, DrawsChange};
 use super::ids::{ClusterTime, Key, LeaseId, RaftId, Revision, SessionId, Tokens};
 use super::limits::InvalidLimit;
 pub use super::members::Member;
@@ -32,7 +33,7 @@ pub const NON_VOTERS_SINCE: u16 = 4;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Formed by the leader. Its parts are applied in this order: stamp, configuration, tenants,
-    /// accounts, registrations, batches.
+    /// accounts, registrations, batches, draws.
     Stamped(Stamped),
     /// Bootstraps the cluster. Always its first command.
     Bootstrap {
@@ -68,7 +69,7 @@ pub enum Command {
     Contract(Arc<ContractChunk>),
     /// Adds a non-voter, if its name is free and there is room. The outcome is its Raft ID.
     AdmitNonVoter(Member),
-    /// Removes non-voters that have stopped serving requests, and releases their allowances.
+    /// Removes non-voters that have stopped serving requests, and drops their sessions.
     RemoveNonVoters(Vec<RaftId>),
     /// Changes TLS certificates or ACME orders.
     Certificates(CertificateChange),
@@ -81,6 +82,7 @@ impl Command {
     pub fn protocol(&self) -> u16 {
         match self {
             Self::Keyring(change) => change.protocol(),
+            Self::Stamped(stamped) if !stamped.draws.is_empty() => DRAWS_SINCE,
             Self::Stamped(Stamped { document: Some(change), .. })
                 if stored_json::is_compressed(&change.json) =>
             {
@@ -127,6 +129,7 @@ pub struct Stamped {
     pub registers: Vec<Register>,
     /// Reports and grants.
     pub batches: Vec<Batch>,
+    pub draws: DrawsChange,
 }
 
 impl Stamped {
@@ -191,7 +194,7 @@ pub struct Item {
     pub lid: Option<LeaseId>,
     /// Tokens held when the batch was closed.
     pub held: Tokens,
-    /// Tokens spent under `lid`. Without a lease: tokens that the node returns from its allowance.
+    /// Tokens spent under `lid`. Without a lease: tokens that a node of an older release returns from its allowance.
     pub spent: Tokens,
     /// Grant at least this or nothing.
     pub min: Tokens,

@@ -1,11 +1,21 @@
 //! Identifiers and units of the replicated state.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 /// Cluster time in nanoseconds (docs/internals/quota-algorithm.md). It starts at 0 and never decreases along
 /// the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterTime(pub u64);
+
+impl ClusterTime {
+    /// The time until the next multiple of `interval`. Zero for an empty interval.
+    pub(crate) fn until_multiple_of(self, interval: Duration) -> Duration {
+        let next = self.0.checked_next_multiple_of(crate::times::ns(interval));
+        Duration::from_nanos(next.map_or(0, |next| next - self.0))
+    }
+}
 
 /// A count of tokens.
 pub type Tokens = u64;

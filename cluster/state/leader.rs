@@ -14,6 +14,7 @@ mod accounts;
 mod batches;
 mod decide;
 mod demand;
+mod draw_reports;
 mod lease_cap;
 mod pending;
 mod sizing;
@@ -27,13 +28,15 @@ pub use self::accounts::AccountRequest;
 use self::batches::{BatchQueue, QueuedBatch};
 use self::decide::{Decided, Sizing};
 use self::demand::Demands;
+use self::draw_reports::ReportQueue;
 pub use self::lease_cap::lease_cap;
 use self::pending::{PendingBatch, PendingEntry};
-pub use self::sizing::is_scarce;
+pub use self::sizing::{fills_fast, is_prefetched, is_scarce};
 use crate::State;
 use crate::accounts::{AccountOutcome, Minute};
 use crate::clock::ClusterClock;
 use crate::command::{Batch, ConfigChange, ConfigChangeError, Register, Stamped, StampedOutcome};
+use crate::draws::{DRAWS_SINCE, DrawReport, DrawsChange, ReportPace};
 use crate::ids::{RaftId, Revision, SessionId};
 use crate::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
 use crate::pipeline;
@@ -107,6 +110,7 @@ pub struct Lender {
     documents: VecDeque<(Ticket, ConfigChange)>,
     tenants: VecDeque<(Ticket, TenantWrite)>,
     accounts: AccountQueue,
+    reports: ReportQueue,
     /// The last entry changed the configuration or tenants, so queued batches go before the next tenant
     /// change.
     has_changed: bool,
@@ -145,6 +149,7 @@ impl Lender {
             documents: VecDeque::new(),
             tenants: VecDeque::new(),
             accounts: AccountQueue::default(),
+            reports: ReportQueue::default(),
             has_changed: false,
             pending: VecDeque::new(),
             may_pipeline: false,
@@ -170,6 +175,35 @@ impl Lender {
     ) -> Option<TicketReply> {
         let void = self.asks.push(QueuedBatch { ticket, from, since: now, ask })?;
         Some((void, Reply::Batch(Err(LeaseError::Overloaded))))
+    }
+
+    /// Queues a report of draws. It gets no reply, because its node reads the result from its own replica.
+    ///
+    /// # Errors
+    /// The session is not that of the member `from`, the report is too large, or the cluster's protocol has no draws.
+    pub fn submit_draws(
+        &mut self,
+        state: &State,
+        clock: &ClusterClock,
+        from: RaftId,
+        (report, pace): (DrawReport, ReportPace),
+        now: MonoNs,
+    ) -> Result<(), LeaseError> {
+        if state.protocol() < DRAWS_SINCE {
+            return Err(LeaseError::NotLeader);
+        }
+        if state.sessions().get(report.session).is_none_or(|session| session.node != from) {
+            return Err(LeaseError::UnknownSession);
+        }
+        if report.draws.len() > DrawReport::ITEMS_MAX {
+            return Err(LeaseError::Overloaded);
+        }
+
+        if report.seq > state.ledger().permits().last_report(report.session) {
+            let wait = clock.read(now).until_multiple_of(pace.interval());
+            self.reports.push(from, report, MonoNs(now.0 + ns(wait)));
+        }
+        Ok(())
     }
 
     /// Queues a session registration, which gets its reply after commit. Replies immediately if the queue is
@@ -218,6 +252,11 @@ impl Lender {
         self.accounts.observe_clocks(state, reached.filter(|_| !is_changing));
     }
 
+    /// Whether draw reports are queued.
+    pub fn has_reports(&self) -> bool {
+        self.reports.due().is_some()
+    }
+
     /// Whether an entry is in flight.
     pub fn in_flight(&self) -> bool {
         !self.pending.is_empty()
@@ -240,9 +279,15 @@ impl Lender {
     /// When to call [`Lender::close`].
     pub fn next_close(&self, now: MonoNs) -> NextClose {
         let changes_nothing = self.documents.is_empty() && self.tenants.is_empty() && !self.accounts.is_due();
-        let idle = !self.asks.is_due() && !self.are_registers_due() && changes_nothing;
-        let Some(opens_at) = self.pipeline_opens_at().filter(|_| !idle) else { return NextClose::Idle };
-        let earliest = MonoNs(self.due.0.saturating_sub(Self::ENTRY_AHEAD_NS)).max(opens_at);
+        let are_batches_due =
+            self.asks.is_due() && (self.asks.wants_tokens() || !self.reports.is_imminent(now));
+        let can_wait = !are_batches_due && !self.are_registers_due() && changes_nothing;
+        let needed_at = if can_wait { self.reports.due() } else { Some(now) };
+
+        let Some((needed_at, opens_at)) = needed_at.zip(self.pipeline_opens_at()) else {
+            return NextClose::Idle;
+        };
+        let earliest = MonoNs(self.due.0.saturating_sub(Self::ENTRY_AHEAD_NS)).max(opens_at).max(needed_at);
         if now >= earliest { NextClose::Now } else { NextClose::At(earliest) }
     }
 
@@ -266,7 +311,8 @@ impl Lender {
         }
         self.may_pipeline = state.protocol() >= pipeline::PIPELINING_SINCE;
         // A bulk import of tenants must not delay batches.
-        let others_first = self.has_changed && (self.asks.is_due() || self.accounts.is_due());
+        let others_first =
+            self.has_changed && (self.asks.is_due() || self.accounts.is_due() || self.has_reports());
         let document = self.documents.pop_front();
         let tenants = if document.is_some() || others_first { None } else { self.tenants.pop_front() };
         self.has_changed = document.is_some() || tenants.is_some();
@@ -327,16 +373,35 @@ impl Lender {
                 batches.push(Batch { session, seq, items: logged, shares });
             }
         }
+        let mut draws = DrawsChange { reports: Vec::new(), constrained: sizing.take_constrained() };
+        pending.keys.extend(&draws.constrained);
+        let has_content = self.has_changed
+            || accounts.is_some()
+            || !registers.is_empty()
+            || !batches.is_empty()
+            || !draws.is_empty()
+            || self.reports.due().is_some_and(|due| due <= now);
+        if has_content && !self.has_changed {
+            draws.reports = self.reports.take();
+            sizing.recall_drained_shares(&draws.reports);
+        }
         closed.pushes = sizing.recalls;
         self.demands.prune(now);
+
         // A rejected registration needs an entry too, because only entries expire idle sessions.
-        let has_content =
-            self.has_changed || accounts.is_some() || !registers.is_empty() || !batches.is_empty();
         if has_content || is_any_refused {
             self.due = MonoNs(self.due.0.max(now.0) + Self::ENTRY_EVERY_NS);
             self.pending.push_back(pending);
-            closed.entry =
-                Some(Stamped { term: self.term, stamp, document, tenants, accounts, registers, batches });
+            closed.entry = Some(Stamped {
+                term: self.term,
+                stamp,
+                document,
+                tenants,
+                accounts,
+                registers,
+                batches,
+                draws,
+            });
         }
         closed
     }

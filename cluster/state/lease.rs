@@ -61,7 +61,7 @@ pub struct LeaseRequestItem {
     pub lid: Option<LeaseId>,
     /// Tokens and reservations held at the close of the batch.
     pub held: Tokens,
-    /// Tokens spent under `lid` so far. Without a lease: tokens that the node returns from its allowance.
+    /// Tokens spent under `lid` so far. Without a lease: tokens that a node of an older release returns from its allowance.
     pub spent: Tokens,
     /// Total cost of all waiting requests and unpaid overruns, plus the held tokens that are reserved for late costs.
     pub need: Tokens,
@@ -101,6 +101,9 @@ pub struct Granted {
     pub retry_after_ns: u64,
     /// Keep waiters queued and retry after `retry_after_ns`, instead of rejecting them.
     pub hold: bool,
+    /// The waiters may be within their limit. The tokens that they lack are set aside for draws, held by a silent node, or were
+    /// lost in a fault.
+    pub is_undecided: bool,
     /// The bucket is nearly empty: report spends at once.
     pub tight: bool,
     /// The bucket is not low: hold more tokens, and send fewer batches.

@@ -6,7 +6,9 @@
 //! | [`key`] | maps a request to its bucket |
 //! | [`bucket`] | refill, report and grant for one bucket |
 //! | [`limits`] | effective limits, and their history as tables |
-//! | [`allowance`] | the part of a limit that each node may spend without a lease |
+//! | [`draws`], [`draw_permits`] | tokens that a node spends first and reports afterwards, and the sessions that may do so |
+//! | [`replica`] | the copy by which a node draws |
+//! | [`allowance`] | what older protocols have in place of draws |
 //! | [`rate_shares`] | a larger part of one key's limit, for a node on which the key is busy |
 //! | `limit_change`, `removed_quotas` | what a changed or removed limit does to a bucket |
 //! | `default_buckets` | the starting level of a new key |
@@ -25,6 +27,8 @@ pub(crate) mod bucket;
 pub(super) mod bucket_counts;
 pub(super) mod client_keys;
 mod default_buckets;
+pub mod draw_permits;
+pub mod draws;
 mod header_keys;
 pub mod key;
 pub(super) mod limit_change;
@@ -32,6 +36,7 @@ pub mod limits;
 pub(super) mod pages;
 pub mod rate_shares;
 pub(super) mod removed_quotas;
+pub mod replica;
 pub(super) mod rules;
 pub(crate) mod sessions;
 pub(crate) mod shadow;
@@ -45,6 +50,7 @@ use self::bucket::{Bucket, Tally};
 use self::bucket_counts::{BUCKETS_MAX, BucketCounts};
 use self::client_keys::ClientKeys;
 use self::default_buckets::DefaultBuckets;
+use self::draw_permits::DrawPermits;
 use self::limit_change::ChangeRule;
 use self::limits::{EffectiveLimits, Tables};
 use self::pages::{PAGES, Pages};
@@ -64,6 +70,12 @@ const SWEEP_SESSIONS: usize = 2;
 const SWEEP_DEFAULTS: usize = 2;
 const SWEEP_DEFAULTS_BEHIND: usize = 64;
 
+/// The most keys of which one node has unbooked draws.
+pub const DRAWN_KEYS_MAX: usize = 1 << 14;
+/// Draws are booked even in a full ledger. Nodes draw from no new key once they see that it is full.
+pub(crate) const BUCKETS_WITH_DRAWS_MAX: u64 =
+    BUCKETS_MAX + (draw_permits::PERMITS_MAX * DRAWN_KEYS_MAX) as u64;
+
 /// The position of the sweep, which incrementally drops unneeded buckets and tables.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Sweep {
@@ -82,6 +94,9 @@ pub struct Ledger {
     pub(super) next_lid: u64,
     pub(super) sessions: Sessions,
     pub(super) share_groups: ShareGroups,
+    pub(super) permits: DrawPermits,
+    /// The number of the newest constraint, or 0.
+    pub(super) last_constraint: u64,
     pub(super) tables: Tables,
     pub(super) default_buckets: DefaultBuckets,
     pub(super) pages: Pages,
@@ -105,6 +120,8 @@ impl Ledger {
             next_lid: 0,
             sessions: Sessions::default(),
             share_groups: ShareGroups::default(),
+            permits: DrawPermits::default(),
+            last_constraint: 0,
             tables: Tables::default(),
             default_buckets: DefaultBuckets::default(),
             pages: Pages::new(pages),
@@ -124,6 +141,10 @@ impl Ledger {
         &self.sessions
     }
 
+    pub fn permits(&self) -> &DrawPermits {
+        &self.permits
+    }
+
     /// Running totals of all token movements.
     pub fn tally(&self) -> Tally {
         self.tally
@@ -141,14 +162,22 @@ impl Ledger {
     }
 
     pub(super) fn advance_time(&mut self, stamp: ClusterTime) {
+        self.permits.bridge_gap(self.cluster_time, stamp);
         self.cluster_time = self.cluster_time.max(stamp);
     }
 
     /// From now on, limits change by [`ChangeRule::KeepSpent`].
     pub(super) fn keep_spent(&mut self) {
         let newest = self.tables.newest();
-        if newest.rule != ChangeRule::KeepSpent {
+        if !newest.rule.keeps_spent() {
             self.tables.amend(self.cluster_time, ChangeRule::KeepSpent, newest.removed.clone());
+        }
+    }
+
+    /// From now on, the ledger has the whole of each limit, and nodes may draw. No node may spend an allowance any more.
+    pub(super) fn enable_draws(&mut self) {
+        if !self.has_draws() {
+            self.tables.push_permits(self.cluster_time, 0, Vec::new());
         }
     }
 
@@ -233,6 +262,7 @@ impl Ledger {
             let next = LeaseId(self.next_lid + 1);
             let exp = ClusterTime(self.cluster_time.0.saturating_add(item.ttl_ns));
             let max = if item.min > item.max { 0 } else { item.max };
+            let max = max.min(bucket.grantable(self.withheld_from_grants(item.key, &bucket)));
             let given = bucket.grant(session, item.min, max, exp, next);
             outcome.grant = given.grant;
             outcome.left = bucket.central;
@@ -244,6 +274,7 @@ impl Ledger {
                 known.leases_end = known.leases_end.max(exp);
             }
         }
+        self.lift_constraint(item.key, &mut bucket);
         bucket.check(Some(&limit));
         self.pages.set(item.key, bucket);
         self.tally.add(&tally);
@@ -287,20 +318,28 @@ impl Ledger {
     /// the quota does not exist, or there is no room for another key.
     fn open(&mut self, key: Key, tally: &mut Tally) -> Option<(Bucket, Limit)> {
         let limit = self.tables.newest().limit(key).filter(|_| !self.is_superseded(key))?;
+        if self.pages.get(&key).is_none() && !self.census.has_room(key) {
+            return None;
+        }
+        Some((self.open_uncapped(key, tally)?, limit))
+    }
+
+    /// As [`Ledger::open`], but also beyond the cap on a quota's keys, and for a removed quota.
+    fn open_uncapped(&mut self, key: Key, tally: &mut Tally) -> Option<Bucket> {
         if let Some(mut bucket) = self.pages.get(&key).map(|stored| self.share_groups.renewed(stored)) {
             if holds(Rule::RefillBeforeReport) {
                 self.tables.advance(key, &mut bucket, self.cluster_time, tally);
             }
-            return Some((bucket, limit));
+            return Some(bucket);
         }
-        if !self.census.has_room(key) {
+        if self.census.all() >= BUCKETS_WITH_DRAWS_MAX {
             return None;
         }
         let bucket = self.new_bucket(key, self.cluster_time)?;
         self.next_lid += bucket.leases.len() as u64;
         tally.opened += i128::from(bucket.total());
         self.census.add(key);
-        Some((bucket, limit))
+        Some(bucket)
     }
 
     fn report(
@@ -313,7 +352,7 @@ impl Ledger {
     ) -> bool {
         let keep = bucket.report(session, item.lid, item.held, item.spent, tally);
         if !holds(Rule::RefillBeforeReport) {
-            bucket.advance(Some(limit), self.cluster_time, tally);
+            bucket.advance(Some(limit), self.cluster_time, self.tables.newest().rule, tally);
         }
         keep
     }
@@ -323,17 +362,23 @@ impl Ledger {
     pub fn shadow(&self, key: Key, stamp: ClusterTime) -> Option<BucketView> {
         let to = self.cluster_time.max(stamp);
         let limit = self.tables.newest().limit(key).filter(|_| !self.is_superseded(key))?;
-        let bucket = match self.pages.get(&key) {
-            Some(bucket) => {
-                let mut bucket = self.share_groups.renewed(bucket);
-                self.tables.advance(key, &mut bucket, to, &mut Tally::default());
-                bucket
-            }
-            None if !self.census.has_room(key) => return None,
-            None => self.new_bucket(key, to)?,
-        };
+        let bucket = self.peek(key, to)?;
         let most = self.default_buckets.copy(&self.tables, key, to)?.total();
-        Some(BucketView { limit, bucket, at: to, next: LeaseId(self.next_lid + 1), most })
+        let set_aside = self.withheld_from_grants(key, &bucket);
+        Some(BucketView { limit, bucket, at: to, next: LeaseId(self.next_lid + 1), most, set_aside })
+    }
+
+    /// A copy of a bucket, advanced to `to`. `None` if there is no room for another key.
+    fn peek(&self, key: Key, to: ClusterTime) -> Option<Bucket> {
+        match self.pages.get(&key) {
+            Some(stored) => {
+                let mut bucket = self.share_groups.renewed(stored);
+                self.tables.advance(key, &mut bucket, to, &mut Tally::default());
+                Some(bucket)
+            }
+            None if self.census.has_room(key) => self.new_bucket(key, to),
+            None => None,
+        }
     }
 
     /// Quotas affected by the most recent limit change.
@@ -371,6 +416,7 @@ impl Ledger {
             if self.sweep.page == self.pages.count() {
                 self.sweep.page = 0;
                 let oldest = self.default_buckets.oldest().unwrap_or(self.sweep.floor);
+                let oldest = self.permits.synced().map(|synced| synced.table).fold(oldest, Revision::min);
                 self.tables.drop_before(self.sweep.floor.min(oldest));
                 self.sweep.floor = self.tables.newest().revision;
             }
@@ -389,11 +435,12 @@ impl Ledger {
     }
 
     /// Drops a bucket that equals a new one. Otherwise writes it back only if it lagged behind a table or a
-    /// lease expiry.
+    /// lease expiry, or is no longer constrained.
     fn sweep_bucket(&mut self, key: Key, before: &Bucket) {
         let mut bucket = self.share_groups.renewed(before);
         let mut tally = Tally::default();
         let limit = self.tables.advance(key, &mut bucket, self.cluster_time, &mut tally);
+        self.lift_constraint(key, &mut bucket);
         let same = match limit {
             None => true,
             Some(_) => self
@@ -401,11 +448,13 @@ impl Ledger {
                 .advanced(&self.tables, key, self.cluster_time)
                 .is_some_and(|default| (default.central, default.rem) == (bucket.central, bucket.rem)),
         };
-        if bucket.out_total() == 0 && (same || self.merge_if_crowded(key, &bucket, &mut tally)) {
+        let is_like_new = same && bucket.constraint.is_none();
+        if bucket.out_total() == 0 && (is_like_new || self.merge_if_crowded(key, &bucket, &mut tally)) {
             tally.forgotten += i128::from(bucket.total());
             self.pages.remove(&key);
             self.census.remove(key);
         } else if bucket.revision != before.revision
+            || bucket.constraint != before.constraint
             || bucket.leases != before.leases
             || bucket.shares.len() != before.shares.len()
         {
@@ -447,8 +496,10 @@ impl Ledger {
             for lease in &bucket.leases {
                 assert!(lease.lid.0 <= self.next_lid && lids.insert(lease.lid), "lease IDs are unique");
             }
-            if let (Some(_), Some(default)) =
-                (limit, self.default_buckets.copy(&self.tables, *key, self.cluster_time))
+            // An expired permit costs the default bucket a draw, but not a bucket that its node had released.
+            if !self.has_draws()
+                && let (Some(_), Some(default)) =
+                    (limit, self.default_buckets.copy(&self.tables, *key, self.cluster_time))
             {
                 let level = |bucket: &Bucket| (bucket.total(), bucket.rem);
                 assert!(
@@ -468,10 +519,17 @@ impl Ledger {
         into.number(self.cluster_time.0).number(self.next_lid);
         self.sessions.digest(into);
         self.share_groups.digest(into);
+        self.permits.digest(into);
+        if self.has_draws() {
+            into.number(self.last_constraint);
+        }
         for table in &self.tables.0 {
             into.number(table.revision.0).number(table.from.0).number(table.nodes);
-            if table.rule == ChangeRule::KeepSpent {
+            if table.rule.keeps_spent() {
                 into.number(table.removed.ids().count() as u64);
+            }
+            for synced in &table.expired {
+                into.number(synced.constraint).number(synced.table.0);
             }
         }
         self.tables.newest().removed.digest(into);

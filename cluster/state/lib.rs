@@ -67,6 +67,7 @@ use self::command::{
     BILLING_SINCE, Batch, Command, ConfigChange, ConfigChangeError, Member, Outcome, Stamped, StampedOutcome,
 };
 use self::digest::Digester;
+use self::draws::DRAWS_SINCE;
 use self::ids::{ClusterTime, Key, LimitId, RaftId, Revision};
 use self::ledger::Ledger;
 use self::ledger::client_keys::ClientKeys;
@@ -74,7 +75,7 @@ use self::ledger::limits::EffectiveLimits;
 use self::ledger::sessions::Sessions;
 pub(crate) use self::ledger::shadow;
 use self::ledger::shadow::BucketView;
-pub use self::ledger::{allowance, key, limits, rate_shares};
+pub use self::ledger::{DRAWN_KEYS_MAX, allowance, draws, key, limits, rate_shares, replica};
 use self::members::Members;
 use self::records::audit::AuditTrail;
 use self::records::certificates::StoredCertificates;
@@ -190,7 +191,6 @@ impl State {
         }
     }
 
-    /// The ledger gets its allowance back with the next stamped entry, which counts the nodes again.
     fn remove_non_voter(&mut self, id: RaftId) {
         if self.members.remove_non_voter(id) {
             self.ledger.sessions.remove_node(id);
@@ -224,15 +224,19 @@ impl State {
         self.ledger.client_keys = ClientKeys::new(self.configuration().map(Arc::as_ref), self.protocol());
     }
 
-    /// Protocol 1 has no allowances, so its entries are applied with whole limits.
+    /// Only protocols 2 to 8 have allowances.
     fn count_nodes(&mut self) {
-        if self.protocol() > 1 {
+        if (2..DRAWS_SINCE).contains(&self.protocol()) {
             self.ledger.count_nodes();
         }
     }
 
     fn stamped(&mut self, index: u64, stamped: &Stamped) -> StampedOutcome {
         self.ledger.advance_time(stamped.stamp);
+        // Not at the switch itself, which has no stamp: since the last stamp, a node of an older release may have spent allowances.
+        if self.protocol() >= DRAWS_SINCE {
+            self.ledger.enable_draws();
+        }
         self.count_nodes();
         let document = stamped.document.as_ref().map(|change| self.change_configuration(index, change));
         let tenants =
@@ -247,10 +251,12 @@ impl State {
         let sessions = stamped.registers.iter().map(|register| self.ledger.register(register)).collect();
         self.count_nodes();
         let batches = stamped.batches.iter().map(|batch| self.ledger.batch(batch)).collect();
+        self.ledger.change_draws(&stamped.draws);
         // Each tenant change leaves an old table behind, which only a complete sweep removes.
         let changed =
             stamped.tenants.as_ref().map_or(0, |change| TENANT_CHANGE_SWEEP_ITEMS + change.ids().len());
-        self.ledger.sweep(changed + scheduled + stamped.batches.iter().map(Batch::item_count).sum::<usize>());
+        let items = stamped.draws.item_count() + stamped.batches.iter().map(Batch::item_count).sum::<usize>();
+        self.ledger.sweep(changed + scheduled + items);
         StampedOutcome { document, tenants, accounts, sessions, batches }
     }
 
@@ -407,11 +413,6 @@ impl State {
     /// or the ledger has no room for another of its keys.
     pub fn shadow(&self, key: Key, stamp: ClusterTime) -> Option<BucketView> {
         self.ledger.shadow(key, stamp)
-    }
-
-    /// The tokens of a key that are in its bucket or in leases, as of the last entry.
-    pub fn unspent_tokens(&self, key: Key) -> Option<u64> {
-        u64::try_from(self.shadow(key, self.cluster_time())?.bucket.total()).ok()
     }
 
     /// Quotas whose limits changed with the active configuration. Valid only directly after it was applied.

@@ -6,6 +6,7 @@
 //! ```
 //! Lists are in ascending key order, or in that order within each page.
 
+mod draw_parts;
 pub(super) mod format1;
 mod share_parts;
 mod table_parts;
@@ -19,16 +20,16 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use world::UnixMs;
 
+use self::draw_parts::DrawPartV1;
 use self::share_parts::SharePartV1;
 use self::table_parts::TablePartV1;
 use super::accounts::AccountsPartV1;
 use super::command::Member;
 use super::ids::{ClusterTime, Key, LeaseId, LimitId, RaftId, Revision, SessionId};
 use super::ledger::bucket::{Bucket, Lease, Tally};
-use super::ledger::bucket_counts::BUCKETS_MAX;
 use super::ledger::limits::{Class, EffectiveLimits, Table, Tables, TenantLimitKey};
 use super::ledger::sessions::{Session, Sessions};
-use super::ledger::{Ledger, Sweep};
+use super::ledger::{BUCKETS_WITH_DRAWS_MAX, Ledger, Sweep};
 use super::members::{FinishedOperation, Members, Operation};
 use super::records::Records;
 use super::records::audit::AuditEntry;
@@ -89,7 +90,7 @@ pub enum PartV1 {
     Buckets(Vec<(Key, BucketV1)>),
     /// The last part: the number of buckets, and the state's digest.
     End(u64, u64),
-    /// The number of nodes with an allowance in the preceding table. 0 if this part is absent.
+    /// The number of nodes with an allowance or a permit to draw in the preceding table. 0 if this part is absent.
     Nodes(u64),
     /// The log index of the keyring's last change, and at most `PART_MAX` API keys.
     ApiKeys(u64, Vec<ApiKey>),
@@ -135,6 +136,8 @@ pub enum PartV1 {
     KeySettings(Vec<(config::ids::KeyName, crate::keyring::KeySettings)>),
     /// From protocol 8: endpoint sets.
     EndpointSets(EndpointSetsPartV1),
+    /// From protocol 9: permits to draw, and constraints and losses of the preceding buckets.
+    Draws(DrawPartV1),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -203,6 +206,8 @@ impl From<BucketV1> for Bucket {
             revision: it.revision,
             leases,
             shares: Box::default(),
+            constraint: None,
+            lost_until: ClusterTime(0),
         }
     }
 }
@@ -274,6 +279,7 @@ pub fn parts(state: &State) -> impl Iterator<Item = PartV1> {
         .chain(in_parts(default_buckets, PART_MAX).map(PartV1::DefaultBuckets))
         .chain(in_parts(buckets, PART_MAX).map(PartV1::Buckets))
         .chain(share_parts::parts(ledger).map(PartV1::RateShares))
+        .chain(draw_parts::parts(ledger).map(PartV1::Draws))
         .chain(state.records.parts(agreed))
         .chain(std::iter::once_with(end))
 }
@@ -388,7 +394,7 @@ impl StateBuilder {
             }
             PartV1::Buckets(buckets) => {
                 for (key, bucket) in buckets {
-                    if ledger.buckets() >= BUCKETS_MAX {
+                    if ledger.buckets() >= BUCKETS_WITH_DRAWS_MAX {
                         return Err(SnapshotError::TooManyBuckets);
                     }
                     if !ledger.pages.set(key, bucket.into()) {
@@ -398,6 +404,7 @@ impl StateBuilder {
                 }
             }
             PartV1::RateShares(part) => share_parts::restore(ledger, part),
+            PartV1::Draws(part) => draw_parts::restore(ledger, part),
             PartV1::Nodes(count) => {
                 let (_, _, _, nodes) = self.tables.last_mut().ok_or(SnapshotError::NoTable)?;
                 *nodes = count;
@@ -441,7 +448,7 @@ pub enum SnapshotError {
     NoRevision,
     #[error("a required limit table is missing")]
     NoTable,
-    #[error("found more than {BUCKETS_MAX} buckets")]
+    #[error("found more than {BUCKETS_WITH_DRAWS_MAX} buckets")]
     TooManyBuckets,
     #[error("found a second bucket for {key:?}")]
     DuplicateBucket { key: Key },

@@ -20,7 +20,7 @@ pub const FAILOVER_MAX: Duration = Duration::from_millis(2_500);
 /// A lost leader has a successor within this time, unless nodes are far apart or busy.
 pub const ELECTED_WITHIN: Duration = Duration::from_millis(1_000);
 /// How long a gateway may spend a lease, by its own clock, from when it sent the batch that granted it.
-pub(crate) const TTL_NODE: Duration = Duration::from_millis(5_000);
+pub const TTL_NODE: Duration = Duration::from_millis(5_000);
 /// How long the ledger counts a lease as outstanding, in cluster time from the stamp. The margin exceeds the
 /// rate difference of any working clocks.
 pub(crate) const TTL: Duration = Duration::from_millis(6_250);
@@ -29,14 +29,18 @@ pub(crate) const TTL: Duration = Duration::from_millis(6_250);
 pub const SHARES_RENEWED_EVERY: Duration = Duration::from_secs(2);
 /// How long the ledger keeps an idle session, in cluster time.
 pub(crate) const SESSION_TTL: Duration = Duration::from_secs(60);
-/// How long a gateway may spend allowances after it sent the last message that the ledger has applied, by its own clock.
-pub const ALLOWANCE_TTL: Duration = Duration::from_secs(48);
+/// How often a gateway renews an idle session.
+pub const SESSION_RENEWED_EVERY: Duration = Duration::from_secs(24);
+/// How often a gateway reports all its draws. That renews its permit to draw, which has the TTL of a lease.
+pub const DRAWS_REPORTED_EVERY: Duration = Duration::from_secs(1);
+/// The longest time for which the tokens that a fault has cost a bucket turn a 429 into a 503. Any draw refills within it.
+pub const LOSS_REFILLED_WITHIN: Duration = Duration::from_secs(90);
 
 /// Minimum of the horizon `H`: the span of demand that a gateway may hold in tokens
 /// (docs/internals/quota-algorithm.md).
 pub(crate) const HOLD_MIN: Duration = Duration::from_millis(250);
 /// Maximum of `H`.
-pub(crate) const HOLD_MAX: Duration = Duration::from_millis(3_000);
+pub const HOLD_MAX: Duration = Duration::from_millis(3_000);
 
 /// A duration in nanoseconds.
 pub const fn ns(duration: Duration) -> u64 {
@@ -45,9 +49,11 @@ pub const fn ns(duration: Duration) -> u64 {
     ns as u64
 }
 
+const _: () =
+    assert!(SESSION_RENEWED_EVERY.as_millis() * 2 < SESSION_TTL.as_millis(), "a renewal may be lost");
 const _: () = assert!(
-    SESSION_TTL.as_millis() * 8 == ALLOWANCE_TTL.as_millis() * 10,
-    "allowances expire before their session"
+    DRAWS_REPORTED_EVERY.as_millis() + FAILOVER_MAX.as_millis() < TTL_NODE.as_millis(),
+    "a permit to draw outlives a failover"
 );
 const _: () =
     assert!(HEARTBEAT.as_millis() < ELECTION_MIN.as_millis(), "a heartbeat comes before an election");

@@ -102,6 +102,7 @@ impl Ledger {
             accounts: None,
             registers: vec![],
             batches: vec![],
+            draws: Default::default(),
         };
         let outcome = ledger.apply(&entry);
         assert!(matches!(outcome.document, Some(Ok(_))), "the document is accepted: {outcome:?}");

@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use cluster::replica::Replica;
 use state::accounts::{AccountCommand, Accounts};
+use state::draws::{DrawReport, ReportPace};
 use state::idempotency::{IdempotencyChange, IdempotencyStatus};
-use state::ids::{Key, RaftId, SessionId};
+use state::ids::{RaftId, SessionId};
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse};
 use state::proposal::ProposeError;
+use state::replica::LedgerReplica;
 use tokio::sync::watch;
 use world::capacity::Owner;
 use world::{BootNs, BoxFuture};
@@ -29,8 +31,16 @@ impl Ledger for ReplicatedLedger {
         Box::pin(self.0.request_leases(request))
     }
 
-    fn unspent_tokens(&self, key: Key) -> BoxFuture<'static, Option<u64>> {
-        self.0.unspent_tokens(key)
+    fn report_draws(
+        &self,
+        report: DrawReport,
+        pace: ReportPace,
+    ) -> BoxFuture<'static, Result<(), LeaseError>> {
+        Box::pin(self.0.report_draws(report, pace))
+    }
+
+    fn replicas(&self) -> watch::Receiver<Arc<LedgerReplica>> {
+        self.0.ledger().clone()
     }
 
     fn view_lease(&self) -> Option<BootNs> {

@@ -4,24 +4,31 @@
 //! applies to. All other values are hints: they determine when to contact the leader, or are shown to
 //! clients.
 
+mod count;
 mod share;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use config::quota::Limit;
 use state::ids::Key;
 use world::BootNs;
 
+use self::count::CachedCount;
 use self::share::PublishedShare;
 pub use super::counts::Counts;
+use super::draws::{Remaining, SharedDraws};
 use super::lease_cell::LeaseCell;
 use super::rejection::LeaderRejection;
 use super::rule::{Charge, QuotaStatus, Usage};
 
 /// The longest `Retry-After` of a request that refunds could pay. They can come at any time.
 const RESERVED_RETRY_AFTER: Duration = Duration::from_secs(1);
+/// How long a remaining count is cached.
+const COUNT_TTL: Duration = Duration::from_millis(5);
+/// The same while the bucket is full and this node has a rate share, which the leader recalls when the bucket drains.
+const FULL_COUNT_TTL: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub struct Entry {
@@ -48,8 +55,7 @@ pub struct Entry {
     rejection: [AtomicU64; 3],
     /// Demand, in tokens per 1000 s.
     wanted_per_ks: AtomicU64,
-    /// Tokens in the ledger's bucket at the last reply, with the bursts of its rate shares.
-    left: AtomicI64,
+    pub count: CachedCount,
     /// The effective limit. For an instant its three fields may be of different limits, which only affects
     /// response headers.
     limit: [AtomicU64; 3],
@@ -58,6 +64,8 @@ pub struct Entry {
 impl Entry {
     /// A key without a lease.
     pub fn new(limit: Limit, counts: Arc<Counts>) -> Self {
+        let count = CachedCount::default();
+        count.set(limit.burst.cast_signed(), BootNs(0));
         Self {
             cell: LeaseCell::new(),
             share: PublishedShare::default(),
@@ -72,8 +80,7 @@ impl Entry {
             rejected_until_ns: AtomicU64::new(0),
             rejection: Default::default(),
             wanted_per_ks: AtomicU64::new(0),
-            // A new key's bucket is assumed to be full.
-            left: AtomicI64::new(limit.burst as i64),
+            count,
             limit: [limit.tokens, limit.per_ns, limit.burst].map(AtomicU64::new),
         }
     }
@@ -84,23 +91,37 @@ impl Entry {
         Limit { tokens, per_ns, burst }
     }
 
-    /// The state of the key for `RateLimit` headers, an estimate: `min(B, tokens + last left)`, and if that is 0, the time
-    /// until the next token.
-    pub fn status(&self, charge: &Charge) -> QuotaStatus {
+    /// The state of the key for `RateLimit` headers.
+    #[inline]
+    pub fn status(&self, charge: &Charge, draws: &SharedDraws, now: BootNs) -> QuotaStatus {
+        if !self.count.is_valid(now) {
+            self.refresh_count(charge.key, charge.is_late, draws, now);
+        }
         let limit = self.limit();
-        let left = self.left(limit);
-        let reset_s = if left > 0 { 0 } else { one_token(limit).as_millis().div_ceil(1000) as u64 };
-        QuotaStatus { quota: Arc::clone(&charge.quota), limit, left, reset_s }
+        QuotaStatus::new(charge, limit, self.left(limit))
+    }
+
+    /// If the replica does not have the key yet, the count of the leader's last reply stays.
+    fn refresh_count(&self, key: Key, has_late_costs: bool, draws: &SharedDraws, now: BootNs) {
+        if let Some(remaining) = draws.lock().remaining(key, self.count.lease(has_late_costs), now) {
+            self.cache_count(remaining, now);
+        }
+    }
+
+    fn cache_count(&self, Remaining { limit, tokens }: Remaining, now: BootNs) {
+        let is_steady = self.share.is_open() && tokens == limit.burst.cast_signed();
+        self.count.set(tokens, now.plus(if is_steady { FULL_COUNT_TTL } else { COUNT_TTL }));
+        self.set_limit(limit);
     }
 
     fn left(&self, limit: Limit) -> u64 {
-        let central = u64::try_from(self.left.load(Relaxed)).unwrap_or(0);
-        let left = self.cell.free().saturating_add(central).saturating_sub(self.cell.debt()).min(limit.burst);
-        left.saturating_sub(self.share.spent())
+        let left = self.cell.free().saturating_add_signed(self.count.tokens());
+        left.saturating_sub(self.cell.debt()).min(limit.burst).saturating_sub(self.share.spent())
     }
 
     /// How much of its limit is in use here.
-    pub fn usage(&self, key: Key) -> Usage {
+    pub fn usage(&self, key: Key, draws: &SharedDraws, now: BootNs) -> Usage {
+        self.refresh_count(key, self.cell.late_held() > 0, draws, now);
         let limit = self.limit();
         Usage { key, limit, left: self.left(limit), demand_per_ks: self.wanted_per_ks.load(Relaxed) }
     }
@@ -109,8 +130,8 @@ impl Entry {
         self.waiting.load(Relaxed) > 0
     }
 
-    /// Whether an allowance or a rate share may pay `charge`. They cannot hold a reservation, and an overrun is paid first.
-    pub fn permits_allowance(&self, charge: &Charge) -> bool {
+    /// Whether a draw or a rate share may pay `charge`. They cannot hold a reservation, and an overrun is paid first.
+    pub fn may_pay_unleased(&self, charge: &Charge) -> bool {
         !charge.is_late && self.cell.debt() == 0
     }
 
@@ -153,22 +174,11 @@ impl Entry {
             && !self.woken.swap(true, Relaxed)
     }
 
-    /// Whether a request that an allowance has paid for must wake the manager, so that a busy key gets a
-    /// larger lease. A key without a lease is left to expire while its allowance suffices.
-    pub fn was_allowed(&self, cost: u32, now: BootNs) -> bool {
-        self.show_allowed(cost);
-        if self.cell.deadline_ns() == 0 {
-            return false;
-        }
+    /// Records a draw. Returns whether it must wake the manager, so that a key with a lease gets a larger one.
+    pub fn was_drawn(&self, cost: u32, remaining: Remaining, now: BootNs) -> bool {
+        self.cache_count(remaining, now);
         self.missed(cost, now);
-        !self.woken.swap(true, Relaxed)
-    }
-
-    /// Keeps the remaining count falling while an allowance pays for what exceeds the rate share.
-    pub fn show_allowed(&self, cost: u32) {
-        if self.share.is_open() {
-            self.left.fetch_sub(cost.into(), Relaxed);
-        }
+        self.cell.deadline_ns() > 0 && !self.woken.swap(true, Relaxed)
     }
 
     /// Whether a request that has settled a late cost must wake the manager.
@@ -221,7 +231,11 @@ impl Entry {
 
     /// Manager: sets what the leader has reported.
     pub fn set_reported(&self, left: i64, limit: Limit) {
-        self.left.store(left, Relaxed);
+        self.count.set(left, BootNs(0));
+        self.set_limit(limit);
+    }
+
+    fn set_limit(&self, limit: Limit) {
         for (slot, value) in self.limit.iter().zip([limit.tokens, limit.per_ns, limit.burst]) {
             slot.store(value, Relaxed);
         }

@@ -4,11 +4,10 @@
 //! It reads no clock, sends nothing and admits nothing. Time comes with each event, actions are returned as
 //! [`Output`]s, and a request that waited gets a [`Reservation`](crate::reservation::Reservation), which it commits itself.
 
-mod allowances;
+mod draw_reports;
 mod express;
 mod key_share;
 mod key_state;
-mod pace;
 mod queues;
 mod session;
 mod share;
@@ -26,21 +25,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::ids::QuotaName;
+use state::draws::{DRAWS_SINCE, DrawReport, ReportPace};
 use state::ids::{Key, LimitId};
 use state::lease::{LeaseRequest, Push};
 use state::limits::EffectiveLimits;
 use state::pipeline::PIPELINING_SINCE;
 use state::rate_shares::RATE_SHARES_SINCE;
+use state::replica::LedgerReplica;
 use state::times::FAILOVER_MAX;
 use world::BootNs;
 
-pub use allowances::{Allowances, SharedAllowances};
+use draw_reports::DrawReports;
 use key_state::KeyState;
 use session::Session;
 use share_group::HeldShares;
 pub use waiter::{Charges, Payment, Verdict, WaiterId};
 use waiter::{Waiter, Waiters};
 
+use super::draws::SharedDraws;
 use super::entry::{Counts, Entry};
 
 /// What the caller has to do next. Poll with [`LeaseClient::poll_output`] after every event.
@@ -61,6 +63,8 @@ pub enum Output {
         /// The batch is then void.
         within: Duration,
     },
+    /// Send a report of draws, and call [`LeaseClient::on_report_failed`] unless the leader queues it.
+    Report(DrawReport, ReportPace),
     /// Call [`LeaseClient::on_timer`] at this instant. Replaces the previous one.
     WakeAt(BootNs),
     /// A request has finished waiting.
@@ -85,12 +89,19 @@ pub struct Bounds {
 #[derive(Debug)]
 pub struct LeaseClient {
     bounds: Bounds,
-    started_at: BootNs,
+    /// When the local shares were empty.
+    local_shares_from: BootNs,
     gateways: u64,
-    /// Tokens that this node may spend without a lease.
-    allowances: SharedAllowances,
-    /// Keys without a lease whose allowance the leader has recalled.
-    recalled: BTreeSet<Key>,
+    limits: Arc<EffectiveLimits>,
+    /// Until when `limits` are known to be effective.
+    view_until: BootNs,
+    replica: Arc<LedgerReplica>,
+    draws: SharedDraws,
+    reports: DrawReports,
+    /// Keys whose leases are reported with the next draws.
+    spent_leases: BTreeSet<Key>,
+    /// Whether the cluster's protocol has draws.
+    may_draw: bool,
     session: Session,
     shares: HeldShares,
     /// Whether the cluster's protocol has rate shares.
@@ -114,16 +125,19 @@ pub struct LeaseClient {
 impl LeaseClient {
     /// A lease client without a session. `nonce` must be random and new.
     ///
-    /// - `allowances`: those of this process. Tokens that an earlier lease client left in them can no longer
-    ///   be spent.
-    pub fn new(now: BootNs, nonce: u128, bounds: Bounds, allowances: SharedAllowances) -> Self {
-        allowances.lock().end();
+    /// - `draws`: those of this process. An earlier lease client's are dropped.
+    pub fn new(now: BootNs, nonce: u128, bounds: Bounds, draws: SharedDraws) -> Self {
         let mut new = Self {
             bounds,
-            started_at: now,
+            local_shares_from: now,
             gateways: 1,
-            allowances,
-            recalled: BTreeSet::new(),
+            limits: Arc::default(),
+            view_until: BootNs(0),
+            replica: Arc::default(),
+            draws,
+            reports: DrawReports::default(),
+            spent_leases: BTreeSet::new(),
+            may_draw: false,
             session: Session::new(now, nonce),
             shares: HeldShares::default(),
             may_share: false,
@@ -139,6 +153,7 @@ impl LeaseClient {
             drained: false,
             outputs: VecDeque::new(),
         };
+        new.reset_draws(None);
         new.pump(now);
         new
     }
@@ -177,6 +192,8 @@ impl LeaseClient {
             let elected = self.session.silent_since().unwrap_or(now).plus(FAILOVER_MAX);
             let hold_until = now.plus(wait);
             let deadline = now.plus(wait.max(usual)).max(elected);
+            // A request that arrives before the switch to protocol 9 may have a key that the switch replaces.
+            let payment = if self.draws.lock().is_permitted(now) { payment } else { Payment::WithoutDraws };
             let lacking = smallvec::SmallVec::new();
             self.update_waiter_counts(&charges, |wanted_by| wanted_by + 1);
             self.waiters.insert(
@@ -190,6 +207,8 @@ impl LeaseClient {
                     counted: false,
                     rejected: None,
                     lacking,
+                    arrived: now,
+                    waited_for: smallvec::SmallVec::new(),
                 },
             );
             if !self.serve(id, now) {
@@ -218,6 +237,16 @@ impl LeaseClient {
         has_room
     }
 
+    /// Starts to measure the demand for keys that are drawn from often, so that they can get a rate share or a lease.
+    pub fn track_busy(&mut self, now: BootNs, charges: &Charges) {
+        if !self.draining && self.track_keys(charges, now) {
+            for charge in charges {
+                self.keys.entry(charge.key).and_modify(KeyState::on_busy_draws);
+            }
+        }
+        self.pump(now);
+    }
+
     /// Handles the timer of [`Output::WakeAt`].
     pub fn on_timer(&mut self, now: BootNs) {
         self.armed = None;
@@ -237,8 +266,6 @@ impl LeaseClient {
                 if let Some(state) = self.keys.get_mut(&key) {
                     state.recalled = true;
                     self.dirty.insert(key);
-                } else if self.recalled.len() < LeaseRequest::ITEMS_MAX {
-                    self.recalled.insert(key);
                 }
             }
             Push::Changed(limit) => {
@@ -253,7 +280,12 @@ impl LeaseClient {
     /// Sets the limits from the cluster's view. Until a leader has reported a key's limit, this node on its
     /// own admits no more than these.
     pub fn set_limits(&mut self, now: BootNs, amounts: Arc<EffectiveLimits>) {
-        let changes = self.allowances.lock().change(now, Arc::clone(&amounts));
+        if Arc::ptr_eq(&self.limits, &amounts) {
+            return;
+        }
+        let changes = amounts.changes(&self.limits);
+        self.limits = Arc::clone(&amounts);
+
         for keys in changes.keys() {
             for (key, state) in self.keys.range_mut(keys.clone()) {
                 if state.rate_share.limit().as_ref() != amounts.limit(*key) {
@@ -273,16 +305,20 @@ impl LeaseClient {
     }
 
     /// Sets the cluster's protocol.
-    pub fn set_protocol(&mut self, now: BootNs, protocol: u16) {
-        // Protocol 1 has no allowances.
-        self.allowances.lock().set_reserved(protocol != 1, now);
+    pub fn set_protocol(&mut self, protocol: u16) {
+        self.may_draw = protocol >= DRAWS_SINCE;
         self.may_share = protocol >= RATE_SHARES_SINCE;
         self.may_pipeline = protocol >= PIPELINING_SINCE;
     }
 
     /// Sets until when the view's limits are known to be effective.
     pub fn set_view_lease(&mut self, until: BootNs) {
-        self.allowances.lock().keep_view(until);
+        self.view_until = self.view_until.max(until);
+    }
+
+    /// Sets when callers got new keys. A new key must not find a full local share, whatever was spent under the old one.
+    pub fn set_rekeyed_at(&mut self, at: BootNs) {
+        self.local_shares_from = self.local_shares_from.max(at);
     }
 
     /// Handles a change of the quotas or of the number of gateways.
@@ -290,7 +326,7 @@ impl LeaseClient {
         self.gateways = gateways.max(1) as u64;
         let gone: Vec<Key> = self.keys.keys().filter(|key| !quotas.contains(&key.limit)).copied().collect();
         for key in gone {
-            self.release(key);
+            self.release(key, now);
             self.dirty.insert(key);
         }
         self.pump(now);
@@ -299,10 +335,11 @@ impl LeaseClient {
     /// Handles a leader change: retries immediately, without backoff.
     pub fn on_leader_change(&mut self, now: BootNs) {
         self.session.on_leader_change(now);
+        self.reports.resend_by(now);
         self.pump(now);
     }
 
-    /// Returns every lease, and then emits [`Output::Drained`]. No request is accepted from now on.
+    /// Returns every lease, reports all draws, and then emits [`Output::Drained`]. No request is accepted from now on.
     pub fn drain(&mut self, now: BootNs) {
         self.draining = true;
         let all: Vec<WaiterId> = self.waiters.by_id.keys().copied().collect();
@@ -315,6 +352,7 @@ impl LeaseClient {
     pub fn drop_all(&mut self) {
         self.keys.values_mut().for_each(KeyState::forget_lease);
         self.forget_shares();
+        self.reset_draws(None);
     }
 
     /// Starts tracking the keys of `charges`. Returns false if there is no room.
@@ -328,8 +366,7 @@ impl LeaseClient {
                 return false;
             }
             let counts = self.counts.get(&charge.quota.name).cloned().unwrap_or_default();
-            let limit =
-                self.allowances.lock().amounts().limit(charge.key).copied().unwrap_or(charge.quota.limit);
+            let limit = self.limits.limit(charge.key).copied().unwrap_or(charge.quota.limit);
             let entry = Arc::new(Entry::new(limit, counts));
             self.outputs.push_back(Output::Publish(charge.key, Arc::clone(&entry)));
             self.keys.insert(charge.key, KeyState::new(entry, Arc::clone(&charge.quota), now));

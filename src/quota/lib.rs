@@ -1,4 +1,4 @@
-//! Rate limits and quotas on this node: spends tokens from local leases, and contacts the leader only when
+//! Rate limits and quotas on this node: spends tokens from draws, leases and rate shares, and contacts the leader only when
 //! they run low.
 //!
 //! ```text
@@ -7,6 +7,7 @@
 //! named_key     (pure)     a key that an operator or the quota service gives by name
 //! lease_cell    (atomics)  one lease: its tokens and its deadline          reserve -> commit | return
 //! share_cell    (atomics)  one rate share, which refills on this node      take | undo
+//! draws         (lock)     tokens spent without a lease                    take -> report -> booked
 //! open_costs    (pure)     a lease's reservations for late costs          settle -> refund | debt
 //! entry         (atomics)  one key: its cells, and what the manager publishes
 //! counts        (atomics)  one quota's decisions, for metrics
@@ -22,6 +23,7 @@
 pub mod accounts;
 pub mod cost;
 mod counts;
+mod draws;
 mod entry;
 mod late_cost;
 mod lease_cell;
@@ -30,6 +32,7 @@ pub mod manager;
 pub mod meter;
 pub mod named_key;
 mod open_costs;
+mod pace;
 mod rejection;
 mod reservation;
 pub mod rule;

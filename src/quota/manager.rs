@@ -1,9 +1,10 @@
 //! The quota manager's handle: admits or rate-limits a request.
 //!
-//! The hot path spends tokens from published rate shares and leases, or from this node's allowances, without a message. Only a
+//! The hot path spends tokens from published rate shares and leases, or draws them, without a message. Only a
 //! request that lacks tokens goes to the actor, which runs the lease client against the cluster's ledger.
 
 mod actor;
+mod draw;
 mod fast_path;
 mod late_costs;
 mod queue;
@@ -22,13 +23,16 @@ use std::time::Duration;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use config::ids::{QuotaName, TenantId};
 use config::node::Limits;
+use config::quota::Limit;
 use ractor::{Actor, ActorCell, ActorRef, SpawnErr};
 use rustc_hash::FxBuildHasher;
 use state::allowance::allowance;
+use state::draws::{DRAWS_SINCE, DrawReport, ReportPace};
 use state::ids::{Key, SessionId};
 use state::key::KeyScheme;
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
 use state::limits::EffectiveLimits;
+use state::replica::{LedgerReplica, OwnLease};
 use state::view::View;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::timeout;
@@ -38,8 +42,9 @@ use self::actor::{Msg, QuotaManagerActor};
 pub use self::late_costs::LateCosts;
 pub use self::shadow::ShadowAdmission;
 pub use self::wait::PendingAdmission;
-use super::entry::{Counts, Entry, one_token};
-use super::lease_client::{Allowances, Bounds, SharedAllowances};
+use super::draws::{Draws, SharedDraws};
+use super::entry::{Counts, Entry};
+use super::lease_client::Bounds;
 use super::rule::{Admission, Charge, QuotaError, QuotaRule, QuotaStatus, Stats, Usage, Violation};
 use super::shares::{KeyShares, WaiterShares};
 
@@ -51,9 +56,21 @@ pub trait Ledger: Send + Sync + 'static {
     fn register(&self, nonce: u128) -> BoxFuture<'static, Result<SessionId, LeaseError>>;
     /// Sends one batch to the leader. Has no timeout of its own.
     fn request_leases(&self, ask: LeaseRequest) -> BoxFuture<'static, Result<LeaseResponse, LeaseError>>;
+    /// Sends a report of draws to the leader. Resolves when it is queued there.
+    fn report_draws(
+        &self,
+        _report: DrawReport,
+        _pace: ReportPace,
+    ) -> BoxFuture<'static, Result<(), LeaseError>> {
+        Box::pin(std::future::ready(Err(LeaseError::Unreachable)))
+    }
+    /// The versions of this node's replica. The newest is never older than the limits in the view.
+    fn replicas(&self) -> watch::Receiver<Arc<LedgerReplica>> {
+        watch::channel(Arc::default()).1
+    }
     /// The tokens of a key that are in its bucket or in any node's lease, according to this node's replica.
-    fn unspent_tokens(&self, _key: Key) -> BoxFuture<'static, Option<u64>> {
-        Box::pin(std::future::ready(None))
+    fn unspent_tokens(&self, key: Key, now: BootNs) -> Option<u64> {
+        Some(self.replicas().borrow().bucket(key, now)?.total())
     }
     /// Until when this node's view of the limits is valid. `None` if it never was.
     fn view_lease(&self) -> Option<BootNs> {
@@ -76,11 +93,13 @@ struct Shared {
     actor: ArcSwapOption<ActorRef<Msg>>,
     entries: papaya::HashMap<Key, Arc<Entry>, FxBuildHasher>,
     counts: papaya::HashMap<QuotaName, Arc<Counts>, FxBuildHasher>,
-    allowances: SharedAllowances,
-    /// The limits that the actor has applied to allowances and rate shares.
+    draws: SharedDraws,
+    /// The limits that the actor has applied to draws and rate shares.
     limits: ArcSwap<EffectiveLimits>,
     /// The protocol that determines [`QuotaManager::key_scheme`].
     key_protocol: AtomicU16,
+    /// When the key scheme last changed, or 0.
+    rekeyed_at_ns: AtomicU64,
     /// Since when the ledger has not responded, or 0 if no request is outstanding.
     silent_since_ns: AtomicU64,
     /// Batches sent.
@@ -105,11 +124,8 @@ impl Shared {
         let protocol = self.views.borrow().protocol;
         let current = || KeyScheme::of(self.key_protocol.load(Acquire));
         if current() < KeyScheme::of(protocol) {
-            let mut allowances = self.allowances.lock();
-            if current() < KeyScheme::of(protocol) {
-                allowances.rekey(self.world.clock.boot());
-                self.key_protocol.store(protocol, Release);
-            }
+            self.rekeyed_at_ns.fetch_max(self.world.clock.boot().0, Release);
+            self.key_protocol.fetch_max(protocol, Release);
         }
         current()
     }
@@ -151,7 +167,8 @@ impl QuotaManager {
             actor: ArcSwapOption::empty(),
             entries: papaya::HashMap::default(),
             counts: papaya::HashMap::default(),
-            allowances: Allowances::shared(bounds.keys_max),
+            draws: Draws::shared(bounds.keys_max),
+            rekeyed_at_ns: AtomicU64::new(0),
             limits: ArcSwap::default(),
             key_protocol: AtomicU16::new(0),
             silent_since_ns: AtomicU64::new(0),
@@ -185,7 +202,7 @@ impl QuotaManager {
     }
 
     /// Charges one request on all its keys, or on none. If leases have the tokens, this takes a few atomic operations and one
-    /// clock read; if the node's allowances do, a short lock. Otherwise the request waits for the leader, as long as its quotas
+    /// clock read; a draw takes a short lock. Otherwise the request waits for the leader, as long as its quotas
     /// allow.
     ///
     /// The keys of `charges` must be distinct. A request without charges is admitted.
@@ -237,24 +254,42 @@ impl QuotaManager {
     }
 
     fn wake(&self, key: Key) {
+        self.notify(Msg::Low(key));
+    }
+
+    fn notify(&self, message: Msg) {
         if let Some(actor) = &*self.shared.actor.load() {
             // If the actor is gone, its successor begins without leases.
-            let _ = actor.cast(Msg::Low(key));
+            let _ = actor.cast(message);
         }
     }
 
     /// The state of a charge's key. Spends nothing.
     pub fn status(&self, charge: &Charge) -> QuotaStatus {
+        let now = self.shared.world.clock.boot();
         if let Some(entry) = self.shared.entries.pin().get(&charge.key) {
-            return entry.status(charge);
+            return entry.status(charge, &self.shared.draws, now);
         }
-        unused(charge, &self.shared.views.borrow().amounts)
+
+        let lease = OwnLease { has_late_costs: charge.is_late, ..OwnLease::default() };
+        let remaining = self.shared.draws.lock().remaining(charge.key, lease, now);
+        match remaining {
+            Some(remaining) => QuotaStatus::new(charge, remaining.limit, remaining.left()),
+            None => {
+                let limit = limit_in(&self.shared.views.borrow(), charge);
+                QuotaStatus::new(charge, limit, limit.burst)
+            }
+        }
     }
 
-    /// The largest cost that can ever be admitted on a charge's key: its burst without the nodes' allowances.
+    /// The largest cost that can ever be admitted on a charge's key: its burst, without the allowances of older protocols.
     pub fn cost_max(&self, charge: &Charge) -> u64 {
-        let limit = self.status(charge).limit;
-        let nodes = self.shared.views.borrow().members.len().max(1) as u64;
+        let view = self.shared.views.borrow();
+        let limit = limit_in(&view, charge);
+        if view.protocol >= DRAWS_SINCE {
+            return limit.burst;
+        }
+        let nodes = view.members.len().max(1) as u64;
         limit.burst.saturating_sub(allowance(&limit).map_or(0, |part| part.burst * nodes))
     }
 
@@ -294,9 +329,17 @@ impl QuotaManager {
     ///
     /// - `is_wanted`: selects by tenant hash.
     pub fn usage(&self, is_wanted: impl Fn(u64) -> bool) -> Vec<Usage> {
-        let entries = self.shared.entries.pin();
-        let expected = entries.iter().filter(|(key, _)| is_wanted(key.tenant));
-        expected.map(|(key, entry)| entry.usage(*key)).collect()
+        let now = self.shared.world.clock.boot();
+        let drawn = self.shared.draws.lock().usage(|key| is_wanted(key.tenant), now);
+        let mut by_key: BTreeMap<Key, Usage> = drawn.into_iter().map(|usage| (usage.key, usage)).collect();
+
+        // An entry's demand includes the draws, but only since the entry was created.
+        for (key, entry) in self.shared.entries.pin().iter().filter(|(key, _)| is_wanted(key.tenant)) {
+            let usage = entry.usage(*key, &self.shared.draws, now);
+            let drawn_per_ks = by_key.get(key).map_or(0, |drawn| drawn.demand_per_ks);
+            by_key.insert(*key, Usage { demand_per_ks: usage.demand_per_ks.max(drawn_per_ks), ..usage });
+        }
+        by_key.into_values().collect()
     }
 
     /// How long the ledger has not responded to this node. `None` if no request is outstanding.
@@ -321,11 +364,8 @@ impl QuotaManager {
     }
 }
 
-/// The state of a key that has no entry here, because it is unused or the node's allowance suffices.
-fn unused(charge: &Charge, amounts: &EffectiveLimits) -> QuotaStatus {
-    let limit = amounts.limit(charge.key).copied().unwrap_or(charge.quota.limit);
-    let reset_s = if limit.burst > 0 { 0 } else { one_token(limit).as_secs() };
-    QuotaStatus { quota: Arc::clone(&charge.quota), limit, left: limit.burst, reset_s }
+fn limit_in(view: &View, charge: &Charge) -> Limit {
+    view.amounts.limit(charge.key).copied().unwrap_or(charge.quota.limit)
 }
 
 fn over(violated: Vec<Violation>) -> QuotaError {

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use config::quota::Limit;
+use state::draws::refill_ns;
 use state::ids::Tokens;
 use world::BootNs;
 
@@ -26,19 +27,14 @@ impl LeaderRejection {
     pub fn retry_after(&self, lacking: Tokens, limit: Limit, now: BootNs) -> Option<Duration> {
         let retry_at_ns = if lacking >= self.tokens {
             let more = lacking.saturating_sub(self.tokens.max(self.available));
-            self.retry_at.0.saturating_add(refill_ns(more, limit))
+            self.retry_at.0.saturating_add(refill_ns(&limit, more))
         } else if lacking > self.available {
-            self.retry_at.0.saturating_sub(refill_ns(self.tokens - lacking, limit))
+            self.retry_at.0.saturating_sub(refill_ns(&limit, self.tokens - lacking))
         } else {
             return None;
         };
         (now.0 < retry_at_ns).then(|| Duration::from_nanos(retry_at_ns - now.0))
     }
-}
-
-fn refill_ns(tokens: Tokens, limit: Limit) -> u64 {
-    let ns = u128::from(tokens) * u128::from(limit.per_ns) / u128::from(limit.tokens.max(1));
-    u64::try_from(ns).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -21,9 +21,9 @@ pub struct Reservation<E: Deref<Target = Entry>> {
     rate_shares: SmallVec<[(E, u32); 3]>,
     /// Indexes of the charges that the node's local share has paid.
     shared: ChargeIndexes,
-    /// Indexes of the charges that the node's allowances and rate shares pay.
+    /// Indexes of the charges that draws and rate shares pay.
     allowed: ChargeIndexes,
-    /// When these allowances expire.
+    /// Until when the limits that these are based on are known to be effective.
     allowed_until: Option<BootNs>,
 }
 
@@ -68,7 +68,7 @@ impl<E: Deref<Target = Entry>> Reservation<E> {
         &self.shared
     }
 
-    /// Records that the node's allowance or rate share, which is valid until `until`, pays the charge at this index.
+    /// Records that a draw or a rate share, which is valid until `until`, pays the charge at this index.
     pub fn allow(&mut self, index: usize, until: BootNs) {
         self.allowed.push(index);
         self.allowed_until = Some(until);
@@ -79,7 +79,7 @@ impl<E: Deref<Target = Entry>> Reservation<E> {
         self.rate_shares.push((entry, cost));
     }
 
-    /// Indexes of the charges that the node's allowances and rate shares pay.
+    /// Indexes of the charges that draws and rate shares pay.
     pub fn allowed(&self) -> &ChargeIndexes {
         &self.allowed
     }

@@ -11,6 +11,7 @@ use state::ids::{Key, LimitId};
 use world::BootNs;
 
 use super::counts::Counts;
+use super::entry::one_token;
 use super::manager::LateCosts;
 use super::wait_times::WaitTimes;
 
@@ -70,7 +71,7 @@ pub struct Admission {
     pub statuses: QuotaStatuses,
     /// Charges that were paid from this node's local share and not from a lease.
     pub shared: ChargeIndexes,
-    /// Charges that were paid from this node's allowance or rate share, and not from a lease.
+    /// Charges that were paid by a draw or a rate share, and not from a lease.
     pub allowed: ChargeIndexes,
     /// The reservations of the charges with a late cost, if there are any.
     pub late: Option<Box<LateCosts>>,
@@ -92,7 +93,17 @@ pub struct QuotaStatus {
 }
 
 impl QuotaStatus {
-    /// The state just after `cost` was paid. The estimate alone lacks what an allowance pays.
+    pub(crate) fn new(charge: &Charge, limit: Limit, left: u64) -> Self {
+        let reset_s = if left > 0 { 0 } else { one_token(limit).as_millis().div_ceil(1000) as u64 };
+        Self { quota: Arc::clone(&charge.quota), limit, left, reset_s }
+    }
+
+    /// The state after a rejection, which shows that fewer tokens are left than `charge` costs.
+    pub(crate) fn after_rejecting(self, charge: &Charge) -> Self {
+        Self::new(charge, self.limit, self.left.min(u64::from(charge.cost).saturating_sub(1)))
+    }
+
+    /// The state just after `cost` was paid. The estimate alone lacks what a local share pays.
     pub(crate) fn after_paying(self, cost: u32) -> Self {
         Self { left: self.left.min(self.limit.burst.saturating_sub(cost.into())), ..self }
     }
@@ -120,7 +131,7 @@ pub enum QuotaError {
         /// The longest of the violations.
         retry_after: Duration,
     },
-    /// No leader responded in time, or this node's local share is used up: 503 `quota-undecided`.
+    /// No leader responded in time, the lacking tokens are with a failed node, or this node's local share is used up: 503 `quota-undecided`.
     #[error("no leader responded for {} quota(s)", quotas.len())]
     Undecided {
         /// The undecided quotas, at least one.

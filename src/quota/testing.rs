@@ -96,6 +96,7 @@ impl Leader {
                 ttl_ns: bucket.lease.as_ref().map_or(0, |lease| lease.expires - now),
                 retry_after_ns: if short { lacking * limit.per_ns / limit.tokens } else { 0 },
                 hold: false,
+                is_undecided: false,
                 tight: false,
                 plenty: false,
                 left: (central - grant) as i64,

@@ -375,6 +375,7 @@ fn stamped(tau: u64) -> Stamped {
         accounts: None,
         registers: Vec::new(),
         batches: Vec::new(),
+        draws: Default::default(),
     }
 }
 

@@ -4,6 +4,7 @@ use tokio::sync::oneshot;
 
 use state::accounts::AccountOutcome;
 use state::command::{ConfigChange, Register};
+use state::draws::{DrawReport, ReportPace};
 use state::ids::{RaftId, Revision, SessionId};
 use state::leader::{AccountRequest, ChangeError};
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse};
@@ -15,6 +16,8 @@ pub(crate) const SLOT_QUEUE_MAX: usize = 256;
 pub(crate) enum SlotRequest {
     /// A lease batch from the gateway of the given member.
     Ask(RaftId, LeaseRequest, oneshot::Sender<Result<LeaseResponse, LeaseError>>),
+    /// A report of the given member's draws. The response confirms only that it is queued.
+    Draws(RaftId, DrawReport, ReportPace, oneshot::Sender<Result<(), LeaseError>>),
     Register(Register, oneshot::Sender<Result<SessionId, LeaseError>>),
     Document(ConfigChange, oneshot::Sender<Result<Revision, ChangeError>>),
     Tenants(TenantWrite, oneshot::Sender<Result<u64, ChangeError>>),
@@ -26,6 +29,7 @@ impl SlotRequest {
     pub fn refuse(self) {
         match self {
             Self::Ask(_, _, reply) => drop(reply.send(Err(LeaseError::NotLeader))),
+            Self::Draws(.., reply) => drop(reply.send(Err(LeaseError::NotLeader))),
             Self::Register(_, reply) => drop(reply.send(Err(LeaseError::NotLeader))),
             Self::Accounts(_, reply) => drop(reply.send(Err(LeaseError::NotLeader))),
             Self::Document(_, reply) => drop(reply.send(Err(ChangeError::NotProposed))),

@@ -16,6 +16,7 @@
 pub mod accounts;
 pub(crate) mod bootstrap;
 pub mod control;
+pub(crate) mod draws;
 pub mod log;
 pub mod members;
 pub mod quota;
@@ -58,6 +59,10 @@ pub mod kind {
     pub const SET_BACK: u16 = 20;
     /// `super::rate_shares::LeaseRequestV2` → `super::rate_shares::LeaseResponseV2`. Replaces [`ASK`] from protocol 5.
     pub const ASK_V2: u16 = 21;
+    /// `super::rate_shares::LeaseRequestV2` → `super::draws::LeaseResponseV3`. Replaces [`ASK_V2`] from protocol 9.
+    pub const ASK_V3: u16 = 22;
+    /// [`state::draws::DrawReport`] and [`state::draws::ReportPace`] → `super::draws::DrawResponseV1`.
+    pub const DRAWS: u16 = 23;
     /// [`super::control::ApplyV1`] → `super::control::ApplyResponseV1`.
     pub const APPLY: u16 = 32;
     /// [`super::control::JoinV1`] → [`super::control::JoinResponseV1`].

@@ -1,10 +1,11 @@
-//! Sends this node's lease batches and session registrations to the leader.
+//! Sends this node's lease batches, draw reports and session registrations to the leader.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use state::codec;
 use state::command::Register;
+use state::draws::{DRAWS_SINCE, DrawReport, ReportPace};
 use state::ids::SessionId;
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse};
 use state::rate_shares::RATE_SHARES_SINCE;
@@ -12,6 +13,7 @@ use state::rate_shares::RATE_SHARES_SINCE;
 use crate::context::Context;
 use crate::context::raft_node::RaftNode;
 use crate::context::slot_requests::SlotRequest;
+use crate::peer::message::draws::{DrawResponseV1, LeaseResponseV3};
 use crate::peer::message::kind;
 use crate::peer::message::quota::{LeaseRequestV1, LeaseResponseV1, RegisterResponseV1, RegisterV1};
 use crate::peer::message::rate_shares::{LeaseRequestV2, LeaseResponseV2};
@@ -28,13 +30,32 @@ pub(crate) async fn request_leases(
     if raft_node.is_leader() {
         return raft_node.call_slot(|reply| SlotRequest::Ask(raft_node.raft_id, ask, reply)).await;
     }
-    if raft_node.shared.replicated.lock().state.protocol() >= RATE_SHARES_SINCE {
+    let protocol = raft_node.shared.replicated.lock().state.protocol();
+    if protocol >= DRAWS_SINCE {
+        let request = codec::encode(&LeaseRequestV2::from(ask));
+        return call::<LeaseResponseV3>(context, &raft_node, kind::ASK_V3, request).await?.into();
+    }
+    if protocol >= RATE_SHARES_SINCE {
         let request = codec::encode(&LeaseRequestV2::from(ask));
         return call::<LeaseResponseV2>(context, &raft_node, kind::ASK_V2, request).await?.into();
     }
     let answer: LeaseResponseV1 =
         call(context, &raft_node, kind::ASK, codec::encode(&LeaseRequestV1::from(&ask))).await?;
     answer.into()
+}
+
+pub(crate) async fn report_draws(
+    context: &Context,
+    report: DrawReport,
+    pace: ReportPace,
+) -> Result<(), LeaseError> {
+    let raft_node = context.raft_node().ok_or(LeaseError::Unreachable)?;
+    if raft_node.is_leader() {
+        return raft_node.call_slot(|reply| SlotRequest::Draws(raft_node.raft_id, report, pace, reply)).await;
+    }
+    let response: DrawResponseV1 =
+        call(context, &raft_node, kind::DRAWS, codec::encode(&(report, pace))).await?;
+    response.map_err(LeaseError::from)
 }
 
 /// Registers a session of this node.

@@ -18,6 +18,7 @@ use state::calendar::VoterClocks;
 use state::certificates::CertificateChange;
 use state::command::ConfigChange;
 use state::contracts::ContractChunk;
+use state::draws::{DrawReport, ReportPace};
 use state::endpoint_sets::EndpointSetsChange;
 use state::idempotency::{IdempotencyChange, IdempotencyStatus};
 use state::ids::{RaftId, Revision, SessionId};
@@ -101,6 +102,7 @@ pub(crate) enum Request {
     Idempotency(IdempotencyChange, oneshot::Sender<Result<IdempotencyStatus, ProposeError>>),
     Register(u128, oneshot::Sender<Result<SessionId, LeaseError>>),
     Ask(LeaseRequest, oneshot::Sender<Result<LeaseResponse, LeaseError>>),
+    Draws(DrawReport, ReportPace, oneshot::Sender<Result<(), LeaseError>>),
     AccountCommand(AccountCommand, oneshot::Sender<Result<(), LeaseError>>),
     ProposeAccounts(Proposal, oneshot::Sender<Result<CommittedV1, ProposeError>>),
     VoterClocks(oneshot::Sender<Option<VoterClocks>>),
@@ -108,7 +110,6 @@ pub(crate) enum Request {
     Operation(MembersV1, oneshot::Sender<Result<ReportV1, OperationError>>),
     Members(oneshot::Sender<Option<ReportV1>>),
     Digest(oneshot::Sender<Option<(u64, u64)>>),
-    UnspentTokens(state::ids::Key, oneshot::Sender<Option<u64>>),
     /// Without a quorum, the sender is dropped.
     ReadCurrent(oneshot::Sender<Box<Content>>),
     PeerQuery(Bytes, oneshot::Sender<Vec<(String, Result<Bytes, PeerQueryError>)>>),
@@ -329,21 +330,15 @@ async fn work(context: &Arc<Context>, request: Request) {
             drop(reply.send(change::change_idempotency(context, change).await))
         }
         Request::Register(nonce, reply) => drop(reply.send(lease_rpc::register(context, nonce).await)),
-        Request::Ask(batch, mut reply) => {
-            let answer = tokio::select! {
-                biased;
-                () = reply.closed() => return,
-                answer = lease_rpc::request_leases(context, batch) => answer,
-            };
-            drop(reply.send(answer));
+        Request::Ask(batch, reply) => {
+            reply_unless_closed(reply, lease_rpc::request_leases(context, batch)).await
         }
-        Request::AccountCommand(command, mut reply) => {
-            let result = tokio::select! {
-                biased;
-                () = reply.closed() => return,
-                result = account_rpc::send(context, Proposal::Command(command)) => result,
-            };
-            drop(reply.send(result.map(drop)));
+        Request::Draws(report, pace, reply) => {
+            reply_unless_closed(reply, lease_rpc::report_draws(context, report, pace)).await;
+        }
+        Request::AccountCommand(command, reply) => {
+            let sent = async { account_rpc::send(context, Proposal::Command(command)).await.map(drop) };
+            reply_unless_closed(reply, sent).await;
         }
         Request::ProposeAccounts(proposal, reply) => {
             drop(reply.send(account_rpc::propose(context, proposal).await));
@@ -359,11 +354,6 @@ async fn work(context: &Arc<Context>, request: Request) {
                 (replicated.applied_index(), replicated.state.digest())
             });
             let _ = reply.send(digest);
-        }
-        Request::UnspentTokens(key, reply) => {
-            let _ = reply.send(
-                context.raft_node().and_then(|it| it.shared.replicated.lock().state.unspent_tokens(key)),
-            );
         }
         Request::ReadCurrent(reply) => {
             if let Some(content) = view_lease::read_current(context).await {
@@ -382,6 +372,16 @@ async fn work(context: &Arc<Context>, request: Request) {
         Request::JwksRefresh => request_jwks_refresh(context).await,
         Request::Stop => {}
     }
+}
+
+/// Abandons `call` as soon as the caller stops waiting.
+async fn reply_unless_closed<T>(mut reply: oneshot::Sender<T>, call: impl Future<Output = T>) {
+    let result = tokio::select! {
+        biased;
+        () = reply.closed() => return,
+        result = call => result,
+    };
+    drop(reply.send(result));
 }
 
 /// The leader refreshes JWKS for all nodes. A lost message is harmless: the next token with an unknown key
@@ -421,13 +421,14 @@ fn refuse(request: Request) {
         Request::Idempotency(_, reply) => drop(reply.send(Err(ProposeError::NoLeader))),
         Request::Register(_, reply) => drop(reply.send(Err(LeaseError::Overloaded))),
         Request::Ask(_, reply) => drop(reply.send(Err(LeaseError::Overloaded))),
-        Request::AccountCommand(_, reply) => drop(reply.send(Err(LeaseError::Overloaded))),
+        Request::Draws(.., reply) | Request::AccountCommand(_, reply) => {
+            drop(reply.send(Err(LeaseError::Overloaded)))
+        }
         Request::ProposeAccounts(_, reply) => drop(reply.send(Err(ProposeError::NoLeader))),
         Request::VoterClocks(reply) => drop(reply),
         Request::Operation(_, reply) => drop(reply.send(Err(OperationError::NoLeader))),
         Request::Members(reply) => drop(reply),
         Request::Digest(reply) => drop(reply),
-        Request::UnspentTokens(_, reply) => drop(reply),
         Request::ReadCurrent(reply) => drop(reply),
         Request::PeerQuery(_, reply) => drop(reply),
         Request::LeaderQuery(_, reply) => drop(reply),

@@ -26,6 +26,7 @@ use crate::context::{Context, PeerQuery};
 use crate::membership::{bootstrap, introduction, join, non_voters, operations, reverted, split_brain};
 use crate::peer::message::accounts::ProbeV2;
 use crate::peer::message::control::{ApplyResponseV1, ApplyV1, JoinV1, ProbeResponseV1, ProbeV1, StaysV1};
+use crate::peer::message::draws::{DrawResponseV1, LeaseResponseV3};
 use crate::peer::message::kind;
 use crate::peer::message::quota::{LeaseRequestV1, LeaseResponseV1, PushV1, RegisterResponseV1, RegisterV1};
 use crate::peer::message::rate_shares::{LeaseRequestV2, LeaseResponseV2};
@@ -170,6 +171,18 @@ async fn quota(context: &Context, from: Caller, kind: u16, payload: &[u8]) -> Re
             let ask: LeaseRequest = read::<LeaseRequestV2>(payload)?.try_into()?;
             let answer = call_own_slot(context, |reply| SlotRequest::Ask(member, ask, reply)).await;
             codec::encode(&LeaseResponseV2::from(answer))
+        }
+        kind::ASK_V3 => {
+            let ask: LeaseRequest = read::<LeaseRequestV2>(payload)?.try_into()?;
+            let answer = call_own_slot(context, |reply| SlotRequest::Ask(member, ask, reply)).await;
+            codec::encode(&LeaseResponseV3::from(answer))
+        }
+        kind::DRAWS => {
+            let (report, pace) = read(payload)?;
+            let queued =
+                call_own_slot(context, |reply| SlotRequest::Draws(member, report, pace, reply)).await;
+            let response: DrawResponseV1 = queued.map_err(|error| (&error).into());
+            codec::encode(&response)
         }
         kind::REGISTER => {
             let register: RegisterV1 = read(payload)?;

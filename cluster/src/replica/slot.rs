@@ -130,6 +130,8 @@ impl<'a> Slot<'a> {
                         in_flight.push_back(self.propose(entry).await);
                         continue;
                     }
+                    // Queued draw reports still need their entry.
+                    pause = self.lender.has_reports().then_some(Duration::from_millis(1));
                 }
                 NextClose::At(then) => {
                     let now = self.context.world.clock.mono();
@@ -176,6 +178,14 @@ impl<'a> Slot<'a> {
             SlotRequest::Ask(from, ask, reply) => {
                 self.askers.insert(ticket, Responder::Ask(reply));
                 self.lender.submit_batch(from, ticket, ask, self.context.world.clock.mono())
+            }
+            SlotRequest::Draws(from, report, pace, reply) => {
+                let replicated = self.raft_node.shared.replicated.lock();
+                let now = self.context.world.clock.mono();
+                let queued =
+                    self.lender.submit_draws(&replicated.state, &replicated.clock, from, (report, pace), now);
+                drop(reply.send(queued));
+                None
             }
             SlotRequest::Register(register, reply) => {
                 self.askers.insert(ticket, Responder::Register(reply));

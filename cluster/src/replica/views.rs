@@ -1,4 +1,4 @@
-//! Publishes the [`View`] and the accounts that the gateway reads.
+//! Publishes the [`View`], the accounts and the token buckets that the gateway reads.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use config::ids::NodeName;
 use state::ids::RaftId;
+use state::replica::LedgerReplica;
 use state::view::{View, ViewMember};
 use tokio::time::{Instant, sleep_until};
 use world::hooks::panic_point;
@@ -39,6 +40,7 @@ pub(crate) fn publish(context: &Context, raft_node: &RaftNode, index_too: bool) 
     let is_adjusted = publish_accounts(context, raft_node);
     let index_too = index_too || is_adjusted;
     let next = build(raft_node);
+    publish_ledger(context, raft_node, next.applied_index);
     let keyring_at = next.keyring.changed_at();
     let records_at = |view: &View| {
         (view.tenants.changed_at(), view.certificates.changed_at(), view.endpoint_sets.changed_at())
@@ -77,6 +79,19 @@ fn publish_accounts(context: &Context, raft_node: &RaftNode) -> bool {
         context.accounts.send_replace(accounts);
     }
     adjusted_at > context.view.borrow().applied_index
+}
+
+/// Publishes the token buckets if an entry was applied. Like the accounts, they change too often to be part of the view.
+fn publish_ledger(context: &Context, raft_node: &RaftNode, index: u64) {
+    if context.ledger.borrow().index() == index {
+        return;
+    }
+    let replica = {
+        let replicated = raft_node.shared.replicated.lock();
+        let time = replicated.clock.read(context.world.clock.mono());
+        LedgerReplica::new(replicated.state.ledger().clone(), index, time, context.world.clock.boot())
+    };
+    context.ledger.send_replace(Arc::new(replica));
 }
 
 fn build(raft_node: &RaftNode) -> View {

@@ -64,6 +64,14 @@ impl BatchQueue {
         !self.batches.is_empty() && !self.is_blocked
     }
 
+    /// Whether any batch asks for tokens.
+    pub fn wants_tokens(&self) -> bool {
+        self.batches
+            .iter()
+            .flat_map(|batch| &batch.ask.items)
+            .any(|item| item.need > 0 || item.want > item.held)
+    }
+
     /// Call when an entry is no longer in flight.
     pub fn unblock(&mut self) {
         self.is_blocked = false;

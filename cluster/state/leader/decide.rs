@@ -1,8 +1,9 @@
 //! Decides the grants of one log entry, on copies of the buckets, before the entry is proposed.
 
 mod shares;
+mod withheld;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use config::quota::Limit;
 use world::MonoNs;
@@ -11,7 +12,6 @@ use super::demand::{Demands, Recalled};
 use super::lease_cap::lease_cap;
 use super::sizing::{self, ItemRequest, Level};
 use crate::State;
-use crate::allowance::allowance;
 use crate::command::Item;
 use crate::ids::{ClusterTime, Key, RaftId, SessionId, Tokens};
 use crate::lease::{Granted, LeaseRequestItem, Push};
@@ -58,13 +58,23 @@ pub(crate) struct Sizing<'a> {
     /// Copies of the affected buckets at the stamp. `None` if the quota does not exist, or there is no room
     /// for the key.
     shadows: BTreeMap<Key, Option<BucketView>>,
+    /// Keys that the entry constrains.
+    constrained: BTreeSet<Key>,
     /// Recalls to send immediately.
     pub recalls: Vec<(RaftId, Push)>,
 }
 
 impl<'a> Sizing<'a> {
     pub fn new(state: &'a State, demands: &'a mut Demands, stamp: ClusterTime, now: MonoNs) -> Self {
-        Self { state, demands, stamp, now, shadows: BTreeMap::new(), recalls: Vec::new() }
+        Self {
+            state,
+            demands,
+            stamp,
+            now,
+            shadows: BTreeMap::new(),
+            constrained: BTreeSet::new(),
+            recalls: Vec::new(),
+        }
     }
 
     fn shadow(&mut self, key: Key) -> Option<&mut BucketView> {
@@ -119,24 +129,27 @@ impl<'a> Sizing<'a> {
         let level = Level::of(shadow);
         let in_shares = shadow.bucket.in_shares();
 
-        // Recall allowances before tokens run out, so that clients below the limit do not wait for them. A
-        // costly request may need them even if the bucket is more than half full.
-        let wants_allowances = (level.below_half() || grant < item.min) && item.want > item.held;
-        let others: Vec<(SessionId, Tokens)> = if request.is_short(grant) || wants_allowances {
+        let lacking = if request.is_short(grant) { request.lacking(grant) } else { 0 };
+        let others: Vec<(SessionId, Tokens)> = if lacking > 0 {
             shadow.leases().iter().map(|lease| (lease.session, lease.out)).collect()
         } else {
             Vec::new()
         };
-        let expects_allowances =
-            wants_allowances && self.recall_allowances(item.key, session, &level, &others);
+        if request.want > held {
+            self.constrain_if_low(item.key, &level, lacking);
+        }
+
+        let withheld = self.withheld(item.key, &level, lacking);
         let wants_shares = in_shares > 0
             && (request.is_short(grant) || shares::falls_behind(&level, in_shares, request.demand_all));
         let expects_shares = wants_shares && self.recall_shares(item.key, 0);
         let refused = request.is_short(grant).then(|| {
             let urgent = level.tight() || !request.saturates(&level.limit) || sizing::is_scarce(&level.limit);
-            let recalled =
-                self.recall(item.key, session, &others, urgent) || expects_allowances || expects_shares;
-            sizing::rejection(&level, &request, grant, recalled)
+            let recalled = self.recall(item.key, session, &others, urgent) || expects_shares;
+            match withheld {
+                Some(advice) if advice.hold || !recalled => advice,
+                _ => sizing::rejection(&level, &request, grant, recalled),
+            }
         });
         let granted = Granted {
             key: item.key,
@@ -146,6 +159,7 @@ impl<'a> Sizing<'a> {
             ttl_ns: 0,
             retry_after_ns: refused.map_or(0, |rejection| rejection.retry_after_ns),
             hold: refused.is_some_and(|rejection| rejection.hold),
+            is_undecided: withheld.is_some(),
             tight: level.tight(),
             plenty: level.plenty(),
             left: level.central,
@@ -202,36 +216,6 @@ impl<'a> Sizing<'a> {
         recalled != Recalled::Dead
     }
 
-    /// Recalls the allowances of nodes without a lease, if they are probably half full. Returns whether any
-    /// is expected to respond.
-    fn recall_allowances(
-        &mut self,
-        key: Key,
-        requester: SessionId,
-        level: &Level,
-        leases: &[(SessionId, Tokens)],
-    ) -> bool {
-        let Some(part) = self.state.limit(key).and_then(|limit| allowance(&limit)) else { return false };
-        // Leased tokens count towards the burst, and a full bucket accepts nothing. Allowances are recalled
-        // once there is room.
-        let has_room = level.room() >= part.burst;
-        let mut awaited = false;
-        let half_ns = u128::from(part.burst.div_ceil(2)) * u128::from(part.per_ns) / u128::from(part.tokens);
-        for session in self.state.sessions().newest().into_values() {
-            let has_lease = leases.iter().any(|(holder, _)| *holder == session);
-            let age_ns = self.demands.last(key, session, self.now).map_or(u64::MAX, |(age_ns, _)| age_ns);
-            let is_empty = u128::from(age_ns) < half_ns && !self.demands.is_recalled(key, session);
-            if session == requester || has_lease || is_empty {
-                continue;
-            }
-            if !has_room {
-                return true;
-            }
-            awaited |= self.recall_from(key, session);
-        }
-        awaited
-    }
-
     /// The decision if the quota does not exist, or the ledger has no room for the key.
     fn no_bucket(&self, item: &LeaseRequestItem) -> Decided {
         let limit = self.state.limit(item.key);
@@ -243,6 +227,7 @@ impl<'a> Sizing<'a> {
             ttl_ns: 0,
             retry_after_ns: 0,
             hold: false,
+            is_undecided: false,
             tight: false,
             plenty: false,
             left: 0,

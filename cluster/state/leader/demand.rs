@@ -95,12 +95,6 @@ impl Demands {
         Some((now.since(reported.at), reported.demand_per_ks))
     }
 
-    /// Whether `session` has not responded to a recall, which may have been lost.
-    pub fn is_recalled(&self, key: Key, session: SessionId) -> bool {
-        let reported = self.keys.get(&key).and_then(|sessions| sessions.get(&session));
-        reported.is_some_and(|reported| reported.unanswered_since.is_some())
-    }
-
     /// Decides whether to recall the tokens of `key` from `session`.
     pub fn recall(&mut self, key: Key, session: SessionId, now: MonoNs) -> Recalled {
         if self.last(key, session, now).is_none() {

@@ -20,14 +20,12 @@ pub fn lease_cap(limit: &Limit) -> Option<Tokens> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::allowance::allowance;
 
     #[test]
-    fn a_bucket_has_a_cap_or_allowances_but_never_both() {
+    fn only_a_bucket_that_takes_over_a_minute_to_fill_has_a_cap() {
         let per = |seconds: u64| Limit { tokens: 1_000, per_ns: seconds * 1_000_000_000, burst: 1_000 };
         for (seconds, cap) in [(1, None), (60, None), (61, Some(20)), (86_400, Some(20))] {
             assert_eq!(lease_cap(&per(seconds)), cap);
-            assert_eq!(allowance(&per(seconds)).is_none(), cap.is_some());
         }
     }
 }

@@ -25,15 +25,17 @@ const REPORT_NS: (u64, u64) = (10 * MS, 500 * MS);
 /// Waiters stay queued at the gateway if tokens arrive within this time: half the default wait of 50 ms.
 const HOLD_WAITERS_NS: u64 = 25 * MS;
 /// The retry delay while a recall is pending.
-const RECALL_RETRY_NS: u64 = 4 * MS;
+pub(super) const RECALL_RETRY_NS: u64 = 4 * MS;
 
 /// A bucket as the leader predicts it at the stamp of the next entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Level {
-    /// The ledger's part of the effective limit, without allowances and rate shares.
+    /// The ledger's part of the effective limit, without rate shares.
     pub limit: Limit,
     /// Tokens that are not leased. Negative for debt.
     pub central: i64,
+    /// The part of `central` that nodes may have drawn, and that cannot be granted.
+    pub set_aside: Tokens,
     /// Tokens in all leases.
     pub out: Tokens,
     /// The fractional token, in units of 1/`limit.per_ns` tokens.
@@ -49,7 +51,17 @@ impl Level {
             per_ns: view.limit().per_ns,
             burst: view.limit().burst.saturating_sub(in_shares).max(1),
         };
-        Self { limit, central: view.central(), out: view.out_total() - in_shares, rem: view.rem() }
+        Self {
+            limit,
+            central: view.central(),
+            set_aside: view.set_aside,
+            out: view.out_total() - in_shares,
+            rem: view.rem(),
+        }
+    }
+
+    pub fn grantable(&self) -> Tokens {
+        u64::try_from(self.central).unwrap_or(0).saturating_sub(self.set_aside)
     }
 
     /// Whether refill is about to stop because spends are not yet reported, so that reports are urgent.
@@ -117,6 +129,11 @@ impl ItemRequest {
         self.need > 0 && self.held.saturating_add(grant) < self.need
     }
 
+    /// The tokens that the next waiter lacks after `grant`, as far as the leader knows.
+    pub fn lacking(&self, grant: Tokens) -> Tokens {
+        if grant >= self.min { 1 } else { self.min }
+    }
+
     /// Whether the total demand is at least 95% of the rate.
     pub fn saturates(&self, limit: &Limit) -> bool {
         (u128::from(self.demand_all) * u128::from(limit.per_ns)).saturating_mul(100)
@@ -133,7 +150,7 @@ impl ItemRequest {
 ///
 /// A slow bucket serves all waiters while it has tokens, and its extra stays within the [`lease_cap`].
 pub(crate) fn grant(level: &Level, request: &ItemRequest) -> Tokens {
-    let avail = u64::try_from(level.central).unwrap_or(0);
+    let avail = level.grantable();
     if avail < request.min.max(1) {
         return 0;
     }
@@ -154,8 +171,8 @@ pub(crate) fn grant(level: &Level, request: &ItemRequest) -> Tokens {
     let room =
         holdable(&level.limit, request).saturating_add(reserved).min(request.want).saturating_sub(holding);
     let rest = avail - base;
-    let spare =
-        if is_scarce(&level.limit) { rest.saturating_sub(level.limit.burst.div_ceil(2)) } else { rest };
+    let for_others = level.limit.burst.div_ceil(2).saturating_sub(level.set_aside);
+    let spare = if is_scarce(&level.limit) { rest.saturating_sub(for_others) } else { rest };
     let below_cap = cap.map_or(Tokens::MAX, |cap| {
         let of_all = cap.saturating_sub(level.out).saturating_sub(base);
         of_all.min(share_of(cap, 1).saturating_sub(request.held))
@@ -182,8 +199,7 @@ pub(crate) struct RetryAdvice {
 
 /// `level` is the level after `grant`. `recalled` is whether a recall from another gateway is pending.
 pub(crate) fn rejection(level: &Level, request: &ItemRequest, grant: Tokens, recalled: bool) -> RetryAdvice {
-    let next = if grant >= request.min { 1 } else { request.min };
-    let refill_ns = level.until_holds_ns(next);
+    let refill_ns = level.until_holds_ns(request.lacking(grant));
     let saturated = request.saturates(&level.limit);
     let retry_after_ns = refill_ns.max(poll_ns(&level.limit, saturated));
     if recalled {
@@ -213,6 +229,17 @@ pub fn is_scarce(limit: &Limit) -> bool {
     u128::from(limit.tokens) * u128::from(coarse_poll_ns(limit)) < 2 * u128::from(limit.per_ns)
 }
 
+/// Whether an empty bucket fills in less than 10 s, as under a limit per second.
+pub fn fills_fast(limit: &Limit) -> bool {
+    u128::from(limit.burst) * u128::from(limit.per_ns) < u128::from(limit.tokens) * u128::from(10_000 * MS)
+}
+
+/// Whether nodes lease tokens ahead of demand when draws do not suffice. Under a limit such as `100/min` they do not, because each
+/// token matters to the remaining count, and a crash would lose it for long.
+pub fn is_prefetched(limit: &Limit) -> bool {
+    fills_fast(limit) || !is_scarce(limit)
+}
+
 fn report_interval_ns(limit: &Limit) -> u64 {
     full_in_ns(limit, 20).clamp(REPORT_NS.0, REPORT_NS.1)
 }
@@ -233,7 +260,7 @@ mod tests {
         Limit { tokens, per_ns: SECOND, burst }
     }
     fn level(limit: Limit, central: i64) -> Level {
-        Level { limit, central, out: 0, rem: 0 }
+        Level { limit, central, set_aside: 0, out: 0, rem: 0 }
     }
     /// A gateway with waiters of cost 1 and the whole demand of the key.
     fn waiting(need: Tokens, per_s: u64) -> ItemRequest {
@@ -341,7 +368,7 @@ mod tests {
     fn retry_after_includes_the_fractional_token() {
         // given 5 per minute, an empty bucket and three quarters of the next token
         let limit = Limit { tokens: 5, per_ns: 60 * SECOND, burst: 5 };
-        let almost = Level { limit, central: 0, out: 0, rem: 45 * SECOND };
+        let almost = Level { limit, central: 0, set_aside: 0, out: 0, rem: 45 * SECOND };
         // then the next token is a quarter of 12 s away
         let reply = rejection(&almost, &waiting(1, 1), 0, false);
         assert_eq!(reply, RetryAdvice { retry_after_ns: 3 * SECOND, hold: false });
@@ -395,7 +422,7 @@ mod tests {
         let slow = Limit { tokens: 1, per_ns: u64::MAX, burst: Limit::BURST_MAX };
         for limit in [limit, slow] {
             for central in [i64::from(i32::MIN), 0, i64::from(u32::MAX)] {
-                let at = Level { limit, central, out: Limit::BURST_MAX, rem: 0 };
+                let at = Level { limit, central, set_aside: 0, out: Limit::BURST_MAX, rem: 0 };
                 let request = ItemRequest {
                     held: 7,
                     need: u64::MAX,

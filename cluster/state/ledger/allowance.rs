@@ -1,10 +1,7 @@
-//! Allowances: every node may spend a small part of each large enough limit without a lease
-//! (docs/internals/quota-algorithm.md).
+//! Allowances: the part of each large enough limit that the ledger withholds under protocols 2 to 8, because the nodes of those
+//! releases spend it without a lease. This version spends none. It needs them to replay old logs, and to run beside old nodes.
 //!
-//! A limit of rate r and burst B is split into separate buckets. Each node with a session keeps one of rate
-//! r/128 and burst ⌊B/32⌋, and the ledger keeps the rest. Together they never admit more than one bucket of r
-//! and B. A client with little traffic is served from the allowance of the node it reaches, with no wait and
-//! no log entry.
+//! Of a limit with rate r and burst B, each node with a session has a bucket of rate r/128 and burst ⌊B/32⌋. The ledger has the rest.
 
 use config::quota::Limit;
 
@@ -19,8 +16,6 @@ const RATE_PARTS: u64 = 128;
 /// Buckets that take longer to fill have no allowances, because gateways would have to remember spends for
 /// that long.
 const FILL_NS_MAX: u128 = 60_000_000_000;
-/// Every allowance refills completely within this time.
-pub const FULL_AFTER_NS: u64 = FILL_NS_MAX as u64 * RATE_PARTS / BURST_PARTS;
 
 /// Each node's part of a limit. `None` if it would hold no token, or fill too slowly.
 pub fn allowance(limit: &Limit) -> Option<Limit> {

@@ -11,10 +11,14 @@
 use config::quota::Limit;
 use smallvec::SmallVec;
 
+use super::client_keys::NO_SESSION;
+use super::draws::{Constraint, refill_ns, refill_pending};
+use super::limit_change::ChangeRule;
 use super::rate_shares::RateShare;
 use super::rules::{Rule, all_hold, holds};
 use crate::digest::Digester;
 use crate::ids::{ClusterTime, LeaseId, Revision, SessionId, Tokens};
+use crate::times::{LOSS_REFILLED_WITHIN, ns};
 
 /// The holder of leases that no report can settle. No session has this number.
 const DETACHED: SessionId = SessionId(u64::MAX);
@@ -47,6 +51,10 @@ pub struct Bucket {
     pub(crate) leases: SmallVec<[Lease; 1]>,
     /// At most one per session. Their bursts count as leased tokens.
     pub(crate) shares: Box<[RateShare]>,
+    /// Boxed, because few buckets have one.
+    pub(crate) constraint: Option<Box<Constraint>>,
+    /// When the refill has replaced the tokens that faults have cost it, or 0.
+    pub(crate) lost_until: ClusterTime,
 }
 
 /// Token movements summed over all buckets, for the conservation invariant I8.
@@ -58,7 +66,7 @@ pub struct Tally {
     pub refilled: i128,
     /// Reported as spent.
     pub spent: i128,
-    /// In leases that expired or were voided, and so booked as spent.
+    /// In leases and draws that expired or were voided, and so booked as spent.
     pub deemed_spent: i128,
     /// Removed by a lowered limit.
     pub cut: i128,
@@ -94,7 +102,16 @@ pub struct GrantResult {
 impl Bucket {
     pub(crate) fn full(limit: &Limit, at: ClusterTime, revision: Revision) -> Self {
         let central = i64::try_from(limit.burst).expect("a burst fits 32 bits");
-        Self { central, rem: 0, at, revision, leases: SmallVec::new(), shares: Box::default() }
+        Self {
+            central,
+            rem: 0,
+            at,
+            revision,
+            leases: SmallVec::new(),
+            shares: Box::default(),
+            constraint: None,
+            lost_until: ClusterTime(0),
+        }
     }
 
     /// Tokens that are not leased. Negative for debt.
@@ -133,24 +150,71 @@ impl Bucket {
 
     /// Advances the bucket to `to`: expires leases in order, and refills up to each expiry. Without a limit
     /// (the quota was removed), leases expire and nothing is refilled.
-    pub(super) fn advance(&mut self, limit: Option<&Limit>, to: ClusterTime, tally: &mut Tally) {
+    pub(super) fn advance(
+        &mut self,
+        limit: Option<&Limit>,
+        to: ClusterTime,
+        rule: ChangeRule,
+        tally: &mut Tally,
+    ) {
         while let Some(end) = self.expiries().filter(|exp| *exp <= to).min() {
             self.refill(limit, end, tally);
-            let expired: Tokens =
-                self.leases.iter().filter(|lease| lease.exp <= end).map(|lease| lease.out).sum();
-            self.leases.retain(|lease| lease.exp > end);
-            let expired = expired + self.remove_shares(|share| share.exp <= end);
-            if holds(Rule::ExpiredIsSpent) {
-                tally.deemed_spent += i128::from(expired);
-            } else {
-                self.central += signed(expired);
-            }
+            self.expire(limit, end, rule, tally);
         }
         self.refill(limit, to, tally);
         self.check(limit);
     }
 
-    fn refill(&mut self, limit: Option<&Limit>, to: ClusterTime, tally: &mut Tally) {
+    /// Books the leases and rate shares that have expired by `end` as spent.
+    fn expire(&mut self, limit: Option<&Limit>, end: ClusterTime, rule: ChangeRule, tally: &mut Tally) {
+        let in_shares = self.remove_shares(|share| share.exp <= end);
+        let leases = || self.leases.iter().filter(|lease| lease.exp <= end);
+        let expired = in_shares + leases().map(|lease| lease.out).sum::<Tokens>();
+        let detached: Tokens = leases()
+            .filter(|lease| matches!(lease.session, DETACHED | NO_SESSION))
+            .map(|lease| lease.out)
+            .sum();
+        self.leases.retain(|lease| lease.exp > end);
+        if !holds(Rule::ExpiredIsSpent) {
+            self.central += signed(expired);
+            return;
+        }
+        tally.deemed_spent += i128::from(expired);
+
+        if let Some(limit) = limit
+            && rule.has_draws()
+        {
+            // Debt stands for leased tokens that a lowered limit no longer covers. These can no longer be spent.
+            let forgiven = (-self.central).clamp(0, signed(expired));
+            if forgiven > 0 {
+                self.central += forgiven;
+                self.rem = 0;
+                tally.refilled += i128::from(forgiven);
+            }
+            self.record_loss((expired - detached).min(limit.burst), limit);
+        }
+    }
+
+    /// Records that a fault has just cost the bucket tokens which no request may have spent.
+    pub(super) fn record_loss(&mut self, tokens: Tokens, limit: &Limit) {
+        if tokens > 0 {
+            let pending_ns =
+                self.lost_until.0.saturating_sub(self.at.0).saturating_add(refill_ns(limit, tokens));
+            self.lost_until = ClusterTime(self.at.0.saturating_add(pending_ns.min(ns(LOSS_REFILLED_WITHIN))));
+        }
+    }
+
+    /// The tokens that faults have cost the bucket, and that the refill has not replaced yet.
+    pub(crate) fn lost(&self, limit: &Limit) -> Tokens {
+        refill_pending(limit, self.lost_until.0.saturating_sub(self.at.0))
+    }
+
+    /// The tokens that can be granted while `set_aside` stay in the bucket.
+    pub(crate) fn grantable(&self, set_aside: Tokens) -> Tokens {
+        u64::try_from(self.central).unwrap_or(0).saturating_sub(set_aside)
+    }
+
+    pub(super) fn refill(&mut self, limit: Option<&Limit>, to: ClusterTime, tally: &mut Tally) {
         let Some(dt_ns) = to.0.checked_sub(self.at.0).filter(|dt_ns| *dt_ns > 0) else { return };
         self.at = to;
         let Some(limit) = limit else { return };
@@ -328,6 +392,12 @@ impl Bucket {
         for RateShare { group, parts, limit, exp } in &self.shares {
             into.number(group.session.0).number(group.since.0).number(u64::from(*parts)).number(exp.0);
             into.number(limit.tokens).number(limit.per_ns).number(limit.burst);
+        }
+        if let Some(constraint) = &self.constraint {
+            into.number(constraint.number).number(constraint.since.0);
+        }
+        if self.lost_until.0 > 0 {
+            into.number(self.lost_until.0);
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Default buckets: a new key starts with a copy of one. They are never spent from, but go through every
 //! limit change.
 //!
-//! Without them, a dropped bucket would come back full after a change that raises the cap without adding
-//! tokens: a node that leaves, or a raised limit before protocol 4.
+//! Without them, a dropped bucket would come back full although a crashed node may have drawn from it, or after a change that
+//! raises the cap without adding tokens, such as the switch from allowances to draws.
 //!
 //! A quota has one default bucket, and another for each tenant with its own limit. They are advanced lazily,
 //! so the cost of changing one tenant does not depend on the number of tenants.
@@ -46,6 +46,10 @@ impl DefaultBuckets {
         let mut all: Vec<_> = self.by_class.iter().collect();
         all.sort_unstable_by_key(|(class_key, _)| *class_key);
         all
+    }
+
+    pub fn get(&self, class_key: &ClassKey) -> Option<&Bucket> {
+        self.by_class.get(class_key)
     }
 
     pub fn put(&mut self, class_key: ClassKey, bucket: Bucket) {

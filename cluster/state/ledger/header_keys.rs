@@ -105,7 +105,7 @@ impl Ledger {
             return false;
         }
 
-        let mut merged = idle.clone();
+        let mut merged = Bucket { constraint: None, ..idle.clone() };
         if let Some(mut previous) = self.pages.get(&target).cloned() {
             self.tables.advance(target, &mut previous, self.cluster_time, tally);
             tally.forgotten += i128::from(previous.total());

@@ -17,6 +17,18 @@ pub(crate) enum ChangeRule {
     KeepLevel,
     /// From protocol 4: the spent tokens stay spent, up to the new burst. The buckets of a removed quota are kept.
     KeepSpent,
+    /// From protocol 9: as `KeepSpent`, but nodes have draws in place of allowances, and expired tokens are never debt.
+    Draws,
+}
+
+impl ChangeRule {
+    pub fn keeps_spent(self) -> bool {
+        self != Self::KeepLevel
+    }
+
+    pub fn has_draws(self) -> bool {
+        self == Self::Draws
+    }
 }
 
 /// Takes the bucket of `key` from one table to the next.
@@ -24,12 +36,12 @@ pub(crate) fn apply(key: Key, bucket: &mut Bucket, before: &Table, after: &Table
     let old = before.refill_limit(key);
     let new = after.refill_limit(key);
     let is_restored = !before.amounts.has(key.limit) && after.amounts.has(key.limit);
-    let keeps_spent = after.rule == ChangeRule::KeepSpent;
+    let keeps_spent = after.rule.keeps_spent();
     // Two limits may differ in their allowances alone.
     if old == new && !(keeps_spent && (is_restored || before.configured(key) != after.configured(key))) {
         return;
     }
-    bucket.advance(old.as_ref(), after.from, tally);
+    bucket.advance(old.as_ref(), after.from, before.rule, tally);
     if keeps_spent {
         if is_restored && holds(Rule::RestoredLeasesExpire) {
             bucket.detach_leases();

@@ -2,7 +2,7 @@
 //! cluster time.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
@@ -11,10 +11,12 @@ use config::quota::{KeyPart, Limit, LimitValue, Quota};
 
 use super::allowance::rest;
 use super::bucket::{Bucket, Tally};
+use super::draws::{DrawVersion, draw_size};
 use super::key::{limit_id, tenant_hash};
 use super::limit_change::{self, ChangeRule};
 use super::removed_quotas::RemovedQuotas;
-use crate::ids::{ClusterTime, Key, LimitId, Revision};
+use super::rules::{Rule, holds};
+use crate::ids::{ClusterTime, Key, LimitId, Revision, Tokens};
 use crate::paged::{PageKey, Paged};
 use crate::records::tenants::Tenants;
 
@@ -140,6 +142,11 @@ impl EffectiveLimits {
         Some(self.tenants.get(&(key.limit, key.tenant)).unwrap_or(default))
     }
 
+    /// Whether there is no rate limit.
+    pub fn is_empty(&self) -> bool {
+        self.defaults.is_empty()
+    }
+
     /// Whether the quota exists.
     pub fn has(&self, limit: LimitId) -> bool {
         self.defaults.contains_key(&limit)
@@ -213,14 +220,16 @@ pub(crate) struct Table {
     pub revision: Revision,
     pub from: ClusterTime,
     pub amounts: Arc<EffectiveLimits>,
-    /// The number of nodes that have an allowance.
+    /// The number of nodes that may draw or, before protocol 9, that have an allowance.
     pub nodes: u64,
+    /// The synced version of each permit to draw that expired at `from`.
+    pub expired: Vec<DrawVersion>,
     /// How buckets move from the previous table to this one.
     pub rule: ChangeRule,
     /// Quotas that are not in `amounts`, but whose buckets are kept.
     pub removed: RemovedQuotas,
     /// Shared with the previous table if that has the same default limits, removed quotas and number of
-    /// nodes.
+    /// nodes, and no permit has expired.
     pub era: Arc<()>,
 }
 
@@ -233,7 +242,16 @@ impl Table {
         nodes: u64,
     ) -> Self {
         let removed = RemovedQuotas::default();
-        Self { revision, from, amounts, nodes, rule: ChangeRule::KeepLevel, removed, era: Arc::default() }
+        Self {
+            revision,
+            from,
+            amounts,
+            nodes,
+            expired: Vec::new(),
+            rule: ChangeRule::KeepLevel,
+            removed,
+            era: Arc::default(),
+        }
     }
 
     /// The whole limit of a key, or its last one if the quota is removed and kept.
@@ -243,12 +261,32 @@ impl Table {
 
     /// The limit under which the bucket of a key refills: [`Table::configured`] without the nodes' allowances.
     pub(super) fn refill_limit(&self, key: Key) -> Option<Limit> {
-        Some(rest(&self.configured(key)?, self.nodes))
+        Some(self.ledger_part(&self.configured(key)?))
     }
 
     /// The ledger's part of a key's limit, without the nodes' allowances. `None` if the quota does not exist.
     pub fn limit(&self, key: Key) -> Option<Limit> {
-        Some(rest(self.amounts.limit(key)?, self.nodes))
+        Some(self.ledger_part(self.amounts.limit(key)?))
+    }
+
+    pub(super) fn ledger_part(&self, limit: &Limit) -> Limit {
+        if self.rule.has_draws() { *limit } else { rest(limit, self.nodes) }
+    }
+
+    /// The tokens of a key that one node may draw by this table.
+    pub(super) fn draw_size(&self, key: Key) -> Tokens {
+        match self.amounts.limit(key) {
+            Some(limit) if self.rule.has_draws() => draw_size(limit, self.nodes),
+            _ => 0,
+        }
+    }
+
+    /// A fast check that nothing has changed for `key` from `older` to this table. It may return false negatives.
+    ///
+    /// There may be one table per recent tenant change. A page that both tables share cannot have changed in between, because the
+    /// older table's reference forces a copy on write.
+    fn is_unchanged_since(&self, older: &Self, key: Key) -> bool {
+        Arc::ptr_eq(&older.era, &self.era) && self.amounts.shares(&older.amounts, key)
     }
 }
 
@@ -279,9 +317,20 @@ impl Tables {
             let era = if is_same { Arc::clone(&newest.era) } else { Arc::default() };
             let removed = match newest.rule {
                 ChangeRule::KeepLevel => newest.removed.clone(),
-                ChangeRule::KeepSpent => newest.removed.updated(&newest.amounts, &amounts, from),
+                ChangeRule::KeepSpent | ChangeRule::Draws => {
+                    newest.removed.updated(&newest.amounts, &amounts, from)
+                }
             };
-            self.0.push(Table { revision, from, amounts, nodes, rule: newest.rule, removed, era });
+            self.0.push(Table {
+                revision,
+                from,
+                amounts,
+                nodes,
+                expired: Vec::new(),
+                rule: newest.rule,
+                removed,
+                era,
+            });
         }
         changes
     }
@@ -294,8 +343,45 @@ impl Tables {
         self.0.push(Table { rule, removed, ..table });
     }
 
-    /// Drops the tables before `floor`. Every bucket must have been advanced at least to it.
+    /// Adds a table with the same limits, under which `nodes` nodes may draw.
+    pub(super) fn push_permits(&mut self, from: ClusterTime, nodes: u64, expired: Vec<DrawVersion>) {
+        let newest = self.newest();
+        let table = Table::new(Revision(newest.revision.0 + 1), from, Arc::clone(&newest.amounts), nodes);
+        self.0.push(Table { rule: ChangeRule::Draws, removed: newest.removed.clone(), expired, ..table });
+    }
+
+    /// The largest draw of a key under these tables, or 0 if there are none.
+    pub(super) fn largest_draw(&self, key: Key, revisions: Range<Revision>) -> Tokens {
+        if revisions.is_empty() {
+            return 0;
+        }
+        if !holds(Rule::OldDrawsSetAside) {
+            return self.newest().draw_size(key);
+        }
+        let position = |revision| self.0.partition_point(|table| table.revision < revision);
+        match &self.0[position(revisions.start)..position(revisions.end)] {
+            [first, .., last] if last.is_unchanged_since(first, key) => last.draw_size(key),
+            tables => tables.iter().map(|table| table.draw_size(key)).max().unwrap_or(0),
+        }
+    }
+
+    /// Charges a bucket with all that the nodes whose permits expired at `table` may have drawn.
+    fn charge_expired_permits(&self, key: Key, bucket: &mut Bucket, table: &Table, tally: &mut Tally) {
+        let Some(limit) = table.refill_limit(key) else { return };
+        bucket.advance(Some(&limit), table.from, table.rule, tally);
+
+        let unreleased = table.expired.iter().filter(|synced| !bucket.is_released_by(**synced));
+        let drawn = unreleased.map(|synced| self.largest_draw(key, synced.table..table.revision)).sum();
+        let lost = bucket.take_drawn(drawn);
+        tally.deemed_spent += i128::from(lost);
+        bucket.record_loss(lost, &limit);
+    }
+
+    /// Drops the tables before `floor`, except those that determine the charge for a later expiry of permits. Every bucket must
+    /// have been advanced at least to `floor`.
     pub(super) fn drop_before(&mut self, floor: Revision) {
+        let expired = self.0.iter().filter(|table| table.revision > floor).flat_map(|table| &table.expired);
+        let floor = expired.map(|synced| synced.table).fold(floor, Revision::min);
         self.0.retain(|table| table.revision >= floor);
         assert!(!self.0.is_empty(), "the newest table is never dropped");
     }
@@ -330,23 +416,24 @@ impl Tables {
         let first = self.0.partition_point(|table| table.revision <= bucket.revision).saturating_sub(1);
         let then = &self.0[first];
         let newest = self.newest();
-        // There may be one table per recent tenant change, so skip them if possible. A page that both tables
-        // share cannot have changed in between, because the older table's reference forces a copy on write.
-        let is_same = Arc::ptr_eq(&then.era, &newest.era) && newest.amounts.shares(&then.amounts, key);
-        let between = if is_same { &[][..] } else { &self.0[first..] };
+        let between = if newest.is_unchanged_since(then, key) { &[][..] } else { &self.0[first..] };
         for pair in between.windows(2) {
             let before = &pair[0];
             let table = &pair[1];
             let is_unchanged = before.nodes == table.nodes
+                && before.rule.has_draws() == table.rule.has_draws()
                 && table.amounts.shares(&before.amounts, key)
                 && table.removed.is_shared_with(&before.removed);
             if !is_unchanged {
                 limit_change::apply(key, bucket, before, table, tally);
             }
+            if !table.expired.is_empty() && holds(Rule::ExpiredPermitIsCharged) {
+                self.charge_expired_permits(key, bucket, table, tally);
+            }
         }
         let limit = newest.refill_limit(key);
         bucket.revision = newest.revision;
-        bucket.advance(limit.as_ref(), to, tally);
+        bucket.advance(limit.as_ref(), to, newest.rule, tally);
         limit
     }
 }

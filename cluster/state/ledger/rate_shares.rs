@@ -1,8 +1,8 @@
 //! Rate shares: a part of one key's rate and burst, which a node refills by its own clock
 //! (docs/internals/quota-algorithm.md).
 //!
-//! With a limit of 320/s and a burst of 640, a share of 5 parts refills at 50/s up to 100 tokens. The ledger's bucket then refills
-//! 50/s slower, and counts the 100 tokens as leased. Nothing is logged while the node spends them.
+//! With a limit of 320/s and a burst of 640, a share of 5 parts refills at 50/s up to 50 tokens. The ledger's bucket then refills
+//! 50/s slower, and counts the 50 tokens as leased. Nothing is logged while the node spends them.
 //!
 //! The shares of a session form a group with one expiry, so one log entry renews them all. Buckets learn of that expiry only when
 //! they are next used. An expired group is therefore never renewed, because some buckets may have taken their shares back already.
@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::Ledger;
 use super::allowance::allowance;
 use super::bucket::{Bucket, Tally, signed};
+use super::draws::refill_within;
 use super::rules::{Rule, holds};
 use crate::digest::Digester;
 use crate::ids::{ClusterTime, Key, SessionId, Tokens};
@@ -26,8 +27,18 @@ pub const PARTS: u8 = 32;
 /// The most parts that the shares of one key have together.
 pub const SHARED_PARTS_MAX: u8 = PARTS / 2;
 
-/// The rate and burst of a share with `parts` parts of `limit`. `None` if there is no such share, as for a limit without allowances.
+/// The rate and burst of a share with `parts` parts of `limit`. `None` for a burst below 32, and for a bucket that takes more than a
+/// minute to fill.
+///
+/// A node asks for about twice its demand. The burst is at most one second of that rate, so a crash loses about 2 s of demand.
 pub fn share_limit(limit: &Limit, parts: u8) -> Option<Limit> {
+    let share = proportional_share(limit, parts)?;
+    let one_second = refill_within(&share, 1_000_000_000).max(1);
+    Some(Limit { burst: share.burst.min(one_second), ..share })
+}
+
+/// A share as the ledger counts it before protocol 9.
+fn proportional_share(limit: &Limit, parts: u8) -> Option<Limit> {
     // This also rules out an overflow below.
     allowance(limit)?;
     (1..=SHARED_PARTS_MAX).contains(&parts).then(|| Limit {
@@ -164,9 +175,9 @@ impl Bucket {
         tally.spent += i128::from(spent);
     }
 
-    /// Adds a share if the bucket has its tokens and its parts. The bucket must be advanced.
-    pub(crate) fn grant_share(&mut self, share: RateShare) -> bool {
-        let has_tokens = self.central >= signed(share.limit.burst) || !holds(Rule::ShareNeedsTokens);
+    /// Adds a share if the bucket has its parts, and its tokens beside `set_aside`. The bucket must be advanced.
+    pub(crate) fn grant_share(&mut self, share: RateShare, set_aside: Tokens) -> bool {
+        let has_tokens = self.grantable(set_aside) >= share.limit.burst || !holds(Rule::ShareNeedsTokens);
         let fits = has_tokens && share.parts <= self.free_parts();
         if fits {
             self.central -= signed(share.limit.burst);
@@ -177,6 +188,15 @@ impl Bucket {
 }
 
 impl Ledger {
+    /// What the ledger withholds for a share. It is at least the [`share_limit`] that the node spends.
+    pub(crate) fn share_limit(&self, limit: &Limit, parts: u8) -> Option<Limit> {
+        if self.has_draws() { share_limit(limit, parts) } else { proportional_share(limit, parts) }
+    }
+
+    pub(crate) fn has_shares(&self, key: Key) -> bool {
+        self.pages.get(&key).is_some_and(|bucket| !bucket.shares.is_empty())
+    }
+
     pub(super) fn share_batch(&mut self, session: SessionId, batch: &ShareBatch) -> ShareOutcome {
         let exp = ClusterTime(self.cluster_time.0.saturating_add(batch.ttl_ns));
         let group = self.share_groups.renew(session, self.cluster_time, exp);
@@ -201,10 +221,11 @@ impl Ledger {
     fn grant_share(&mut self, group: ShareGroup, exp: ClusterTime, item: &ShareItem) -> Option<ShareGrant> {
         let ShareItem { key, parts, .. } = *item;
         let of = self.limit(key)?;
-        let limit = share_limit(&of, parts)?;
+        let limit = self.share_limit(&of, parts)?;
         let mut tally = Tally::default();
         let (mut bucket, _) = self.open(key, &mut tally)?;
-        let is_granted = bucket.grant_share(RateShare { group, parts, limit, exp });
+        let set_aside = self.withheld_from_grants(key, &bucket);
+        let is_granted = bucket.grant_share(RateShare { group, parts, limit, exp }, set_aside);
         self.pages.set(key, bucket);
         self.tally.add(&tally);
         is_granted.then_some(ShareGrant { parts, of })

@@ -28,6 +28,20 @@ pub(crate) enum Rule {
     ShareReturnsUnspent,
     /// A renewal that comes too late does not revive the expired shares.
     ExpiredGroupEnds,
+    /// Leases and rate shares are granted only from the tokens that are not set aside for draws.
+    GrantLeavesSetAside,
+    /// A node draws only while its replica has the set-aside of all nodes.
+    DrawNeedsSetAside,
+    /// A node does not draw from a constrained bucket.
+    ConstraintStopsDraws,
+    /// A node's draw stays set aside until the node has synced the bucket's current constraint.
+    ReleaseNeedsSync,
+    /// The larger draw of an older limit or a smaller cluster stays set aside until the node has synced the change.
+    OldDrawsSetAside,
+    /// An expired permit costs every key one draw.
+    ExpiredPermitIsCharged,
+    /// A node that refills its replica to the present keeps all leases and rate shares in it.
+    ReplicaExpiresNothing,
 }
 
 #[cfg(not(test))]

@@ -74,11 +74,6 @@ impl Sessions {
         nodes.len() as u64
     }
 
-    /// The newest session of each node.
-    pub(crate) fn newest(&self) -> BTreeMap<RaftId, SessionId> {
-        self.by_id.iter().map(|(id, session)| (session.node, *id)).collect()
-    }
-
     /// Creates a session, or renews the existing one of the same node and nonce.
     pub(crate) fn register(&mut self, register: &Register, tau: ClusterTime) -> SessionId {
         let Register { node, nonce } = *register;

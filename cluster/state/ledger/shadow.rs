@@ -15,6 +15,8 @@ pub struct BucketView {
     pub(crate) next: LeaseId,
     /// The highest level that it may have.
     pub(crate) most: i64,
+    /// Tokens that nodes may have drawn, and that cannot be granted.
+    pub(crate) set_aside: Tokens,
 }
 
 impl BucketView {
@@ -64,6 +66,7 @@ impl BucketView {
     /// Grants at least `min` or nothing, at most `max`, for `ttl_ns` from the stamp.
     pub fn grant(&mut self, session: SessionId, min: Tokens, max: Tokens, ttl_ns: u64) -> GrantResult {
         let exp = ClusterTime(self.at.0.saturating_add(ttl_ns));
+        let max = max.min(self.bucket.grantable(self.set_aside));
         let given = self.bucket.grant(session, min, max, exp, self.next);
         self.next.0 += u64::from(given.lease.is_some_and(|(lid, _)| lid == self.next));
         given

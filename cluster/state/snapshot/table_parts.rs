@@ -1,4 +1,4 @@
-//! Snapshot parts for what protocol 4 adds to limit tables: their change rule and their removed quotas.
+//! Snapshot parts for what protocols 4 and 9 add to limit tables: their change rule, removed quotas and expired permits.
 //!
 //! A state of an older protocol has none of these parts. Removed quotas are written as differences from the
 //! previous table.
@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{LimitV1, PART_MAX, amount, in_parts, limit};
+use crate::draws::DrawVersion;
 use crate::ids::{ClusterTime, LimitId, Revision};
 use crate::ledger::limit_change::ChangeRule;
 use crate::ledger::limits::{Table, Tables};
@@ -24,6 +25,10 @@ pub enum TablePartV1 {
     RemovedTenants(LimitId, Vec<(u64, LimitV1)>),
     /// A removed quota is no longer kept.
     Dropped(LimitId),
+    /// The rule is [`ChangeRule::Draws`].
+    Draws,
+    /// The permits to draw that expired at this table.
+    ExpiredPermits(Vec<DrawVersion>),
 }
 
 /// The parts of all tables, each with the number of its table.
@@ -31,9 +36,11 @@ pub(super) fn parts(tables: &Tables) -> impl Iterator<Item = (Revision, TablePar
     tables.0.iter().enumerate().flat_map(|(position, table)| {
         let before = position.checked_sub(1).map(|before| &tables.0[before]);
         let rule_before = before.map_or(ChangeRule::KeepLevel, |before| before.rule);
-        let rule = (table.rule != rule_before).then_some(TablePartV1::KeepSpent);
+        let rule = if table.rule.has_draws() { TablePartV1::Draws } else { TablePartV1::KeepSpent };
+        let rule = (table.rule != rule_before).then_some(rule);
+        let expired = (!table.expired.is_empty()).then(|| TablePartV1::ExpiredPermits(table.expired.clone()));
         let removed = changed_quotas(before, table).into_iter().flat_map(|id| quota_parts(id, table));
-        rule.into_iter().chain(removed).map(|part| (table.revision, part))
+        rule.into_iter().chain(expired).chain(removed).map(|part| (table.revision, part))
     })
 }
 
@@ -67,6 +74,8 @@ pub(super) fn restore(tables: &mut Tables, parts: Vec<(Revision, TablePartV1)>) 
         while let Some((_, part)) = parts.next_if(|(revision, _)| *revision == table.revision) {
             match part {
                 TablePartV1::KeepSpent => rule = ChangeRule::KeepSpent,
+                TablePartV1::Draws => rule = ChangeRule::Draws,
+                TablePartV1::ExpiredPermits(expired) => table.expired = expired,
                 TablePartV1::Removed(id, amount, until) => {
                     removed.set(
                         id,

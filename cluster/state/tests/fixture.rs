@@ -192,5 +192,6 @@ pub(crate) fn stamped(at: u64) -> Stamped {
         accounts: None,
         registers: Vec::new(),
         batches: Vec::new(),
+        draws: Default::default(),
     }
 }

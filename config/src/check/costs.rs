@@ -109,17 +109,6 @@ pub(super) fn check(configuration: &PartialConfiguration, findings: &mut Finding
                 diagnostic.help =
                     Some("tokens that arrive while the bucket is full are lost; raise `burst`".into());
             });
-        } else if *cost <= burst && exceeds_ledger_share(limit.limit, *cost) {
-            let expected = format!("{} or more, for requests of cost {cost}", (cost * 4).div_ceil(3));
-            limit.with_path(|path| {
-                let diagnostic = findings.error(path, format!("a burst of {burst}"), expected);
-                diagnostic.severity = Severity::Warning;
-                diagnostic.help = Some(
-                    "each node keeps 1/32 of this burst as its allowance; a request that costs more than the rest is \
-                     never admitted"
-                        .into(),
-                );
-            });
         }
     }
 }
@@ -137,13 +126,6 @@ fn is_usable(limit: Limit, cost: u64) -> bool {
     (limit.burst == cost && slow) || u128::from(limit.burst) >= useful_burst(limit, cost)
 }
 
-/// Whether `cost` exceeds the ledger's part of the burst in a cluster of up to 8 nodes. See allowances in
-/// `docs/internals/quota-algorithm.md`.
-fn exceeds_ledger_share(limit: Limit, cost: u64) -> bool {
-    let fill_ns = u128::from(limit.burst) * u128::from(limit.per_ns) / u128::from(limit.tokens.max(1));
-    fill_ns <= 60_000_000_000 && cost > limit.burst - 8 * (limit.burst / 32)
-}
-
 fn useful_burst(limit: Limit, cost: u64) -> u128 {
     u128::from(cost) + (u128::from(limit.tokens) * CYCLE_NS).div_ceil(u128::from(limit.per_ns.max(1)))
 }
@@ -151,15 +133,6 @@ fn useful_burst(limit: Limit, cost: u64) -> u128 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_cost_close_to_the_burst_is_reported_only_if_nodes_have_allowances() {
-        let limit = |burst, per_s: u64| Limit { tokens: burst, per_ns: per_s * 1_000_000_000, burst };
-        assert!(exceeds_ledger_share(limit(100, 60), 95));
-        assert!(!exceeds_ledger_share(limit(100, 60), 76));
-        assert!(!exceeds_ledger_share(limit(100, 3_600), 100));
-        assert!(!exceeds_ledger_share(limit(31, 1), 31));
-    }
 
     #[test]
     fn the_burst_must_cover_one_cycle_of_the_rate() {

@@ -108,6 +108,7 @@ impl TestCluster {
             accounts,
             registers: Vec::new(),
             batches: Vec::new(),
+            draws: Default::default(),
         }));
     }
 

@@ -53,6 +53,7 @@ impl MemoryLedger {
             accounts: Some(AccountsChange { calendar: Some(CalendarChange::Advance(minute)), commands }),
             registers: Vec::new(),
             batches: Vec::new(),
+            draws: Default::default(),
         }));
     }
 }

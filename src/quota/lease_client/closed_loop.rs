@@ -4,6 +4,7 @@
 
 mod busy_tenants;
 mod late_costs;
+mod ordinary_limits;
 mod rate_shares;
 mod rig;
 mod voters;
@@ -254,7 +255,7 @@ fn a_client_below_its_limit_is_never_rejected_on_any_node() {
 }
 
 #[test]
-fn light_traffic_costs_no_log_entry_and_never_waits() {
+fn light_traffic_adds_no_log_entry_and_never_waits() {
     for seed in 0..8 {
         for spread in [Spread::RoundRobin, Spread::Even, Spread::Hopping(3_000)] {
             // given a limit of 100 a second, and one request every two seconds
@@ -262,31 +263,31 @@ fn light_traffic_costs_no_log_entry_and_never_waits() {
             let conditions = Conditions::in_turn(seed);
             let load = Load { limit, nodes: 3, spread, per_ks: 500, seconds: 120, conditions, seed };
             let results = load.run();
-            // then each is admitted at once, and the log has only occasional session renewals
+            // then each is admitted at once, and the log has only the periodic reports and session renewals
             let waited = results.requests.iter().filter(|request| request.ended_at != request.at);
             assert_eq!(results.count(End::Admitted), results.requests.len() as u64, "{load:?}");
             assert!(waited.count() <= 3, "{load:?}");
-            assert!(results.entries_per_ks <= 250, "{load:?}: {} entries", results.entries_per_ks);
+            assert!(results.entries_per_ks <= 2_250, "{load:?}: {} entries", results.entries_per_ks);
         }
     }
 }
 
 #[test]
-fn a_busy_tenant_spends_a_lease_though_its_allowance_would_do() {
+fn a_busy_tenant_stops_drawing_though_draws_would_do() {
     for seed in 0..3 {
-        // given a limit so high that a node's allowance, 781 per second, exceeds the tenant's demand
+        // given a limit so high that one draw exceeds the tenant's demand
         let limit = per_second(100_000, 500_000);
         let conditions = Conditions::in_turn(seed);
         let spread = Spread::Hopping(60_000);
         let load = Load { limit, nodes: 3, spread, per_ks: 700_000, seconds: 10, conditions, seed };
         let mut rig = Rig::new(seed, conditions, limit, load.nodes);
         load.offer(&mut rig);
+        rig.run_to(4 * SECOND);
+        let first_seconds = rig.waits + rig.drawn;
         rig.run_to(load.seconds * SECOND + SECOND);
-        // then few requests need the lease client or the allowance lock
+        // then after its first seconds, no request needs the lease client or the lock of the draws
         assert_eq!(load.check_bound(&rig).count(End::Admitted), rig.requests.len() as u64, "{load:?}");
-        let others = rig.waits + rig.allowed;
-        let requests = rig.requests.len() as u64;
-        assert!(others * 50 < requests, "{load:?}: {} + {} of {requests}", rig.waits, rig.allowed);
+        assert_eq!(rig.waits + rig.drawn, first_seconds, "{load:?}");
     }
 }
 
@@ -294,7 +295,7 @@ fn a_busy_tenant_spends_a_lease_though_its_allowance_would_do() {
 fn a_whole_burst_at_one_node_is_admitted_at_once() {
     for seed in 0..12 {
         for (burst, nodes) in [(20, 3), (100, 3), (100, 5)] {
-            // given a tenant that has been idle for a while, so that each node has its allowance
+            // given a tenant that has been idle for a while
             let mut rig = Rig::new(seed, Conditions::in_turn(seed), per_second(100, 100), nodes);
             rig.run_to(90 * SECOND + seed * 37 * MS);
             // when it sends many requests at once to one node
@@ -308,7 +309,7 @@ fn a_whole_burst_at_one_node_is_admitted_at_once() {
 }
 
 #[test]
-fn a_limit_with_allowances_is_fully_used_and_never_exceeded() {
+fn a_limit_with_draws_is_fully_used_and_never_exceeded() {
     for seed in 0..9 {
         for (limit, per_ks) in [(per_second(100, 100), 500_000), (per_second(60, 64), 90_000)] {
             for spread in [Spread::RoundRobin, Spread::Hopping(400), Spread::Skewed, Spread::Hopping(60_000)]
@@ -352,9 +353,9 @@ fn a_thousand_times_the_limit_raises_neither_the_log_nor_the_messages() {
             );
             // and every rejection is the leader's decision
             assert_eq!(far_over.count(End::Undecided), 0, "seed {seed}, {limit:?}");
-            // and a token costs its grant and its report, besides the registration of each node
+            // and a token costs its grant and its report, besides each node's registration and the periodic reports
             let per_ks = |count: u64| count * 1_000 / (seconds + 1);
-            let most = per_ks(far_over.count(End::Admitted) * 21 / 10 + nodes);
+            let most = per_ks(far_over.count(End::Admitted) * 21 / 10 + 2 * nodes + 2 * seconds);
             assert!(entries[1] <= most, "seed {seed}, {limit:?}: {entries:?}, {most}");
         }
     }

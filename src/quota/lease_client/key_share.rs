@@ -1,17 +1,17 @@
 //! When this node requests and returns the rate share of one key (docs/internals/quota-algorithm.md).
 //!
-//! A key begins with leases. If its demand over a window is well below its limit, the node requests a share.
+//! A key begins with draws. If its demand over a window is well below its limit, the node requests a share.
 
 use std::time::Duration;
 
 use config::quota::Limit;
-use state::allowance::allowance;
 use state::ids::{Key, Tokens};
 use state::lease::ShareRequest;
 use state::rate_shares::{PARTS, SHARED_PARTS_MAX, ShareGrant, share_limit};
 use world::{BootNs, HISTORY};
 
-use crate::entry::{Entry, one_token};
+use crate::draws::BUSY_DRAWS;
+use crate::entry::Entry;
 
 /// Demand is measured over at least this time.
 const WINDOW: Duration = Duration::from_secs(2);
@@ -45,11 +45,11 @@ pub(crate) struct KeyShare {
     window_start: BootNs,
     /// Tokens requested in the window, whatever paid for them.
     demand: Tokens,
+    /// The part of `demand` that the share did not pay.
+    unshared: Tokens,
     /// A lease was needed in the window.
     has_leased: bool,
     last_used: BootNs,
-    /// Longer than [`IDLE_MIN`] if the allowance is far too small for the key, which would need a lease again after each pause.
-    idle_min: Duration,
     request_from: BootNs,
     backoff: Duration,
 }
@@ -62,7 +62,7 @@ impl KeyShare {
             demand: 0,
             has_leased: false,
             last_used: now,
-            idle_min: IDLE_MIN,
+            unshared: 0,
             request_from: now,
             backoff: WINDOW,
         }
@@ -81,14 +81,15 @@ impl KeyShare {
         }
     }
 
-    /// When a held share is next reviewed: at a whole second, so that many keys share one timer and one batch.
-    pub fn next_review(&self) -> Option<BootNs> {
-        self.limit().map(|_| BootNs(self.window_start.plus(WINDOW).0.next_multiple_of(1_000_000_000)))
+    /// When the window is next reviewed: at a whole second, so that many keys share one timer and one batch.
+    pub fn next_review(&self) -> BootNs {
+        BootNs(self.window_start.plus(WINDOW).0.next_multiple_of(1_000_000_000))
     }
 
     /// Records the tokens that the share has paid, and those that were requested beside it.
     pub fn record(&mut self, from_share: Tokens, others: Tokens, now: BootNs) {
         self.demand += from_share + others;
+        self.unshared += others;
         if from_share > 0 {
             self.last_used = now;
         }
@@ -107,14 +108,14 @@ impl KeyShare {
         }
         let limit = entry.limit();
         let parts_min = self.parts_for(150, &limit, now);
+        let needs_more = self.has_leased || self.unshared >= BUSY_DRAWS.into();
         match self.status {
-            Status::None if is_eligible && self.has_leased && now >= self.request_from => {
+            Status::None if is_eligible && needs_more && now >= self.request_from => {
                 let equal = SHARED_PARTS_MAX / u8::try_from(gateways).unwrap_or(u8::MAX);
                 let parts_max =
                     self.parts_for(250, &limit, now).clamp(equal.min(PARTS_USUAL), SHARED_PARTS_MAX);
                 if share_limit(&limit, parts_min).is_some() {
                     self.status = Status::Pending { spent: 0, parts_min, parts_max };
-                    self.idle_min = self.allowance_time(&limit).clamp(IDLE_MIN, IDLE_MAX);
                 }
             }
             Status::Held { grant, since } => {
@@ -122,12 +123,9 @@ impl KeyShare {
                 if in_use >= BACKOFF_MAX {
                     self.backoff = WINDOW;
                 }
-                let is_idle = now >= self.last_used.plus(in_use.clamp(self.idle_min, IDLE_MAX));
-                if is_idle || self.has_leased && parts_min > grant.parts {
+                let is_idle = now >= self.last_used.plus(in_use.clamp(IDLE_MIN, IDLE_MAX));
+                if is_idle || needs_more && parts_min > grant.parts {
                     self.close(entry, now);
-                } else if !self.has_leased {
-                    // The leader recalls the share unless the bucket is nearly full.
-                    entry.set_reported(limit.burst.cast_signed(), limit);
                 }
             }
             Status::None | Status::Pending { .. } => {}
@@ -143,15 +141,10 @@ impl KeyShare {
         u8::try_from(wanted.div_ceil(refilled.max(1))).unwrap_or(u8::MAX)
     }
 
-    /// How long the allowance would take to refill the window's demand.
-    fn allowance_time(&self, limit: &Limit) -> Duration {
-        let per_token = allowance(limit).map_or(Duration::ZERO, one_token);
-        per_token.saturating_mul(u32::try_from(self.demand).unwrap_or(u32::MAX))
-    }
-
     fn begin_window(&mut self, now: BootNs) {
         self.window_start = now;
         self.demand = 0;
+        self.unshared = 0;
         self.has_leased = false;
     }
 

@@ -9,17 +9,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::quota::OnQuorumLoss;
+use state::draws::draw_size;
 use state::ids::{Key, LeaseId, Tokens};
-use state::leader::lease_cap;
+use state::leader::{is_prefetched, is_scarce, lease_cap};
 use state::lease::ShareRequest;
 use world::BootNs;
 
 pub use self::reply::ReplyEffect;
 use super::key_share::KeyShare;
-use super::pace::{Cycle, Demand};
 use super::share::Share;
 use super::waiter::WaiterId;
 use crate::entry::Entry;
+use crate::pace::{Cycle, Demand};
+use crate::rejection::LeaderRejection;
 use crate::reservation::Reservation;
 use crate::rule::{Charge, QuotaRule};
 use crate::share_cell::ShareCell;
@@ -29,9 +31,10 @@ const PREFETCH_GAP: Duration = Duration::from_millis(10);
 const LINGER: Duration = Duration::from_secs(5);
 /// Checks that are not urgent are rounded up to a multiple of this, so that many keys share one timer and one batch.
 const TICK: Duration = Duration::from_millis(25);
-/// A key gets a lease once this many of its requests within [`BUSY_WINDOW`] needed the lease client to spend an
-/// allowance.
-const BUSY_REQUESTS: u8 = 3;
+/// A key with scarce tokens prefetches once its requests have waited for this many batches within [`BUSY_WINDOW`].
+const BUSY_WAITS: u8 = 3;
+/// A key without a rate share prefetches from this demand on, in tokens per second, because draws take a lock that all keys share.
+const HOT_PER_S: Tokens = 200;
 const BUSY_WINDOW: Duration = Duration::from_secs(2);
 /// In a bucket with plenty of tokens, an idle key keeps its lease for as long as it was in use, within these bounds. A flood of
 /// new keys returns its leases soon, and a tenant's pause between two requests does not.
@@ -85,9 +88,15 @@ pub struct KeyState {
     has_refund: bool,
     /// The last reply said that leased tokens block the refill, and this node has not reacted yet.
     blocks_refill: bool,
-    /// Requests that the lease client has paid from the allowance since `allowed_since`.
-    allowed: u8,
-    allowed_since: BootNs,
+    /// Whether the cluster's protocol has draws.
+    pub(crate) may_draw: bool,
+    /// Draws have not sufficed since the key was last idle.
+    outgrows_draws: bool,
+    /// Batches for which requests have waited since `waits_since`.
+    waits: u8,
+    waits_since: BootNs,
+    /// The last reply, if it left requests undecided and expected no tokens soon.
+    undecided: Option<LeaderRejection>,
 }
 
 impl KeyState {
@@ -126,8 +135,11 @@ impl KeyState {
             has_requested: false,
             has_refund: false,
             blocks_refill: false,
-            allowed: 0,
-            allowed_since: now,
+            may_draw: false,
+            outgrows_draws: false,
+            waits: 0,
+            waits_since: now,
+            undecided: None,
         }
     }
 
@@ -152,7 +164,7 @@ impl KeyState {
     /// Whether a waiting request can count on the rate share. Those in this key's queue cannot: all would count on the same tokens.
     pub(crate) fn can_defer_to_share(&self, id: WaiterId, charge: &Charge, now: BootNs) -> bool {
         self.entry.share.is_open()
-            && self.entry.permits_allowance(charge)
+            && self.entry.may_pay_unleased(charge)
             && !self.queue.contains(&id)
             && self.entry.share.has_plenty(charge.cost, now)
     }
@@ -160,6 +172,7 @@ impl KeyState {
     pub(crate) fn open_share(&mut self, cell: ShareCell) {
         self.entry.share.open(cell);
         self.is_lease_replaced = true;
+        self.outgrows_draws = false;
     }
 
     /// The key's rate share item for the next batch, if any. Call [`KeyState::observe`] first.
@@ -172,7 +185,6 @@ impl KeyState {
     ) -> Option<ShareRequest> {
         if (drain || self.recalled) && self.rate_share.is_outstanding() {
             self.rate_share.close(&self.entry, now);
-            // The allowance waits for another recall, because the ledger's bucket may have no room for it yet.
             self.recalled &= self.lid.is_some();
         }
         let is_in_use = now < self.last_wanted.plus(IDLE_LEASE_MIN);
@@ -287,6 +299,8 @@ impl KeyState {
     /// The limit has changed, so rejections under the old one no longer apply.
     pub(crate) fn changed(&mut self) {
         self.entry.clear_rejection();
+        self.entry.count.invalidate();
+        self.undecided = None;
         (self.prefetch_from, self.ask_at, self.must_report) = (BootNs(0), BootNs(0), true);
     }
 
@@ -297,13 +311,56 @@ impl KeyState {
         }
     }
 
-    /// A request needed the lease client, which paid it from the allowance.
-    pub(crate) fn served_from_allowance(&mut self, now: BootNs) {
-        if now >= self.allowed_since.plus(BUSY_WINDOW) {
-            self.allowed = 0;
-            self.allowed_since = now;
+    /// The key is drawn from often, which shows that its bucket is not low.
+    pub(crate) fn on_busy_draws(&mut self) {
+        self.plenty = true;
+    }
+
+    /// Whether the last reply has left a request of this cost undecided.
+    pub(crate) fn is_undecided(&self, cost: u32, now: BootNs) -> bool {
+        self.undecided
+            .is_some_and(|reply| now < reply.retry_at && self.entry.lacking(cost, now) >= reply.tokens)
+    }
+
+    /// Records a batch for which requests wait.
+    fn count_wait(&mut self, now: BootNs) {
+        if now >= self.waits_since.plus(BUSY_WINDOW) {
+            self.waits = 0;
+            self.waits_since = now;
         }
-        self.allowed = self.allowed.saturating_add(1);
+        self.waits = self.waits.saturating_add(1);
+        self.outgrows_draws |= self.waits >= BUSY_WAITS || !is_scarce(&self.entry.limit());
+    }
+
+    /// Whether the node leases tokens for requests that have not arrived yet.
+    fn prefetches(&self) -> bool {
+        if !self.may_draw || self.has_late_costs {
+            return true;
+        }
+        let limit = self.entry.limit();
+        if !is_prefetched(&limit) {
+            // A limit such as `500/1d` has no draws, so each request of a burst would wait.
+            return self.outgrows_draws && self.is_slow() && draw_size(&limit, 1) == 0;
+        }
+        let is_hot =
+            self.demand.within(Duration::from_secs(1)) >= HOT_PER_S && !self.rate_share.is_outstanding();
+        self.outgrows_draws || is_hot
+    }
+
+    /// Whether the key refills so slowly that its spends can wait for the next report of draws, and share that log entry.
+    pub(crate) fn reports_with_draws(&self) -> bool {
+        !is_prefetched(&self.entry.limit()) && !self.prefetches()
+    }
+
+    pub(crate) fn has_unreported_spends(&self) -> bool {
+        self.spent() != self.spent_reported
+    }
+
+    /// Must follow every change of `issued`.
+    fn publish_lease(&self) {
+        if let Some(lid) = self.lid {
+            self.entry.count.set_lease(lid, self.issued);
+        }
     }
 
     /// Makes all tokens void, and returns their number. Those of late costs are reported as spent, and the
@@ -311,6 +368,7 @@ impl KeyState {
     fn void_tokens(&mut self) -> Tokens {
         let voided = self.entry.cell.drop_all();
         self.issued -= voided.without_late();
+        self.publish_lease();
         voided.total()
     }
 
@@ -331,7 +389,7 @@ impl KeyState {
         self.queue.is_empty()
             && self.entry.cell.held().total() == 0
             && self.entry.cell.is_settled()
-            && self.spent() == self.spent_reported
+            && !self.has_unreported_spends()
             && !self.must_report
             && !self.rate_share.is_outstanding()
             && u128::from(now.since(self.last_wanted)) >= LINGER.as_nanos()
@@ -339,9 +397,8 @@ impl KeyState {
 
     /// When to check after a request has found few tokens in the lease, or none. `None`: at once.
     pub(crate) fn deferred_check(&self, now: BootNs) -> Option<BootNs> {
-        let is_on_allowance = self.lid.is_none() && self.allowed > 0;
         let is_urgent = !self.queue.is_empty() || self.entry.cell.debt() > 0;
-        (!is_urgent && (self.is_relaxed() || is_on_allowance)).then(|| next_tick(now))
+        (!is_urgent && self.is_relaxed()).then(|| next_tick(now))
     }
 
     /// When to check again, after a check that found nothing to report.
@@ -349,8 +406,14 @@ impl KeyState {
         let held = self.entry.cell.held();
         let soonest = if self.entry.cell.is_settled() { Duration::from_millis(10) } else { LINGER };
         let forgotten_at = next_tick(self.last_wanted.plus(LINGER).max(now.plus(soonest)));
-        let mut at = self.rate_share.next_review().unwrap_or(forgotten_at);
-        if held.total() > 0 || self.spent() != self.spent_reported {
+        let review_at = self.rate_share.next_review();
+        let mut at = match self.rate_share.limit() {
+            Some(_) => review_at,
+            // Draws do not wake the lease client, so only a review notices their demand.
+            None if self.may_draw && self.plenty && now < review_at => review_at.min(forgotten_at),
+            None => forgotten_at,
+        };
+        if held.total() > 0 || self.has_unreported_spends() {
             let interval = self.report_interval().min(self.idle_return());
             at = at.min(if self.is_relaxed() {
                 let above_low = held.tokens.saturating_sub(self.low(cycle));

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use state::draws::refill_ns;
 use state::ids::Key;
 use state::leader::is_scarce;
 use world::BootNs;
@@ -10,7 +11,9 @@ use world::BootNs;
 use super::key_state::ReplyEffect;
 use super::share::Share;
 use super::{Charges, LeaseClient, Output, Payment, Verdict, WaiterId};
+use crate::rejection::LeaderRejection;
 use crate::reservation::Reservation;
+use crate::rule::ChargeIndexes;
 
 /// How often a request may be held for tokens that are expected soon. More would build a long queue on a busy
 /// key.
@@ -27,7 +30,16 @@ impl LeaseClient {
             Some((*index, state.entry.cached_retry_after(charge.cost, now)?))
         });
         if let Some((index, retry)) = rejected {
-            self.resolve(id, Verdict::Over(vec![(index, retry)]));
+            return self.resolve(id, Verdict::Over(vec![(index, retry)]), now);
+        }
+
+        let is_undecided = |index: &usize| {
+            let charge = &waiter.charges[*index];
+            self.keys.get(&charge.key).is_some_and(|state| state.is_undecided(charge.cost, now))
+        };
+        let places: Vec<usize> = waiter.lacking.iter().copied().filter(is_undecided).collect();
+        if !places.is_empty() {
+            self.resolve(id, Verdict::Undecided { places, retry_after: None }, now);
         }
     }
 
@@ -48,7 +60,7 @@ impl LeaseClient {
         }
         if let Some(retry_after) = empty {
             let places = waiter.lacking.to_vec();
-            self.resolve(id, Verdict::Undecided { places, retry_after });
+            self.resolve(id, Verdict::Undecided { places, retry_after }, now);
         }
     }
 
@@ -72,78 +84,63 @@ impl LeaseClient {
         let mut hold = Reservation::default();
         let mut lacking = smallvec::SmallVec::new();
         let mut shared = Vec::new();
-        let mut allowed = Vec::new();
+        let mut to_draw = ChargeIndexes::new();
         let mut deferred = Vec::new();
-        // Hold the lock until everything is taken or put back. Otherwise a request could see too few tokens,
-        // or refill the room that returned tokens need.
-        let allowances = Arc::clone(&self.allowances);
-        let mut allowances = allowances.lock();
         for (index, charge) in waiter.charges.iter().enumerate() {
             let state = self.keys.get_mut(&charge.key).expect("a waiter's keys are kept while it waits");
             let first = state.queue.first().is_none_or(|oldest| *oldest >= id);
             let served = if state.is_cut_off(now, silent) {
                 // Requests in this queue wait for a leader.
                 let limit = state.entry.limit();
-                let empty_at = self.started_at.max(allowances.rekeyed_at());
-                let share = state.share.get_or_insert_with(|| Share::new(empty_at));
+                let share = state.share.get_or_insert_with(|| Share::new(self.local_shares_from));
                 let taken = share.take(charge.cost, now, limit, self.gateways);
                 if taken {
                     hold.share(index, &state.entry, charge);
                     shared.push((charge.key, charge.cost));
                 }
                 taken
-            } else if state.can_defer_to_share(id, charge, now) && now < allowances.spend_until(now) {
+            } else if state.can_defer_to_share(id, charge, now) && now < self.view_until {
                 hold.defer_to_rate_share(Arc::clone(&state.entry), charge.cost);
-                hold.allow(index, allowances.spend_until(now));
+                hold.allow(index, self.view_until);
                 deferred.push(charge.key);
                 true
             } else if first && state.is_alive(now) && state.reserve(&mut hold, index, charge) {
                 true
             } else {
-                let may_take = waiter.payment == Payment::Any && state.entry.permits_allowance(charge);
-                let taken = first && may_take && allowances.take(charge.key, charge.cost, now);
-                if taken {
-                    hold.allow(index, allowances.spend_until(now));
-                    allowed.push((charge.key, charge.cost));
+                // Requests in this key's queue cannot count on a draw: all would count on the same tokens.
+                let may_draw = waiter.payment == Payment::Any
+                    && state.queue.is_empty()
+                    && state.entry.may_pay_unleased(charge)
+                    && now < self.view_until
+                    && self.draws.lock().can_take(charge.key, charge.cost, now);
+                if may_draw {
+                    hold.allow(index, self.view_until);
+                    to_draw.push(index);
+                    deferred.push(charge.key);
                 }
-                taken
+                may_draw
             };
             if !served {
                 lacking.push(index);
             }
         }
         if lacking.is_empty() {
-            drop(allowances);
             for charge in waiter.charges.iter().filter(|charge| !deferred.contains(&charge.key)) {
                 let Some(state) = self.keys.get_mut(&charge.key) else { continue };
-                if allowed.iter().all(|(key, _)| *key != charge.key) {
-                    state.served(charge.cost, waiter.counted);
-                    continue;
-                }
-                if !waiter.counted {
-                    // Demand is normally measured in the cell, which this request bypasses.
-                    state.entry.missed(charge.cost, now);
-                }
-                state.entry.show_allowed(charge.cost);
-                // A busy key gets a lease, which requests spend without the actor.
-                state.served_from_allowance(now);
+                state.served(charge.cost, waiter.counted);
             }
             for (key, _) in shared {
                 let state = &self.keys[&key];
                 self.counts.get(&state.rule.name).unwrap_or(&state.entry.counts).shared();
             }
-            self.resolve(id, Verdict::Ready(hold));
-            for (key, _) in allowed {
-                self.check_soon(key, now);
-            }
+            self.resolve(id, Verdict::Ready(hold, to_draw), now);
             return true;
         }
         for (key, cost) in shared {
             let share = self.keys.get_mut(&key).and_then(|state| state.share.as_mut());
             share.expect("tokens were just taken from it").put_back(cost);
         }
-        allowed.iter().for_each(|(key, cost)| allowances.put_back(*key, *cost));
-        drop((hold, allowances));
+        drop(hold);
         self.queue(id, lacking);
         false
     }
@@ -159,6 +156,10 @@ impl LeaseClient {
                 // another check.
                 if state.queue.insert(id) {
                     state.queued_cost += cost;
+                    if !waiter.waited_for.contains(&index) {
+                        waiter.waited_for.push(index);
+                    }
+                    self.draws.lock().report_now(charge.key);
                     self.dirty.insert(charge.key);
                     if self.may_pipeline && state.queue.len() == 1 {
                         self.express.insert(charge.key);
@@ -173,9 +174,15 @@ impl LeaseClient {
         waiter.lacking = lacking;
     }
 
-    fn resolve(&mut self, id: WaiterId, verdict: Verdict) {
+    fn resolve(&mut self, id: WaiterId, verdict: Verdict, now: BootNs) {
         self.queue(id, smallvec::SmallVec::new());
         if let Some(waiter) = self.waiters.remove(id) {
+            // A cached rejection resolves a request at the instant of its arrival.
+            if now > waiter.arrived {
+                let waited = Duration::from_nanos(now.since(waiter.arrived));
+                let quotas = waiter.waited_for.iter().map(|index| &waiter.charges[*index].quota.name);
+                quotas.filter_map(|name| self.counts.get(name)).for_each(|counts| counts.waited(waited));
+            }
             self.update_waiter_counts(&waiter.charges, |wanted_by| wanted_by - 1);
             self.outputs.push_back(Output::Resolve(id, verdict));
         }
@@ -192,7 +199,7 @@ impl LeaseClient {
             )]),
             None => Verdict::Undecided { places: waiter.lacking.to_vec(), retry_after: None },
         };
-        self.resolve(id, verdict);
+        self.resolve(id, verdict, now);
     }
 
     /// Serves a key's queue in order, while tokens last.
@@ -226,7 +233,11 @@ impl LeaseClient {
 
     /// Applies a rejection to the requests that still wait. Those that it does not apply to stay queued for the next batch.
     pub(super) fn reject_queue(&mut self, key: Key, effect: ReplyEffect, now: BootNs) {
-        let (ReplyEffect::Held(rejection) | ReplyEffect::Rejected(rejection)) = effect else { return };
+        let rejection = match effect {
+            ReplyEffect::NotRejected => return,
+            ReplyEffect::Undecided(rejection) => return self.leave_undecided(key, rejection, now),
+            ReplyEffect::Held(rejection) | ReplyEffect::Rejected(rejection) => rejection,
+        };
         let Some(state) = self.keys.get(&key) else { return };
         let limit = state.entry.limit();
         let rejected = state.queue.iter().filter_map(|id| {
@@ -250,7 +261,7 @@ impl LeaseClient {
                 || is_futile
                 || rejection.retry_at >= waiter.hold_until
             {
-                self.resolve(id, Verdict::Over(vec![(index, retry)]));
+                self.resolve(id, Verdict::Over(vec![(index, retry)]), now);
             } else {
                 ahead += cost;
                 self.waiters.hold_on(id);
@@ -258,21 +269,41 @@ impl LeaseClient {
         }
     }
 
+    /// Handles a reply by which the waiting requests may be within their limit. They wait on if the tokens are expected, and none
+    /// of them times out as over its quota, except those beyond one burst.
+    fn leave_undecided(&mut self, key: Key, rejection: LeaderRejection, now: BootNs) {
+        let Some(state) = self.keys.get(&key) else { return };
+        let limit = state.entry.limit();
+        let queue: Vec<WaiterId> = state.queue.iter().copied().collect();
+        let mut ahead = 0;
+        for id in queue {
+            let Some((index, cost)) = self.waiters.charge(id, key) else { continue };
+            if ahead + u64::from(cost) > limit.burst {
+                let retry_ns = rejection.retry_at.since(now).max(refill_ns(&limit, cost.into()));
+                self.resolve(id, Verdict::Over(vec![(index, Duration::from_nanos(retry_ns))]), now);
+                continue;
+            }
+            ahead += u64::from(cost);
+            self.waiters.by_id.entry(id).and_modify(|waiter| waiter.rejected = None);
+            self.apply_cached_rejection(id, now);
+        }
+    }
+
     /// Releases a key whose quota was removed from the configuration. It is dropped only after its tokens
     /// were reported: if a holder does not report a lease, the ledger assumes that none of it was spent.
-    pub(super) fn release(&mut self, key: Key) {
+    pub(super) fn release(&mut self, key: Key, now: BootNs) {
         let Some(state) = self.keys.get_mut(&key) else { return };
         state.drop_tokens();
         state.entry.cell.cancel_debt();
         let queue: Vec<WaiterId> = state.queue.iter().copied().collect();
         for id in queue {
             let places = self.waiters.by_id.get(&id).map(|w| w.lacking.to_vec()).unwrap_or_default();
-            self.resolve(id, Verdict::Undecided { places, retry_after: None });
+            self.resolve(id, Verdict::Undecided { places, retry_after: None }, now);
         }
     }
 
     /// Rejects the requests for a key for which the ledger has no room.
-    pub(super) fn reject_keys_full(&mut self, key: Key) {
+    pub(super) fn reject_keys_full(&mut self, key: Key, now: BootNs) {
         let Some(state) = self.keys.get(&key) else { return };
         state.entry.cell.cancel_debt();
         let queue: Vec<WaiterId> = state.queue.iter().copied().collect();
@@ -283,7 +314,7 @@ impl LeaseClient {
                 .iter()
                 .position(|c| c.key == key)
                 .expect("a waiter is queued only for its own keys");
-            self.resolve(id, Verdict::KeysFull(index));
+            self.resolve(id, Verdict::KeysFull(index), now);
         }
     }
 

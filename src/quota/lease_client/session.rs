@@ -6,12 +6,11 @@ use std::time::Duration;
 use state::ids::{Key, SessionId, Tokens};
 use state::lease::{LeaseError, LeaseRequest, LeaseRequestItem, LeaseResponse, ShareRequest};
 use state::pipeline;
-use state::times::ALLOWANCE_TTL;
+use state::times::SESSION_RENEWED_EVERY;
 use world::{BootNs, HISTORY};
 
-use super::key_state::KeyState;
-use super::pace::Cycle;
 use super::{LeaseClient, Output};
+use crate::pace::Cycle;
 
 /// Delay after a request that failed at once. It doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
@@ -32,8 +31,8 @@ pub struct Session {
     seq: u64,
     /// When the current registration times out.
     registering: Option<BootNs>,
-    /// When the oldest outstanding registration was sent.
-    registered_at: Option<BootNs>,
+    /// When it registers again, so that the ledger keeps an idle session.
+    renew_at: BootNs,
     /// Oldest first. At most one is a regular batch, and no two share a key.
     outstanding: Vec<Outstanding>,
     /// Nothing is sent before this.
@@ -62,12 +61,16 @@ impl Session {
             nonce,
             seq: 0,
             registering: None,
-            registered_at: None,
+            renew_at: now,
             outstanding: Vec::new(),
             quiet_until: now,
             backoff: BACKOFF_MIN,
             unanswered: None,
         }
+    }
+
+    pub(super) fn id(&self) -> Option<SessionId> {
+        self.id
     }
 
     /// Since when the leader has not responded. An idle gateway gets no replies, which says nothing about the
@@ -129,15 +132,15 @@ impl LeaseClient {
     pub fn on_registered(&mut self, now: BootNs, nonce: u128, answer: Result<SessionId, LeaseError>) {
         if nonce == self.session.nonce {
             self.session.registering = None;
-            // Counted from the oldest outstanding registration, because the reply may belong to that one.
-            let until = self.session.registered_at.take().map_or(BootNs(0), |at| at.plus(ALLOWANCE_TTL));
             match answer {
-                Ok(id) if self.session.id == Some(id) => self.allowances.lock().keep_session(until),
+                Ok(id) if self.session.id == Some(id) => {
+                    self.session.renew_at = now.plus(SESSION_RENEWED_EVERY)
+                }
                 // The ledger had dropped the session, and this is a new one.
                 Ok(_) if self.session.id.is_some() => self.lose_session(now),
                 Ok(id) => {
-                    self.allowances.lock().begin(now);
-                    self.allowances.lock().keep_session(until);
+                    self.reset_draws(Some(id));
+                    self.session.renew_at = now.plus(SESSION_RENEWED_EVERY);
                     tracing::debug!(target: HISTORY, "sessions begun");
                     (self.session.id, self.session.seq) = (Some(id), 0);
                     self.session.on_response(now);
@@ -183,18 +186,17 @@ impl LeaseClient {
             self.void(&batch.ask);
         }
         self.drop_all();
-        self.allowances.lock().end();
         self.session.id = None;
         self.session.nonce = self.session.nonce.wrapping_add(1);
         // A registration in flight has the old nonce, so its reply will be ignored.
-        (self.session.registering, self.session.registered_at) = (None, None);
+        self.session.registering = None;
         self.session.on_response(now);
     }
 
     fn take(&mut self, batch: Outstanding, reply: LeaseResponse, now: BootNs) {
         if reply.shares.is_some() || reply.items.iter().any(|granted| granted.ttl_ns > 0) {
             // The ledger has applied the batch, which renews the session.
-            self.allowances.lock().keep_session(batch.sent.plus(ALLOWANCE_TTL));
+            self.session.renew_at = batch.sent.plus(SESSION_RENEWED_EVERY);
         }
         let took = Duration::from_nanos(now.since(batch.sent));
         if !batch.is_express {
@@ -216,13 +218,16 @@ impl LeaseClient {
                 state.forget_lease();
             }
             if granted.unknown {
-                self.release(item.key);
+                self.release(item.key, now);
                 continue;
             }
             let Some(state) = self.keys.get_mut(&item.key) else { continue };
             let effect = state.take(item, granted, batch.sent, now);
+            if granted.grant > 0 && self.may_draw && state.reports_with_draws() {
+                self.spent_leases.insert(item.key);
+            }
             if granted.full {
-                self.reject_keys_full(item.key);
+                self.reject_keys_full(item.key, now);
                 continue;
             }
             self.serve_queue(item.key, now);
@@ -264,6 +269,7 @@ impl LeaseClient {
         while let Some((_, id)) = self.waiters.first_deadline().filter(|(at, _)| *at <= now) {
             self.expire(id, now);
         }
+        self.report_draws(now);
         self.send_due(now);
         self.arm(now);
     }
@@ -293,10 +299,7 @@ impl LeaseClient {
             self.session.on_request(now);
             return self.register(now, within);
         };
-        if !self.draining
-            && self.session.registering.is_none()
-            && now >= self.allowances.lock().renew_session_from()
-        {
+        if !self.draining && self.session.registering.is_none() && now >= self.session.renew_at {
             self.register(now, within);
         }
         if self.session.has_awaited_batch() {
@@ -314,6 +317,7 @@ impl LeaseClient {
         let shares = (renews || !shares.is_empty()).then_some(shares);
         if items.is_empty() && shares.is_none() {
             if self.draining
+                && !self.reports.is_outstanding()
                 && self.session.outstanding.is_empty()
                 && self.keys.values().all(|state| !state.has_lease())
             {
@@ -361,7 +365,6 @@ impl LeaseClient {
     /// Starts or renews the session.
     fn register(&mut self, now: BootNs, within: Duration) {
         self.session.registering = Some(now.plus(within));
-        self.session.registered_at.get_or_insert(now);
         self.outputs.push_back(Output::Register { nonce: self.session.nonce, within });
     }
 
@@ -410,25 +413,6 @@ impl LeaseClient {
                 self.schedule_check(key, at);
             }
         }
-        while items.len() + shares.len() < LeaseRequest::ITEMS_MAX
-            && let Some(key) = self.recalled.pop_first()
-        {
-            // An express batch may have leased tokens since the recall, and an item without their `lid` would return them.
-            let has_lease = self.keys.get(&key).is_some_and(KeyState::has_lease);
-            if !closed.contains(&key) && !self.session.is_in_flight(key) && !has_lease {
-                let spent = self.allowances.lock().take_all(key, now);
-                items.push(LeaseRequestItem {
-                    key,
-                    lid: None,
-                    held: 0,
-                    spent,
-                    need: 0,
-                    min: 0,
-                    want: 0,
-                    demand_per_ks: 0,
-                });
-            }
-        }
         // Serving another key's queue may have marked a reported key dirty again. It is checked after the
         // reply.
         self.dirty.append(&mut again);
@@ -438,13 +422,9 @@ impl LeaseClient {
     /// The item of a key that is in no batch in flight, if it has anything to report.
     pub(super) fn close_key(&mut self, key: Key, now: BootNs) -> Option<LeaseRequestItem> {
         let first_cost = self.first_cost(key);
-        let mut item =
-            self.keys.get_mut(&key)?.close(key, first_cost, now, self.session.cycle, self.draining)?;
-        if item.lid.is_none() && (item.need > 0 || item.want == 0) {
-            // The allowance was recalled, or is too small for a waiting request. Return it to the ledger's bucket.
-            item.spent = self.allowances.lock().take_all(key, now);
-        }
-        Some(item)
+        let state = self.keys.get_mut(&key)?;
+        state.may_draw = self.may_draw;
+        state.close(key, first_cost, now, self.session.cycle, self.draining)
     }
 
     pub(super) fn first_cost(&self, key: Key) -> Tokens {
@@ -460,7 +440,7 @@ impl LeaseClient {
         }
     }
 
-    fn schedule_check(&mut self, key: Key, at: BootNs) {
+    pub(super) fn schedule_check(&mut self, key: Key, at: BootNs) {
         let Some(state) = self.keys.get_mut(&key) else { return };
         if let Some(old) = state.check_at.replace(at) {
             self.timers.remove(&(old, key));
@@ -476,11 +456,10 @@ impl LeaseClient {
         let waits = self.waiters.first_deadline().map(|(at, _)| at);
         let sends = self.session.next_wake(!self.dirty.is_empty());
         let is_idle = self.session.id.is_some() && self.session.registering.is_none() && !self.draining;
-        let renews =
-            is_idle.then(|| self.allowances.lock().renew_session_from().max(self.session.quiet_until));
+        let renews = is_idle.then(|| self.session.renew_at.max(self.session.quiet_until));
         let renews_shares = self.shares.renew_from().filter(|_| !self.session.has_awaited_batch());
         let renews_shares = renews_shares.map(|from| from.max(self.session.quiet_until));
-        let times = [checks, waits, sends, renews, renews_shares, self.express_at()];
+        let times = [checks, waits, sends, renews, renews_shares, self.express_at(), self.next_report_at()];
         let Some(next) = times.into_iter().flatten().min() else {
             return;
         };

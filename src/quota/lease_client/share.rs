@@ -8,7 +8,7 @@ use std::time::Duration;
 use config::quota::Limit;
 use world::BootNs;
 
-/// One key's local bucket, for allowances too. Counts in token-fractions of `1 / (per_ns · N)`, so nothing is rounded away.
+/// One key's local bucket. Counts in token-fractions of `1 / (per_ns · N)`, so nothing is rounded away.
 #[derive(Clone, Copy, Debug)]
 pub struct Share {
     tokens: u64,
@@ -29,12 +29,6 @@ impl Share {
         let left = self.tokens.checked_sub(u64::from(cost));
         self.tokens = left.unwrap_or(self.tokens);
         left.is_some()
-    }
-
-    /// Takes all whole tokens.
-    pub fn take_all(&mut self, now: BootNs, limit: Limit, gateways: u64) -> u64 {
-        self.refill(now, limit, gateways);
-        std::mem::take(&mut self.tokens)
     }
 
     /// The time from the last [`Share::take`] until it holds `cost` tokens. `None` if `cost` exceeds its
@@ -66,7 +60,7 @@ impl Share {
         let fresh = u128::from(now.since(self.at)) * u128::from(limit.tokens) + self.rest;
         self.at = self.at.max(now);
         let burst = burst(limit, gateways);
-        // Most allowances are full again at each use, which needs no division.
+        // Most shares are full again at each use, which needs no division.
         if fresh >= u128::from(burst.saturating_sub(self.tokens)).saturating_mul(per) {
             (self.tokens, self.rest) = (burst, 0);
         } else {

@@ -66,7 +66,7 @@ impl LeaseClient {
         tracing::debug!(target: HISTORY, "rate shares granted");
         self.shares.keys.insert(key);
         // The limit may have changed while the reply was on its way.
-        if self.allowances.lock().amounts().limit(key).copied() != state.rate_share.limit() {
+        if self.limits.limit(key).copied() != state.rate_share.limit() {
             return state.rate_share.close(&state.entry, now);
         }
         let token_ns = one_token(limit).as_nanos() as u64;

@@ -58,7 +58,12 @@ impl Bench {
     fn new(limit: Limit) -> Self {
         let bounds = Bounds { waiters_max: 100, keys_max: 100 };
         let mut bench = Self {
-            lease_client: LeaseClient::new(BootNs(SECOND), 7, bounds, Allowances::shared(bounds.keys_max)),
+            lease_client: LeaseClient::new(
+                BootNs(SECOND),
+                7,
+                bounds,
+                crate::draws::Draws::shared(bounds.keys_max),
+            ),
             leader: Leader::new(limit),
             now: BootNs(SECOND),
             entries: std::collections::BTreeMap::new(),
@@ -76,6 +81,7 @@ impl Bench {
     fn collect(&mut self) {
         while let Some(output) = self.lease_client.poll_output() {
             match output {
+                Output::Report(..) => unreachable!("the fake leader has no draws"),
                 Output::Send { ask, .. } => self.asks.push(ask),
                 Output::Resolve(id, verdict) => self.verdicts.push((id, verdict)),
                 Output::WakeAt(at) => self.wake = Some(at),
@@ -117,7 +123,7 @@ impl Bench {
     fn admitted(&mut self) -> Vec<WaiterId> {
         let now = self.now;
         let ready = self.verdicts.drain(..).filter_map(|(id, verdict)| match verdict {
-            Verdict::Ready(hold) => hold.commit(now, |_| {}).is_some().then_some(id),
+            Verdict::Ready(hold, _) => hold.commit(now, |_| {}).is_some().then_some(id),
             _ => None,
         });
         ready.collect()
@@ -228,7 +234,7 @@ fn a_request_whose_other_key_was_rejected_meanwhile_is_rejected_at_once() {
     // then the others are rejected now, because no batch is sent before they would time out
     let verdicts: Vec<_> = bench.verdicts.iter().map(|(id, verdict)| (*id, verdict)).collect();
     assert!(
-        matches!(verdicts[..], [(_, Verdict::Ready(_)), (_, Verdict::Over(_)), (_, Verdict::Over(_))]),
+        matches!(verdicts[..], [(_, Verdict::Ready(..)), (_, Verdict::Over(_)), (_, Verdict::Over(_))]),
         "{verdicts:?}"
     );
     assert_eq!(verdicts.iter().map(|(id, _)| *id).collect::<Vec<_>>(), ids);
@@ -443,7 +449,7 @@ proptest! {
             }
             // then all that was admitted fits one perfect bucket
             let spent: u64 = bench.verdicts.drain(..).map(|(id, verdict)| match verdict {
-                Verdict::Ready(hold) => u64::from(u32::from(hold.commit(bench.now, |_| {}).is_some()) * costs[&id]),
+                Verdict::Ready(hold, _) => u64::from(u32::from(hold.commit(bench.now, |_| {}).is_some()) * costs[&id]),
                 _ => 0,
             }).sum();
             let left = perfect.spend(bench.now.0, spent);

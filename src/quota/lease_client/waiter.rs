@@ -12,7 +12,7 @@ use world::BootNs;
 
 use crate::entry::Entry;
 use crate::reservation::Reservation;
-use crate::rule::Charge;
+use crate::rule::{Charge, ChargeIndexes};
 
 /// The id of a waiting request. Later requests have greater ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,19 +25,20 @@ pub type Charges = SmallVec<[Charge; 4]>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Payment {
     Any,
-    /// No allowance, because the request may still be abandoned, and an allowance takes no refund.
-    Refundable,
+    /// Only leases and shares.
+    WithoutDraws,
 }
 
 /// The result of a wait.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "the large variant is the usual one")]
 pub enum Verdict {
-    /// Tokens are reserved on every key. The receiver reads the clock and commits, which admits the request.
-    Ready(Reservation<Arc<Entry>>),
+    /// Tokens are reserved on every key, except on those of the charges at these indexes, which are to be drawn from. The receiver
+    /// draws, reads the clock and commits, which admits the request.
+    Ready(Reservation<Arc<Entry>>, ChargeIndexes),
     /// The leader rejected it: indexes of charges, each with the time until tokens may be available.
     Over(Vec<(usize, Duration)>),
-    /// No leader responded.
+    /// No leader responded, or the leader cannot tell whether the request is within its limit.
     Undecided {
         /// Indexes of charges.
         places: Vec<usize>,
@@ -66,6 +67,9 @@ pub struct Waiter {
     pub(crate) rejected: Option<(usize, BootNs)>,
     /// Indexes in `charges` of the keys whose queues it is in.
     pub(crate) lacking: SmallVec<[usize; 4]>,
+    /// The same for all queues that it has been in.
+    pub(crate) waited_for: SmallVec<[usize; 4]>,
+    pub(crate) arrived: BootNs,
 }
 
 #[derive(Debug, Default)]

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::time::Duration;
 
 use config::ids::TenantId;
@@ -13,6 +13,8 @@ use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use state::ids::{Key, RaftId, SessionId};
 use state::key::limit_id;
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
+use state::replica::LedgerReplica;
+use state::times::FAILOVER_MAX;
 use state::view::View;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -35,6 +37,14 @@ pub(super) enum Msg {
     Report(Option<TenantId>, Charge, WaiterPermit),
     /// From a connection: the request took one of the last tokens, or settled a late cost.
     Low(Key),
+    /// From a connection: the charge's key is drawn from often.
+    Busy(Charge, WaiterPermit),
+    /// From a connection: a draw must be reported sooner than the next report was due.
+    DrawsDue,
+    /// From a task of this actor: the leader has not queued a report of draws.
+    ReportFailed,
+    /// From the replica: it has applied entries.
+    Applied(OwnedSemaphorePermit),
     /// From a task of this actor: the ledger's reply to a registration.
     Registered(u128, Result<SessionId, LeaseError>),
     /// From a task of this actor: the ledger's reply to a batch.
@@ -54,6 +64,7 @@ pub(super) struct QuotaManagerActor;
 pub(super) struct State {
     shared: Arc<Shared>,
     lease_client: LeaseClient,
+    replicas: watch::Receiver<Arc<LedgerReplica>>,
     waiting: BTreeMap<WaiterId, (RpcReplyPort<Verdict>, WaiterPermit)>,
     draining: Vec<RpcReplyPort<()>>,
     timer: Option<(BootNs, AbortHandle)>,
@@ -86,11 +97,14 @@ impl Actor for QuotaManagerActor {
         shared.world.rng.fill(&mut nonce);
         let nonce = u128::from_le_bytes(nonce);
         let now = shared.world.clock.boot();
-        let lease_client = LeaseClient::new(now, nonce, shared.bounds, shared.allowances.clone());
+        let lease_client = LeaseClient::new(now, nonce, shared.bounds, shared.draws.clone());
         let mut tasks = JoinSet::new();
         tasks.spawn(feed_pushes(myself.clone(), Arc::clone(&shared)));
         tasks.spawn(feed_views(myself.clone(), shared.views.clone()));
+        let replicas = shared.ledger.replicas();
+        tasks.spawn(feed_replicas(myself.clone(), replicas.clone()));
         let mut state = State {
+            replicas,
             shared,
             lease_client,
             waiting: BTreeMap::new(),
@@ -111,17 +125,7 @@ impl Actor for QuotaManagerActor {
     ) -> Result<(), ActorProcessingErr> {
         panic_point("quotas");
         let now = state.shared.world.clock.boot();
-        // Read the view lease first: it must not belong to a later view than the limits do.
-        let lease = state.shared.ledger.view_lease();
-        let view = Arc::clone(&state.shared.views.borrow());
-        state.lease_client.set_protocol(now, view.protocol);
-        state.lease_client.set_limits(now, Arc::clone(&view.amounts));
-        if !Arc::ptr_eq(&state.shared.limits.load(), &view.amounts) {
-            state.shared.limits.store(Arc::clone(&view.amounts));
-        }
-        if let Some(until) = lease {
-            state.lease_client.set_view_lease(until);
-        }
+        state.follow_replica(now);
         match msg {
             Msg::Admit(_, _, _, reply, _) if reply.is_closed() => {}
             Msg::Admit(tenant, charges, _, reply, _) if !state.has_room_for(tenant.as_ref(), &charges) => {
@@ -150,6 +154,18 @@ impl Actor for QuotaManagerActor {
                 state.process_outputs(&myself, Some((tenant.as_ref(), &charges)));
                 return Ok(());
             }
+            Msg::Busy(charge, _permit) => {
+                state.lease_client.set_counters(&charge.quota.name, state.shared.counts_of(&charge.quota));
+                let charges = Charges::from_iter([charge]);
+                if state.has_room_for(None, &charges) {
+                    state.lease_client.track_busy(now, &charges);
+                }
+                state.process_outputs(&myself, Some((None, &charges)));
+                return Ok(());
+            }
+            Msg::DrawsDue => state.lease_client.pump(now),
+            Msg::Applied(_permit) => state.lease_client.pump(now),
+            Msg::ReportFailed => state.lease_client.on_report_failed(now),
             Msg::Low(key) => state.lease_client.on_low(now, key),
             Msg::Registered(nonce, result) => state.lease_client.on_registered(now, nonce, result),
             Msg::Replied(session, seq, result) => state.lease_client.on_reply(now, session, seq, result),
@@ -188,6 +204,25 @@ impl Actor for QuotaManagerActor {
 }
 
 impl State {
+    /// Passes the newest view and token buckets to the lease client.
+    fn follow_replica(&mut self, now: BootNs) {
+        // In this order, the view lease is no newer than the limits, and these are no newer than the buckets.
+        let lease = self.shared.ledger.view_lease();
+        let view = Arc::clone(&self.shared.views.borrow());
+        let replica = Arc::clone(&self.replicas.borrow());
+
+        self.lease_client.set_protocol(view.protocol);
+        self.lease_client.set_rekeyed_at(BootNs(self.shared.rekeyed_at_ns.load(Acquire)));
+        self.lease_client.set_replica(&replica);
+        self.lease_client.set_limits(now, Arc::clone(&view.amounts));
+        if !Arc::ptr_eq(&self.shared.limits.load(), &view.amounts) {
+            self.shared.limits.store(Arc::clone(&view.amounts));
+        }
+        if let Some(until) = lease {
+            self.lease_client.set_view_lease(until);
+        }
+    }
+
     fn has_room_for(&self, tenant: Option<&TenantId>, charges: &[Charge]) -> bool {
         self.shared.keys.lock().admits(tenant, charges)
     }
@@ -232,6 +267,15 @@ impl State {
                         }
                     });
                 }
+                Output::Report(report, pace) => {
+                    let queued = self.shared.ledger.report_draws(report, pace);
+                    self.tasks.spawn(async move {
+                        tokio::select! { biased;
+                            queued = queued => if queued.is_err() { drop(myself.cast(Msg::ReportFailed)) },
+                            () = clock.sleep(FAILOVER_MAX) => {}
+                        }
+                    });
+                }
                 Output::WakeAt(at) => {
                     let timer = self.tasks.spawn(async move {
                         clock.sleep(Duration::from_nanos(at.since(clock.boot()))).await;
@@ -272,6 +316,18 @@ async fn feed_pushes(myself: ActorRef<Msg>, shared: Arc<Shared>) {
         && let Some(push) = pushes.recv().await
     {
         if myself.cast(Msg::Pushed(push, permit)).is_err() {
+            return;
+        }
+    }
+}
+
+/// Keeps at most one notice in the mailbox, because the actor always reads the newest version.
+async fn feed_replicas(myself: ActorRef<Msg>, mut replicas: watch::Receiver<Arc<LedgerReplica>>) {
+    let permits = Arc::new(Semaphore::new(1));
+    while let Ok(permit) = Arc::clone(&permits).acquire_owned().await
+        && replicas.changed().await.is_ok()
+    {
+        if myself.cast(Msg::Applied(permit)).is_err() {
             return;
         }
     }

@@ -1,21 +1,14 @@
-//! Decisions that need no message: from rate shares and leases, from this node's allowances, and from cached rejections.
+//! Decisions that need no message: from rate shares and leases, from draws, and from cached rejections.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use config::quota::OnQuorumLoss;
 use smallvec::SmallVec;
-use state::ids::Key;
 use world::BootNs;
 
-use super::{LateCosts, QuotaManager, over, unused};
+use super::{LateCosts, QuotaManager, over};
 use crate::entry::{Counts, Entry};
 use crate::reservation::Reservation;
 use crate::rule::{Admission, Charge, ChargeIndexes, QuotaError, QuotaStatuses, Violation};
-
-/// How long a request waits for the allowance lock before it falls back to the actor. Its thread is blocked
-/// meanwhile.
-const LOCK_TIMEOUT: Duration = Duration::from_micros(100);
 
 /// One charge of a request, and what this node has of its key.
 struct ChargedKey<'a> {
@@ -37,7 +30,7 @@ impl QuotaManager {
     ) -> Option<QuotaError> {
         let entries = self.shared.entries.pin();
         let found = charges.iter().filter_map(|charge| Some((charge, &**entries.get(&charge.key)?)));
-        reject(found, self.shared.world.clock.boot(), rejected)
+        self.reject(found, self.shared.world.clock.boot(), rejected)
     }
 
     /// The hot path: no mailbox, and if rate shares and leases have all tokens, no exclusive lock and one clock read. `None` if the
@@ -54,14 +47,14 @@ impl QuotaManager {
         for charge in charges {
             let entry = entries.get(&charge.key);
             let uses_share =
-                entry.is_some_and(|entry| entry.share.is_open() && entry.permits_allowance(charge));
+                entry.is_some_and(|entry| entry.share.is_open() && entry.may_pay_unleased(charge));
             keys.push(ChargedKey { charge, entry, uses_share });
         }
         if !keys.iter().any(|key| key.uses_share) {
-            return self.pay(&keys, None, rejected);
+            return self.pay(charges, &keys, None, rejected);
         }
         let valid_until = self.limits_valid_until();
-        let decision = self.pay(&keys, valid_until, rejected);
+        let decision = self.pay(charges, &keys, valid_until, rejected);
         if decision.is_some() {
             return decision;
         }
@@ -70,10 +63,10 @@ impl QuotaManager {
         for key in &mut keys {
             key.uses_share &= key.entry.is_some_and(|entry| entry.share.has(key.charge.cost, now));
         }
-        self.pay(&keys, valid_until.filter(|until| now < *until), rejected)
+        self.pay(charges, &keys, valid_until.filter(|until| now < *until), rejected)
     }
 
-    /// Until when allowances and rate shares belong to the effective limits. `None` if the actor has to process new limits first.
+    /// Until when draws and rate shares belong to the effective limits. `None` if the actor has to process new limits first.
     fn limits_valid_until(&self) -> Option<BootNs> {
         // Read the view lease first: it must not belong to a later view than the limits do.
         let until = self.shared.ledger.view_lease()?;
@@ -83,6 +76,7 @@ impl QuotaManager {
     /// - `valid_until`: from [`QuotaManager::limits_valid_until`]. Without it, no rate share is used.
     fn pay(
         &self,
+        charges: &[Charge],
         keys: &[ChargedKey<'_>],
         valid_until: Option<BootNs>,
         rejected: fn(&Counts),
@@ -106,94 +100,55 @@ impl QuotaManager {
             };
             if !is_reserved {
                 lacking.push(index);
-                allowed.push(index);
             }
         }
-        let lacking = || lacking.iter().map(|index| &keys[*index]);
-        let known = || lacking().filter_map(|key| Some((key.charge, &**key.entry?)));
-        if known().next().is_some()
-            && let Some(error) = reject(known(), self.shared.world.clock.boot(), rejected)
-        {
-            return Some(Err(error));
+
+        if !lacking.is_empty() {
+            let known =
+                || lacking.iter().filter_map(|index| Some((keys[*index].charge, &**keys[*index].entry?)));
+            if known().next().is_some()
+                && let Some(error) = self.reject(known(), self.shared.world.clock.boot(), rejected)
+            {
+                return Some(Err(error));
+            }
+            if must_wait {
+                return None;
+            }
+            let until = valid_until.or_else(|| self.limits_valid_until())?;
+            lacking.iter().for_each(|index| hold.allow(*index, until));
+            return self.admit_with_draws(charges, &lacking, hold, &|index| keys[index].entry).map(Ok);
         }
-        if must_wait {
-            return None;
-        }
-        let at = if lacking().len() == 0 {
-            // After the last reservation: the instant of the admission.
-            self.shared.world.clock.boot()
-        } else {
-            self.allow(lacking(), &mut hold, valid_until.or_else(|| self.limits_valid_until())?)?
-        };
+
+        // After the last reservation: the instant of the admission.
+        let at = self.shared.world.clock.boot();
         let late = LateCosts::of(self, hold.commit(at, |index| self.wake(keys[index].charge.key))?);
-        for (charge, entry) in known() {
-            if entry.was_allowed(charge.cost, at) {
-                self.wake(charge.key);
-            }
+        let mut statuses = QuotaStatuses::new();
+        for ChargedKey { charge, entry, .. } in keys {
+            self.shared.counts_of(&charge.quota).admitted();
+            let entry = entry.expect("a key without an entry lacks tokens");
+            statuses.push(entry.status(charge, &self.shared.draws, at).after_paying(charge.cost));
         }
-        let statuses = self.admitted(keys);
         Some(Ok(Admission { at, statuses, shared: ChargeIndexes::new(), allowed, late }))
     }
 
-    /// Pays from this node's allowances what its leases lack, so that tenants that use little of their limit
-    /// need neither a lease nor the actor. Returns the instant of the admission.
-    fn allow<'a>(
+    /// Applies the cached rejections of these keys, and counts those that apply.
+    fn reject<'a>(
         &self,
-        lacking: impl Iterator<Item = &'a ChargedKey<'a>>,
-        hold: &mut Reservation<&Entry>,
-        valid_until: BootNs,
-    ) -> Option<BootNs> {
-        let mut costs: SmallVec<[(Key, u32); 4]> = SmallVec::new();
-        for ChargedKey { charge, entry, .. } in lacking {
-            // Without a quorum, the local share replaces the allowances. Only the actor knows when that is.
-            if charge.quota.on_quorum_loss == OnQuorumLoss::LocalShare {
-                return None;
-            }
-            if !entry.map_or(!charge.is_late, |entry| entry.permits_allowance(charge)) {
-                return None;
-            }
-            costs.push((charge.key, charge.cost));
-        }
-        // The actor holds this lock for longer when many limits change.
-        let mut allowances = self.shared.allowances.try_lock_for(LOCK_TIMEOUT)?;
-        allowances.keep_view(valid_until);
-        // Read after the last reservation. The allowance refills from this instant.
-        let now = self.shared.world.clock.boot();
-        let is_paid =
-            hold.is_alive(now) && hold.take_rate_shares(now, &mut || allowances.take_each(&costs, now));
-        is_paid.then_some(now)
+        keys: impl Iterator<Item = (&'a Charge, &'a Entry)>,
+        now: BootNs,
+        rejected: fn(&Counts),
+    ) -> Option<QuotaError> {
+        let violated = keys.filter_map(|(charge, entry)| {
+            let retry_after = entry.cached_retry_after(charge.cost, now)?;
+            entry.missed(charge.cost, now);
+            // After a rename, the entry still has the counters of the previous name.
+            rejected(charge.quota.counts.0.get().unwrap_or(&entry.counts));
+            Some(Violation {
+                status: entry.status(charge, &self.shared.draws, now).after_rejecting(charge),
+                retry_after,
+            })
+        });
+        let violated: Vec<Violation> = violated.collect();
+        (!violated.is_empty()).then(|| over(violated))
     }
-
-    /// Counts an admission, and returns the state of its keys.
-    #[inline]
-    fn admitted(&self, keys: &[ChargedKey<'_>]) -> QuotaStatuses {
-        let mut statuses = QuotaStatuses::new();
-        let mut limits = None;
-        for ChargedKey { charge, entry, .. } in keys {
-            self.shared.counts_of(&charge.quota).admitted();
-            let status = match entry {
-                Some(entry) => entry.status(charge),
-                None => unused(charge, limits.get_or_insert_with(|| self.shared.limits.load())),
-            };
-            statuses.push(status.after_paying(charge.cost));
-        }
-        statuses
-    }
-}
-
-/// Applies the cached rejections of these keys, and counts those that apply.
-fn reject<'a>(
-    keys: impl Iterator<Item = (&'a Charge, &'a Entry)>,
-    now: BootNs,
-    rejected: fn(&Counts),
-) -> Option<QuotaError> {
-    let violated = keys.filter_map(|(charge, entry)| {
-        let retry_after = entry.cached_retry_after(charge.cost, now)?;
-        entry.missed(charge.cost, now);
-        // After a rename, the entry still has the counters of the previous name.
-        rejected(charge.quota.counts.0.get().unwrap_or(&entry.counts));
-        Some(Violation { status: entry.status(charge), retry_after })
-    });
-    let violated: Vec<Violation> = violated.collect();
-    (!violated.is_empty()).then(|| over(violated))
 }

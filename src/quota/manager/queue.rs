@@ -25,8 +25,6 @@ type Turn = Arc<Mutex<()>>;
 pub(super) struct Queues {
     /// With the length of each queue.
     by_key: parking_lot::Mutex<BTreeMap<Key, (usize, Turn)>>,
-    /// Held for a query to the replica, so that rejected requests cannot fill its mailbox.
-    query: Mutex<()>,
 }
 
 /// Dropping it leaves the queue.
@@ -75,13 +73,9 @@ impl QuotaManager {
     }
 
     /// A [cached rejection](QuotaManager::cached_rejection) that no refund can end.
-    pub async fn lasting_rejection(&self, charges: &[Charge]) -> Option<QuotaError> {
+    pub fn lasting_rejection(&self, charges: &[Charge]) -> Option<QuotaError> {
         let error = self.find_cached_rejection(charges, |_| {})?;
-        self.held_up(&error, charges)
-            .await
-            .is_none()
-            .then_some(error)
-            .inspect(|error| self.count_error(error))
+        self.held_up(&error, charges).is_none().then_some(error).inspect(|error| self.count_error(error))
     }
 
     async fn queue(&self, tenant: Option<&TenantId>, charges: &[Charge]) -> Result<Admission, QuotaError> {
@@ -105,8 +99,7 @@ impl QuotaManager {
                     Ok(admission) => return Ok(admission),
                     Err(error) => error,
                 };
-                let next =
-                    self.held_up(&error, charges).await.filter(|charge| Instant::now() < deadline(charge));
+                let next = self.held_up(&error, charges).filter(|charge| Instant::now() < deadline(charge));
                 if blocked.replace(next.ok_or(error)?).is_some() {
                     sleep(RETRY_INTERVAL).await;
                 }
@@ -123,14 +116,14 @@ impl QuotaManager {
     }
 
     /// A charge that `error` has rejected, if all of those lack only tokens that are leased and not spent.
-    async fn held_up<'c>(&self, error: &QuotaError, charges: &'c [Charge]) -> Option<&'c Charge> {
+    fn held_up<'c>(&self, error: &QuotaError, charges: &'c [Charge]) -> Option<&'c Charge> {
         let QuotaError::Exceeded { violated, .. } = error else { return None };
-        let _query = self.shared.queues.query.lock().await;
+        let now = self.shared.world.clock.boot();
         let mut held_up = None;
         for violation in violated {
             let charge =
                 charges.iter().find(|it| it.is_late && it.key.limit == violation.status.quota.limit_id)?;
-            if self.shared.ledger.unspent_tokens(charge.key).await? < charge.cost.into() {
+            if self.shared.ledger.unspent_tokens(charge.key, now)? < charge.cost.into() {
                 return None;
             }
             held_up = held_up.or(Some(charge));

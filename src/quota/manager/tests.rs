@@ -10,6 +10,7 @@ use world::Clock;
 use world::testing::TestWorld;
 
 use super::*;
+use crate::draws::test_ledger::TestLedger;
 use crate::lease_client::Verdict;
 use crate::reservation::Reservation;
 use crate::testing::Leader;
@@ -25,6 +26,9 @@ struct FakeLedger {
     asked: AtomicUsize,
     /// How long a view is valid.
     view_lease: Duration,
+    /// Books draws, independently of `leader`.
+    draws: parking_lot::Mutex<TestLedger>,
+    replicas: watch::Sender<Arc<LedgerReplica>>,
 }
 
 struct LedgerHandle(Arc<FakeLedger>);
@@ -45,8 +49,15 @@ impl Ledger for LedgerHandle {
             ledger.leader.lock().apply(&ask, now).ok_or(LeaseError::Unreachable)
         })
     }
-    fn unspent_tokens(&self, key: Key) -> BoxFuture<'static, Option<u64>> {
-        Box::pin(std::future::ready(self.0.leader.lock().unspent(key, self.0.clock.boot())))
+    fn report_draws(&self, report: DrawReport, _: ReportPace) -> BoxFuture<'static, Result<(), LeaseError>> {
+        self.0.replicas.send_replace(self.0.draws.lock().book(report, self.0.clock.boot()));
+        Box::pin(std::future::ready(Ok(())))
+    }
+    fn replicas(&self) -> watch::Receiver<Arc<LedgerReplica>> {
+        self.0.replicas.subscribe()
+    }
+    fn unspent_tokens(&self, key: Key, now: BootNs) -> Option<u64> {
+        self.0.leader.lock().unspent(key, now)
     }
     fn view_lease(&self) -> Option<BootNs> {
         Some(self.0.clock.boot().plus(self.0.view_lease))
@@ -89,7 +100,9 @@ async fn fixture(limit: Limit) -> Fixture {
     let silent = AtomicBool::new(false);
     let asked = AtomicUsize::new(0);
     let view_lease = Duration::from_secs(5);
-    let ledger = Arc::new(FakeLedger { clock: small, leader, silent, asked, view_lease });
+    let draws = parking_lot::Mutex::new(TestLedger::new(vec![quota(limit)]));
+    let replicas = watch::Sender::default();
+    let ledger = Arc::new(FakeLedger { clock: small, leader, silent, asked, view_lease, draws, replicas });
     let quotas = vec![quota(limit)];
     let document = config::gateway::GatewayConfiguration { quotas, ..Default::default() };
     let (views, seen) = watch::channel(Arc::new(View {
@@ -178,14 +191,21 @@ async fn the_burst_is_admitted_and_not_one_more() {
     assert_eq!((stats.admitted, stats.rejected, stats.undecided), (3, 8, 0));
 }
 
-/// Each allowance has a rate of one per 2 s and a burst of 2.
+/// Its draw has 5 tokens.
 const LARGE: Limit = Limit { tokens: 64, per_ns: 1_000_000_000, burst: 64 };
+
+/// A node that may draw under the limit [`LARGE`].
+async fn drawing_fixture() -> Fixture {
+    let fixture = fixture(LARGE).await;
+    fixture.views.send_modify(|view| Arc::make_mut(view).protocol = DRAWS_SINCE);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    fixture
+}
 
 #[tokio::test(start_paused = true)]
 async fn light_traffic_needs_neither_the_leader_nor_the_actor() {
-    // given a node whose allowances are full, and a request on two keys
-    let fixture = fixture(LARGE).await;
-    tokio::time::sleep(Duration::from_secs(10)).await;
+    // given a node that may draw, and a request on two keys
+    let fixture = drawing_fixture().await;
     let asked = fixture.ledger.asked.load(SeqCst);
     let charges = [1, 2].map(|value| Charge { key: Key { value, ..charge().key }, ..charge() });
     let admit = || fixture.quota_manager.admit(&charges).now_or_never();
@@ -196,17 +216,17 @@ async fn light_traffic_needs_neither_the_leader_nor_the_actor() {
     let stats = fixture.quota_manager.stats();
     assert_eq!((stats.quotas[&charges[0].quota.name].admitted, stats.cells), (2, 0));
     assert_eq!(fixture.ledger.asked.load(SeqCst), asked);
-    // and the next one goes to the actor
+    // and the first one beyond the draw goes to the actor
+    assert!((0..4).all(|_| admit().is_some()));
     assert!(admit().is_none(), "it waits");
     fixture.quota_manager.admit(&charges).await.expect("there is one more");
     assert_eq!(fixture.quota_manager.stats().cells, 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_allowance_of_an_old_limit_is_spent() {
-    // given a node whose allowances are full
-    let fixture = fixture(LARGE).await;
-    tokio::time::sleep(Duration::from_secs(10)).await;
+async fn nothing_is_drawn_under_an_old_limit() {
+    // given a node that may draw
+    let fixture = drawing_fixture().await;
     // when the limit changes, and the actor has not seen that yet
     fixture.views.send_modify(|view| Arc::make_mut(view).amounts = amounts(Limit { tokens: 65, ..LARGE }));
     // then the request waits for the actor
@@ -214,16 +234,17 @@ async fn no_allowance_of_an_old_limit_is_spent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_quota_with_a_local_share_goes_through_the_actor() {
-    // given a node whose allowances are full
-    let fixture = fixture(LARGE).await;
-    tokio::time::sleep(Duration::from_secs(10)).await;
-    // when a request comes whose quota has a local share
-    let mut charge = charge();
-    Arc::make_mut(&mut charge.quota).on_quorum_loss = OnQuorumLoss::LocalShare;
-    // then it waits for the actor
-    assert!(fixture.quota_manager.admit(std::slice::from_ref(&charge)).now_or_never().is_none());
-    fixture.quota_manager.admit(&[charge]).await.expect("there are tokens");
+async fn requests_that_wait_for_one_key_draw_from_the_other_while_that_lasts() {
+    // given eight requests with a late cost, which needs a lease, and a fixed cost on another key
+    let fixture = drawing_fixture().await;
+    let charges =
+        [Charge { is_late: true, ..charge() }, Charge { key: Key { value: 2, ..charge().key }, ..charge() }];
+
+    let results = futures_util::future::join_all((0..8).map(|_| fixture.quota_manager.admit(&charges))).await;
+
+    // then all are admitted, five of them by the draw
+    let admissions = results.into_iter().map(|result| result.expect("there are tokens"));
+    assert_eq!(admissions.filter(|admission| admission.allowed.as_slice() == [1]).count(), 5);
 }
 
 #[tokio::test(start_paused = true)]
@@ -317,7 +338,7 @@ impl Actor for SlowActor {
         if let Msg::Admit(_, _, _, reply, _) = msg {
             let mut hold = Reservation::default();
             hold.allow(0, BootNs(1));
-            drop(reply.send(Verdict::Ready(hold)));
+            drop(reply.send(Verdict::Ready(hold, Default::default())));
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use super::{LateCosts, QuotaManager, over};
 use crate::entry::{Counts, Entry, one_token};
 use crate::lease_client::{Payment, Verdict};
 use crate::reservation::Reservation;
-use crate::rule::{Admission, Charge, QuotaError, Violation};
+use crate::rule::{Admission, Charge, ChargeIndexes, QuotaError, Violation};
 
 /// Attempts of a request whose lease keeps expiring between the verdict and the commit.
 const ATTEMPTS_MAX: usize = 3;
@@ -33,12 +33,20 @@ pub struct PendingAdmission<'a> {
     manager: &'a QuotaManager,
     charges: &'a [Charge],
     hold: Reservation<Arc<Entry>>,
+    /// The charges that are drawn at the commit.
+    to_draw: ChargeIndexes,
 }
 
 impl PendingAdmission<'_> {
-    /// Admits the request. `None` if a lease has expired since the reservation; the request can try again.
+    /// Admits the request. `None` if a lease has expired or a draw was used up since the reservation; the request can try again.
     pub fn commit(self) -> Option<Admission> {
-        let Self { manager, charges, hold } = self;
+        let Self { manager, charges, hold, to_draw } = self;
+        if !to_draw.is_empty() {
+            let entries = manager.shared.entries.pin();
+            return manager
+                .admit_with_draws(charges, &to_draw, hold, &|index| entries.get(&charges[index].key));
+        }
+
         let shared = hold.shared().clone();
         let allowed = hold.allowed().clone();
         let at = manager.shared.world.clock.boot();
@@ -62,7 +70,7 @@ impl QuotaManager {
         tenant: Option<&TenantId>,
         charges: &'a [Charge],
     ) -> Result<PendingAdmission<'a>, QuotaError> {
-        let reserved = self.reserve(tenant, charges, Payment::Refundable, deadline(charges)).await;
+        let reserved = self.reserve(tenant, charges, Payment::Any, deadline(charges)).await;
         reserved.inspect_err(|error| self.count_error(error))
     }
 
@@ -74,8 +82,10 @@ impl QuotaManager {
         charges: &[Charge],
     ) -> Result<Admission, QuotaError> {
         let deadline = deadline(charges);
-        for _ in 0..ATTEMPTS_MAX {
-            if let Some(admission) = self.reserve(tenant, charges, Payment::Any, deadline).await?.commit() {
+        for attempt in 0..ATTEMPTS_MAX {
+            // Other requests can take a draw between the verdict and the commit, but not reserved tokens.
+            let payment = if attempt == 0 { Payment::Any } else { Payment::WithoutDraws };
+            if let Some(admission) = self.reserve(tenant, charges, payment, deadline).await?.commit() {
                 return Ok(admission);
             }
         }
@@ -89,8 +99,10 @@ impl QuotaManager {
         payment: Payment,
         deadline: Instant,
     ) -> Result<PendingAdmission<'a>, QuotaError> {
-        let pending = |hold| PendingAdmission { manager: self, charges, hold };
-        let Some(first) = charges.first() else { return Ok(pending(Reservation::default())) };
+        let pending = |hold, to_draw| PendingAdmission { manager: self, charges, hold, to_draw };
+        let Some(first) = charges.first() else {
+            return Ok(pending(Reservation::default(), ChargeIndexes::new()));
+        };
         // The permit travels with the message, because a cancelled request's message stays in the mailbox.
         let permit = self.shared.waiters.try_acquire(tenant, first).ok_or(QuotaError::Overloaded)?;
         let (reply, verdict) = oneshot::channel();
@@ -103,10 +115,10 @@ impl QuotaManager {
             return Err(undecided(charges, None));
         };
         match verdict {
-            Verdict::Ready(hold) => Ok(pending(hold)),
+            Verdict::Ready(hold, to_draw) => Ok(pending(hold, to_draw)),
             Verdict::Over(short) => {
                 let violation = |(index, retry_after): (usize, Duration)| Violation {
-                    status: self.status(&charges[index]),
+                    status: self.status(&charges[index]).after_rejecting(&charges[index]),
                     retry_after,
                 };
                 Err(over(short.into_iter().map(violation).collect()))

@@ -11,6 +11,7 @@ use state::certificates::CertificateChange;
 use state::codec::CodecError;
 use state::command::{Batch, Command, ConfigChange, Item, Member, Register, Stamped};
 use state::contracts::ContractChunk;
+use state::draws::DrawsChange;
 use state::endpoint_sets::EndpointSetsChange;
 use state::idempotency::IdempotencyChange;
 use state::ids::{ClusterTime, Key, LeaseId, LimitId, RaftId, Revision, SessionId};
@@ -123,6 +124,8 @@ pub enum CommandV1 {
     Certificates(CertificateChange),
     /// [`Command::EndpointSets`].
     EndpointSets(EndpointSetsChange),
+    /// As `RateShares`, with reports of draws and new constraints.
+    Draws(StampedV1, Option<AccountsChange>, Vec<Option<ShareBatch>>, DrawsChange),
 }
 
 /// [`MemberChange`].
@@ -276,9 +279,14 @@ impl From<MemberChangeV1> for MemberChange {
 impl From<&Command> for CommandV1 {
     fn from(command: &Command) -> Self {
         match command {
+            Command::Stamped(stamped) if !stamped.draws.is_empty() => Self::Draws(
+                stamped.into(),
+                stamped.accounts.clone(),
+                shares_of(stamped),
+                stamped.draws.clone(),
+            ),
             Command::Stamped(stamped) if stamped.has_shares() => {
-                let shares = stamped.batches.iter().map(|batch| batch.shares.clone()).collect();
-                Self::RateShares(stamped.into(), stamped.accounts.clone(), shares)
+                Self::RateShares(stamped.into(), stamped.accounts.clone(), shares_of(stamped))
             }
             Command::Stamped(stamped) => {
                 let note = stamped.document.as_ref().and_then(|document| document.note.as_deref());
@@ -340,11 +348,10 @@ impl TryFrom<CommandV1> for Command {
                 Self::Stamped(Stamped { accounts: Some(change), ..stamped.into() })
             }
             CommandV1::RateShares(stamped, accounts, shares) => {
-                let mut stamped = Stamped { accounts, ..stamped.into() };
-                for (batch, shares) in stamped.batches.iter_mut().zip(shares) {
-                    batch.shares = shares;
-                }
-                Self::Stamped(stamped)
+                Self::Stamped(Stamped { accounts, ..with_shares(stamped, shares) })
+            }
+            CommandV1::Draws(stamped, accounts, shares, draws) => {
+                Self::Stamped(Stamped { accounts, draws, ..with_shares(stamped, shares) })
             }
             CommandV1::Noted(stamped, note) => {
                 let mut stamped = Stamped::from(stamped);
@@ -355,6 +362,18 @@ impl TryFrom<CommandV1> for Command {
             }
         })
     }
+}
+
+fn shares_of(stamped: &Stamped) -> Vec<Option<ShareBatch>> {
+    stamped.batches.iter().map(|batch| batch.shares.clone()).collect()
+}
+
+fn with_shares(stamped: StampedV1, shares: Vec<Option<ShareBatch>>) -> Stamped {
+    let mut stamped = Stamped::from(stamped);
+    for (batch, shares) in stamped.batches.iter_mut().zip(shares) {
+        batch.shares = shares;
+    }
+    stamped
 }
 
 impl From<&Stamped> for StampedV1 {
@@ -392,6 +411,7 @@ impl From<StampedV1> for Stamped {
                 .map(|(node, nonce)| Register { node: RaftId(node), nonce })
                 .collect(),
             batches: stamped.batches.into_iter().map(Batch::from).collect(),
+            draws: DrawsChange::default(),
         }
     }
 }

@@ -228,6 +228,7 @@ impl From<GrantedV1> for Granted {
             plenty: granted.plenty,
             left: granted.left,
             in_shares: 0,
+            is_undecided: false,
             limit: Limit {
                 tokens: granted.limit.tokens,
                 per_ns: granted.limit.per_ns,

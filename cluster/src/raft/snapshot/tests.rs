@@ -62,6 +62,7 @@ fn content(keys: u64) -> Content {
         accounts: None,
         registers: Vec::new(),
         batches: Vec::new(),
+        draws: Default::default(),
     };
     let own = Tenant {
         id: TenantId::parse("acme").expect("a valid name"),
@@ -303,6 +304,7 @@ fn notes_trials_and_the_protocol_round_trip() {
         accounts: None,
         registers,
         batches,
+        draws: Default::default(),
     };
     content.state.apply(9, 1, &Command::Stamped(stamped));
     assert!(content.state.revisions().trial().is_some());
@@ -387,6 +389,7 @@ fn the_json_of_a_format_1_revision_is_a_new_revision_once_it_has_a_note() {
         accounts: None,
         registers: Vec::new(),
         batches: Vec::new(),
+        draws: Default::default(),
     };
     state.apply(1_000, 1, &Command::SetProtocol(4));
     state.apply(1_001, 1, &Command::Stamped(stamped));

@@ -6,11 +6,12 @@
 use std::collections::BTreeSet;
 
 use super::{KILOSECOND_NS, Sizing};
+use crate::draws::DrawReport;
 use crate::ids::{ClusterTime, Key, SessionId, Tokens};
 use crate::leader::sizing::{Level, is_scarce};
 use crate::lease::ShareRequest;
 use crate::ledger::bucket::Tally;
-use crate::rate_shares::{RateShare, SHARED_PARTS_MAX, ShareBatch, ShareGroup, ShareItem, share_limit};
+use crate::rate_shares::{RateShare, SHARED_PARTS_MAX, ShareBatch, ShareGroup, ShareItem};
 use crate::times::{TTL, ns};
 
 /// Whether the ledger's bucket needs the rate that is in shares: it lacks an eighth of the burst, or has begun to drain.
@@ -49,12 +50,16 @@ impl Sizing<'_> {
     /// The parts to grant: at most an equal part for each gateway that uses the key.
     fn grant_share(&mut self, session: SessionId, request: &ShareRequest) -> Option<u8> {
         let key = request.key;
+        // Nodes that draw from the key leave no trace in its bucket, so room stays for all of them unless this one needs it.
+        let nodes = u8::try_from(self.state.ledger().permits().count()).ok()?.max(1);
+        let parts_max = request.parts_max.min((SHARED_PARTS_MAX / nodes).max(request.parts_min));
+
         let shadow = self.shadow(key)?;
         let leasing = shadow.leases().iter().map(|lease| lease.session);
         let sharing = shadow.bucket.shares.iter().map(|share| share.group.session);
         let gateways: BTreeSet<SessionId> = leasing.chain(sharing).chain([session]).collect();
         let equal = (SHARED_PARTS_MAX / u8::try_from(gateways.len()).ok()?).max(1);
-        let parts = request.parts_max.min(equal).min(shadow.bucket.free_parts());
+        let parts = parts_max.min(equal).min(shadow.bucket.free_parts());
         if parts < request.parts_min {
             if request.parts_min <= equal {
                 self.recall_shares(key, equal);
@@ -66,11 +71,13 @@ impl Sizing<'_> {
     }
 
     fn grant_parts(&mut self, session: SessionId, key: Key, parts: u8) -> Option<u8> {
-        let limit = share_limit(&self.state.limit(key)?, parts)?;
+        let limit = self.state.ledger().share_limit(&self.state.limit(key)?, parts)?;
         let mut shadow = self.shadow(key)?.clone();
         // The copy is not advanced again, so the share's times do not matter.
         let group = ShareGroup { session, since: self.stamp };
-        let fits = shadow.bucket.grant_share(RateShare { group, parts, limit, exp: ClusterTime(u64::MAX) });
+        let fits = shadow
+            .bucket
+            .grant_share(RateShare { group, parts, limit, exp: ClusterTime(u64::MAX) }, shadow.set_aside);
         let level = Level::of(&shadow);
         let demand = self.demands.total_per_ks(key, self.now);
         if !fits || exceeds_rate(&level, demand) || falls_behind(&level, shadow.bucket.in_shares(), demand) {
@@ -78,6 +85,18 @@ impl Sizing<'_> {
         }
         self.shadows.insert(key, Some(shadow));
         Some(parts)
+    }
+
+    /// Recalls the shares of keys whose buckets fall behind because other nodes draw from them.
+    pub fn recall_drained_shares(&mut self, reports: &[DrawReport]) {
+        let ledger = self.state.ledger();
+        let keys = reports.iter().flat_map(|report| &report.draws).map(|(key, _)| *key);
+        for key in keys.filter(|key| ledger.has_shares(*key)) {
+            let Some(shadow) = self.shadow(key) else { continue };
+            if falls_behind(&Level::of(shadow), shadow.bucket.in_shares(), 0) {
+                self.recall_shares(key, 0);
+            }
+        }
     }
 
     /// Recalls the shares of a key that have more than `parts` parts. Returns whether any gateway is expected to respond.

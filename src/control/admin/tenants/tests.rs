@@ -55,6 +55,7 @@ impl Fixture {
             accounts: None,
             registers: Vec::new(),
             batches: Vec::new(),
+            draws: Default::default(),
         };
         fill(&mut entry);
         self.apply(&Command::Stamped(entry));

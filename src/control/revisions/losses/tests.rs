@@ -61,6 +61,7 @@ impl Cluster {
             accounts: None,
             registers: Vec::new(),
             batches: Vec::new(),
+            draws: Default::default(),
         };
         fill(&mut entry);
         self.apply(&Command::Stamped(entry));

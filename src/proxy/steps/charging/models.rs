@@ -86,7 +86,7 @@ impl Charging<'_> {
         let quotas = &self.services.quotas;
         let charges = self.fitted_charges(&self.phase.buckets, &source);
         let rejection = |error| self.bucket_rejection(error, &charges);
-        if let Some(error) = quotas.lasting_rejection(&charges).await {
+        if let Some(error) = quotas.lasting_rejection(&charges) {
             return Err(rejection(error));
         }
         let reservation = self.reserve_accounts(&source).await?;

@@ -44,12 +44,12 @@ fn work(limit: Limit, per_s: u64, nodes: u64) -> Work {
 }
 
 #[test]
-fn tenants_within_their_allowance_need_neither_the_actor_nor_the_log() {
-    assert_eq!(work(LARGE, 20, 1), Work { messages: 0, waits: 0, entries_per_s: 0 });
+fn tenants_far_below_their_limit_need_no_actor_and_add_no_entries() {
+    assert_eq!(work(LARGE, 20, 1), Work { messages: 0, waits: 0, entries_per_s: 1 });
 }
 
 #[test]
-fn tenants_with_leases_share_batches_and_do_not_wait() {
+fn tenants_with_leases_share_batches_and_rarely_wait() {
     let cases = [
         (LARGE, 150, 1),
         (per_second(100, 200), 20, 1),
@@ -61,14 +61,14 @@ fn tenants_with_leases_share_batches_and_do_not_wait() {
     for (limit, per_s, nodes) in cases {
         let work = work(limit, per_s, nodes);
         assert!(
-            work.messages <= 10 && work.waits == 0 && work.entries_per_s <= 120,
+            work.messages <= 10 && work.waits <= 1 && work.entries_per_s <= 120,
             "{limit:?}, {per_s}: {work:?}"
         );
     }
 }
 
 #[test]
-fn a_tenant_that_outgrows_its_allowance_gets_a_lease_before_it_has_to_wait() {
+fn tenants_that_are_too_quiet_for_a_share_do_not_wait() {
     for (per_s, nodes) in [(2, 1), (8, 3)] {
         let work = work(per_second(100, 200), per_s, nodes);
         assert!(work.waits <= 2 && work.entries_per_s <= 120, "{per_s}: {work:?}");

@@ -5,16 +5,20 @@ use std::sync::Arc;
 
 use config::ids::QuotaName;
 use config::quota::{Limit, OnQuorumLoss, Quota};
+use state::State;
 use state::command::Stamped;
+use state::draws::{DrawReport, ReportPace};
 use state::ids::{Key, SessionId};
 use state::key::limit_id;
 use state::leader::Ticket;
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
 use state::limits::EffectiveLimits;
+use state::replica::{LedgerReplica, OwnLease};
 use world::BootNs;
 
-use super::super::{Allowances, Bounds, LeaseClient, Output, Payment, SharedAllowances, Verdict, WaiterId};
+use super::super::{Bounds, LeaseClient, Output, Payment, Verdict, WaiterId};
 use super::voters::{Requester, Voter};
+use crate::draws::{Draw, Draws, SharedDraws};
 use crate::entry::Entry;
 use crate::late_cost::LateCost;
 use crate::reservation::Reservation;
@@ -160,6 +164,8 @@ pub struct Request {
     pub node: usize,
     pub end: Option<End>,
     pub ended_at: u64,
+    /// The remaining count in its response.
+    pub remaining: u64,
 }
 
 #[derive(Clone)]
@@ -171,6 +177,8 @@ pub enum Event {
     Registered { node: usize, nonce: u128, answer: Result<SessionId, LeaseError> },
     Asks { voter: usize, node: usize, ask: LeaseRequest },
     Answered { node: usize, session: SessionId, seq: u64, answer: Result<LeaseResponse, LeaseError> },
+    Reports { voter: usize, node: usize, report: DrawReport, pace: ReportPace },
+    Replicated { node: usize, state: Arc<State>, index: u64, received: u64 },
     Pushed { node: usize, push: Push },
     Pump { voter: usize },
     Committed { term: u64 },
@@ -183,7 +191,10 @@ pub enum Event {
 struct Node {
     clock: OwnClock,
     lease_client: LeaseClient,
-    allowances: SharedAllowances,
+    draws: SharedDraws,
+    /// The log index of its replica.
+    applied: u64,
+    is_down: bool,
     entries: BTreeMap<Key, Arc<Entry>>,
     /// The reservations of open streams, by request number.
     streams: BTreeMap<usize, LateCost>,
@@ -199,15 +210,17 @@ impl Node {
     fn new(clock: OwnClock, now: u64, nonce: u128, rule: &QuotaRule) -> Self {
         let bounds = Bounds { waiters_max: 10_000, keys_max: 10_000 };
         let now = BootNs(clock.read(now));
-        let allowances = Allowances::shared(bounds.keys_max);
-        let mut lease_client = LeaseClient::new(now, nonce, bounds, Arc::clone(&allowances));
+        let draws = Draws::shared(bounds.keys_max);
+        let mut lease_client = LeaseClient::new(now, nonce, bounds, Arc::clone(&draws));
         lease_client.set_limits(now, Arc::new(EffectiveLimits::of(rule.limit_id, rule.limit)));
-        lease_client.set_protocol(now, state::PROTOCOL_MAX);
+        lease_client.set_protocol(state::PROTOCOL_MAX);
         lease_client.set_view_lease(BootNs(u64::MAX));
         Self {
             clock,
             lease_client,
-            allowances,
+            draws,
+            applied: 0,
+            is_down: false,
             entries: BTreeMap::new(),
             streams: BTreeMap::new(),
             open: BTreeMap::new(),
@@ -227,8 +240,8 @@ pub struct Rig {
     pub messages: u64,
     /// Requests that the lease client decided on.
     pub waits: u64,
-    /// Requests that took from an allowance directly. The others spent a rate share or a lease.
-    pub allowed: u64,
+    /// Requests that drew their token. The others spent a rate share or a lease.
+    pub drawn: u64,
     charge: Charge,
     pub(super) dice: Dice,
     conditions: Conditions,
@@ -264,7 +277,7 @@ impl Rig {
             entries: 0,
             messages: 0,
             waits: 0,
-            allowed: 0,
+            drawn: 0,
             charge: Charge { quota: Arc::new(rule), key, cost: 1, is_late: false },
             dice,
             conditions,
@@ -287,6 +300,28 @@ impl Rig {
         let nonce = u128::from(self.dice.roll()) << 64 | u128::from(self.dice.roll());
         self.nodes[node] = Node::new(self.nodes[node].clock, self.now, nonce, &self.charge.quota);
         self.process_outputs(node);
+    }
+
+    /// Kills a gateway's process. It stays down until [`Rig::crash`].
+    pub fn kill(&mut self, node: usize) {
+        self.nodes[node].is_down = true;
+    }
+
+    /// Begins a gateway's graceful stop.
+    pub fn drain(&mut self, node: usize) {
+        self.at_node(node, LeaseClient::drain);
+    }
+
+    /// Sends the state after a committed entry to the replicas of all gateways. The entry was stamped at `stamped`.
+    pub(super) fn replicate(&mut self, state: State, index: u64, stamped: u64) {
+        let state = Arc::new(state);
+        for node in 0..self.nodes.len() {
+            let delay = self.delay();
+            self.at(
+                self.now + delay,
+                Event::Replicated { node, state: Arc::clone(&state), index, received: stamped + delay },
+            );
+        }
     }
 
     /// Sends a request to a node at this time.
@@ -316,7 +351,16 @@ impl Rig {
 
     /// The remaining count that a node shows for the usual key.
     pub fn remaining(&self, node: usize) -> u64 {
-        self.nodes[node].entries[&self.charge.key].status(&self.charge).left
+        self.remaining_of(node, &self.charge)
+    }
+
+    fn remaining_of(&self, node: usize, charge: &Charge) -> u64 {
+        let now = self.local_time(node);
+        let Node { entries, draws, .. } = &self.nodes[node];
+        match entries.get(&charge.key) {
+            Some(entry) => entry.status(charge, draws, now).left,
+            None => draws.lock().remaining(charge.key, OwnLease::default(), now).map_or(0, |it| it.left()),
+        }
     }
 
     /// Sends a request to a node now, and waits for the result.
@@ -402,6 +446,20 @@ impl Rig {
             }
             Event::Registers { voter, node, nonce } => self.registers(voter, node, nonce),
             Event::Asks { voter, node, ask } => self.asked(voter, node, ask),
+            Event::Reports { voter, node, report, pace } => self.reported(voter, node, report, pace),
+            Event::Replicated { node, index, .. } if index <= self.nodes[node].applied => {}
+            Event::Replicated { node, state, index, received } => {
+                self.nodes[node].applied = index;
+                let received = BootNs(self.nodes[node].clock.read(received));
+                let replica = Arc::new(LedgerReplica::new(
+                    state.ledger().clone(),
+                    index,
+                    state.cluster_time(),
+                    received,
+                ));
+                self.nodes[node].lease_client.set_replica(&replica);
+                self.at_node(node, LeaseClient::pump);
+            }
             Event::Pump { voter } => self.pump(voter),
             Event::Committed { term } => self.committed(term),
             Event::Apply { voter } => self.apply(voter),
@@ -411,6 +469,9 @@ impl Rig {
     }
 
     fn at_node(&mut self, node: usize, action: impl FnOnce(&mut LeaseClient, BootNs)) {
+        if self.nodes[node].is_down {
+            return;
+        }
         let now = self.local_time(node);
         action(&mut self.nodes[node].lease_client, now);
         self.process_outputs(node);
@@ -438,13 +499,21 @@ impl Rig {
     /// Handles a request as the quota manager's handle does. Returns the request's number.
     fn arrive(&mut self, at: usize, key: u64, stream: Option<Stream>) -> usize {
         let number = self.requests.len();
-        self.requests.push(Request { key, stream, at: self.now, node: at, end: None, ended_at: 0 });
+        self.requests.push(Request {
+            key,
+            stream,
+            at: self.now,
+            node: at,
+            end: None,
+            ended_at: 0,
+            remaining: 0,
+        });
         let charge = self.charge_of(number);
         let key = charge.key;
         let now = self.local_time(at);
         let entry = self.nodes[at].entries.get(&key).cloned();
         if let Some(entry) = &entry {
-            if entry.permits_allowance(&charge) && entry.share.take_with(1, now, &mut || true) {
+            if entry.may_pay_unleased(&charge) && entry.share.take_with(1, now, &mut || true) {
                 self.end(number, End::Admitted);
                 return number;
             }
@@ -470,16 +539,36 @@ impl Rig {
             }
         }
         let must_wait = charge.is_late || entry.as_ref().is_some_and(|entry| entry.has_waiters());
-        if must_wait || !self.nodes[at].allowances.lock().take_each(&[(key, 1)], now) {
+        if must_wait || !self.draw(at, number) {
             self.wait(at, number);
-            return number;
-        }
-        self.allowed += 1;
-        self.end(number, End::Admitted);
-        if entry.is_some_and(|entry| entry.was_allowed(1, now)) {
-            self.at_node(at, |lease_client, now| lease_client.on_low(now, key));
         }
         number
+    }
+
+    /// Admits a request if its token can be drawn.
+    fn draw(&mut self, at: usize, number: usize) -> bool {
+        let charge = self.charge_of(number);
+        let key = charge.key;
+        let now = self.local_time(at);
+        let entry = self.nodes[at].entries.get(&key).cloned();
+        let lease = entry.as_ref().map(|entry| entry.count.lease(false)).unwrap_or_default();
+        let Some(drawn) = self.nodes[at].draws.lock().take_each(&[Draw { key, cost: 1, lease }], now) else {
+            return false;
+        };
+
+        let is_low = entry.as_ref().is_some_and(|entry| entry.was_drawn(1, drawn[0].remaining, now));
+        self.drawn += 1;
+        self.end(number, End::Admitted);
+        if is_low {
+            self.at_node(at, |lease_client, now| lease_client.on_low(now, key));
+        } else if entry.is_none() && drawn[0].is_busy {
+            self.at_node(at, |lease_client, now| {
+                lease_client.track_busy(now, &[charge].into_iter().collect())
+            });
+        } else if drawn[0].hastens_report {
+            self.at_node(at, LeaseClient::pump);
+        }
+        true
     }
 
     fn charge_of(&self, number: usize) -> Charge {
@@ -520,7 +609,9 @@ impl Rig {
     }
 
     fn end(&mut self, number: usize, end: End) {
+        let remaining = self.remaining_of(self.requests[number].node, &self.charge_of(number));
         let request = &mut self.requests[number];
+        request.remaining = remaining;
         (request.end, request.ended_at) = (Some(end), self.now);
         if end == End::Admitted {
             self.admissions.push((self.now, request.node));
@@ -546,6 +637,10 @@ impl Rig {
                         self.at(self.now, Event::Answered { node: at, session, seq, answer });
                     }
                 },
+                Output::Report(report, pace) => {
+                    let voter = self.leader().unwrap_or(self.nodes[at].voter);
+                    self.send(Event::Reports { voter, node: at, report, pace });
+                }
                 Output::WakeAt(instant) => {
                     let due = self.nodes[at].clock.when(instant.0).max(self.now);
                     self.nodes[at].wake = Some(due);
@@ -554,7 +649,12 @@ impl Rig {
                 Output::Resolve(id, verdict) => {
                     let number = self.nodes[at].open.remove(&id).expect("it waits");
                     match verdict {
-                        Verdict::Ready(hold) => {
+                        Verdict::Ready(_, to_draw) if !to_draw.is_empty() => {
+                            if !self.draw(at, number) {
+                                self.wait(at, number);
+                            }
+                        }
+                        Verdict::Ready(hold, _) => {
                             if let Some(late) = hold.commit(self.local_time(at), |_| {}) {
                                 self.admitted(number, late);
                             } else {

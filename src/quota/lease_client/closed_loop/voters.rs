@@ -1,21 +1,18 @@
 //! The simulated ledger: voters with real lenders, real cluster clocks and real replicated state, and a log that replaces
 //! Raft.
 
-use config::gateway::GatewayConfiguration;
-use config::ids::NodeName;
 use config::quota::Quota;
 use state::State;
 use state::clock::ClusterClock;
-use state::command::{Command, ConfigChange, Member, Outcome, Register, Stamped, StampedOutcome};
+use state::command::{Command, Outcome, Register, Stamped, StampedOutcome};
+use state::draws::{DrawReport, ReportPace};
 use state::ids::{ClusterTime, RaftId, SessionId};
 use state::leader::{Lender, LenderOutput, NextClose, Reply, Ticket};
 use state::lease::{LeaseError, LeaseRequest};
 use world::MonoNs;
 
 use super::rig::{Dice, Event, MS, OwnClock, Rig};
-
-/// Entries that every state begins with: the bootstrap and the gateway configuration.
-const BOOTSTRAP_ENTRIES: u64 = 2;
+use crate::draws::test_ledger::{BOOTSTRAP_ENTRIES, bootstrapped};
 
 pub struct Voter {
     clock: OwnClock,
@@ -30,30 +27,7 @@ pub struct Voter {
 impl Voter {
     /// A voter of a bootstrapped cluster with one quota.
     pub fn new(clock: OwnClock, quota: &Quota) -> Self {
-        let mut state = State::default();
-        let name = NodeName::parse("founder").expect("a valid name");
-        let founder = Member { name, address: "founder:1".to_owned() };
-        state.apply(
-            1,
-            1,
-            &Command::Bootstrap { cluster_id: 1, secret: state::secret::SecretKey::new([1; 16]), founder },
-        );
-        state.apply(1, 1, &Command::SetProtocol(state::PROTOCOL_MAX));
-        let document =
-            GatewayConfiguration { quotas: vec![quota.clone()], ..GatewayConfiguration::default() };
-        let json = serde_json::to_string(&document).expect("a document can be written").into();
-        let document = Some(ConfigChange { json, expected: None, request_id: 1, note: None });
-        let entry = Stamped {
-            term: 1,
-            stamp: ClusterTime(0),
-            document,
-            tenants: None,
-            accounts: None,
-            registers: vec![],
-            batches: vec![],
-        };
-        let outcome = state.apply(BOOTSTRAP_ENTRIES, 1, &Command::Stamped(entry));
-        assert!(matches!(outcome, Outcome::Stamped(outcome) if matches!(outcome.document, Some(Ok(_)))));
+        let state = bootstrapped(vec![quota.clone()]);
         let cluster_clock = ClusterClock::restarted(ClusterTime(0), 0, MonoNs(clock.read(0)));
         Self { clock, state, cluster_clock, applied: 0, apply_at: 0, lender: None }
     }
@@ -120,7 +94,7 @@ impl Rig {
     /// or has restarted.
     pub fn depose(&mut self) {
         let term = self.term;
-        let Some(old) = self.voters.iter().position(|voter| voter.leads(term)) else { return };
+        let Some(old) = self.leader() else { return };
         self.term += 1;
         while let Some(entry) = self.in_flight.pop_front()
             && self.dice.chance(500)
@@ -137,6 +111,11 @@ impl Rig {
         let next = old + 1 + usize::try_from(self.dice.within(0, 1)).expect("small");
         let gap = self.dice.within(20 * MS, 900 * MS);
         self.at(self.now + gap, Event::Elect { voter: next % self.voters.len() });
+    }
+
+    /// The leader of the current term.
+    pub fn leader(&self) -> Option<usize> {
+        self.voters.iter().position(|voter| voter.leads(self.term))
     }
 
     /// Whether any voter considers itself the leader.
@@ -176,6 +155,11 @@ impl Rig {
             && lender.term() == term
         {
             let closed = lender.applied(&outcome, &voter.state);
+            let age =
+                voter.cluster_clock.read(MonoNs(voter.clock.read(self.now))).0 - voter.state.cluster_time().0;
+            let state = voter.state.clone();
+            let index = voter.applied as u64;
+            self.replicate(state, index, self.now - age);
             self.publish(closed);
         }
         self.pump(at);
@@ -198,7 +182,12 @@ impl Rig {
         match lender.next_close(MonoNs(own)) {
             NextClose::Now => {
                 let closed = lender.close(&voter.state, &mut voter.cluster_clock, || MonoNs(own));
+                let has_entry = closed.entry.is_some();
+                let is_waiting = matches!(lender.next_close(MonoNs(own)), NextClose::At(_));
                 self.publish(closed);
+                if has_entry || is_waiting {
+                    self.pump(at);
+                }
             }
             NextClose::At(instant) => {
                 let at_ns = voter.clock.when(instant.0);
@@ -235,6 +224,21 @@ impl Rig {
             None => Some((ticket, Reply::Batch(Err(LeaseError::NotLeader)))),
         };
         self.answer(answer);
+        self.pump(at);
+    }
+
+    pub fn reported(&mut self, at: usize, node: usize, report: DrawReport, pace: ReportPace) {
+        let Voter { lender: Some(lender), state, cluster_clock, clock, .. } = &mut self.voters[at] else {
+            return;
+        };
+        // A report that is not queued is resent after its timeout.
+        let _ = lender.submit_draws(
+            state,
+            cluster_clock,
+            RaftId(node as u64),
+            (report, pace),
+            MonoNs(clock.read(self.now)),
+        );
         self.pump(at);
     }
 

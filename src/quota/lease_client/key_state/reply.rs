@@ -6,7 +6,7 @@ use state::lease::{Granted, LeaseRequestItem};
 use world::{BootNs, HISTORY};
 
 use super::{KeyState, PREFETCH_GAP};
-use crate::lease_client::pace::Cycle;
+use crate::pace::Cycle;
 use crate::rejection::LeaderRejection;
 
 /// How long a rejection is cached. It is short because the limit may be raised meanwhile.
@@ -20,6 +20,8 @@ pub enum ReplyEffect {
     /// Rejected, but tokens are expected soon: keep waiting.
     Held(LeaderRejection),
     Rejected(LeaderRejection),
+    /// Tokens are lacking, but the requests may be within their limit.
+    Undecided(LeaderRejection),
 }
 
 impl KeyState {
@@ -53,15 +55,15 @@ impl KeyState {
         if reply.ttl_ns > 0 {
             self.ttl_node = ttl_node;
         }
+        self.publish_lease();
+        self.undecided = None;
         self.take_refunded();
         self.free_seen = self.entry.cell.held().without_late();
         if reply.grant > 0 {
             self.rate_share.on_lease();
         }
         self.has_shares_out = reply.in_shares > 0;
-        // A rejection means that the shares cannot be recalled.
-        let recallable = if reply.retry_after_ns == 0 || reply.hold { reply.in_shares } else { 0 };
-        self.entry.set_reported(reply.left.saturating_add_unsigned(recallable), reply.limit);
+        self.entry.set_reported(reply.left.saturating_add_unsigned(reply.in_shares), reply.limit);
         (self.tight, self.plenty) = (reply.tight, reply.plenty);
         self.blocks_refill = reply.tight;
         if self.entry.cell.free() > reply.limit.burst {
@@ -94,6 +96,10 @@ impl KeyState {
             available: u64::try_from(reply.left).unwrap_or(0),
             retry_at: now.plus(retry),
         };
+        if reply.is_undecided {
+            self.undecided = (!reply.hold).then_some(rejection);
+            return ReplyEffect::Undecided(rejection);
+        }
         if reply.hold {
             return ReplyEffect::Held(rejection);
         }

@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
+use state::draws::refill_within;
 use state::ids::{Key, Tokens};
 use state::lease::LeaseRequestItem;
+use state::times::{DRAWS_REPORTED_EVERY, HOLD_MAX, ns};
 use world::{BootNs, HISTORY};
 
-use super::{BUSY_REQUESTS, IDLE_LEASE_MAX, KeyState, PREFETCH_GAP};
+use super::{IDLE_LEASE_MAX, KeyState, PREFETCH_GAP};
 use crate::lease_cell::Held;
-use crate::lease_client::pace::Cycle;
+use crate::pace::Cycle;
 
 /// The leader recalls tokens at most this often. Until the next recall, a gateway keeps as many as it expects to spend.
 const RECALL_EVERY: Duration = Duration::from_millis(20);
@@ -21,10 +23,19 @@ const DEBT_PARTS: u64 = 16;
 impl KeyState {
     /// The tokens that are refilled between two reports.
     fn refill_per_report(&self) -> Tokens {
-        let limit = self.entry.limit();
-        let tokens =
-            self.report_interval().as_nanos() * u128::from(limit.tokens) / u128::from(limit.per_ns.max(1));
-        u64::try_from(tokens).unwrap_or(u64::MAX)
+        refill_within(&self.entry.limit(), ns(self.report_interval()))
+    }
+
+    /// The tokens that the node would like to hold. A crash loses them, so they are limited to a few seconds of the refill.
+    fn prefetch_size(&self) -> Tokens {
+        if !self.prefetches() {
+            return 0;
+        }
+        let by_demand = self.demand.within(self.horizon());
+        if !self.may_draw || self.has_late_costs || self.is_slow() {
+            return by_demand;
+        }
+        by_demand.min(refill_within(&self.entry.limit(), ns(HOLD_MAX)))
     }
 
     /// Voids an expired lease, pays the debt, and keeps reservations from blocking the refill.
@@ -50,7 +61,9 @@ impl KeyState {
     /// Whether spends must be reported.
     fn is_report_due(&self, held: Held, now: BootNs) -> bool {
         let unreported = self.spent().saturating_sub(self.spent_reported);
-        if u128::from(now.since(self.last_report)) < self.report_interval().as_nanos() {
+        let interval =
+            if self.reports_with_draws() { DRAWS_REPORTED_EVERY * 3 / 2 } else { self.report_interval() };
+        if now < self.last_report.plus(interval) {
             return unreported > 0 && self.tight && held.without_late() == 0;
         }
         if self.plenty {
@@ -92,11 +105,15 @@ impl KeyState {
         let need = if (now >= self.ask_at || is_cheaper) && !drain { self.queued_cost + debt } else { 0 };
         if need > 0 {
             self.rejected = 0;
+            self.count_wait(now);
+        } else if idle {
+            self.outgrows_draws = false;
         }
         let prefetch = !drain
             && !idle
             && debt == 0
-            && held.tokens < self.low(cycle).max(u64::from(self.allowed >= BUSY_REQUESTS))
+            && self.prefetches()
+            && held.tokens < self.low(cycle)
             && now >= self.prefetch_from
             && quiet < Duration::from_millis(500).as_nanos();
         // A refund may exceed what the lease of a slow or lowered bucket may hold.
@@ -127,14 +144,14 @@ impl KeyState {
         };
         let (returned, held) = self.entry.cell.close(keep);
         self.issued -= returned;
+        self.publish_lease();
         let spent = self.issued.checked_sub(held.total()).expect("a cell holds only what it was given");
         self.free_seen = held.without_late();
         let asks = need > 0 || prefetch;
-        let desired = self.demand.within(self.horizon()).max(held.without_late() + need);
+        let desired = self.prefetch_size().max(held.without_late() + need);
         let want = if asks { desired.min(burst.max(first_cost)) + held.late } else { held.total() };
         let min = if need > 0 { first_cost.saturating_sub(held.tokens) } else { 0 };
         if prefetch {
-            self.allowed = 0;
             self.prefetch_from = now.plus(if self.plenty { PLENTY_GAP } else { PREFETCH_GAP });
         }
         self.ask_at = if need > 0 { now.plus(Duration::from_millis(1)) } else { self.ask_at };

@@ -9,7 +9,7 @@ fn request(value: u64) -> [Charge; 1] {
 /// A lease client whose batch for key 1 has been in flight for 20 ms.
 fn busy(protocol: u16) -> Bench {
     let mut bench = Bench::new(limit(1, 4));
-    bench.lease_client.set_protocol(bench.now, protocol);
+    bench.lease_client.set_protocol(protocol);
     bench.admit(&request(1));
     bench.pass(20 * MS);
     bench
@@ -76,7 +76,7 @@ fn a_regular_batch_waits_only_for_an_express_batch_whose_key_has_become_busy() {
         for _ in 0..requests {
             bench.admit(&request(2));
         }
-        bench.lease_client.on_pushed(bench.now, Push::Recall(request(3)[0].key));
+        bench.lease_client.on_pushed(bench.now, Push::Recall(request(1)[0].key));
         bench.answer(MS);
         assert_eq!(in_flight(&bench).len(), batches);
     }

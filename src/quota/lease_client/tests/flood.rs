@@ -71,6 +71,7 @@ impl Harness {
             accounts: None,
             registers,
             batches,
+            draws: Default::default(),
         };
         state.apply(2, TERM, &Command::Stamped(first));
         let mut clock = ClusterClock::restarted(ClusterTime(0), 1, MonoNs(0));
@@ -79,7 +80,7 @@ impl Harness {
         let now = BootNs(SECOND);
         let bounds = Bounds { waiters_max: 10_000, keys_max: KEYS_MAX };
         let mut harness = Self {
-            lease_client: LeaseClient::new(now, 7, bounds, Allowances::shared(bounds.keys_max)),
+            lease_client: LeaseClient::new(now, 7, bounds, crate::draws::Draws::shared(bounds.keys_max)),
             lender: Lender::new(TERM),
             clock,
             state,
@@ -153,10 +154,11 @@ impl Harness {
                     self.asked.insert(ticket, (ask.session, ask.seq));
                     assert_eq!(self.lender.submit_batch(RaftId(1), ticket, ask, MonoNs(self.now.0)), None);
                 }
+                Output::Report(..) => unreachable!("protocol 1 has no draws"),
                 Output::WakeAt(at) => self.wake = Some(at),
                 Output::Resolve(id, verdict) => {
                     let label = match verdict {
-                        Verdict::Ready(hold) => {
+                        Verdict::Ready(hold, _) => {
                             if hold.commit(self.now, |_| {}).is_some() {
                                 "admitted"
                             } else {

@@ -50,7 +50,7 @@ impl Bench {
 }
 
 fn is_ready(verdicts: &[Verdict]) -> bool {
-    matches!(verdicts, [Verdict::Ready(_)])
+    matches!(verdicts, [Verdict::Ready(..)])
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn a_flapping_leader_refills_no_share() {
         for _ in 0..9 {
             bench.admit(std::slice::from_ref(&one));
         }
-        admitted.push(bench.seen().iter().filter(|verdict| matches!(verdict, Verdict::Ready(_))).count());
+        admitted.push(bench.seen().iter().filter(|verdict| matches!(verdict, Verdict::Ready(..))).count());
         if round == 0 {
             let ask = bench.asks.pop().expect("it keeps sending batches");
             bench.lease_client.on_reply(bench.now, ask.session, ask.seq, Err(LeaseError::UnknownSession));
@@ -124,7 +124,7 @@ routes: [{name: a, match: {path: /}, upstream: a, access: public}]
             bench.admit(std::slice::from_ref(&one));
         }
         // then each tenant has a fifth of its own burst
-        let admitted = bench.seen().iter().filter(|verdict| matches!(verdict, Verdict::Ready(_))).count();
+        let admitted = bench.seen().iter().filter(|verdict| matches!(verdict, Verdict::Ready(..))).count();
         assert_eq!(admitted, share, "{tenant}");
     }
 }

@@ -74,15 +74,16 @@ async fn an_overrun_blocks_the_key_for_at_most_one_burst() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn allowances_pay_neither_late_costs_nor_pending_admissions() {
-    let fixture = fixture(LARGE).await;
-    tokio::time::sleep(Duration::from_secs(10)).await;
+async fn draws_pay_no_late_cost_and_a_pending_admission_only_at_its_commit() {
+    let fixture = drawing_fixture().await;
     let manager = &fixture.quota_manager;
     assert!(manager.admit(&late(1)).await.expect("there are tokens").allowed.is_empty());
-    let charges = charge_of_key(2);
+
+    let charges = [Charge { key: Key { value: 2, ..charge().key }, ..charge() }];
     let pending = manager.reserve_for(None, &charges).await.expect("there are tokens");
-    assert!(pending.commit().expect("the lease is valid").allowed.is_empty());
-    assert_eq!(manager.cost_max(&charge()), 62);
+    assert_eq!(manager.status(&charges[0]).left, 64);
+    assert_eq!(pending.commit().expect("the draw is unused").statuses[0].left, 63);
+    assert_eq!(manager.cost_max(&charge()), 64);
 }
 
 #[tokio::test(start_paused = true)]

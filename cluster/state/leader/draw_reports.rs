@@ -1,0 +1,54 @@
+//! The leader's queue of draw reports. A report waits for its [`ReportPace`], or joins an earlier entry.
+
+use std::collections::VecDeque;
+
+use world::MonoNs;
+
+use crate::draws::{DrawReport, ReportPace};
+use crate::ids::RaftId;
+use crate::times::ns;
+
+/// Booking a draw takes about half as long as applying a lease item.
+const ENTRY_DRAWS_MAX: usize = 2 * DrawReport::ITEMS_MAX;
+
+#[derive(Debug)]
+struct QueuedReport {
+    from: RaftId,
+    due: MonoNs,
+    report: DrawReport,
+}
+
+/// Holds at most one report per member, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct ReportQueue(VecDeque<QueuedReport>);
+
+impl ReportQueue {
+    /// Replaces the member's queued report, if it has one. A member resends a report until it is applied.
+    pub fn push(&mut self, from: RaftId, report: DrawReport, due: MonoNs) {
+        match self.0.iter_mut().find(|queued| queued.from == from) {
+            Some(queued) => *queued = QueuedReport { from, due: due.min(queued.due), report },
+            None => self.0.push_back(QueuedReport { from, due, report }),
+        }
+    }
+
+    /// When the reports need an entry. `None` if there are none.
+    pub fn due(&self) -> Option<MonoNs> {
+        self.0.iter().map(|queued| queued.due).min()
+    }
+
+    /// Whether their entry follows so soon that a batch for which no request waits should join it.
+    pub fn is_imminent(&self, now: MonoNs) -> bool {
+        self.due().is_some_and(|due| due.since(now) <= ns(ReportPace::LEAD))
+    }
+
+    /// The oldest reports that fit into one entry.
+    pub fn take(&mut self) -> Vec<DrawReport> {
+        let mut taken = Vec::new();
+        let mut room = ENTRY_DRAWS_MAX;
+        while let Some(queued) = self.0.pop_front_if(|queued| queued.report.draws.len() <= room) {
+            room -= queued.report.draws.len();
+            taken.push(queued.report);
+        }
+        taken
+    }
+}

@@ -1,0 +1,105 @@
+//! The sessions that may draw. Each report renews its session's permit, which has the time to live of a lease.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::draws::{DrawReport, DrawVersion};
+use super::sessions::Sessions;
+use crate::digest::Digester;
+use crate::ids::{ClusterTime, SessionId};
+use crate::times::{FAILOVER_MAX, TTL, ns};
+
+/// Enough for the largest cluster, with one crashed process per node. Further sessions use leases alone.
+pub(super) const PERMITS_MAX: usize = 64;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Permit {
+    synced: DrawVersion,
+    exp: ClusterTime,
+}
+
+/// This is also its stored layout.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrawPermits {
+    held: BTreeMap<SessionId, Permit>,
+    /// The number of each session's last report. It outlives the permit, so that a late duplicate has no effect.
+    last_reports: BTreeMap<SessionId, u64>,
+}
+
+impl DrawPermits {
+    pub fn count(&self) -> usize {
+        self.held.len()
+    }
+
+    pub fn is_held_by(&self, session: SessionId) -> bool {
+        self.held.contains_key(&session)
+    }
+
+    /// The number of the session's last applied report, or 0.
+    pub fn last_report(&self, session: SessionId) -> u64 {
+        self.last_reports.get(&session).copied().unwrap_or(0)
+    }
+
+    /// Whether the session has a permit, and has missed two reports.
+    pub(crate) fn is_silent(&self, session: SessionId, now: ClusterTime) -> bool {
+        self.held.get(&session).is_some_and(|permit| permit.is_silent(now))
+    }
+
+    /// Whether a node that is not silent has yet to release its tokens under the constraint with this number.
+    pub(crate) fn expects_release(&self, constraint: u64, now: ClusterTime) -> bool {
+        self.held.values().any(|permit| permit.synced.constraint < constraint && !permit.is_silent(now))
+    }
+
+    /// The synced version of each permit.
+    pub(super) fn synced(&self) -> impl Iterator<Item = DrawVersion> {
+        self.held.values().map(|permit| permit.synced)
+    }
+
+    /// Records a new report in a ledger that has the version `current`.
+    pub(super) fn renew(&mut self, report: &DrawReport, current: DrawVersion, now: ClusterTime) {
+        self.last_reports.insert(report.session, report.seq);
+
+        let exp = ClusterTime(now.0.saturating_add(ns(TTL)));
+        if report.is_last {
+            self.held.remove(&report.session);
+        } else if let Some(permit) = self.held.get_mut(&report.session) {
+            *permit = Permit { synced: report.synced.clamp(permit.synced, current), exp };
+        } else if self.held.len() < PERMITS_MAX {
+            // The node draws only by versions that have this report.
+            self.held.insert(report.session, Permit { synced: current, exp });
+        }
+    }
+
+    /// After a gap in the log, in which no node could report, gives all nodes time to do so. Otherwise every loss of the quorum
+    /// would cost as much as a crash of all nodes.
+    pub(super) fn bridge_gap(&mut self, from: ClusterTime, to: ClusterTime) {
+        if to.0.saturating_sub(from.0) <= ns(FAILOVER_MAX) {
+            return;
+        }
+        let earliest = ClusterTime(to.0.saturating_add(ns(FAILOVER_MAX)));
+        self.held.values_mut().for_each(|permit| permit.exp = permit.exp.max(earliest));
+    }
+
+    /// Removes the expired permits, and returns their synced versions.
+    pub(super) fn expire(&mut self, now: ClusterTime, sessions: &Sessions) -> Vec<DrawVersion> {
+        self.last_reports.retain(|session, _| sessions.get(*session).is_some());
+        self.held.extract_if(.., |_, permit| permit.exp <= now).map(|(_, permit)| permit.synced).collect()
+    }
+
+    /// Adds nothing if no session has reported, as before protocol 9.
+    pub(super) fn digest(&self, into: &mut Digester) {
+        for (session, Permit { synced, exp }) in &self.held {
+            into.number(session.0).number(synced.constraint).number(synced.table.0).number(exp.0);
+        }
+        for (session, seq) in &self.last_reports {
+            into.number(session.0).number(*seq);
+        }
+    }
+}
+
+impl Permit {
+    fn is_silent(&self, now: ClusterTime) -> bool {
+        self.exp.0.saturating_sub(now.0) < ns(TTL) - ns(FAILOVER_MAX)
+    }
+}

@@ -1,0 +1,260 @@
+//! Draws: a node spends a few tokens of any key at once, and reports them afterwards (docs/internals/quota-algorithm.md).
+//!
+//! With `100/min` on three nodes, each node may have 8 tokens of a key that the ledger has not booked. The ledger sets 24 tokens
+//! of every key aside for them, and grants only the others. When a request needs those 24, the key becomes *constrained*: each
+//! node stops drawing from it, reports, and so releases its 8.
+
+use std::time::Duration;
+
+use config::quota::Limit;
+use serde::{Deserialize, Serialize};
+
+use super::Ledger;
+use super::bucket::{Bucket, Tally, signed};
+use super::rules::{Rule, holds};
+use crate::ids::{ClusterTime, Key, Revision, SessionId, Tokens};
+use crate::times::{LOSS_REFILLED_WITHIN, ns};
+
+/// The protocol that introduced draws from token buckets.
+pub const DRAWS_SINCE: u16 = 9;
+
+/// A crash costs every key one draw, so a draw has no more tokens than are refilled in this time.
+const DRAW_REFILLED_WITHIN: Duration = Duration::from_secs(30);
+/// Smaller clusters have the draws of this many nodes, so that a crash costs them no more.
+const NODES_MIN: u64 = 3;
+/// A constraint lasts at least this long, so that the request that caused it can get the released tokens.
+const CONSTRAINED_FOR: Duration = Duration::from_secs(3);
+
+/// The unbooked tokens that one of `nodes` nodes may have of a key. 0 if the limit is too small for draws.
+pub fn draw_size(limit: &Limit, nodes: u64) -> Tokens {
+    let nodes = nodes.max(NODES_MIN);
+    if limit.burst < 2 * nodes {
+        return 0;
+    }
+    match refill_within(limit, ns(DRAW_REFILLED_WITHIN)) {
+        0 => refill_within(limit, ns(LOSS_REFILLED_WITHIN)).min(1),
+        refill => (limit.burst / (4 * nodes)).clamp(1, refill),
+    }
+}
+
+/// The whole tokens that are refilled in a time.
+pub fn refill_within(limit: &Limit, time_ns: u64) -> Tokens {
+    let tokens = u128::from(time_ns) * u128::from(limit.tokens) / u128::from(limit.per_ns.max(1));
+    u64::try_from(tokens).unwrap_or(u64::MAX)
+}
+
+/// The tokens that a bucket lacks if it is full after this time: [`refill_within`], rounded up.
+pub fn refill_pending(limit: &Limit, time_ns: u64) -> Tokens {
+    time_ns.checked_sub(1).map_or(0, |time_ns| refill_within(limit, time_ns).saturating_add(1))
+}
+
+/// The time in which `tokens` are refilled, rounded down.
+pub fn refill_ns(limit: &Limit, tokens: Tokens) -> u64 {
+    let time_ns = u128::from(tokens) * u128::from(limit.per_ns) / u128::from(limit.tokens.max(1));
+    u64::try_from(time_ns).unwrap_or(u64::MAX)
+}
+
+/// The state of a ledger, as far as it restricts draws. Both fields only grow along the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct DrawVersion {
+    /// The number of the newest constraint.
+    pub constraint: u64,
+    /// The newest limit table.
+    pub table: Revision,
+}
+
+/// Stops the draws from one bucket. This is also its stored layout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Constraint {
+    /// Constraints are numbered from 1, across all buckets.
+    pub number: u64,
+    pub since: ClusterTime,
+}
+
+/// Books a node's draws, and begins or renews its permit to draw. This is also its wire and stored layout.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DrawReport {
+    pub session: SessionId,
+    /// Increases with each report of the session. A report is resent unchanged until it is applied.
+    pub seq: u64,
+    /// All draws that the node made by older versions are in this report or in an earlier one.
+    pub synced: DrawVersion,
+    /// The node has stopped drawing and has nothing more to report, so its permit ends at no cost.
+    pub is_last: bool,
+    /// At most [`DrawReport::ITEMS_MAX`].
+    pub draws: Vec<(Key, Tokens)>,
+}
+
+impl DrawReport {
+    pub const ITEMS_MAX: usize = 512;
+}
+
+/// When the leader logs a report: at the next multiple of an interval in cluster time, so that the reports of all nodes share one
+/// entry. This is also its wire layout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ReportPace {
+    Immediate,
+    /// For buckets that fill within seconds.
+    Fast,
+    Regular,
+}
+
+impl ReportPace {
+    /// A node sends a report this long before the leader logs it.
+    pub const LEAD: Duration = Duration::from_millis(10);
+
+    pub fn interval(self) -> Duration {
+        match self {
+            Self::Immediate => Duration::ZERO,
+            Self::Fast => Duration::from_millis(50),
+            Self::Regular => Duration::from_millis(100),
+        }
+    }
+}
+
+/// The part of a log entry that concerns draws. This is also its stored layout.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrawsChange {
+    pub reports: Vec<DrawReport>,
+    /// Keys whose set-aside tokens are needed.
+    pub constrained: Vec<Key>,
+}
+
+impl DrawsChange {
+    pub fn is_empty(&self) -> bool {
+        self.reports.is_empty() && self.constrained.is_empty()
+    }
+
+    pub(crate) fn item_count(&self) -> usize {
+        self.constrained.len() + self.reports.iter().map(|report| report.draws.len()).sum::<usize>()
+    }
+}
+
+impl Bucket {
+    /// Whether a node that has synced this version has no unbooked draws from the bucket, and makes no more.
+    pub(super) fn is_released_by(&self, synced: DrawVersion) -> bool {
+        let Some(constraint) = &self.constraint else { return false };
+        synced.constraint >= constraint.number || !holds(Rule::ReleaseNeedsSync)
+    }
+
+    /// Removes up to `tokens` that are not leased, and returns their number. Drawn tokens never become debt, because the ideal
+    /// bucket had them when they were spent.
+    pub(super) fn take_drawn(&mut self, tokens: Tokens) -> Tokens {
+        let taken = tokens.min(u64::try_from(self.central).unwrap_or(0));
+        if taken < tokens {
+            self.rem = 0;
+        }
+        self.central -= signed(taken);
+        taken
+    }
+}
+
+impl Ledger {
+    /// Whether the cluster has switched from allowances to draws.
+    pub fn has_draws(&self) -> bool {
+        self.tables.newest().rule.has_draws()
+    }
+
+    pub fn draw_version(&self) -> DrawVersion {
+        DrawVersion { constraint: self.last_constraint, table: self.tables.newest().revision }
+    }
+
+    /// The most tokens that nodes may have drawn from a bucket and not reported.
+    pub(super) fn set_aside(&self, key: Key, bucket: &Bucket) -> Tokens {
+        let newest = self.tables.newest();
+        let size = newest.draw_size(key);
+        let unreleased = self.permits.synced().filter(|synced| !bucket.is_released_by(*synced));
+        unreleased.map(|synced| self.tables.largest_draw(key, synced.table..newest.revision).max(size)).sum()
+    }
+
+    /// The tokens that a grant must leave in a bucket.
+    pub(super) fn withheld_from_grants(&self, key: Key, bucket: &Bucket) -> Tokens {
+        if holds(Rule::GrantLeavesSetAside) { self.set_aside(key, bucket) } else { 0 }
+    }
+
+    /// Must follow the batches of every stamped entry, even one without reports.
+    pub(crate) fn change_draws(&mut self, change: &DrawsChange) {
+        if !self.has_draws() {
+            return;
+        }
+        change.reports.iter().for_each(|report| self.book_report(report));
+        change.constrained.iter().for_each(|key| self.constrain(*key));
+
+        let expired = self.permits.expire(self.cluster_time, &self.sessions);
+        let nodes = self.permits.count() as u64;
+        if !expired.is_empty() || nodes != self.tables.newest().nodes {
+            self.tables.push_permits(self.cluster_time, nodes, expired);
+        }
+    }
+
+    fn book_report(&mut self, report: &DrawReport) {
+        if self.sessions.get(report.session).is_none()
+            || report.seq <= self.permits.last_report(report.session)
+        {
+            return;
+        }
+        // The draws of an expired permit are charged already.
+        if self.permits.is_held_by(report.session) {
+            report.draws.iter().for_each(|(key, tokens)| self.book_draw(*key, *tokens));
+        }
+        self.permits.renew(report, self.draw_version(), self.cluster_time);
+    }
+
+    /// The tokens are spent, so they are booked even if the quota was removed meanwhile, or has reached its cap on keys.
+    fn book_draw(&mut self, key: Key, tokens: Tokens) {
+        let mut tally = Tally::default();
+        let Some(mut bucket) = self.open_uncapped(key, &mut tally) else { return };
+        tally.spent += i128::from(bucket.take_drawn(tokens));
+        self.pages.set(key, bucket);
+        self.tally.add(&tally);
+    }
+
+    fn constrain(&mut self, key: Key) {
+        let mut tally = Tally::default();
+        let Some((mut bucket, _)) = self.open(key, &mut tally) else { return };
+        if bucket.constraint.is_none() {
+            self.last_constraint += 1;
+            bucket.constraint =
+                Some(Box::new(Constraint { number: self.last_constraint, since: self.cluster_time }));
+        }
+        self.pages.set(key, bucket);
+        self.tally.add(&tally);
+    }
+
+    /// Lets nodes draw again from a bucket that has refilled. The threshold affects only latency.
+    pub(super) fn lift_constraint(&self, key: Key, bucket: &mut Bucket) {
+        let Some(constraint) = &bucket.constraint else { return };
+        if self.cluster_time.0 < constraint.since.0.saturating_add(ns(CONSTRAINED_FOR)) {
+            return;
+        }
+
+        let table = self.tables.newest();
+        let burst = table.configured(key).map_or(0, |limit| limit.burst);
+        let threshold = (2 * table.nodes * table.draw_size(key)).min(burst * 3 / 4);
+        if bucket.central >= signed(threshold) || burst == 0 {
+            bucket.constraint = None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_draw_is_a_small_part_of_the_burst_and_refills_soon() {
+        let cases = [
+            (5, 60, [0, 0, 0]),
+            (10, 1, [1, 1, 1]),
+            (60, 60, [5, 5, 3]),
+            (100, 60, [8, 8, 5]),
+            (60, 3_600, [1, 1, 1]),
+            (5_000, 3_600, [41, 41, 41]),
+            (100, 86_400, [0, 0, 0]),
+        ];
+        for (tokens, seconds, sizes) in cases {
+            let limit = Limit { tokens, per_ns: seconds * 1_000_000_000, burst: tokens };
+            assert_eq!([1, 3, 5].map(|nodes| draw_size(&limit, nodes)), sizes, "{tokens} per {seconds} s");
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! A node's copy of the ledger, by which it draws and computes remaining counts without a message.
+
+use std::time::Duration;
+
+use config::quota::Limit;
+use world::BootNs;
+
+use super::Ledger;
+use super::bucket::{Bucket, Tally, signed};
+use super::draws::ReportPace;
+use super::rules::{Rule, holds};
+use crate::ids::{ClusterTime, Key, LeaseId, SessionId, Tokens};
+use crate::leader::is_prefetched;
+use crate::times::ns;
+
+/// An immutable version of the ledger. It shares almost all memory with the replicated state.
+#[derive(Clone, Debug, Default)]
+pub struct LedgerReplica {
+    ledger: Ledger,
+    index: u64,
+    /// The node's cluster time at `read_at`.
+    time: ClusterTime,
+    read_at: BootNs,
+}
+
+/// One key in a replica, refilled to the present.
+#[derive(Clone, Debug)]
+pub struct ReplicaBucket {
+    /// The key's effective limit.
+    pub limit: Limit,
+    bucket: Bucket,
+}
+
+/// The newest lease that a node has received for a key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OwnLease {
+    /// 0 if there was none.
+    pub lid: LeaseId,
+    /// Its tokens that the node has spent or still holds.
+    pub issued: Tokens,
+    /// The key has late costs, whose reservations may take all of the other nodes' leases.
+    pub has_late_costs: bool,
+}
+
+impl LedgerReplica {
+    /// `read_at` must be read after `time`, so that the replica's clock is never ahead of the node's cluster clock.
+    pub fn new(ledger: Ledger, index: u64, time: ClusterTime, read_at: BootNs) -> Self {
+        Self { time: time.max(ledger.cluster_time), ledger, index, read_at }
+    }
+
+    pub fn ledger(&self) -> &Ledger {
+        &self.ledger
+    }
+
+    /// The log index up to which it has all entries.
+    pub fn index(&self) -> u64 {
+        self.index
+    }
+
+    fn time_at(&self, now: BootNs) -> ClusterTime {
+        ClusterTime(self.time.0.saturating_add(now.since(self.read_at)))
+    }
+
+    /// When to send a report, from `earliest` on, so that the leader has it just before a multiple of `interval`.
+    pub fn next_tick(&self, earliest: BootNs, interval: Duration) -> BootNs {
+        let arrival = ClusterTime(self.time_at(earliest).0.saturating_add(ns(ReportPace::LEAD)));
+        earliest.plus(arrival.until_multiple_of(interval))
+    }
+
+    /// `None` if the quota does not exist, or the ledger has no room for the key.
+    pub fn bucket(&self, key: Key, now: BootNs) -> Option<ReplicaBucket> {
+        let ledger = &self.ledger;
+        let limit = ledger.limit(key)?;
+        let mut bucket = ledger.peek(key, ledger.cluster_time)?;
+
+        // A later entry may have renewed a lease or a rate share, so none of them expires here.
+        let now = self.time_at(now);
+        let table = ledger.tables.newest();
+        let refill_limit = table.ledger_part(&limit);
+        if holds(Rule::ReplicaExpiresNothing) {
+            bucket.refill(Some(&refill_limit), now, &mut Tally::default());
+        } else {
+            bucket.advance(Some(&refill_limit), now, table.rule, &mut Tally::default());
+        }
+        Some(ReplicaBucket { limit, bucket })
+    }
+
+    /// The most tokens of `key` that a node with a permit may have drawn, and this version does not have booked.
+    pub fn draw_limit(&self, key: Key, ReplicaBucket { bucket, .. }: &ReplicaBucket) -> Tokens {
+        let is_constrained = bucket.constraint.is_some() && holds(Rule::ConstraintStopsDraws);
+        let is_covered = bucket.central >= signed(self.ledger.set_aside(key, bucket));
+        if is_constrained || !is_covered && holds(Rule::DrawNeedsSetAside) {
+            return 0;
+        }
+        self.ledger.tables.newest().draw_size(key)
+    }
+
+    /// Estimates the unspent tokens of a bucket, without those in the node's own lease. Negative for debt.
+    pub fn unspent(
+        &self,
+        ReplicaBucket { limit, bucket }: &ReplicaBucket,
+        session: SessionId,
+        own: OwnLease,
+    ) -> i64 {
+        let mut tokens = bucket.central + signed(bucket.in_shares());
+        for lease in &bucket.leases {
+            if lease.lid == own.lid {
+                tokens += signed(lease.out) + lease.booked.wrapping_sub(own.issued).cast_signed();
+                continue;
+            }
+            // Without prefetching, a lease pays for waiting requests, which spend it on arrival.
+            let is_unspent = if lease.session == session {
+                lease.lid > own.lid
+            } else {
+                is_prefetched(limit) && !own.has_late_costs
+            };
+            if is_unspent {
+                tokens += signed(lease.out);
+            }
+        }
+
+        // The leader's reply can be ahead of the replica.
+        if own.lid.0 > self.ledger.next_lid {
+            tokens = tokens.saturating_sub_unsigned(own.issued);
+        }
+        tokens
+    }
+}
+
+impl ReplicaBucket {
+    /// The tokens in the bucket, its leases and its rate shares.
+    pub fn total(&self) -> Tokens {
+        u64::try_from(self.bucket.total()).unwrap_or(0)
+    }
+}

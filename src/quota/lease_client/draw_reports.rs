@@ -1,0 +1,186 @@
+//! When this node reports its draws.
+//!
+//! One report is in flight at a time, and is resent unchanged until the node's replica has applied it. All nodes send theirs just
+//! before the same instants of cluster time, so that they share one log entry.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use state::draws::{DrawReport, ReportPace};
+use state::ids::SessionId;
+use state::replica::LedgerReplica;
+use state::times::{DRAWS_REPORTED_EVERY, TTL_NODE};
+use world::{BootNs, HISTORY};
+
+use super::{LeaseClient, Output};
+
+/// How long the leader and the replica have to apply a report, before it is sent again.
+const RESEND_AFTER: Duration = Duration::from_millis(300);
+/// The same after the leader could not be reached.
+const RETRY_AFTER: Duration = Duration::from_millis(40);
+
+#[derive(Debug, Default)]
+pub(super) struct DrawReports {
+    seq: u64,
+    in_flight: Option<InFlight>,
+    /// Whether the session has a permit in the replica.
+    has_permit: bool,
+    /// When all draws are reported next.
+    periodic_at: BootNs,
+    /// When the draws that cannot wait until then are reported.
+    early_at: Option<BootNs>,
+    /// The newest constraint for which all draws were flushed.
+    flushed_constraint: u64,
+}
+
+#[derive(Debug)]
+struct InFlight {
+    report: DrawReport,
+    first_sent: BootNs,
+    resend_at: BootNs,
+}
+
+impl DrawReports {
+    /// Whether the ledger may still set tokens aside for this session.
+    pub fn is_outstanding(&self) -> bool {
+        self.has_permit || self.in_flight.is_some()
+    }
+
+    pub fn resend_by(&mut self, at: BootNs) {
+        if let Some(in_flight) = &mut self.in_flight {
+            in_flight.resend_at = in_flight.resend_at.min(at);
+        }
+    }
+}
+
+impl LeaseClient {
+    /// Switches to this node's newest replica. Call [`LeaseClient::pump`] or any event handler afterwards.
+    pub fn set_replica(&mut self, replica: &Arc<LedgerReplica>) {
+        if Arc::ptr_eq(&self.replica, replica) {
+            return;
+        }
+        // Freed after the lock is released.
+        let _previous = std::mem::replace(&mut self.replica, Arc::clone(replica));
+        let mut draws = self.draws.lock();
+        draws.set_replica(Arc::clone(replica));
+        let Some(session) = self.session.id() else { return };
+
+        let permits = replica.ledger().permits();
+        let has_permit = permits.is_held_by(session);
+        if self.reports.has_permit && !has_permit {
+            tracing::debug!(target: HISTORY, "permits to draw ended");
+            draws.reset(session);
+        }
+        self.reports.has_permit = has_permit;
+
+        let is_applied = |sent: &mut InFlight| sent.report.seq <= permits.last_report(session);
+        if let Some(applied) = self.reports.in_flight.take_if(is_applied) {
+            draws.booked(&applied.report);
+            if has_permit && !self.draining {
+                // The ledger counts from its stamp, which may belong to the first attempt.
+                draws.permit_until(applied.first_sent.plus(TTL_NODE));
+            }
+        }
+    }
+
+    /// Handles a report that the leader has not queued.
+    pub fn on_report_failed(&mut self, now: BootNs) {
+        self.reports.resend_by(now.plus(RETRY_AFTER));
+        self.pump(now);
+    }
+
+    /// Stops drawing under the previous session, and starts the reports of this one.
+    pub(super) fn reset_draws(&mut self, session: Option<SessionId>) {
+        self.draws.lock().reset(session.unwrap_or_default());
+        self.reports = DrawReports::default();
+    }
+
+    /// A cluster without rate limits writes no reports to its log.
+    fn wants_permit(&self) -> bool {
+        self.may_draw && !self.draining && !self.limits.is_empty()
+    }
+
+    /// When [`LeaseClient::report_draws`] has work to do.
+    pub(super) fn next_report_at(&self) -> Option<BootNs> {
+        self.session.id()?;
+        let reports = &self.reports;
+        if let Some(in_flight) = &reports.in_flight {
+            return Some(in_flight.resend_at);
+        }
+        self.wants_permit().then(|| reports.periodic_at.min(reports.early_at.unwrap_or(BootNs(u64::MAX))))
+    }
+
+    /// Sends or resends a report if one is due.
+    pub(super) fn report_draws(&mut self, now: BootNs) {
+        if let Some(in_flight) = &mut self.reports.in_flight {
+            if now >= in_flight.resend_at {
+                in_flight.resend_at = now.plus(RESEND_AFTER);
+                self.outputs.push_back(Output::Report(in_flight.report.clone(), ReportPace::Immediate));
+            }
+            return;
+        }
+        if self.session.id().is_none() {
+            return;
+        }
+        let Some(pace) = self.due_report(now) else { return };
+
+        self.reports.seq += 1;
+        self.reports.early_at = None;
+        let mut draws = self.draws.lock();
+        let mut report = draws.close_report(self.reports.seq, now);
+        report.is_last = !self.wants_permit() && draws.pace().is_none();
+        drop(draws);
+
+        tracing::debug!(target: HISTORY, count = report.draws.len(), "draws reported");
+        self.outputs.push_back(Output::Report(report.clone(), pace));
+        self.reports.in_flight =
+            Some(InFlight { report, first_sent: now, resend_at: now.plus(RESEND_AFTER) });
+        self.report_spent_leases(now);
+    }
+
+    /// The pace of the report that is due now, if any. Flushes the draws if it must have all of them.
+    fn due_report(&mut self, now: BootNs) -> Option<ReportPace> {
+        let mut draws = self.draws.lock();
+        if !self.wants_permit() {
+            draws.permit_until(BootNs(0));
+            draws.flush();
+            return self.reports.has_permit.then_some(ReportPace::Immediate);
+        }
+
+        // Some request needs the tokens that are set aside for this node.
+        let reports = &mut self.reports;
+        let constraint = self.replica.ledger().draw_version().constraint;
+        if reports.has_permit && constraint > reports.flushed_constraint {
+            reports.flushed_constraint = constraint;
+            draws.flush();
+            return Some(ReportPace::Immediate);
+        }
+
+        let needed = if draws.is_permitted(now) { draws.pace() } else { None };
+        let early_at = needed.map(|pace| self.replica.next_tick(now, pace.interval()));
+        reports.early_at = early_at.map(|at| at.min(reports.early_at.unwrap_or(at)));
+        let is_early_due = reports.early_at.is_some_and(|at| now >= at);
+
+        // Two estimates of the same tick differ slightly, and must not cause two reports.
+        let margin = if is_early_due { ReportPace::LEAD } else { Duration::ZERO };
+        if now.plus(margin) >= reports.periodic_at {
+            reports.periodic_at =
+                self.replica.next_tick(now.plus(DRAWS_REPORTED_EVERY / 4), DRAWS_REPORTED_EVERY);
+            draws.flush();
+            let usual = if draws.is_permitted(now) { ReportPace::Regular } else { ReportPace::Immediate };
+            return Some(needed.unwrap_or(usual));
+        }
+        if is_early_due { needed } else { None }
+    }
+
+    /// Reports the leases that waiting requests have spent, in the same log entry as the draws. Their batch follows a moment
+    /// later, because the leader delays it only if it has the draws already.
+    fn report_spent_leases(&mut self, now: BootNs) {
+        for key in std::mem::take(&mut self.spent_leases) {
+            if let Some(state) = self.keys.get_mut(&key).filter(|state| state.has_unreported_spends()) {
+                state.must_report = true;
+                self.schedule_check(key, now.plus(ReportPace::LEAD / 4));
+            }
+        }
+    }
+}
