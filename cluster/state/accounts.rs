@@ -9,7 +9,7 @@
 //! | `overrides`, `anchors` | each tenant's limits; its periods |
 //! | `account`, `label`, `models`, `store`, `shares` | what is stored, and its bounds |
 //! | `holders` | the gateway processes that hold leases |
-//! | `balance`, `slots` | what is free, and for which holder |
+//! | `balance`, `draws`, `slots` | what is free, and for which holder |
 //! | `reports` | booking and leasing |
 //! | `terms`, `finality` | plans and overage; when a bill is complete |
 //! | `adjustments`, `receipts`, `grants` | grants, resets and voids; their table; what is left of them |
@@ -23,6 +23,7 @@ mod balance;
 mod calendar;
 mod change;
 mod configuration;
+mod draws;
 mod finality;
 #[cfg(test)]
 pub(crate) mod fixture;
@@ -56,6 +57,7 @@ pub use self::change::{
     AccountCommand, AccountOutcome, AccountsChange, AdjustError, Adjusted, Adjustment, AdjustmentKind,
     CalendarChange, Registration, Report, ReportItem,
 };
+pub(crate) use self::draws::LARGE_DRAWS_SINCE;
 pub use self::finality::Gap;
 pub use self::grants::GrantRow;
 pub(crate) use self::holders::HolderRecord;
@@ -99,6 +101,9 @@ pub struct Accounts {
     /// Whether the rules of [`BILLING_SINCE`] apply. Older entries replay by the older rules.
     has_billing: bool,
     gaps: Vec<Gap>,
+    /// Short periods that start at or after this minute have large draws. Earlier ones keep their rules, so that the protocol switch
+    /// does not change what past crashes have cost. `None` before [`LARGE_DRAWS_SINCE`].
+    large_draws_from: Option<Minute>,
 }
 
 impl Accounts {
@@ -230,6 +235,7 @@ impl Record for Accounts {
         self.quotas.digest(into);
         self.holders.digest(into);
         into.unless_default(&self.has_billing).unless_default(&self.gaps);
+        into.unless_default(&self.large_draws_from);
     }
 
     fn parts(&self) -> Parts<'_> {
@@ -251,11 +257,15 @@ impl State {
     /// Starts the next version of the accounts.
     fn accounts_mut(&mut self) -> &mut Accounts {
         let has_billing = self.protocol() >= BILLING_SINCE;
+        let has_large_draws = self.protocol() >= LARGE_DRAWS_SINCE;
         let accounts = Arc::make_mut(&mut self.records.accounts);
         accounts.version += 1;
         if has_billing && !accounts.has_billing {
             accounts.has_billing = true;
             accounts.order_grants();
+        }
+        if has_large_draws {
+            accounts.large_draws_from.get_or_insert(accounts.calendar.minute.saturating_add(1));
         }
         accounts
     }

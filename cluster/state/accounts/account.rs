@@ -21,7 +21,7 @@ pub struct Account {
     pub(super) limit: u64,
     /// What is billed and counts against the limit, including the overage of a soft limit.
     pub(super) used: u64,
-    /// The number of crashed holders whose allowance the account has lost. Recorded once the period is final, so that those
+    /// The number of crashed holders whose draw the account has lost. Recorded once the period is final, so that those
     /// holders can be forgotten.
     pub(super) crashes: u32,
     details: Option<Arc<Details>>,
@@ -97,7 +97,7 @@ pub(super) struct Lease {
     pub waiting_since: Option<u64>,
 }
 
-/// Marks an account that is nearly used up. Holders stop drawing from their allowances, and return what they do not need.
+/// Marks an account that is nearly used up. Holders stop drawing, and return what they do not need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Constraint {
     /// The version of the accounts in which it began.

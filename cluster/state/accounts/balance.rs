@@ -2,40 +2,35 @@
 
 use config::quota::{Mode, OnCrash, Quota};
 
+use super::Accounts;
 use super::account::{Account, Details, details_of};
+use super::draws::Draws;
 use super::holders::HolderRecord;
 use super::ids::{AccountId, HolderId, PeriodId};
 use super::quotas::AccountQuota;
-use super::{Accounts, UNLIMITED};
 use crate::ids::{ClusterTime, Key, LimitId};
 use crate::times::{TTL, ns};
-
-/// A holder's allowance is the limit divided by this, rounded up.
-const ALLOWANCE_DIVISOR: u64 = 4096;
-/// All allowances together are at most the limit divided by this.
-const SET_ASIDE_DIVISOR: u64 = 100;
 
 /// The figures of one account, which need not exist.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Balance {
-    /// [`UNLIMITED`], or the limit without grants.
+    /// [`UNLIMITED`](super::UNLIMITED), or the limit without grants.
     pub limit: u64,
     pub granted: u64,
     pub used: u64,
     /// What can be leased now. Negative after an overrun, or if the limit was lowered.
     pub free: i128,
-    /// What would be free if every live holder returned its lease and its allowance.
+    /// What would be free if every live holder returned its lease and its draw.
     pub remaining: i128,
-    /// Reported as lost, and the leases and allowances of crashed holders.
+    /// Reported as lost, and the leases and draws of crashed holders.
     pub lost: u64,
     /// The leases of live holders.
     pub leased: u64,
-    /// The size of one holder's allowance.
-    pub allowance: u64,
-    /// The crashed holders whose allowance is lost.
+    pub draws: Draws,
+    /// The crashed holders whose draw is lost.
     pub crashes: u32,
-    /// Whether holders that have an allowance may draw from it.
-    pub allows_draws: bool,
+    /// What each counted holder may draw now.
+    pub draw: u64,
     pub is_constrained: bool,
 }
 
@@ -56,7 +51,7 @@ pub(crate) struct Position<'a> {
 
 /// The time in which holders can draw from an account. It is endless if they never can.
 fn draw_period(quota: &AccountQuota, id: AccountId, bounds: PeriodId) -> PeriodId {
-    bounds.end().filter(|_| quota.has_allowances()).map_or(PeriodId::ENDLESS, |end| id.period.ending_at(end))
+    bounds.end().filter(|_| quota.has_draws()).map_or(PeriodId::ENDLESS, |end| id.period.ending_at(end))
 }
 
 impl Accounts {
@@ -122,10 +117,10 @@ impl Accounts {
             *(if holder.has_crashed { &mut crashes } else { &mut live }) += 1;
         }
         let crashes = crashes.max(account.map_or(0, |account| account.crashes));
-        let allowance = if limit == UNLIMITED { 0 } else { limit.div_ceil(ALLOWANCE_DIVISOR) };
-        let allowances = |holders: u32| allowance.saturating_mul(holders.into());
-        let set_aside_max = limit / SET_ASIDE_DIVISOR;
-        let set_aside = |holders: u32| i128::from(allowances(holders).min(set_aside_max));
+        let allows_large =
+            quota.has_short_periods() && self.large_draws_from.is_some_and(|from| period.start() >= from);
+        let draws = Draws::new(limit, allows_large);
+        let set_aside = |holders: u32| i128::from(draws.set_aside(holders));
 
         let is_forgiving = quota.definition.on_crash == OnCrash::Forgive;
         let counted_crashes = if is_forgiving { 0 } else { crashes };
@@ -141,11 +136,11 @@ impl Accounts {
             used,
             free,
             remaining: unspent - set_aside(counted_crashes),
-            lost: lost.saturating_add(allowances(crashes).min(set_aside_max)),
+            lost: lost.saturating_add(draws.set_aside(crashes)),
             leased,
-            allowance,
+            draws,
             crashes,
-            allows_draws: !is_constrained && allowances(all) <= set_aside_max && free >= 0,
+            draw: if !is_constrained && free >= 0 { draws.size(all) } else { 0 },
             is_constrained,
         }
     }
@@ -156,10 +151,10 @@ impl Accounts {
     }
 
     /// How much `holder` may have drawn from an account and not yet reported.
-    pub(crate) fn allowance(&self, position: &Position<'_>, holder: HolderId) -> u64 {
+    pub(crate) fn draw_size(&self, position: &Position<'_>, holder: HolderId) -> u64 {
         let is_counted =
             || self.holders.get(holder).is_some_and(|it| it.may_have_drawn(position.draw_period, None));
-        if position.balance.allows_draws && is_counted() { position.balance.allowance } else { 0 }
+        if position.balance.draw > 0 && is_counted() { position.balance.draw } else { 0 }
     }
 
     /// What holders that have stopped reporting keep of a constrained account, `elapsed_ns` after the last change of the accounts.
@@ -173,14 +168,14 @@ impl Accounts {
                 || holder.last_minute + 1 < self.calendar.minute
         };
         let mut leased = 0_u64;
-        let mut set_aside = 0_u64;
+        let mut drawing = 0_u32;
         for holder in self.holders.live().filter(is_silent) {
             leased = leased.saturating_add(details.lease(holder.id).map_or(0, |lease| lease.amount));
             if holder.may_have_drawn(position.draw_period, Some(constraint.version)) {
-                set_aside += position.balance.allowance;
+                drawing += 1;
             }
         }
-        leased.saturating_add(set_aside.min(position.balance.limit / SET_ASIDE_DIVISOR))
+        leased.saturating_add(position.balance.draws.set_aside(drawing))
     }
 
     pub(crate) fn lease(&self, id: AccountId, holder: HolderId) -> u64 {

@@ -75,6 +75,7 @@ impl Accounts {
                 self.sweep.final_until = self.sweep.final_until.min(to);
                 self.holders.set_back(to);
                 self.quotas.set_back(to);
+                self.large_draws_from = self.large_draws_from.map(|from| from.min(to + 1));
                 if self.has_billing {
                     self.move_grants_back();
                 }

@@ -110,7 +110,7 @@ pub struct Report {
     pub holder: HolderId,
     /// Increases with each report of the holder.
     pub seq: u64,
-    /// A version of the accounts. The holder has reported everything that it drew from allowances under older versions,
+    /// A version of the accounts. The holder has reported everything that it drew under older versions,
     /// and will not act on them again.
     pub synced_version: u64,
     /// The holder has reported all requests of the periods that end by this minute. From protocol 6, it may have leases for open ones.

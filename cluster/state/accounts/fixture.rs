@@ -28,6 +28,10 @@ pub(crate) struct Ledger {
 impl Ledger {
     /// - `quotas`: the entries of the configuration's `quotas`, in YAML's flow style.
     pub fn new(nodes: usize, quotas: &str) -> Self {
+        Self::with_protocol(4, nodes, quotas)
+    }
+
+    pub fn with_protocol(protocol: u16, nodes: usize, quotas: &str) -> Self {
         let member = |node: usize| {
             let name = NodeName::parse(&format!("n{node}")).expect("a valid name");
             Member { address: format!("{name}:1"), name }
@@ -44,7 +48,7 @@ impl Ledger {
             secret: SecretKey::new(SECRET),
             founder: member(0),
         });
-        ledger.apply(&Command::SetProtocol(4));
+        ledger.apply(&Command::SetProtocol(protocol));
         for node in 1..nodes {
             ledger.apply(&Command::Admit(member(node)));
             ledger.nodes.push(RaftId(ledger.index));

@@ -11,11 +11,11 @@ use crate::digest::Digester;
 use crate::ids::{ClusterTime, RaftId};
 use crate::times::{TTL, ns};
 
-/// While this many crashed holders with an allowance are remembered, new holders get none.
+/// While this many crashed holders with a draw are remembered, new holders get none.
 const CRASHED_MAX: usize = 256;
-/// While this many holders have an allowance, crashed ones included, a non-voter gets none. About 40 allowances fit into the part
+/// While this many holders have a draw, crashed ones included, a non-voter gets none. About 40 draws fit into the part
 /// of a limit that is set aside for them, and no holder may draw beyond that, so crashing non-voters must not fill it.
-const NON_VOTER_ALLOWANCES_MAX: usize = 30;
+const NON_VOTER_DRAWS_MAX: usize = 30;
 
 /// This is also the layout in snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,16 +35,16 @@ pub(crate) struct HolderRecord {
     pub last_minute: Minute,
     /// The time of its last report.
     pub reported_at: ClusterTime,
-    pub has_allowance: bool,
+    pub may_draw: bool,
     pub has_crashed: bool,
 }
 
 impl HolderRecord {
-    /// Whether it may have drawn from its allowance in an account of `period` without reporting it.
+    /// Whether it may have drawn from an account of `period` without reporting it.
     ///
     /// - `constrained_in`: the version in which the account became constrained, if it is.
     pub(super) fn may_have_drawn(&self, period: PeriodId, constrained_in: Option<u64>) -> bool {
-        self.has_allowance
+        self.may_draw
             && period.end().is_some_and(|end| self.first_minute < end && self.settled_until < end)
             && self.last_minute >= period.start()
             && constrained_in.is_none_or(|version| self.synced_version < version)
@@ -115,17 +115,17 @@ impl Holders {
             first_minute: minute,
             last_minute: minute,
             reported_at: now,
-            has_allowance: self.has_allowance_for(node),
+            may_draw: self.allows_draws_on(node),
             has_crashed: false,
         });
     }
 
-    fn has_allowance_for(&self, node: RaftId) -> bool {
-        let with_allowance = self.all().filter(|holder| holder.has_allowance);
+    fn allows_draws_on(&self, node: RaftId) -> bool {
+        let drawing = self.all().filter(|holder| holder.may_draw);
         if node.is_non_voter() {
-            with_allowance.count() < NON_VOTER_ALLOWANCES_MAX
+            drawing.count() < NON_VOTER_DRAWS_MAX
         } else {
-            with_allowance.filter(|holder| holder.has_crashed).count() < CRASHED_MAX
+            drawing.filter(|holder| holder.has_crashed).count() < CRASHED_MAX
         }
     }
 
@@ -156,7 +156,7 @@ impl Holders {
                 .number(holder.reported_at.0)
                 .number(holder.settled_until.into());
             into.number(holder.first_minute.into()).number(holder.last_minute.into());
-            into.number(holder.has_allowance.into()).number(holder.has_crashed.into());
+            into.number(holder.may_draw.into()).number(holder.has_crashed.into());
         }
     }
 }

@@ -75,8 +75,12 @@ impl AccountQuota {
     }
 
     /// A year has none, because crashed holders would have to be remembered for that long.
-    pub fn has_allowances(&self) -> bool {
+    pub fn has_draws(&self) -> bool {
         !matches!(self.period_kind(), PeriodKind::Year | PeriodKind::Never)
+    }
+
+    pub fn has_short_periods(&self) -> bool {
+        matches!(self.period_kind(), PeriodKind::Minute | PeriodKind::Hour)
     }
 
     fn period_kind(&self) -> PeriodKind {

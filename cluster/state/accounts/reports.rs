@@ -10,9 +10,6 @@ use super::quotas::AccountQuota;
 use crate::pipeline::PIPELINING_SINCE;
 use crate::times::ns;
 
-/// An account becomes constrained when fewer allowances than this are free, and stays so until twice as many are. Any value
-/// is safe.
-const MARGIN_ALLOWANCES: u64 = 8;
 /// An account stays constrained at least this long.
 const CONSTRAINED_MIN: Duration = Duration::from_secs(2);
 
@@ -145,11 +142,11 @@ impl Accounts {
             if is_short || self.now.0.saturating_sub(constraint.since.0) < ns(CONSTRAINED_MIN) {
                 return;
             }
-            // Without the constraint, every holder's allowance is set aside again.
+            // Without the constraint, every holder's draw is set aside again.
             account.details_mut().constraint = None;
         }
         let balance = self.balance(quota, id, account);
-        let margin = i128::from(MARGIN_ALLOWANCES) * i128::from(balance.allowance);
+        let margin = i128::from(balance.draws.margin());
         let is_constrained = match constraint {
             Some(_) => balance.free <= 2 * margin,
             None => is_short || balance.free < margin,

@@ -9,7 +9,7 @@ use super::account::{Account, Billing};
 use super::calendar::Calendar;
 use super::finality::Gap;
 use super::holders::Holders;
-use super::ids::AccountId;
+use super::ids::{AccountId, Minute};
 use super::overrides::{TenantBilling, TenantOverride};
 use super::quotas::{AccountQuota, QuotaHistory, Schedule};
 use super::receipts::{AdjustmentId, GrantEntry, Receipt};
@@ -30,12 +30,14 @@ pub enum AccountsPartV1 {
     Overrides(LimitId, Vec<(u64, TenantOverride)>),
     Accounts(Vec<(AccountId, Account)>),
     Receipts(Vec<(AdjustmentId, Receipt)>),
-    /// The accounts follow the rules of protocol 6, which introduced this variant and those below.
+    /// The accounts follow the rules of protocol 6, which introduced this variant and the next four.
     Billing(Vec<Gap>),
     QuotaHistory(LimitId, QuotaHistory),
     OverridesV2(LimitId, Vec<(u64, TenantOverride, TenantBilling)>),
     AccountsV2(Vec<(AccountId, Account, Option<Arc<Billing>>)>),
     ReceiptsV2(Vec<(AdjustmentId, Receipt, GrantEntry)>),
+    /// From protocol 9.
+    LargeDrawsFrom(Minute),
 }
 
 /// Adds the field that the first layout of each value skips.
@@ -86,6 +88,7 @@ impl Accounts {
         let receipts_v2 = |list| AccountsPartV1::ReceiptsV2(with(list, |it| it.entry.clone()));
         (head.map(|head| AccountsPartV1::Head(Box::new(head))).into_iter())
             .chain(self.has_billing.then(|| AccountsPartV1::Billing(self.gaps.clone())))
+            .chain(self.large_draws_from.map(AccountsPartV1::LargeDrawsFrom))
             .chain(quotas)
             .chain(self.parts_of(
                 self.store.after(None),
@@ -139,6 +142,7 @@ impl Accounts {
                 self.has_billing = true;
                 self.gaps = gaps;
             }
+            AccountsPartV1::LargeDrawsFrom(minute) => self.large_draws_from = Some(minute),
             AccountsPartV1::QuotaHistory(id, history) => {
                 if let Some(quota) = self.quotas.get_mut(id) {
                     quota.history = history;

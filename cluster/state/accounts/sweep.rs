@@ -120,17 +120,15 @@ impl Accounts {
 
     fn finish_pass(&mut self) {
         let is_protected = self.last_jump().is_some();
-        let with_allowances = self.quotas.iter().filter(|(_, quota)| quota.has_allowances());
-        let length_max = with_allowances.map(|(_, quota)| quota.period_length_max()).max().unwrap_or(0);
+        let with_draws = self.quotas.iter().filter(|(_, quota)| quota.has_draws());
+        let length_max = with_draws.map(|(_, quota)| quota.period_length_max()).max().unwrap_or(0);
         let final_until = std::mem::replace(&mut self.sweep.final_until, self.calendar.final_until);
         let is_recorded = |holder: &HolderRecord| {
             !is_protected && holder.last_minute.saturating_add(length_max) <= final_until
         };
         let now = self.now;
         self.holders.remove_if(|holder| {
-            holder.has_crashed
-                && !holder.holds_slots_at(now)
-                && (!holder.has_allowance || is_recorded(holder))
+            holder.has_crashed && !holder.holds_slots_at(now) && (!holder.may_draw || is_recorded(holder))
         });
 
         let removed = || self.quotas.iter().filter(|(_, quota)| quota.schedule.removed_at.is_some());

@@ -150,7 +150,7 @@ fn a_report_counts_once_and_only_from_its_own_live_holder() {
 }
 
 #[test]
-fn a_crash_loses_lease_and_allowance_unless_it_is_forgiven() {
+fn a_crash_loses_lease_and_draw_unless_it_is_forgiven() {
     for (on_crash, remaining) in [("deduct", 9_897), ("forgive", 10_000)] {
         let mut ledger = started(2, &MONTHLY.replace('}', &format!(", on_crash: {on_crash}}}")));
         ledger.report(1, vec![ReportItem { needed: 100, ..ledger.item("acme", 0) }]);
@@ -407,7 +407,7 @@ fn a_stored_account_has_104_bytes_with_a_short_label() {
 }
 
 #[test]
-fn crashing_non_voters_neither_grow_the_state_nor_use_up_the_allowances() {
+fn crashing_non_voters_neither_grow_the_state_nor_use_up_the_draws() {
     // given three voters
     let mut ledger = Ledger::new(3, MONTHLY);
     (0..3).for_each(|node| ledger.register(node));
@@ -423,12 +423,12 @@ fn crashing_non_voters_neither_grow_the_state_nor_use_up_the_allowances() {
         ledger.nodes.pop();
         ledger.now_ns += 10 * S;
     }
-    // then only the crashed holders that had an allowance remain, and a restarted voter gets one that it may draw from
+    // then only the crashed holders that had a draw remain, and a restarted voter gets one that it may draw from
     ledger.register(0);
     assert_eq!((ledger.state.members().non_voters().count(), ledger.state.sessions().count()), (0, 0));
     assert_eq!(ledger.accounts().holders.all().count(), 31);
     let position = ledger.accounts().position(ledger.key("q", "acme")).expect("the quota is known");
     let voter = ledger.accounts().holder_on(ledger.nodes[0]).expect("it has registered");
-    assert_eq!(ledger.accounts().allowance(&position, voter.id), 3);
+    assert_eq!(ledger.accounts().draw_size(&position, voter.id), 3);
     ledger.through_snapshot();
 }

@@ -30,7 +30,7 @@ const OVERDUE_RECHECK: Duration = Duration::from_millis(50);
 /// What can be done about one charge.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Check {
-    /// `draw` comes from the allowance, and the rest from what the cell has available.
+    /// `draw` is drawn, and the rest comes from what the cell has available.
     Fits {
         draw: u64,
     },
@@ -128,7 +128,7 @@ impl<'a> Context<'a> {
         {
             return Check::Queued(at);
         }
-        if lacking == 0 || lacking <= self.undrawn_allowance(position, cell) {
+        if lacking == 0 || lacking <= self.drawable(position, cell) {
             return Check::Fits { draw: lacking };
         }
         if !position.exists && !self.accounts.has_room(charge.key) {
@@ -137,9 +137,9 @@ impl<'a> Context<'a> {
         long_wait.map_or_else(|| self.wait_for_lease(position, cell, charge, since), Check::Blocked)
     }
 
-    fn undrawn_allowance(&self, position: &Position<'_>, cell: Option<&Cell>) -> u64 {
-        let allowance = self.id.map_or(0, |id| self.accounts.allowance(position, id));
-        allowance.saturating_sub(cell.map_or(0, Cell::drawn))
+    fn drawable(&self, position: &Position<'_>, cell: Option<&Cell>) -> u64 {
+        let size = self.id.map_or(0, |id| self.accounts.draw_size(position, id));
+        size.saturating_sub(cell.map_or(0, Cell::drawn))
     }
 
     fn wait_for_lease(
@@ -167,7 +167,10 @@ impl<'a> Context<'a> {
         let is_recalled = constrained_since.is_some_and(|since| self.now.since(since) >= ns(RECALL_TIME));
         if (is_obtainable || !is_recalled) && self.now < since.plus(wait.max(FAILOVER_MAX)) {
             Check::Blocked(self.now.plus(OVERDUE_RECHECK))
-        } else if !position.balance.is_constrained || (is_obtainable && self.is_ledger_silent) {
+        } else if !position.balance.is_constrained
+            || (is_obtainable && self.is_ledger_silent)
+            || (!is_obtainable && lacks_only_large_draws(position, charge.amount))
+        {
             // Nothing shows that the client is near its limit, so the delay is the cluster's fault.
             Check::HolderRejection(RejectionReason::Undecided)
         } else {
@@ -244,13 +247,19 @@ impl<'a> Context<'a> {
         let is_low = cell.available < low_water
             && cell.in_flight.is_none()
             && self.now >= cell.prefetch_at
-            && self.undrawn_allowance(position, Some(cell)) < low_water - cell.available;
+            && self.drawable(position, Some(cell)) < low_water - cell.available;
         match (is_low, draw) {
             (true, _) => Urgency::Immediate,
             (false, 0) => Urgency::None,
             (false, _) => Urgency::Routine,
         }
     }
+}
+
+/// Whether `amount` would be free if every node had released its large draw. A running node does that as soon as it sees the constraint.
+fn lacks_only_large_draws(position: &Position<'_>, amount: u64) -> bool {
+    let balance = &position.balance;
+    balance.draws.has_large() && balance.remaining - i128::from(balance.leased) >= i128::from(amount)
 }
 
 /// Idle slots are not used while the nodes hold more than the limit, which happens after it was lowered.

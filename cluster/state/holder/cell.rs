@@ -36,7 +36,7 @@ pub(super) struct Unbooked {
     pub overage: u64,
     pub lost: u64,
     pub models: ModelUsage,
-    /// Drawn from the allowance.
+    /// Taken without a lease.
     pub drawn: u64,
 }
 
@@ -154,7 +154,7 @@ impl Cell {
         self.unbooked().fold(0, |sum, usage| sum.saturating_add(usage.used).saturating_add(lost(usage)))
     }
 
-    /// The part of the allowance that is in use. It returns when the replica has applied its report.
+    /// The part of the draw that is in use. It returns when the replica has applied its report.
     pub fn drawn(&self) -> u64 {
         self.unbooked().fold(0, |sum, usage| sum.saturating_add(usage.drawn))
     }

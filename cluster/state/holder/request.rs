@@ -113,7 +113,7 @@ pub struct Ticket {
 /// What pays for a charge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Funding {
-    /// The node's lease or allowance.
+    /// The node's lease or draw.
     Reserved,
     /// Nothing: a shadow quota would have denied it.
     Overage,

@@ -5,3 +5,4 @@ mod faults;
 mod queue;
 mod rig;
 mod scenarios;
+mod short_periods;

@@ -23,7 +23,7 @@ fn random_call(rig: &mut Rig) -> Call {
     let mut call = Call::new(rng.pick(&["a", "a", "b"]), "main");
     match rng.below(12) {
         0 => call.charges.push(("tiny", 1)),
-        // Large reservations take an account from plenty to nothing in one step, while allowances are in use.
+        // Large reservations take an account from plenty to nothing in one step, while draws are in use.
         1 | 2 => {
             call.charges[0].1 = rng.pick(&[10, 30, 50, 100]) - rng.below(2);
             call.used_percent = rng.pick(&[0, 50, 100, 100, 100]);
@@ -56,7 +56,7 @@ fn inject_fault(rig: &mut Rig, main_limit: u64) {
         2 => rig.restart(node),
         3 => rig.nodes[node].cut_until = rig.now_ms + duration_ms,
         4 => rig.nodes[node].lags_until = rig.now_ms + duration_ms,
-        5 => rig.ledger.configure(&quotas(rig.rng.pick(&[main_limit / 2, main_limit])), ""),
+        5 => rig.ledger.configure(&quotas(rig.rng.pick(&[main_limit / 2, main_limit - 1, main_limit])), ""),
         6 | 7 => rig.stop(node, duration_ms),
         _ => {
             let kind = rig.rng.pick(&[AdjustmentKind::Grant(20), AdjustmentKind::Reset]);
@@ -68,14 +68,15 @@ fn inject_fault(rig: &mut Rig, main_limit: u64) {
 
 fn run(seed: u64) {
     let nodes = if seed.is_multiple_of(3) { 5 } else { 3 };
-    // The smallest limit with which every node has an allowance, and one more crashed holder does not.
-    let main_limit = 100 * nodes as u64;
+    // 100 per node is the smallest limit with which every node has a base draw, and one more crashed holder does not.
+    let main_limit = if seed % 4 == 3 { 100 } else { 100 * nodes as u64 };
     let mut rig = Rig::new(seed, nodes, &quotas(main_limit));
     rig.minute_ms = MINUTE_MS;
     rig.loss_percent = rig.rng.pick(&[0, 2, 20]);
     rig.late_percent = rig.rng.pick(&[0, 2, 20]);
     rig.delay_ms = rig.rng.pick(&[1, 30, 200]);
     let upgrade_step = rig.rng.pick(&[0, 0, 500]);
+    let large_draws_step = if seed % 4 < 2 { upgrade_step + 400 } else { 0 };
     for step in 0..1_000 {
         if step == upgrade_step {
             rig.enable_pipelining();
@@ -85,6 +86,9 @@ fn run(seed: u64) {
         }
         if step == upgrade_step + 350 {
             rig.enable_shared_queues();
+        }
+        if step == large_draws_step {
+            rig.enable_large_draws();
         }
         let node = rig.rng.below(nodes as u64) as usize;
         let call = random_call(&mut rig);

@@ -8,7 +8,9 @@ use config::quota::{Mode, QuotaKind};
 use world::BootNs;
 
 use crate::accounts::fixture::{Ledger, START};
-use crate::accounts::{AccountCommand, AccountId, Accounts, CalendarChange, Label, UsageRow};
+use crate::accounts::{
+    AccountCommand, AccountId, Accounts, CalendarChange, LARGE_DRAWS_SINCE, Label, UsageRow,
+};
 use crate::command::Command;
 use crate::holder::{
     Bounds, Charge, Decision, Holder, LastReports, RejectionReason, Request, Settlement, Tickets, WaiterId,
@@ -122,9 +124,18 @@ pub struct Rig {
 impl Rig {
     /// Returns when all holders have registered.
     pub fn new(seed: u64, nodes: usize, quotas: &str) -> Self {
+        Self::start(seed, Ledger::new(nodes, quotas))
+    }
+
+    pub fn with_large_draws(nodes: usize, quotas: &str) -> Self {
+        Self::start(0, Ledger::with_protocol(LARGE_DRAWS_SINCE, nodes, quotas))
+    }
+
+    fn start(seed: u64, ledger: Ledger) -> Self {
+        let nodes = ledger.nodes.len();
         let mut rig = Self {
             rng: Rng(seed),
-            ledger: Ledger::new(nodes, quotas),
+            ledger,
             nodes: (0..nodes).map(|_| Node::default()).collect(),
             now_ms: 0,
             minute_ms: 60_000,
@@ -158,6 +169,10 @@ impl Rig {
 
     pub fn enable_shared_queues(&mut self) {
         self.ledger.apply(&Command::SetProtocol(crate::holder::queue::SHARED_QUEUES_SINCE));
+    }
+
+    pub fn enable_large_draws(&mut self) {
+        self.ledger.apply(&Command::SetProtocol(LARGE_DRAWS_SINCE));
     }
 
     fn now(&self) -> BootNs {

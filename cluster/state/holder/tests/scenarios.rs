@@ -69,7 +69,7 @@ fn infrequent_tenants_and_hot_ones_rarely_wait() {
 }
 
 #[test]
-fn a_crash_loses_at_most_an_allowance_and_a_lease_and_a_clean_restart_nothing() {
+fn a_crash_loses_at_most_a_draw_and_a_lease_and_a_clean_restart_nothing() {
     let mut rig = Rig::new(0, 3, &monthly("10000"));
     send(&mut rig, 300, 2);
     rig.restart(0);
@@ -251,7 +251,7 @@ fn a_lost_report_is_booked_although_its_successor_arrives_first() {
 
 #[test]
 fn a_holder_is_not_synced_while_a_pending_report_withholds_a_draw() {
-    // given two nodes with an allowance of 1 each, and a lease that constrains the account
+    // given two nodes with a draw of 1 each, and a lease that constrains the account
     let mut rig = Rig::new(0, 2, &monthly("1000"));
     rig.enable_pipelining();
     rig.delay_ms = 100;
@@ -266,7 +266,7 @@ fn a_holder_is_not_synced_while_a_pending_report_withholds_a_draw() {
     // when that node has seen the constraint, and reports another account
     rig.call(0, call("b", 2));
     rig.run(110);
-    // then the ledger still sets its allowance aside
+    // then the ledger still sets its draw aside
     let accounts = rig.ledger.accounts();
     let holder = accounts.holder_on(rig.ledger.nodes[0]).expect("it has registered");
     assert_eq!(rig.ledger.row("q", "b").reserved, 2);
