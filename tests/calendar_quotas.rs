@@ -54,7 +54,7 @@ fn wait_until(what: &str, holds: impl Fn() -> bool) {
 }
 
 /// A time zone in which it is about noon, so that no period ends during the test.
-fn zone_at_noon() -> String {
+pub(crate) fn zone_at_noon() -> String {
     let hour = SystemTime::UNIX_EPOCH.elapsed().expect("after 1970").as_secs() / 3_600 % 24;
     // The sign of these zones is inverted.
     format!("Etc/GMT{:+}", hour as i64 - 12)

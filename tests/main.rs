@@ -34,6 +34,7 @@ mod exit_codes;
 mod explain;
 mod failover;
 mod five_nodes;
+mod fixed_windows;
 mod forged_tokens;
 mod graceful_shutdown;
 mod https;

@@ -8,6 +8,7 @@
 //! | `calendar`, `quotas`, `configuration` | the current minute; limits and periods; their source |
 //! | `overrides`, `anchors` | each tenant's limits; its periods |
 //! | `account`, `label`, `models`, `store`, `shares` | what is stored, and its bounds |
+//! | `fixed_windows` | the separate table for keys with an address or a header |
 //! | `holders` | the gateway processes that hold leases |
 //! | `balance`, `draws`, `slots` | what is free, and for which holder |
 //! | `reports` | booking and leasing |
@@ -25,6 +26,7 @@ mod change;
 mod configuration;
 mod draws;
 mod finality;
+mod fixed_windows;
 #[cfg(test)]
 pub(crate) mod fixture;
 mod grants;
@@ -59,6 +61,7 @@ pub use self::change::{
 };
 pub(crate) use self::draws::LARGE_DRAWS_SINCE;
 pub use self::finality::Gap;
+use self::fixed_windows::FixedWindows;
 pub use self::grants::GrantRow;
 pub(crate) use self::holders::HolderRecord;
 use self::holders::Holders;
@@ -96,6 +99,7 @@ pub struct Accounts {
     quotas: Quotas,
     holders: Holders,
     store: Store,
+    fixed_windows: FixedWindows,
     receipts: Receipts,
     sweep: Sweep,
     /// Whether the rules of [`BILLING_SINCE`] apply. Older entries replay by the older rules.
@@ -125,12 +129,16 @@ impl Accounts {
         self.holders.live_on(node)
     }
 
+    fn stored(&self, id: AccountId) -> Option<&Account> {
+        self.store.get(id).or_else(|| self.fixed_windows.store.get(id))
+    }
+
     /// A copy of an account, or a new one, without the leases of holders that are gone. During its period it gets the effective
     /// terms, and afterwards it keeps the recorded ones.
     fn open(&self, quota: &AccountQuota, id: AccountId, label: Option<&Label>) -> Account {
         let tenant = quota.overrides.of(id.key.tenant);
         let period = tenant.bounds(id.period);
-        let mut account = self.store.get(id).cloned().unwrap_or_else(|| {
+        let mut account = self.stored(id).cloned().unwrap_or_else(|| {
             let previous = tenant.billing.previous.as_deref().filter(|(end, _)| period.has_ended_by(*end));
             let terms = previous
                 .filter(|_| self.has_ended(id))
@@ -167,13 +175,16 @@ impl Accounts {
         }
         self.constrained_version =
             self.constrained_version.max(details.constraint.map_or(0, |it| it.version));
+        if quota.definition.is_fixed_window() {
+            return self.fixed_windows.store_mut().set(id, account);
+        }
         self.update_events(quota, id, &mut account);
         self.store.set(id, account);
     }
 
     /// Brings an account up to date, if it exists.
     fn refresh(&mut self, id: AccountId) {
-        if let Some(quota) = self.quotas.get(id.key.limit).filter(|_| self.store.get(id).is_some()) {
+        if let Some(quota) = self.quotas.get(id.key.limit).filter(|_| self.stored(id).is_some()) {
             let account = self.open(quota, id, None);
             self.save(id, account);
         }
@@ -183,12 +194,13 @@ impl Accounts {
     /// If an invariant is violated.
     pub(super) fn check_all(&self) {
         self.store.check();
+        self.fixed_windows.store.check();
         assert!(self.calendar.final_until <= self.calendar.minute, "only ended periods are final");
         for holder in self.holders.live() {
             assert_eq!(self.holder_on(holder.node), Some(holder), "a node has one live holder");
             assert!(holder.settled_until >= self.calendar.final_until, "final periods are settled");
         }
-        for (id, account) in self.store.after(None) {
+        for (id, account) in self.store.after(None).chain(self.fixed_windows.store.after(None)) {
             assert!(self.quotas.get(id.key.limit).is_some(), "an account's quota is kept");
             let details = account.details();
             assert!(details.leases.is_sorted_by(|a, b| a.holder < b.holder), "a holder has one lease");
@@ -236,6 +248,7 @@ impl Record for Accounts {
         self.holders.digest(into);
         into.unless_default(&self.has_billing).unless_default(&self.gaps);
         into.unless_default(&self.large_draws_from);
+        self.fixed_windows.digest(into);
     }
 
     fn parts(&self) -> Parts<'_> {

@@ -146,8 +146,8 @@ section! {
         /// The quota's name in error responses, headers and metrics.
         name: QuotaName = OwnName(QuotaName::parse),
         /// What to count by. Each tenant, client, route, address, model, claim or header value is counted separately;
-        /// with a list, each combination is. `all` counts everything together. With a `period`, addresses and headers
-        /// are not allowed.
+        /// with a list, each combination is. `all` counts everything together. With a `period`, an address or a header
+        /// makes it a fixed window, which records no usage.
         key: Vec<KeyPart> = QuotaKey.required(),
         /// The default limit, used unless the tenant or its plan overrides it: a rate, or with `period` an
         /// amount, `unlimited` or a soft limit.
@@ -252,7 +252,7 @@ impl Quota {
         match (self.limit, limit) {
             (LimitValue::Rate(_), LimitValue::Rate(_)) => true,
             (LimitValue::Amount(_), LimitValue::Amount(amount)) => {
-                amount.check_in(self.unit).is_ok() && (amount.included().is_none() || self.period.is_some())
+                amount.check_in(self.unit).is_ok() && (amount.included().is_none() || self.records_usage())
             }
             _ => false,
         }
@@ -266,6 +266,16 @@ impl Quota {
     /// The name under which the cluster stores the quota's usage.
     pub fn original_name(&self) -> &QuotaName {
         self.renamed_from.as_ref().unwrap_or(&self.name)
+    }
+
+    /// Whether it is a calendar quota whose keys a client can invent. It only counts in the current period.
+    pub fn is_fixed_window(&self) -> bool {
+        self.period.is_some() && self.key.iter().any(KeyPart::is_client_controlled)
+    }
+
+    /// Whether it is a calendar quota with usage rows, grants and webhooks.
+    pub fn records_usage(&self) -> bool {
+        self.period.is_some() && !self.is_fixed_window()
     }
 
     /// Whether the quota is charged before authentication, because its key does not depend on the credential or the body.

@@ -94,6 +94,9 @@ impl GatewayConfiguration {
         if self.tenants.iter().filter_map(|tenant| tenant.billing_anchor).any(BillingAnchor::has_time) {
             findings.versioned_keys.insert(("billing_anchor with a time", 6));
         }
+        if self.quotas.iter().any(Quota::is_fixed_window) {
+            findings.versioned_keys.insert(("period with an address or a header in the key", 9));
+        }
         if self.quotas.iter().any(Quota::is_per_model) {
             findings.versioned_keys.insert(("key: model", 7));
         }

@@ -82,6 +82,14 @@ fn queues_and_keys_by_model_need_protocol_7() {
 }
 
 #[test]
+fn a_fixed_window_needs_protocol_9() {
+    let text = VALID.replace("key: tenant, limit: 10000", "key: address, limit: 10000");
+    let parsed = gateway::parse(&text).expect("it is valid").value;
+    assert_eq!(parsed.keys_newer_than(8), ["period with an address or a header in the key"]);
+    assert_eq!(GatewayConfiguration::from_canonical_json(&parsed.to_canonical_json()).unwrap(), parsed);
+}
+
+#[test]
 fn yaml_can_adopt_the_zone_rule_of_another_database_version() {
     let json = valid().to_canonical_json().replace("CET-1CEST,M3.5.0,M10.5.0/3", "CET-1");
     let stored = GatewayConfiguration::from_canonical_json(&json).unwrap();
@@ -110,8 +118,18 @@ const ERRORS: &[(&str, &str, &str)] = &[
     ("limit: 10000", "limit: 99999999999999999999", "at most 1000000000000000000"),
     ("limit: 10000", "limit: 10000, burst: 5", "`burst` without a rate"),
     ("limit: 10000", "limit: 10000, on_quorum_loss: local-share", "expected `deny`"),
-    ("key: tenant, limit: 10000", "key: address, limit: 10000", "an address or a header"),
-    ("key: tenant, limit: 10000", "key: [tenant, {header: x-a}], limit: 10000", "an address or a header"),
+    ("key: tenant, limit: 10000", "key: address, limit: 10000, keep_periods: 2", "`keep_periods` in a quota"),
+    (
+        "key: tenant, limit: 10000",
+        "key: {header: x-a}, limit: 10000, notify_at: 80%",
+        "`notify_at` in a quota",
+    ),
+    ("key: tenant, limit: 10000", "key: address, limit: {included: 1, up_to: 2}", "a soft limit in a quota"),
+    (
+        "tenant, limit: 10000, period: month, time_zone: Europe/Berlin",
+        "address, limit: 10, period: never",
+        "a period that ends",
+    ),
     ("limit: 500", "limit: 1000000001", "expected an amount of at most 1000000000"),
     ("limit: 500", "limit: 0.0000000001", "at most 9 decimal places"),
     ("unit: EUR", "unit: eur", "did you mean `EUR`?"),

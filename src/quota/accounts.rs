@@ -1,6 +1,6 @@
 //! Calendar quotas and concurrency limits on this node: the handle through which requests reserve from accounts.
 //!
-//! The logic is in [`state::holder`], behind one lock. A request that this node's leases or allowances cover takes that lock
+//! The logic is in [`state::holder`], behind one lock. A request that this node's leases or draws cover takes that lock
 //! once to reserve, and once per charge to settle. It sends no message. The actor (`driver`) only runs timers and sends reports,
 //! and keeps no state of its own, so its restart loses nothing.
 

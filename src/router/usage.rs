@@ -34,7 +34,7 @@ pub struct UsageKey {
 impl UsageRule {
     pub(super) fn compile(document: &GatewayConfiguration, secret: SecretKey) -> Self {
         let is_shown = |quota: &&Quota| {
-            quota.period.is_some()
+            quota.records_usage()
                 && quota.mode == Mode::Enforce
                 && quota.key.iter().any(KeyPart::is_authenticated)
         };

@@ -28,7 +28,8 @@ impl Accounts {
             return Ok(Adjusted { account: receipt.account, amount: receipt.amount, is_repeat: true });
         }
         let quota = self.quotas.get(key.limit);
-        let quota = quota.filter(|quota| !quota.is_concurrency() && quota.schedule.removed_at.is_none());
+        let quota =
+            quota.filter(|quota| quota.definition.records_usage() && quota.schedule.removed_at.is_none());
         let quota = quota.ok_or(AdjustError::UnknownQuota)?;
         let period = self.period_of(key, 0).ok_or(AdjustError::NoCalendar)?;
         let account_id = AccountId { key, period };

@@ -63,7 +63,7 @@ impl Accounts {
         let id = AccountId { key, period: quota.current_period(tenant, self.calendar.minute)? };
         let period = tenant.bounds(id.period);
         let draw_period = draw_period(quota, id, period);
-        let account = self.store.get(id);
+        let account = self.stored(id);
         Some(Position {
             id,
             period,
@@ -159,7 +159,7 @@ impl Accounts {
 
     /// What holders that have stopped reporting keep of a constrained account, `elapsed_ns` after the last change of the accounts.
     pub(crate) fn held_by_silent_holders(&self, position: &Position<'_>, elapsed_ns: u64) -> u64 {
-        let details = details_of(self.store.get(position.id));
+        let details = details_of(self.stored(position.id));
         let Some(constraint) = details.constraint else { return 0 };
         let is_overdue = self.now.0.saturating_add(elapsed_ns).saturating_sub(constraint.since.0) >= ns(TTL);
         // A running holder reports at once when an account becomes constrained, and in every minute.
@@ -179,11 +179,11 @@ impl Accounts {
     }
 
     pub(crate) fn lease(&self, id: AccountId, holder: HolderId) -> u64 {
-        details_of(self.store.get(id)).lease(holder).map_or(0, |lease| lease.amount)
+        details_of(self.stored(id)).lease(holder).map_or(0, |lease| lease.amount)
     }
 
     pub(crate) fn has_account(&self, id: AccountId) -> bool {
-        self.store.get(id).is_some()
+        self.stored(id).is_some()
     }
 
     pub(crate) fn is_shadow(&self, id: LimitId) -> bool {
@@ -196,6 +196,8 @@ impl Accounts {
 
     /// Whether `key` may open another account.
     pub(crate) fn has_room(&self, key: Key) -> bool {
-        self.store.has_room(key)
+        let is_fixed_window =
+            self.quotas.get(key.limit).is_some_and(|quota| quota.definition.is_fixed_window());
+        if is_fixed_window { self.fixed_windows.store.has_room(key) } else { self.store.has_room(key) }
     }
 }

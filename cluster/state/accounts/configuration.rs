@@ -182,8 +182,10 @@ impl Accounts {
                 new.billing.previous = Some(Box::new((start, quota.terms(key, old))));
             }
             if new.cycle != old.cycle {
-                let has_accounts =
-                    self.store.of_key(key).next().is_some() || self.store.shares().held(hash) > 0;
+                let has_accounts = self.store.of_key(key).next().is_some()
+                    || self.store.shares().held(hash) > 0
+                    || (quota.definition.is_fixed_window()
+                        && self.fixed_windows.store.shares().held(hash) > 0);
                 let cycle = std::mem::replace(&mut new.cycle, old.cycle);
                 quota.change_cycle(&mut new, cycle, minute, is_previous_settled && !has_accounts);
             }

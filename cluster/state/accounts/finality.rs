@@ -49,7 +49,7 @@ impl Accounts {
 
     /// Whether the account can no longer change.
     pub fn is_final(&self, id: AccountId) -> bool {
-        let mut leases = details_of(self.store.get(id)).leases.iter();
+        let mut leases = details_of(self.stored(id)).leases.iter();
         self.is_settled(id) && !(self.has_billing && leases.any(|lease| self.holders.is_live(lease.holder)))
     }
 

@@ -47,6 +47,10 @@ impl Accounts {
     fn account_after(&self, holder: HolderId, item: &ReportItem) -> Option<Account> {
         let id = item.account;
         let quota = self.quotas.get(id.key.limit).filter(|_| self.is_open_for(id, holder))?;
+        if quota.definition.is_fixed_window() && self.has_window_expired(id) {
+            return None;
+        }
+
         let mut account = self.open(quota, id, item.label.as_ref());
         self.book(quota, &mut account, item);
         let waiting_since = match quota.is_concurrency() {
@@ -55,7 +59,7 @@ impl Accounts {
         };
         account.set_lease(Lease { holder, amount: item.retained, waiting_since });
         // Usage is never refused, so nodes can exceed the bound by the keys that they have already admitted.
-        if account.is_blank() && self.store.get(id).is_none() && !self.store.has_room(id.key) {
+        if account.is_blank() && self.stored(id).is_none() && !self.has_room(id.key) {
             return None;
         }
         if !self.has_ended(id) {

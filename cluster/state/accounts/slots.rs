@@ -30,7 +30,7 @@ impl Accounts {
 
     /// The earliest [`ReportItem::queued_since`](super::ReportItem::queued_since) of a budget's other holders.
     pub(crate) fn queued_elsewhere(&self, id: AccountId, holder: HolderId, elapsed_ns: u64) -> Option<u64> {
-        let others = self.other_waiting(details_of(self.store.get(id)), holder, self.time_after(elapsed_ns));
+        let others = self.other_waiting(details_of(self.stored(id)), holder, self.time_after(elapsed_ns));
         others.filter_map(|lease| lease.waiting_since).min()
     }
 
@@ -55,16 +55,16 @@ impl Accounts {
     /// Whether a report would get `holder` another slot, `elapsed_ns` after the last change of the accounts.
     pub(crate) fn has_slot_for(&self, id: AccountId, limit: u64, holder: HolderId, elapsed_ns: u64) -> bool {
         let now = self.time_after(elapsed_ns);
-        self.slots_for(details_of(self.store.get(id)), limit, holder, now) > 0
+        self.slots_for(details_of(self.stored(id)), limit, holder, now) > 0
     }
 
     pub(crate) fn is_waiting_for_slots(&self, id: AccountId, holder: HolderId) -> bool {
-        details_of(self.store.get(id)).lease(holder).is_some_and(|lease| lease.waiting_since.is_some())
+        details_of(self.stored(id)).lease(holder).is_some_and(|lease| lease.waiting_since.is_some())
     }
 
     /// Whether `holder` must return a released slot instead of reusing it, while it has `in_use` others.
     pub(crate) fn must_yield_slot(&self, id: AccountId, holder: HolderId, in_use: u64) -> bool {
-        let mut waiting = self.other_waiting(details_of(self.store.get(id)), holder, self.now);
+        let mut waiting = self.other_waiting(details_of(self.stored(id)), holder, self.now);
         waiting.any(|lease| lease.amount < in_use.max(1))
     }
 }

@@ -36,8 +36,10 @@ pub enum AccountsPartV1 {
     OverridesV2(LimitId, Vec<(u64, TenantOverride, TenantBilling)>),
     AccountsV2(Vec<(AccountId, Account, Option<Arc<Billing>>)>),
     ReceiptsV2(Vec<(AdjustmentId, Receipt, GrantEntry)>),
-    /// From protocol 9.
+    /// Protocol 9 introduced this variant and those below.
     LargeDrawsFrom(Minute),
+    FixedWindows(Vec<(AccountId, Account, Option<Arc<Billing>>)>),
+    FixedWindowCursor(AccountId),
 }
 
 /// Adds the field that the first layout of each value skips.
@@ -86,6 +88,8 @@ impl Accounts {
         });
         let accounts_v2 = |list| AccountsPartV1::AccountsV2(with(list, |it| it.billing.clone()));
         let receipts_v2 = |list| AccountsPartV1::ReceiptsV2(with(list, |it| it.entry.clone()));
+        let fixed_windows = in_parts(self.fixed_windows.store.after(None).cloned(), ACCOUNTS_PER_PART)
+            .map(|list| AccountsPartV1::FixedWindows(with(list, |it| it.billing.clone())));
         (head.map(|head| AccountsPartV1::Head(Box::new(head))).into_iter())
             .chain(self.has_billing.then(|| AccountsPartV1::Billing(self.gaps.clone())))
             .chain(self.large_draws_from.map(AccountsPartV1::LargeDrawsFrom))
@@ -97,6 +101,8 @@ impl Accounts {
                 accounts_v2,
             ))
             .chain(self.parts_of(self.receipts.after(None), PART_MAX, AccountsPartV1::Receipts, receipts_v2))
+            .chain(fixed_windows)
+            .chain(self.fixed_windows.cursor.map(AccountsPartV1::FixedWindowCursor))
     }
 
     /// Divides a table into parts, in the layout of the cluster's protocol.
@@ -160,6 +166,13 @@ impl Accounts {
                     self.store.set(id, account);
                 }
             }
+            AccountsPartV1::FixedWindows(accounts) => {
+                for (id, mut account, billing) in accounts {
+                    account.billing = billing;
+                    self.fixed_windows.store_mut().set(id, account);
+                }
+            }
+            AccountsPartV1::FixedWindowCursor(id) => self.fixed_windows.cursor = Some(id),
             AccountsPartV1::ReceiptsV2(receipts) => {
                 receipts
                     .into_iter()

@@ -23,7 +23,7 @@ const UNANNOUNCED_RETENTION: Minute = 35 * DAY;
 /// How much longer than its accounts a moved period is remembered, so that the sweep reaches those first.
 const MOVE_RETENTION: Minute = UNANNOUNCED_RETENTION + 366 * DAY;
 /// Nodes stop using a removed quota within seconds.
-const REMOVAL_GRACE: Minute = 2;
+pub(super) const REMOVAL_GRACE: Minute = 2;
 /// Beyond this number of removed quotas, those without accounts are dropped without waiting for late reports.
 const REMOVED_QUOTAS_MAX: usize = 256;
 
@@ -37,6 +37,8 @@ pub(super) struct Sweep {
 
 impl Accounts {
     pub(super) fn sweep(&mut self, budget: usize) {
+        self.sweep_fixed_windows(budget);
+
         let visited: Vec<_> = self.store.after(self.sweep.after).take(budget).cloned().collect();
         self.sweep.after = visited.last().filter(|_| visited.len() == budget).map(|(id, _)| *id);
         for (id, account) in visited {
@@ -134,7 +136,9 @@ impl Accounts {
         let removed = || self.quotas.iter().filter(|(_, quota)| quota.schedule.removed_at.is_some());
         let has_too_many = removed().count() > REMOVED_QUOTAS_MAX;
         let obsolete = removed().filter(|(id, quota)| {
-            !self.store.has_accounts_of(*id) && (has_too_many || self.is_retired(quota))
+            let has_accounts =
+                self.store.has_accounts_of(*id) || self.fixed_windows.store.has_accounts_of(*id);
+            !has_accounts && (has_too_many || self.is_retired(quota))
         });
         for id in obsolete.map(|(id, _)| id).collect::<Vec<_>>() {
             self.quotas.remove(id);

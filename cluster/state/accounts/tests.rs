@@ -3,6 +3,7 @@
 mod anchors;
 mod bills;
 mod events;
+mod fixed_windows;
 mod grants;
 mod tenants;
 

@@ -59,7 +59,7 @@ impl UsageRow {
 }
 
 impl Accounts {
-    /// All accounts that follow `after`, in an arbitrary order that never changes.
+    /// All accounts that follow `after`, in an arbitrary order that never changes. Fixed windows are left out.
     pub fn usage(&self, after: Option<AccountId>) -> impl Iterator<Item = UsageRow> {
         self.usage_where(after, |_| true)
     }

@@ -144,7 +144,9 @@ impl Cells {
             }
             self.slot_cells += u64::from(is_slots);
             // The ledger drops an account of slots whenever none is leased.
-            let label = (is_slots || !position.exists).then(label);
+            let may_be_new = is_slots || !position.exists;
+            // Fixed windows are never listed, so addresses and header values stay out of the log.
+            let label = (may_be_new && !position.quota.is_fixed_window()).then(label);
             Box::new(Cell { label, owner, is_slots, unsettled_end, ..Cell::default() })
         });
         (cell, &mut self.queue)

@@ -205,7 +205,7 @@ pub fn share(secret: &[u8; 16], draw: ShareSalt<'_>, drawn: ShareKey<'_>) -> u64
 /// the tenant hash, which shows the ledger that each tenant has only one bucket.
 ///
 /// A client can invent keys that consist of addresses and headers. A token bucket by header gets a key that the ledger can evict
-/// (`header_keys`), and the other such keys are folded into `Key::SHARED_SLOTS` slots.
+/// (`header_keys`), a fixed window has bounds of its own, and the other such keys are folded into `Key::SHARED_SLOTS` slots.
 pub fn key(secret: &[u8; 16], quota: &Quota, values: &KeyValues<'_>) -> Key {
     key_in(limit_id(quota), secret, quota, values, KeyScheme::NEWEST)
 }
@@ -219,7 +219,8 @@ pub fn key_in(
     scheme: KeyScheme,
 ) -> Key {
     let key = unshared_key_in(limit, secret, quota, values);
-    if !quota.is_pre_auth() || !quota.key.iter().any(KeyPart::is_client_controlled) {
+    if !quota.is_pre_auth() || quota.is_fixed_window() || !quota.key.iter().any(KeyPart::is_client_controlled)
+    {
         return key;
     }
 

@@ -71,7 +71,7 @@ async fn form(replicas: &[Replica]) {
     }
 }
 
-/// Its limit is too low for allowances, so a crash loses only leases.
+/// Its limit is too low for draws, so a crash loses only leases.
 fn monthly() -> Arc<GatewayConfiguration> {
     let parsed = config::gateway::parse(
         "{upstreams: {}, routes: [], quotas: {q: {key: tenant, limit: 50, period: month}}}",

@@ -40,7 +40,7 @@ pub(super) fn check(configuration: &PartialConfiguration, findings: &mut Finding
         }
         if let LimitValue::Amount(amount) = limit {
             let key = if kind == QuotaKind::Concurrency { "concurrent" } else { "limit" };
-            check_amount(amount, kind, unit, &path.key(key), findings);
+            check_amount(amount, quota, &path.key(key), findings);
         }
     }
     check_renames(configuration, findings);
@@ -74,11 +74,8 @@ fn check_calendar(
     path: &ValuePath<'_>,
     findings: &mut Findings<'_>,
 ) {
-    if quota.key.iter().flatten().any(KeyPart::is_client_controlled) {
-        let found = "an address or a header in the key of a quota with a `period`";
-        findings.error(&path.key("key"), found, "`tenant`, `client`, `route`, a claim or `all`").help = Some(
-            "a client could get a new quota by changing the value; use a rate such as 1000/d instead".into(),
-        );
+    if is_fixed_window(quota) {
+        check_fixed_window(quota, period, path, findings);
     }
     if quota.on_quorum_loss == Some(OnQuorumLoss::LocalShare) {
         let found = "`local-share` in a quota with a `period`";
@@ -102,6 +99,37 @@ fn check_calendar(
             &path.key("notify_final"),
             "`notify_final` has no effect with `period: never`.".into(),
         );
+    }
+}
+
+fn is_fixed_window(quota: &Partial<Quota>) -> bool {
+    quota.period.flatten().is_some() && quota.key.iter().flatten().any(KeyPart::is_client_controlled)
+}
+
+const FIXED_WINDOW: &str = "a quota that counts by an address or a header";
+
+/// Rejects the settings that need recorded usage.
+fn check_fixed_window(
+    quota: &Partial<Quota>,
+    period: PeriodKind,
+    path: &ValuePath<'_>,
+    findings: &mut Findings<'_>,
+) {
+    if period == PeriodKind::Never {
+        let found = format!("`period: never` in {FIXED_WINDOW}");
+        findings.error(&path.key("period"), found, "a period that ends, such as `day`").help =
+            Some("a client can invent such keys, and they would be stored forever".into());
+    }
+
+    let usage_keys = [
+        ("keep_periods", quota.keep_periods.is_some()),
+        ("notify_at", quota.notify_at.is_some()),
+        ("notify_final", quota.notify_final == Some(true)),
+        ("overflow", matches!(quota.overflow, Some(Some(_)))),
+    ];
+    for (key, _) in usage_keys.into_iter().filter(|(_, is_set)| *is_set) {
+        let expected = "a key whose usage is recorded: `tenant`, `client`, `route`, a claim or `all`";
+        findings.key_error(&path.key(key), format!("`{key}` in {FIXED_WINDOW}"), expected);
     }
 }
 
@@ -144,15 +172,16 @@ fn check_without_period(
 
 const CALENDAR_QUOTA: &str = "a calendar quota, such as {limit: 10000, period: month}";
 
-fn check_amount(
-    amount: Amount,
-    kind: QuotaKind,
-    unit: Unit,
-    path: &ValuePath<'_>,
-    findings: &mut Findings<'_>,
-) {
-    if kind == QuotaKind::Concurrency && amount.included().is_some() {
+fn check_amount(amount: Amount, quota: &Partial<Quota>, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
+    let unit = quota.unit.unwrap_or_default();
+    if kind_of(quota) == Some(QuotaKind::Concurrency) && amount.included().is_some() {
         findings.error(path, "a soft limit in a concurrency limit", "a number such as 20, or `unlimited`");
+    } else if is_fixed_window(quota) && amount.included().is_some() {
+        findings.error(
+            path,
+            format!("a soft limit in {FIXED_WINDOW}"),
+            "a number, because its usage is not billed",
+        );
     } else if let Err(bad) = amount.check_in(unit) {
         findings.error(path, format!("{amount} {unit}"), Expected::from(bad).expected);
     }
@@ -182,8 +211,8 @@ pub(super) fn check_override(
         (Some(QuotaKind::Rate), LimitValue::Amount(_)) => {
             format!("a rate such as 100/s, or `unlimited`, because `{name}` is a rate limit")
         }
-        (Some(kind), LimitValue::Amount(amount)) => {
-            return check_amount(amount, kind, quota.unit.unwrap_or_default(), &path, findings);
+        (Some(_), LimitValue::Amount(amount)) => {
+            return check_amount(amount, quota, &path, findings);
         }
         (Some(QuotaKind::Calendar(period)), LimitValue::Rate(_)) => {
             format!("an amount such as 10000, or `unlimited`, because `{name}` has `period: {period}`")

@@ -149,18 +149,18 @@ async fn wait_for_leases(admin: &AdminState, quota: LimitId, id: &str) {
 }
 
 /// The quota with this name, or else the one that was renamed from it.
-fn configured_quota<'a>(view: &'a View, name: &QuotaName) -> Option<&'a Quota> {
+pub(super) fn configured_quota<'a>(view: &'a View, name: &QuotaName) -> Option<&'a Quota> {
     let quotas = &view.configuration.as_ref()?.quotas;
     quotas.iter().find(|it| it.name == *name).or_else(|| quotas.iter().find(|it| it.original_name() == name))
 }
 
-/// The calendar quotas that `name` selects, or all of them. That includes removed ones whose accounts are still kept.
+/// The calendar quotas with recorded usage that `name` selects, or all of them. That includes removed ones whose accounts are still kept.
 pub(super) fn calendar_quotas(
     view: &View,
     accounts: &Accounts,
     name: Option<&QuotaName>,
 ) -> Result<BTreeMap<LimitId, Arc<Quota>>, QuotaError> {
-    let quotas = accounts.quotas().filter(|(_, quota)| quota.period.is_some());
+    let quotas = accounts.quotas().filter(|(_, quota)| quota.records_usage());
     let mut quotas: BTreeMap<_, _> = quotas.map(|(id, quota)| (id, Arc::clone(quota))).collect();
     if let Some(name) = name {
         let configured = configured_quota(view, name).map(limit_id);

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use api::usage::{UsageHistory, UsageHistoryQuery, UsageList, UsageQuery, UsageRow};
 use axum::Json;
 use axum::extract::{Query, State};
-use config::ids::TenantId;
+use config::ids::{QuotaName, TenantId};
 use config::quota::{KeyPart, Mode, Quota};
 use state::accounts::{self, AccountId, Accounts, Label, Minute};
 use state::ids::{Key, LimitId};
@@ -23,7 +23,7 @@ use self::selection::{BadQuery, Cursor, Periods, scheduled_end_of_next};
 use super::AdminState;
 use super::known_tenants::hash_of;
 use super::offload::Lane;
-use super::quotas::calendar_quotas;
+use super::quotas::{calendar_quotas, configured_quota};
 use super::rejection::AdminRejection;
 
 /// Keys in one response of [`history`].
@@ -75,6 +75,8 @@ struct PageRequest {
     cursor: Option<Cursor>,
     size: usize,
     is_sorted: bool,
+    /// The requested quota, if it is a fixed window.
+    fixed_window: Option<QuotaName>,
 }
 
 impl PageRequest {
@@ -92,7 +94,11 @@ impl PageRequest {
             quotas: calendar_quotas(view, accounts, query.quota.as_ref())?,
             now: cursor.map(|cursor| cursor.now).or(accounts.calendar()).unwrap_or(0),
         };
-        Ok(Self { selection, cursor, size: query.limit.unwrap_or_default().get(), is_sorted })
+        let fixed_window = query
+            .quota
+            .clone()
+            .filter(|name| configured_quota(view, name).is_some_and(Quota::is_fixed_window));
+        Ok(Self { selection, cursor, size: query.limit.unwrap_or_default().get(), is_sorted, fixed_window })
     }
 
     fn page(&self, view: &View, accounts: &Accounts, quorum: bool) -> UsageList {
@@ -104,6 +110,9 @@ impl PageRequest {
         rows.truncate(self.size);
 
         let mut warnings = completeness::warnings(selection, view, accounts, self.cursor.is_none());
+        if let Some(name) = &self.fixed_window {
+            warnings.push(format!("Quota {name} counts by an address or a header, so it records no usage."));
+        }
         if !quorum {
             warnings.push("The node has no quorum, so rows may be missing or out of date.".to_owned());
         }

@@ -106,7 +106,8 @@ impl BillingBacklog {
         }
         let nodes = accounts.settled_by_node().filter_map(|(node, until)| {
             // The node may be the only one that knows of a period's usage, so periods without rows count too.
-            let keys = accounts.active_quotas().map(|(limit, _)| Key { limit, tenant: 0, value: 0 });
+            let billed = accounts.active_quotas().filter(|(_, quota)| quota.records_usage());
+            let keys = billed.map(|(limit, _)| Key { limit, tenant: 0, value: 0 });
             let ends = keys.filter_map(|key| accounts.bounds_at(key, until)?.end());
             let end = ends.chain(unsettled_ends.range(until + 1..).next().copied()).min()?;
             Some((view.members.iter().find(|it| it.raft_id == node)?.name.clone(), since(end)?))

@@ -94,6 +94,11 @@ const RESOURCES: &[Resource] = &[
         usage: |node, _| node.accounts().account_capacity(),
     },
     Resource {
+        name: "fixed_windows",
+        remedy: Some("Shorten the quota's `period`, or add a rate limit that slows down new keys"),
+        usage: |node, _| node.accounts().fixed_window_capacity(),
+    },
+    Resource {
         name: "grant_ids",
         remedy: Some("Make fewer and larger grants; an ID is remembered for 35 days"),
         usage: |node, _| node.accounts().adjustment_capacity(),

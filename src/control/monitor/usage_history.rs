@@ -105,7 +105,7 @@ impl Monitor {
             }
             let view = self.node.replica.view();
             let configuration = view.configuration.clone().unwrap_or_default();
-            let calendar_quotas = configuration.quotas.iter().filter(|quota| quota.period.is_some());
+            let calendar_quotas = configuration.quotas.iter().filter(|quota| quota.records_usage());
             let active: Vec<_> = calendar_quotas.map(state::key::limit_id).collect();
             let monitor = Arc::clone(self);
             let now = world.clock.wall();

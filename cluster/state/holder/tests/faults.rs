@@ -14,6 +14,7 @@ fn quotas(main_limit: u64) -> String {
          main: {{key: tenant, limit: {main_limit}, period: minute, keep_periods: 50}},
          credit: {{key: tenant, limit: 9000, period: never}},
          queued: {{key: tenant, limit: 1000, period: minute, keep_periods: 50, wait: 12s}},
+         window: {{key: [tenant, address], limit: 20, period: minute}},
          slots: {{key: tenant, concurrent: 3}}"
     )
 }
@@ -42,6 +43,10 @@ fn random_call(rig: &mut Rig) -> Call {
             call.charges.push(("queued", 1 + rng.below(600)));
             call.used_percent = rng.below(10);
             call.lasts_ms = rng.below(4_000);
+        }
+        6 | 7 => {
+            call.charges = vec![("window", 1)];
+            call.lasts_ms = rng.pick(&[1, 6_000]);
         }
         _ => {}
     }
@@ -109,7 +114,9 @@ fn run(seed: u64) {
     rig.run(3 * MINUTE_MS);
     rig.check_rows();
     assert_eq!(rig.cells(), 0);
-    for (id, truth) in &rig.truth {
+    assert_eq!(rig.ledger.accounts().fixed_window_capacity().used, 0);
+    let window = rig.ledger.key("window", "a").limit;
+    for (id, truth) in rig.truth.iter().filter(|(id, _)| id.key.limit != window) {
         let row = rig.ledger.accounts().usage_of(*id).expect("the quota exists");
         let unreported = rig.unreported.get(id).copied().unwrap_or(0);
         assert!(row.used + unreported >= truth.cost, "{row:?} {truth:?}");

@@ -12,7 +12,8 @@ let sortable = [];
 
 /** @param {import("./settings.js").Quota[]} quotas */
 export function updateQuotas(quotas) {
-  sortable = quotas.filter((it) => it.kind === "calendar" && it.key.includes("tenant")).map((it) => it.name);
+  const recordsUsage = (quota) => quota.kind === "calendar" && !quota.key.some((part) => part === "address" || part.header);
+  sortable = quotas.filter((it) => recordsUsage(it) && it.key.includes("tenant")).map((it) => it.name);
 }
 
 async function byId() {

@@ -24,7 +24,7 @@ pub(super) async fn warnings(admin: &AdminState, name: String, tenant: Option<Te
         .configuration
         .iter()
         .flat_map(|configuration| &configuration.quotas)
-        .filter(|quota| quota.period.is_some() && quota.key.contains(&KeyPart::Client))
+        .filter(|quota| quota.records_usage() && quota.key.contains(&KeyPart::Client))
         .map(limit_id)
         .collect();
     if quotas.is_empty() {

@@ -80,8 +80,7 @@ fn calendar_quotas(
     change: &Comparison<'_>,
     is_wanted: impl Fn(&LimitId, &Quota) -> bool,
 ) -> BTreeSet<LimitId> {
-    let quotas =
-        change.old_quotas.iter().filter(|(id, quota)| quota.period.is_some() && is_wanted(id, quota));
+    let quotas = change.old_quotas.iter().filter(|(id, quota)| quota.records_usage() && is_wanted(id, quota));
     quotas.map(|(id, _)| *id).collect()
 }
 

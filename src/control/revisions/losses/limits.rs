@@ -54,7 +54,7 @@ fn candidates<'a>(change: &Comparison<'a>) -> BTreeMap<LimitId, &'a Quota> {
     let mut quotas = change.new_quotas.clone();
     quotas.retain(|id, quota| {
         let changes_default = change.old_quotas.get(id).is_none_or(|old| old.limit != quota.limit);
-        quota.period.is_some() && (changes_default || changes_overrides)
+        quota.records_usage() && (changes_default || changes_overrides)
     });
     quotas
 }
