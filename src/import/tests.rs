@@ -90,10 +90,17 @@ fn input_that_could_hide_a_plugin_is_an_error() {
 }
 
 #[test]
-fn a_limit_by_address_admits_no_more_than_one_window() {
+fn a_limit_by_address_has_the_windows_of_kong() {
     let global = "plugins: [{name: rate-limiting, config: {hour: 9}}]";
     let imported = with_plugins("{name: rate-limiting, config: {second: 1, minute: 10, year: 1200}}", global);
-    assert_has(&imported, &["{key: address, limit: \"1/1s\"}", "\"10 in any 1min\"", "\"100 in any 31d\""]);
+    assert_has(
+        &imported,
+        &[
+            "{key: address, limit: \"1/1s\"}",
+            "{key: address, limit: 10, period: minute}",
+            "{key: address, limit: 1200, period: year}",
+        ],
+    );
     assert!(!imported.text.contains("hour"), "the route's plugin replaces the global one");
 }
 

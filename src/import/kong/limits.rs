@@ -1,7 +1,7 @@
 //! The plugin rate-limiting.
 //!
-//! Kong counts in fixed windows, which calendar quotas reproduce. They have no seconds, and cannot count by address or header. There a
-//! token bucket bounds every interval, because `5/min` could admit 10 requests within one of Kong's windows.
+//! Kong counts in fixed windows, which calendar quotas reproduce. They have no seconds. There a token bucket bounds every
+//! interval, because `5/s` could admit 10 requests within one of Kong's windows.
 
 use serde_json::{Value, json};
 
@@ -10,15 +10,7 @@ use super::{Converter, Draft};
 use crate::output::push;
 use crate::source::Result;
 
-/// Each period with the interval of its token bucket, and the number of such intervals that cover it.
-const PERIODS: [(&str, &str, i64); 6] = [
-    ("second", "1s", 1),
-    ("minute", "1min", 1),
-    ("hour", "1h", 1),
-    ("day", "1d", 1),
-    ("month", "31d", 1),
-    ("year", "31d", 12),
-];
+const PERIODS: [&str; 6] = ["second", "minute", "hour", "day", "month", "year"];
 const KEYS: &str = "second minute hour day month year limit_by header_name path hide_client_headers error_code error_message \
     policy fault_tolerant sync_rate redis redis_host redis_port redis_username redis_password redis_database redis_timeout \
     redis_ssl redis_ssl_verify redis_server_name";
@@ -97,11 +89,19 @@ impl<'a> Converter<'a> {
         };
         if part == "tenant" {
             (0..self.consumers.len()).for_each(|consumer| self.require_one_counter(consumer, plugin, draft));
-        } else if !is_public && part != "client" {
-            self.warn(&limit_by, "This limit also counts requests with an invalid credential.");
+        } else if !is_public && part != "client" && config.get("second").count()?.is_some() {
+            self.warn(&limit_by, "The limit per second also counts requests with an invalid credential.");
         }
         let mut quotas = Vec::new();
-        for (period, mut quota) in self.limits(plugin, matches!(part, "address" | "header"), draft)? {
+        for (period, mut quota) in self.limits(plugin, draft)? {
+            if matches!(part, "address" | "header") && matches!(period, "month" | "year") {
+                self.warn(
+                    &config.get(period),
+                    format!(
+                        "After about a million different values, new ones get 429 until the {period} ends."
+                    ),
+                );
+            }
             quota["key"] = key.clone();
             let name =
                 self.define("quotas", plugin.index, &format!("{owner}-{part}-{period}"), &config, quota);
@@ -129,7 +129,7 @@ impl<'a> Converter<'a> {
             .find(|other| place(other.scope) == place(plugin.scope))
             .unwrap_or(plugin)
             .index;
-        for (period, own) in self.limits(plugin, false, draft)? {
+        for (period, own) in self.limits(plugin, draft)? {
             let limit = if own["period"].is_null() { "1000000/s" } else { "unlimited" };
             let quota = json!({"key": "tenant", "limit": limit, "period": own["period"]});
             let name = self.define("quotas", first, &format!("{owner}-consumers-{period}"), &config, quota);
@@ -154,12 +154,7 @@ impl<'a> Converter<'a> {
     }
 
     /// The `limit` and `period` of a quota for each of the plugin's periods.
-    fn limits(
-        &mut self,
-        plugin: &Plugin<'a>,
-        needs_bucket: bool,
-        draft: &mut Draft,
-    ) -> Result<Vec<(&'static str, Value)>> {
+    fn limits(&mut self, plugin: &Plugin<'a>, draft: &mut Draft) -> Result<Vec<(&'static str, Value)>> {
         let config = plugin.item.get("config");
         draft.block_others(&config, KEYS)?;
         for (key, default) in [("error_code", "429"), ("error_message", "API rate limit exceeded")] {
@@ -171,22 +166,21 @@ impl<'a> Converter<'a> {
             }
         }
         let mut limits = Vec::new();
-        for (period, interval, intervals) in PERIODS {
+        for period in PERIODS {
             let item = config.get(period);
             let Some(count) = item.count()? else { continue };
-            let share = count / intervals;
-            let quota = if period != "second" && !needs_bucket {
+            let quota = if period != "second" {
                 // Kong also counts the requests that fail.
                 draft.route["refund_on"] = json!([]);
                 json!({"limit": count, "period": period})
-            } else if share == 1 {
-                json!({"limit": format!("1/{interval}")})
+            } else if count == 1 {
+                json!({"limit": "1/1s"})
             } else {
                 self.warn(&item, format!(
-                    "To admit at most {share} in any {interval}, the burst and the sustained rate are half of that. \
-                     `limit: {share}/{interval}` has the full rate, but admits up to twice as many after a pause."
+                    "To admit at most {count} in any 1s, the burst and the sustained rate are half of that. \
+                     `limit: {count}/1s` has the full rate, but admits up to twice as many after a pause."
                 ));
-                json!({"limit": {"at_most": format!("{share} in any {interval}")}})
+                json!({"limit": {"at_most": format!("{count} in any 1s")}})
             };
             limits.push((period, quota));
         }
