@@ -1,4 +1,4 @@
-# All nodes crash with unreported draws from their allowances. Then three tenants exhaust their budgets.
+# All nodes crash with unreported draws. Then three tenants exhaust their budgets.
 nodes: 3
 network: {delay: 1ms to 2ms}
 disk: {sync: 1ms to 4ms}

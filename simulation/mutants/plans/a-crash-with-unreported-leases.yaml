@@ -1,4 +1,4 @@
-# All nodes crash with unreported leases. Then a tenant exhausts its budget, which is too small for allowances.
+# All nodes crash with unreported leases. Then a tenant exhausts its budget, which is too small for draws.
 nodes: 3
 network: {delay: 1ms to 2ms}
 disk: {sync: 1ms to 4ms}

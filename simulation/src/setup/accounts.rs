@@ -1,7 +1,8 @@
 //! The workload with accounts. A seed selects a few of its parts, each with its own routes and clients.
 //!
 //! ```text
-//! small, large   a calendar quota that a client exhausts; only the large one has allowances and spare leases
+//! small, large   a calendar quota that a client exhausts; only the large one has base draws and spare leases
+//! short          a quota per minute or hour with large draws, and a fixed window by address
 //! infrequent     many tenants with a few requests each
 //! hierarchy      the clients of a tenant have their own budgets within the tenant's
 //! shadow         a calendar quota, a concurrency limit and a rate limit in shadow mode
@@ -107,6 +108,9 @@ fn generate(seed: u64, machines: Setup, has_fallbacks: bool) -> Setup {
         document: Document { has_fallbacks, ..Document::default() },
     };
     parts[..count].iter().for_each(|part| part(&mut generator));
+    if Random::new(seed, "short periods").one_in(3) {
+        generator.short();
+    }
     let Generator { document, mut random, .. } = generator;
     let mut gateway = Vec::from_iter(is_upgraded.then(|| document.without_quotas()));
     gateway.extend((0..REVISIONS).map(|_| document.with_quotas(boundary.billing_anchor, &mut random)));
@@ -201,13 +205,28 @@ impl Generator {
         self.client("small", &[80, 160, 400]);
     }
 
-    /// A limit of 100 for each node is the smallest that has allowances.
+    /// A limit of 100 for each node is the smallest that has base draws.
     fn large(&mut self) {
         let limit = 100 * (u64::from(self.nodes) + *self.random.pick(&[0, 1, 3]));
         self.tenant_budget("large", "requests", limit);
         let refund_on = *self.random.pick(&["", ", refund_on: []"]);
         self.document.routes.push(("large", "first", format!("quotas: [large]{refund_on}")));
         self.client("large", &[15, 25]).at_once = *self.random.pick(&[1, 6, 20]);
+    }
+
+    fn short(&mut self) {
+        let period = *self.random.pick(&["minute", "hour"]);
+        let limit = *self.random.pick(&[20, 60, 100]);
+        self.quota("short", &format!("key: tenant, limit: {limit}, period: {period}"));
+        // One unit less has a smaller draw.
+        self.document.plans[0].push(format!("short: {}", limit - 1));
+        self.document.routes.push(("short", "first", "quotas: [short]".to_owned()));
+        self.client("short", &[100, 300]).at_once = *self.random.pick(&[1, 6]);
+
+        let limit = *self.random.pick(&[10, 60]);
+        self.quota("window", &format!("key: address, limit: {limit}, period: {period}"));
+        self.document.routes.push(("window", "first", "quotas: [window]".to_owned()));
+        self.client("window", &[150, 400]);
     }
 
     fn infrequent(&mut self) {

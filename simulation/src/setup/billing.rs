@@ -4,7 +4,7 @@
 //! acme      exceeds the included amount of a soft limit, and mostly its bound
 //! globex    uses up a hard limit, and then its credit
 //! hooli     has only credit
-//! initech   has a limit that is large enough for allowances
+//! initech   has a limit that is large enough for draws
 //! umbrella  has metered streams that outlast its period
 //! ```
 //! The second revision renames two quotas, the third renames one again and changes a billing anchor, and the last is a rollback.

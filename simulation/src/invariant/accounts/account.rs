@@ -17,6 +17,8 @@ use crate::machine::clock::TrueNs;
 use crate::revision::bucket::Bucket;
 use crate::revision::costs::{Bounds, scaled};
 
+const LARGE_DRAW_HOLDERS_MAX: u128 = 8;
+
 /// The requests of one key in one period, or in two consecutive ones. Requests around the start of a period may
 /// belong to either, so only the sum of both is exact.
 pub struct Account<'b> {
@@ -106,10 +108,13 @@ impl<'b> Account<'b> {
     /// The most that was granted, and the highest limit.
     pub fn capacity_max(&self) -> u128 {
         let limit = self.limit_max();
-        // A void does not know what nodes have drawn from their allowances.
+        // A void does not know what nodes have drawn.
         let voided: u128 = self.grants().map(|trace| self.voided(trace).min).sum();
-        let drawn =
-            if self.key.quota.period == Some(PeriodKind::Never) { 0 } else { voided.min(limit / 100) };
+        let drawn = if self.key.quota.period == Some(PeriodKind::Never) {
+            0
+        } else {
+            voided.min(limit / 100 + self.large_draws_max(LARGE_DRAW_HOLDERS_MAX))
+        };
         limit + self.granted_max() + drawn
     }
 
@@ -119,7 +124,7 @@ impl<'b> Account<'b> {
         sent.map(|entry| entry.booking.spent.max).sum::<u128>() + self.crash_loss_max(until)
     }
 
-    /// The most that crashes until then have cost: for each an allowance, a spare lease, and the unreported
+    /// The most that crashes until then have cost: for each a draw, a spare lease, and the unreported
     /// reservations.
     pub fn crash_loss_max(&self, until: TrueNs) -> u128 {
         let crashes =
@@ -128,17 +133,29 @@ impl<'b> Account<'b> {
             let limit = self.limit_max() + self.grants().filter_map(|it| self.grant_amount(it)).sum::<u128>();
             let unreported = self.possible().filter(|entry| entry.is_exposed_to(crash));
             let periods = self.periods.clone().count() as u128;
-            limit.div_ceil(4_096) + periods - 1
+            (limit.div_ceil(4_096) + periods - 1).max(self.large_draws_max(1))
                 + limit / 256
                 + unreported.map(|entry| entry.booking.reserved).sum::<u128>()
         };
         crashes.map(loss).sum()
     }
 
-    /// The most that live nodes hold in allowances and spare leases.
+    /// The most that is set aside for the large draws of `holders`. Only a minute and an hour have them.
+    fn large_draws_max(&self, holders: u128) -> u128 {
+        if !matches!(self.key.quota.period, Some(PeriodKind::Minute | PeriodKind::Hour)) {
+            return 0;
+        }
+        let limits =
+            self.periods.clone().map(|index| Account { key: self.key, periods: index..=index }.limit_max());
+        limits.map(|limit| holders * limit.div_ceil(20).min(8)).sum()
+    }
+
+    /// The most that live nodes hold in draws and spare leases.
     pub fn spare_max(&self) -> u128 {
         let capacity = self.capacity_max() + self.grants().map(|trace| self.voided(trace).min).sum::<u128>();
-        u128::from(NODES_MAX) * (capacity / 256) + capacity / 100
+        u128::from(NODES_MAX) * (capacity / 256)
+            + capacity / 100
+            + self.large_draws_max(LARGE_DRAW_HOLDERS_MAX)
     }
 
     /// The most that live nodes have leased or may draw during an interval.

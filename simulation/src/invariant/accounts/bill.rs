@@ -2,7 +2,7 @@
 //!
 //! * `bill`: the billed amount is the sum of the settled costs, in the period that admitted each request. Only
 //!   what a crashed process had not reported may be missing.
-//! * `loss`: no more is lost than the reservations of failed requests, and for each crash ⌈L/4096⌉, L/256 and
+//! * `loss`: no more is lost than the reservations of failed requests, and for each crash a draw, L/256 and
 //!   the node's unreported reservations. No reservation without a cost is returned.
 //! * `grants`: each grant and each reset is applied once, although it is sent again. A void takes back what it reports.
 
@@ -25,9 +25,13 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    /// `None` if a period was neither final nor in the audit.
+    /// `None` if a period was neither final nor in the audit, or if the quota records no usage.
     pub fn of(books: &Books<'_>, account: &Account<'_>) -> Option<Self> {
         let key = account.key;
+        if key.quota.is_fixed_window() {
+            return None;
+        }
+
         let audited_until =
             books.history.audited.map(|at| at.saturating_sub(books.history.disruptions.report_ns));
         let mut reading = Self { complete_until: NEVER, ..Self::default() };
@@ -72,6 +76,12 @@ fn readings<'b>(books: &'b Books<'b>) -> impl Iterator<Item = (Account<'b>, Read
 }
 
 pub(super) fn check_bill(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+    if let Some((account, (at, _))) =
+        books.billed_accounts().find(|(account, _)| account.key.quota.is_fixed_window())
+    {
+        return Err((*at, format!("{account} is a fixed window, but has a usage row")));
+    }
+
     for (account, reading) in readings(books) {
         let expected = Bounds {
             min: account

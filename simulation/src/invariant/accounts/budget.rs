@@ -26,6 +26,7 @@ pub(super) fn check_budget(books: &Books<'_>, coverage: &mut Coverage) -> Result
         if account.is_single() && total > 0 {
             coverage.count("accounts checked", true);
             coverage.count("accounts spent to the last unit", total == bound);
+            coverage.count("fixed windows checked", account.key.quota.is_fixed_window());
             coverage.count("accounts of a later period", *account.periods.start() > 0);
             let is_local = !account.key.quota.time_zone.name().starts_with("UTC");
             coverage
