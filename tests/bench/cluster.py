@@ -29,7 +29,7 @@ def row(what, figure):
 class Node:
     """One node of the cluster."""
 
-    def __init__(self, binary, folder, number, ports, group, settings="", workers=None):
+    def __init__(self, binary, folder, number, ports, group, settings="", workers=None, http_keys=""):
         """`ports`: three of each node. `group`: the id of its process's group, by which a packet filter knows it; or None."""
         self.group = group
         self.name, (self.peer, self.http, self.admin) = f"node-{number}", ports[number]
@@ -42,7 +42,7 @@ cluster:
   listen: "127.0.0.1:{self.peer}"
   peers: {{{peers}}}
   tls: {{ca: pki/ca.pem, certificate: pki/{self.name}.pem, key: pki/{self.name}.key}}
-http: {{listen: "127.0.0.1:{self.http}"{f", workers: {workers}" if workers else ""}}}
+http: {{listen: "127.0.0.1:{self.http}"{f", workers: {workers}" if workers else ""}{http_keys}}}
 admin: {{listen: "127.0.0.1:{self.admin}"}}
 limits: {{drain_delay: 0s}}
 {settings}
@@ -132,9 +132,9 @@ class Connection:
 
 
 @contextlib.contextmanager
-def cluster(binary, document, groups=NODES * (None,), last_node_settings="", settings=(), workers=None):
+def cluster(binary, document, groups=NODES * (None,), last_node_settings="", settings=(), workers=None, http_keys=""):
     """One node for each of `groups`, serving this gateway configuration with the secret `dev.secret`. They end with the block.
-    `settings` has further lines for each node's file."""
+    `settings` has further lines for each node's file, and `http_keys` further keys of its `http` section, each after a comma."""
     count = len(groups)
     secret, numbers = secrets.token_hex(32).encode(), free_ports(3 * count)
     ports = [numbers[first : first + 3] for first in range(0, len(numbers), 3)]
@@ -146,7 +146,7 @@ def cluster(binary, document, groups=NODES * (None,), last_node_settings="", set
         run([binary, "pki", "--out", folder / "pki", *names])
         try:
             settings = dict(enumerate(settings)) or {count - 1: last_node_settings}
-            nodes.extend(Node(binary, folder, number, ports, group, settings.get(number, ""), workers) for number, group in enumerate(groups))
+            nodes.extend(Node(binary, folder, number, ports, group, settings.get(number, ""), workers, http_keys) for number, group in enumerate(groups))
             until("a node that listens", nodes[0].metrics)
             run([binary, "cluster", "init", "--apply", folder / "gateway.yaml", "--admin", f"127.0.0.1:{nodes[0].admin}"])
             for node in nodes:

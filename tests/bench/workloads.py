@@ -76,7 +76,6 @@ quotas:
   per-client: {{key: [tenant, client], limit: 1000000/s, burst: 5000000}}
   per-route: {{key: route, limit: 1000000/s, burst: 5000000}}
   modest: {{key: tenant, limit: 300/s, burst: 600}}
-  small: {{key: tenant, limit: 100/s, burst: 200}}
 {monthly}routes:
 """
     text += route("plain", "access: public")
@@ -84,7 +83,6 @@ quotas:
     text += route("quotas", "access: {issuers: [dev]}, quotas: [per-tenant, per-client, per-route]")
     # Busy tenants exceed the allowance of this limit, so each needs a rate share.
     text += route("usual", "access: {issuers: [dev]}, quotas: [modest, per-client, per-route]")
-    text += route("small", "access: {issuers: [dev]}, quotas: [small]")
     if has_monthly:
         text += route("monthly", "access: {issuers: [dev]}, quotas: [per-tenant, per-client, per-route, monthly]")
     return text + "".join(route(f"other-{number}", "access: public") for number in range(routes - text.count("match:")))

@@ -1,0 +1,173 @@
+"""The limits that real APIs publish, on a cluster and beside one ideal token bucket. Prints Markdown tables.
+
+    python3 tests/bench/ordinary_limits.py --binary target/release/quorumgate
+    python3 tests/bench/ordinary_limits.py --binary BINARY --tables steady --limits 10/s --nodes 3 --routing sticky --seconds 30
+
+Tables:
+  steady    tenants send at random times, at 30 % of their limit
+  burst     a new tenant sends 20 requests at once
+  overload  a tenant has spent its burst, and sends at twice its limit
+  flood     every request comes from a new address
+  cpu       CPU time beside nginx with a script in Redis; see cpu_at_low_rate.py for the packages that it needs
+
+"waited" comes from quorumgate_quota_waits_total, and is n/a for a binary without that counter. "remaining error" is the distance in tokens
+between the RateLimit header and an ideal bucket. A "false 429" rejects a request that an ideal bucket admits. Each row has a new cluster.
+"""
+
+import argparse
+import ipaddress
+import itertools
+import pathlib
+import random
+from collections.abc import Iterable, Iterator
+
+from cpu_at_low_rate import compare_with_redis
+from ideal_bucket import Limit
+from limited_cluster import LimitedCluster, Measurement, authorizations, limited_cluster
+from open_loop import Request, random_times
+
+LIMITS = [Limit(text) for text in ("5/min", "10/s", "60/min", "100/min", "1000/h", "5000/h", "100/s")]
+FLOOD_LIMITS = [Limit("100/s"), Limit("100/min")]
+CPU_LIMITS = [Limit("100/min"), Limit("5000/h")]
+ROUTINGS = ["round-robin", "sticky"]
+BURST = 20
+BURST_TENANTS = 5
+BURST_INTERVAL_S = 0.2
+# Appears only in X-Forwarded-For.
+FIRST_ADDRESS = ipaddress.IPv4Address("10.0.0.0")
+
+Row = dict[str, str]
+
+
+class Tenants:
+    """With `round-robin`, each tenant sends to the nodes in turn. With `sticky`, each keeps to one node."""
+
+    def __init__(self, cluster: LimitedCluster, count: int, routing: str) -> None:
+        self.keys = authorizations(cluster.proxy.secret, count)
+        self.ports = cluster.ports
+        self.turns = [itertools.count(tenant, 0 if routing == "sticky" else 1) for tenant in range(count)]
+
+    def request(self, due_s: float, tenant: int) -> Request:
+        return Request(due_s, self.ports[next(self.turns[tenant]) % len(self.ports)], "/", self.keys[tenant])
+
+    def at_random(self, each_per_s: float, seconds: float) -> Iterator[Request]:
+        for due_s in random_times(each_per_s * len(self.keys), seconds):
+            yield self.request(due_s, random.randrange(len(self.keys)))
+
+
+def columns(measurement: Measurement, *headings: str) -> Row:
+    cells = measurement.cells()
+    return {heading: cells[heading] for heading in headings}
+
+
+def clusters(options: argparse.Namespace, sizes: list[int], routings: list[str]) -> Iterator[tuple[LimitedCluster, str, Row]]:
+    """Yields each row's cluster, routing and first cells. The options override `sizes` and `routings`."""
+    for limit, size, routing in itertools.product(options.limits or LIMITS, options.nodes or sizes, options.routing or routings):
+        with limited_cluster(options.binary, size, limit) as cluster:
+            yield cluster, routing, {"limit": f"`{limit}`", "nodes": str(size), "routing": routing}
+
+
+def steady(options: argparse.Namespace) -> Iterator[Row]:
+    for cluster, routing, row in clusters(options, [3, 5], ROUTINGS):
+        each_per_s = cluster.limit.per_s * options.percent / 100
+        count = max(1, min(options.tenants, round(options.rate_max / each_per_s)))
+        tenants = Tenants(cluster, count, routing)
+        cluster.send(tenants.at_random(each_per_s, options.warm_up))
+
+        measurement = cluster.measure(tenants.at_random(each_per_s, options.seconds), options.seconds)
+        figures = columns(measurement, "requests", "waited", "latency, p99", "remaining error, p99", "log entries/s", "false 429", "5xx")
+        yield row | {"tenants": f"{count:,}"} | figures
+
+
+def burst(options: argparse.Namespace) -> Iterator[Row]:
+    for cluster, routing, row in clusters(options, [3], ROUTINGS):
+        tenants = Tenants(cluster, BURST_TENANTS, routing)
+        # Opens the connections, so that their setup is not measured.
+        cluster.client.run(Request(0, port, "/unlimited", tenants.keys[0]) for port in BURST * cluster.ports)
+
+        requests = [tenants.request((1 + tenant) * BURST_INTERVAL_S, tenant) for tenant in range(BURST_TENANTS) for _ in range(BURST)]
+        measurement = cluster.measure(requests, 0)
+        yield row | columns(measurement, "requests", "admitted", "ideal bucket admits", "waited", "latency, p99", "5xx")
+
+
+def overload(options: argparse.Namespace) -> Iterator[Row]:
+    for cluster, routing, row in clusters(options, [3], ["round-robin"]):
+        count = options.overload_tenants
+        tenants = Tenants(cluster, count, routing)
+        cluster.send(tenants.request(number / options.rate_max, number % count) for number in range(count * cluster.limit.burst))
+
+        measurement = cluster.measure(tenants.at_random(2 * cluster.limit.per_s, options.seconds), options.seconds)
+        yield row | columns(measurement, "requests", "admitted", "ideal bucket admits", "waited", "latency, p99", "log entries/s", "5xx")
+
+
+def new_addresses(ports: list[int], path: str, per_s: float, seconds: float) -> Iterator[Request]:
+    for number, due_s in enumerate(random_times(per_s, seconds)):
+        yield Request(due_s, ports[number % len(ports)], path, f"x-forwarded-for: {FIRST_ADDRESS + number}")
+
+
+def flood(options: argparse.Namespace) -> Iterator[Row]:
+    cases = [("none", LIMITS[0], "/unlimited")] + [(f"`{limit}`", limit, "/") for limit in options.limits or FLOOD_LIMITS]
+    for size, (name, limit, path) in itertools.product(options.nodes or [3], cases):
+        with limited_cluster(options.binary, size, limit, key="address") as cluster:
+            cluster.client.run(new_addresses(cluster.ports, "/unlimited", options.rate_max, options.warm_up))
+            measurement = cluster.measure(new_addresses(cluster.ports, path, options.rate_max, options.seconds), options.seconds)
+        figures = columns(measurement, "requests/s", "waited", "CPU per request", "log entries/s", "false 429", "5xx")
+        yield {"limit": name, "nodes": str(size)} | figures
+
+
+def cpu(options: argparse.Namespace) -> Iterator[Row]:
+    for limit in options.limits or CPU_LIMITS:
+        reference, gateway = compare_with_redis([options.binary], limit, options.rounds, options.seconds)
+        yield {
+            "limit": f"`{limit}`",
+            "nginx with Redis": f"{reference.cpu_us:.0f} µs",
+            "quorumgate": f"{gateway.cpu_us:.0f} µs",
+            "ratio": gateway.ratio(),
+        }
+
+
+TABLES = {
+    "steady": ("Tenants at {percent:g} % of their limit", steady),
+    "burst": (f"A first burst of {BURST} requests, from each of {BURST_TENANTS} tenants", burst),
+    "overload": ("Twice the limit, after the burst is spent", overload),
+    "flood": ("A new address with every request", flood),
+    "cpu": ("CPU time per request of 1,000 tenants that each send one every 2 s", cpu),
+}
+
+
+def print_table(title: str, rows: Iterable[Row]) -> None:
+    print(f"### {title}\n")
+    for number, row in enumerate(rows):
+        if number == 0:
+            print(f"| {' | '.join(row)} |\n|{'---|' * len(row)}")
+        print(f"| {' | '.join(row.values())} |", flush=True)
+    print()
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--binary", required=True, type=lambda path: pathlib.Path(path).resolve())
+    parser.add_argument("--tables", nargs="+", choices=TABLES, default=list(TABLES))
+    parser.add_argument("--limits", nargs="+", type=Limit, help="such as 100/min; each table has its own default")
+    parser.add_argument("--nodes", nargs="+", type=int, help="default: 3, and also 5 for steady; cpu always has 3")
+    parser.add_argument("--routing", nargs="+", choices=ROUTINGS, help="for steady, burst and overload")
+    parser.add_argument("--seconds", type=float, default=4, help="the measured time of each row or round (default: %(default)s)")
+    parser.add_argument("--warm-up", type=float, default=1, help="seconds of load before steady and flood (default: %(default)s)")
+    parser.add_argument("--tenants", type=int, default=1000, help="for steady (default: %(default)s)")
+    parser.add_argument("--percent", type=float, default=30, help="of the limit, for steady (default: %(default)s)")
+    parser.add_argument("--overload-tenants", type=int, default=1, help="default: %(default)s")
+    parser.add_argument(
+        "--rate-max", type=float, default=3000, help="requests per second of flood; steady drops tenants to stay within it (default: %(default)s)"
+    )
+    parser.add_argument("--rounds", type=int, default=3, help="for cpu (default: %(default)s)")
+    parser.add_argument("--seed", type=int, default=0, help="of the arrival times (default: %(default)s)")
+    options = parser.parse_args()
+
+    for name in options.tables:
+        random.seed(options.seed)
+        title, rows = TABLES[name]
+        print_table(title.format(percent=options.percent), rows(options))
+
+
+if __name__ == "__main__":
+    main()
