@@ -4,6 +4,8 @@
 //! The bytes are in a file that `.ci/run` does not allow to change. Each line has a section, the type's name at the time of the
 //! release, and the bytes in hex. Each test checks the lines of one section, in order.
 
+mod protocol_8;
+
 use std::fmt::Debug;
 
 use config::ids::{KeyName, PlanName, QuotaName, TenantId};
@@ -36,17 +38,27 @@ struct Released(std::vec::IntoIter<&'static str>);
 
 impl Released {
     fn section(name: &str) -> Self {
-        let lines = MESSAGES.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        Self::section_of(MESSAGES, name)
+    }
+
+    fn section_of(messages: &'static str, name: &str) -> Self {
+        let lines = messages.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         Self(lines.collect::<Vec<_>>().into_iter())
     }
 
     /// The value is written as the bytes of the next line, and is read back from them.
     #[track_caller]
     fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(&mut self, value: T) {
+        self.check_written(&value);
+        assert_eq!(decode::<T>(&encode(&value)).expect("it was just written"), value);
+    }
+
+    /// The value is written as the bytes of the next line.
+    #[track_caller]
+    fn check_written<T: Serialize>(&mut self, value: &T) {
         let line = self.0.next().expect("the release has no further message in this section");
         let (name, bytes) = line.split_once(' ').expect("a name and bytes");
-        assert_eq!(hex(&encode(&value)), bytes, "{name}");
-        assert_eq!(decode::<T>(&encode(&value)).expect("it was just written"), value);
+        assert_eq!(hex(&encode(value)), bytes, "{name}");
     }
 
     #[track_caller]
