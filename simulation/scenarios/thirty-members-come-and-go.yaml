@@ -1,5 +1,5 @@
 # Five voters, and 25 non-voters that join at once and leave again, twice. In between, some crash, some are cut off until they are
-# removed, and the leader dies. Every member has an allowance, and no tenant may exceed its limit.
+# removed, and the leader dies. Every member may draw, and no tenant may exceed its limit.
 for: 42s
 calm: 6s
 nodes: 5

@@ -121,7 +121,7 @@ impl Plan {
             Workload::Certificates => faults::with_certificates,
             Workload::Rollouts => faults::with_rollouts,
             Workload::Machines => faults::with_machines,
-            Workload::RateShares => faults::with_rate_shares,
+            Workload::RateShares | Workload::Draws => faults::with_surges,
             Workload::Billing if setup.has_accounts() => faults::with_billing,
             _ if setup.has_accounts() => faults::with_accounts,
             _ => faults::with_rate_limits,
@@ -267,7 +267,9 @@ mod tests {
 
     #[test]
     fn targeted_plans_round_trip_and_are_part_of_a_default_sweep() {
-        for workload in Workload::TARGETED.into_iter().chain([Workload::RateShares, Workload::Billing]) {
+        for workload in
+            Workload::TARGETED.into_iter().chain([Workload::RateShares, Workload::Draws, Workload::Billing])
+        {
             let seeds: Vec<u64> = (0..150).filter(|seed| Workload::of_seed(*seed) == workload).collect();
             assert!(seeds.len() >= 4, "{workload:?}: {seeds:?}");
             for plan in seeds.into_iter().map(|seed| Plan::generate(seed, workload)) {

@@ -6,6 +6,7 @@ mod billing;
 mod changing_access;
 mod changing_limits;
 pub mod client;
+mod draws;
 mod mixed_costs;
 mod non_voters;
 mod quotas;

@@ -1,4 +1,4 @@
-# A tenant sends three times its limit across all nodes. The limit is large enough to have allowances.
+# A tenant sends three times its limit across all nodes. The limit is large enough to have draws.
 for: 20s
 calm: 5s
 nodes: 3

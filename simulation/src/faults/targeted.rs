@@ -52,10 +52,11 @@ pub fn with_held_slots(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]
     with_general(faults, seed, setup, until_ms, allowed)
 }
 
-/// Shortly before the first surge, the last node fails while it has rate shares. The leader may fail and the limit may be lowered too.
+/// Shortly before the first surge, the last node fails while it has rate shares or may draw. The leader may fail and the limit
+/// may be lowered too.
 ///
-/// A quarter of the plans instead upgrade every node to the protocol that has rate shares.
-pub fn with_rate_shares(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
+/// A quarter of the plans instead upgrade every node from the protocol before that feature.
+pub fn with_surges(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
     let mut random = Random::new(seed, "rate share faults");
     if random.one_in(4) && allowed.contains(&"upgrade") {
         let mut faults = upgrades(setup.nodes);

@@ -43,7 +43,7 @@ pub struct Charge {
     pub at: TrueNs,
     /// Paid from the node's local share, and not from a lease.
     pub shared: bool,
-    /// Paid from the node's allowance, and not from a lease.
+    /// Paid by a draw or a rate share, and not from a lease.
     pub allowed: bool,
 }
 

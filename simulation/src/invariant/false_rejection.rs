@@ -8,6 +8,9 @@
 //! twice, and refill is ignored. Source: `docs/internals/quota-algorithm.md`, limit changes and the leader's
 //! decisions.
 //!
+//! A limit per minute or hour that has draws and has not changed is checked without that margin: whatever fails, a tenant gets no
+//! 429 until it has asked for more than its burst.
+//!
 //! Not checked: quotas that are not keyed by tenant, routes that a node serves without a valid view, local
 //! shares, limits that may have changed before protocol 4, and plans with excessive clock drift.
 
@@ -17,6 +20,8 @@ use std::time::Duration;
 use config::quota::{Limit, OnQuorumLoss};
 use config::route::Access;
 use state::allowance::allowance;
+use state::draws::draw_size;
+use state::leader::is_prefetched;
 
 use super::clock_drift::{Slack, exceeds_drift_bound};
 use super::limit_changes::LimitChanges;
@@ -35,6 +40,8 @@ const SLOW_TOKEN_NS: u64 = 1_000 * MS_NS;
 
 pub struct FalseRejection {
     is_checked: bool,
+    /// The cluster has draws from its start.
+    has_draws: bool,
     limits: LimitChanges,
     open: BTreeMap<RequestNumber, (TrueNs, Request)>,
     /// The cost of all requests so far that a bucket may have had to pay for.
@@ -47,6 +54,7 @@ impl FalseRejection {
     pub fn new(plan: &Plan) -> Self {
         Self {
             is_checked: !exceeds_drift_bound(plan),
+            has_draws: !plan.has_upgrades(),
             limits: LimitChanges::new(plan, Slack::NONE),
             open: BTreeMap::new(),
             requested: BTreeMap::new(),
@@ -85,10 +93,23 @@ impl FalseRejection {
                 self.limits.keeps_spent(&window).then(|| limits.push(limit))?;
             }
         }
+        Some(limits.into_iter().flatten().collect())
+    }
+
+    /// The most that a bucket with this history of limits may lack after requests of this cost. `None` if it is not checked.
+    fn lacks_at_most(&self, history: &[Limit], requested: u64) -> Option<u64> {
+        if let [limit] = history
+            && self.has_draws
+            && !is_prefetched(limit)
+            && draw_size(limit, 1) > 0
+        {
+            return Some(requested);
+        }
+
         let is_slow =
             |limit: &Limit| limit.per_ns / limit.tokens >= SLOW_TOKEN_NS && allowance(limit).is_none();
-        let limits: Vec<Limit> = limits.into_iter().flatten().collect();
-        limits.iter().all(is_slow).then_some(limits)
+        let lost = history.iter().map(|limit| limit.burst).max()?.div_ceil(2);
+        history.iter().all(is_slow).then_some(lost + 2 * requested)
     }
 
     /// If all buckets of a request must have tokens under this revision: whether any of their limits has changed.
@@ -100,9 +121,8 @@ impl FalseRejection {
         }
         let has_tokens = |charge: &ExpectedCharge<'_>| {
             let history = self.history(&charge.bucket)?;
-            let lost = history.iter().map(|limit| limit.burst).max()?.div_ceil(2);
-            let needed = 2 * self.requested.get(&charge.bucket)?;
-            let is_enough = charge.bucket.limit(revision)?.burst >= lost + needed;
+            let lacking = self.lacks_at_most(&history, *self.requested.get(&charge.bucket)?)?;
+            let is_enough = charge.bucket.limit(revision)?.burst >= lacking;
             (is_enough && charge.quota.on_quorum_loss != OnQuorumLoss::LocalShare)
                 .then_some(history.len() > 1)
         };

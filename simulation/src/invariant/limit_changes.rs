@@ -29,7 +29,7 @@ pub struct LimitChanges {
     slack: Slack,
     /// When a node first applied the switch to that protocol.
     keeps_spent_from: Option<TrueNs>,
-    /// The most nodes that may have an allowance.
+    /// The most nodes that may have an allowance, which exists only before protocol 9.
     allowances_max: u64,
 }
 
@@ -42,7 +42,11 @@ impl LimitChanges {
             keeps_spent_from: (!plan.has_upgrades() || plan.setup.upgrade_from >= KEEPS_SPENT_PROTOCOL)
                 .then_some(0),
             // The session of a node that was wiped or replaced outlives it.
-            allowances_max: if plan.has_non_voters() { 31 } else { 2 * u64::from(NODES_MAX) },
+            allowances_max: match (plan.has_upgrades(), plan.has_non_voters()) {
+                (false, _) => 0,
+                (true, true) => 31,
+                (true, false) => 2 * u64::from(NODES_MAX),
+            },
         }
     }
 

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use config::quota::{Limit, OnQuorumLoss};
 use config::route::Access;
-use state::allowance::allowance;
+use state::rate_shares::share_limit;
 
 use super::request_completion::routes_with_queues;
 use super::{Invariant, Verdict};
@@ -117,7 +117,7 @@ impl ResourceBounds {
     /// How much longer a rate share may keep the cell of a bucket that has been in use for `in_use_ns`, on the slowest clock.
     fn rate_share_lingers_ns(&self, bucket: &Bucket, in_use_ns: TrueNs) -> TrueNs {
         let mut limits = self.gateway.iter().filter_map(|revision| bucket.limit(revision));
-        let may_have_share = in_use_ns > 0 && limits.any(|limit| allowance(&limit).is_some());
+        let may_have_share = in_use_ns > 0 && limits.any(|limit| share_limit(&limit, 1).is_some());
         if may_have_share { SHARE_IDLE_NS * 3 / 2 + SHARE_REVIEWS_NS } else { 0 }
     }
 

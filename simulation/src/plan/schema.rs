@@ -123,7 +123,7 @@ fn schema() -> Value {
         (
             "upgrade_from",
             integer(UPGRADE_FROM_MIN, UPGRADE_FROM_MAX),
-            "The protocol that nodes start on in a plan with `upgrade` faults; by default 3, or 4 for `rate-shares`.",
+            "The protocol that nodes start on in a plan with `upgrade` faults; by default 3, or 4 for `rate-shares` and 8 for `draws`.",
         ),
         ("traffic", traffic, "The clients."),
         ("weather", faults.clone(), "A deprecated alias of `faults`."),

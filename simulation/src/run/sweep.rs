@@ -275,6 +275,8 @@ pub const COVERAGE: &[&str] = &[
     "status polls after recovery",
     "sessions registered",
     "leases recalled",
+    "draws reported",
+    "permits to draw ended",
     "rate shares granted",
     "rate shares returned",
     "rate shares expired",

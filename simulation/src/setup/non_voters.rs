@@ -12,7 +12,6 @@ const REVISIONS: usize = 3;
 pub fn draw(seed: u64, machines: Setup) -> Setup {
     let mut random = Random::new(seed, "non-voters");
     let budget = *random.pick(&[100, 10_000]);
-    // Bursts of 32 and more have allowances.
     let revision = |_| document(*random.pick(&[8, 32, 64]), budget);
     let gateway = (0..REVISIONS).map(revision).collect();
     // The route, the interval between requests in ms, and how many are sent at once.

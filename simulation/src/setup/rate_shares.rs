@@ -15,8 +15,8 @@ use super::client::{ClientPlan, Spread};
 use super::targeted::{self, document};
 use crate::machine::random::Random;
 
-/// About three requests per second, which is more than a node's allowance pays.
-const SLOW_EVERY_MS: u64 = 320;
+/// Just often enough for a node to ask for a share.
+const SLOW_EVERY_MS: u64 = 240;
 /// An eighth of the limit.
 const PINNED_EVERY_MS: u64 = 125;
 /// About three times the limit.
@@ -51,7 +51,7 @@ pub fn draw(seed: u64, machines: Setup) -> Setup {
     Setup { gateway, clients, upgrade_from: u64::from(RATE_SHARES_SINCE - 1), ..machines }
 }
 
-fn client(tenant: &str, every_ms: u64, spread: Spread, random: &mut Random) -> ClientPlan {
+pub(super) fn client(tenant: &str, every_ms: u64, spread: Spread, random: &mut Random) -> ClientPlan {
     ClientPlan {
         tenant: tenant.to_owned(),
         method: "GET".to_owned(),

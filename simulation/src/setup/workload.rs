@@ -1,6 +1,6 @@
 //! The kinds of plans that a seed can generate.
 
-use super::{Setup, accounts, billing, non_voters, rate_shares, targeted};
+use super::{Setup, accounts, billing, draws, non_voters, rate_shares, targeted};
 use crate::machine::random::Random;
 
 /// The kind of gateway configuration, clients and faults that a seed generates.
@@ -10,6 +10,8 @@ pub enum Workload {
     RateLimits,
     /// Tenants get rate shares and then exceed their limit, while a node with shares fails or the limit is lowered.
     RateShares,
+    /// Tenants use up limits per minute or hour, while a node with unreported draws fails or the limit is lowered.
+    Draws,
     /// Calendar quotas, budgets, concurrency limits and late costs.
     Accounts,
     /// Soft limits, credit, voids, renamed quotas, billing anchors, scheduled plans and suspensions.
@@ -36,9 +38,10 @@ pub enum Workload {
 
 impl Workload {
     /// The names in plan files.
-    pub const WORDS: [(&str, Self); 13] = [
+    pub const WORDS: [(&str, Self); 14] = [
         ("rate-limits", Self::RateLimits),
         ("rate-shares", Self::RateShares),
+        ("draws", Self::Draws),
         ("accounts", Self::Accounts),
         ("billing", Self::Billing),
         ("fallbacks", Self::Fallbacks),
@@ -67,6 +70,9 @@ impl Workload {
         if Random::new(seed, "billing workload").one_in(8) {
             return Self::Billing;
         }
+        if Random::new(seed, "draw workload").one_in(7) {
+            return Self::Draws;
+        }
         let mut random = Random::new(seed, "workload");
         let has_shares = Random::new(seed, "rate share workload").one_in(3);
         let buckets = if has_shares { Self::RateShares } else { Self::RateLimits };
@@ -84,6 +90,7 @@ impl Workload {
         match self {
             Self::RateLimits => Setup::draw(seed, nodes),
             Self::RateShares => rate_shares::draw(seed, three_or_more()),
+            Self::Draws => draws::draw(seed, three_or_more()),
             Self::Accounts => accounts::draw(seed, machines),
             Self::Billing => billing::draw(seed, three_or_more()),
             Self::Fallbacks => accounts::draw_with_fallbacks(seed, machines),
