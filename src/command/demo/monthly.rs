@@ -22,7 +22,7 @@ use crate::command::error::CommandError;
 const TENANT: &str = "acme";
 const FREE_LIMIT: u64 = 1_000;
 const GOLD_LIMIT: u64 = 2_500;
-/// A crash may cost each key its allowance, 1/4096 of the limit.
+/// A crash may cost each key one draw, 1/4096 of the limit.
 const LOST_MAX: u64 = GOLD_LIMIT.div_ceil(4096);
 const CLIENTS_PER_NODE: usize = 4;
 /// The longest time for each step.

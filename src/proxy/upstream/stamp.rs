@@ -45,7 +45,7 @@ pub fn mirrored<B>(request: &Request<B>, takes_trailers: bool) -> Parts {
 ///
 /// Quotas by address or route are charged earlier, before authentication. If a request has both kinds, that
 /// time is in `quorumgate-screened-ns`. `quorumgate-shared` names the quotas that were paid from the node's
-/// local share, and `quorumgate-allowed` those paid from its allowance. `now` is the time of admission if
+/// local share, and `quorumgate-allowed` those paid by a draw or a rate share. `now` is the time of admission if
 /// nothing was charged.
 pub fn stamp(headers: &mut HeaderMap, now: BootNs, spent: [Option<&PaidCharges>; 2]) {
     let [screened, admitted] = spent;
