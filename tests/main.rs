@@ -53,6 +53,7 @@ mod metrics;
 mod non_voters;
 mod operators;
 mod ordered_routes;
+mod ordinary_limits;
 mod outlier_detection;
 mod panics;
 mod path_normalization;
