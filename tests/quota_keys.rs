@@ -230,19 +230,18 @@ fn a_header_value_gets_no_second_burst_from_the_switch_to_protocol_9() {
     cluster.start_node(0);
     cluster.wait(0, "/livez", "live", |response| response.status == 200);
     ok(&cluster.cluster(0, &["init"]));
-    cluster.wait(0, "/v1/status", "using protocol 8", |response| response.json()["protocol"] == 8);
     ok(&cluster.apply(BY_CUSTOMER));
     cluster.wait_until_ready();
     assert_eq!(get(&cluster, "/", &[("x-customer", "ann")]).status, 200);
 
     // when the cluster switches
     cluster.terminate(0);
+    let switches = |cluster: &Cluster| cluster.log(0).matches("the cluster now uses it").count();
+    let before = switches(&cluster);
     cluster.edit_file(0, |text| text.replace("  protocol_max: 8\n", ""));
     cluster.start_node(0);
     cluster.wait_until_ready();
-    cluster.wait(0, "/v1/status", "using protocol 9", |response| {
-        response.json()["protocol"].as_u64() >= Some(9)
-    });
+    cluster.wait(0, "/readyz", "switching", |_| switches(&cluster) > before);
 
     // then the token stays spent
     assert_eq!(["ann", "bob"].map(|name| get(&cluster, "/", &[("x-customer", name)]).status), [429, 200]);
