@@ -16,7 +16,7 @@ import tempfile
 from cpu_per_request import Proxy, load
 from workloads import WORKLOADS, configuration, nginx
 
-from cluster import cluster, free_ports
+from cluster import cluster, free_ports, until
 
 WARM_UP_S = 3
 
@@ -37,6 +37,7 @@ def measure(binary: pathlib.Path, cores: list[int], seconds: int) -> tuple[float
     with tempfile.TemporaryDirectory() as name, cluster(binary.resolve(), configuration(upstream), workers=1) as (nodes, secret):
         folder = pathlib.Path(name)
         proxy = Proxy(str(binary), [node.process.pid for node in nodes], nodes[-1].http, 0, secret)
+        until("a node that can get tokens", lambda: nodes[-1].ask("/readyz/tokens"))
 
         os.sched_setaffinity(0, cores[:1])
         with nginx(folder / "upstream", f"listen 127.0.0.1:{upstream};"):
