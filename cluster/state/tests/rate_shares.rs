@@ -1,4 +1,5 @@
-//! Rate shares in the ledger. The limit is 128/s with a burst of 320, of which one node's allowance leaves 127/s and 310.
+//! Rate shares in the ledger under protocol 8, whose logs must replay identically. The limit is 128/s with a burst of 320, of
+//! which one node's allowance leaves 127/s and 310.
 
 use config::gateway::GatewayConfiguration;
 
@@ -16,7 +17,7 @@ fn send(cluster: &mut Cluster, at: u64, session: SessionId, item: Option<(u64, u
 
 /// The session holds a quarter: 32/s and 80 tokens.
 fn shared() -> (Cluster, SessionId) {
-    let mut cluster = Cluster::with(128, 320);
+    let mut cluster = Cluster::with_protocol(8).limited(128, 320);
     let session = cluster.session(1);
     assert!(send(&mut cluster, 0, session, Some((0, 8))).grants[0].is_some());
     (cluster, session)
