@@ -104,11 +104,16 @@ mod tests {
 
     #[test]
     fn table_parts_keep_their_bytes() {
-        let golden: [(TablePartV1, &[u8]); 4] = [
+        let golden: [(TablePartV1, &[u8]); 6] = [
             (TablePartV1::KeepSpent, &[0]),
             (TablePartV1::Removed(LimitId(1), (2, 3, 4), ClusterTime(5)), &[1, 1, 2, 3, 4, 5]),
             (TablePartV1::RemovedTenants(LimitId(1), vec![(2, (3, 4, 5))]), &[2, 1, 1, 2, 3, 4, 5]),
             (TablePartV1::Dropped(LimitId(1)), &[3, 1]),
+            (TablePartV1::Draws, &[4]),
+            (
+                TablePartV1::ExpiredPermits(vec![DrawVersion { constraint: 2, table: Revision(3) }]),
+                &[5, 1, 2, 3],
+            ),
         ];
         for (part, bytes) in golden {
             assert_eq!(codec::encode(&part), bytes, "{part:?}");

@@ -6,9 +6,9 @@ use config::quota::{KeyPart, Limit, Quota, Tenant};
 
 use crate::command::*;
 use crate::ids::*;
-use crate::ledger::SWEEP_PAGES;
 use crate::ledger::key::{KeyValues, key};
 use crate::ledger::pages::PAGES;
+use crate::ledger::{Ledger, SWEEP_PAGES};
 use crate::rate_shares::{ShareBatch, ShareOutcome};
 use crate::records::tenants::{TenantRecord, TenantsChange, TenantsError};
 use crate::snapshot::{HeadV1, PartV1, StateBuilder, parts};
@@ -96,6 +96,15 @@ impl Cluster {
     pub fn limited(mut self, per_s: u64, burst: u64) -> Self {
         self.document(0, &document(limit(per_s, burst), &[])).expect("a valid configuration");
         self
+    }
+
+    /// Shrinks a ledger without buckets to one page and room for `buckets_max` buckets.
+    pub fn shrink_ledger(&mut self, buckets_max: u64) {
+        let small = Ledger::with_bounds(1, buckets_max);
+        let ledger = &mut self.state.ledger;
+        ledger.pages = small.pages;
+        ledger.census = small.census;
+        ledger.sweep = small.sweep;
     }
 
     pub fn apply(&mut self, stamped: Stamped) -> StampedOutcome {

@@ -98,7 +98,7 @@ proptest! {
         items in proptest::collection::vec((0..6_u64, 0..5_u64, 1..3_000_u64), 0..30),
         bursts in proptest::collection::vec(1..50_u64, 0..4),
         changes in 0..4_usize,
-        protocol in 3..=4_u16,
+        protocol in proptest::sample::select(vec![3, 4, crate::PROTOCOL_MAX]),
     ) {
         let mut cluster = Cluster::with_protocol(protocol).limited(10, 10);
         let session = cluster.session(1);
