@@ -397,7 +397,7 @@ impl Ledger {
         // they exist.
         let is_behind = self.default_buckets.oldest() < Some(self.tables.newest().revision);
         let defaults = if is_behind { SWEEP_DEFAULTS_BEHIND + items } else { SWEEP_DEFAULTS };
-        self.default_buckets.sweep(&self.tables, self.cluster_time, defaults, &self.census);
+        self.default_buckets.sweep(&self.tables, self.cluster_time, defaults, &self.census, &self.permits);
         let most = SWEEP_BUCKETS + 2 * items;
         let mut left = most;
         // A large entry may cross more pages, so that it reaches its quota of buckets.

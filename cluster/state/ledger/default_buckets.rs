@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use super::bucket::{Bucket, Tally};
 use super::bucket_counts::BucketCounts;
+use super::draw_permits::DrawPermits;
 use super::limits::{Class, Tables, TenantLimitKey};
 use crate::digest::Digester;
 use crate::ids::{ClusterTime, Key, LimitId, Revision};
@@ -136,7 +137,14 @@ impl DefaultBuckets {
     /// Visits a few default buckets and advances them to the newest table. Drops those that no longer matter:
     /// of a removed quota that has no buckets left, and of a tenant whose limit and level equal the default
     /// again.
-    pub fn sweep(&mut self, tables: &Tables, tau: ClusterTime, visits_max: usize, census: &BucketCounts) {
+    pub fn sweep(
+        &mut self,
+        tables: &Tables,
+        tau: ClusterTime,
+        visits_max: usize,
+        census: &BucketCounts,
+        permits: &DrawPermits,
+    ) {
         let seen = self.by_class.after(self.cursor, visits_max);
         self.cursor = if seen.len() < visits_max { None } else { seen.last().copied() };
         let newest = tables.newest();
@@ -149,6 +157,7 @@ impl DefaultBuckets {
                 Class::Tenant(tenant) => {
                     newest.amounts.tenant_limit(&(limit, tenant)).is_none()
                         && self.is_like_default(tables, class_key, tau)
+                        && !has_larger_draws(tables, class_key, permits)
                 }
             };
             if is_dropped {
@@ -174,4 +183,13 @@ impl DefaultBuckets {
             default.digest(into);
         }
     }
+}
+
+/// Whether the expiry of some permit would cost a tenant more than other keys, because of a limit that the tenant no longer has.
+fn has_larger_draws(tables: &Tables, (limit, class): ClassKey, permits: &DrawPermits) -> bool {
+    permits.synced().any(|synced| {
+        let draw =
+            |class: Class| tables.largest_draw(class.key(limit), synced.table..tables.newest().revision);
+        draw(class) > draw(Class::Default)
+    })
 }

@@ -257,3 +257,18 @@ fn a_snapshot_with_permits_constraints_and_losses_continues_like_the_original() 
     }
     assert_eq!(restored.cluster.state.digest(), rig.cluster.state.digest());
 }
+
+#[test]
+fn an_expired_permit_costs_a_tenant_the_draw_of_the_limit_that_it_no_longer_has() {
+    // given a silent node that may have drawn 5 tokens, and a default limit that is too slow for draws
+    let daily = Limit { per_ns: 86_400 * S, ..LIMIT };
+    let mut rig = Rig::configured(Cluster::bootstrapped(), &document(daily, &[("a", LIMIT)]));
+
+    rig.configure(&document(daily, &[]));
+    rig.run_until(EXPIRY, &[0, 1]);
+
+    assert_eq!([rig.level(key_of("a")), rig.level(key_of("b"))], [55, 60]);
+    rig.now += 86_400 * S;
+    rig.sweep();
+    assert_eq!(rig.cluster.state.ledger.default_buckets.all().len(), 1);
+}
