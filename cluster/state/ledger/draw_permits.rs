@@ -64,7 +64,11 @@ impl DrawPermits {
         if report.is_last {
             self.held.remove(&report.session);
         } else if let Some(permit) = self.held.get_mut(&report.session) {
-            *permit = Permit { synced: report.synced.clamp(permit.synced, current), exp };
+            let synced = DrawVersion {
+                constraint: report.synced.constraint.clamp(permit.synced.constraint, current.constraint),
+                table: report.synced.table.clamp(permit.synced.table, current.table),
+            };
+            *permit = Permit { synced, exp };
         } else if self.held.len() < PERMITS_MAX {
             // The node draws only by versions that have this report.
             self.held.insert(report.session, Permit { synced: current, exp });

@@ -272,3 +272,16 @@ fn an_expired_permit_costs_a_tenant_the_draw_of_the_limit_that_it_no_longer_has(
     rig.sweep();
     assert_eq!(rig.cluster.state.ledger.default_buckets.all().len(), 1);
 }
+
+#[test]
+fn a_report_cannot_sync_a_table_that_does_not_exist_yet() {
+    let mut rig = Rig::new(LIMIT);
+    let mut report = rig.next_report(2, &[]);
+    report.synced.table.0 = u64::MAX;
+    rig.constrain(key_of("other"));
+
+    rig.commit(vec![report]);
+    rig.run_until(EXPIRY, &[0, 1]);
+
+    assert_eq!(rig.level(key_of("a")), 55);
+}
