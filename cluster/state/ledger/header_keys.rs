@@ -74,7 +74,13 @@ impl Ledger {
     /// The bucket with which a header value starts at `to`. `None` if it has no predecessor, and for any other key.
     pub(super) fn inherit_header_bucket(&self, key: Key, to: ClusterTime) -> Option<Bucket> {
         let slot = slot_of(key)?;
-        let merged = self.predecessor(merged_key(slot), to);
+        let mut merged = self.predecessor(merged_key(slot), to);
+        // An evicted value has not paid for an expired permit that had released it. Any other value must.
+        if let Some(merged) = &mut merged
+            && let Some(default) = self.default_buckets.copy(&self.tables, key, to)
+        {
+            merged.lower_to(&default);
+        }
         let Some(mut bucket) = self.predecessor(slot, to) else { return merged };
 
         // Nodes may still spend the slot's leases, so these block the refill until they expire, and then count as spent.

@@ -5,6 +5,7 @@ use crate::command::Command;
 use crate::ids::SessionId;
 use crate::ledger::key::limit_id;
 use crate::rate_shares::{ShareBatch, ShareItem};
+use crate::tests::draws::rig::{EXPIRY, Rig};
 use crate::tests::fixture::{Cluster, S, item, stamped, through_snapshot};
 
 const QUOTAS: usize = 6;
@@ -32,11 +33,7 @@ impl Fixture {
 
     /// Shrinks the empty ledger to one page and [`BUCKETS_MAX`] buckets.
     fn small(mut self) -> Self {
-        let small = Ledger::with_bounds(1, BUCKETS_MAX);
-        let ledger = &mut self.cluster.state.ledger;
-        ledger.pages = small.pages;
-        ledger.census = small.census;
-        ledger.sweep = small.sweep;
+        self.cluster.shrink_ledger(BUCKETS_MAX);
         self
     }
 
@@ -194,4 +191,26 @@ fn floods_on_several_quotas_leave_room_for_the_others() {
     for number in 0..BUCKETS_MAX / 4 {
         assert_eq!(fixture.spend(fixture.slot(1, u64::MAX - number), 1), 1);
     }
+}
+
+#[test]
+fn a_value_pays_for_an_expired_permit_even_if_its_merged_bucket_has_not() {
+    // given a value that a crashed node had released, so that it has more tokens than a new key
+    let fixture = Fixture::new(9, "{rate: 1/s, burst: 6}").small();
+    let [released, drawn] = [0, 1].map(|number| fixture.value(0, 50, number));
+    let mut rig = Rig::configured(fixture.cluster.clone(), &fixture.configuration);
+    rig.constrain(released);
+    rig.renew(&[0, 1, 2]);
+    rig.run_until(2 * S, &[0, 1]);
+    rig.cluster.one(rig.now, rig.sessions[0], item(released, None, 0, 0, 6, HOUR));
+    rig.run_until(EXPIRY, &[0, 1]);
+    rig.cluster.one(rig.now, rig.sessions[0], item(released, None, 0, 0, 0, 0));
+    assert_eq!([rig.level(released), rig.level(drawn)], [6, 5]);
+
+    // when a flood evicts it
+    let flood: Vec<_> = (0..100).map(|number| (fixture.value(0, 60, number), 1)).collect();
+    rig.report(0, &flood);
+    assert!(rig.cluster.state.ledger.pages.get(&released).is_none());
+
+    assert_eq!(rig.level(drawn), 5);
 }
