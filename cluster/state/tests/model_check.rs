@@ -6,6 +6,7 @@
 //! in flight are lost or kept, and the new leader's clock starts from the last stamp, which it applied either
 //! at once or late. The burst may change between any two entries.
 
+mod draws;
 mod rate_shares;
 
 use std::collections::{BTreeSet, VecDeque};
