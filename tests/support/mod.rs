@@ -806,10 +806,10 @@ routes:
   - {name: dead, match: {path: /dead}, upstream: nobody, access: {issuers: [dev], scopes: []}, quotas: [plenty]}
 ";
 
-/// [`GATEWAY`] with `/stock`, which has a burst of 100 per tenant and refills one token per minute. A lease
-/// holds at most 2.
+/// [`GATEWAY`] with `/stock`, which has a burst of 100 per tenant and refills one token every two minutes.
+/// It has no draws, and a lease holds at most 2.
 pub fn gateway_with_stock() -> String {
-    let quotas = "quotas:\n  stock: {key: tenant, limit: {rate: 1/min, burst: 100}}\n";
+    let quotas = "quotas:\n  stock: {key: tenant, limit: {rate: 30/h, burst: 100}}\n";
     let routes = "routes:\n  - {name: stock, match: {path: /stock}, upstream: echo, access: {issuers: [dev], scopes: []}, \
                   quotas: [stock]}\n";
     GATEWAY.replace("quotas:\n", quotas).replace("routes:\n", routes)

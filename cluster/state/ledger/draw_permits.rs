@@ -1,6 +1,7 @@
 //! The sessions that may draw. Each report renews its session's permit, which has the time to live of a lease.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +13,11 @@ use crate::times::{FAILOVER_MAX, TTL, ns};
 
 /// Enough for the largest cluster, with one crashed process per node. Further sessions use leases alone.
 pub(super) const PERMITS_MAX: usize = 64;
+/// Each expiry costs every key a draw, so a node in a crash loop would empty all slow buckets. No permit is issued while more than
+/// this many expiries are recent, which still allows a power cut of five nodes.
+const RECENT_EXPIRIES_MAX: u64 = 5;
+/// One recent expiry is forgotten in this time.
+const EXPIRY_FORGOTTEN_AFTER: Duration = Duration::from_secs(180);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Permit {
@@ -25,6 +31,8 @@ pub struct DrawPermits {
     held: BTreeMap<SessionId, Permit>,
     /// The number of each session's last report. It outlives the permit, so that a late duplicate has no effect.
     last_reports: BTreeMap<SessionId, u64>,
+    /// When all recent expiries are forgotten, or 0.
+    forgotten_at: ClusterTime,
 }
 
 impl DrawPermits {
@@ -69,7 +77,7 @@ impl DrawPermits {
                 table: report.synced.table.clamp(permit.synced.table, current.table),
             };
             *permit = Permit { synced, exp };
-        } else if self.held.len() < PERMITS_MAX {
+        } else if self.held.len() < PERMITS_MAX && self.recent_expiries(now) <= RECENT_EXPIRIES_MAX {
             // The node draws only by versions that have this report.
             self.held.insert(report.session, Permit { synced: current, exp });
         }
@@ -88,7 +96,20 @@ impl DrawPermits {
     /// Removes the expired permits, and returns their synced versions.
     pub(super) fn expire(&mut self, now: ClusterTime, sessions: &Sessions) -> Vec<DrawVersion> {
         self.last_reports.retain(|session, _| sessions.get(*session).is_some());
-        self.held.extract_if(.., |_, permit| permit.exp <= now).map(|(_, permit)| permit.synced).collect()
+        let expired = self.held.extract_if(.., |_, permit| permit.exp <= now);
+        let expired: Vec<DrawVersion> = expired.map(|(_, permit)| permit.synced).collect();
+
+        if !expired.is_empty() {
+            let each_ns = ns(EXPIRY_FORGOTTEN_AFTER);
+            let pending_ns = self.forgotten_at.0.saturating_sub(now.0) + expired.len() as u64 * each_ns;
+            self.forgotten_at =
+                ClusterTime(now.0.saturating_add(pending_ns.min((RECENT_EXPIRIES_MAX + 1) * each_ns)));
+        }
+        expired
+    }
+
+    fn recent_expiries(&self, now: ClusterTime) -> u64 {
+        self.forgotten_at.0.saturating_sub(now.0).div_ceil(ns(EXPIRY_FORGOTTEN_AFTER))
     }
 
     /// Adds nothing if no session has reported, as before protocol 9.
@@ -98,6 +119,9 @@ impl DrawPermits {
         }
         for (session, seq) in &self.last_reports {
             into.number(session.0).number(*seq);
+        }
+        if self.forgotten_at.0 > 0 {
+            into.number(self.forgotten_at.0);
         }
     }
 }

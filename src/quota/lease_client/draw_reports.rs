@@ -25,6 +25,8 @@ pub(super) struct DrawReports {
     in_flight: Option<InFlight>,
     /// Whether the session has a permit in the replica.
     has_permit: bool,
+    /// The ledger has applied the last report without issuing a permit.
+    is_refused: bool,
     /// When all draws are reported next.
     periodic_at: BootNs,
     /// When the draws that cannot wait until then are reported.
@@ -76,6 +78,14 @@ impl LeaseClient {
         let is_applied = |sent: &mut InFlight| sent.report.seq <= permits.last_report(session);
         if let Some(applied) = self.reports.in_flight.take_if(is_applied) {
             draws.booked(&applied.report);
+            let is_refused = !has_permit && !applied.report.is_last;
+            if is_refused && !self.reports.is_refused {
+                tracing::warn!(
+                    "this node may not draw tokens, because nodes have failed repeatedly; its rate-limited requests wait for \
+                     the leader for up to 3 minutes. Look for a node that keeps crashing or lagging"
+                );
+            }
+            self.reports.is_refused = is_refused;
             if has_permit && !self.draining {
                 // The ledger counts from its stamp, which may belong to the first attempt.
                 draws.permit_until(applied.first_sent.plus(TTL_NODE));

@@ -253,6 +253,7 @@ fn parts_of_two_snapshots_cannot_be_mixed() {
             tenants: None,
             accounts: None,
             registers: Vec::new(),
+            draws: Default::default(),
             batches: vec![Batch {
                 shares: None,
                 session: state::ids::SessionId(1),

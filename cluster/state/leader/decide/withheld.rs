@@ -1,15 +1,24 @@
 //! Tokens that a key may have left, but that the ledger cannot grant: those that are set aside for draws, held by a silent node,
 //! or lost in a fault. A request that lacks only such tokens waits or gets 503, because it may be within its limit.
 
+use config::quota::Limit;
+
 use super::Sizing;
+use crate::draws::draw_size;
 use crate::ids::{Key, SessionId, Tokens};
 use crate::leader::sizing::{Level, RECALL_RETRY_NS, RetryAdvice};
+use crate::leader::{is_prefetched, lease_cap};
 use crate::ledger::bucket::signed;
 
 /// Requests wait this long after a constraint began for the nodes to release their draws.
 const RELEASED_WITHIN_NS: u64 = 2_000_000_000;
 /// How often a node asks again for tokens that are not expected soon.
 const UNDECIDED_RETRY_NS: u64 = 50_000_000;
+
+/// False for a limit such as `5/min`, of which a node holds only the tokens of requests that have arrived.
+fn may_lose_tokens(limit: &Limit) -> bool {
+    draw_size(limit, 1) > 0 || is_prefetched(limit) || lease_cap(limit).is_some_and(|cap| cap > 0)
+}
 
 impl Sizing<'_> {
     /// Constrains a key whose set-aside is needed, or soon will be. `lacking` is what a waiting request lacks, or 0.
@@ -33,7 +42,10 @@ impl Sizing<'_> {
         let shadow = self.shadows.get(&key)?.as_ref()?;
         let bucket = &shadow.bucket;
         let permits = self.state.ledger().permits();
-        if level.grantable() >= lacking || lacking > shadow.limit.burst {
+        if level.grantable() >= lacking
+            || lacking > shadow.limit.burst
+            || level.set_aside == 0 && !may_lose_tokens(&shadow.limit)
+        {
             return None;
         }
 

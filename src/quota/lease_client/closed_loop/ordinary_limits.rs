@@ -158,6 +158,31 @@ fn a_crash_costs_one_draw_and_causes_no_429_until_that_is_refilled() {
 }
 
 #[test]
+fn a_node_in_a_crash_loop_does_not_empty_the_buckets() {
+    let mut rig = started(per(1_000, 3_600), 3);
+
+    for _ in 0..100 {
+        rig.crash(2);
+        rig.run_to(rig.now + 4 * SECOND);
+    }
+    assert!(rig.remaining(0) >= 980, "{}", rig.remaining(0));
+
+    rig.run_to(rig.now + 190 * SECOND);
+    assert_eq!((rig.get(2), rig.drawn), (End::Admitted, 1));
+}
+
+#[test]
+fn a_crash_leaves_no_doubt_under_a_limit_that_leases_only_for_waiting_requests() {
+    let mut rig = started(per(5, 3_600), 3);
+    assert_eq!(burst(&mut rig, 2, |_| 2), [2, 0, 0]);
+
+    rig.kill(2);
+    rig.run_to(rig.now + 10 * SECOND);
+
+    assert_eq!(burst(&mut rig, 4, |_| 0), [3, 1, 0]);
+}
+
+#[test]
 fn a_key_is_drawn_from_again_once_it_has_refilled() {
     let mut rig = started(per(100, 60), 3);
     burst(&mut rig, 110, |n| n % 3);
