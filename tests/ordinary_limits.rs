@@ -14,10 +14,11 @@ routes:
 ";
 const TOKEN_EVERY: Duration = Duration::from_secs(60);
 
+/// A quota has no series before its first request.
 fn waits(cluster: &Cluster, node: usize, quota: &str) -> u64 {
     let prefix = format!("quorumgate_quota_waits_total{{quota=\"{quota}\"}} ");
     let metrics = cluster.admin(node, "/metrics").body;
-    metrics.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok()).expect("the metric exists")
+    metrics.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok()).unwrap_or(0)
 }
 
 fn remaining(response: &Response) -> usize {

@@ -9,7 +9,10 @@ use std::process::Command;
 const LAYERS: &[(&str, &[&str])] = &[
     (
         "cluster/state",
-        &["times", "codec", "secret", "*", "clock", "calendar", "lease", "view", "leader", "holder"],
+        &[
+            "times", "codec", "secret", "*", "clock", "calendar", "lease", "view", "leader", "replica",
+            "holder",
+        ],
     ),
     ("src/io", &["*", "stream", "proxy_protocol", "os", "outbound"]),
     ("src/quota", &["*", "meter"]),

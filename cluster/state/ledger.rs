@@ -7,7 +7,6 @@
 //! | [`bucket`] | refill, report and grant for one bucket |
 //! | [`limits`] | effective limits, and their history as tables |
 //! | [`draws`], [`draw_permits`] | tokens that a node spends first and reports afterwards, and the sessions that may do so |
-//! | [`replica`] | the copy by which a node draws |
 //! | [`allowance`] | what older protocols have in place of draws |
 //! | [`rate_shares`] | a larger part of one key's limit, for a node on which the key is busy |
 //! | `limit_change`, `removed_quotas` | what a changed or removed limit does to a bucket |
@@ -36,7 +35,6 @@ pub mod limits;
 pub(super) mod pages;
 pub mod rate_shares;
 pub(super) mod removed_quotas;
-pub mod replica;
 pub(super) mod rules;
 pub(crate) mod sessions;
 pub(crate) mod shadow;
@@ -369,7 +367,7 @@ impl Ledger {
     }
 
     /// A copy of a bucket, advanced to `to`. `None` if there is no room for another key.
-    fn peek(&self, key: Key, to: ClusterTime) -> Option<Bucket> {
+    pub(crate) fn peek(&self, key: Key, to: ClusterTime) -> Option<Bucket> {
         match self.pages.get(&key) {
             Some(stored) => {
                 let mut bucket = self.share_groups.renewed(stored);

@@ -24,6 +24,7 @@
 //! | [`calendar`] | the time by a majority of the wall clocks, for the periods of quotas |
 //! | [`view`] | the state as a gateway sees it |
 //! | [`leader`] | how the leader divides tokens |
+//! | [`replica`] | the copy of the ledger by which a gateway draws tokens |
 //! | [`holder`] | how a gateway admits requests from accounts |
 //! | [`pipeline`] | the pace of messages that overlap |
 //! | [`perfect_bucket`] | an exact token bucket, for checking what a cluster admitted |
@@ -47,6 +48,7 @@ pub mod perfect_bucket;
 pub mod pipeline;
 pub mod proposal;
 mod records;
+pub mod replica;
 pub mod revisions;
 pub mod secret;
 pub mod snapshot;
@@ -75,7 +77,7 @@ use self::ledger::limits::EffectiveLimits;
 use self::ledger::sessions::Sessions;
 pub(crate) use self::ledger::shadow;
 use self::ledger::shadow::BucketView;
-pub use self::ledger::{DRAWN_KEYS_MAX, allowance, draws, key, limits, rate_shares, replica};
+pub use self::ledger::{DRAWN_KEYS_MAX, allowance, draws, key, limits, rate_shares};
 use self::members::Members;
 use self::records::audit::AuditTrail;
 use self::records::certificates::StoredCertificates;

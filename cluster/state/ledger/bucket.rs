@@ -150,7 +150,7 @@ impl Bucket {
 
     /// Advances the bucket to `to`: expires leases in order, and refills up to each expiry. Without a limit
     /// (the quota was removed), leases expire and nothing is refilled.
-    pub(super) fn advance(
+    pub(crate) fn advance(
         &mut self,
         limit: Option<&Limit>,
         to: ClusterTime,
@@ -214,7 +214,7 @@ impl Bucket {
         u64::try_from(self.central).unwrap_or(0).saturating_sub(set_aside)
     }
 
-    pub(super) fn refill(&mut self, limit: Option<&Limit>, to: ClusterTime, tally: &mut Tally) {
+    pub(crate) fn refill(&mut self, limit: Option<&Limit>, to: ClusterTime, tally: &mut Tally) {
         let Some(dt_ns) = to.0.checked_sub(self.at.0).filter(|dt_ns| *dt_ns > 0) else { return };
         self.at = to;
         let Some(limit) = limit else { return };

@@ -99,6 +99,9 @@ impl DrawPermits {
         let expired = self.held.extract_if(.., |_, permit| permit.exp <= now);
         let expired: Vec<DrawVersion> = expired.map(|(_, permit)| permit.synced).collect();
 
+        if self.forgotten_at <= now {
+            self.forgotten_at = ClusterTime(0);
+        }
         if !expired.is_empty() {
             let each_ns = ns(EXPIRY_FORGOTTEN_AFTER);
             let pending_ns = self.forgotten_at.0.saturating_sub(now.0) + expired.len() as u64 * each_ns;

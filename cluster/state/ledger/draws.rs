@@ -160,7 +160,7 @@ impl Ledger {
     }
 
     /// The most tokens that nodes may have drawn from a bucket and not reported.
-    pub(super) fn set_aside(&self, key: Key, bucket: &Bucket) -> Tokens {
+    pub(crate) fn set_aside(&self, key: Key, bucket: &Bucket) -> Tokens {
         let newest = self.tables.newest();
         let size = newest.draw_size(key);
         let unreleased = self.permits.synced().filter(|synced| !bucket.is_released_by(*synced));

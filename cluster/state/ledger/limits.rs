@@ -269,12 +269,12 @@ impl Table {
         Some(self.ledger_part(self.amounts.limit(key)?))
     }
 
-    pub(super) fn ledger_part(&self, limit: &Limit) -> Limit {
+    pub(crate) fn ledger_part(&self, limit: &Limit) -> Limit {
         if self.rule.has_draws() { *limit } else { rest(limit, self.nodes) }
     }
 
     /// The tokens of a key that one node may draw by this table.
-    pub(super) fn draw_size(&self, key: Key) -> Tokens {
+    pub(crate) fn draw_size(&self, key: Key) -> Tokens {
         match self.amounts.limit(key) {
             Some(limit) if self.rule.has_draws() => draw_size(limit, self.nodes),
             _ => 0,

@@ -5,12 +5,12 @@ use std::time::Duration;
 use config::quota::Limit;
 use world::BootNs;
 
-use super::Ledger;
-use super::bucket::{Bucket, Tally, signed};
-use super::draws::ReportPace;
-use super::rules::{Rule, holds};
 use crate::ids::{ClusterTime, Key, LeaseId, SessionId, Tokens};
 use crate::leader::is_prefetched;
+use crate::ledger::Ledger;
+use crate::ledger::bucket::{Bucket, Tally, signed};
+use crate::ledger::draws::ReportPace;
+use crate::ledger::rules::{Rule, holds};
 use crate::times::ns;
 
 /// An immutable version of the ledger. It shares almost all memory with the replicated state.
