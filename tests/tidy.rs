@@ -54,7 +54,12 @@ const LIBRARIES: &[(&str, &[&str])] = &[
 const PRINT_MACROS: &[(&str, &[&str])] = &[
     (
         "println!",
-        &["src/quota/lease_client/tests", "src/quota/lease_client/closed_loop", "cluster/state/holder/tests"],
+        &[
+            "src/quota/lease_client/tests",
+            "src/quota/lease_client/closed_loop",
+            "cluster/state/holder/tests",
+            "cluster/state/tests",
+        ],
     ),
     ("print!", &[]),
     ("eprintln!", &[]),

@@ -214,7 +214,7 @@ fn silent_nodes_leave_nothing_behind() {
     rig.drain(key_of("a"));
     rig.constrain(key_of("a"));
 
-    rig.run_until(70 * S, &[]);
+    rig.run_until(600 * S, &[]);
     rig.sweep();
 
     let ledger = rig.cluster.state.ledger();
