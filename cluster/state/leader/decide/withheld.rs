@@ -4,7 +4,7 @@
 use config::quota::Limit;
 
 use super::Sizing;
-use crate::draws::draw_size;
+use crate::draws::{draw_size, refill_within};
 use crate::ids::{Key, SessionId, Tokens};
 use crate::leader::sizing::{Level, RECALL_RETRY_NS, RetryAdvice};
 use crate::leader::{is_prefetched, lease_cap};
@@ -12,6 +12,8 @@ use crate::ledger::bucket::signed;
 
 /// Requests wait this long after a constraint began for the nodes to release their draws.
 const RELEASED_WITHIN_NS: u64 = 2_000_000_000;
+/// A busy key that stays at its limit would have spent the refill of this time.
+const SPENT_WITHIN_NS: u64 = 1_000_000_000;
 /// How often a node asks again for tokens that are not expected soon.
 const UNDECIDED_RETRY_NS: u64 = 50_000_000;
 
@@ -62,6 +64,15 @@ impl Sizing<'_> {
         }
 
         let age_ns = bucket.constraint.as_ref().map_or(0, |constraint| self.stamp.0 - constraint.since.0);
+        // Otherwise a failed node's few tokens would turn all the excess of an overloading tenant into 503.
+        let stays_at_limit = level.set_aside == 0 && age_ns >= RELEASED_WITHIN_NS;
+        if stays_at_limit
+            && is_prefetched(&shadow.limit)
+            && missing <= refill_within(&shadow.limit, SPENT_WITHIN_NS)
+        {
+            return None;
+        }
+
         let hold = level.set_aside > 0
             && age_ns < RELEASED_WITHIN_NS
             && permits.expects_release(unreleased, self.stamp);

@@ -183,6 +183,26 @@ fn a_crash_leaves_no_doubt_under_a_limit_that_leases_only_for_waiting_requests()
 }
 
 #[test]
+fn a_tenant_that_was_over_its_limit_before_a_crash_still_gets_429() {
+    // The node holds a lease at only some instants.
+    for crash_ms in (8_000..8_100).step_by(7) {
+        let mut rig = Rig::new(crash_ms, Conditions::FAR, per(100, 1), 3);
+        for n in 0..4_200 {
+            let at = 3 * SECOND + n * SECOND / 300;
+            let nodes = if at < crash_ms * MS { 3 } else { 2 };
+            rig.request(at, n as usize % nodes);
+        }
+
+        rig.run_to(crash_ms * MS);
+        rig.kill(2);
+        rig.run_to(18 * SECOND);
+
+        let undecided = rig.requests.iter().filter(|request| request.end == Some(End::Undecided));
+        assert_eq!(undecided.count(), 0, "{crash_ms} ms");
+    }
+}
+
+#[test]
 fn a_key_is_drawn_from_again_once_it_has_refilled() {
     let mut rig = started(per(100, 60), 3);
     burst(&mut rig, 110, |n| n % 3);
