@@ -9,7 +9,7 @@ import { limit, moment, quotaLimit } from "./format.js";
 /**
  * @typedef {import("./format.js").Limit} Limit
  * @typedef {import("./dialog.js").Step} Step
- * @typedef {{name: string, kind: string, unit: string, period: string | null, shadow: boolean, key: unknown[]}} Quota
+ * @typedef {{name: string, kind: string, unit: string, period: string | null, shadow: boolean, key: (string | object)[]}} Quota
  * @typedef {{plan?: string | null, billing_anchor?: string | null, limits?: Record<string, Limit | null>}} Settings In a change, null removes.
  * @typedef {{at: string, change: Settings}} Scheduled
  * @typedef {object} Details

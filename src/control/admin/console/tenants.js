@@ -10,9 +10,16 @@ const RESULTS = 50;
 /** @type {string[]} The quotas by which tenants can be sorted. */
 let sortable = [];
 
+/**
+ * Fixed windows by address or header have no usage history.
+ * @param {import("./settings.js").Quota} quota
+ */
+function recordsUsage({ kind, key }) {
+  return kind === "calendar" && !key.some((part) => (typeof part === "string" ? part === "address" : "header" in part));
+}
+
 /** @param {import("./settings.js").Quota[]} quotas */
 export function updateQuotas(quotas) {
-  const recordsUsage = (quota) => quota.kind === "calendar" && !quota.key.some((part) => part === "address" || part.header);
   sortable = quotas.filter((it) => recordsUsage(it) && it.key.includes("tenant")).map((it) => it.name);
 }
 
