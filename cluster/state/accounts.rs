@@ -184,7 +184,9 @@ impl Accounts {
 
     /// Brings an account up to date, if it exists.
     fn refresh(&mut self, id: AccountId) {
-        if let Some(quota) = self.quotas.get(id.key.limit).filter(|_| self.stored(id).is_some()) {
+        if let Some(quota) = self.quotas.get(id.key.limit)
+            && self.stored(id).is_some()
+        {
             let account = self.open(quota, id, None);
             self.save(id, account);
         }

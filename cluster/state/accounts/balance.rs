@@ -51,7 +51,10 @@ pub(crate) struct Position<'a> {
 
 /// The time in which holders can draw from an account. It is endless if they never can.
 fn draw_period(quota: &AccountQuota, id: AccountId, bounds: PeriodId) -> PeriodId {
-    bounds.end().filter(|_| quota.has_draws()).map_or(PeriodId::ENDLESS, |end| id.period.ending_at(end))
+    match bounds.end() {
+        Some(end) if quota.has_draws() => id.period.ending_at(end),
+        _ => PeriodId::ENDLESS,
+    }
 }
 
 impl Accounts {

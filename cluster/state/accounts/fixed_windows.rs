@@ -70,7 +70,7 @@ impl Accounts {
         let budget = SWEEP_FACTOR * budget;
         let following = self.fixed_windows.store.after(self.fixed_windows.cursor);
         let visited: Vec<AccountId> = following.take(budget).map(|(id, _)| *id).collect();
-        self.fixed_windows.cursor = visited.last().copied().filter(|_| visited.len() == budget);
+        self.fixed_windows.cursor = if visited.len() == budget { visited.last().copied() } else { None };
 
         for id in visited {
             if self.has_window_expired(id) {

@@ -63,13 +63,17 @@ impl Holder {
         self.share.is_some()
     }
 
+    fn valid_share(&self) -> Option<Share> {
+        if self.share_ticks > 0 { self.share } else { None }
+    }
+
     /// The tokens in the lease, and the burst of the rate share.
     pub fn capacity(&self) -> Tokens {
-        self.held + self.share.filter(|_| self.share_ticks > 0).map_or(0, |share| share.limit.burst)
+        self.held + self.valid_share().map_or(0, |share| share.limit.burst)
     }
 
     pub fn spendable(&self) -> Tokens {
-        self.held + self.share.filter(|_| self.share_ticks > 0).map_or(0, |share| share.level_halves / HALVES)
+        self.held + self.valid_share().map_or(0, |share| share.level_halves / HALVES)
     }
 
     pub fn spend_all(&mut self) -> Tokens {
