@@ -243,6 +243,7 @@ impl Context {
         let settings = crate::raft::config(self.file.snapshot_after_entries);
         let raft = Raft::new(identity.raft_id, settings, network, log.clone(), machine)
             .await
+            .map_err(|error| error.into_fatal().expect("the settings are valid"))
             .map_err(|error| self.signal.raised().unwrap_or_else(|| self.core_failure(&error)))?;
         let (role, roles) = watch::channel(Role::default());
         let (questions, asked) = mpsc::channel(SLOT_QUEUE_MAX);

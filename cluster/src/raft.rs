@@ -44,8 +44,7 @@ pub const LOG_TARGET: &str = "openraft";
 /// The openraft settings (docs/internals/replication.md).
 ///
 /// A snapshot is taken every `snapshot_after` entries, and a quarter as many are kept in the log before it. A
-/// follower that lags by more than twice as many receives the snapshot, even if the log still has its missing
-/// entries. `replica::compaction` adds bounds in bytes.
+/// follower that needs older entries receives the snapshot. `replica::compaction` adds bounds in bytes.
 ///
 /// Failover takes at most `2 · election_max + 0.5 s`; lease times depend on it.
 pub(crate) fn config(snapshot_after: u64) -> Arc<Config> {
@@ -56,14 +55,12 @@ pub(crate) fn config(snapshot_after: u64) -> Arc<Config> {
         election_timeout_min: ms(ELECTION_MIN),
         election_timeout_max: ms(ELECTION_MAX),
         enable_pre_vote: Some(true),
-        // A leader replicates entries before they reach its own disk. If it resumed its term after a power
-        // loss, it could reuse the index of an entry that it lost but its followers have.
+        // A restarted leader would campaign without a pre-vote, and its higher term could depose its successor.
         enable_leader_restore: Some(false),
         install_snapshot_timeout: 30_000,
         max_payload_entries: 512,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_after),
         max_in_snapshot_log_to_keep: snapshot_after / 4,
-        replication_lag_threshold: 2 * snapshot_after,
         api_channel_size: Some(4096),
         notification_channel_size: Some(65_536),
         ..Config::default()

@@ -24,7 +24,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::Mutex;
 use state::codec::{self, CodecError, Kind};
 use state::command::Command;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use world::fatal::FatalSignal;
 use world::histogram::FixedHistogram;
@@ -91,14 +91,6 @@ pub struct Log {
     world: World,
     image: Arc<Mutex<Image>>,
     queue: mpsc::Sender<Op>,
-    tail: watch::Sender<Tail>,
-}
-
-/// The last entry that this process has appended, and the last that it has learned to be committed.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Tail {
-    pub appended: Option<LogId>,
-    pub committed: Option<LogId>,
 }
 
 #[derive(Debug, Default)]
@@ -193,11 +185,7 @@ impl Log {
             stats,
         };
         tokio::spawn(signal.guard("the log writer", writer.run()));
-        Ok(Self { world: world.clone(), image, queue, tail: watch::Sender::default() })
-    }
-
-    pub(super) fn tail(&self) -> watch::Receiver<Tail> {
-        self.tail.subscribe()
+        Ok(Self { world: world.clone(), image, queue })
     }
 
     /// The last entry's index, or `None` if the log is empty and was never purged.
@@ -356,7 +344,6 @@ impl RaftLogStorage<TypeConfig> for Log {
         let mut image = self.image.lock();
         image.committed_waits |= image.committed != committed;
         image.committed = committed;
-        self.tail.send_modify(|tail| tail.committed = committed);
         Ok(())
     }
 
@@ -379,7 +366,6 @@ impl RaftLogStorage<TypeConfig> for Log {
                 image.insert(entry, &record, received);
                 writes.push(Write::Put(index, record));
             }
-            self.tail.send_modify(|tail| tail.appended = image.last());
         }
         self.enqueue(writes, Done::Append(callback)).await
     }

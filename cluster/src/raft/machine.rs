@@ -23,7 +23,7 @@ use world::{HISTORY, World};
 
 use super::log::Log;
 use super::snapshot::{Content, Snapshot, SnapshotData, SnapshotStore};
-use super::types::{Local, LogId, SnapshotMeta, StoredMembership, TypeConfig, term};
+use super::types::{Local, LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig, term};
 use crate::blocking::drop_in_background;
 
 /// The Raft core.
@@ -118,11 +118,7 @@ impl Machine {
         })
     }
 
-    fn apply_one(
-        &self,
-        id: LogId,
-        payload: EntryPayload<Local<Command>, u64, super::types::PeerNode>,
-    ) -> Outcome {
+    fn apply_one(&self, id: LogId, payload: EntryPayload<Local<Command>, Membership>) -> Outcome {
         panic_point("apply");
         let mut replicated = self.shared.lock();
         let (outcome, stamp) = match payload {

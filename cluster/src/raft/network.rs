@@ -14,8 +14,8 @@ use futures_util::stream::{BoxStream, Stream, StreamExt};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend};
 use parking_lot::Mutex;
@@ -25,7 +25,6 @@ use state::blob::Blob;
 use state::codec;
 use state::ids::RaftId;
 use state::pipeline::PIPELINING_SINCE;
-use tokio::sync::watch;
 use world::{BoxFuture, HISTORY, World};
 
 use super::acknowledged::{Acknowledged, is_valid_for_non_voter};
@@ -238,7 +237,7 @@ impl Client {
         &self,
         rpc: AppendEntriesRequest<TypeConfig>,
         within: Duration,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, Failed> {
+    ) -> Result<AppendResult<TypeConfig>, Failed> {
         let within = if self.lane == Lane::Heartbeat { within } else { within.max(APPEND_TIMEOUT) };
         let request = AppendV1::from(&rpc);
         let reply: AppendReplyV1 = self.call(kind::APPEND, &request, within).await?;
@@ -253,7 +252,8 @@ impl Client {
         if let AppendReplyV1::HigherVote(vote) = reply {
             self.check(vote, rpc.vote)?;
         }
-        Ok(reply.into())
+        wire::append_result(&reply, &rpc)
+            .ok_or_else(|| Unreachable::new(&AnyError::error("the response does not fit the request")).into())
     }
 
     /// Validates the vote in a response to a request that carried the vote `ours`.
@@ -272,7 +272,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, Failed> {
+    ) -> Result<AppendResult<TypeConfig>, Failed> {
         self.append(rpc, option.hard_ttl()).await
     }
 
@@ -280,16 +280,14 @@ impl RaftNetworkV2<TypeConfig> for Client {
         &'s mut self,
         requests: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, Failed>>, Failed>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<TypeConfig>, Failed>>, Failed>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let client = &*self;
         let within = option.hard_ttl();
-        let tail = client.me.log.as_ref().map_or_else(|| watch::Sender::default().subscribe(), Log::tail);
         let answers = appends::responses(
             requests,
-            tail,
             move |after, through| client.me.may_pipeline(after, through),
             move |request| client.append(request, within),
         );

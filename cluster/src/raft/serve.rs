@@ -88,7 +88,8 @@ impl Service {
         kind: u16,
         payload: &[u8],
     ) -> Result<Bytes, RaftRpcError> {
-        let term = self.raft.server_metrics().borrow_watched().vote.leader_id.term;
+        let own_vote = self.raft.server_metrics().borrow_watched().vote;
+        let term = own_vote.leader_id.term;
         let answer = match kind {
             kind::APPEND => {
                 let request: AppendV1 = codec::decode(payload)?;
@@ -102,7 +103,9 @@ impl Service {
                     return Err(RaftRpcError::Diverged);
                 }
                 let request = request.try_into()?;
-                let reply = AppendReplyV1::from(self.raft.append_entries(request).await.map_err(core_error)?);
+                let last = wire::last_log_id(&request);
+                let result = self.raft.append_entries(request).await.map_err(core_error)?;
+                let reply = wire::append_reply(&result, last);
                 // The previous entry of a heartbeat is the last one that this node has acknowledged.
                 if lane == Lane::Heartbeat && reply == AppendReplyV1::Conflict {
                     return Err(RaftRpcError::Reverted);
@@ -112,7 +115,8 @@ impl Service {
             kind::VOTE => {
                 let request: VoteRequestV1 = codec::decode(payload)?;
                 check::vote(&request, from, term)?;
-                let response = self.raft.vote(request.into()).await.map_err(core_error)?;
+                let response =
+                    self.raft.vote(wire::vote_request(&request, own_vote)).await.map_err(core_error)?;
                 if !response.vote_granted {
                     tracing::debug!(target: HISTORY, "votes refused");
                 }
@@ -121,7 +125,8 @@ impl Service {
             kind::PRE_VOTE => {
                 let request: VoteRequestV1 = codec::decode(payload)?;
                 check::vote(&request, from, term)?;
-                let response = self.raft.pre_vote(request.into()).await.map_err(core_error)?;
+                let response =
+                    self.raft.pre_vote(wire::vote_request(&request, own_vote)).await.map_err(core_error)?;
                 if !response.vote_granted {
                     tracing::debug!(target: HISTORY, "pre-votes refused");
                 }

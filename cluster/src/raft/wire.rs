@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::EntryPayload;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use state::codec::CodecError;
@@ -117,25 +117,37 @@ impl TryFrom<AppendV1> for AppendEntriesRequest<TypeConfig> {
     }
 }
 
-impl From<AppendEntriesResponse<TypeConfig>> for AppendReplyV1 {
-    fn from(response: AppendEntriesResponse<TypeConfig>) -> Self {
-        match response {
-            AppendEntriesResponse::Success => Self::Success,
-            AppendEntriesResponse::PartialSuccess(id) => Self::Partial(id.map(Into::into)),
-            AppendEntriesResponse::Conflict => Self::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
-        }
+/// The entry up to which a follower has the log once it has accepted the whole request.
+pub(super) fn last_log_id(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
+    request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
+}
+
+/// Converts the result of a request that ends at `last` for sending.
+pub(super) fn append_reply(result: &AppendResult<TypeConfig>, last: Option<LogId>) -> AppendReplyV1 {
+    match *result {
+        Ok(matching) if matching == last => AppendReplyV1::Success,
+        Ok(matching) => AppendReplyV1::Partial(matching.map(Into::into)),
+        Err(AppendError::Conflict { .. }) => AppendReplyV1::Conflict,
+        Err(AppendError::HigherVote(vote)) => AppendReplyV1::HigherVote(vote.into()),
     }
 }
 
-impl From<AppendReplyV1> for AppendEntriesResponse<TypeConfig> {
-    fn from(reply: AppendReplyV1) -> Self {
-        match reply {
-            AppendReplyV1::Success => Self::Success,
-            AppendReplyV1::Partial(id) => Self::PartialSuccess(id.map(Into::into)),
-            AppendReplyV1::Conflict => Self::Conflict,
-            AppendReplyV1::HigherVote(vote) => Self::HigherVote(vote.into()),
+/// Converts a received reply. `None` if it cannot be a reply to this request.
+pub(super) fn append_result(
+    reply: &AppendReplyV1,
+    request: &AppendEntriesRequest<TypeConfig>,
+) -> Option<AppendResult<TypeConfig>> {
+    let last = last_log_id(request);
+    match *reply {
+        AppendReplyV1::Success => Some(Ok(last)),
+        AppendReplyV1::Partial(matching) => {
+            let matching = matching.map(LogId::from);
+            (request.prev_log_id..=last).contains(&matching).then_some(Ok(matching))
         }
+        AppendReplyV1::Conflict => {
+            Some(Err(AppendError::Conflict { log_id: request.prev_log_id?, hint: None }))
+        }
+        AppendReplyV1::HigherVote(vote) => Some(Err(AppendError::HigherVote(vote.into()))),
     }
 }
 
@@ -144,18 +156,21 @@ impl From<&VoteRequest<TypeConfig>> for VoteRequestV1 {
         Self {
             vote: request.vote.into(),
             last: request.last_log_id.map(Into::into),
-            transfer: request.leadership_transfer,
+            transfer: request.leadership_transfer_from.is_some(),
         }
     }
 }
 
-impl From<VoteRequestV1> for VoteRequest<TypeConfig> {
-    fn from(request: VoteRequestV1) -> Self {
-        Self {
-            vote: request.vote.into(),
-            last_log_id: request.last.map(Into::into),
-            leadership_transfer: request.transfer,
-        }
+/// Converts a vote request for a voter whose vote is `own`.
+///
+/// The message does not name the leader that transfers its leadership. That is the leader of the term before the candidate's, and a
+/// term has only one.
+pub(super) fn vote_request(request: &VoteRequestV1, own: Vote) -> VoteRequest<TypeConfig> {
+    let is_from_own_leader = request.transfer && request.vote.term.checked_sub(1) == Some(own.leader_id.term);
+    VoteRequest {
+        vote: request.vote.into(),
+        last_log_id: request.last.map(Into::into),
+        leadership_transfer_from: is_from_own_leader.then_some(own),
     }
 }
 
@@ -216,5 +231,42 @@ pub(crate) fn transfer_response(reply: TransferReplyV1) -> TransferLeaderRespons
             expected: expected.map(Into::into),
             actual: actual.map(Into::into),
         }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::entry::RaftEntry;
+
+    use super::*;
+
+    #[test]
+    fn a_transfer_overrides_only_the_lease_of_the_leader_that_made_it() {
+        let own = Vote::new_committed(4, 1);
+        for (term, transfer, expected) in
+            [(5, true, Some(own)), (5, false, None), (4, true, None), (6, true, None)]
+        {
+            let request = VoteRequestV1 { vote: Vote::new(term, 2).into(), last: None, transfer };
+            assert_eq!(vote_request(&request, own).leadership_transfer_from, expected, "term {term}");
+        }
+    }
+
+    #[test]
+    fn a_reply_must_fit_its_append_request() {
+        let id = |index| LogIdV1 { term: 1, index };
+        let request = AppendEntriesRequest {
+            vote: Vote::new_committed(1, 1),
+            prev_log_id: None,
+            leader_commit: None,
+            entries: vec![Entry::new_blank(id(0).into()), Entry::new_blank(id(1).into())],
+        };
+
+        for reply in [AppendReplyV1::Success, AppendReplyV1::Partial(Some(id(0)))] {
+            let result = append_result(&reply, &request).unwrap();
+            assert_eq!(append_reply(&result, last_log_id(&request)), reply);
+        }
+        for reply in [AppendReplyV1::Conflict, AppendReplyV1::Partial(Some(id(2)))] {
+            assert_eq!(append_result(&reply, &request), None);
+        }
     }
 }
