@@ -17,6 +17,7 @@
 //! | `overflow` | charges that do not fit: lets prepaid credit pay, and reports the rejection |
 //! | `waiters` | requests that wait for a lease |
 //! | `queue` | the order of requests that wait for open reservations |
+//! | `remaining` | computes what an account has left |
 //! | `review` | decides when a cell must be reported or dropped |
 //! | `reporting` | registers, builds reports, and applies their results |
 //! | `outbox` | the pending reports, and when they are resent |
@@ -29,6 +30,7 @@ mod last_reports;
 mod outbox;
 mod overflow;
 mod queue;
+mod remaining;
 mod reporting;
 mod request;
 mod review;

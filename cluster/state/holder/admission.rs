@@ -10,9 +10,9 @@ use super::Holder;
 use super::cell::{Cell, Urgency};
 use super::cells::Cells;
 use super::queue::Arrival;
+use super::remaining::{remaining, status};
 use super::request::{
-    Charge, Decision, Funding, HolderRejection, Included, RejectionReason, Request, Settlement, Status,
-    Ticket, Tickets,
+    Charge, Decision, Funding, HolderRejection, RejectionReason, Request, Settlement, Status, Ticket, Tickets,
 };
 use super::review::Context;
 use crate::accounts::{AccountCommand, Position, UNLIMITED};
@@ -113,8 +113,7 @@ impl<'a> Context<'a> {
         if balance.limit == UNLIMITED {
             return Check::Fits { draw: lacking };
         }
-        let consumed = cell.map_or(0, |cell| cell.consumed(position.quota));
-        let remaining = balance.remaining - i128::from(consumed);
+        let remaining = remaining(position, cell);
         if remaining < i128::from(charge.amount) {
             return Check::HolderRejection(if position.is_slots {
                 RejectionReason::ConcurrencyExceeded
@@ -137,6 +136,12 @@ impl<'a> Context<'a> {
         long_wait.map_or_else(|| self.wait_for_lease(position, cell, charge, since), Check::Blocked)
     }
 
+    /// Whether `amount` could only be paid from what unreachable nodes hold.
+    pub(super) fn is_stranded(&self, position: &Position<'_>, cell: Option<&Cell>, amount: u64) -> bool {
+        let stranded = self.accounts.held_by_silent_holders(position, self.age_ns);
+        remaining(position, cell) - i128::from(stranded) < amount.into()
+    }
+
     fn drawable(&self, position: &Position<'_>, cell: Option<&Cell>) -> u64 {
         let size = self.id.map_or(0, |id| self.accounts.draw_size(position, id));
         size.saturating_sub(cell.map_or(0, Cell::drawn))
@@ -152,6 +157,12 @@ impl<'a> Context<'a> {
         let Some(Arrival { dequeued_at: since, .. }) = since else {
             return Check::HolderRejection(RejectionReason::Overloaded);
         };
+        // A node that is down releases nothing, so every request would wait in vain until the period ends.
+        if lacks_only_large_draws(position, charge.amount) && self.is_stranded(position, cell, charge.amount)
+        {
+            return Check::HolderRejection(RejectionReason::Undecided);
+        }
+
         let wait = charge.short_wait().unwrap_or(match (charge.is_shadow, position.is_slots) {
             // A limit that is only being tried must not queue requests behind each other.
             (true, _) => Duration::ZERO,
@@ -265,31 +276,6 @@ fn lacks_only_large_draws(position: &Position<'_>, amount: u64) -> bool {
 /// Idle slots are not used while the nodes hold more than the limit, which happens after it was lowered.
 fn usable(position: &Position<'_>, cell: &Cell) -> u64 {
     if position.is_slots && position.balance.free < 0 { 0 } else { cell.available }
-}
-
-fn status(position: &Position<'_>, cell: Option<&Cell>) -> Status {
-    let balance = &position.balance;
-    let remaining = match cell {
-        Some(cell) if position.is_slots => balance.free + i128::from(cell.available),
-        Some(cell) => {
-            balance.remaining - i128::from(cell.consumed(position.quota)) - i128::from(cell.reserved)
-        }
-        None if position.is_slots => balance.free,
-        None => balance.remaining,
-    };
-    let limit = (balance.limit != UNLIMITED).then(|| balance.limit.saturating_add(balance.granted));
-    let included = position.included.map(|included| {
-        let limit = included.saturating_add(balance.granted);
-        let local =
-            cell.map_or(0, |cell| cell.unbooked().fold(cell.reserved, |sum, it| sum.saturating_add(it.used)));
-        Included { limit, remaining: limit.saturating_sub(balance.used).saturating_sub(local) }
-    });
-    Status {
-        limit,
-        included,
-        remaining: u64::try_from(remaining.max(0)).unwrap_or(u64::MAX),
-        period: position.period,
-    }
 }
 
 /// The most important denial, if there is one.

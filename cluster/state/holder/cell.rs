@@ -15,7 +15,7 @@ use crate::times::ns;
 pub(super) const DEMAND_WINDOW: Duration = Duration::from_secs(2);
 const PREFETCH_REQUESTS_MIN: u64 = 4;
 /// A node prefetches at most the limit divided by this, which bounds the loss in a crash.
-const PREFETCH_DIVISOR: u64 = 256;
+pub(super) const PREFETCH_DIVISOR: u64 = 256;
 /// How many waiting requests of one account are examined at once.
 pub(super) const WAITERS_EXAMINED_MAX: usize = 32;
 

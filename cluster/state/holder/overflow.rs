@@ -4,9 +4,9 @@ use super::admission::{Assessment, Assessments, Check};
 use super::cell::Urgency;
 use super::cells::Cells;
 use super::queue::Arrival;
+use super::remaining::remaining;
 use super::request::{Charge, RejectionReason, Request};
 use super::review::Context;
-use crate::accounts::Position;
 use crate::ids::Key;
 
 impl Assessment<'_> {
@@ -17,12 +17,6 @@ impl Assessment<'_> {
     pub(super) fn is_of(&self, key: Key) -> bool {
         self.position.as_ref().is_some_and(|position| position.id.key == key)
     }
-}
-
-/// What the account has left after this node's unreported usage.
-fn remaining(cells: &Cells, position: &Position<'_>) -> i128 {
-    position.balance.remaining
-        - i128::from(cells.get(position.id).map_or(0, |cell| cell.consumed(position.quota)))
 }
 
 impl<'a> Context<'a> {
@@ -41,7 +35,10 @@ impl<'a> Context<'a> {
         // Two charges of one account would each be checked against the whole of what it has.
         let is_distinct =
             request.charges.iter().all(|it| it.key != key) && !earlier.iter().any(|it| it.is_of(key));
-        if is_distinct && !charge.is_shadow && (own.is_exhausted() || self.is_stranded(cells, own, charge)) {
+        if is_distinct
+            && !charge.is_shadow
+            && (own.is_exhausted() || self.lacks_stranded_amount(cells, own, charge))
+        {
             let credit = self.assess_charge(cells, request, &Charge { key, ..*charge }, since);
             if !credit.is_exhausted() {
                 *own = credit;
@@ -49,13 +46,15 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Whether the charge could only be paid from what unreachable nodes hold. They must not cut off a customer who has credit.
-    fn is_stranded(&self, cells: &Cells, own: &Assessment<'_>, charge: &Charge) -> bool {
-        matches!(own.check, Check::Blocked(_) | Check::HolderRejection(RejectionReason::Reserved))
-            && own.position.as_ref().is_some_and(|position| {
-                let stranded = self.accounts.held_by_silent_holders(position, self.age_ns);
-                remaining(cells, position) - i128::from(stranded) < charge.amount.into()
-            })
+    /// Unreachable nodes must not cut off a customer who has credit.
+    fn lacks_stranded_amount(&self, cells: &Cells, own: &Assessment<'_>, charge: &Charge) -> bool {
+        let Some(position) = &own.position else { return false };
+        let is_lacking = matches!(
+            own.check,
+            Check::Blocked(_)
+                | Check::HolderRejection(RejectionReason::Reserved | RejectionReason::Undecided)
+        );
+        is_lacking && self.is_stranded(position, cells.get(position.id), charge.amount)
     }
 
     /// Reports that the charge at `index` did not fit, unless the ledger knows that or has no use for it.
@@ -65,7 +64,7 @@ impl<'a> Context<'a> {
             std::iter::once(charge.key).chain(charge.overflow).filter_map(|key| self.accounts.position(key))
         {
             if self.accounts.needs_rejection_report(&position, charge.amount)
-                && remaining(cells, &position) < charge.amount.into()
+                && remaining(&position, cells.get(position.id)) < charge.amount.into()
                 && (cells.get(position.id).is_some() || cells.has_room(request.tenant, position.id.key))
             {
                 let (cell, queue) = cells.open(&position, request.tenant, || (request.label)(index));

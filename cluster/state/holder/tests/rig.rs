@@ -113,6 +113,8 @@ pub struct Rig {
     pub denials: BTreeMap<RejectionReason, u64>,
     /// Requests that were not decided at once.
     pub waited: u64,
+    /// The remaining count of each admitted charge.
+    pub remaining_counts: Vec<u64>,
     pub entries: u64,
     /// What crashed processes had settled and the ledger had not booked, at most.
     pub unreported: BTreeMap<AccountId, u64>,
@@ -146,6 +148,7 @@ impl Rig {
             truth: BTreeMap::new(),
             denials: BTreeMap::new(),
             waited: 0,
+            remaining_counts: Vec::new(),
             entries: 0,
             unreported: BTreeMap::new(),
             final_rows: BTreeMap::new(),
@@ -366,6 +369,7 @@ impl Rig {
             );
         }
         self.nodes[node].admitted += 1;
+        self.remaining_counts.extend(tickets.iter().map(|ticket| ticket.status().remaining));
         let request = self.serial;
         self.schedule(call.lasts_ms, Event::Finish(node, request));
         let process = self.nodes[node].process.as_mut().expect("it has just admitted");

@@ -73,6 +73,27 @@ fn a_node_that_is_down_causes_no_429_and_holds_nothing_in_later_periods() {
 }
 
 #[test]
+fn requests_stop_waiting_for_the_draw_of_a_node_that_stays_down() {
+    let mut rig = Rig::with_large_draws(3, &quota(60, "hour"));
+    rig.crash(2, 600_000);
+    send(&mut rig, 90, 10);
+    rig.run(5_000);
+    let waited = rig.waited;
+
+    rig.call(0, Call::new("acme", "q"));
+    assert_eq!((rig.waited, rig.denied(RejectionReason::Undecided)), (waited, 4));
+}
+
+#[test]
+fn a_limit_without_draws_counts_down_at_any_node() {
+    for (nodes, pause_ms) in [(3, 200), (5, 30), (3, 1_500)] {
+        let mut rig = Rig::with_large_draws(nodes, &quota(10, "hour"));
+        send(&mut rig, 10, pause_ms);
+        assert_eq!(rig.remaining_counts, [9, 8, 7, 6, 5, 4, 3, 2, 1, 0]);
+    }
+}
+
+#[test]
 fn large_draws_begin_with_the_first_period_after_the_protocol_switch() {
     let mut rig = Rig::new(0, 3, &quota(60, "minute"));
     rig.crash(0, 500);

@@ -1,0 +1,41 @@
+//! What an account has left, as far as this node knows.
+
+use super::cell::{Cell, PREFETCH_DIVISOR};
+use super::request::{Included, Status};
+use crate::accounts::{Position, UNLIMITED};
+
+/// What the account has left after this node's unreported usage.
+pub(super) fn remaining(position: &Position<'_>, cell: Option<&Cell>) -> i128 {
+    position.balance.remaining - i128::from(cell.map_or(0, |cell| cell.consumed(position.quota)))
+}
+
+/// The figures for response headers.
+pub(super) fn status(position: &Position<'_>, cell: Option<&Cell>) -> Status {
+    let balance = &position.balance;
+    let limit = (balance.limit != UNLIMITED).then(|| balance.limit.saturating_add(balance.granted));
+
+    // A small limit is never prefetched, so the leases of other nodes pay for requests that have already arrived.
+    let mut reserved = cell.map_or(0, |cell| cell.reserved);
+    if limit.is_some_and(|limit| limit < PREFETCH_DIVISOR) {
+        let leased_elsewhere = balance.leased.saturating_sub(cell.map_or(0, |cell| cell.leased));
+        reserved = reserved.saturating_add(leased_elsewhere);
+    }
+
+    let remaining = if position.is_slots {
+        balance.free + i128::from(cell.map_or(0, |cell| cell.available))
+    } else {
+        remaining(position, cell) - i128::from(reserved)
+    };
+    let included = position.included.map(|included| {
+        let limit = included.saturating_add(balance.granted);
+        let unbooked =
+            cell.into_iter().flat_map(Cell::unbooked).fold(reserved, |sum, it| sum.saturating_add(it.used));
+        Included { limit, remaining: limit.saturating_sub(balance.used).saturating_sub(unbooked) }
+    });
+    Status {
+        limit,
+        included,
+        remaining: u64::try_from(remaining.max(0)).unwrap_or(u64::MAX),
+        period: position.period,
+    }
+}
