@@ -7,11 +7,11 @@ use std::time::Duration;
 use config::ids::QuotaName;
 use config::quota::{Limit, OnQuorumLoss};
 use smallvec::SmallVec;
+use state::draws::refill_ns;
 use state::ids::{Key, LimitId};
 use world::BootNs;
 
 use super::counts::Counts;
-use super::entry::one_token;
 use super::manager::LateCosts;
 use super::wait_times::WaitTimes;
 
@@ -88,13 +88,15 @@ pub struct QuotaStatus {
     pub limit: Limit,
     /// Tokens left as far as this node knows, never above the burst.
     pub left: u64,
-    /// If no token is left, seconds until the next one. Otherwise 0.
+    /// If no token is left, seconds until the bucket can pay for another such request. Otherwise 0.
     pub reset_s: u64,
 }
 
 impl QuotaStatus {
     pub(crate) fn new(charge: &Charge, limit: Limit, left: u64) -> Self {
-        let reset_s = if left > 0 { 0 } else { one_token(limit).as_millis().div_ceil(1000) as u64 };
+        // A late cost differs from one request to the next.
+        let next_cost = if charge.is_late { 1 } else { u64::from(charge.cost).min(limit.burst).max(1) };
+        let reset_s = if left > 0 { 0 } else { refill_ns(&limit, next_cost).div_ceil(1_000_000_000) };
         Self { quota: Arc::clone(&charge.quota), limit, left, reset_s }
     }
 
@@ -201,4 +203,30 @@ pub struct QuotaStats {
     pub shadow_undecided: u64,
     /// Requests that waited for the cluster because they lacked tokens of this quota.
     pub waits: WaitTimes,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_bucket_resets_when_it_can_pay_the_fixed_cost_again() {
+        let limit = Limit { tokens: 60, per_ns: 60_000_000_000, burst: 60 };
+        let key = Key { limit: LimitId(1), tenant: 1, value: 1 };
+        let quota = Arc::new(QuotaRule {
+            name: QuotaName::parse("per-tenant").unwrap(),
+            limit_id: key.limit,
+            wait: None,
+            on_quorum_loss: OnQuorumLoss::Deny,
+            limit,
+            counts: CachedCounts::default(),
+        });
+
+        for (cost, is_late, left, reset_s) in
+            [(1, false, 0, 1), (3, false, 0, 3), (3, false, 3, 0), (3, true, 0, 1)]
+        {
+            let charge = Charge { quota: Arc::clone(&quota), key, cost, is_late };
+            assert_eq!(QuotaStatus::new(&charge, limit, left).reset_s, reset_s);
+        }
+    }
 }
