@@ -90,6 +90,13 @@ fn input_that_could_hide_a_plugin_is_an_error() {
 }
 
 #[test]
+fn a_limit_by_header_warns_of_requests_without_it() {
+    let imported =
+        with_plugins("{name: rate-limiting, config: {hour: 5, limit_by: header, header_name: x-c}}", "");
+    assert_has(&imported, &["{header: x-c}", "Requests without the header share one limit"]);
+}
+
+#[test]
 fn a_limit_by_address_has_the_windows_of_kong() {
     let global = "plugins: [{name: rate-limiting, config: {hour: 9}}]";
     let imported = with_plugins("{name: rate-limiting, config: {second: 1, minute: 10, year: 1200}}", global);

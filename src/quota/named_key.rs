@@ -35,7 +35,9 @@ pub enum KeyError {
     Surplus(String),
     #[error("The key has more than one value for {0}.")]
     Repeated(String),
-    #[error("The quota is keyed by an address or a header, for which no value can be given.")]
+    #[error(
+        "The quota counts by an address or a header, so it has no grants or resets. To start over, give it a new name."
+    )]
     Unsupported,
     #[error(transparent)]
     Name(#[from] BadName),

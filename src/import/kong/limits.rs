@@ -83,6 +83,11 @@ impl<'a> Converter<'a> {
             }
         };
         let key = if part == "header" {
+            self.warn(
+                &limit_by,
+                "Requests without the header share one limit, whereas Kong counts them by address. \
+                 If clients omit it, add a route for them with a quota by `address`.",
+            );
             json!({"header": config.get("header_name").required_text()?})
         } else {
             json!(part)
