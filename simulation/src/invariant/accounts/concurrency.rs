@@ -115,12 +115,15 @@ fn may_be_full(key: &Key<'_>, trace: &Trace) -> bool {
     let history = key.history;
     let commit_ns = commit_ns(history);
     let handover_ns = handover_ns(history);
-    // A slot may also be on its way to a request that is rejected in the end.
     let held = |entry: &Entry<'_>| match entry.trace.rejection() {
+        // A request keeps its slot while it waits for the tokens of a rate limit.
+        None | Some((429, "over-quota")) => {
+            Interval { from: entry.trace.sent, until: entry.finished + handover_ns }
+        }
+        // A slot may also be on its way to a request that is rejected in the end.
         Some(_) => {
             Interval { from: entry.finished.saturating_sub(commit_ns), until: entry.finished + commit_ns }
         }
-        None => Interval { from: entry.trace.sent, until: entry.finished + handover_ns },
     };
     let others = key.entries.iter().filter(|entry| entry.trace.request.number != trace.request.number);
     let held = others.map(held).filter(|held| held.overlaps(trace.sent, trace.ended));
