@@ -8,6 +8,7 @@ use config::ids::TenantId;
 use config::quota::Tenant;
 use quorumgate_cluster::peer::message::log::VoteV1;
 use quorumgate_cluster::peer::message::raft::SnapshotChunkV1;
+use quorumgate_cluster::raft::backend::{Backend, MetaKey, Redb, Write};
 use quorumgate_cluster::raft::incoming::{ChunkResult, SnapshotReceiver, TransferError};
 use quorumgate_cluster::raft::offline;
 use quorumgate_cluster::raft::snapshot::{Content, SnapshotStore, encode};
@@ -236,9 +237,11 @@ async fn a_crash_between_a_durable_snapshot_and_the_purge_loses_and_doubles_noth
     // then its state is unchanged
     let after = digest_of(&nodes[0], before.0).await;
     assert_eq!(after.1, before.1, "before {before:?}, after {after:?}");
-    // also when its log ends long before the snapshot, as on a new member that has just received one
+    // also when its log ends long before the snapshot, as on a new member that has just received one, and has only its vote
+    let store = || Redb::open(&world, Path::new(offline::STORE)).expect("it opens");
+    let vote = store().load().expect("it is intact").vote.expect("the node has voted");
     std::fs::remove_file(nodes[0].dir.path().join(offline::STORE)).expect("removed");
-    offline::create(&world).expect("an empty log is made");
+    store().write(&[Write::Set(MetaKey::Vote, vote)]).expect("it is written");
     let after = digest_of(&nodes[0], before.0).await;
     assert_eq!(after.1, before.1, "before {before:?}, after {after:?}");
 }
