@@ -65,6 +65,7 @@ pub struct EntryV1 {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "the large variant is the usual one")]
 pub enum PayloadV1 {
     /// A leader's first entry.
     Blank,
