@@ -16,7 +16,8 @@ use config::quota::Limit;
 use proptest::prelude::*;
 use proptest::sample::Index;
 
-use self::model::{Bounds, Model};
+use self::holder::Request;
+use self::model::{Bounds, Event, Model};
 use super::{KEY, OverAdmission, explore};
 use crate::ledger::rules::{Rule, without};
 use crate::times::{TTL_NODE, ns};
@@ -189,6 +190,26 @@ fn forgiving_draws_above_a_lowered_burst_never_admits_too_much() {
 #[test]
 fn forgiving_expired_leases_and_shares_never_admits_too_much() {
     assert_eq!(search(&EXPIRED_DEBT), Ok(96_509));
+}
+
+#[test]
+fn a_share_from_before_a_lowering_can_be_renewed_after_its_deadline() {
+    let mut state = Model::new(&Bounds { stalls: 2, share_requests: 2, ..EXPIRED_DEBT });
+    for event in [
+        Event::Share(Request::Acquire),
+        Event::Lease(Request::Acquire),
+        Event::ChangeLimit,
+        Event::Tick,
+        Event::Lease(Request::Renew),
+        Event::Stall,
+        Event::Stall,
+        Event::ChangeLeader,
+        Event::SpendHeld,
+        Event::Share(Request::Renew),
+    ] {
+        state = state.after(event).expect("the event is within the bound");
+        assert_eq!(state.check(), Ok(()));
+    }
 }
 
 #[test]

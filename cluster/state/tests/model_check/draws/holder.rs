@@ -67,9 +67,11 @@ impl Holder {
         if self.share_ticks > 0 { self.share } else { None }
     }
 
-    /// The tokens in the lease, and the burst of the rate share.
-    pub fn capacity(&self) -> Tokens {
-        self.held + self.valid_share().map_or(0, |share| share.limit.burst)
+    /// The tokens in the lease, and the burst of the rate share. A share that is past its deadline can be renewed while the ledger
+    /// has it.
+    pub fn capacity(&self, ledger: &Ledger) -> Tokens {
+        let share = if ledger.has_shares(KEY) { self.share } else { self.valid_share() };
+        self.held + share.map_or(0, |share| share.limit.burst)
     }
 
     pub fn spendable(&self) -> Tokens {

@@ -183,7 +183,8 @@ impl Model {
         let admitted = next.apply(event);
         next.env.ideal.spend(admitted).inspect_err(|_| next.print_trace())?;
 
-        let outstanding = next.env.lowering.map_or(0, |_| next.env.holder.capacity() + next.old_draws());
+        let outstanding =
+            next.env.lowering.map_or(0, |_| next.env.holder.capacity(&next.log.ledger) + next.old_draws());
         next.env.ideal.cap(outstanding);
 
         let can_report = next.env.left.reports > 0;
