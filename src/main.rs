@@ -11,6 +11,7 @@ use quorumgate::command::{Cli, print};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+const BLOCKING_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 const RELEASE_MEMORY_EVERY: Duration = Duration::from_secs(5);
 /// Freed blocks of this size return to the operating system at once. A revision with 5,000 routes frees several, which would otherwise
 /// pile up during frequent changes. Releasing all blocks at once would cost a large response a page fault per 8 kB.
@@ -33,8 +34,11 @@ fn main() -> ExitCode {
     let _ = std::thread::Builder::new().name("memory".to_owned()).spawn(release_memory);
     let format = cli.output;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let result = runtime
-        .map_err(CommandError::io("start the runtime"))
-        .and_then(|runtime| runtime.block_on(cli.run()));
+    let result = runtime.map_err(CommandError::io("start the runtime")).and_then(|runtime| {
+        let result = runtime.block_on(cli.run());
+        // Dropping the runtime would wait forever for a call to a disk that hangs.
+        runtime.shutdown_timeout(BLOCKING_SHUTDOWN_TIMEOUT);
+        result
+    });
     result.unwrap_or_else(|error| print::failed(format, &error.to_string()))
 }

@@ -146,3 +146,19 @@ fn the_overview_of_many_upstreams_is_bounded_and_has_the_unhealthy_one() {
     assert_eq!(upstreams.len(), 2_000);
     assert_eq!(upstreams[1_999]["endpoints"][0]["state"], "unreachable");
 }
+
+#[test]
+fn the_fallback_replaces_the_set_while_there_is_no_quorum() {
+    let fallback = format!("endpoint_set: pods, quorum_loss_endpoint: \"{}\"", pod("service").address);
+    let mut cluster = Cluster::start(3, &SHOP.replace("endpoint_set: pods", &fallback));
+    set(&cluster, 0, &[SetEndpoint::ready(pod("pod").address)]);
+    let wait_for = |cluster: &Cluster, name: &str| {
+        cluster.wait(0, "/livez", name, |_| post(cluster.nodes[0].http, "/") == name);
+    };
+
+    (1..3).for_each(|node| cluster.kill(node));
+    wait_for(&cluster, "service");
+
+    cluster.start_node(1);
+    wait_for(&cluster, "pod");
+}

@@ -369,9 +369,10 @@ fn a_node_that_rejects_requests_without_a_leader_reports_degraded() {
 }
 
 #[test]
-fn a_node_that_restarts_alone_serves_its_last_revision_after_a_delay() {
+fn a_node_that_fails_closed_and_restarts_alone_serves_its_last_revision_after_a_delay() {
     // given a stopped cluster of which one node restarts, with log entries after the configuration's
-    let mut cluster = Cluster::start(3, DOCUMENT);
+    let fails_closed = DOCUMENT.replace(", serve_stale_for: 1h", "").replace("local-share", "deny");
+    let mut cluster = Cluster::start(3, &fails_closed);
     let token = cluster.token("acme", &[]);
     let applied = |cluster: &Cluster| cluster.status(0)["applied_index"].as_u64().unwrap_or(0);
     let document = applied(&cluster);
@@ -408,10 +409,8 @@ fn a_node_that_restarts_alone_serves_its_last_revision_after_a_delay() {
     let readyz = cluster.admin(0, "/readyz");
     let detail = readyz.json()["components"]["view"]["detail"].to_string();
     assert!(detail.contains("serving revision 1 from disk"), "{detail}");
-    // and accepts no token on any route, because the age of its view is unknown
-    for path in ["/token-share/1", "/stale-share/1"] {
-        assert_eq!(what(&cluster.get(0, path, Some(&token))), "503 stale-view");
-    }
+    // and accepts no token
+    assert_eq!(what(&cluster.get(0, "/token-share/1", Some(&token))), "503 stale-view");
     // and it recovers as soon as the others return
     cluster.start_node(1);
     cluster.start_node(2);

@@ -4,6 +4,7 @@
 //! raft_node      the Raft core, its log and the replicated state
 //! slot_requests  requests to the leader slot
 //! quorum         quorum status and the view lease
+//! contact        whether probes reach a leader
 //! serving        the configuration revision that this node's gateway serves
 //! lifecycle      joining, leaving, stopping
 //! introductions  cached checks of callers that are not in the membership yet
@@ -13,6 +14,7 @@
 //! pushes         queue of the leader's pushes to the gateway
 //! ```
 
+pub(crate) mod contact;
 pub(crate) mod foreign_nodes;
 pub(crate) mod introductions;
 pub(crate) mod jwks_refresh;
@@ -50,6 +52,7 @@ use self::raft_node::{RaftNode, Role};
 use self::serving::ServingState;
 use self::slot_requests::{SLOT_QUEUE_MAX, SlotRequest};
 use crate::blocking::blocking;
+use crate::pauses::Pauses;
 use crate::peer::message::control::IdentityV1;
 use crate::peer::message::kind;
 use crate::peer::message::quota::PushV1;
@@ -230,7 +233,9 @@ impl Context {
         check_protocol(shared.replicated.lock().state.protocol(), protocol_max)?;
         let addresses = Addresses::default();
         let transfers = Transfers::default();
+        let pauses = Pauses::default();
         let me = LocalNode {
+            pauses: pauses.clone(),
             raft_id: RaftId(identity.raft_id),
             name: identity.name.clone(),
             shared: Some(shared.clone()),
@@ -240,7 +245,8 @@ impl Context {
         let peers = self.peers.clone();
         let world = self.world.clone();
         let network = Network::new(me, peers, addresses.clone(), transfers.clone(), world);
-        let settings = crate::raft::config(self.file.snapshot_after_entries);
+        let settings =
+            crate::raft::config(self.file.snapshot_after_entries, self.file.cluster.election_timeout);
         let raft = Raft::new(identity.raft_id, settings, network, log.clone(), machine)
             .await
             .map_err(|error| error.into_fatal().expect("the settings are valid"))
@@ -261,6 +267,7 @@ impl Context {
             progress: Mutex::default(),
             silence: Mutex::default(),
             transfers,
+            pauses,
             lost_leader: Mutex::default(),
             candidacy: Mutex::default(),
             is_reached: AtomicBool::new(false),

@@ -3,15 +3,17 @@
 //! ```text
 //! tls, peer       mTLS, frames, messages                                         node <-> node
 //! raft            the only module that imports openraft                          log, state machine, network
+//! record_file     what a process leaves to the node's next process
+//! journal_file    usage from local shares, until it is booked
 //! context         state shared by the tasks of a replica
 //! membership      bootstrap, join, leave, replace
 //! replica         starts the tasks; the handle that a gateway uses
 //! recover         a new cluster from one surviving data directory
 //! backup          online backups, and a new cluster from one
-//! last_reports    usage that a stopping node could not report
 //! ```
 
 mod blocking;
+pub mod pauses;
 pub mod refusals;
 
 pub mod peer;
@@ -21,8 +23,9 @@ pub mod tls;
 pub mod backup;
 mod context;
 pub mod credentials;
-pub mod last_reports;
+pub mod journal_file;
 mod membership;
+pub mod record_file;
 pub mod recover;
 pub mod replica;
 

@@ -46,9 +46,11 @@ pub const LOG_TARGET: &str = "openraft";
 /// A snapshot is taken every `snapshot_after` entries, and a quarter as many are kept in the log before it. A
 /// follower that needs older entries receives the snapshot. `replica::compaction` adds bounds in bytes.
 ///
-/// Failover takes at most `2 · election_max + 0.5 s`; lease times depend on it.
-pub(crate) fn config(snapshot_after: u64) -> Arc<Config> {
-    let ms = |time: Duration| time.as_millis() as u64;
+/// `election_timeout` replaces [`ELECTION_MAX`], and the other times scale with it. Failover takes at most twice that and 0.5 s. With the
+/// default, leases outlast it. No bound depends on that.
+pub(crate) fn config(snapshot_after: u64, election_timeout: Duration) -> Arc<Config> {
+    let ms =
+        |time: Duration| (time.as_millis() * election_timeout.as_millis() / ELECTION_MAX.as_millis()) as u64;
     let config = Config {
         cluster_name: "quorumgate".to_owned(),
         heartbeat_interval: ms(HEARTBEAT),
@@ -76,8 +78,8 @@ pub(crate) fn heard(metrics: &types::Metrics, within: Duration) -> BTreeSet<u64>
 }
 
 /// Whether this leader rejects proposals, because no majority has acknowledged a recent request.
-pub(crate) fn is_leader_lease_expired(metrics: &types::Metrics) -> bool {
-    metrics.last_quorum_acked.is_some_and(|at| at.elapsed() >= ELECTION_MAX)
+pub(crate) fn is_leader_lease_expired(metrics: &types::Metrics, election_timeout: Duration) -> bool {
+    metrics.last_quorum_acked.is_some_and(|at| at.elapsed() >= election_timeout)
 }
 
 /// Time since each other member last responded to this leader, or `None` if it never did. Empty on a

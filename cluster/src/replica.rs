@@ -10,6 +10,7 @@
 //! accounts      the handle's methods for accounts       account_rpc account commands to the leader
 //! non_voter_access  the RPCs that a non-voter may send
 //! tenant_update     forwards a partial update of a tenant
+//! view_age          the age of the view across restarts
 //! stalled_disk      a leader resigns when its disk hangs
 //! ```
 
@@ -28,6 +29,7 @@ mod slot;
 mod stalled_disk;
 mod stopping;
 mod tenant_update;
+mod view_age;
 mod view_lease;
 mod views;
 
@@ -51,6 +53,7 @@ use state::idempotency::{IdempotencyChange, IdempotencyStatus};
 use state::ids::{Revision, SessionId};
 use state::keyring::KeyringChange;
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
+use state::outage::Outage;
 use state::proposal::ProposeError;
 use state::replica::LedgerReplica;
 use state::revisions::RevisionNote;
@@ -234,6 +237,11 @@ impl Replica {
     /// the first lease.
     pub fn view_lease(&self) -> Option<BootNs> {
         self.serving.lease.end()
+    }
+
+    /// Set while this node tries in vain to renew its view lease.
+    pub fn outage(&self, now: BootNs) -> Option<Outage> {
+        self.serving.outage(now)
     }
 
     /// The quorum status as seen by this node.

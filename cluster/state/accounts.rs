@@ -12,6 +12,7 @@
 //! | `holders` | the gateway processes that hold leases |
 //! | `balance`, `draws`, `slots` | what is free, and for which holder |
 //! | `reports` | booking and leasing |
+//! | `local_usage` | booking what was admitted without a quorum |
 //! | `terms`, `finality` | plans and overage; when a bill is complete |
 //! | `adjustments`, `receipts`, `grants` | grants, resets and voids; their table; what is left of them |
 //! | `usage`, `notices` | queries for the admin API and for webhooks |
@@ -33,6 +34,7 @@ mod grants;
 mod holders;
 mod ids;
 mod label;
+mod local_usage;
 mod models;
 mod notices;
 mod overrides;
@@ -67,6 +69,8 @@ pub(crate) use self::holders::HolderRecord;
 use self::holders::Holders;
 pub use self::ids::{AccountId, BadAccountId, HolderId, Minute, PeriodId};
 pub use self::label::{Label, LabelParts};
+use self::local_usage::BookedJournals;
+pub use self::local_usage::{LOCAL_SHARES_SINCE, LocalReport};
 pub use self::models::ModelUsage;
 pub use self::notices::{Delivered, Notice, UsageEvent};
 use self::quotas::{AccountQuota, Quotas};
@@ -108,6 +112,7 @@ pub struct Accounts {
     /// Short periods that start at or after this minute have large draws. Earlier ones keep their rules, so that the protocol switch
     /// does not change what past crashes have cost. `None` before [`LARGE_DRAWS_SINCE`].
     large_draws_from: Option<Minute>,
+    journals: BookedJournals,
 }
 
 impl Accounts {
@@ -228,6 +233,7 @@ impl Record for Accounts {
                 }
             }
             AccountCommand::Report(report) => self.apply_report(report, entry.protocol),
+            AccountCommand::LocalReport(report) => self.apply_local_report(report),
             AccountCommand::Adjust(adjustment) => return AccountOutcome::Adjusted(self.adjust(adjustment)),
             AccountCommand::MarkNotified(marks) => {
                 marks.iter().for_each(|(id, share)| self.mark_notified(*id, *share));
@@ -249,7 +255,7 @@ impl Record for Accounts {
         self.quotas.digest(into);
         self.holders.digest(into);
         into.unless_default(&self.has_billing).unless_default(&self.gaps);
-        into.unless_default(&self.large_draws_from);
+        into.unless_default(&self.large_draws_from).unless_default(&self.journals);
         self.fixed_windows.digest(into);
     }
 

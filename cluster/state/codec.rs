@@ -80,6 +80,14 @@ pub enum Kind {
     BackupEnd = 8,
     /// [`crate::holder::LastReports`].
     LastReports = 9,
+    /// [`crate::holder::JournalRecord`].
+    Journal = 10,
+    /// The age of a node's view.
+    ViewAge = 11,
+    /// The local shares of rate limits.
+    LocalShares = 12,
+    /// What a node has admitted without a quorum.
+    Outages = 13,
 }
 
 /// Encodes a versioned struct.

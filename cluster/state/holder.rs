@@ -21,12 +21,15 @@
 //! | `review` | decides when a cell must be reported or dropped |
 //! | `reporting` | registers, builds reports, and applies their results |
 //! | `outbox` | the pending reports, and when they are resent |
+//! | `local_share`, `journal` | admission without a quorum; its record on disk, and its booking |
 //! | `last_reports` | what a process that stops without a quorum leaves to the next one |
 
 mod admission;
 mod cell;
 mod cells;
+mod journal;
 mod last_reports;
+mod local_share;
 mod outbox;
 mod overflow;
 mod queue;
@@ -45,7 +48,11 @@ use world::BootNs;
 use world::capacity::Usage;
 
 use self::cells::Cells;
+use self::journal::Journal;
+pub use self::journal::{JournalRecord, JournalWrite};
+use self::last_reports::Checkpoint;
 pub use self::last_reports::LastReports;
+use self::local_share::LocalTerms;
 pub use self::reporting::Poll;
 use self::reporting::Reporter;
 pub use self::request::{
@@ -55,8 +62,9 @@ pub use self::request::{
 use self::review::Scan;
 pub use self::waiters::WaiterId;
 use self::waiters::Waiters;
-use crate::accounts::{AccountId, Accounts, HolderId, UsageRow};
+use crate::accounts::{Accounts, HolderId, LOCAL_SHARES_SINCE, UsageRow};
 use crate::ids::{Key, LimitId, RaftId};
+use crate::outage::Outage;
 use crate::pipeline::PIPELINING_SINCE;
 
 /// The accounts of one process.
@@ -72,6 +80,10 @@ pub struct Holder {
     /// When `accounts` arrived.
     observed_at: BootNs,
     view_until: BootNs,
+    outage: Option<Outage>,
+    /// Set while local shares may pay.
+    local_terms: Option<LocalTerms>,
+    checkpoint: Checkpoint,
     /// When this node's concurrency slots expire.
     slots_until: Option<BootNs>,
     /// Increases whenever they do.
@@ -80,13 +92,15 @@ pub struct Holder {
     may_pipeline: bool,
     /// Whether reports include the queues.
     shares_queues: bool,
+    /// Whether the ledger can book usage from local shares.
+    has_local_shares: bool,
     is_draining: bool,
     needs_poll: bool,
     cells: Cells,
     waiters: Waiters,
     reporter: Reporter,
-    /// What the node's previous process could not deliver.
-    inherited: Option<LastReports>,
+    /// What the node's previous processes could not deliver.
+    inherited: Vec<LastReports>,
     scan: Scan,
     counters: BTreeMap<LimitId, QuotaCounters>,
 }
@@ -102,16 +116,20 @@ impl Holder {
             accounts: Arc::default(),
             observed_at: BootNs(0),
             view_until: BootNs(0),
+            outage: None,
+            local_terms: None,
+            checkpoint: Checkpoint::Absent,
             slots_until: None,
             slot_epoch: 0,
             may_pipeline: false,
             shares_queues: false,
+            has_local_shares: false,
             is_draining: false,
             needs_poll: false,
-            cells: Cells::new(bounds.keys_max),
+            cells: Cells::new(bounds.keys_max, Journal::new(nonce, bounds.keys_max)),
             waiters: Waiters::new(bounds.waiters_max),
             reporter: Reporter::default(),
-            inherited: None,
+            inherited: Vec::new(),
             scan: Scan::default(),
             counters: BTreeMap::new(),
         }
@@ -151,6 +169,7 @@ impl Holder {
     pub fn set_protocol(&mut self, protocol: u16) {
         self.may_pipeline = protocol >= PIPELINING_SINCE;
         self.shares_queues = protocol >= queue::SHARED_QUEUES_SINCE;
+        self.has_local_shares = protocol >= LOCAL_SHARES_SINCE;
     }
 
     /// Gives up everything, and registers as a new holder. For the ledger, this is a crash.
@@ -195,9 +214,10 @@ impl Holder {
 
     /// The current usage of a key, including what this node has not reported yet.
     pub fn usage(&self, key: Key) -> Option<UsageRow> {
-        let id = AccountId { key, period: self.accounts.period_of(key, 0)? };
+        let id = self.accounts.position_at(key, self.minute())?.id;
         let unbooked = self.cells.get(id).into_iter().flat_map(|cell| cell.unbooked());
-        self.accounts.usage_after(id, unbooked.map(|usage| usage.to_item(id)))
+        let local = self.cells.journal.get(id).map(|usage| usage.unreported.clone());
+        self.accounts.usage_after(id, unbooked.map(|usage| usage.to_item(id)).chain(local))
     }
 
     /// Counters since the process started.
@@ -217,7 +237,8 @@ impl Holder {
 
     /// The ID under which this node may admit at `now`.
     fn ready_id(&self, now: BootNs) -> Option<HolderId> {
-        self.id.filter(|_| now < self.view_until && !self.is_draining)
+        let is_ready = now < self.view_until && !self.is_draining && self.checkpoint == Checkpoint::Absent;
+        if is_ready { self.id } else { None }
     }
 
     /// Must precede every use of a slot. The ledger gives them to other nodes soon after they expire here.

@@ -23,6 +23,7 @@
 //! | [`clock`] | the cluster clock, whose timestamps never run fast |
 //! | [`calendar`] | the time by a majority of the wall clocks, for the periods of quotas |
 //! | [`view`] | the state as a gateway sees it |
+//! | [`outage`] | what a node without a quorum knows about its situation |
 //! | [`leader`] | how the leader divides tokens |
 //! | [`replica`] | the copy of the ledger by which a gateway draws tokens |
 //! | [`holder`] | how a gateway admits requests from accounts |
@@ -43,6 +44,7 @@ pub mod leader;
 pub mod lease;
 pub(crate) mod ledger;
 pub mod members;
+pub mod outage;
 mod paged;
 pub mod perfect_bucket;
 pub mod pipeline;

@@ -17,6 +17,8 @@ pub const ELECTION_MAX: Duration = Duration::from_millis(1_000);
 
 /// The longest time without a leader while a majority of the voters is up.
 pub const FAILOVER_MAX: Duration = Duration::from_millis(2_500);
+/// How long a view is valid after the probe that confirmed it was sent.
+pub const VIEW_LEASE: Duration = FAILOVER_MAX.saturating_mul(2);
 /// A lost leader has a successor within this time, unless nodes are far apart or busy.
 pub const ELECTED_WITHIN: Duration = Duration::from_millis(1_000);
 /// How long a gateway may spend a lease, by its own clock, from when it sent the batch that granted it.

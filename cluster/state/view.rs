@@ -49,6 +49,8 @@ pub struct View {
     pub certificates: Arc<StoredCertificates>,
     /// The addresses of upstreams with `endpoint_set`.
     pub endpoint_sets: Arc<EndpointSets>,
+    /// This node has lost its quorum, so the view no longer changes.
+    pub is_frozen: bool,
     /// API keys and revocations.
     pub keyring: Arc<Keyring>,
     /// Tenants with limits of their own.

@@ -103,6 +103,7 @@ impl Model {
         for write in batch {
             match write {
                 Write::Put(index, record) => drop(self.entries.insert(*index, record.clone())),
+                Write::Remove(index) => drop(self.entries.remove(index)),
                 Write::RemoveFrom(first) => drop(self.entries.split_off(first)),
                 Write::RemoveThrough(last) => self.entries = self.entries.split_off(&(last + 1)),
                 Write::Set(MetaKey::Vote, record) => self.vote = Some(record.clone()),

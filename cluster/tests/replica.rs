@@ -76,6 +76,7 @@ fn file(n: &str, port: u16, data: &Path, peers: BTreeMap<NodeName, String>) -> N
         data: data.to_owned(),
         zone: None,
         cluster: ClusterFile {
+            election_timeout: Duration::from_secs(1),
             role: NodeRole::Voter,
             listen: local(port),
             advertise: format!("127.0.0.1:{port}"),

@@ -182,6 +182,10 @@ pub trait Clock: Send + Sync {
     fn mono(&self) -> MonoNs;
     /// For leases.
     fn boot(&self) -> BootNs;
+    /// Identifies the machine's current boot. Readings of [`Clock::boot`] with the same ID can be compared across processes.
+    fn boot_id(&self) -> Option<String> {
+        None
+    }
     /// For tokens and logs.
     fn wall(&self) -> UnixMs;
     /// Waits at the node's clock rate.

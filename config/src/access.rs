@@ -14,6 +14,7 @@ use crate::identity::{parse_claim_name, parse_client_name};
 use crate::ids::{IssuerName, UpstreamName};
 use crate::kind::{Boolean, DurationIn, Kind, Words, map, name, plain_text, short_or, text, texts, timeout};
 use crate::matching::claims;
+use crate::quorum_loss::QuorumLoss;
 use crate::reader::{ConfigValue, Diagnostics, Fields};
 use crate::section::{Partial, Section, one_key, section};
 use crate::shape::Shape;
@@ -76,9 +77,9 @@ section! {
         #[serde(rename = "tell_upstream")]
         identity_headers alias "tell_upstream": BTreeMap<String, IdentityPart> = map(parse_set, part(), 32).or_empty("none"),
         /// How long a node that has lost contact with its cluster keeps serving the route from its last known
-        /// state. During that time it may accept revoked credentials.
+        /// state. During that time it may accept revoked credentials. `quorum_loss.serve_for` replaces the default.
         serve_stale_for: Duration =
-            DurationIn(Duration::ZERO..=Duration::from_secs(24 * 3600)).or("0s").always_stored(),
+            DurationIn(Duration::ZERO..=QuorumLoss::SERVE_FOR_MAX).or("0s").always_stored(),
     }
 }
 

@@ -17,6 +17,7 @@ use crate::ids::{PlanName, TenantId};
 use crate::ip_restriction::IpRestriction;
 use crate::listener::Listener;
 use crate::meter::Model;
+use crate::quorum_loss::QuorumLoss;
 use crate::quota::{Plan, Quota, Tenant};
 use crate::reader::{ConfigValue, Diagnostics, Fields};
 use crate::response::{Compression, ErrorResponse, RateLimitHeaders};
@@ -199,6 +200,8 @@ configuration! {
     rate_limit_headers: RateLimitHeaders = "`RateLimit` and `RateLimit-Policy`",
     /// TLS certificates that the cluster orders and renews automatically.
     acme: Acme = "none",
+    /// Keeps all routes and quotas serving while a node cannot reach a majority of the voters.
+    quorum_loss: QuorumLoss = "such a node returns 503 for credentials and quotas after 5s",
 }
 
 impl GatewayConfiguration {

@@ -15,7 +15,7 @@ use crate::amount::Unit;
 use crate::configuration::{self, GatewayConfiguration};
 use crate::cost::Cost;
 use crate::printable;
-use crate::quota::LimitValue;
+use crate::quota::{LimitValue, OnQuorumLoss};
 use crate::route::Route;
 use crate::route_defaults::DefaultKey;
 use crate::section::Section;
@@ -23,9 +23,13 @@ use crate::shape::{Key, Presence, Shape};
 use crate::units::{parse_duration, show_duration, show_size};
 use crate::upstream::Endpoint;
 
+/// The keys whose default depends on `quorum_loss`.
+const INHERITED_KEYS: [&str; 2] = ["serve_stale_for", "on_quorum_loss"];
+
 /// The configuration as a YAML file, without the values that equal their defaults.
 pub fn to_yaml(configuration: &GatewayConfiguration) -> String {
-    let canonical = json!(without_implied_values(configuration));
+    let mut canonical = json!(without_implied_values(configuration));
+    omit_quorum_loss_defaults(&mut canonical, configuration.serve_for());
     let mut yaml = String::new();
     for key in configuration::keys() {
         let value = &canonical[key.name];
@@ -79,6 +83,20 @@ fn without_implied_values(configuration: &GatewayConfiguration) -> GatewayConfig
     copy
 }
 
+/// Omits the values of [`INHERITED_KEYS`] that routes and quotas would get anyway.
+fn omit_quorum_loss_defaults(canonical: &mut Value, serve_for: Duration) {
+    let on_quorum_loss = if serve_for.is_zero() { OnQuorumLoss::Deny } else { OnQuorumLoss::LocalShare };
+    for (section, pointer, default) in [
+        ("routes", "/access/Token/serve_stale_for", json!(serve_for)),
+        ("quotas", "/on_quorum_loss", json!(on_quorum_loss)),
+    ] {
+        let items = canonical[section].as_array_mut().into_iter().flatten();
+        for value in items.filter_map(|item| item.pointer_mut(pointer)).filter(|value| **value == default) {
+            *value = Value::Null;
+        }
+    }
+}
+
 fn is_omitted(value: &Value, key: &Key) -> bool {
     let is_empty = match value {
         // For these two, an empty list differs from the default.
@@ -102,7 +120,7 @@ fn entries(section: &Value, shape: &Shape) -> Vec<String> {
         let is_same =
             |text: &str| text == written || parse_duration(text).is_ok_and(|it| show_duration(it) == written);
         let is_default = matches!(key.presence, Presence::Default(default) if is_same(default));
-        (!is_default).then(|| format!("{}: {written}", key.name))
+        (!is_default || INHERITED_KEYS.contains(&key.name)).then(|| format!("{}: {written}", key.name))
     };
     keys.iter().filter_map(entry).collect()
 }

@@ -10,7 +10,7 @@ use crate::diagnostic::{DIAGNOSTICS_MAX, Diagnostic, Expected, Parsed, Position,
 use crate::findings::Findings;
 use crate::ids::RouteName;
 use crate::reader::{ConfigValue, Diagnostics};
-use crate::{alias, configuration, lint, variables, yaml};
+use crate::{alias, configuration, lint, quorum_loss, variables, yaml};
 
 pub use crate::configuration::GatewayConfiguration;
 
@@ -29,6 +29,7 @@ pub fn parse(text: &str) -> Parsed<GatewayConfiguration> {
     route_syntax::normalize(&mut tree, &mut diagnostics.list);
     let mut partial = PartialConfiguration::read(&ConfigValue::root(&tree), &mut diagnostics);
     partial.fill_in_costs();
+    quorum_loss::apply(&mut partial, &tree);
     let Diagnostics { list: mut diagnostics, left_out } = diagnostics;
     let mut findings = Findings::in_file(&tree, left_out);
     let inherited = inheritance::apply(&mut partial, &mut findings);

@@ -65,6 +65,7 @@ pub mod listener;
 mod matching;
 pub mod meter;
 pub mod model_routing;
+pub mod quorum_loss;
 pub mod quota;
 pub mod response;
 pub mod route;

@@ -94,7 +94,7 @@ pub enum OnQuorumLoss {
     /// Reject requests, which keeps the bound exact.
     #[default]
     Deny,
-    /// Admit from a local bucket of rate r/N and burst B/N; the documented bound is wider.
+    /// Each of N nodes admits 1/N of the limit, or of what a calendar quota has left; the documented bound is wider.
     LocalShare,
 }
 
@@ -183,7 +183,7 @@ section! {
             .optional("six times the leader's response time, 250ms to 2.5s; 2.5s with `period`; 1s with `concurrent`; 10m for the costs of language models")
             .always_stored(),
         /// What a node does when it has no tokens left and cannot reach a leader. `deny` keeps the limit
-        /// exact; `local-share` admits a share of the limit on each node, and is not allowed with a `period`.
+        /// exact; `local-share` admits a share of the limit on each node, and is the default with `quorum_loss`.
         on_quorum_loss: OnQuorumLoss =
             Words(&[("deny", OnQuorumLoss::Deny), ("local-share", OnQuorumLoss::LocalShare)])
                 .or("deny")

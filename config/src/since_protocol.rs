@@ -14,7 +14,7 @@ use crate::gateway::GatewayConfiguration;
 use crate::ids::TenantId;
 use crate::path::{Path, Template, has_trailing_slash};
 use crate::period::{BillingAnchor, PeriodKind};
-use crate::quota::{Quota, Threshold};
+use crate::quota::{OnQuorumLoss, Quota, Threshold};
 use crate::route::Route;
 
 impl GatewayConfiguration {
@@ -66,7 +66,13 @@ impl GatewayConfiguration {
         if self.route_defaults.is_some() {
             findings.versioned_keys.insert(("route_defaults", 7));
         }
+        if self.quorum_loss.is_some() {
+            findings.versioned_keys.insert(("quorum_loss", 9));
+        }
         // Older nodes know these keys, but not these values.
+        if self.quotas.iter().any(|it| it.period.is_some() && it.on_quorum_loss == OnQuorumLoss::LocalShare) {
+            findings.versioned_keys.insert(("local-share with a period", 9));
+        }
         if self.routes.iter().any(has_extended_template) {
             findings.versioned_keys.insert(("template with regex groups, partial segments or a query", 7));
         }

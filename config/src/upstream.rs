@@ -4,13 +4,14 @@ mod credential;
 mod endpoint_source;
 mod endpoint_url;
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::credential::UpstreamCredential;
-use self::endpoint_source::alternative;
 pub(crate) use self::endpoint_source::check_endpoint_sources;
+use self::endpoint_source::{alternative, parse_address};
 pub(crate) use self::endpoint_url::ENDPOINT_RULE;
 use self::endpoint_url::parse_endpoint;
 use crate::access::parse_target;
@@ -35,6 +36,9 @@ section! {
         endpoints: Vec<Endpoint> = alternative(texts(endpoint(), 1_000).at_least(1, "at least one endpoint").or_empty("")),
         /// The name of an endpoint set, whose addresses change without a revision.
         endpoint_set: Option<EndpointSetName> = alternative(name(EndpointSetName::parse).optional("").since(8)),
+        /// An address such as `10.96.0.7:80` that replaces the endpoint set while a node has no quorum, because the set cannot change
+        /// then. Requires `endpoint_set`.
+        quorum_loss_endpoint: Option<SocketAddr> = text(parse_address).optional("the set's last addresses").since(9),
         /// The load balancing algorithm.
         balance: Balance = balance().or("least-requests"),
         /// Consistent hashing with bounded loads: the maximum load of an endpoint, in percent of the average.

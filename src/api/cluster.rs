@@ -38,6 +38,8 @@ pub struct Status {
     pub quorum: bool,
     /// Time since a leader last confirmed this view. Null if none has since the process started.
     pub view_age_ms: Option<u64>,
+    /// What this node does without a quorum. Null before the first configuration.
+    pub quorum_loss: Option<QuorumLossStatus>,
     pub role: RaftRole,
     /// The current Raft term.
     pub term: u64,
@@ -63,6 +65,20 @@ pub struct Status {
     pub stored: StoredCounts,
     pub quotas: Vec<QuotaDecisions>,
     pub health: Readiness,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct QuorumLossStatus {
+    /// The longest time for which a route accepts credentials without a quorum.
+    pub serve_for_ms: u64,
+    /// How much of that time is left. Null while the node has a quorum.
+    pub left_ms: Option<u64>,
+    /// The number of routes.
+    pub routes: u64,
+    /// The number of routes that return 503 without a quorum, because of their credentials or a quota.
+    pub closed_routes: u64,
+    /// The names of the first few of them.
+    pub closed_examples: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

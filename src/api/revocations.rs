@@ -45,10 +45,37 @@ pub struct RevokeRequest {
 pub struct RevokeResponse {
     /// The time of the revocation according to the voters' clocks, in Unix milliseconds.
     pub at_ms: Option<u64>,
-    /// Routes on which an unconfirmed node may still accept the tokens, because of `serve_stale_for`.
+    /// Routes on which an unconfirmed node may still accept the tokens, because of `quorum_loss` or `serve_stale_for`.
     pub still_accepted: Vec<StaleRoute>,
+    /// The nodes that may still accept them.
+    pub stale_nodes: Vec<StaleNode>,
     /// Nodes that did not acknowledge the change.
     pub unconfirmed: Vec<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct StaleNode {
+    pub node: String,
+    /// Until when at most, in Unix milliseconds.
+    pub until_ms: u64,
+    /// It is a non-voter that has left the cluster. It serves only if it was cut off, and has not stopped.
+    pub removed: bool,
+}
+
+impl StaleNode {
+    /// `credential` is a phrase such as `the key`.
+    pub fn warning(&self, credential: &str) -> String {
+        let Self { node, until_ms, removed } = self;
+        let subject = if *removed {
+            format!("{node} has left the cluster. If it still runs, it")
+        } else {
+            node.clone()
+        };
+        let until = crate::timestamp::rfc3339(world::UnixMs(until_ms.div_ceil(1000).saturating_mul(1000)));
+        format!(
+            "{subject} may accept {credential} until {until}, because it fails open. To end that sooner, stop it or let it reconnect."
+        )
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]

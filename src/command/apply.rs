@@ -459,7 +459,7 @@ fn summary(applied: &ConfigApplied) -> String {
     for node in &applied.unconfirmed {
         text += &format!(
             "\n  {node} has not confirmed it, and may be down or partitioned. Until it does, it serves its previous public routes, and \
-             returns 503 to requests with tokens, except on routes with serve_stale_for."
+             returns 503 to requests with tokens, except on routes that fail open."
         );
     }
     for (node, reasons) in &applied.incomplete {

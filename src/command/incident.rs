@@ -134,19 +134,25 @@ impl TimelineLine {
     }
 
     fn of_event(event: &TimelineEvent) -> Option<Self> {
+        let duration = match event.resolved_ms.map(|resolved| resolved.saturating_sub(event.at_ms) / 1_000) {
+            Some(seconds @ 0..120) => format!("{seconds} s"),
+            Some(seconds) => format!("{} min", seconds / 60),
+            None => "ongoing".to_owned(),
+        };
         let (severity, text) = match &event.kind {
             EventKind::NodeStarted { node } => (Severity::Info, format!("{node} started")),
             EventKind::LeaderElected { node, term } => {
                 (Severity::Info, format!("{node} was elected leader (term {term})"))
             }
-            EventKind::Alert(alert) => {
-                let duration =
-                    match event.resolved_ms.map(|resolved| resolved.saturating_sub(event.at_ms) / 1_000) {
-                        Some(seconds @ 0..120) => format!("{seconds} s"),
-                        Some(seconds) => format!("{} min", seconds / 60),
-                        None => "ongoing".to_owned(),
-                    };
-                (alert.severity, format!("{} ({duration})", alert.summary))
+            EventKind::Alert(alert) => (alert.severity, format!("{} ({duration})", alert.summary)),
+            EventKind::ServedWithoutQuorum { node, admitted, local_shares } => {
+                let mut text = format!("{node} admitted {admitted} requests without a quorum ({duration})");
+                let shares =
+                    Vec::from_iter(local_shares.iter().map(|(quota, count)| format!("{quota} {count}")));
+                if !shares.is_empty() {
+                    text += &format!("; from local shares: {}", shares.join(", "));
+                }
+                (Severity::Warning, text)
             }
             EventKind::Unknown => return None,
         };

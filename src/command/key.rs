@@ -152,7 +152,7 @@ impl Key {
                 print_reply(format, &reply, |_| format!("Deleted API key {name}.\n"))?;
                 print_warnings(&reply.value.warnings);
                 let consequence =
-                    "Until it reconnects, it accepts no API keys, except on routes with serve_stale_for.";
+                    "Until it reconnects, it accepts no API keys, except on routes that fail open.";
                 Ok(report_unconfirmed(&reply.value.unconfirmed, consequence))
             }
         }

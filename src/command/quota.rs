@@ -121,7 +121,10 @@ impl Quota {
 
 fn finish(warnings: &[String], unconfirmed: &[String]) -> ExitCode {
     print_warnings(warnings);
-    report_unconfirmed(unconfirmed, "It admits no request of this quota until it has caught up.")
+    report_unconfirmed(
+        unconfirmed,
+        "Until it has caught up, it admits at most its local share of the previous amount.",
+    )
 }
 
 fn describe_void(GrantVoided { id, repeated, amount, spent, grant, usage, .. }: &GrantVoided) -> String {

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use api::revocations::{REVOKE, RevokeRequest, StaleRoute};
+use api::revocations::{REVOKE, RevokeRequest, RevokeResponse, StaleRoute};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use gateway_io::note;
@@ -79,15 +79,25 @@ impl Revoke {
         {
             note!("warning: {warning}");
         }
-        let consequence = "Until it reconnects, it accepts no tokens, except on routes with serve_stale_for.";
+        let consequence = "Until it reconnects, it accepts no tokens, except on routes that fail open.";
         let exit_code = report_unconfirmed(&reply.value.unconfirmed, consequence);
-        for StaleRoute { route, until_ms } in reply.value.still_accepted.iter().filter(|_| !undo) {
-            note!(
-                "A partitioned node may accept them on the route {route} until {} (serve_stale_for).",
-                print::date(*until_ms)
-            );
+        if !undo {
+            warn_of_stale_nodes(&reply.value);
         }
         Ok(exit_code)
+    }
+}
+
+fn warn_of_stale_nodes(response: &RevokeResponse) {
+    const ROUTES_MAX: usize = 5;
+    for node in &response.stale_nodes {
+        note!("warning: {}", node.warning("them"));
+    }
+    for StaleRoute { route, until_ms } in response.still_accepted.iter().take(ROUTES_MAX) {
+        note!("A partitioned node may accept them on the route {route} until {}.", print::date(*until_ms));
+    }
+    if response.still_accepted.len() > ROUTES_MAX {
+        note!("`--output json` lists all {} such routes.", response.still_accepted.len());
     }
 }
 

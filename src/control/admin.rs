@@ -34,6 +34,7 @@ mod revocations;
 mod route;
 mod routes;
 mod server;
+mod stale_nodes;
 mod status;
 mod tenants;
 mod time;

@@ -13,11 +13,13 @@ pub mod drift;
 mod evaluator;
 mod fan_out;
 pub mod health;
+mod isolation;
 mod legacy;
 mod machine;
 mod node_report;
 pub mod notify;
 mod operation_callers;
+mod outages;
 mod overview;
 mod quota_usage;
 pub mod requests;
@@ -58,6 +60,7 @@ pub use self::evaluator::Evaluator;
 pub use self::fan_out::MonitorQuery;
 use self::health::Probe;
 pub use self::node_report::raft_role;
+use self::outages::OutageLog;
 use self::quota_usage::BucketUsageCache;
 use self::timeline::Timeline;
 use self::usage_history::UsageSamples;
@@ -81,6 +84,8 @@ pub struct Sources {
     pub connections: ConnectionLimit,
     pub tls_listeners: Vec<TlsListener>,
     pub probe: Probe,
+    /// `health.ready_voters` of the node file.
+    pub ready_voters: Option<String>,
     pub world: World,
 }
 
@@ -94,6 +99,7 @@ impl Sources {
 pub struct Monitor {
     node: Sources,
     timeline: Timeline,
+    outages: Mutex<OutageLog>,
     pub(crate) drift: Mutex<DriftTracker>,
     reading_secrets: Arc<tokio::sync::Mutex<()>>,
     last_startup_obstacle: Mutex<Option<String>>,
@@ -113,6 +119,7 @@ impl Monitor {
         Self {
             node,
             timeline,
+            outages: Mutex::default(),
             drift: Mutex::default(),
             reading_secrets: Arc::default(),
             last_startup_obstacle: Mutex::default(),

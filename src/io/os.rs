@@ -44,6 +44,10 @@ impl Clock for Clocks {
         BootNs(read_ns(ClockId::Boottime))
     }
 
+    fn boot_id(&self) -> Option<String> {
+        crate::bounded_read::string("/proc/sys/kernel/random/boot_id").ok()
+    }
+
     fn wall(&self) -> UnixMs {
         let now = clock_gettime(ClockId::Realtime);
         // A time before 1970 is clamped to 1970; the clock is wrong either way.

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::fmt;
+use std::net::SocketAddr;
 
 use serde_json::{Map, Value, json};
 
@@ -115,6 +116,8 @@ pub(crate) struct Backend {
     pub port: ServicePort,
     pub workload: Workload,
     pub is_http2: bool,
+    /// The Service's own address. `None` if it is headless.
+    pub cluster_address: Option<SocketAddr>,
     /// Further keys of the upstream, in the syntax of the configuration.
     pub settings: Map<String, Value>,
 }
@@ -174,7 +177,13 @@ impl Builder<'_> {
             None if self.settings.assumes_references => {
                 let workload = Workload::WithoutSelector(service.clone());
                 let port = ServicePort { service, number: wanted.to_string(), name: String::new() };
-                return Ok(Backend { port, workload, is_http2: false, settings: Map::new() });
+                return Ok(Backend {
+                    port,
+                    workload,
+                    is_http2: false,
+                    cluster_address: None,
+                    settings: Map::new(),
+                });
             }
             _ => return Err(BackendError::NotFound(service)),
         };
@@ -207,7 +216,9 @@ impl Builder<'_> {
                 selector: Vec::from_iter(spec.selector.clone()),
             }
         };
+        let cluster_ip = spec.cluster_ips.first().and_then(|ip| ip.parse().ok());
+        let cluster_address = cluster_ip.map(|ip| SocketAddr::new(ip, port.port));
         let port = ServicePort { service, number: port.port.to_string(), name: port.name.clone() };
-        Ok(Backend { port, workload, is_http2, settings: Map::new() })
+        Ok(Backend { port, workload, is_http2, cluster_address, settings: Map::new() })
     }
 }

@@ -118,7 +118,11 @@ impl Handling {
             return upstream_placeholder(index);
         }
         let placeholder = upstream_placeholder(self.bindings.len());
-        self.bindings.push(UpstreamBinding { upstream: name, endpoint_set: backend.port.endpoint_set() });
+        self.bindings.push(UpstreamBinding {
+            upstream: name,
+            endpoint_set: backend.port.endpoint_set(),
+            cluster_address: backend.cluster_address,
+        });
         upstream["endpoint_set"] = json!(placeholder);
         self.upstreams[&placeholder] = upstream;
         placeholder

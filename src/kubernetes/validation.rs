@@ -3,6 +3,7 @@
 //! The route is placed in a small configuration that has only what it refers to, so the cost does not grow with the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use auth::secrets::SecretError;
@@ -52,6 +53,7 @@ pub(crate) struct RouteTemplate {
 pub(crate) struct UpstreamBinding {
     pub upstream: String,
     pub endpoint_set: String,
+    pub cluster_address: Option<SocketAddr>,
 }
 
 pub(crate) fn upstream_placeholder(index: usize) -> String {
@@ -65,7 +67,7 @@ impl RouteTemplate {
     }
 
     /// Replaces the placeholders of the upstreams.
-    pub(crate) fn bind(&self, bindings: &[UpstreamBinding]) -> Self {
+    pub(crate) fn bind(&self, bindings: &[UpstreamBinding], base: &GatewayConfiguration) -> Self {
         let by_placeholder: BTreeMap<String, &UpstreamBinding> =
             (0..).map(upstream_placeholder).zip(bindings).collect();
         let rename = |name: &mut UpstreamName| {
@@ -90,7 +92,12 @@ impl RouteTemplate {
         let mut upstreams: Vec<Upstream> =
             self.upstreams.iter().map(|(upstream, _)| upstream.clone()).collect();
         for upstream in &mut upstreams {
-            let set = &by_placeholder[upstream.name.as_str()].endpoint_set;
+            let UpstreamBinding { endpoint_set: set, cluster_address, .. } =
+                by_placeholder[upstream.name.as_str()];
+            // A cluster that accepts `quorum_loss` also knows this key.
+            if base.quorum_loss.is_some() {
+                upstream.quorum_loss_endpoint = *cluster_address;
+            }
             upstream.endpoint_set = Some(EndpointSetName::parse(set).expect("generated names are valid"));
             rename(&mut upstream.name);
         }
@@ -152,6 +159,7 @@ impl RouteValidator {
             issuers: base.issuers.iter().filter(|it| names.contains(it.name.as_str())).cloned().collect(),
             upstreams: base.upstreams.iter().filter(|it| names.contains(it.name.as_str())).cloned().collect(),
             plans: vec![Plan { name: PlanName::parse("any").expect("a valid name"), limits, models: None }],
+            quorum_loss: base.quorum_loss.clone(),
             ..Default::default()
         }
     }

@@ -128,6 +128,7 @@ pub fn monitoring(services: &Services, receivers: Receivers, looks: mpsc::Receiv
             Box::pin(services.telemetry.forget_removed_routes_periodically(&services.routes, &services.world))
         }),
         job("machine-samples", monitor.clone(), |monitor| monitor.clone().sample_machine_periodically()),
+        job("outages", monitor.clone(), |monitor| monitor.record_outages()),
         job("peer-queries", (monitor.clone(), looks), |(monitor, looks)| monitor.serve_peers(looks)),
     ];
     // Only a voter can be the leader that sends them. Each evaluation also queries every member.
@@ -136,6 +137,9 @@ pub fn monitoring(services: &Services, receivers: Receivers, looks: mpsc::Receiv
         jobs.push(job("usage-webhooks", notifier, |notifier| notifier.run()));
     }
     jobs.push(job("usage-history", monitor.clone(), |monitor| Box::pin(monitor.sample_usage_periodically())));
+    if services.file.health.as_ref().is_some_and(|health| health.ready_voters.is_some()) {
+        jobs.push(job("isolation", monitor.clone(), |monitor| monitor.watch_isolation()));
+    }
     if let Some(traces) = services.traces.clone() {
         jobs.push(job("trace-export", traces, |traces| Box::pin(traces.export_periodically())));
     }

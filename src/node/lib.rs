@@ -16,6 +16,7 @@
 mod background_job;
 mod bootstrap;
 mod descriptors;
+mod handover;
 mod jobs;
 mod limited_net;
 mod listener_manager;
@@ -51,6 +52,9 @@ use self::services::Services;
 use self::sockets::{AdminSockets, Certificates, ClientPorts};
 use self::supervisor::Supervisor;
 use self::worker::WorkerError;
+
+/// How long a node that receives a stop signal during its start still waits for its disk.
+const START_TIMEOUT_AFTER_STOP: Duration = Duration::from_secs(10);
 
 /// Runs one node until it is stopped or removed from its cluster. It then finishes the requests in flight, returns its leases
 /// and transfers leadership. The client ports open when the node is ready; until then, connections are refused.
@@ -131,20 +135,22 @@ async fn run_as_member(
     let stopping = Arc::<AtomicBool>::default();
     let ports = ClientPorts::reserve(&world, &file, &certificates, &stopping)?;
 
-    let Started { replica, pushes, peer_queries: looks, fatal } =
-        Replica::start(world.clone(), file.clone()).await?;
+    let Started { replica, pushes, peer_queries: looks, fatal } = tokio::select! {
+        biased;
+        started = Replica::start(world.clone(), file.clone()) => started?,
+        () = async { stop_signals(&stop, 1).await; world.clock.sleep(START_TIMEOUT_AFTER_STOP).await } => {
+            warn!("stopped while the data directory was still being opened; its disk may be unresponsive");
+            return Ok(Exit::Stopped);
+        }
+    };
     let stored_keys = StoredKeys::new(replica.views());
     certificates.serve_stored(&stored_keys);
     let tls = SharedTls::new(&file, stored_keys, world.clock.clone());
     let services = Services::new(world, file, descriptors, replica, pushes, certificates.listeners());
-    match cluster::last_reports::load(&services.world).await {
-        Ok(reports) => reports.into_iter().for_each(|reports| services.accounts.inherit(reports)),
-        Err(error) => {
-            warn!(%error, "cannot read the usage that the previous process saved; it counts as crashed")
-        }
-    }
+    let journal_writer = handover::restore(&services).await?;
     let listeners = ListenerManager::new(&services, tls, &ports, &stopping);
     let mut children = jobs::actors(&services);
+    children.push(journal_writer);
     children.push(jobs::listener_manager(listeners.clone()));
     children.extend(jobs::admin_listeners(&services, admin_sockets, &certificates));
     children.extend(jobs::certificate_reload(&services, certificates, &reloads));

@@ -9,6 +9,9 @@ pub fn query_leader(replica: Replica) -> QueryLeader {
     Box::new(move |request| {
         let replica = replica.clone();
         Box::pin(async move {
+            if replica.view().is_frozen {
+                return LeaderReply::RenewLocally;
+            }
             let query =
                 serde_json::to_vec(&MonitorQuery::RenewSession(request)).expect("a query is plain data");
             match replica.query_leader(query.into()).await {

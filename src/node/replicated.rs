@@ -8,6 +8,7 @@ use state::draws::{DrawReport, ReportPace};
 use state::idempotency::{IdempotencyChange, IdempotencyStatus};
 use state::ids::{RaftId, SessionId};
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse};
+use state::outage::Outage;
 use state::proposal::ProposeError;
 use state::replica::LedgerReplica;
 use tokio::sync::watch;
@@ -46,6 +47,10 @@ impl Ledger for ReplicatedLedger {
     fn view_lease(&self) -> Option<BootNs> {
         self.0.view_lease()
     }
+
+    fn outage(&self, now: BootNs) -> Option<Outage> {
+        self.0.outage(now)
+    }
 }
 
 impl AccountLedger for ReplicatedLedger {
@@ -59,6 +64,10 @@ impl AccountLedger for ReplicatedLedger {
 
     fn view_lease(&self) -> Option<BootNs> {
         self.0.view_lease()
+    }
+
+    fn outage(&self, now: BootNs) -> Option<Outage> {
+        self.0.outage(now)
     }
 
     fn node(&self) -> Option<RaftId> {

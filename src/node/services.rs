@@ -94,6 +94,7 @@ impl Services {
         let sources = monitor::Sources {
             name: file.name.clone(),
             folder: file.folder.clone(),
+            ready_voters: file.health.as_ref().and_then(|health| health.ready_voters.clone()),
             replica: replica.clone(),
             quota_manager: quota_manager.clone(),
             account_manager: accounts.clone(),
@@ -190,8 +191,10 @@ fn routes(world: &World, file: &NodeFile, replica: &Replica, activated: watch::S
 }
 
 fn freshness(world: &World, replica: &Replica) -> Arc<Freshness> {
-    let replica = replica.clone();
-    Arc::new(Freshness::new(world.clone(), Box::new(move || replica.view_lease())))
+    let leases = replica.clone();
+    let outages = replica.clone();
+    let freshness = Freshness::new(world.clone(), Box::new(move || leases.view_lease()));
+    Arc::new(freshness.with_outages(Box::new(move |now| outages.outage(now))))
 }
 
 fn tokens(file: &NodeFile, replica: &Replica) -> Authenticator {

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{error, info, warn};
 use world::fatal::Fatal;
 
-use super::{Node, replica_failure, stop_signals};
+use super::{Node, handover, replica_failure, stop_signals};
 
 /// Timeout of each step after the drain: returning leases, transferring leadership, and flushing traces.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -39,10 +39,11 @@ impl Node {
         }
         let leave_state = *self.leave_states.borrow();
         // A failed replica cannot reach the leader, and the leader ignores a removed node. Their leases count as spent.
-        if self.fatal.borrow().is_none() && leave_state != LeaveState::Removed {
+        let may_report = self.fatal.borrow().is_none() && leave_state != LeaveState::Removed;
+        if may_report {
             self.return_leases().await;
-            self.save_last_reports().await;
         }
+        handover::save(&self.services, may_report).await;
         let removed = match leave_state {
             LeaveState::No => Ok(()),
             LeaveState::Draining | LeaveState::Removed => self.wait_for_removal().await,
@@ -95,22 +96,8 @@ impl Node {
             () = self.services.replica.majority_stops() => {
                 info!("a majority of the nodes is stopping; leased tokens cannot be returned and count as spent");
             }
+            () = async {}, if self.services.freshness.has_no_quorum() => {}
             () = sleep(STEP_TIMEOUT) => warn!("returning the leases timed out; leased tokens count as spent"),
-        }
-    }
-
-    /// Leaves what the accounts could not report to this node's next process.
-    async fn save_last_reports(&self) {
-        const CONSEQUENCE: &str =
-            "recent usage of calendar quotas is not billed, and this stop counts as a crash";
-        let Some(reports) = self.services.accounts.take_last_reports() else { return };
-        if self.services.file.is_non_voter() {
-            return warn!("no quorum: {CONSEQUENCE}. Stop non-voters before the voters");
-        }
-        match timeout(STEP_TIMEOUT, cluster::last_reports::store(&self.services.world, &reports)).await {
-            Ok(Ok(())) => info!("saved the unreported usage; it is billed when this node starts again"),
-            Ok(Err(error)) => warn!(%error, "cannot write to the data directory: {CONSEQUENCE}"),
-            Err(_) => warn!("writing to the data directory timed out: {CONSEQUENCE}"),
         }
     }
 

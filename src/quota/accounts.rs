@@ -6,6 +6,7 @@
 
 mod driver;
 mod hold;
+mod journal;
 mod reported_costs;
 mod rule;
 pub mod testing;
@@ -27,10 +28,11 @@ use state::holder::{Bounds, Charge, Decision, Holder, LastReports, Request, Stat
 pub use state::holder::{Included, QuotaCounters, RejectionReason};
 use state::ids::{Key, RaftId};
 use state::lease::LeaseError;
+use state::outage::Outage;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::timeout;
 use world::capacity::Usage;
-use world::{BootNs, BoxFuture, Clock, World};
+use world::{BootNs, BoxFuture, Clock, UnixMs, World};
 
 pub use self::hold::{AccountHold, AccountReservation};
 pub use self::rule::{AccountCharge, AccountError, AccountRule, AccountStatus};
@@ -39,6 +41,8 @@ use crate::wait_times::WaitTimes;
 
 /// A request times out this long after its wait, even if the actor does not run its timers.
 const ACTOR_LATE_MAX: Duration = Duration::from_secs(1);
+/// How long a request waits for the disk to record that it spends a local share.
+const JOURNAL_TIMEOUT: Duration = Duration::from_millis(2_500);
 const NS_PER_MS: u64 = 1_000_000;
 
 /// The cluster's accounts, as this node reaches them through its replica.
@@ -48,6 +52,10 @@ pub trait AccountLedger: Send + Sync + 'static {
     fn send(&self, command: AccountCommand) -> BoxFuture<'static, Result<(), LeaseError>>;
     /// Until when the accounts are recent enough to admit by.
     fn view_lease(&self) -> Option<BootNs>;
+    /// Set while this node has no quorum.
+    fn outage(&self, _now: BootNs) -> Option<Outage> {
+        None
+    }
     /// `None` until this node has joined.
     fn node(&self) -> Option<RaftId>;
     /// The cluster's protocol, as far as the replica has applied it.
@@ -84,6 +92,10 @@ struct Shared {
     /// [`Holder::slot_epoch`].
     slot_epoch: watch::Sender<u64>,
     is_drained: watch::Sender<bool>,
+    /// Wakes the journal's writer.
+    journal_changed: Notify,
+    /// The number of its completed writes.
+    journal_writes: watch::Sender<u64>,
 }
 
 struct State {
@@ -113,12 +125,17 @@ impl State {
         if let Some(until) = view_lease {
             self.holder.set_view_lease(until);
         }
+        self.holder.set_outage(now, self.wall(now), ledger.outage(now));
+    }
+
+    fn wall(&self, now: BootNs) -> UnixMs {
+        UnixMs((now.0 / NS_PER_MS).wrapping_add(self.wall_offset_ms))
     }
 
     /// Seconds since the Unix epoch, kept within the calendar's minute in case this node's clock is wrong.
     fn unix_s(&self, now: BootNs) -> u64 {
-        let start = u64::from(self.holder.accounts().calendar().unwrap_or(0)) * 60;
-        ((now.0 / NS_PER_MS).wrapping_add(self.wall_offset_ms) / 1000).clamp(start, start + 59)
+        let start = u64::from(self.holder.minute()) * 60;
+        (self.wall(now).0 / 1000).clamp(start, start + 59)
     }
 
     fn deliver_verdicts(&mut self) {
@@ -156,11 +173,15 @@ impl Shared {
         }
         state.is_changing = false;
         let needs_poll = state.holder.needs_poll();
+        let has_journal_changes = state.holder.has_journal_changes();
         let retired = state.retired.take();
         drop(state);
         drop(retired);
         if needs_poll {
             self.wake.notify_one();
+        }
+        if has_journal_changes {
+            self.journal_changed.notify_one();
         }
         result
     }
@@ -198,6 +219,12 @@ fn holder_charges(charges: &[AccountCharge]) -> SmallVec<[Charge; 4]> {
     charges.iter().map(AccountCharge::for_holder).collect()
 }
 
+fn undecided(charges: &[AccountCharge]) -> AccountError {
+    let unknown =
+        charges.iter().map(|charge| (Arc::clone(&charge.rule), AccountStatus::new(Status::UNKNOWN, 0)));
+    AccountError::new(RejectionReason::Undecided, unknown.collect())
+}
+
 impl AccountManager {
     /// Until [`AccountManager::run`] is running, every request is undecided.
     pub fn new(world: &World, ledger: Arc<dyn AccountLedger>, limits: &Limits) -> Self {
@@ -231,6 +258,8 @@ impl AccountManager {
             wake: Notify::new(),
             slot_epoch: watch::Sender::new(0),
             is_drained: watch::Sender::new(false),
+            journal_changed: Notify::new(),
+            journal_writes: watch::Sender::new(0),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -293,13 +322,17 @@ impl AccountManager {
             charges.iter().filter_map(|charge| charge.rule.wait).filter(|wait| *wait > Quota::SHORT_WAIT_MAX);
         let wait = queued.max().unwrap_or_default() + Quota::SHORT_WAIT_MAX;
         let Ok(Ok(verdict)) = timeout(wait + ACTOR_LATE_MAX, &mut waiting.verdict).await else {
-            let unknown = charges
-                .iter()
-                .map(|charge| (Arc::clone(&charge.rule), AccountStatus::new(Status::UNKNOWN, 0)));
-            return Err(AccountError::new(RejectionReason::Undecided, unknown.collect()));
+            return Err(undecided(charges));
         };
+        drop(timer);
+
+        let needs_write = verdict.iter().flatten().any(|ticket| ticket.needs_journal_write());
         let unix_s = shared.state.lock().unix_s(shared.clock.boot());
-        self.conclude(charges, verdict, unix_s)
+        let reservation = self.conclude(charges, verdict, unix_s)?;
+        if needs_write && timeout(JOURNAL_TIMEOUT, self.flush_journal()).await.is_err() {
+            return Err(undecided(charges));
+        }
+        Ok(reservation)
     }
 
     fn conclude(
@@ -362,7 +395,7 @@ impl AccountManager {
 
     /// See [`Holder::take_last_reports`].
     pub fn take_last_reports(&self) -> Option<LastReports> {
-        self.shared.update(|state| state.holder.take_last_reports(self.shared.clock.boot()))
+        self.shared.update(|state| state.holder.take_last_reports())
     }
 
     /// See [`Holder::inherit`]. Must precede [`AccountManager::run`].

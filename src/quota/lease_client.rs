@@ -8,6 +8,7 @@ mod draw_reports;
 mod express;
 mod key_share;
 mod key_state;
+mod local_shares;
 mod queues;
 mod session;
 mod share;
@@ -37,6 +38,8 @@ use world::BootNs;
 
 use draw_reports::DrawReports;
 use key_state::KeyState;
+use local_shares::LocalShares;
+pub use local_shares::SavedShares;
 use session::Session;
 use share_group::HeldShares;
 pub use waiter::{Charges, Payment, Verdict, WaiterId};
@@ -89,8 +92,7 @@ pub struct Bounds {
 #[derive(Debug)]
 pub struct LeaseClient {
     bounds: Bounds,
-    /// When the local shares were empty.
-    local_shares_from: BootNs,
+    local: LocalShares,
     gateways: u64,
     limits: Arc<EffectiveLimits>,
     /// Until when `limits` are known to be effective.
@@ -129,7 +131,7 @@ impl LeaseClient {
     pub fn new(now: BootNs, nonce: u128, bounds: Bounds, draws: SharedDraws) -> Self {
         let mut new = Self {
             bounds,
-            local_shares_from: now,
+            local: LocalShares::new(now),
             gateways: 1,
             limits: Arc::default(),
             view_until: BootNs(0),
@@ -181,6 +183,7 @@ impl LeaseClient {
 
     /// Handles a request that found too few tokens. Its verdict comes as [`Output::Resolve`], perhaps at once.
     pub fn admit(&mut self, now: BootNs, charges: Charges, payment: Payment) -> WaiterId {
+        self.follow_silence(now);
         let id = self.waiters.next_id();
         if self.draining || self.waiting() >= self.bounds.waiters_max || !self.track_keys(&charges, now) {
             self.outputs.push_back(Output::Resolve(id, Verdict::Overloaded));
@@ -188,10 +191,14 @@ impl LeaseClient {
             let configured = charges.iter().filter_map(|charge| charge.quota.wait).min();
             let usual = self.session.cycle.wait();
             let wait = configured.unwrap_or(usual);
-            // An unresponsive leader may be replaced. Nodes that are busy or distant take long to notice that it is gone.
-            let elected = self.session.silent_since().unwrap_or(now).plus(FAILOVER_MAX);
+            let silent_since = self.session.silent_since().unwrap_or(now);
             let hold_until = now.plus(wait);
-            let deadline = now.plus(wait.max(usual)).max(elected);
+            let deadline = if self.local.has_no_quorum() {
+                silent_since.plus(self.local.silence_max())
+            } else {
+                // An unresponsive leader may be replaced. Nodes that are busy or distant take long to notice that it is gone.
+                now.plus(wait.max(usual)).max(silent_since.plus(FAILOVER_MAX))
+            };
             // A request that arrives before the switch to protocol 9 may have a key that the switch replaces.
             let payment = if self.draws.lock().is_permitted(now) { payment } else { Payment::WithoutDraws };
             let lacking = smallvec::SmallVec::new();
@@ -314,11 +321,6 @@ impl LeaseClient {
     /// Sets until when the view's limits are known to be effective.
     pub fn set_view_lease(&mut self, until: BootNs) {
         self.view_until = self.view_until.max(until);
-    }
-
-    /// Sets when callers got new keys. A new key must not find a full local share, whatever was spent under the old one.
-    pub fn set_rekeyed_at(&mut self, at: BootNs) {
-        self.local_shares_from = self.local_shares_from.max(at);
     }
 
     /// Handles a change of the quotas or of the number of gateways.

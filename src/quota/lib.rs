@@ -42,6 +42,7 @@ mod sync;
 pub mod testing;
 mod wait_times;
 
+pub use lease_client::SavedShares;
 pub use manager::{LateCosts, Ledger, PendingAdmission, QuotaManager, ShadowAdmission};
 pub use rule::{
     Admission, CachedCounts, Charge, ChargeIndexes, QuotaError, QuotaRule, QuotaStats, QuotaStatus,

@@ -32,6 +32,7 @@ use state::ids::{Key, SessionId};
 use state::key::KeyScheme;
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
 use state::limits::EffectiveLimits;
+use state::outage::Outage;
 use state::replica::{LedgerReplica, OwnLease};
 use state::view::View;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
@@ -44,7 +45,7 @@ pub use self::shadow::ShadowAdmission;
 pub use self::wait::PendingAdmission;
 use super::draws::{Draws, SharedDraws};
 use super::entry::{Counts, Entry};
-use super::lease_client::Bounds;
+use super::lease_client::{Bounds, SavedShares};
 use super::rule::{Admission, Charge, QuotaError, QuotaRule, QuotaStatus, Stats, Usage, Violation};
 use super::shares::{KeyShares, WaiterShares};
 
@@ -74,6 +75,10 @@ pub trait Ledger: Send + Sync + 'static {
     }
     /// Until when this node's view of the limits is valid. `None` if it never was.
     fn view_lease(&self) -> Option<BootNs> {
+        None
+    }
+    /// Set while this node has no quorum.
+    fn outage(&self, _now: BootNs) -> Option<Outage> {
         None
     }
 }
@@ -111,6 +116,8 @@ struct Shared {
     queues: queue::Queues,
     /// Changed by the actor alone.
     keys: parking_lot::Mutex<KeyShares>,
+    /// From the previous process. The first actor takes them, so a restarted one begins with empty shares.
+    saved_shares: parking_lot::Mutex<SavedShares>,
 }
 
 impl Shared {
@@ -177,6 +184,7 @@ impl QuotaManager {
             waiters: WaiterShares::new(bounds.waiters_max),
             queues: queue::Queues::default(),
             keys: parking_lot::Mutex::new(KeyShares::new(bounds.keys_max)),
+            saved_shares: parking_lot::Mutex::default(),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -350,6 +358,18 @@ impl QuotaManager {
     fn silent_at(&self, now: BootNs) -> Option<Duration> {
         let since = self.shared.silent_since_ns.load(Relaxed);
         (since > 0).then(|| Duration::from_nanos(now.since(BootNs(since))))
+    }
+
+    /// Takes the result of the previous process's [`QuotaManager::save_local_shares`]. Must precede [`QuotaManager::start`].
+    pub fn restore_local_shares(&self, saved: SavedShares) {
+        *self.shared.saved_shares.lock() = saved;
+    }
+
+    /// What the local shares hold, once no more requests are admitted. `None` if the actor is gone. It has no timeout.
+    pub async fn save_local_shares(&self) -> Option<SavedShares> {
+        let (reply, saved) = oneshot::channel();
+        self.notify(Msg::SaveShares(reply.into()));
+        saved.await.ok()
     }
 
     /// Returns every lease in a final batch. Resolves when the leader has it, or after three seconds. From

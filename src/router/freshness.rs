@@ -9,11 +9,21 @@
 //! ```
 //! A process that has just started knows only the gateway configuration on its disk, which the cluster may
 //! have replaced long ago. It keeps its client ports closed until a leader has confirmed the view. After
-//! [`Freshness::CONTACT_WITHIN`] it serves without confirmation, and reports that in its health status.
+//! [`Freshness::CONTACT_WITHIN`] it serves without confirmation, and reports that in its health status. A node that fails open
+//! knows the age of that configuration, and continues with an expired view lease as soon as it finds no leader.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use state::outage::Outage;
+use state::times::FAILOVER_MAX;
 use world::{BootNs, World};
+
+/// How often a waiting request checks whether the view lease was renewed.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Returns the outage that the node is in at a given time, if any.
+pub type Outages = Box<dyn Fn(BootNs) -> Option<Outage> + Send + Sync>;
 
 /// Returns when the view lease expires, or `None` if the view was never confirmed.
 pub type FreshUntil = Box<dyn Fn() -> Option<BootNs> + Send + Sync>;
@@ -22,7 +32,9 @@ pub type FreshUntil = Box<dyn Fn() -> Option<BootNs> + Send + Sync>;
 pub struct Freshness {
     world: World,
     until: FreshUntil,
+    outages: Outages,
     started_at: BootNs,
+    serves_inherited: AtomicBool,
 }
 
 impl std::fmt::Debug for Freshness {
@@ -51,18 +63,64 @@ impl Freshness {
     /// For a process that starts now.
     pub fn new(world: World, until: FreshUntil) -> Self {
         let started_at = world.clock.boot();
-        Self { world, until, started_at }
+        Self {
+            world,
+            until,
+            outages: Box::new(|_| None),
+            started_at,
+            serves_inherited: AtomicBool::new(false),
+        }
+    }
+
+    pub fn with_outages(self, outages: Outages) -> Self {
+        Self { outages, ..self }
+    }
+
+    /// Whether this node knows that it has no quorum.
+    pub fn has_no_quorum(&self) -> bool {
+        (self.outages)(self.world.clock.boot()).is_some_and(|outage| outage.is_certain())
+    }
+
+    /// Waits if the view lease has expired although no probe has failed, which happens when this node was paused. Returns whether
+    /// the lease is valid now.
+    pub async fn wait_for_renewal(&self) -> bool {
+        let clock = &self.world.clock;
+        let deadline = clock.boot().plus(FAILOVER_MAX);
+        while matches!(self.age(), Age::Stale(_))
+            && (self.outages)(clock.boot()).is_none()
+            && clock.boot() < deadline
+        {
+            clock.sleep(POLL_INTERVAL).await;
+        }
+        self.age() == Age::Fresh
     }
 
     /// The view's age now.
     pub fn age(&self) -> Age {
-        age((self.until)(), self.started_at, self.world.clock.boot())
+        let now = self.world.clock.boot();
+        let by_lease = || age((self.until)(), self.started_at, now);
+        match by_lease() {
+            // The outage may end in between, so the lease is read again.
+            Age::Expected(_) | Age::Unconfirmed => self.inherited_age(now).unwrap_or_else(by_lease),
+            known => known,
+        }
+    }
+
+    /// The age by the record of an earlier process, if this one fails open and has found no leader.
+    #[cold]
+    fn inherited_age(&self, now: BootNs) -> Option<Age> {
+        let outage = (self.outages)(now)?;
+        let only_quotas_fail_open = outage.policy.fails_open && outage.policy.grace.is_zero();
+        let may_start = outage.is_leaderless && (outage.is_within_grace() || only_quotas_fail_open);
+        // Once it serves, it must not stop while it catches up with a new leader.
+        let has_started = self.serves_inherited.fetch_or(may_start, Ordering::Relaxed) || may_start;
+        if has_started { outage.stale_for().map(Age::Stale) } else { None }
     }
 
     /// Whether requests may be served from this view at all.
     pub fn serves(&self) -> bool {
         // The usual case does not read the clock.
-        (self.until)().is_some() || self.age() == Age::Unconfirmed
+        (self.until)().is_some() || !matches!(self.age(), Age::Expected(_))
     }
 
     /// Whether a token may be accepted with this view, on a route that serves for `stale_for` after the lease.

@@ -216,6 +216,11 @@ impl Telemetry {
         sum
     }
 
+    /// [`Tally::admitted`] alone, which is much cheaper.
+    pub fn admitted(&self) -> u64 {
+        self.recorders.lock().iter().map(|recorder| recorder.admitted_total()).sum()
+    }
+
     pub fn tally(&self) -> Tally {
         let mut sum = Tally::default();
         for recorder in self.recorders.lock().iter() {

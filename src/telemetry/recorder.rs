@@ -231,6 +231,10 @@ impl Recorder {
         self.admitted.fetch_add(1, Ordering::Relaxed);
     }
 
+    pub(crate) fn admitted_total(&self) -> u64 {
+        self.admitted.load(Ordering::Relaxed)
+    }
+
     pub fn connection_opened(&self) {
         self.connections_opened.fetch_add(1, Ordering::Relaxed);
     }

@@ -4,10 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use state::times::FAILOVER_MAX;
+pub(crate) use state::times::VIEW_LEASE;
 use world::BootNs;
 
-/// How long a view is valid after the probe was sent.
-pub(crate) const VIEW_LEASE: Duration = FAILOVER_MAX.saturating_mul(2);
 const _: () = assert!(
     VIEW_LEASE.as_millis()
         > (FAILOVER_MAX.as_millis() + PROBE_INTERVAL.as_millis() + PROBE_TIMEOUT.as_millis()),

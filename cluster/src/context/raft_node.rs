@@ -18,6 +18,7 @@ use super::introductions::Introductions;
 use super::serving::MemberReport;
 use super::silence::Silence;
 use super::slot_requests::SlotRequest;
+use crate::pauses::Pauses;
 use crate::peer::Target;
 use crate::peer::message::raft::LeaderV1;
 use crate::raft::log::Log;
@@ -59,6 +60,7 @@ pub(crate) struct RaftNode {
     /// Only filled on the leader.
     pub silence: Mutex<Silence>,
     pub transfers: Transfers,
+    pub pauses: Pauses,
     /// The leader that this node has lost contact with, if any.
     pub lost_leader: Mutex<Option<LeaderV1>>,
     /// The lost leader that this node is about to succeed, and the time until which other voters defer to it.

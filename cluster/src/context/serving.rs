@@ -1,11 +1,15 @@
 //! The configuration revision that this node's gateway serves. The replica publishes a revision first; the
 //! gateway activates it shortly afterwards.
 
+use std::sync::atomic::AtomicU64;
+
 use parking_lot::Mutex;
+use state::outage::Outage;
 use state::view::Serving;
 use tokio::sync::watch;
 use world::{BootNs, MonoNs, UnixMs};
 
+use super::contact::Contact;
 use super::quorum::ViewLease;
 
 /// A member's last probe, as recorded by the leader.
@@ -27,11 +31,18 @@ pub(crate) struct ServingState {
     serving: watch::Sender<Serving>,
     /// Until when the gateway may accept tokens under the revision that it serves.
     pub lease: ViewLease,
+    pub contact: Contact,
+    /// The log index of the last change of access rules, if this node failed open before or after it.
+    pub must_store_index: AtomicU64,
     /// When this node was last slow to apply an entry that the leader had already committed.
     pub lagged_at: Mutex<Option<MonoNs>>,
 }
 
 impl ServingState {
+    pub fn outage(&self, now: BootNs) -> Option<Outage> {
+        self.contact.outage(self.lease.end(), now)
+    }
+
     /// Subscribes to changes.
     pub fn changes(&self) -> watch::Receiver<Serving> {
         self.serving.subscribe()

@@ -15,6 +15,8 @@ use world::World;
 pub enum Write {
     /// Writes a record at an index.
     Put(u64, Vec<u8>),
+    /// Removes this index. The log never does that.
+    Remove(u64),
     /// Removes this index and all that follow.
     RemoveFrom(u64),
     /// Removes this index and all before.
@@ -186,6 +188,7 @@ impl Backend for Redb {
                     Write::Put(index, record) => {
                         entries.insert(*index, record.as_slice()).map_err(other)?;
                     }
+                    Write::Remove(index) => drop(entries.remove(*index).map_err(other)?),
                     Write::RemoveFrom(first) => entries.retain_in(*first.., |_, _| false).map_err(other)?,
                     Write::RemoveThrough(last) => entries.retain_in(..=*last, |_, _| false).map_err(other)?,
                     Write::Set(fact, record) => {

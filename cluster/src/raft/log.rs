@@ -101,6 +101,8 @@ pub(super) struct Image {
     pub(super) committed: Option<LogId>,
     /// `committed` has not been written to disk yet.
     committed_waits: bool,
+    /// The last `committed` that is durable.
+    stored_committed: Option<LogId>,
 }
 
 #[derive(Clone, Debug)]
@@ -145,6 +147,7 @@ struct Op {
 
 enum Done {
     Detached,
+    Flush(oneshot::Sender<io::Result<()>>),
     Append(IOFlushed<TypeConfig>),
     Vote(Vote, oneshot::Sender<io::Result<()>>),
 }
@@ -237,6 +240,19 @@ impl Log {
         image.entries.get(&id.index).filter(|held| held.id == *id)?.received
     }
 
+    /// Waits until a restart without a quorum would apply the entries up to `index`, which must be applied here.
+    pub(crate) async fn flush_committed(&self, index: u64) -> io::Result<()> {
+        // Entries beyond `committed` came with a snapshot, which is on the disk.
+        let wanted = index.min(self.committed().map_or(0, |id| id.index));
+        // A write leaves out a commit that is ahead of its entries, so this can take a second one.
+        while self.image.lock().stored_committed.map_or(0, |id| id.index) < wanted {
+            let (tx, rx) = oneshot::channel();
+            self.enqueue(Vec::new(), Done::Flush(tx)).await?;
+            rx.await.unwrap_or_else(|_| Err(ended()))?;
+        }
+        Ok(())
+    }
+
     async fn enqueue(&self, writes: Vec<Write>, done: Done) -> io::Result<()> {
         self.queue.send(Op { writes, done }).await.map_err(|_| ended())
     }
@@ -254,6 +270,7 @@ impl Image {
         };
         let mut image =
             Self { purged: id(loaded.purged)?, committed: id(loaded.committed)?, ..Self::default() };
+        image.stored_committed = image.committed;
         if let Some(record) = loaded.vote {
             image.vote = Some(codec::decode_stored::<VoteV1>(codec::open(Kind::Vote, &record)?)?.into());
         }
@@ -416,8 +433,8 @@ impl Writer {
                 done.push(op.done);
             }
             panic_point("log");
-            let committed = self.committed(&writes);
-            writes.extend(committed);
+            let (committed, write) = self.committed(&writes).unzip();
+            writes.extend(write);
             if writes.is_empty() && done.is_empty() {
                 continue;
             }
@@ -430,6 +447,9 @@ impl Writer {
                 self.signal.raise(self.signal.storage("writing the log", &error));
                 error.to_string()
             });
+            if failed.is_none() && committed.is_some() {
+                self.image.lock().stored_committed = committed;
+            }
             for done in done {
                 self.complete(done, &failed);
             }
@@ -441,13 +461,13 @@ impl Writer {
 
     /// The write that persists `committed`, if it is pending. It never points past the log on disk: a
     /// majority may commit entries before they reach this node's disk.
-    fn committed(&mut self, writes: &[Write]) -> Option<Write> {
+    fn committed(&mut self, writes: &[Write]) -> Option<(LogId, Write)> {
         for write in writes {
             match write {
                 Write::Put(index, _) => self.put = Some(*index),
                 Write::RemoveFrom(first) => self.put = first.checked_sub(1),
                 Write::RemoveThrough(last) => self.put = self.put.max(Some(*last)),
-                Write::Set(..) => {}
+                Write::Remove(_) | Write::Set(..) => {}
             }
         }
         let mut image = self.image.lock();
@@ -455,13 +475,14 @@ impl Writer {
         image.committed_waits = false;
         let record = codec::seal(Kind::LogId, &codec::encode(&LogIdV1::from(committed)));
         let record = record.expect("a log id has a few bytes");
-        Some(Write::Set(MetaKey::Committed, record))
+        Some((committed, Write::Set(MetaKey::Committed, record)))
     }
 
     fn complete(&self, done: Done, failed: &Option<String>) {
         let result = || failed.as_ref().map_or(Ok(()), |reason| Err(io::Error::other(reason.clone())));
         match done {
             Done::Detached => {}
+            Done::Flush(answer) => drop(answer.send(result())),
             Done::Append(callback) => callback.io_completed(result()),
             Done::Vote(vote, answer) => {
                 if failed.is_none() {

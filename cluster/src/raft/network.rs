@@ -34,6 +34,7 @@ use super::snapshot::{Snapshot, SnapshotData};
 use super::types::{PeerNode, StoredMembership, TypeConfig, Vote};
 use super::{appends, check, wire};
 use crate::blocking::blocking;
+use crate::pauses::Pauses;
 use crate::peer::message::kind;
 use crate::peer::message::log::{LogIdV1, VoteV1};
 use crate::peer::message::raft::{
@@ -48,6 +49,8 @@ use crate::refusals::Refusals;
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// No append follows while this much is unacknowledged, so that appends do not time out behind each other on a slow link.
 const PIPELINE_BYTES_MAX: u64 = 256 << 10;
+/// After a pause of all nodes, every election timer has expired. A pre-vote waits this long, so that the leader's heartbeats arrive first.
+const PRE_VOTE_DELAY: Duration = Duration::from_millis(300);
 /// Timeout for one snapshot chunk. For the last one, that includes the installation.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -109,6 +112,7 @@ pub struct LocalNode {
     pub log: Option<Log>,
     /// Counts invalid responses.
     pub refusals: Refusals,
+    pub pauses: Pauses,
 }
 
 impl LocalNode {
@@ -309,6 +313,9 @@ impl RaftNetworkV2<TypeConfig> for Client {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Failed> {
+        if self.me.pauses.has_long_one() {
+            tokio::time::sleep(PRE_VOTE_DELAY).await;
+        }
         let reply: VoteReplyV1 =
             self.call(kind::PRE_VOTE, &VoteRequestV1::from(&rpc), option.hard_ttl()).await?;
         self.check(reply.vote, rpc.vote)?;

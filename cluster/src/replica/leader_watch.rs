@@ -29,6 +29,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use state::codec;
+use state::times::ELECTION_MAX;
 use tokio::time::{Instant, sleep};
 use world::hooks::panic_point;
 
@@ -45,6 +46,8 @@ const HOLD: Duration = Duration::from_millis(100);
 const LATE: Duration = Duration::from_millis(200);
 /// Minimum timeout for the confirming poll, to which the leader responds at once.
 const CONFIRM_WITHIN: Duration = Duration::from_millis(150);
+/// The leader gets as much more time as this node itself has recently been paused, up to this.
+const PAUSE_ALLOWANCE_MAX: Duration = Duration::from_secs(1);
 /// Timeout for a new leader's first response.
 const FIRST_WITHIN: Duration = Duration::from_secs(2);
 /// Delay before reconnecting.
@@ -230,10 +233,7 @@ async fn watch(context: &Context, raft_node: &RaftNode, leader: LeaderV1, target
                 why.to_string()
             }
         };
-        let max_wait = granted.timeout(CONFIRM_WITHIN);
-        if let PollResult::Leads | PollResult::Unknown =
-            poll_leader(context, target, leader.term, Duration::ZERO, max_wait).await
-        {
+        if !confirm_failure(context, raft_node, leader, target, granted.timeout(CONFIRM_WITHIN)).await {
             continue;
         }
         let node = &target.name;
@@ -246,6 +246,25 @@ async fn watch(context: &Context, raft_node: &RaftNode, leader: LeaderV1, target
         // The leader was only slow, so raise its timeout.
         delay.observe(LATE);
     }
+}
+
+/// Polls the leader once more, and returns whether that fails too. A broken connection does so at once, whatever the timeout.
+async fn confirm_failure(
+    context: &Context,
+    raft_node: &RaftNode,
+    leader: LeaderV1,
+    target: &Target,
+    max_wait: Duration,
+) -> bool {
+    let max_wait = max_wait + context.file.cluster.election_timeout.saturating_sub(ELECTION_MAX);
+    let poll = |max_wait| poll_leader(context, target, leader.term, Duration::ZERO, max_wait);
+    let mut result = poll(max_wait).await;
+
+    let paused = raft_node.pauses.total().min(PAUSE_ALLOWANCE_MAX);
+    if matches!(result, PollResult::Failed(_)) && !paused.is_zero() {
+        result = poll(paused).await;
+    }
+    matches!(result, PollResult::Failed(_) | PollResult::Resigned)
 }
 
 /// Triggers an election as soon as a majority has lost the leader. Returns when the leader responds again.

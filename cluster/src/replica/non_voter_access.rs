@@ -51,7 +51,10 @@ pub(super) fn check_request(kind: u16, payload: &[u8]) -> Result<(), RpcError> {
         kind::MEMBERS => codec::decode::<MembersV1>(payload)? == MembersV1::Report,
         // What serving requests writes.
         kind::ACCOUNTS => {
-            matches!(codec::decode(payload)?, AccountCommand::Register(_) | AccountCommand::Report(_))
+            matches!(
+                codec::decode(payload)?,
+                AccountCommand::Register(_) | AccountCommand::Report(_) | AccountCommand::LocalReport(_)
+            )
         }
         kind::KEYRING => matches!(codec::decode(payload)?, KeyringChange::Used(_)),
         kind::IDEMPOTENCY => match codec::decode(payload)? {

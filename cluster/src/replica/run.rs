@@ -269,6 +269,7 @@ fn start_tasks(context: &Arc<Context>, raft_node: &Arc<RaftNode>, questions: mps
     spawn("the view publisher", Box::pin(views::run(context.clone(), raft_node.clone())));
     spawn("leader failure detection", Box::pin(leader_watch::run(context.clone(), raft_node.clone())));
     spawn("stalled disk detection", Box::pin(stalled_disk::run(context.clone(), raft_node.clone())));
+    spawn("the measurement of pauses", Box::pin(raft_node.pauses.clone().measure()));
     spawn("log compaction", Box::pin(compaction::run(raft_node.clone())));
     spawn("view lease renewal", Box::pin(view_lease::run(context.clone(), raft_node.clone())));
 }

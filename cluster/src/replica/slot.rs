@@ -88,7 +88,11 @@ impl<'a> Slot<'a> {
     }
 
     fn is_leader_lease_expired(&self) -> bool {
-        crate::raft::is_leader_lease_expired(&self.raft_node.raft.metrics().borrow_watched())
+        let election_timeout = self.context.file.cluster.election_timeout;
+        crate::raft::is_leader_lease_expired(
+            &self.raft_node.raft.metrics().borrow_watched(),
+            election_timeout,
+        )
     }
 
     async fn serve(mut self, questions: &mut mpsc::Receiver<SlotRequest>) {

@@ -11,7 +11,9 @@
 //!
 //! From protocol 4, a probe also carries the node's wall clock, and the read index includes a current calendar.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,10 +26,11 @@ use tokio::time::{sleep, timeout};
 use world::hooks::panic_point;
 use world::{BootNs, MonoNs, UnixMs};
 
-use super::calendar;
 use super::views::publish;
+use super::{calendar, view_age};
 use crate::context::Context;
-use crate::context::quorum::{PROBE_INTERVAL, PROBE_TIMEOUT, Quorum, VIEW_LEASE};
+use crate::context::contact::Renewal;
+use crate::context::quorum::{PROBE_INTERVAL, PROBE_TIMEOUT, VIEW_LEASE};
 use crate::context::raft_node::RaftNode;
 use crate::context::serving::MemberReport;
 use crate::peer::Lane;
@@ -51,31 +54,35 @@ const READ_RETRY: Duration = Duration::from_millis(100);
 
 /// Runs until the Raft core stops.
 pub(crate) async fn run(context: Arc<Context>, raft_node: Arc<RaftNode>) {
-    let mut role = raft_node.role.clone();
     let began = context.world.clock.boot();
-    let mut was_held = None;
-    // Two receivers: one waits for a revision, and the other must still see that change.
+    context.serving.contact.start(began, view_age::load(&context, &raft_node).await);
+    tokio::select! {
+        biased;
+        () = keep_renewed(&context, &raft_node, began) => {}
+        () = view_age::save_periodically(&context, &raft_node) => {}
+    }
+}
+
+async fn keep_renewed(context: &Context, raft_node: &RaftNode, began: BootNs) {
+    let mut role = raft_node.role.clone();
     let mut changes = context.serving.changes();
-    let mut gateway = context.serving.changes();
+    let mut was_held = None;
+    let mut is_retry = false;
     loop {
         panic_point("view-lease");
         changes.mark_unchanged();
-        let sent = context.world.clock.boot();
-        if let Ok(Some(index)) = timeout(PROBE_TIMEOUT, probe(&context, &raft_node)).await {
-            // A new leader may respond to a non-voter whose removal it has not applied yet.
-            if wait_until_applied(&context, &raft_node, index).await
-                && !raft_node.is_removed(raft_node.raft_id)
-            {
-                publish(&context, &raft_node, false);
-                context.view_lease.renew(sent.plus(VIEW_LEASE));
-                let shown = context.view.borrow().revision;
-                let serves = async { gateway.wait_for(|serving| serving.revision >= shown).await.is_ok() };
-                if timeout(PROBE_INTERVAL, serves).await == Ok(true) {
-                    context.serving.lease.renew(sent.plus(VIEW_LEASE));
-                }
-            }
+        let renewal = renew(context, raft_node).await;
+
+        // This node's own pause explains one failure.
+        is_retry = renewal != Renewal::Renewed && !is_retry && raft_node.pauses.has_long_one();
+        if is_retry {
+            sleep(READ_RETRY).await;
+            continue;
         }
-        log_quorum(context.quorum(), context.world.clock.boot().since(began), &mut was_held);
+        context.serving.contact.record(renewal);
+        publish(context, raft_node, false);
+        log_quorum(context, context.world.clock.boot().since(began), &mut was_held);
+
         tokio::select! {
             biased;
             // Cannot fail: `context` holds the sender.
@@ -86,13 +93,69 @@ pub(crate) async fn run(context: Arc<Context>, raft_node: Arc<RaftNode>) {
     }
 }
 
+async fn renew(context: &Context, raft_node: &RaftNode) -> Renewal {
+    let Some(report) = durable_report(context, raft_node).await else { return Renewal::Lagging };
+    let sent = context.world.clock.boot();
+    let mut response = pin!(timeout(probe_timeout(context, raft_node), probe(context, raft_node, report)));
+    let response = match timeout(PROBE_TIMEOUT, &mut response).await {
+        Ok(response) => response,
+        Err(_) => {
+            // A longer timeout must not delay local shares beyond the wait of a request.
+            if !raft_node.pauses.has_long_one() {
+                context.serving.contact.record(Renewal::NoLeader);
+            }
+            response.await
+        }
+    };
+    let Ok(Some(index)) = response else { return Renewal::NoLeader };
+
+    // A new leader may respond to a non-voter whose removal it has not applied yet.
+    if !wait_until_applied(context, raft_node, index).await || raft_node.is_removed(raft_node.raft_id) {
+        return Renewal::Lagging;
+    }
+    publish(context, raft_node, false);
+    context.view_lease.renew(sent.plus(VIEW_LEASE));
+
+    let shown = context.view.borrow().revision;
+    let mut gateway = context.serving.changes();
+    let serves = async { gateway.wait_for(|serving| serving.revision >= shown).await.is_ok() };
+    if timeout(PROBE_INTERVAL, serves).await != Ok(true) {
+        return Renewal::Lagging;
+    }
+    context.serving.lease.renew(sent.plus(VIEW_LEASE));
+    Renewal::Renewed
+}
+
+/// A late response still renews the lease for the rest of its time, so a busy node waits longer for it.
+fn probe_timeout(context: &Context, raft_node: &RaftNode) -> Duration {
+    (context.file.cluster.election_timeout.max(PROBE_TIMEOUT) + raft_node.pauses.total()).min(READ_TIMEOUT)
+}
+
+/// What this node serves. `None` if that does not reach the disk in time.
+///
+/// `revoke` relies on this report. A node that fails open serves from its disk after a crash, so the revocation must be there first.
+async fn durable_report(context: &Context, raft_node: &RaftNode) -> Option<ProbeV1> {
+    let Serving { revision, problem } = context.serving.get();
+    let report = ProbeV1 {
+        node: raft_node.raft_id.0,
+        revision: revision.0,
+        problem: problem.as_deref().map(str::to_owned),
+        applied: context.view.borrow().applied_index,
+    };
+    let index = context.serving.must_store_index.load(Ordering::Relaxed);
+    timeout(PROBE_TIMEOUT, raft_node.log.flush_committed(index)).await.ok()?.ok()?;
+    Some(report)
+}
+
 /// Whether this node applies the read index in time. Also records if it lags.
 async fn wait_until_applied(context: &Context, raft_node: &RaftNode, index: u64) -> bool {
     let clock = &context.world.clock;
     let began = clock.mono();
     let mut applied = raft_node.shared.applied.clone();
-    let is_applied =
-        matches!(timeout(PROBE_TIMEOUT, applied.wait_for(|applied| *applied >= index)).await, Ok(Ok(_)));
+    let is_applied = matches!(
+        timeout(probe_timeout(context, raft_node), applied.wait_for(|applied| *applied >= index)).await,
+        Ok(Ok(_))
+    );
     if clock.mono().since(began) >= ns(SLOW_WRITE) / 2 {
         *context.serving.lagged_at.lock() = Some(clock.mono());
     }
@@ -111,7 +174,9 @@ pub(crate) async fn read_current(context: &Context) -> Option<Content> {
     let raft_node = context.raft_node()?;
     let catch_up = async {
         loop {
-            if let Some(index) = probe(context, &raft_node).await {
+            if let Some(report) = durable_report(context, &raft_node).await
+                && let Some(index) = probe(context, &raft_node, report).await
+            {
                 return raft_node.shared.applied.clone().wait_for(|applied| *applied >= index).await.is_ok();
             }
             sleep(READ_RETRY).await;
@@ -123,12 +188,16 @@ pub(crate) async fn read_current(context: &Context) -> Option<Content> {
 
 /// Logs the loss and recovery of the quorum. `age_ns` is the time since the first probe: a node that has just
 /// started gets one failover time of grace.
-fn log_quorum(quorum: Quorum, age_ns: u64, was_held: &mut Option<bool>) {
-    let held = quorum.is_held();
+fn log_quorum(context: &Context, age_ns: u64, was_held: &mut Option<bool>) {
+    let held = context.quorum().is_held();
     if *was_held == Some(held) || (!held && Duration::from_nanos(age_ns) <= FAILOVER_MAX) {
         return;
     }
-    if !held {
+    if !held && context.serving.contact.policy().fails_open {
+        tracing::warn!(
+            "no quorum: routes and quotas that fail open are served from this node's last state; start the missing nodes"
+        );
+    } else if !held {
         tracing::warn!(
             "no quorum: tokens and quotas are served only until the leases expire; start the missing nodes"
         );
@@ -138,14 +207,7 @@ fn log_quorum(quorum: Quorum, age_ns: u64, was_held: &mut Option<bool>) {
     *was_held = Some(held);
 }
 
-async fn probe(context: &Context, raft_node: &RaftNode) -> Option<u64> {
-    let Serving { revision, problem } = context.serving.get();
-    let probe = ProbeV1 {
-        node: raft_node.raft_id.0,
-        revision: revision.0,
-        problem: problem.as_deref().map(str::to_owned),
-        applied: context.view.borrow().applied_index,
-    };
+async fn probe(context: &Context, raft_node: &RaftNode, probe: ProbeV1) -> Option<u64> {
     let wall = context.world.clock.wall();
     let answer = if raft_node.is_leader() {
         let answer = serve_probe(context, raft_node, &probe, context.protocol_max(), Some(wall)).await;
@@ -158,8 +220,10 @@ async fn probe(context: &Context, raft_node: &RaftNode) -> Option<u64> {
         } else {
             (kind::PROBE, codec::encode(&probe))
         };
-        let answer =
-            context.peers.call(&leader, Lane::Control, kind, Bytes::from(payload), PROBE_TIMEOUT).await;
+        let answer = context
+            .peers
+            .call(&leader, Lane::Control, kind, Bytes::from(payload), probe_timeout(context, raft_node))
+            .await;
         codec::decode(&answer.ok()?).ok()?
     };
     match answer {
@@ -189,7 +253,7 @@ pub(crate) async fn serve_probe(
         let (read, _) = raft_node.raft.get_read_log_id(ReadPolicy::ReadIndex).await.ok()?;
         calendar::wait_until_current(raft_node, clock, read.index()).await
     };
-    match timeout(PROBE_TIMEOUT, read_index).await {
+    match timeout(probe_timeout(context, raft_node), read_index).await {
         Ok(Some(index)) => ProbeResponseV1::ReadIndex(index),
         Ok(None) | Err(_) => ProbeResponseV1::NotLeader,
     }

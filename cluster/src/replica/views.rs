@@ -39,7 +39,8 @@ pub(crate) async fn run(context: Arc<Context>, raft_node: Arc<RaftNode>) {
 pub(crate) fn publish(context: &Context, raft_node: &RaftNode, index_too: bool) {
     let is_adjusted = publish_accounts(context, raft_node);
     let index_too = index_too || is_adjusted;
-    let next = build(raft_node);
+    let next = build(context, raft_node);
+    follow_policy(context, &next);
     publish_ledger(context, raft_node, next.applied_index);
     let keyring_at = next.keyring.changed_at();
     let records_at = |view: &View| {
@@ -63,6 +64,24 @@ pub(crate) fn publish(context: &Context, raft_node: &RaftNode, index_too: bool) 
     // Stored after the view, so that a reader of the index finds the new keyring.
     if context.keyring_at.swap(keyring_at, Ordering::Release) != keyring_at || are_new || is_adjusted {
         context.serving.trigger_probe();
+    }
+}
+
+/// Updates what this node may do in an outage. Must precede the publication of `next`.
+fn follow_policy(context: &Context, next: &View) {
+    let serving = &context.serving;
+    let held = context.view.borrow();
+    let before = serving.contact.policy();
+    let policy = match &next.configuration {
+        Some(configuration) if next.revision != held.revision => configuration.outage_policy(),
+        _ => before,
+    };
+    serving.contact.set_policy(policy, next.members.len());
+
+    let access_rules =
+        |view: &View| (view.revision, view.trial, view.keyring.changed_at(), view.tenants.changed_at());
+    if (before.fails_open || policy.fails_open) && access_rules(next) != access_rules(&held) {
+        serving.must_store_index.store(next.applied_index, Ordering::Relaxed);
     }
 }
 
@@ -94,7 +113,7 @@ fn publish_ledger(context: &Context, raft_node: &RaftNode, index: u64) {
     context.ledger.send_replace(Arc::new(replica));
 }
 
-fn build(raft_node: &RaftNode) -> View {
+fn build(context: &Context, raft_node: &RaftNode) -> View {
     let role = raft_node.role.borrow().clone();
     let membership = role.membership.membership();
     let voters: Vec<u64> = membership.voter_ids().collect();
@@ -121,6 +140,10 @@ fn build(raft_node: &RaftNode) -> View {
         contracts: state.contracts().clone(),
         certificates: state.certificates().clone(),
         endpoint_sets: state.endpoint_sets().clone(),
+        is_frozen: context
+            .serving
+            .outage(context.world.clock.boot())
+            .is_some_and(|outage| outage.is_certain()),
         keyring: state.keyring().clone(),
         tenants: state.tenants().clone(),
         audit_log: state.audit_trail().clone(),
@@ -147,6 +170,7 @@ fn same(a: &View, b: &View) -> bool {
         && a.members == b.members
         && a.operation == b.operation
         && a.ended == b.ended
+        && a.is_frozen == b.is_frozen
         && (a.trial, a.protocol) == (b.trial, b.protocol)
         && a.keyring.changed_at() == b.keyring.changed_at()
         && a.tenants.changed_at() == b.tenants.changed_at()

@@ -6,7 +6,7 @@ use super::Accounts;
 use super::account::{Account, Details, details_of};
 use super::draws::Draws;
 use super::holders::HolderRecord;
-use super::ids::{AccountId, HolderId, PeriodId};
+use super::ids::{AccountId, HolderId, Minute, PeriodId};
 use super::quotas::AccountQuota;
 use crate::ids::{ClusterTime, Key, LimitId};
 use crate::times::{TTL, ns};
@@ -60,10 +60,18 @@ fn draw_period(quota: &AccountQuota, id: AccountId, bounds: PeriodId) -> PeriodI
 impl Accounts {
     /// The current account of `key`. `None` if its quota or the calendar is unknown.
     pub(crate) fn position(&self, key: Key) -> Option<Position<'_>> {
+        self.position_at(key, self.calendar.minute)
+    }
+
+    /// The account of `key` at a minute that the calendar has reached, or would have reached with a quorum.
+    pub(crate) fn position_at(&self, key: Key, minute: Minute) -> Option<Position<'_>> {
         let quota = self.quotas.get(key.limit)?;
         let tenant = quota.overrides.of(key.tenant);
         let (limit, included) = quota.limits(key, tenant);
-        let id = AccountId { key, period: quota.current_period(tenant, self.calendar.minute)? };
+        let mut id = AccountId { key, period: quota.current_period(tenant, minute)? };
+        if minute > self.calendar.minute && tenant.bounds(id.period).has_ended_by(minute) {
+            id.period = quota.successor(id.period, minute, tenant.cycle);
+        }
         let period = tenant.bounds(id.period);
         let draw_period = draw_period(quota, id, period);
         let account = self.stored(id);

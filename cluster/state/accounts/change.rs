@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ids::{AccountId, HolderId, Minute};
 use super::label::Label;
+use super::local_usage::{LOCAL_SHARES_SINCE, LocalReport};
 use super::models::ModelUsage;
 use super::notices::Delivered;
 use crate::command::{ACCOUNTS_SINCE, BILLING_SINCE};
@@ -38,6 +39,7 @@ pub enum AccountCommand {
     MarkDelivered(Vec<Delivered>),
     /// Takes back what is left of the quota's grant with this ID.
     Void(LimitId, Arc<str>),
+    LocalReport(LocalReport),
 }
 
 impl AccountCommand {
@@ -49,13 +51,18 @@ impl AccountCommand {
         match self {
             Self::Register(registration) => Some(registration.node),
             Self::Report(report) => Some(report.node),
+            Self::LocalReport(report) => Some(report.node),
             Self::Adjust(_) | Self::MarkNotified(_) | Self::MarkDelivered(_) | Self::Void(..) => None,
         }
     }
 
     /// The protocol that introduced it.
     pub fn protocol(&self) -> u16 {
-        if matches!(self, Self::MarkDelivered(_) | Self::Void(..)) { BILLING_SINCE } else { ACCOUNTS_SINCE }
+        match self {
+            Self::Register(_) | Self::Report(_) | Self::Adjust(_) | Self::MarkNotified(_) => ACCOUNTS_SINCE,
+            Self::MarkDelivered(_) | Self::Void(..) => BILLING_SINCE,
+            Self::LocalReport(_) => LOCAL_SHARES_SINCE,
+        }
     }
 
     /// Whether it is an operator's change, whose outcome is [`AccountOutcome::Adjusted`].
@@ -68,6 +75,7 @@ impl AccountCommand {
         match self {
             Self::Register(_) => 0,
             Self::Report(report) => report.items.len(),
+            Self::LocalReport(report) => report.items.len(),
             Self::Adjust(_) | Self::Void(..) => 1,
             Self::MarkDelivered(marks) => marks.len(),
             Self::MarkNotified(marks) => marks.len(),
@@ -80,7 +88,9 @@ impl AccountCommand {
             && match self {
                 Self::Register(_) | Self::MarkNotified(_) | Self::MarkDelivered(_) => true,
                 Self::Void(_, id) => id.len() <= Adjustment::ID_BYTES_MAX,
-                Self::Report(report) => report.items.iter().all(ReportItem::is_within_limits),
+                Self::Report(Report { items, .. }) | Self::LocalReport(LocalReport { items, .. }) => {
+                    items.iter().all(ReportItem::is_within_limits)
+                }
                 Self::Adjust(adjustment) => {
                     adjustment.id.len() <= Adjustment::ID_BYTES_MAX && adjustment.label.is_within_limits()
                 }
@@ -171,6 +181,12 @@ impl ReportItem {
     /// From protocol 6, while no request waits: the amount of one that did not fit the account.
     pub fn rejected(&self) -> Option<u64> {
         (self.needed == 0 && self.needed_min > 0).then_some(self.needed_min)
+    }
+
+    /// The size of its label and its model names.
+    pub(crate) fn name_bytes(&self) -> usize {
+        let label = self.label.as_ref().map_or(0, |label| label.as_bytes().len());
+        label + self.models.iter().map(|(model, _)| model.len()).sum::<usize>()
     }
 
     fn is_within_limits(&self) -> bool {

@@ -28,6 +28,16 @@ impl ModelUsage {
         other.iter().for_each(|(model, amount)| self.add(model, amount));
     }
 
+    /// The breakdown of a bill that was cut to `total`.
+    pub(super) fn up_to(&self, mut total: u64) -> Self {
+        let mut cut = Self::default();
+        for (model, amount) in self.iter() {
+            cut.add(model, amount.min(total));
+            total = total.saturating_sub(amount);
+        }
+        cut
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (&str, u64)> {
         self.0.iter().map(|(model, amount)| (&**model, *amount))
     }

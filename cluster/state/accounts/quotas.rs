@@ -150,7 +150,7 @@ impl AccountQuota {
     }
 
     /// The period that contains `minute`, and neither overlaps `ended` nor has its name.
-    fn successor(&self, ended: PeriodId, minute: Minute, cycle: Cycle) -> PeriodId {
+    pub fn successor(&self, ended: PeriodId, minute: Minute, cycle: Cycle) -> PeriodId {
         let end = ended.end().unwrap_or(minute);
         let period = self.period_at(minute, cycle);
         if period.id > ended.name() {

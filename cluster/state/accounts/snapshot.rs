@@ -10,6 +10,7 @@ use super::calendar::Calendar;
 use super::finality::Gap;
 use super::holders::Holders;
 use super::ids::{AccountId, Minute};
+use super::local_usage::BookedJournals;
 use super::overrides::{TenantBilling, TenantOverride};
 use super::quotas::{AccountQuota, QuotaHistory, Schedule};
 use super::receipts::{AdjustmentId, GrantEntry, Receipt};
@@ -40,6 +41,7 @@ pub enum AccountsPartV1 {
     LargeDrawsFrom(Minute),
     FixedWindows(Vec<(AccountId, Account, Option<Arc<Billing>>)>),
     FixedWindowCursor(AccountId),
+    Journals(BookedJournals),
 }
 
 /// Adds the field that the first layout of each value skips.
@@ -103,6 +105,7 @@ impl Accounts {
             .chain(self.parts_of(self.receipts.after(None), PART_MAX, AccountsPartV1::Receipts, receipts_v2))
             .chain(fixed_windows)
             .chain(self.fixed_windows.cursor.map(AccountsPartV1::FixedWindowCursor))
+            .chain((!self.journals.is_empty()).then(|| AccountsPartV1::Journals(self.journals.clone())))
     }
 
     /// Divides a table into parts, in the layout of the cluster's protocol.
@@ -172,6 +175,7 @@ impl Accounts {
                     self.fixed_windows.store_mut().set(id, account);
                 }
             }
+            AccountsPartV1::Journals(journals) => self.journals = journals,
             AccountsPartV1::FixedWindowCursor(id) => self.fixed_windows.cursor = Some(id),
             AccountsPartV1::ReceiptsV2(receipts) => {
                 receipts

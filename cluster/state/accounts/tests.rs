@@ -5,6 +5,7 @@ mod bills;
 mod events;
 mod fixed_windows;
 mod grants;
+mod local_usage;
 mod tenants;
 
 use config::ids::TenantId;

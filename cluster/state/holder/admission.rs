@@ -9,6 +9,8 @@ use world::BootNs;
 use super::Holder;
 use super::cell::{Cell, Urgency};
 use super::cells::Cells;
+use super::last_reports::Checkpoint;
+use super::local_share::LocalFit;
 use super::queue::Arrival;
 use super::remaining::{remaining, status};
 use super::request::{
@@ -34,6 +36,7 @@ pub(super) enum Check {
     Fits {
         draw: u64,
     },
+    Local(LocalFit),
     Overage,
     Uncounted,
     /// It needs a lease. Check again by the given time.
@@ -91,6 +94,11 @@ impl<'a> Context<'a> {
             Some(position) if self.is_ready => self.check(position, cell, charge, since),
             _ => self.wait_until_ready(charge, since),
         };
+        if self.local_terms.is_some()
+            && let Some(assessment) = self.assess_locally(cells, request, charge, check)
+        {
+            return assessment;
+        }
         let check = match check {
             Check::HolderRejection(RejectionReason::KeysFull) if charge.is_shadow => Check::Uncounted,
             Check::HolderRejection(_) if charge.is_shadow && has_cell && !self.is_draining => Check::Overage,
@@ -199,7 +207,8 @@ impl<'a> Context<'a> {
         };
         let deadline = since.plus(charge.short_wait().unwrap_or_default().max(FAILOVER_MAX));
         // A shadow quota must not delay all traffic while the cluster has no quorum.
-        if self.now >= deadline || self.is_draining || (charge.is_shadow && !self.has_view_lease) {
+        let is_futile = self.is_draining || self.has_no_quorum || (charge.is_shadow && !self.has_view_lease);
+        if is_futile || self.now >= deadline {
             Check::HolderRejection(RejectionReason::Undecided)
         } else {
             Check::Unready(deadline)
@@ -228,6 +237,10 @@ impl<'a> Context<'a> {
             else {
                 continue;
             };
+            if let Check::Local(fit) = assessment.check {
+                self.reserve_locally(cells, request, index, position, fit, ticket);
+                continue;
+            }
             let (cell, queue) = cells.open(position, request.tenant, || (request.label)(index));
             cell.open += 1;
             cell.last_request_at = self.now;
@@ -293,6 +306,10 @@ pub(super) fn denial(assessments: &Assessments<'_>) -> Option<HolderRejection> {
     })
 }
 
+fn needs_write(assessments: &Assessments<'_>) -> bool {
+    assessments.iter().any(|assessment| matches!(assessment.check, Check::Local(fit) if fit.needs_write))
+}
+
 /// When to check a request again. `None` if it need not wait.
 pub(super) fn recheck_at(assessments: &Assessments<'_>) -> Option<BootNs> {
     let times = assessments.iter().filter_map(|assessment| match assessment.check {
@@ -321,6 +338,8 @@ impl Holder {
         let assessments = context.assess(cells, request, since);
         let verdict = match (denial(&assessments), recheck_at(&assessments)) {
             (Some(denied), _) => Err(denied),
+            // Only the caller of `enqueue` can wait for the disk.
+            (None, None) if since.is_some() && waiter.is_none() && needs_write(&assessments) => return None,
             (None, None) => Ok(context.reserve(cells, request, &assessments)),
             (None, Some(at)) => {
                 waiters.park(waiter?, at, cells, request, &assessments);
@@ -373,10 +392,17 @@ impl Holder {
         counters.slots_in_use = counters.slots_in_use.saturating_sub(ticket.is_slot.into());
         if settlement.is_some() {
             counters.admitted += 1;
+            counters.shared += u64::from(ticket.is_local());
             counters.shadowed +=
                 u64::from(ticket.is_overage() && self.accounts.is_shadow(ticket.account.key.limit));
             counters.used = counters.used.saturating_add(cost.used);
             counters.lost = counters.lost.saturating_add(cost.lost);
+        }
+        if ticket.is_local() {
+            return self.settle_locally(&ticket, cost);
+        }
+        if let Checkpoint::Saved { is_outdated, .. } = &mut self.checkpoint {
+            *is_outdated = true;
         }
         if ticket.funding == Funding::Uncounted || ticket.generation != self.generation {
             return;

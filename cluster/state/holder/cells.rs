@@ -8,6 +8,7 @@ use config::ids::TenantId;
 use world::capacity::{Holdings, Usage, is_within_share};
 
 use super::cell::{Cell, Urgency};
+use super::journal::Journal;
 use super::request::Owner;
 use crate::accounts::{AccountId, Label, Minute, Position};
 use crate::ids::Key;
@@ -63,6 +64,10 @@ pub(super) struct Cells {
     slot_cells: u64,
     owners: Holdings<Owner>,
     keys_max: u64,
+    /// What local shares of calendar quotas have paid.
+    pub journal: Journal,
+    /// The concurrency slots that are in use from local shares.
+    pub local_slots: BTreeMap<AccountId, u64>,
 }
 
 /// A tenant has only one key in a quota that is keyed by tenant alone, so that key needs no share.
@@ -71,7 +76,7 @@ fn share_owner(tenant: Option<&TenantId>, key: Key) -> Option<Owner> {
 }
 
 impl Cells {
-    pub fn new(keys_max: u64) -> Self {
+    pub fn new(keys_max: u64, journal: Journal) -> Self {
         Self {
             by_id: BTreeMap::new(),
             queue: ReportQueue::default(),
@@ -79,11 +84,24 @@ impl Cells {
             slot_cells: 0,
             owners: Holdings::default(),
             keys_max,
+            journal,
+            local_slots: BTreeMap::new(),
         }
     }
 
+    /// Drops the cells. Local shares belong to the node and not to one holder, so they stay.
     pub fn clear(&mut self) {
-        *self = Self::new(self.keys_max);
+        let local_slots = std::mem::take(&mut self.local_slots);
+        *self = Self { local_slots, ..Self::new(self.keys_max, std::mem::take(&mut self.journal)) };
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (AccountId, &Cell)> {
+        self.by_id.iter().map(|(id, cell)| (*id, &**cell))
+    }
+
+    /// The exchanges of a concurrency limit that are in progress on this node.
+    pub fn slots_in_use(&self, id: AccountId) -> u64 {
+        self.get(id).map_or(0, |cell| cell.reserved) + self.local_slots.get(&id).unwrap_or(&0)
     }
 
     pub fn count(&self) -> u64 {

@@ -54,7 +54,9 @@ impl<'a> Context<'a> {
             Check::Blocked(_)
                 | Check::HolderRejection(RejectionReason::Reserved | RejectionReason::Undecided)
         );
-        is_lacking && self.is_stranded(position, cells.get(position.id), charge.amount)
+        is_lacking
+            && (self.is_stranded(position, cells.get(position.id), charge.amount)
+                || self.exceeds_local_shares(position, charge.amount))
     }
 
     /// Reports that the charge at `index` did not fit, unless the ledger knows that or has no use for it.

@@ -9,10 +9,11 @@ use world::BootNs;
 
 use super::Holder;
 use super::cell::{Cell, Urgency};
+use super::last_reports::Checkpoint;
 use super::outbox::Outbox;
 use super::review::Context;
 use crate::accounts::{
-    AccountCommand, AccountId, HolderId, HolderRecord, Minute, Registration, Report, ReportItem,
+    AccountCommand, AccountId, HolderId, HolderRecord, LocalReport, Minute, Registration, Report, ReportItem,
 };
 use crate::times::TTL_NODE;
 
@@ -25,13 +26,17 @@ const PREFETCH_DELAY: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const POLL_INTERVAL_WHILE_WAITING: Duration = Duration::from_millis(20);
 /// A report takes no more items once their labels and model names have this size.
-const REPORT_NAME_BYTES: usize = 32 << 10;
+pub(super) const REPORT_NAME_BYTES: usize = 32 << 10;
 
 /// The result of [`Holder::poll`].
 #[derive(Debug)]
 pub struct Poll {
     /// To be sent to the leader, in order. Each replaces the commands still being sent whose [`AccountCommand::seq`] is not lower.
     pub commands: Vec<AccountCommand>,
+    /// To be sent too. It replaces the previous one, and its result is not needed.
+    pub local_report: Option<LocalReport>,
+    /// The journal came from an older copy of the data directory, and was discarded.
+    pub was_journal_outdated: bool,
     /// When to poll again. `None` while no quota has accounts.
     pub next_at: Option<BootNs>,
 }
@@ -64,6 +69,7 @@ impl Reporter {
 impl Holder {
     /// Does the work that is due: timeouts, cleanup and reports.
     pub fn poll(&mut self, now: BootNs) -> Poll {
+        let local_report = self.poll_journal(now);
         self.serve(now);
         self.serve_timers(now);
         if now >= self.reporter.review_at {
@@ -78,7 +84,8 @@ impl Holder {
         let commands = self.reporter.outbox.send_due(now);
         self.reporter.is_report_deferred = self.cells.queue().has_immediate();
         self.needs_poll = false;
-        Poll { commands, next_at: self.next_poll_at(now) }
+        let was_journal_outdated = self.cells.journal.take_was_outdated();
+        Poll { commands, local_report, was_journal_outdated, next_at: self.next_poll_at(now) }
     }
 
     /// Records the result of sending the command from [`Holder::poll`] that has this [`AccountCommand::seq`].
@@ -124,7 +131,7 @@ impl Holder {
     fn next_command(&mut self, now: BootNs) -> Option<AccountCommand> {
         let outbox = &self.reporter.outbox;
         match self.id {
-            _ if self.reporter.is_deregistered => None,
+            _ if self.reporter.is_deregistered || self.checkpoint != Checkpoint::Absent => None,
             None => {
                 let new = self.registration(now).filter(|new| outbox.oldest() != Some(new))?;
                 self.reporter.outbox = Outbox::default();
@@ -145,8 +152,14 @@ impl Holder {
         let node = self
             .node
             .filter(|_| now < self.view_until && self.accounts.calendar().is_some() && !self.is_draining)?;
+        // Until the journal is booked, the previous holder keeps the periods of the outage from becoming final.
+        if !self.cells.journal.has_caught_up() {
+            return None;
+        }
         let previous = self.accounts.holder_on(node);
-        if let Some(report) = previous.and_then(|holder| self.inherited.as_ref()?.next_for(holder)) {
+        if let Some(report) =
+            previous.and_then(|holder| self.inherited.iter().find_map(|it| it.next_for(holder)))
+        {
             return Some(AccountCommand::Report(report));
         }
         let replaces = previous.map(|holder| holder.id);
@@ -155,7 +168,7 @@ impl Holder {
 
     /// A period is settled when it has ended, and each of its cells is gone or has a lease for its open requests.
     fn settled_until(&self) -> Minute {
-        let minute = self.scan.reviewed_until;
+        let minute = self.scan.reviewed_until.min(self.cells.journal.unsettled_after());
         self.cells.first_period_end().map_or(minute, |end| minute.min(end - 1))
     }
 
@@ -163,7 +176,7 @@ impl Holder {
         let record = self.record()?.clone();
         let queue = self.cells.queue();
         let is_routine_due = self.is_draining || now >= self.reporter.first_sent_at.plus(REPORT_INTERVAL);
-        let is_last = self.is_draining && self.cells.count() == 0;
+        let is_last = self.is_draining && self.cells.count() == 0 && self.cells.journal.is_empty();
         let is_behind = Some(record.last_minute) != self.accounts.calendar()
             || record.synced_version < self.accounts.constrained_version()
             || record.settled_until < self.settled_until();
@@ -205,7 +218,7 @@ impl Holder {
         items.any(|item| has_draws(item.account) && !is_unconstrained(item.account))
     }
 
-    pub(super) fn take_items(&mut self, now: BootNs) -> Vec<ReportItem> {
+    fn take_items(&mut self, now: BootNs) -> Vec<ReportItem> {
         let (context, cells, _) = self.split(now);
         let mut items = Vec::new();
         let mut name_bytes = 0;
@@ -216,8 +229,7 @@ impl Holder {
                 && let Some((id, cell)) = cells.pop_due(urgency)
             {
                 let item = context.item(id, cell);
-                name_bytes += item.label.as_ref().map_or(0, |label| label.as_bytes().len());
-                name_bytes += item.models.iter().map(|(model, _)| model.len()).sum::<usize>();
+                name_bytes += item.name_bytes();
                 items.push(item);
             }
         }
@@ -230,7 +242,7 @@ impl Holder {
             (None, Some(record)) if !self.reporter.is_deregistered => {
                 self.id = Some(record.id);
                 self.reporter.outbox = Outbox::default();
-                self.inherited = None;
+                self.inherited.clear();
             }
             (Some(_), Some(&HolderRecord { seq, .. })) => {
                 while let Some((report, first_sent_at)) = self.reporter.outbox.pop_applied(seq) {

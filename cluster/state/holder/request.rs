@@ -115,6 +115,8 @@ pub struct Ticket {
 pub(super) enum Funding {
     /// The node's lease or draw.
     Reserved,
+    /// The node's local share. See [`Ticket::is_overage`] and [`Ticket::needs_journal_write`].
+    Local { is_overage: bool, needs_write: bool },
     /// Nothing: a shadow quota would have denied it.
     Overage,
     /// Nothing, and no account records it.
@@ -155,7 +157,17 @@ impl Ticket {
 
     /// Whether a shadow quota would have denied the request.
     pub fn is_overage(&self) -> bool {
-        self.funding == Funding::Overage
+        matches!(self.funding, Funding::Overage | Funding::Local { is_overage: true, .. })
+    }
+
+    /// Whether the node's local share pays, because it has no quorum.
+    pub fn is_local(&self) -> bool {
+        matches!(self.funding, Funding::Local { .. })
+    }
+
+    /// Whether the request must wait for [`Holder::last_journal_write`](super::Holder::last_journal_write) before it is admitted.
+    pub fn needs_journal_write(&self) -> bool {
+        matches!(self.funding, Funding::Local { needs_write: true, .. })
     }
 
     /// Set if the exchange must end once [`Holder::slot_epoch`](super::Holder::slot_epoch) differs from it.
@@ -211,6 +223,8 @@ pub struct QuotaCounters {
     pub admitted: u64,
     /// Those of `admitted` that a shadow quota would have denied.
     pub shadowed: u64,
+    /// Those of `admitted` that the local share has paid.
+    pub shared: u64,
     pub exhausted: u64,
     /// Denied after the wait, also by a concurrency limit.
     pub reserved: u64,

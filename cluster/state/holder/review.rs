@@ -10,6 +10,7 @@ use world::BootNs;
 use super::Holder;
 use super::cell::{Cell, DEMAND_WINDOW, Urgency};
 use super::cells::Cells;
+use super::local_share::LocalTerms;
 use super::waiters::Waiters;
 use crate::accounts::{AccountId, Accounts, HolderId, Minute, Position};
 use crate::times::ns;
@@ -30,6 +31,11 @@ pub(super) struct Context<'a> {
     pub age_ns: u64,
     pub id: Option<HolderId>,
     pub has_view_lease: bool,
+    /// The node is in an outage.
+    pub is_cut_off: bool,
+    /// No failover can explain that outage.
+    pub has_no_quorum: bool,
+    pub local_terms: Option<&'a LocalTerms>,
     pub shares_queues: bool,
     /// Whether requests may be admitted.
     pub is_ready: bool,
@@ -167,6 +173,9 @@ impl Holder {
             age_ns: now.since(self.observed_at),
             id: self.id,
             has_view_lease: now < self.view_until,
+            is_cut_off: self.outage.is_some(),
+            has_no_quorum: self.outage.is_some_and(|outage| outage.is_certain()),
+            local_terms: self.local_terms.as_ref(),
             shares_queues: self.shares_queues,
             is_ready: self.ready_id(now).is_some(),
             is_draining: self.is_draining,

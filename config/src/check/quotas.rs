@@ -9,7 +9,7 @@ use crate::diagnostic::Expected;
 use crate::findings::{Findings, ValuePath};
 use crate::ids::QuotaName;
 use crate::period::PeriodKind;
-use crate::quota::{KeyPart, LimitValue, OnQuorumLoss, Quota, QuotaKind};
+use crate::quota::{KeyPart, LimitValue, Quota, QuotaKind};
 use crate::section::Partial;
 use crate::yaml::quote;
 
@@ -76,11 +76,6 @@ fn check_calendar(
 ) {
     if is_fixed_window(quota) {
         check_fixed_window(quota, period, path, findings);
-    }
-    if quota.on_quorum_loss == Some(OnQuorumLoss::LocalShare) {
-        let found = "`local-share` in a quota with a `period`";
-        findings.error(&path.key("on_quorum_loss"), found, "`deny`").help =
-            Some("a calendar quota does not refill, so it could not recover from overspending".into());
     }
     if quota.time_zone.is_some() && !period.uses_time_zone() {
         findings.key_warning(

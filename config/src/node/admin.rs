@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use super::listeners::{CertificateFiles, ClientCertificate, HttpsFile, TlsVersion};
 use super::values::{FilePath, parse_loopback, parse_socket};
 use crate::declare::section;
+use crate::host::parse_one_host;
 use crate::kind::{Boolean, Kind, text};
 use crate::section::section;
 
@@ -82,5 +83,8 @@ section! {
         metrics: bool = Boolean.or("false"),
         /// Whether these metrics include series for the busiest tenants. This listener has no authentication.
         tenant_metrics: bool = Boolean.or("false"),
+        /// A DNS name that lists the voters that pass `/readyz`, such as a headless Kubernetes Service. A node that fails closed
+        /// without a quorum becomes unready while a majority of the voters is ready without it.
+        ready_voters: Option<String> = text(parse_one_host).optional("a node without a quorum stays ready"),
     }
 }

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use super::values::{FilePath, is_loopback, parse_host_port, parse_socket};
 use crate::declare::section;
 use crate::ids::NodeName;
-use crate::kind::{Kind, Number, Words, map, name, text};
+use crate::kind::{DurationIn, Kind, Number, Words, map, name, text};
 use crate::reader::{ConfigValue, Diagnostics, Fields};
 use crate::section::{Partial, Source, section};
 use crate::shape::{Key, Presence, Shape};
@@ -38,6 +39,9 @@ section! {
         bootstrap: Option<NodeName> = name(NodeName::parse).optional("`quorumgate cluster init` creates the cluster"),
         /// Mutual TLS (mTLS) between nodes. Required unless `plaintext: true`.
         tls: Option<TlsFiles> = TlsOrPlaintext,
+        /// How long a leader may be silent before it is replaced. Heartbeats and failure detection scale with it. Raise it on all nodes
+        /// if busy machines cause elections. Requests then wait longer when a leader hangs, and some get 503 without `quorum_loss`.
+        election_timeout: Duration = DurationIn(Duration::from_secs(1)..=Duration::from_secs(10)).or("1s"),
         /// The highest cluster protocol version that this node uses. Set it during an upgrade to keep a
         /// downgrade possible.
         protocol_max: Option<u16> = Number(1..=1_000).optional("the highest that this release supports"),

@@ -1,9 +1,11 @@
 //! An upstream has exactly one of `endpoints` and `endpoint_set`.
 
+use std::net::SocketAddr;
+
 use super::Upstream;
 use crate::findings::{Findings, ValuePath};
 use crate::kind::{Kind, Setting};
-use crate::reader::{Diagnostics, Fields};
+use crate::reader::{Diagnostics, Expected, Fields};
 use crate::shape::Presence;
 
 const RULE: &str = "exactly one of `endpoints` and `endpoint_set`";
@@ -13,10 +15,18 @@ pub(super) fn alternative<K: Kind>(setting: Setting<K>) -> Setting<K> {
     Setting { presence: Presence::OneOf, ..setting }
 }
 
+pub(super) fn parse_address(text: &str) -> Result<SocketAddr, Expected> {
+    let address = text.parse::<SocketAddr>().ok().filter(|it| it.port() > 0 && !it.ip().is_unspecified());
+    address.ok_or_else(|| "an IP address with a port, such as 10.96.0.7:80".into())
+}
+
 /// Validates an upstream of a file.
 pub(super) fn check_keys(fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
     let Some(set) = fields.get("endpoint_set") else {
         fields.get_required(diagnostics, "endpoints");
+        if let Some(fallback) = fields.get("quorum_loss_endpoint") {
+            fallback.report_key(diagnostics, "`quorum_loss_endpoint`", "it only with `endpoint_set`");
+        }
         return;
     };
     if fields.get("endpoints").is_some() {
@@ -54,6 +64,8 @@ mod tests {
     fn an_upstream_has_one_source_of_endpoints() {
         for (upstream, expected) in [
             ("endpoint_set: pods, endpoints: 'http://a'", RULE),
+            ("endpoints: 'http://a', quorum_loss_endpoint: '10.0.0.1:80'", "only with `endpoint_set`"),
+            ("endpoint_set: pods, quorum_loss_endpoint: 'shop:80'", "an IP address with a port"),
             ("retries_max: 1", "a value for `endpoints`"),
             ("endpoints: []", "at least one endpoint"),
             ("endpoint_set: pods, drained: 'http://a'", "one of `endpoints`"),

@@ -1,5 +1,7 @@
 //! The cluster's timeline: node starts, elections, alerts and revisions.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -70,7 +72,7 @@ pub struct Events {
 pub struct TimelineEvent {
     /// When it started, in Unix milliseconds.
     pub at_ms: u64,
-    /// When an alert was resolved. Null for a firing alert and for other events.
+    /// When an alert was resolved or an outage ended. Null while it lasts, and for other events.
     #[serde(rename = "ended_ms")]
     pub resolved_ms: Option<u64>,
     /// The node that recorded the event, if it had no quorum at the time.
@@ -92,6 +94,15 @@ pub enum EventKind {
     /// An alert fired.
     #[serde(rename = "trouble")]
     Alert(Alert),
+    /// A node that fails open has served without a quorum.
+    #[serde(rename = "served-without-quorum")]
+    ServedWithoutQuorum {
+        node: String,
+        /// The requests that it admitted on all routes.
+        admitted: u64,
+        /// The requests that its local shares paid for, by quota.
+        local_shares: BTreeMap<String, u64>,
+    },
     /// A kind of event that a later version has added.
     #[serde(rename = "unknown", other)]
     #[schemars(skip)]

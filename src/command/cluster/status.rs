@@ -1,10 +1,12 @@
 //! `quorumgate cluster status`: a node's view of its cluster, and the age of that view.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
-use api::cluster::{self, MemberStatus, RaftRole, STATUS};
+use api::cluster::{self, MemberStatus, QuorumLossStatus, RaftRole, STATUS};
 use api::monitoring::{NodeOverview, OVERVIEW, OverviewQuery};
 use api::quorum_margin;
+use config::units::show_duration;
 
 use super::follow::{describe, title};
 use crate::command::client::{self, AdminArgs, READ_TIMEOUT};
@@ -77,6 +79,9 @@ fn render(status: &cluster::Status) -> String {
     if let Some(warning) = margin_warning(status) {
         row("warning", &warning);
     }
+    if let Some(policy) = &status.quorum_loss {
+        row("outage", &outage(policy));
+    }
     row("leader", &leader);
     row("revision", &format!("{}{as_of}", status.revision));
     row("applied", &format!("{}{as_of}", status.applied_index));
@@ -107,6 +112,28 @@ fn quorum(status: &cluster::Status) -> String {
         },
         Some(age_ms) => format!("NO: no majority has confirmed a leader for {}; start the missing nodes", age(age_ms)),
         None => "NO: no majority has confirmed a leader since this node started".to_owned(),
+    }
+}
+
+/// What happens without a quorum.
+fn outage(policy: &QuorumLossStatus) -> String {
+    let QuorumLossStatus { serve_for_ms, left_ms, routes, closed_routes, closed_examples } = policy;
+    let more = if *closed_routes > closed_examples.len() as u64 { ", ..." } else { "" };
+    let closed = format!("{closed_routes} of {routes} routes ({}{more})", closed_examples.join(", "));
+    let exceptions = if *closed_routes > 0 { format!(", except {closed}") } else { String::new() };
+    let serve_for = show_duration(Duration::from_millis(*serve_for_ms));
+
+    match (serve_for_ms, left_ms) {
+        (0, _) if *closed_routes == 0 && *routes > 0 => "no route needs a quorum".to_owned(),
+        (0, _) if *closed_routes == 0 => {
+            "`quorum_loss` is not set, so each quota's `on_quorum_loss` applies".to_owned()
+        }
+        (0, _) => format!("fails closed: without a quorum, {closed} return 503; see `quorum_loss`"),
+        (_, None) => format!("fails open: without a quorum, serves for {serve_for}{exceptions}"),
+        (_, Some(0)) => {
+            format!("FAILING CLOSED: this node's state is older than {serve_for}, or of unknown age")
+        }
+        (_, Some(left_ms)) => format!("SERVING without a quorum for another {}{exceptions}", age(*left_ms)),
     }
 }
 

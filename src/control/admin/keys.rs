@@ -172,7 +172,9 @@ pub async fn delete(
             "API key \"{name}\" does not exist, and no node accepts a key with this name. `quorumgate key list` shows all keys."
         )));
     };
-    let warnings = unspent_credit::warnings(&admin, name.clone(), tenant).await;
+    let mut warnings = unspent_credit::warnings(&admin, name.clone(), tenant).await;
+    let (stale_nodes, _) = super::stale_nodes::find(&admin, &unconfirmed).await;
+    warnings.extend(stale_nodes.iter().map(|node| node.warning("the key")));
     Ok(Json(KeyChanged { name, warnings, unconfirmed }))
 }
 

@@ -3,9 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::revocations::{
-    RevocationInfo, RevocationKind, RevocationList, RevokeRequest, RevokeResponse, StaleRoute,
-};
+use api::revocations::{RevocationInfo, RevocationKind, RevocationList, RevokeRequest, RevokeResponse};
 use axum::Json;
 use axum::extract::State;
 use config::gateway::GatewayConfiguration;
@@ -18,7 +16,7 @@ use world::UnixMs;
 
 use super::extract::{JsonBody, later, optional_duration};
 use super::rejection::AdminRejection;
-use super::{AdminState, time};
+use super::{AdminState, stale_nodes, time};
 use crate::clocks::TimeRange;
 
 /// How long a revocation is retained if the lifetime of its tokens is unknown.
@@ -59,16 +57,8 @@ pub async fn revoke(
     let unconfirmed = applied
         .map_err(|error| AdminRejection::proposal(&error, "It is safe to repeat the revocation."))?
         .unconfirmed;
-    let still_accepted =
-        if unconfirmed.is_empty() { Vec::new() } else { stale_routes(&document, now.latest) };
-    Ok(Json(RevokeResponse { at_ms: Some(now.latest.0), still_accepted, unconfirmed }))
-}
-
-/// Routes on which a partitioned node continues to use its last known revocations.
-fn stale_routes(document: &GatewayConfiguration, now: UnixMs) -> Vec<StaleRoute> {
-    let stale = document.routes.iter().filter(|route| !route.access.serve_stale_for().is_zero());
-    let until = |route: &Route| later(now, route.access.serve_stale_for());
-    stale.map(|route| StaleRoute { route: route.name.to_string(), until_ms: until(route).0 }).collect()
+    let (stale_nodes, still_accepted) = stale_nodes::find(&admin, &unconfirmed).await;
+    Ok(Json(RevokeResponse { at_ms: Some(now.latest.0), still_accepted, stale_nodes, unconfirmed }))
 }
 
 /// If the time is uncertain, the revocation covers more tokens rather than fewer.

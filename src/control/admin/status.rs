@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
-use api::cluster::{LeaderIdentity, LeaseTotals, MemberStatus, NodeIdentity, Status, StoredCounts};
+use api::cluster::{
+    LeaderIdentity, LeaseTotals, MemberStatus, NodeIdentity, QuorumLossStatus, Status, StoredCounts,
+};
 use axum::Json;
 use axum::extract::State;
 use cluster::replica::Report;
+use config::gateway::GatewayConfiguration;
 use state::view::{View, ViewMember};
 
 use super::{AdminState, members};
@@ -28,6 +31,7 @@ pub async fn show(State(state): State<Arc<AdminState>>) -> Json<Status> {
         },
         quorum: quorum.is_held(),
         view_age_ms: quorum.confirmed.map(|age| age.as_millis() as u64),
+        quorum_loss: view.configuration.as_ref().map(|configuration| quorum_loss(&state, configuration)),
         role: raft_role(&view, quorum),
         term: view.term,
         leader: last_leader.clone().filter(|_| quorum.is_held()),
@@ -55,6 +59,21 @@ pub async fn show(State(state): State<Arc<AdminState>>) -> Json<Status> {
         quotas: state.monitor.quota_decisions(),
         health: state.probe.read(),
     })
+}
+
+fn quorum_loss(state: &AdminState, configuration: &GatewayConfiguration) -> QuorumLossStatus {
+    const EXAMPLES_MAX: usize = 3;
+    let grace = configuration.outage_policy().grace;
+    let outage = state.replica.outage(state.world.clock.boot());
+    let left = outage.map(|outage| grace.saturating_sub(outage.stale_for().unwrap_or(grace)));
+    let closed = Vec::from_iter(configuration.routes_failing_closed());
+    QuorumLossStatus {
+        serve_for_ms: grace.as_millis() as u64,
+        left_ms: left.map(|left| left.as_millis() as u64),
+        routes: configuration.routes.len() as u64,
+        closed_routes: closed.len() as u64,
+        closed_examples: closed.iter().take(EXAMPLES_MAX).map(|route| route.name.to_string()).collect(),
+    }
 }
 
 /// `report` is the leader's, if it responded.

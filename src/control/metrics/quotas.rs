@@ -28,7 +28,7 @@ pub fn decisions(buckets: &Stats, accounts: &AccountStats) -> Vec<QuotaDecisions
         admitted: quota.admitted,
         refused: quota.exhausted + quota.reserved,
         undecided: quota.undecided,
-        local_share: 0,
+        local_share: quota.shared,
         ledger_full: quota.keys_full,
         shadow_rejected: quota.shadowed,
     });

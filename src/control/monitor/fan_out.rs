@@ -107,7 +107,7 @@ impl Monitor {
             }
             MonitorQuery::Overview => encode(&self.overview_report()),
             MonitorQuery::AlertReport => encode(&self.alert_report()),
-            MonitorQuery::Events { from_ms, to_ms } => encode(&self.timeline.read(from_ms, to_ms)),
+            MonitorQuery::Events { from_ms, to_ms } => encode(&self.local_events(from_ms, to_ms)),
             MonitorQuery::MissingSecrets(wanted) => encode(&self.missing_secrets(wanted).await),
             MonitorQuery::SecretFingerprints(revision) => encode(&self.own_fingerprints(revision).await),
             MonitorQuery::UsageCurves(ids) => encode(&self.usage_samples.curves(&ids)),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use api::cluster::{ComponentHealth, Health, Readiness};
@@ -35,6 +36,7 @@ pub struct Probe {
     /// The peer address in the node file.
     advertise: Arc<str>,
     data_plane: Arc<Mutex<DataPlane>>,
+    is_isolated: Arc<AtomicBool>,
 }
 
 /// State of the client listeners. It only ever advances.
@@ -70,6 +72,7 @@ impl Probe {
             providers,
             advertise,
             data_plane: Arc::default(),
+            is_isolated: Arc::default(),
         }
     }
 
@@ -77,6 +80,11 @@ impl Probe {
     pub fn data_plane(&self, reached: DataPlane) {
         let mut state = self.data_plane.lock();
         *state = reached.max(*state);
+    }
+
+    /// Records whether this node fails closed while a majority of the voters is ready without it.
+    pub(super) fn set_isolated(&self, is_isolated: bool) {
+        self.is_isolated.store(is_isolated, Ordering::Relaxed);
     }
 
     /// Waits until this node can serve requests as well as it will be able to: it has a configuration; a leader has confirmed
@@ -116,7 +124,7 @@ impl Probe {
 
     /// The current health.
     ///
-    /// A lost quorum does not make a node unready, because a load balancer would then remove all nodes at once. See
+    /// A lost quorum alone does not make a node unready, because a load balancer would then remove all nodes at once. See
     /// `docs/operate/quorum-loss.md`.
     pub fn read(&self) -> Readiness {
         let view = self.replica.view();
@@ -166,6 +174,11 @@ impl Probe {
                     "not a member of a cluster; create one with `quorumgate cluster init`, or list its nodes as peers{joining}"
                 ),
             )
+        } else if self.is_isolated.load(Ordering::Relaxed) {
+            unready(
+                "isolated",
+                "no quorum, but a majority of the voters is ready; check this node's network and disk",
+            )
         } else if view.leader.is_none() {
             degraded(
                 "no-leader",
@@ -197,7 +210,7 @@ impl Probe {
             Age::Stale(ago) => degraded(
                 "view-lease-expired",
                 format!(
-                    "the view lease expired {} s ago; routes that require a token return 503 unless `serve_stale_for` covers them",
+                    "the view lease expired {} s ago; routes that require a token return 503 unless `quorum_loss` or `serve_stale_for` covers them",
                     ago.as_secs()
                 ),
             ),

@@ -54,7 +54,9 @@ impl Monitor {
             return Some(StartupObstacle::SlowDisk);
         }
         if !readiness.serves_tokens() {
-            return Some(StartupObstacle::Unconfirmed);
+            // A rolling restart cannot continue anyway while other voters are not ready.
+            let is_needed = self.is_needed_in_outage(&view).await;
+            return (!is_needed).then_some(StartupObstacle::Unconfirmed);
         }
         if self.node.probe.has_new_address(&view) {
             return Some(StartupObstacle::NewAddress);

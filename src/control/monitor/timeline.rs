@@ -69,6 +69,11 @@ impl Timeline {
 }
 
 impl Monitor {
+    /// The events of this node that overlap a time range.
+    pub(super) fn local_events(&self, from_ms: u64, to_ms: u64) -> Vec<TimelineEvent> {
+        [self.timeline.read(from_ms, to_ms), self.outage_events(from_ms, to_ms)].concat()
+    }
+
     /// The merged timeline of all members, with the configuration revisions of the same time range.
     pub async fn events(&self, query: EventsQuery) -> Events {
         let from_ms = query.from_ms.0;
@@ -76,7 +81,7 @@ impl Monitor {
         let view = self.node.replica.view();
         let mut events = Vec::new();
         let mut unreachable = Vec::new();
-        let local = self.timeline.read(from_ms, to_ms);
+        let local = self.local_events(from_ms, to_ms);
         for (node, response) in self.fan_out(&MonitorQuery::Events { from_ms, to_ms }, local).await {
             match response {
                 Ok(observed) => events.extend(observed),
@@ -138,7 +143,7 @@ fn merge(events: Vec<TimelineEvent>) -> Vec<TimelineEvent> {
     let mut terms = BTreeSet::new();
     for event in events {
         match &event.kind {
-            EventKind::NodeStarted { .. } => merged.push(event),
+            EventKind::NodeStarted { .. } | EventKind::ServedWithoutQuorum { .. } => merged.push(event),
             EventKind::LeaderElected { term, .. } => {
                 if terms.insert(*term) {
                     merged.push(event);

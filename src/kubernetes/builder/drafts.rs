@@ -128,8 +128,12 @@ impl Builder<'_> {
         let memo = &mut self.memos.routes;
         let unbound =
             memo.get(names::digest(&key), || self.validator.template(&source, policy).map(Arc::new))?;
-        key.extend(handling.bindings.iter().map(|binding| binding.upstream.as_str()));
-        let template = memo.get(names::digest(&key), || Ok(Arc::new(unbound.bind(&handling.bindings))))?;
+        let bindings = handling.bindings.iter().map(|it| format!("{} {:?}", it.upstream, it.cluster_address));
+        let bindings = Vec::from_iter(bindings);
+        key.extend(bindings.iter().map(String::as_str));
+        let template = memo.get(names::digest(&key), || {
+            Ok(Arc::new(unbound.bind(&handling.bindings, &self.validator.base)))
+        })?;
         Ok(Draft {
             template,
             string_bytes: conditions.len(),

@@ -75,3 +75,21 @@ fn renaming_a_port_never_empties_its_endpoint_set() {
         assert_eq!(sets.values().next().map(Vec::len), size, "{in_service} {in_slice}");
     }
 }
+
+#[test]
+fn with_quorum_loss_an_upstream_falls_back_to_the_current_address_of_its_service() {
+    let mut cluster = TestCluster::new("quorum_loss: {serve_for: 1h}\nroutes: []");
+    cluster.route("shop/r", "", &rule("/", ""));
+
+    for (ip, expected) in
+        [("10.96.0.7", Some("10.96.0.7:80")), ("fd00::7", Some("[fd00::7]:80")), ("None", None)]
+    {
+        cluster.put(
+            Kind::Service,
+            "shop/cart",
+            &format!("clusterIPs: ['{ip}'], ports: [{{name: http, port: 80}}]"),
+        );
+        let fallback = cluster.translate().configuration.upstreams[0].quorum_loss_endpoint;
+        assert_eq!(fallback.map(|address| address.to_string()).as_deref(), expected);
+    }
+}

@@ -71,6 +71,14 @@ impl PendingAuthentication {
         holder: &mut Option<Arc<Identity>>,
     ) -> Result<Authenticated, Rejection> {
         let Self { mut limited, mut who } = self;
+        if matches!(who, Err(Rejection::StaleView)) && Box::pin(checks.freshness.wait_for_renewal()).await {
+            // The renewed lease vouches for the newest revision, whose route may have other access rules.
+            let route = limited.routed.rule.route.clone();
+            limited.routed = Box::pin(Routed::find(checks, limited.routed.received)).await?;
+            if limited.routed.rule.route == route {
+                who = limited.routed.identify(checks);
+            }
+        }
         // A browser may keep sending an outdated token that the user cannot remove, so fall back to its
         // session.
         let is_unauthenticated = matches!(&who, Err(Rejection::Auth(why)) if why.oauth_error() == Some("invalid_token") && !why.is_forbidden()
@@ -130,6 +138,10 @@ impl Routed {
     /// Handles a token with an unknown key id, which the provider may have just published.
     async fn find_key(mut self, checks: &StepServices) -> Result<Self, Rejection> {
         let AccessRule::Token(token) = &self.rule.access else { return Ok(self) };
+        // Only a leader fetches keys. The token may be valid, and a 401 would make its client discard it.
+        if checks.freshness.has_no_quorum() {
+            return Err(Rejection::StaleView);
+        }
         if checks.new_keys.wait_for_new_keys(token.verifiers.since(), self.received.address().into()).await {
             let name = self.rule.route.name.clone();
             self = Self::find(checks, self.received).await?;

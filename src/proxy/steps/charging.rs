@@ -141,7 +141,12 @@ impl Charging<'_> {
             }
         } else if !self.phase.accounts.is_empty() {
             let pending = quotas.reserve_for(self.tenant(), &charges).await.map_err(rejection)?;
-            if let Some(reservation) = self.try_reserve_accounts(&source).transpose()?
+            let reserved = if pending.has_local_shares() {
+                Some(self.reserve_accounts(&source).await)
+            } else {
+                self.try_reserve_accounts(&source)
+            };
+            if let Some(reservation) = reserved.transpose()?
                 && let Some(admission) = &mut pending.commit()
             {
                 return Ok(self.admit(reservation, &charges, admission, receipt));

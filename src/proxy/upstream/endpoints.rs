@@ -277,7 +277,11 @@ impl Endpoints {
                 .into_iter()
                 .map(move |location| address_of(upstream, index, endpoint, location, zone, state_of))
         });
-        let set = upstream.endpoint_set.clone().zip(views).map(|(name, views)| FollowedSet::new(name, views));
+        let set = upstream
+            .endpoint_set
+            .clone()
+            .zip(views)
+            .map(|(name, views)| FollowedSet::new(name, upstream.quorum_loss_endpoint, views));
         let addresses = ArcSwap::from_pointee(match &set {
             Some(set) => set.addresses(&upstream, zone.as_deref(), state_of),
             None => addresses.collect(),

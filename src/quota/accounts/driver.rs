@@ -5,6 +5,7 @@ use std::future::{pending, poll_fn};
 use std::task;
 use std::time::Duration;
 
+use state::accounts::AccountCommand;
 use state::holder::Poll;
 use state::lease::LeaseError;
 use state::pipeline::IN_FLIGHT_MAX;
@@ -47,9 +48,18 @@ impl AccountManager {
         let shared = &*self.shared;
         let mut changes = shared.ledger.accounts();
         let mut sending = Sending::default();
+        let mut booking = Sending::default();
         loop {
             changes.mark_unchanged();
-            let Poll { commands, next_at } = self.poll();
+            let Poll { commands, local_report, was_journal_outdated, next_at } = self.poll();
+            if was_journal_outdated {
+                tracing::warn!(
+                    "the data directory is an older copy, so its usage from local shares may have been billed already; discarding that usage"
+                );
+            }
+            if let Some(report) = local_report {
+                booking.push(0, shared.ledger.send(AccountCommand::LocalReport(report)));
+            }
             for command in commands {
                 sending.push(command.seq(), shared.ledger.send(command));
             }
@@ -58,6 +68,7 @@ impl AccountManager {
                 (seq, is_committed) = poll_fn(|context| sending.poll_response(context)) => {
                     shared.update(|state| state.holder.on_sent(shared.clock.boot(), seq, is_committed));
                 }
+                _ = poll_fn(|context| booking.poll_response(context)) => {}
                 Ok(()) = changes.changed() => {}
                 () = shared.wake.notified() => {}
                 () = self.sleep_until(next_at) => {}

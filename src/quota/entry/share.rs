@@ -24,10 +24,6 @@ impl PublishedShare {
         self.is_open.load(Relaxed)
     }
 
-    pub fn is_alive(&self, now: BootNs) -> bool {
-        self.cell.load().as_ref().is_some_and(|cell| cell.is_alive(now.0))
-    }
-
     pub fn spent(&self) -> u64 {
         self.spent.load(Relaxed)
     }

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::quota::OnQuorumLoss;
 use state::draws::draw_size;
 use state::ids::{Key, LeaseId, Tokens};
 use state::leader::{is_prefetched, is_scarce, lease_cap};
@@ -151,14 +150,6 @@ impl KeyState {
     /// Whether the ledger may still have a lease or a rate share of this node.
     pub(crate) fn has_lease(&self) -> bool {
         self.lid.is_some() || self.rate_share.is_outstanding()
-    }
-
-    /// Whether the local share may be spent. `silent` is the time since which no leader has responded.
-    pub(crate) fn is_cut_off(&self, now: BootNs, silent: Option<BootNs>) -> bool {
-        self.rule.on_quorum_loss == OnQuorumLoss::LocalShare
-            && silent.is_some_and(|since| now >= since.plus(Cycle::FAILOVER_MAX))
-            && !self.is_alive(now)
-            && !self.entry.share.is_alive(now)
     }
 
     /// Whether a waiting request can count on the rate share. Those in this key's queue cannot: all would count on the same tokens.

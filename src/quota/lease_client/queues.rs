@@ -9,7 +9,6 @@ use state::leader::is_scarce;
 use world::BootNs;
 
 use super::key_state::ReplyEffect;
-use super::share::Share;
 use super::{Charges, LeaseClient, Output, Payment, Verdict, WaiterId};
 use crate::rejection::LeaderRejection;
 use crate::reservation::Reservation;
@@ -38,7 +37,7 @@ impl LeaseClient {
             self.keys.get(&charge.key).is_some_and(|state| state.is_undecided(charge.cost, now))
         };
         let places: Vec<usize> = waiter.lacking.iter().copied().filter(is_undecided).collect();
-        if !places.is_empty() {
+        if !places.is_empty() && !self.serve_undecided(id, now) {
             self.resolve(id, Verdict::Undecided { places, retry_after: None }, now);
         }
     }
@@ -47,12 +46,14 @@ impl LeaseClient {
     /// known.
     pub(super) fn reject_if_share_is_empty(&mut self, id: WaiterId, now: BootNs) {
         let Some(waiter) = self.waiters.by_id.get(&id) else { return };
-        let silent = self.session.silent_since();
+        if !self.local.is_cut_off {
+            return;
+        }
         let gateways = self.gateways;
         let mut empty = None;
         for index in &waiter.lacking {
             let charge = &waiter.charges[*index];
-            let Some(state) = self.keys.get(&charge.key).filter(|it| it.is_cut_off(now, silent)) else {
+            let Some(state) = self.keys.get(&charge.key).filter(|it| self.local.may_pay(&it.rule)) else {
                 continue;
             };
             let wait = state.share.and_then(|share| share.wait(charge.cost, state.entry.limit(), gateways));
@@ -79,8 +80,16 @@ impl LeaseClient {
 
     /// Tries to reserve tokens for a waiting request, on all keys or none. If some lack tokens, it joins their queues.
     pub(super) fn serve(&mut self, id: WaiterId, now: BootNs) -> bool {
+        self.serve_with(id, now, self.local.is_cut_off)
+    }
+
+    /// The last attempt for a request that would get 503. Around an outage, local shares pay even if the ledger has responded.
+    fn serve_undecided(&mut self, id: WaiterId, now: BootNs) -> bool {
+        !self.draining && self.local.is_recovering(now) && self.serve_with(id, now, true)
+    }
+
+    fn serve_with(&mut self, id: WaiterId, now: BootNs, uses_local_shares: bool) -> bool {
         let Some(waiter) = self.waiters.by_id.get(&id) else { return false };
-        let silent = self.session.silent_since();
         let mut hold = Reservation::default();
         let mut lacking = smallvec::SmallVec::new();
         let mut shared = Vec::new();
@@ -89,17 +98,7 @@ impl LeaseClient {
         for (index, charge) in waiter.charges.iter().enumerate() {
             let state = self.keys.get_mut(&charge.key).expect("a waiter's keys are kept while it waits");
             let first = state.queue.first().is_none_or(|oldest| *oldest >= id);
-            let served = if state.is_cut_off(now, silent) {
-                // Requests in this queue wait for a leader.
-                let limit = state.entry.limit();
-                let share = state.share.get_or_insert_with(|| Share::new(self.local_shares_from));
-                let taken = share.take(charge.cost, now, limit, self.gateways);
-                if taken {
-                    hold.share(index, &state.entry, charge);
-                    shared.push((charge.key, charge.cost));
-                }
-                taken
-            } else if state.can_defer_to_share(id, charge, now) && now < self.view_until {
+            let mut served = if state.can_defer_to_share(id, charge, now) && now < self.view_until {
                 hold.defer_to_rate_share(Arc::clone(&state.entry), charge.cost);
                 hold.allow(index, self.view_until);
                 deferred.push(charge.key);
@@ -120,6 +119,19 @@ impl LeaseClient {
                 }
                 may_draw
             };
+            if !served && uses_local_shares && self.local.may_pay(&state.rule) {
+                let limit = state.entry.limit();
+                let share =
+                    state.share.get_or_insert_with(|| self.local.unused(charge.key, limit, self.gateways));
+                // The requests that have waited for a leader arrived one by one, and must not count as a burst.
+                served = [waiter.arrived, now]
+                    .into_iter()
+                    .any(|at| share.take(charge.cost, at, limit, self.gateways));
+                if served {
+                    hold.share(index, &state.entry, charge);
+                    shared.push((charge.key, charge.cost));
+                }
+            }
             if !served {
                 lacking.push(index);
             }
@@ -199,7 +211,9 @@ impl LeaseClient {
             )]),
             None => Verdict::Undecided { places: waiter.lacking.to_vec(), retry_after: None },
         };
-        self.resolve(id, verdict, now);
+        if waiter.rejected.is_some() || !self.serve_undecided(id, now) {
+            self.resolve(id, verdict, now);
+        }
     }
 
     /// Serves a key's queue in order, while tokens last.
@@ -219,8 +233,10 @@ impl LeaseClient {
 
     /// A local share may never hold enough for the first waiter, which must not block those that it can pay.
     fn serve_cheaper_from_share(&mut self, key: Key, now: BootNs) {
-        let silent = self.session.silent_since();
-        let Some(state) = self.keys.get(&key).filter(|it| it.is_cut_off(now, silent)) else { return };
+        if !self.local.is_cut_off {
+            return;
+        }
+        let Some(state) = self.keys.get(&key).filter(|it| self.local.may_pay(&it.rule)) else { return };
         let first_cost = self.first_cost(key);
         let is_cheaper = |id: &WaiterId| {
             self.waiters.charge(*id, key).is_some_and(|(_, cost)| u64::from(cost) < first_cost)

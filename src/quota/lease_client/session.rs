@@ -204,6 +204,7 @@ impl LeaseClient {
             self.session.cycle.answered(took);
         }
         self.session.on_response(now);
+        self.follow_silence(now);
         if took >= Cycle::LONG && self.waiting() > 0 {
             self.session.quiet_until = now.plus(SPENT_WITHIN);
         }
@@ -266,6 +267,7 @@ impl LeaseClient {
             }
             self.void(&batch.ask);
         }
+        self.follow_silence(now);
         while let Some((_, id)) = self.waiters.first_deadline().filter(|(at, _)| *at <= now) {
             self.expire(id, now);
         }
@@ -405,7 +407,7 @@ impl LeaseClient {
             }
             let Some(state) = self.keys.get_mut(&key) else { continue };
             let limit = state.entry.limit();
-            let share_unused = state.share.as_mut().is_none_or(|share| share.is_full(now, limit, gateways));
+            let share_unused = state.share.is_none_or(|share| share.is_full(now, limit, gateways));
             if state.is_forgettable(now) && share_unused && state.wanted_by == 0 {
                 self.forget(key);
             } else {
@@ -459,7 +461,9 @@ impl LeaseClient {
         let renews = is_idle.then(|| self.session.renew_at.max(self.session.quiet_until));
         let renews_shares = self.shares.renew_from().filter(|_| !self.session.has_awaited_batch());
         let renews_shares = renews_shares.map(|from| from.max(self.session.quiet_until));
-        let times = [checks, waits, sends, renews, renews_shares, self.express_at(), self.next_report_at()];
+        let cut_off = self.cut_off_at().filter(|at| waits.is_some() && *at > now);
+        let times =
+            [checks, waits, cut_off, sends, renews, renews_shares, self.express_at(), self.next_report_at()];
         let Some(next) = times.into_iter().flatten().min() else {
             return;
         };

@@ -1,6 +1,6 @@
 //! The bucket behind `on_quorum_loss: local-share`: rate r/N and burst ⌊B/N⌋, at least 1.
 //!
-//! It is empty when the process starts, and never reset while the process runs, so that a gateway cannot
+//! It is empty when a node starts for the first time or after a crash, and is never reset, so that a gateway cannot
 //! create tokens by leaving and joining. N is the number of gateways in the last view.
 
 use std::time::Duration;
@@ -20,7 +20,16 @@ pub struct Share {
 impl Share {
     /// Empty since the start of the process.
     pub fn new(process_start: BootNs) -> Self {
-        Self { tokens: 0, rest: 0, at: process_start }
+        Self::holding(0, process_start)
+    }
+
+    pub fn holding(tokens: u64, at: BootNs) -> Self {
+        Self { tokens, rest: 0, at }
+    }
+
+    pub fn tokens_at(mut self, now: BootNs, limit: Limit, gateways: u64) -> u64 {
+        self.refill(now, limit, gateways);
+        self.tokens
     }
 
     /// Takes `cost`, or nothing.
@@ -50,9 +59,8 @@ impl Share {
     }
 
     /// Whether it is full, like one that was never used.
-    pub fn is_full(&mut self, now: BootNs, limit: Limit, gateways: u64) -> bool {
-        self.refill(now, limit, gateways);
-        self.tokens == burst(limit, gateways)
+    pub fn is_full(self, now: BootNs, limit: Limit, gateways: u64) -> bool {
+        self.tokens_at(now, limit, gateways) == burst(limit, gateways)
     }
 
     fn refill(&mut self, now: BootNs, limit: Limit, gateways: u64) {

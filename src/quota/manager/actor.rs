@@ -22,7 +22,7 @@ use world::BootNs;
 use world::hooks::panic_point;
 
 use super::Shared;
-use crate::lease_client::{Charges, LeaseClient, Output, Payment, Verdict, WaiterId};
+use crate::lease_client::{Charges, LeaseClient, Output, Payment, SavedShares, Verdict, WaiterId};
 use crate::rule::Charge;
 use crate::shares::{KeyShares, WaiterPermit};
 
@@ -57,6 +57,8 @@ pub(super) enum Msg {
     ViewChanged(Arc<View>),
     /// From the node, when it shuts down.
     Drain(RpcReplyPort<()>),
+    /// From the node, after the drain.
+    SaveShares(RpcReplyPort<SavedShares>),
 }
 
 pub(super) struct QuotaManagerActor;
@@ -97,7 +99,8 @@ impl Actor for QuotaManagerActor {
         shared.world.rng.fill(&mut nonce);
         let nonce = u128::from_le_bytes(nonce);
         let now = shared.world.clock.boot();
-        let lease_client = LeaseClient::new(now, nonce, shared.bounds, shared.draws.clone());
+        let mut lease_client = LeaseClient::new(now, nonce, shared.bounds, shared.draws.clone());
+        lease_client.restore_local_shares(std::mem::take(&mut *shared.saved_shares.lock()));
         let mut tasks = JoinSet::new();
         tasks.spawn(feed_pushes(myself.clone(), Arc::clone(&shared)));
         tasks.spawn(feed_views(myself.clone(), shared.views.clone()));
@@ -188,6 +191,7 @@ impl Actor for QuotaManagerActor {
                     state.lease_client.on_leader_change(now);
                 }
             }
+            Msg::SaveShares(reply) => drop(reply.send(state.lease_client.save_local_shares(now))),
             Msg::Drain(reply) => {
                 state.draining.push(reply);
                 state.lease_client.drain(now);
@@ -213,6 +217,7 @@ impl State {
 
         self.lease_client.set_protocol(view.protocol);
         self.lease_client.set_rekeyed_at(BootNs(self.shared.rekeyed_at_ns.load(Acquire)));
+        self.lease_client.set_outage(now, self.shared.ledger.outage(now));
         self.lease_client.set_replica(&replica);
         self.lease_client.set_limits(now, Arc::clone(&view.amounts));
         if !Arc::ptr_eq(&self.shared.limits.load(), &view.amounts) {

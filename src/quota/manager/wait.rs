@@ -38,6 +38,11 @@ pub struct PendingAdmission<'a> {
 }
 
 impl PendingAdmission<'_> {
+    /// Whether a drop would waste tokens. Such a reservation may be kept during a wait.
+    pub fn has_local_shares(&self) -> bool {
+        !self.hold.shared().is_empty()
+    }
+
     /// Admits the request. `None` if a lease has expired or a draw was used up since the reservation; the request can try again.
     pub fn commit(self) -> Option<Admission> {
         let Self { manager, charges, hold, to_draw } = self;

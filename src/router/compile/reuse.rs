@@ -98,6 +98,7 @@ fn has_same_shared_sections(before: &GatewayConfiguration, after: &GatewayConfig
         descriptors: _,
         teams: _,
         acme: _,
+        quorum_loss: _,
     } = before;
     *quotas == after.quotas
         && *plans == after.plans

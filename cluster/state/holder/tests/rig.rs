@@ -409,7 +409,7 @@ impl Rig {
     /// Stops a node's process without waiting for the ledger, and starts another after `down_ms`.
     pub fn stop(&mut self, node: usize, down_ms: u64) {
         let Some(mut process) = self.nodes[node].process.take() else { return };
-        if let Some(reports) = process.holder.take_last_reports(self.now()) {
+        if let Some(reports) = process.holder.take_last_reports() {
             self.nodes[node].saved = Some(reports);
         }
         self.schedule(down_ms, Event::Start(node));

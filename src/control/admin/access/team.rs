@@ -143,6 +143,7 @@ impl Scope {
         let after = self.split(after);
         // A change of the defaults is reported as such, and not as a change of the first route that inherits them.
         if before.foreign.route_defaults == after.foreign.route_defaults
+            && before.foreign.quorum_loss == after.foreign.quorum_loss
             && let Some(route) = changed(&before.foreign.routes, &after.foreign.routes).first()
         {
             return Err(Violation::ForeignRoute { team: self.team(), route: route.name.clone() });

@@ -3,6 +3,7 @@
 //! Nothing pushes a change. Each selection of an address first checks, without a lock, whether the node has published another view.
 //! So a change costs nothing for idle upstreams, and no worker uses a set that is older than the revision that routed its request.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +31,8 @@ pub(super) type Views = watch::Receiver<Arc<View>>;
 
 pub(super) struct FollowedSet {
     name: EndpointSetName,
+    /// Replaces the set while the view is frozen: pods move, and other pods get their addresses.
+    fallback: Option<Arc<[StoredEndpoint]>>,
     /// Has seen the view that the addresses are from.
     views: ArcSwap<Views>,
     /// The set in that view. The lock orders the updates of several workers.
@@ -43,10 +46,12 @@ impl std::fmt::Debug for FollowedSet {
 }
 
 impl FollowedSet {
-    pub(super) fn new(name: EndpointSetName, views: &Views) -> Self {
+    pub(super) fn new(name: EndpointSetName, fallback: Option<SocketAddr>, views: &Views) -> Self {
+        let fallback =
+            fallback.map(|address| [StoredEndpoint { address, zone: None, is_terminating: false }].into());
         let mut views = views.clone();
-        let endpoints = Mutex::new(read(&mut views, &name));
-        Self { name, views: ArcSwap::from_pointee(views), endpoints }
+        let endpoints = Mutex::new(read(&mut views, &name, fallback.as_ref()));
+        Self { name, fallback, views: ArcSwap::from_pointee(views), endpoints }
     }
 
     pub(super) fn addresses(
@@ -60,13 +65,16 @@ impl FollowedSet {
 }
 
 /// Marks the current view as seen. A missing set is empty.
-fn read(views: &mut Views, name: &EndpointSetName) -> Arc<[StoredEndpoint]> {
-    views
-        .borrow_and_update()
-        .endpoint_sets
-        .get(name)
-        .map(|set| Arc::clone(&set.endpoints))
-        .unwrap_or_default()
+fn read(
+    views: &mut Views,
+    name: &EndpointSetName,
+    fallback: Option<&Arc<[StoredEndpoint]>>,
+) -> Arc<[StoredEndpoint]> {
+    let view = views.borrow_and_update();
+    match fallback {
+        Some(fallback) if view.is_frozen => Arc::clone(fallback),
+        _ => view.endpoint_sets.get(name).map(|set| Arc::clone(&set.endpoints)).unwrap_or_default(),
+    }
 }
 
 fn to_address(
@@ -98,7 +106,7 @@ impl Endpoints {
     fn update_from(&self, set: &FollowedSet) {
         let mut applied = set.endpoints.lock();
         let mut views = Views::clone(&set.views.load());
-        let latest = read(&mut views, &set.name);
+        let latest = read(&mut views, &set.name, set.fallback.as_ref());
         if !Arc::ptr_eq(&latest, &applied) {
             let held = self.addresses.load_full();
             let held_by_id = by_id(&held);

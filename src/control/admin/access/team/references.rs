@@ -82,6 +82,7 @@ pub fn check_upstreams(scope: &Scope, before: &Split, after: &Split) -> Result<(
             (&old.credential, &old.endpoints, &old.tls, &old.health_check)
                 == (&upstream.credential, &upstream.endpoints, &upstream.tls, &upstream.health_check)
                 && old.endpoint_set == upstream.endpoint_set
+                && old.quorum_loss_endpoint == upstream.quorum_loss_endpoint
         };
         let redirected = credential(upstream)
             .filter(|name| !is_granted(name) && !before.upstreams.iter().any(is_sent_as_before));
@@ -164,8 +165,9 @@ fn set_address(set: &EndpointSetName) -> Address {
 /// What the gateway connects to: the endpoints, and their health check ports.
 fn targets(upstream: &Upstream) -> impl Iterator<Item = Endpoint> {
     let check_port = upstream.health_check.as_ref().and_then(|check| check.port);
-    upstream.endpoints.iter().flat_map(move |endpoint| {
-        std::iter::once(endpoint.port).chain(check_port).map(|port| Endpoint::new(&endpoint.host, port))
+    let fallback = upstream.quorum_loss_endpoint.map(|it| Endpoint::new(it.ip().to_string(), it.port()));
+    upstream.endpoints.iter().cloned().chain(fallback).flat_map(move |endpoint| {
+        std::iter::once(endpoint.port).chain(check_port).map(move |port| Endpoint::new(&endpoint.host, port))
     })
 }
 

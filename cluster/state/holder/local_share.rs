@@ -1,0 +1,251 @@
+//! Admits requests without a quorum (docs/internals/quorum-loss.md).
+//!
+//! With 900 of a monthly quota left and three nodes, each node may spend 300. The journal records that. Of 10 concurrency slots, each node
+//! may use 4.
+
+use std::time::Duration;
+
+use config::quota::{Mode, OnQuorumLoss};
+use world::{BootNs, UnixMs};
+
+use super::Holder;
+use super::admission::{Assessment, Check};
+use super::cells::Cells;
+use super::journal::{JournalRecord, JournalWrite};
+use super::remaining::{remaining, status};
+use super::request::{Charge, Funding, Owner, RejectionReason, Request, Settlement, Ticket};
+use super::review::Context;
+use crate::accounts::{LocalReport, Minute, Position, UNLIMITED};
+use crate::outage::{Outage, RECOVERY};
+
+/// How this node divides quotas during an outage, and shortly afterwards.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LocalTerms {
+    outage: Outage,
+    /// The calendar, continued by this node's clocks.
+    minute: Minute,
+    /// When the outage was last observed.
+    seen_at: BootNs,
+}
+
+/// A charge that the local share can pay.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LocalFit {
+    share: u64,
+    /// The request must wait until the journal has its reservation on disk.
+    pub needs_write: bool,
+    /// A shadow quota would have rejected it.
+    is_overage: bool,
+}
+
+/// A node's part of what an account has left. It is rounded up, so that a limit of 2 still admits requests on three nodes.
+fn share_of(position: &Position<'_>, nodes: u64) -> u64 {
+    let balance = &position.balance;
+    let left =
+        if position.is_slots { balance.limit.into() } else { balance.remaining - i128::from(balance.leased) };
+    u64::try_from(left.max(0)).unwrap_or(u64::MAX).div_ceil(nodes)
+}
+
+impl<'a> Context<'a> {
+    /// What replaces the `regular` assessment of a charge during an outage, if anything.
+    #[cold]
+    pub(super) fn assess_locally(
+        &self,
+        cells: &Cells,
+        request: &Request<'_>,
+        charge: &Charge,
+        regular: Check,
+    ) -> Option<Assessment<'a>> {
+        let terms = self.local_terms?;
+        let is_undecided = matches!(regular, Check::HolderRejection(RejectionReason::Undecided));
+        if self.is_draining || matches!(regular, Check::Uncounted) || !(self.is_cut_off || is_undecided) {
+            return None;
+        }
+
+        let position = self.accounts.position_at(charge.key, terms.minute)?;
+        let rejects_nobody = position.balance.limit == UNLIMITED || position.quota.mode == Mode::Shadow;
+        let may_share =
+            position.quota.on_quorum_loss == OnQuorumLoss::LocalShare && terms.outage.allows_local_shares();
+        if !(rejects_nobody || may_share) {
+            return None;
+        }
+
+        let share = if rejects_nobody { UNLIMITED } else { share_of(&position, terms.outage.nodes) };
+        let mut status = status(&position, cells.get(position.id));
+        let check = if position.is_slots {
+            let in_use = cells.slots_in_use(position.id);
+            status.remaining = position.balance.limit.saturating_sub(in_use);
+            check_slot(share, in_use)
+        } else {
+            status.reserve(cells.journal.get(position.id).map_or(0, |usage| usage.spent));
+            check_amount(cells, request, charge, &position, share)
+        };
+
+        // While a leader may still respond, a request beyond the share waits for it.
+        let is_final = matches!(check, Check::Local(_)) || (self.has_no_quorum && !charge.is_shadow);
+        is_final.then_some(Assessment { position: Some(position), status, check })
+    }
+
+    /// Whether so little is left that no node's share could pay `amount`.
+    pub(super) fn exceeds_local_shares(&self, position: &Position<'_>, amount: u64) -> bool {
+        let Some(terms) = self.local_terms else { return false };
+        self.has_no_quorum
+            && position.quota.on_quorum_loss == OnQuorumLoss::LocalShare
+            && share_of(position, terms.outage.nodes) < amount
+    }
+
+    /// Takes the charge at `index` from the local share.
+    pub(super) fn reserve_locally(
+        &self,
+        cells: &mut Cells,
+        request: &Request<'_>,
+        index: usize,
+        position: &Position<'_>,
+        fit: LocalFit,
+        ticket: &mut Ticket,
+    ) {
+        let id = position.id;
+        ticket.account = id;
+        ticket.funding = Funding::Local { is_overage: fit.is_overage, needs_write: fit.needs_write };
+        ticket.status.reserve(ticket.amount);
+        if position.is_slots {
+            *cells.local_slots.entry(id).or_default() += 1;
+            return;
+        }
+
+        let calendar = self.accounts.calendar().unwrap_or(0);
+        if cells.journal.get(id).is_none() {
+            let label = (!position.quota.is_fixed_window()).then(|| (request.label)(index));
+            cells.journal.open(position, fit.share, Owner::of(request.tenant, id.key), label, calendar);
+        }
+        cells.journal.reserve(id, ticket.amount, self.local_terms.map_or(calendar, |terms| terms.minute));
+    }
+}
+
+fn check_slot(share: u64, in_use: u64) -> Check {
+    if share == 0 {
+        Check::HolderRejection(RejectionReason::ConcurrencyExceeded)
+    } else if in_use >= share {
+        Check::HolderRejection(RejectionReason::Undecided)
+    } else {
+        Check::Local(LocalFit { share, needs_write: false, is_overage: false })
+    }
+}
+
+fn check_amount(
+    cells: &Cells,
+    request: &Request<'_>,
+    charge: &Charge,
+    position: &Position<'_>,
+    share: u64,
+) -> Check {
+    let journal = &cells.journal;
+    let id = position.id;
+    if !journal.has_room(id, &Owner::of(request.tenant, id.key)) {
+        return Check::HolderRejection(RejectionReason::Overloaded);
+    }
+
+    let usage = journal.get(id);
+    let unreported = usage.map_or(0, |usage| usage.unreported.used);
+    let left = remaining(position, cells.get(id)) - i128::from(unreported);
+    let is_exhausted = position.balance.limit != UNLIMITED && left < charge.amount.into();
+    if share == UNLIMITED || charge.is_shadow {
+        return Check::Local(LocalFit { share, needs_write: false, is_overage: is_exhausted });
+    }
+    if is_exhausted {
+        return Check::HolderRejection(RejectionReason::Exhausted);
+    }
+
+    // The other nodes' shares may be unused, so the client need not have reached its limit.
+    let available = usage.map_or(share, |usage| usage.share.min(share).saturating_sub(usage.spent));
+    if available < charge.amount {
+        return Check::HolderRejection(RejectionReason::Undecided);
+    }
+    Check::Local(LocalFit { share, needs_write: !journal.covers(id, charge.amount), is_overage: false })
+}
+
+impl Holder {
+    /// Sets whether this node has lost its quorum. Must follow [`Holder::observe`].
+    #[inline]
+    pub fn set_outage(&mut self, now: BootNs, wall: UnixMs, outage: Option<Outage>) {
+        self.outage = outage;
+        if outage.is_some() || self.local_terms.is_some() {
+            self.local_terms = self.next_local_terms(now, wall);
+        }
+    }
+
+    fn next_local_terms(&mut self, now: BootNs, wall: UnixMs) -> Option<LocalTerms> {
+        let calendar = self.accounts.calendar()?;
+        let Some(outage) = self.outage else {
+            // A new process cannot register until its journal is booked, which takes longer the more keys it has.
+            let terms = self.local_terms?;
+            let is_recovering = now < terms.seen_at.plus(RECOVERY) || !self.cells.journal.has_caught_up();
+            return is_recovering.then_some(LocalTerms { minute: calendar, ..terms });
+        };
+        self.cells.journal.suspend_booking();
+        if !self.has_local_shares {
+            return None;
+        }
+
+        // The calendar was current at the last confirmation. That bounds the time, however wrong the wall clock is.
+        let start_s = u64::from(calendar) * 60;
+        let earliest_s = start_s + Duration::from_nanos(now.since(self.observed_at)).as_secs();
+        let latest_s = start_s + 61 + outage.age?.as_secs();
+        let unix_s = (wall.0 / 1000).max(earliest_s).min(latest_s);
+        let minute = Minute::try_from(unix_s / 60).ok()?.max(self.cells.journal.last_minute());
+        Some(LocalTerms { outage, minute, seen_at: now })
+    }
+
+    /// The minute by which this node selects periods, or 0 if it is unknown.
+    pub fn minute(&self) -> Minute {
+        self.local_terms.map(|terms| terms.minute).or(self.accounts.calendar()).unwrap_or(0)
+    }
+
+    pub(super) fn settle_locally(&mut self, ticket: &Ticket, cost: Settlement<'_>) {
+        if !ticket.is_slot {
+            return self.cells.journal.settle(ticket.account, ticket.amount, cost);
+        }
+        match self.cells.local_slots.get_mut(&ticket.account) {
+            Some(in_use @ 2..) => *in_use -= 1,
+            _ => drop(self.cells.local_slots.remove(&ticket.account)),
+        }
+    }
+
+    /// Maintains the journal, and returns its report if one is due.
+    pub(super) fn poll_journal(&mut self, now: BootNs) -> Option<LocalReport> {
+        self.update_checkpoint(now);
+        self.cells.journal.expire(self.minute());
+        if self.outage.is_some() || now >= self.view_until {
+            return None;
+        }
+        self.cells.journal.report_if_due(now, self.node?, &self.accounts)
+    }
+
+    /// Takes the records that earlier processes have written. Must precede the first request.
+    pub fn restore_journal(&mut self, records: Vec<(u64, JournalRecord)>) {
+        let checkpoint = self.cells.journal.restore(records);
+        self.inherited.extend(checkpoint);
+    }
+
+    /// Whether [`Holder::next_journal_write`] has anything new.
+    pub fn has_journal_changes(&self) -> bool {
+        self.cells.journal.has_changes()
+    }
+
+    /// What must be written to the disk. It stays the same until [`Holder::on_journal_written`].
+    pub fn next_journal_write(&mut self) -> Option<JournalWrite> {
+        self.cells.journal.next_write()
+    }
+
+    /// Returns the number of completed writes.
+    pub fn on_journal_written(&mut self) -> u64 {
+        self.cells.journal.on_written();
+        self.needs_poll |= self.outage.is_none();
+        self.cells.journal.written()
+    }
+
+    /// The number of completed writes after which the disk has all changes so far.
+    pub fn last_journal_write(&self) -> u64 {
+        self.cells.journal.last_write()
+    }
+}

@@ -1,0 +1,145 @@
+//! `quorum_loss`: one setting by which all routes and quotas fail open.
+//!
+//! Like `route_defaults`, it is copied into the routes and quotas when a file is parsed, so everything else sees effective values.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::access::Access;
+use crate::configuration::{GatewayConfiguration, PartialConfiguration};
+use crate::declare::section;
+use crate::kind::{DurationIn, Kind};
+use crate::quota::{Mode, OnQuorumLoss, Quota};
+use crate::route::Route;
+use crate::yaml::{Node, Value};
+
+section! {
+    /// How nodes behave while they cannot reach a majority of the voters.
+    stored pub struct QuorumLoss {
+        /// How long a node without a quorum keeps serving from its last state. It may accept revoked credentials meanwhile, and
+        /// admits its share of each quota. A route's `serve_stale_for` and a quota's `on_quorum_loss` override it. `0s` fails closed.
+        serve_for: Duration = DurationIn(Duration::ZERO..=QuorumLoss::SERVE_FOR_MAX).required(),
+    }
+}
+
+impl QuorumLoss {
+    /// Also the maximum of a route's `serve_stale_for`.
+    pub const SERVE_FOR_MAX: Duration = Duration::from_secs(24 * 3600);
+}
+
+/// What a whole configuration allows a node without a quorum. Times count from the expiry of the node's view lease.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OutagePolicy {
+    /// The longest of `quorum_loss.serve_for` and the routes' `serve_stale_for`.
+    pub grace: Duration,
+    /// Whether local shares end with `grace`. Without `quorum_loss`, they have no time limit.
+    pub limits_local_shares: bool,
+    /// Whether any route or quota fails open.
+    pub fails_open: bool,
+}
+
+impl GatewayConfiguration {
+    /// `quorum_loss.serve_for`, or zero.
+    pub fn serve_for(&self) -> Duration {
+        self.quorum_loss.as_ref().map_or(Duration::ZERO, |setting| setting.serve_for)
+    }
+
+    /// The routes that return 503 without a quorum, because of their credentials or a quota's default limit.
+    pub fn routes_failing_closed(&self) -> impl Iterator<Item = &Route> {
+        let needs_quorum = |quota: &&Quota| {
+            let is_unlimited = quota.limit.amount().is_some_and(|amount| amount.finite().is_none());
+            quota.on_quorum_loss == OnQuorumLoss::Deny && quota.mode == Mode::Enforce && !is_unlimited
+        };
+        let closed = BTreeSet::from_iter(self.quotas.iter().filter(needs_quorum).map(|quota| &quota.name));
+        self.routes.iter().filter(move |route| {
+            route.access.token().is_some_and(|access| access.serve_stale_for.is_zero())
+                || route.charges.iter().any(|charge| closed.contains(&charge.quota))
+        })
+    }
+
+    pub fn outage_policy(&self) -> OutagePolicy {
+        let of_routes = self.routes.iter().map(|route| route.access.serve_stale_for());
+        let grace = of_routes.fold(self.serve_for(), Duration::max);
+        let has_local_shares =
+            self.quotas.iter().any(|quota| quota.on_quorum_loss == OnQuorumLoss::LocalShare);
+        OutagePolicy {
+            grace,
+            limits_local_shares: !self.serve_for().is_zero(),
+            fails_open: has_local_shares || !grace.is_zero(),
+        }
+    }
+}
+
+/// Copies the setting into the routes and quotas of a file that have no value of their own.
+pub(crate) fn apply(configuration: &mut PartialConfiguration, file: &Node) {
+    let Some(serve_for) = configuration.quorum_loss.as_ref().and_then(|setting| setting.serve_for) else {
+        return;
+    };
+    if serve_for.is_zero() {
+        return;
+    }
+
+    for quota in &mut configuration.quotas {
+        quota.on_quorum_loss.get_or_insert(OnQuorumLoss::LocalShare);
+    }
+
+    // A parsed `access` already has its defaults, so only the file shows whether `0s` was written.
+    let Some(Value::List(written)) = file.get("routes").map(|routes| &routes.value) else { return };
+    for (route, written) in configuration.routes.iter_mut().zip(written) {
+        let own = written.get("access").and_then(|access| access.get("serve_stale_for"));
+        if let (Some(Access::Token(access)), None) = (&mut route.access, own) {
+            access.serve_stale_for = serve_for;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{export, gateway};
+
+    const ROUTES_AND_QUOTAS: &str = "
+quotas:
+  credit: {key: tenant, limit: 0, period: never, on_quorum_loss: deny}
+  monthly: {key: tenant, limit: 1000, period: month}
+routes:
+  - {name: usual, match: {path: /a}, respond: {status: 200}, access: {api_keys: true}, quotas: [monthly]}
+  - {name: closed, match: {path: /b}, respond: {status: 200}, access: {api_keys: true, serve_stale_for: 0s}}
+  - {name: longer, match: {path: /c}, respond: {status: 200}, access: {api_keys: true, serve_stale_for: 2h}}
+";
+
+    fn parse(setting: &str) -> GatewayConfiguration {
+        gateway::parse(&format!("{setting}{ROUTES_AND_QUOTAS}")).expect("it is valid").value
+    }
+
+    fn effective(configuration: &GatewayConfiguration) -> (Vec<u64>, Vec<OnQuorumLoss>) {
+        let routes = configuration.routes.iter().map(|route| route.access.serve_stale_for().as_secs());
+        (routes.collect(), configuration.quotas.iter().map(|quota| quota.on_quorum_loss).collect())
+    }
+
+    #[test]
+    fn routes_and_quotas_inherit_the_setting_unless_they_have_their_own() {
+        let open = parse("quorum_loss: {serve_for: 1h}");
+        assert_eq!(
+            effective(&open),
+            (vec![3600, 0, 7200], vec![OnQuorumLoss::Deny, OnQuorumLoss::LocalShare])
+        );
+        assert_eq!(open.outage_policy().grace.as_secs(), 7200);
+        assert_eq!(Vec::from_iter(open.routes_failing_closed().map(|it| it.name.as_str())), ["closed"]);
+        assert_eq!(open.keys_newer_than(8), ["local-share with a period", "quorum_loss"]);
+
+        for setting in ["", "quorum_loss: {serve_for: 0s}"] {
+            assert_eq!(effective(&parse(setting)), (vec![0, 0, 7200], vec![OnQuorumLoss::Deny; 2]));
+        }
+    }
+
+    #[test]
+    fn an_export_keeps_the_exceptions_and_omits_what_is_inherited() {
+        let open = parse("quorum_loss: {serve_for: 1h}");
+        let yaml = export::to_yaml(&open);
+        assert_eq!(gateway::parse(&yaml).expect("it is valid").value, open);
+
+        let without_setting = yaml.replace("quorum_loss: {serve_for: 1h}", "");
+        assert_eq!(gateway::parse(&without_setting).expect("it is valid").value, parse(""));
+    }
+}
