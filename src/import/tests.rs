@@ -97,6 +97,19 @@ fn a_limit_by_header_warns_of_requests_without_it() {
 }
 
 #[test]
+fn a_limit_fails_open_unless_kong_would_fail_without_its_store() {
+    for (config, fails_open) in [
+        ("policy: redis", true),
+        ("policy: local, fault_tolerant: false", true),
+        ("policy: redis, fault_tolerant: false", false),
+    ] {
+        let text = with_plugins(&format!("{{name: rate-limiting, config: {{hour: 5, {config}}}}}"), "").text;
+        let imported = config::gateway::parse(&text).expect("it is valid").value;
+        assert_eq!(imported.routes_failing_closed().count(), usize::from(!fails_open), "{text}");
+    }
+}
+
+#[test]
 fn a_limit_by_address_has_the_windows_of_kong() {
     let global = "plugins: [{name: rate-limiting, config: {hour: 9}}]";
     let imported = with_plugins("{name: rate-limiting, config: {second: 1, minute: 10, year: 1200}}", global);

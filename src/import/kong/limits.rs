@@ -139,6 +139,9 @@ impl<'a> Converter<'a> {
             let quota = json!({"key": "tenant", "limit": limit, "period": own["period"]});
             let name = self.define("quotas", first, &format!("{owner}-consumers-{period}"), &config, quota);
             if let Some(name) = charge(name, draft) {
+                if !own["on_quorum_loss"].is_null() {
+                    self.document["quotas"][&name]["on_quorum_loss"] = own["on_quorum_loss"].clone();
+                }
                 self.set_limit(consumer, &name, &own["limit"]);
             }
         }
@@ -170,11 +173,18 @@ impl<'a> Converter<'a> {
                 );
             }
         }
+        // The policy `local`, Kong's default, has no store that could fail.
+        let has_store = config.get("policy").text()?.is_some_and(|policy| policy != "local");
+        let is_fault_tolerant = config.get("fault_tolerant").flag_or(true)? || !has_store;
+        if is_fault_tolerant {
+            // Kong serves for as long as its store is down, and this is our longest time.
+            self.document["quorum_loss"] = json!({"serve_for": "24h"});
+        }
         let mut limits = Vec::new();
         for period in PERIODS {
             let item = config.get(period);
             let Some(count) = item.count()? else { continue };
-            let quota = if period != "second" {
+            let mut quota = if period != "second" {
                 // Kong also counts the requests that fail.
                 draft.route["refund_on"] = json!([]);
                 json!({"limit": count, "period": period})
@@ -187,6 +197,9 @@ impl<'a> Converter<'a> {
                 ));
                 json!({"limit": {"at_most": format!("{count} in any 1s")}})
             };
+            if !is_fault_tolerant {
+                quota["on_quorum_loss"] = json!("deny");
+            }
             limits.push((period, quota));
         }
         if limits.is_empty() {
