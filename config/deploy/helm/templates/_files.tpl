@@ -32,7 +32,13 @@ cluster:
 {{- $cpu := ($resources.requests).cpu | default ($resources.limits).cpu | default 0 | toString }}
 {{- $cores := divf (trimSuffix "m" $cpu) (ternary 1000 1 (hasSuffix "m" $cpu)) | ceil }}
 http: {listen: "{{ $clients }}:8080", workers: {{ max 2 $cores }}}
-health: {listen: "{{ $any }}:9102", metrics: true}
+health:
+  listen: "{{ $any }}:9102"
+  metrics: true
+  {{- /* Versions before 0.4 reject this key. */}}
+  {{- if not (regexMatch "^v?0\\.[0-3]\\." (toString $.Values.image.tag)) }}
+  ready_voters: {{ include "quorumgate.fullname" $ }}-ready-voters.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}
+  {{- end }}
 {{- with $.Values.https.secrets }}
 https:
   listen: "{{ $clients }}:8443"

@@ -39,6 +39,19 @@ spec:
     {{- if (.Values.controller).enabled }}
     - {name: controller, port: 9444, targetPort: 9444}
     {{- end }}
+---
+# A voter without a quorum looks up here whether the others still serve.
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "quorumgate.metadata" (list . "-ready-voters") | nindent 2 }}
+spec:
+  clusterIP: None
+  selector:
+    {{- include "quorumgate.selector" . | nindent 4 }}
+    app.kubernetes.io/component: voter
+  ports:
+    - {name: peers, port: 7100, targetPort: peers}
 {{- if gt (int .Values.voters.replicas) 1 }}
 ---
 apiVersion: policy/v1
