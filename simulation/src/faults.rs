@@ -19,6 +19,6 @@ pub use kind::{
 pub use non_voters::with_non_voters;
 pub use sentence::manual;
 pub use targeted::{
-    with_certificates, with_held_slots, with_machines, with_rollouts, with_slot_queues, with_snapshots,
-    with_surges,
+    with_certificates, with_held_slots, with_machines, with_quorum_loss, with_rollouts, with_slot_queues,
+    with_snapshots, with_surges,
 };

@@ -23,6 +23,7 @@ mod endpoint_sets;
 pub mod excessive_drift;
 pub mod expectations;
 pub mod false_rejection;
+mod grace_period;
 pub mod header_timeout;
 pub mod jwks_rotation;
 pub mod leader_failover;
@@ -33,6 +34,7 @@ pub mod local_share;
 pub mod message_integrity;
 pub mod mixed_cost_rejection;
 pub mod non_voters;
+mod outage_service;
 pub mod over_admission;
 pub mod partial_partition;
 mod payments;
@@ -126,6 +128,8 @@ pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
         },
         Box::new(false_rejection::FalseRejection::new(plan)),
         Box::new(local_share::LocalShare::new(plan)),
+        Box::new(grace_period::GracePeriod::new(plan)),
+        Box::new(outage_service::OutageService::new(plan)),
         Box::new(token_conservation::TokenConservation::new(plan)),
         Box::new(resource_bounds::ResourceBounds::new(plan)),
         Box::new(accounts::Accounts::new(plan)),

@@ -120,6 +120,7 @@ impl Plan {
             Workload::Snapshots => faults::with_snapshots,
             Workload::Certificates => faults::with_certificates,
             Workload::Rollouts => faults::with_rollouts,
+            Workload::QuorumLoss => faults::with_quorum_loss,
             Workload::Machines => faults::with_machines,
             Workload::RateShares | Workload::Draws => faults::with_surges,
             Workload::Billing if setup.has_accounts() => faults::with_billing,

@@ -9,6 +9,7 @@ pub mod client;
 mod draws;
 mod mixed_costs;
 mod non_voters;
+pub mod quorum_loss;
 mod quotas;
 mod rate_shares;
 mod targeted;

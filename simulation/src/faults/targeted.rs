@@ -8,6 +8,7 @@ use crate::faults::kind::{Fault, FaultKind, Unsynced, WhichNode};
 use crate::faults::sentence::CA_FAULTS;
 use crate::machine::random::Random;
 use crate::setup::Setup;
+use crate::setup::quorum_loss::RESTART_MS;
 
 /// An outage that outlasts a node's slots, and the time that the node needs to get new ones.
 const OUTAGE_ROUND_MS: u64 = 10_500;
@@ -92,6 +93,46 @@ pub fn with_surges(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) ->
     for _ in 0..revisions {
         at_ms += random.within(100..=3_000);
         faults.push(Fault { at_ms, for_ms: 0, kind: FaultKind::Revision });
+    }
+    with_general(faults, seed, setup, until_ms, allowed)
+}
+
+/// The last node is cut off, or a majority is down, for about 15 s. Meanwhile that node may restart, with its wall clock set back. It
+/// may also crash while it reports its usage afterwards.
+pub fn with_quorum_loss(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
+    let mut random = Random::new(seed, "quorum loss faults");
+    let stops = |node| {
+        [
+            FaultKind::Kill { node },
+            FaultKind::Stop { node },
+            FaultKind::PowerCut { node, unsynced: Unsynced::Torn },
+        ]
+    };
+    let last = WhichNode::Node(setup.nodes);
+    let causes = if random.one_in(2) {
+        vec![FaultKind::Isolate { node: last }]
+    } else {
+        let majority = (1..=setup.nodes.div_ceil(2)).map(WhichNode::Node);
+        majority.map(|node| random.pick(&stops(node)).clone()).collect()
+    };
+    let end_ms = random.within(17_000..=18_500);
+    let mut faults = Vec::new();
+    for kind in causes {
+        let at_ms = random.within(2_500..=3_500);
+        faults.push(Fault { at_ms, for_ms: end_ms - at_ms, kind });
+    }
+
+    if random.one_in(3) {
+        let kind = FaultKind::WallJump { node: last, by_ms: *random.pick(&[-9_000, -3_600_000]) };
+        faults.push(Fault { at_ms: RESTART_MS + 50, for_ms: 0, kind });
+    }
+    let restarts = [(RESTART_MS, !random.one_in(4)), (end_ms + random.within(0..=1_500), random.one_in(3))];
+    for (at_ms, _) in restarts.into_iter().filter(|(_, is_drawn)| *is_drawn) {
+        faults.push(Fault {
+            at_ms,
+            for_ms: random.within(100..=800),
+            kind: random.pick(&stops(last)).clone(),
+        });
     }
     with_general(faults, seed, setup, until_ms, allowed)
 }

@@ -20,6 +20,7 @@ mod finality;
 mod history;
 mod key_periods;
 mod late_costs;
+mod local_shares;
 mod overflow;
 mod period;
 mod queue;
@@ -52,7 +53,7 @@ type Finding = (TrueNs, String);
 type Check = fn(&Books<'_>, &mut Coverage) -> Result<(), Finding>;
 
 /// Causes come before their effects, because only the first violation is reported.
-const CHECKS: [(&str, Check); 21] = [
+const CHECKS: [(&str, Check); 23] = [
     ("calendar", calendar::check),
     ("periods", key_periods::check),
     ("suspended", suspension::check),
@@ -63,6 +64,8 @@ const CHECKS: [(&str, Check); 21] = [
     ("voids", voids::check),
     ("grants", bill::check_grants),
     ("budget", budget::check_budget),
+    ("account-shares", local_shares::check_shares),
+    ("hard-limit", local_shares::check_hard_limit),
     ("overruns", budget::check_overruns),
     ("bill", bill::check_bill),
     ("fallbacks", fallbacks::check),

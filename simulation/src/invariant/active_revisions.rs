@@ -2,7 +2,6 @@
 
 use crate::history::event::Event;
 use crate::machine::clock::TrueNs;
-use std::collections::BTreeSet;
 
 pub struct ActiveRevisions {
     all: Vec<Lifetime>,
@@ -68,12 +67,6 @@ impl ActiveRevisions {
     pub fn ordered(&self, until: TrueNs) -> impl Iterator<Item = usize> {
         self.all.iter().filter(move |it| it.from <= until).map(|it| it.number)
     }
-
-    /// When the ledger or leases may begin or cease to follow a revision.
-    pub fn changes(&self) -> BTreeSet<TrueNs> {
-        let ends = |it: &Lifetime| it.replaced.map(|replaced| replaced + self.older_end_ns);
-        self.all.iter().flat_map(|it| [Some(it.from), it.replaced, ends(it)]).flatten().collect()
-    }
 }
 
 #[cfg(test)]
@@ -88,7 +81,6 @@ mod tests {
         let at = |at| revisions.between(at, at).collect::<Vec<_>>();
         assert_eq!((at(99), at(100), at(1_199)), (vec![0], vec![0, 1], vec![0, 1]));
         assert_eq!(at(1_200), [1]);
-        assert_eq!(revisions.changes(), BTreeSet::from([0, 100, 200, 1_200]));
         let windows: Vec<_> = revisions.windows().map(|it| (it.revision, it.sent, it.active)).collect();
         assert_eq!(windows, [(1, 100, Some(200))]);
     }

@@ -1,10 +1,10 @@
 //! During quorum loss, a node admits only its local share: for a quota with `on_quorum_loss: local-share`, at
 //! most ⌊B/N⌋ + r/N·(1 + ε)·t in any interval of true length t, with a burst of one token if B < N.
 //!
-//! All admissions of one process from its share of a bucket are charged to one ideal bucket, which is empty
-//! when the process starts. N is the fewest members that the cluster can have had. A partitioned node does
-//! not learn of new revisions, so the largest limit so far applies. A share refills lazily, so a higher rate
-//! counts from its last charge. [`charging`](super::charging) checks that only such nodes use a share.
+//! The interval covers the requests that were both sent and admitted in it. The share is empty at the first start
+//! and after a crash. N is the fewest members that the cluster can have had. A partitioned node does not learn of
+//! new revisions, so the largest limit so far applies. [`charging`](super::charging) checks that only such nodes
+//! use a share.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,21 +12,20 @@ use config::quota::Limit;
 
 use super::active_revisions::ActiveRevisions;
 use super::clock_drift::slack;
-use super::over_admission::{below_zero, instants};
-use super::payments::Payments;
-use super::reference_bucket::{Change, Effect, NOTHING, larger, levels};
+use super::payments::{Payment, Payments};
+use super::reference_bucket::{NOTHING, larger};
 use super::{Invariant, Verdict};
 use crate::history::event::Event;
 use crate::history::recorder::Counts;
 use crate::history::request::RequestNumber;
 use crate::machine::addresses::HostNumber;
-use crate::machine::clock::TrueNs;
+use crate::machine::clock::{MS_NS, TrueNs};
 use crate::plan::Plan;
 use crate::revision::Revision;
 use crate::revision::bucket::Bucket;
 
-/// True time, request, cost.
-type Admissions = BTreeSet<(TrueNs, RequestNumber, u64)>;
+/// The admission time and the cost, by the time of sending and the request.
+type Admissions = BTreeMap<(TrueNs, RequestNumber), (TrueNs, u64)>;
 
 pub struct LocalShare {
     gateway: Vec<Revision>,
@@ -34,9 +33,11 @@ pub struct LocalShare {
     fast_ppm: u32,
     payments: Payments,
     revisions: ActiveRevisions,
-    /// When the current process of each node started.
+    /// When each node's shares were last empty.
     began: BTreeMap<HostNumber, TrueNs>,
-    /// By node, start of its process, and bucket.
+    /// The nodes whose process has served a request, and so has taken over the shares of the previous one.
+    serving: BTreeSet<HostNumber>,
+    /// By node, the time in `began`, and bucket.
     admissions: BTreeMap<(HostNumber, TrueNs, Bucket), Admissions>,
 }
 
@@ -49,29 +50,51 @@ impl LocalShare {
             payments: Payments::new(plan),
             revisions: ActiveRevisions::new(0),
             began: BTreeMap::new(),
+            serving: BTreeSet::new(),
             admissions: BTreeMap::new(),
         }
     }
 
-    /// The limit changes of a node's share of a bucket. No change adds tokens to a share.
-    fn changes(&self, bucket: &Bucket, began: TrueNs, admissions: &Admissions) -> Vec<Change> {
-        let part = |at| {
-            let limits = self.revisions.ordered(at).filter_map(|number| bucket.limit(&self.gateway[number]));
-            let parts = limits.map(|limit| Limit {
-                per_ns: limit.per_ns.saturating_mul(self.members_min),
-                burst: (limit.burst / self.members_min).max(1),
-                ..limit
-            });
-            parts.reduce(larger).unwrap_or(NOTHING)
+    /// The largest share of a bucket until `at`.
+    fn share(&self, bucket: &Bucket, at: TrueNs) -> Limit {
+        let limits = self.revisions.ordered(at).filter_map(|number| bucket.limit(&self.gateway[number]));
+        let shares = limits.map(|limit| Limit {
+            per_ns: limit.per_ns.saturating_mul(self.members_min),
+            burst: (limit.burst / self.members_min).max(1),
+            ..limit
+        });
+        shares.reduce(larger).unwrap_or(NOTHING)
+    }
+
+    /// Checks the intervals that end with this payment.
+    fn check(&mut self, node: HostNumber, number: RequestNumber, payment: Payment) -> Verdict {
+        let Payment { bucket, cost, sent, at, .. } = payment;
+        let began = self.began.get(&node).copied().unwrap_or(0);
+        // The request was still on its way from a process that has crashed.
+        if at < began {
+            return Ok(());
+        }
+        let share = self.share(&bucket, at);
+        let speed_ppm = 1_000_000 + u128::from(self.fast_ppm);
+        let refill = |from: TrueNs| {
+            let elapsed_ns = u128::from((at + MS_NS).saturating_sub(from)) * speed_ppm / 1_000_000;
+            elapsed_ns * u128::from(share.tokens) / u128::from(share.per_ns)
         };
-        let later = self.revisions.changes().into_iter().filter(|at| *at > began);
-        let last_payment = |at| {
-            let paid = admissions.range(..(at, 0, 0)).next_back();
-            paid.map_or(began, |(paid_at, ..)| *paid_at)
-        };
-        let limits =
-            std::iter::once((began, part(began))).chain(later.map(|at| (last_payment(at), part(at))));
-        limits.map(|(at, limit)| Change { at, limit, effect: Effect::Add(0) }).collect()
+
+        let admissions = self.admissions.entry((node, began, bucket.clone())).or_default();
+        admissions.insert((sent, number), (at, cost));
+        let mut total = 0;
+        for ((from, _), (_, cost)) in admissions.iter().rev().filter(|(_, (admitted, _))| *admitted <= at) {
+            total += u128::from(*cost);
+            let bound = refill(began).min(u128::from(share.burst) + refill(*from));
+            if total > bound {
+                return Err(format!(
+                    "the local share of node {node} in {bucket} has paid {total} since {:.3} s, expected at most {bound}",
+                    *from as f64 / 1e9
+                ));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -85,27 +108,19 @@ impl Invariant for LocalShare {
         let payments = self.payments.observe(at, event).unwrap_or_default();
         match event {
             Event::ProcessStarted { host, .. } => {
+                self.began.entry(*host).or_insert(at);
+                self.serving.remove(host);
+            }
+            Event::ProcessKilled { host } if self.serving.contains(host) => {
                 self.began.insert(*host, at);
             }
             Event::Arrived { number, node, .. } => {
+                self.serving.insert(*node);
                 for payment in payments.into_iter().filter(|payment| payment.shared) {
-                    let began = self.began.get(node).copied().unwrap_or(0);
-                    let admissions = self.admissions.entry((*node, began, payment.bucket)).or_default();
-                    admissions.insert((payment.at, *number, payment.cost));
+                    self.check(*node, *number, payment)?;
                 }
             }
             _ => {}
-        }
-        Ok(())
-    }
-
-    fn end(&mut self) -> Verdict {
-        for ((node, began, bucket), admissions) in &self.admissions {
-            let changes = self.changes(bucket, *began, admissions);
-            let levels = levels(&changes, self.fast_ppm, &instants(admissions));
-            if let Some((_, how)) = below_zero(&levels) {
-                return Err(format!("the local share of node {node} in {bucket}: {how}"));
-            }
         }
         Ok(())
     }
@@ -120,7 +135,6 @@ impl Invariant for LocalShare {
 mod tests {
     use super::super::testing::{open_quota, paid, sent_openly};
     use super::*;
-    use crate::machine::clock::MS_NS;
 
     const S: TrueNs = 1_000 * MS_NS;
 

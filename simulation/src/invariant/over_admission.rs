@@ -117,7 +117,7 @@ impl OverAdmission {
 }
 
 /// True time and cost, in order.
-pub fn instants(admissions: &Admissions) -> Vec<(TrueNs, u64)> {
+fn instants(admissions: &Admissions) -> Vec<(TrueNs, u64)> {
     admissions.iter().map(|(at, _, cost)| (*at, *cost)).collect()
 }
 

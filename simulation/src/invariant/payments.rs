@@ -35,6 +35,8 @@ pub struct Payment {
     pub bucket: Bucket,
     /// Tokens.
     pub cost: u64,
+    /// When the client sent the request.
+    pub sent: TrueNs,
     /// The true time of the admission.
     pub at: TrueNs,
     /// The node's local share paid, and no lease.
@@ -100,6 +102,7 @@ impl Payments {
                     (may_share || !charge.shared).then(|| Payment {
                         bucket: expected.bucket.clone(),
                         cost: expected.cost,
+                        sent: *sent_at,
                         at: charge.at,
                         shared: charge.shared,
                         name: charge.key.clone(),

@@ -105,6 +105,11 @@ impl Clock for SimClock {
         UnixMs(self.0.wall_ns() / 1_000_000)
     }
 
+    /// Simulated clocks keep running through a power cut.
+    fn boot_id(&self) -> Option<String> {
+        Some("simulated".to_owned())
+    }
+
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
         // The host moves its runtime's time at the rate of its machine's clock.
         Box::pin(tokio::time::sleep(duration))

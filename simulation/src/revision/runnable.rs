@@ -62,6 +62,8 @@ impl Revision {
             upstream.tls = None;
             // Simulated nodes have no provider's API key.
             upstream.credential = None;
+            // No simulated host has that address.
+            upstream.quorum_loss_endpoint = None;
             if let Some(set) = &mut upstream.endpoint_set {
                 *set = EndpointSetName::parse(upstream.name.as_str()).expect("all names have the same rule");
             }

@@ -1,6 +1,6 @@
 //! The kinds of plans that a seed can generate.
 
-use super::{Setup, accounts, billing, draws, non_voters, rate_shares, targeted};
+use super::{Setup, accounts, billing, draws, non_voters, quorum_loss, rate_shares, targeted};
 use crate::machine::random::Random;
 
 /// The kind of gateway configuration, clients and faults that a seed generates.
@@ -32,13 +32,15 @@ pub enum Workload {
     Certificates,
     /// Endpoint sets and listeners change while nodes fail.
     Rollouts,
+    /// With `quorum_loss`, a node is cut off or most nodes are down, and that node restarts meanwhile.
+    QuorumLoss,
     /// Up to 25 non-voters that come and go. No seed has it by default.
     NonVoters,
 }
 
 impl Workload {
     /// The names in plan files.
-    pub const WORDS: [(&str, Self); 14] = [
+    pub const WORDS: [(&str, Self); 15] = [
         ("rate-limits", Self::RateLimits),
         ("rate-shares", Self::RateShares),
         ("draws", Self::Draws),
@@ -53,6 +55,7 @@ impl Workload {
         ("non-voters", Self::NonVoters),
         ("certificates", Self::Certificates),
         ("rollouts", Self::Rollouts),
+        ("quorum-loss", Self::QuorumLoss),
     ];
 
     /// Each aims at one situation that the other workloads rarely reach.
@@ -72,6 +75,9 @@ impl Workload {
         }
         if Random::new(seed, "draw workload").one_in(7) {
             return Self::Draws;
+        }
+        if Random::new(seed, "quorum loss workload").one_in(8) {
+            return Self::QuorumLoss;
         }
         let mut random = Random::new(seed, "workload");
         let has_shares = Random::new(seed, "rate share workload").one_in(3);
@@ -101,6 +107,7 @@ impl Workload {
             Self::Machines => targeted::steady(seed, three_or_more()),
             Self::Certificates => targeted::certificates(seed, machines),
             Self::Rollouts => targeted::rollouts(seed, machines),
+            Self::QuorumLoss => quorum_loss::draw(seed, three_or_more()),
             Self::NonVoters => non_voters::draw(seed, machines),
         }
     }

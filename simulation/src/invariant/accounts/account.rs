@@ -118,6 +118,15 @@ impl<'b> Account<'b> {
         limit + self.granted_max() + drawn
     }
 
+    /// Whether local shares may have admitted more than the ledger could bill afterwards.
+    pub fn may_exceed_limit(&self) -> bool {
+        let reserved =
+            || self.possible().map(|it| it.booking.reserved.max(it.booking.spent.max)).sum::<u128>();
+        self.key.is_enforced()
+            && self.possible().any(|entry| entry.may_be_local)
+            && reserved() + self.crash_loss_max(NEVER) + self.spare_max() > self.key.limit(0, NEVER).min
+    }
+
     /// The most that it has spent on the requests sent by then, and lost in crashes.
     pub fn spent_max(&self, until: TrueNs) -> u128 {
         let sent = self.possible().take_while(|entry| entry.trace.sent <= until);
@@ -168,7 +177,8 @@ impl<'b> Account<'b> {
     /// The least that the ledger had booked as used at this time.
     pub fn used_before(&self, at: TrueNs) -> u128 {
         let until = self.key.history.disruptions.reported_until(at);
-        let reported = self.certain().filter(|entry| entry.is_reported && entry.finished < until);
+        let reported =
+            self.certain().filter(|entry| entry.is_reported && !entry.may_be_local && entry.finished < until);
         reported.map(|entry| entry.booking.used.min).sum()
     }
 

@@ -1,7 +1,7 @@
 //! The usage that the admin API reports agrees with the simulator's books.
 //!
 //! * `bill`: the billed amount is the sum of the settled costs, in the period that admitted each request. Only
-//!   what a crashed process had not reported may be missing.
+//!   what a crashed process had not reported may be missing, and what local shares admitted beyond the limit.
 //! * `loss`: no more is lost than the reservations of failed requests, and for each crash a draw, L/256 and
 //!   the node's unreported reservations. No reservation without a cost is returned.
 //! * `grants`: each grant and each reset is applied once, although it is sent again. A void takes back what it reports.
@@ -83,10 +83,11 @@ pub(super) fn check_bill(books: &Books<'_>, coverage: &mut Coverage) -> Result<(
     }
 
     for (account, reading) in readings(books) {
+        let may_exceed_limit = account.may_exceed_limit();
         let expected = Bounds {
             min: account
                 .certain()
-                .filter(|entry| reading.includes(entry))
+                .filter(|entry| reading.includes(entry) && !(may_exceed_limit && entry.may_be_local))
                 .map(|entry| entry.booking.used.min)
                 .sum(),
             max: account.possible().map(|entry| entry.booking.used.max).sum(),
@@ -106,7 +107,9 @@ pub(super) fn check_bill(books: &Books<'_>, coverage: &mut Coverage) -> Result<(
 pub(super) fn check_loss(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
     for (account, reading) in readings(books) {
         let in_requests: u128 = account.possible().map(|entry| entry.booking.lost_max).sum();
-        let lost = Bounds::up_to(in_requests + account.crash_loss_max(NEVER));
+        let local = account.possible().filter(|entry| entry.may_be_local);
+        let unbilled = if account.may_exceed_limit() { local.map(|it| it.booking.used.max).sum() } else { 0 };
+        let lost = Bounds::up_to(in_requests + unbilled + account.crash_loss_max(NEVER));
         reading.compare(&account, "lost", reading.lost, lost)?;
         if account.key.is_enforced() {
             let included = account.certain().filter(|entry| reading.includes(entry));

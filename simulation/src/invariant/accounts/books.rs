@@ -5,19 +5,23 @@ use std::ops::RangeInclusive;
 
 use api::usage::UsageRow;
 use config::amount::Decimal;
-use config::quota::{KeyPart, Mode, Quota};
+use config::quota::{KeyPart, Mode, OnQuorumLoss, Quota};
 
 use super::account::Account;
 use super::booking::Booking;
-use super::disruptions::{Crash, Interval};
+use super::disruptions::{Crash, Interval, NEVER};
 use super::history::{AdjustmentTrace, History, Trace};
 use super::{key_periods, overflow, period};
-use crate::machine::clock::TrueNs;
+use crate::invariant::grace_period::LEASE_EXPIRED_NS;
+use crate::machine::clock::{MS_NS, TrueNs};
 use crate::revision::bucket::{Bucket, Requester, charged_keys};
 use crate::revision::costs::{Bounds, scaled};
 
 /// Larger than any amount, and safe to add up.
 pub const UNLIMITED: u128 = 1 << 100;
+
+/// Enough to create a journal, finish the write in progress, and make another.
+const JOURNAL_SYNCS: u64 = 12;
 
 /// One request in one key.
 #[derive(Clone)]
@@ -36,11 +40,40 @@ pub struct Entry<'h> {
     pub steps: RangeInclusive<usize>,
     /// Whether it is safe from all crashes, so that its node reports it eventually.
     pub is_reported: bool,
+    /// Whether its node may have admitted it without a quorum.
+    pub may_be_local: bool,
+    /// If its node certainly had no quorum, the time at which it lost its majority.
+    pub outage_from: Option<TrueNs>,
+    /// From then on it is in its node's journal, and so safe from crashes. Otherwise [`NEVER`].
+    pub journaled: TrueNs,
 }
 
 impl Entry<'_> {
     pub fn is_exposed_to(&self, crash: &Crash) -> bool {
-        self.trace.node() == crash.node && crash.unreported.overlaps(self.trace.sent, self.finished)
+        self.trace.node() == crash.node
+            && crash.unreported.overlaps(self.trace.sent, self.finished)
+            && crash.unreported.until < self.journaled
+    }
+
+    /// Allows for an admission without a quorum, by an old calendar or by the node's own clock.
+    fn allow_local_admission(&mut self, history: &History) {
+        let History { disruptions, calendar, .. } = history;
+        let sent = self.trace.sent;
+        let decided = history.decided(self.trace);
+        if disruptions.is_healthy(sent, decided) {
+            return;
+        }
+        self.may_be_local = true;
+        let booked = disruptions.healthy_from(self.finished) + disruptions.report_ns;
+        let oldest = calendar.step_at(disruptions.reported_until(sent));
+        self.steps = oldest.min(*self.steps.start())..=calendar.step_at(booked);
+
+        let mut outages = disruptions.outages(self.trace.node()).filter(|_| !history.exceeds_drift_bound);
+        let outage = outages.find(|outage| outage.from + LEASE_EXPIRED_NS <= sent && decided < outage.until);
+        self.outage_from = outage.map(|outage| outage.from);
+        if outage.is_some() && disruptions.keeps_last_reports {
+            self.journaled = self.finished + JOURNAL_SYNCS * (history.setup.sync_ms.1 + 2) * MS_NS;
+        }
     }
 }
 
@@ -48,6 +81,8 @@ pub struct Key<'h> {
     pub history: &'h History,
     pub bucket: Bucket,
     pub quota: &'h Quota,
+    /// Whether it may have local shares, or may be unable to reject.
+    needs_no_quorum: bool,
     /// In the order in which they were sent.
     pub entries: Vec<Entry<'h>>,
     /// The start of each period of the run, and its calendar steps.
@@ -128,7 +163,13 @@ impl<'h> Books<'h> {
                 finished,
                 steps: steps.clone(),
                 is_reported: true,
+                may_be_local: false,
+                outage_from: None,
+                journaled: NEVER,
             };
+            if key.needs_no_quorum {
+                entry.allow_local_admission(history);
+            }
             entry.is_reported = !history.disruptions.crashes.iter().any(|crash| entry.is_exposed_to(crash));
             key.entries.push(entry);
         }
@@ -214,7 +255,18 @@ impl<'h> Key<'h> {
             return None;
         }
         let periods = key_periods::of(history, quota, tenant, rows);
-        Some(Self { history, bucket: bucket.clone(), quota, entries: Vec::new(), periods })
+        let has_shares =
+            all().any(|it| it.name == quota.name && it.on_quorum_loss == OnQuorumLoss::LocalShare);
+        let key = Self {
+            history,
+            bucket: bucket.clone(),
+            quota,
+            needs_no_quorum: false,
+            entries: Vec::new(),
+            periods,
+        };
+        let is_unlimited = || quota.period.is_some() && key.limit(0, NEVER).max >= UNLIMITED;
+        Some(Self { needs_no_quorum: has_shares || !key.is_enforced() || is_unlimited(), ..key })
     }
 
     /// Empty if the quota is not keyed by tenant.

@@ -1,6 +1,6 @@
 //! No account spends more than L, the highest limit of its period plus the grants that were not voided.
 //!
-//! * `budget`: the sum of min(cost, reservation) over all requests is at most L.
+//! * `budget`: the sum of min(cost, reservation) over all requests that no local share paid is at most L.
 //! * `overruns`: overruns count against L too, from when they are booked. Only what nodes hold by then can
 //!   still be spent.
 
@@ -12,7 +12,7 @@ pub(super) fn check_budget(books: &Books<'_>, coverage: &mut Coverage) -> Result
     for account in books.accounts().filter(|account| account.key.is_enforced()) {
         let bound = account.capacity_max() + account.forgiven_max();
         let mut total = 0;
-        for entry in account.certain() {
+        for entry in account.certain().filter(|entry| !entry.may_be_local) {
             total += entry.booking.counted;
             if total > bound {
                 let [total, bound] = [total, bound].map(|amount| account.key.show(amount));
@@ -41,6 +41,9 @@ pub(super) fn check_budget(books: &Books<'_>, coverage: &mut Coverage) -> Result
 pub(super) fn check_overruns(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
     let disruptions = &books.history.disruptions;
     for account in books.accounts().filter(|account| account.is_single() && account.key.is_enforced()) {
+        if account.may_exceed_limit() {
+            continue;
+        }
         let is_overrun =
             |entry: &&Entry<'_>| entry.is_reported && entry.booking.used.min > entry.booking.reserved;
         let mut overruns: Vec<&Entry<'_>> = account.certain().filter(is_overrun).collect();

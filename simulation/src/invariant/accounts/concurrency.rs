@@ -13,7 +13,6 @@ use super::disruptions::{Interval, NEVER};
 use super::history::{Exchange, History, Trace};
 use super::rejections::rejected;
 use super::{CONCURRENCY_EXCEEDED, Coverage, Finding};
-use crate::machine::addresses::HostNumber;
 use crate::machine::clock::{MS_NS, TrueNs};
 
 /// A node that resumes ends the exchanges of its expired slots within this time.
@@ -55,11 +54,10 @@ pub(super) fn check_limit(books: &Books<'_>, coverage: &mut Coverage) -> Result<
 fn count_disturbances(key: &Key<'_>, exchange: &Exchange, coverage: &mut Coverage) {
     let disruptions = &key.history.disruptions;
     let is_during = |at: TrueNs| (exchange.began..exchange.ended).contains(&at);
-    let hits = |events: &[(HostNumber, TrueNs)]| {
-        events.iter().any(|(node, at)| *node == exchange.node && is_during(*at))
-    };
-    coverage.count("slots in use on a node that was cut off", hits(&disruptions.majorities_lost));
-    coverage.count("slots in use on a node that was removed", hits(&disruptions.removals));
+    let is_cut_off = disruptions.outages(exchange.node).any(|outage| is_during(outage.from));
+    coverage.count("slots in use on a node that was cut off", is_cut_off);
+    let is_removed = disruptions.removals.iter().any(|(node, at)| *node == exchange.node && is_during(*at));
+    coverage.count("slots in use on a node that was removed", is_removed);
     let is_paused = disruptions.pauses(exchange.node).any(|pause| is_during(pause.from));
     coverage.count("slots in use on a node that was paused", is_paused);
     let limit = |at: TrueNs| key.limit(at, at).max;
@@ -69,7 +67,7 @@ fn count_disturbances(key: &Key<'_>, exchange: &Exchange, coverage: &mut Coverag
 }
 
 /// When an exchange certainly held a slot of a running node. The interval may be empty.
-fn while_running(history: &History, exchange: &Exchange) -> Interval {
+pub(super) fn while_running(history: &History, exchange: &Exchange) -> Interval {
     let transit = history.transit_ns();
     // The upstream learns late that the node has cancelled.
     let until = if exchange.is_complete { exchange.ended } else { exchange.ended.saturating_sub(transit) };
@@ -83,7 +81,7 @@ fn while_running(history: &History, exchange: &Exchange) -> Interval {
 }
 
 /// The start of each interval, with the number of intervals that are open then.
-fn counts(intervals: impl Iterator<Item = Interval>) -> Vec<(TrueNs, u128)> {
+pub(super) fn counts(intervals: impl Iterator<Item = Interval>) -> Vec<(TrueNs, u128)> {
     let (mut starts, mut ends): (Vec<TrueNs>, Vec<TrueNs>) =
         intervals.filter(|it| it.from < it.until).map(|it| (it.from, it.until)).unzip();
     starts.sort_unstable();

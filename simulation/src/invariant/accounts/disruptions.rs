@@ -46,13 +46,13 @@ pub struct Disruptions {
     /// See [`crate::setup::Setup::report_ms`].
     pub report_ns: TrueNs,
     pub crashes: Vec<Crash>,
-    /// When a node stopped reaching a majority.
-    pub majorities_lost: Vec<(HostNumber, TrueNs)>,
+    /// When each node reached no majority.
+    alone: BTreeMap<HostNumber, Vec<Interval>>,
     /// When the operator began to remove a node that the fault names by its number.
     pub removals: Vec<(HostNumber, TrueNs)>,
     is_formed: bool,
     /// Whether the plan has none of [`LOSE_LAST_REPORTS`].
-    keeps_last_reports: bool,
+    pub keeps_last_reports: bool,
     /// The index in `disrupted` for each stopped node whose last reports may be on its disk.
     undelivered: BTreeMap<HostNumber, usize>,
     /// When the cluster may not have committed reports promptly.
@@ -90,12 +90,13 @@ impl Disruptions {
                 }
             }
             Event::Majority { host, reached: false } => {
-                self.majorities_lost.push((host, at));
+                self.alone.entry(host).or_default().push(Interval { from: at, until: NEVER });
                 let index = self.disrupt(at, NEVER);
                 self.without_majority.insert(host, index);
                 self.until_recovery.push(index);
             }
             Event::Majority { host, reached: true } => {
+                close(self.alone.entry(host).or_default(), at);
                 if let Some(index) = self.without_majority.remove(&host) {
                     self.disrupted[index].until = at + SETTLE_NS;
                     self.until_recovery.retain(|other| *other != index);
@@ -203,6 +204,11 @@ impl Disruptions {
     /// Whether the cluster was healthy between these instants, and no node was down.
     pub fn is_complete(&self, from: TrueNs, until: TrueNs) -> bool {
         self.is_healthy(from, until) && !self.down.values().flatten().any(|down| down.overlaps(from, until))
+    }
+
+    /// When a node reached no majority.
+    pub fn outages(&self, node: HostNumber) -> impl Iterator<Item = Interval> {
+        self.alone.get(&node).into_iter().flatten().copied()
     }
 
     pub fn pauses(&self, node: HostNumber) -> impl Iterator<Item = Interval> {

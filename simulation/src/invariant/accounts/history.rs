@@ -96,6 +96,7 @@ pub struct AdjustmentTrace {
 pub struct History {
     pub setup: Setup,
     pub exceeds_drift_bound: bool,
+    pub members_min: u64,
     /// The time of the last event.
     pub now: TrueNs,
     /// In the order in which they were sent.
@@ -122,6 +123,7 @@ impl History {
         Self {
             setup: plan.setup.clone(),
             exceeds_drift_bound: exceeds_drift_bound(plan),
+            members_min: plan.members_min(),
             now: 0,
             traces: Vec::new(),
             indexes: BTreeMap::new(),

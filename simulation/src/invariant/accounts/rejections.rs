@@ -55,6 +55,8 @@ pub fn room(account: &Account<'_>, entry: &Entry<'_>, until: TrueNs, spent: &mut
     // The node's replica has all that was committed before this time.
     let known_until = if disruptions.is_healthy(recently, until) {
         recently
+    } else if entry.may_be_local {
+        disruptions.reported_until(entry.trace.sent)
     } else {
         entry.trace.sent.saturating_sub(VIEW_LAG_NS)
     };

@@ -1,0 +1,150 @@
+//! With `quorum_loss`, a tenant within its local shares gets no 503: not when the quorum is lost, not after a restart, and not when it
+//! returns. Source: `docs/operate/quorum-loss.md`.
+//!
+//! It is checked for rate limits and calendar quotas with fixed costs, in plans with one revision whose faults only stop or cut off nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use config::cost::Cost;
+use config::quota::{OnQuorumLoss, Quota};
+
+use super::{Invariant, Verdict};
+use crate::faults::{Fault, FaultKind};
+use crate::history::event::{Event, Request, RequestEnd};
+use crate::history::recorder::Counts;
+use crate::history::request::RequestNumber;
+use crate::machine::addresses::HostNumber;
+use crate::machine::clock::{MS_NS, TrueNs};
+use crate::plan::Plan;
+use crate::revision::Revision;
+use crate::revision::bucket::{Bucket, Requester, charged_keys};
+use crate::revision::costs::scaled;
+
+/// By this time after the start of the traffic, every node has the age of its view on its disk.
+const SAVED_BY_MS: u64 = 2_000;
+/// A process has begun to fill its shares by then.
+const STARTED_WITHIN_NS: TrueNs = 1_000 * MS_NS;
+
+pub struct OutageService {
+    /// `None` if the plan is not checked.
+    revision: Option<Arc<Revision>>,
+    nodes: u64,
+    for_ms: u64,
+    started: BTreeMap<HostNumber, TrueNs>,
+    /// For each share of a rate limit, the time from which it refills, if it had paid every request.
+    empty_at: BTreeMap<(HostNumber, Bucket), TrueNs>,
+    /// What was requested of each calendar quota, at all nodes.
+    requested: BTreeMap<Bucket, u128>,
+    entitled: BTreeSet<RequestNumber>,
+    served: u64,
+}
+
+fn is_covered(fault: &Fault) -> bool {
+    let is_set_back = matches!(fault.kind, FaultKind::WallJump { by_ms: ..0, .. });
+    let stops = ["kill", "stop", "power-cut", "isolate"].contains(&fault.kind.name());
+    fault.at_ms >= SAVED_BY_MS && (is_set_back || stops)
+}
+
+impl OutageService {
+    pub fn new(plan: &Plan) -> Self {
+        let setup = &plan.setup;
+        let is_checked = setup.gateway.len() == 1
+            && setup.gateway[0].document.quorum_loss.is_some()
+            && setup.sync_ms.1 <= 40
+            && plan.faults.iter().all(is_covered);
+        Self {
+            revision: is_checked.then(|| Arc::new(setup.gateway[0].clone())),
+            nodes: setup.nodes.into(),
+            for_ms: plan.for_ms,
+            started: BTreeMap::new(),
+            empty_at: BTreeMap::new(),
+            requested: BTreeMap::new(),
+            entitled: BTreeSet::new(),
+            served: 0,
+        }
+    }
+
+    fn is_entitled(&mut self, revision: &Revision, at: TrueNs, request: &Request) -> bool {
+        let Some(route) = revision.takes(&request.route) else { return false };
+        let requester = Requester::of(request, std::slice::from_ref(revision));
+        let mut is_entitled = route.access.serve_stale_for().as_millis() > self.for_ms.into();
+        for (bucket, quota, cost) in charged_keys(revision, route, &requester) {
+            let fits = if quota.period.is_some() {
+                self.fits_amount(revision, bucket, quota, cost)
+            } else {
+                self.fits_rate(revision, bucket, request.node, at, cost)
+            };
+            is_entitled &= quota.on_quorum_loss == OnQuorumLoss::LocalShare && fits == Some(true);
+        }
+        is_entitled
+    }
+
+    /// Whether all requests so far amount to at most half a share. Plans and tenants could have other limits.
+    fn fits_amount(
+        &mut self,
+        revision: &Revision,
+        bucket: Bucket,
+        quota: &Quota,
+        cost: &Cost,
+    ) -> Option<bool> {
+        let limit = scaled(quota.unit, quota.limit.amount()?.finite()?).min;
+        let requested = self.requested.entry(bucket).or_default();
+        *requested += if let Cost::Fixed(amount) = cost { scaled(quota.unit, *amount).max } else { limit };
+        let has_default_limits = revision.document.plans.is_empty() && revision.document.tenants.is_empty();
+        Some(has_default_limits && 2 * *requested * u128::from(self.nodes) <= limit)
+    }
+
+    /// Whether a share with half the burst would pay. The other half absorbs network delays.
+    fn fits_rate(
+        &mut self,
+        revision: &Revision,
+        bucket: Bucket,
+        node: HostNumber,
+        at: TrueNs,
+        cost: &Cost,
+    ) -> Option<bool> {
+        let limit = bucket.limit(revision).filter(|_| revision.is_plain(&bucket.quota))?;
+        let token_ns = limit.per_ns.checked_mul(self.nodes)?.checked_div(limit.tokens)?;
+        let full_since = at.saturating_sub(token_ns.saturating_mul(limit.burst / self.nodes / 2));
+        let started = self.started.get(&node)? + STARTED_WITHIN_NS;
+        let empty_at = self.empty_at.entry((node, bucket)).or_default();
+        *empty_at =
+            full_since.max(started).max(*empty_at).saturating_add(token_ns.saturating_mul(cost.to_whole()?));
+        Some(*empty_at <= at)
+    }
+}
+
+impl Invariant for OutageService {
+    fn name(&self) -> &'static str {
+        "no-gap"
+    }
+
+    fn observe(&mut self, at: TrueNs, event: &Event) -> Verdict {
+        match event {
+            Event::ProcessStarted { host, .. } => {
+                self.started.insert(*host, at);
+            }
+            Event::RequestSent(request) => {
+                let Some(revision) = self.revision.clone() else { return Ok(()) };
+                if self.is_entitled(&revision, at, request) {
+                    self.entitled.insert(request.number);
+                }
+            }
+            Event::RequestEnded { number, node, end } if self.entitled.contains(number) => {
+                if let RequestEnd::Responded { status: 503, echo: None, why } = end {
+                    return Err(format!(
+                        "request {number} got {why} from node {node}, but was within its shares"
+                    ));
+                }
+                self.served += u64::from(matches!(end, RequestEnd::Responded { echo: Some(_), .. }));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn counts(&self) -> Counts {
+        Counts::from([("requests served within their local shares".to_owned(), self.served)])
+    }
+}
