@@ -1,12 +1,14 @@
 //! `quorumgate demo`: a local cluster of real node processes, optionally under load and with a node killed
 //! midway.
 
+mod checks;
 mod error;
 mod load;
 mod load_test;
 mod local_cluster;
 mod monthly;
 mod oracle;
+mod outage;
 mod overload;
 mod sizing;
 mod table;
@@ -63,6 +65,8 @@ enum Scenario {
     Overload,
     /// A monthly quota is exhausted, the leader is killed and the plan is upgraded. Checks the bill. Takes no --duration.
     Monthly,
+    /// With `quorum_loss`, all nodes but one are killed and the last one restarts. Checks every response and the bill. Takes no --duration.
+    Outage,
 }
 
 /// The shortest load test with a meaningful result.
@@ -74,9 +78,12 @@ impl Demo {
             return Err(DemoError::DurationTooShort { min: DURATION_MIN });
         }
         match (self.scenario, self.duration) {
-            (Scenario::Monthly, Some(_)) => return Err(DemoError::UnexpectedDuration),
+            (Scenario::Monthly | Scenario::Outage, Some(_)) => return Err(DemoError::UnexpectedDuration),
             (Scenario::Monthly, None) if self.nodes < 3 => {
                 return Err(DemoError::TooFewNodes { flag: "--scenario monthly" });
+            }
+            (Scenario::Outage, None) if self.nodes < 3 => {
+                return Err(DemoError::TooFewNodes { flag: "--scenario outage" });
             }
             (Scenario::Tiny | Scenario::Skew | Scenario::Overload, None) => {
                 return Err(DemoError::NeedsDuration);
@@ -101,7 +108,7 @@ impl Demo {
         let old = old.transpose()?;
         let mut workload = match self.scenario {
             Scenario::Mixed if old.is_some() => workloads::UPGRADE,
-            Scenario::Mixed | Scenario::Overload | Scenario::Monthly => workloads::MIXED,
+            Scenario::Mixed | Scenario::Overload | Scenario::Monthly | Scenario::Outage => workloads::MIXED,
             Scenario::Tiny => workloads::TINY,
             Scenario::Skew => workloads::SKEW,
         };
@@ -114,10 +121,10 @@ impl Demo {
         } else {
             workload.tenants.to_vec()
         };
-        let document = if self.scenario == Scenario::Monthly {
-            monthly::gateway_configuration(today)
-        } else {
-            workloads::gateway_configuration(&tenants, workload.wait)
+        let document = match self.scenario {
+            Scenario::Monthly => monthly::gateway_configuration(today),
+            Scenario::Outage => outage::gateway_configuration(today),
+            _ => workloads::gateway_configuration(&tenants, workload.wait),
         };
         say!("Starting {} nodes …", self.nodes);
         let mut cluster = local_cluster::LocalCluster::start(
@@ -139,11 +146,14 @@ impl Demo {
                 node.pid().unwrap_or(0)
             );
         }
-        if self.duration.is_some() || self.scenario == Scenario::Monthly {
+        if self.duration.is_some() || matches!(self.scenario, Scenario::Monthly | Scenario::Outage) {
             let observed = async {
                 let Some(duration) = self.duration else {
-                    let verdict = monthly::run(&mut cluster, &this, today).await?;
-                    return Ok((verdict.render(), verdict.passed()));
+                    let checks = match self.scenario {
+                        Scenario::Outage => outage::run(&mut cluster, &this).await?,
+                        _ => monthly::run(&mut cluster, &this, today).await?,
+                    };
+                    return Ok((checks.render(), checks.passed()));
                 };
                 let divisor = sizing::divisor(&cluster, &tenants).await?;
                 let tenants: Vec<_> = tenants.iter().map(|tenant| tenant.divided_by(divisor)).collect();

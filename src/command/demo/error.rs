@@ -11,7 +11,7 @@ use crate::command::error::CommandFailure;
 pub enum DemoError {
     #[error("--duration must be at least {min:?}.")]
     DurationTooShort { min: Duration },
-    #[error("{flag} needs at least 3 nodes, so that a majority survives.")]
+    #[error("{flag} needs at least 3 nodes.")]
     TooFewNodes { flag: &'static str },
     #[error("{flag} only works with --scenario mixed.")]
     WrongScenario { flag: &'static str },
@@ -27,7 +27,7 @@ pub enum DemoError {
     UpgradeIncomplete { done: usize, count: usize },
     #[error("This scenario needs --duration.")]
     NeedsDuration,
-    #[error("--scenario monthly runs until its quota is exhausted, so it takes no --duration.")]
+    #[error("This scenario runs a fixed sequence of steps, so it takes no --duration.")]
     UnexpectedDuration,
     #[error("The quota was not exhausted within {timeout:?}.")]
     NotExhausted { timeout: Duration },

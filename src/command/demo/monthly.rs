@@ -12,6 +12,7 @@ use gateway_io::say;
 use http::StatusCode;
 use tokio::time::{Instant, sleep};
 
+use super::checks::Checks;
 use super::error::DemoError;
 use super::load::{self, Target};
 use super::load_test::{RESTART_TIMEOUT, wait_for_leader};
@@ -19,7 +20,7 @@ use super::local_cluster::{self, Condition, LocalCluster};
 use crate::command::client::{self, CHANGE_TIMEOUT, READ_TIMEOUT};
 use crate::command::error::CommandError;
 
-const TENANT: &str = "acme";
+pub const TENANT: &str = "acme";
 const FREE_LIMIT: u64 = 1_000;
 const GOLD_LIMIT: u64 = 2_500;
 /// A crash may cost each key one draw, 1/4096 of the limit.
@@ -55,7 +56,7 @@ plans:
 
 /// What the clients counted in each step, and what the cluster bills.
 #[derive(Debug)]
-pub struct MonthlyVerdict {
+struct MonthlyVerdict {
     served_on_free: u64,
     served_after_kill: u64,
     served_on_gold: u64,
@@ -63,11 +64,11 @@ pub struct MonthlyVerdict {
 }
 
 impl MonthlyVerdict {
-    fn checks(&self) -> [(bool, String); 4] {
+    fn checks(&self) -> Checks {
         let served = self.served_on_free + self.served_after_kill + self.served_on_gold;
         let UsageRow { used, lost, .. } = &self.usage;
         let is_spent = lost.parse().is_ok_and(|lost: u64| lost <= LOST_MAX && served + lost == GOLD_LIMIT);
-        [
+        Checks(vec![
             (
                 self.served_on_free == FREE_LIMIT,
                 format!("plan free: served {} of {FREE_LIMIT}", self.served_on_free),
@@ -75,17 +76,7 @@ impl MonthlyVerdict {
             (self.served_after_kill == 0, format!("leader killed: served {} more", self.served_after_kill)),
             (is_spent, format!("plan gold: served {served} of {GOLD_LIMIT}, {lost} lost in the crash")),
             (*used == served.to_string(), format!("billed {used}, clients counted {served}")),
-        ]
-    }
-
-    pub fn passed(&self) -> bool {
-        self.checks().iter().all(|(holds, _)| *holds)
-    }
-
-    pub fn render(&self) -> String {
-        let line =
-            |(holds, text): (bool, String)| format!("{}  {text}\n", if holds { "PASS" } else { "FAIL" });
-        self.checks().map(line).concat()
+        ])
     }
 }
 
@@ -93,11 +84,7 @@ impl MonthlyVerdict {
 ///
 /// # Errors
 /// If a step does not finish in time, or a request gets an unexpected response.
-pub async fn run(
-    cluster: &mut LocalCluster,
-    program: &Path,
-    today: &str,
-) -> Result<MonthlyVerdict, CommandError> {
+pub async fn run(cluster: &mut LocalCluster, program: &Path, today: &str) -> Result<Checks, CommandError> {
     say!("Sending requests as {TENANT} to all nodes, until its monthly quota is exhausted …");
     let served_on_free = exhaust(cluster).await?;
     // A crash loses what the node has not reported yet. That is bounded too, but would make the result vary.
@@ -117,7 +104,7 @@ pub async fn run(
     client::send(cluster.nodes[successor].admin, &upgrade, CHANGE_TIMEOUT).await?;
     let served_on_gold = exhaust(cluster).await?;
     let usage = reported_usage(cluster, served_on_free + served_after_kill + served_on_gold).await?;
-    Ok(MonthlyVerdict { served_on_free, served_after_kill, served_on_gold, usage })
+    Ok(MonthlyVerdict { served_on_free, served_after_kill, served_on_gold, usage }.checks())
 }
 
 /// Sends requests to all running nodes in parallel, until each client gets `quota-exhausted`. Returns how many were served.
@@ -148,7 +135,7 @@ async fn run_client(target: Target, authorization: &str) -> Result<u64, DemoErro
 }
 
 /// The tenant's usage once it has reached `served`, or else after the timeout.
-async fn reported_usage(cluster: &LocalCluster, served: u64) -> Result<UsageRow, CommandError> {
+pub async fn reported_usage(cluster: &LocalCluster, served: u64) -> Result<UsageRow, CommandError> {
     let deadline = Instant::now() + STEP_TIMEOUT;
     let query = LIST_USAGE.with_query(&UsageQuery::default());
     loop {
@@ -168,7 +155,7 @@ mod tests {
     fn passes(served: [u64; 3], used: u64, lost: u64) -> bool {
         let [served_on_free, served_after_kill, served_on_gold] = served;
         let usage = UsageRow { used: used.to_string(), lost: lost.to_string(), ..UsageRow::default() };
-        MonthlyVerdict { served_on_free, served_after_kill, served_on_gold, usage }.passed()
+        MonthlyVerdict { served_on_free, served_after_kill, served_on_gold, usage }.checks().passed()
     }
 
     #[test]
