@@ -41,6 +41,6 @@ impl Outage {
     }
 
     pub fn allows_local_shares(&self) -> bool {
-        !self.policy.limits_local_shares || self.is_within_grace()
+        !self.policy.has_setting || self.is_within_grace()
     }
 }

@@ -14,6 +14,7 @@ use time::format_description::well_known::Rfc3339;
 use crate::amount::Unit;
 use crate::configuration::{self, GatewayConfiguration};
 use crate::cost::Cost;
+use crate::period::PeriodKind;
 use crate::printable;
 use crate::quota::{LimitValue, OnQuorumLoss};
 use crate::route::Route;
@@ -91,6 +92,8 @@ fn omit_quorum_loss_defaults(canonical: &mut Value, serve_for: Duration) {
         ("quotas", "/on_quorum_loss", json!(on_quorum_loss)),
     ] {
         let items = canonical[section].as_array_mut().into_iter().flatten();
+        // Credit that only inherits a local share causes a warning.
+        let items = items.filter(|item| serve_for.is_zero() || item["period"] != json!(PeriodKind::Never));
         for value in items.filter_map(|item| item.pointer_mut(pointer)).filter(|value| **value == default) {
             *value = Value::Null;
         }

@@ -29,9 +29,9 @@ pub fn parse(text: &str) -> Parsed<GatewayConfiguration> {
     route_syntax::normalize(&mut tree, &mut diagnostics.list);
     let mut partial = PartialConfiguration::read(&ConfigValue::root(&tree), &mut diagnostics);
     partial.fill_in_costs();
-    quorum_loss::apply(&mut partial, &tree);
     let Diagnostics { list: mut diagnostics, left_out } = diagnostics;
     let mut findings = Findings::in_file(&tree, left_out);
+    quorum_loss::apply(&mut partial, &tree, &mut findings);
     let inherited = inheritance::apply(&mut partial, &mut findings);
     check(&partial, &mut findings);
     diagnostics.extend(findings.finish());

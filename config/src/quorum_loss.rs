@@ -8,7 +8,9 @@ use std::time::Duration;
 use crate::access::Access;
 use crate::configuration::{GatewayConfiguration, PartialConfiguration};
 use crate::declare::section;
+use crate::findings::{Findings, ValuePath};
 use crate::kind::{DurationIn, Kind};
+use crate::period::PeriodKind;
 use crate::quota::{Mode, OnQuorumLoss, Quota};
 use crate::route::Route;
 use crate::yaml::{Node, Value};
@@ -32,8 +34,8 @@ impl QuorumLoss {
 pub struct OutagePolicy {
     /// The longest of `quorum_loss.serve_for` and the routes' `serve_stale_for`.
     pub grace: Duration,
-    /// Whether local shares end with `grace`. Without `quorum_loss`, they have no time limit.
-    pub limits_local_shares: bool,
+    /// Whether `quorum_loss.serve_for` is above zero. Only then do local shares start full, and end with `grace`.
+    pub has_setting: bool,
     /// Whether any route or quota fails open.
     pub fails_open: bool,
 }
@@ -64,14 +66,14 @@ impl GatewayConfiguration {
             self.quotas.iter().any(|quota| quota.on_quorum_loss == OnQuorumLoss::LocalShare);
         OutagePolicy {
             grace,
-            limits_local_shares: !self.serve_for().is_zero(),
+            has_setting: !self.serve_for().is_zero(),
             fails_open: has_local_shares || !grace.is_zero(),
         }
     }
 }
 
 /// Copies the setting into the routes and quotas of a file that have no value of their own.
-pub(crate) fn apply(configuration: &mut PartialConfiguration, file: &Node) {
+pub(crate) fn apply(configuration: &mut PartialConfiguration, file: &Node, findings: &mut Findings<'_>) {
     let Some(serve_for) = configuration.quorum_loss.as_ref().and_then(|setting| setting.serve_for) else {
         return;
     };
@@ -80,6 +82,15 @@ pub(crate) fn apply(configuration: &mut PartialConfiguration, file: &Node) {
     }
 
     for quota in &mut configuration.quotas {
+        if let (Some(name), Some(Some(PeriodKind::Never)), None) =
+            (&quota.name, quota.period, quota.on_quorum_loss)
+        {
+            findings.warning(
+                &ValuePath::section("quotas").key(name.as_str()),
+                "With `quorum_loss`, a node that is cut off can spend a share of this credit a second time.",
+                "add `on_quorum_loss: deny` to prevent that, or `on_quorum_loss: local-share` to accept it",
+            );
+        }
         quota.on_quorum_loss.get_or_insert(OnQuorumLoss::LocalShare);
     }
 
@@ -131,6 +142,18 @@ routes:
         for setting in ["", "quorum_loss: {serve_for: 0s}"] {
             assert_eq!(effective(&parse(setting)), (vec![0, 0, 7200], vec![OnQuorumLoss::Deny; 2]));
         }
+    }
+
+    #[test]
+    fn credit_that_inherits_the_setting_causes_a_warning_and_its_export_does_not() {
+        let text = format!("quorum_loss: {{serve_for: 1h}}{ROUTES_AND_QUOTAS}")
+            .replace(", on_quorum_loss: deny", "");
+        let warns = |text: &str| {
+            format!("{:?}", gateway::parse(text).expect("it is valid").warnings).contains("a second time")
+        };
+
+        assert!(warns(&text));
+        assert!(!warns(&export::to_yaml(&gateway::parse(&text).expect("it is valid").value)));
     }
 
     #[test]

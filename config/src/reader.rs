@@ -292,7 +292,10 @@ impl<'a> ConfigValue<'a> {
         if fits.is_none() {
             let low = show_duration(*range.start());
             let high = show_duration(*range.end());
-            let wanted = format!("a duration from {low} to {high}, such as 250ms, 10s, 5m or 1h");
+            let examples_fit =
+                range.contains(&Duration::from_millis(250)) && range.contains(&Duration::from_secs(3600));
+            let examples = if examples_fit { ", such as 250ms, 10s, 5m or 1h" } else { "" };
+            let wanted = format!("a duration from {low} to {high}{examples}");
             self.report(diagnostics, wanted).help = parsed.err().and_then(|bad| Expected::from(bad).help);
         }
         fits

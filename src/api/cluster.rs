@@ -69,10 +69,12 @@ pub struct Status {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct QuorumLossStatus {
-    /// The longest time for which a route accepts credentials without a quorum.
+    /// `quorum_loss.serve_for`. Without that setting, the longest `serve_stale_for` of a route.
     pub serve_for_ms: u64,
     /// How much of that time is left. Null while the node has a quorum.
     pub left_ms: Option<u64>,
+    /// The number of routes that fail open for a different time.
+    pub routes_with_own_time: u64,
     /// The number of routes.
     pub routes: u64,
     /// The number of routes that return 503 without a quorum, because of their credentials or a quota.

@@ -89,11 +89,13 @@ impl Revoke {
 }
 
 fn warn_of_stale_nodes(response: &RevokeResponse) {
-    const ROUTES_MAX: usize = 5;
+    const ROUTES_MAX: usize = 3;
     for node in &response.stale_nodes {
         note!("warning: {}", node.warning("them"));
     }
-    for StaleRoute { route, until_ms } in response.still_accepted.iter().take(ROUTES_MAX) {
+    let mut routes = Vec::from_iter(&response.still_accepted);
+    routes.sort_by_key(|route| std::cmp::Reverse(route.until_ms));
+    for StaleRoute { route, until_ms } in routes.into_iter().take(ROUTES_MAX) {
         note!("A partitioned node may accept them on the route {route} until {}.", print::date(*until_ms));
     }
     if response.still_accepted.len() > ROUTES_MAX {

@@ -159,7 +159,7 @@ fn check_amount(
     // The other nodes' shares may be unused, so the client need not have reached its limit.
     let available = usage.map_or(share, |usage| usage.share.min(share).saturating_sub(usage.spent));
     if available < charge.amount {
-        return Check::HolderRejection(RejectionReason::Undecided);
+        return Check::HolderRejection(RejectionReason::ShareSpent);
     }
     Check::Local(LocalFit { share, needs_write: !journal.covers(id, charge.amount), is_overage: false })
 }

@@ -52,7 +52,9 @@ impl<'a> Context<'a> {
         let is_lacking = matches!(
             own.check,
             Check::Blocked(_)
-                | Check::HolderRejection(RejectionReason::Reserved | RejectionReason::Undecided)
+                | Check::HolderRejection(
+                    RejectionReason::Reserved | RejectionReason::Undecided | RejectionReason::ShareSpent
+                )
         );
         is_lacking
             && (self.is_stranded(position, cells.get(position.id), charge.amount)

@@ -206,6 +206,8 @@ pub enum RejectionReason {
     Overloaded,
     /// The ledger was unreachable.
     Undecided,
+    /// There is no quorum, and this node has used up its local share.
+    ShareSpent,
 }
 
 /// Nothing was reserved.
@@ -243,7 +245,9 @@ impl QuotaCounters {
             RejectionReason::Exhausted => &mut self.exhausted,
             RejectionReason::ConcurrencyExceeded | RejectionReason::Reserved => &mut self.reserved,
             RejectionReason::KeysFull => &mut self.keys_full,
-            RejectionReason::Overloaded | RejectionReason::Undecided => &mut self.undecided,
+            RejectionReason::Overloaded | RejectionReason::Undecided | RejectionReason::ShareSpent => {
+                &mut self.undecided
+            }
         } += 1;
     }
 }

@@ -2,7 +2,9 @@
 //! most ⌊B/N⌋ + r/N·(1 + ε)·t in any interval of true length t, with a burst of one token if B < N.
 //!
 //! The interval covers the requests that were both sent and admitted in it. The share is empty at the first start
-//! and after a crash. N is the fewest members that the cluster can have had. A partitioned node does not learn of
+//! and after a crash. With `quorum_loss`, it may be full once the node has reached a majority.
+//!
+//! N is the fewest members that the cluster can have had. A partitioned node does not learn of
 //! new revisions, so the largest limit so far applies. [`charging`](super::charging) checks that only such nodes
 //! use a share.
 
@@ -33,8 +35,10 @@ pub struct LocalShare {
     fast_ppm: u32,
     payments: Payments,
     revisions: ActiveRevisions,
-    /// When each node's shares were last empty.
-    began: BTreeMap<HostNumber, TrueNs>,
+    /// When each node's shares were last created, and whether they were full.
+    began: BTreeMap<HostNumber, (TrueNs, bool)>,
+    /// The nodes that reach no majority.
+    alone: BTreeSet<HostNumber>,
     /// The nodes whose process has served a request, and so has taken over the shares of the previous one.
     serving: BTreeSet<HostNumber>,
     /// By node, the time in `began`, and bucket.
@@ -50,8 +54,16 @@ impl LocalShare {
             payments: Payments::new(plan),
             revisions: ActiveRevisions::new(0),
             began: BTreeMap::new(),
+            alone: BTreeSet::new(),
             serving: BTreeSet::new(),
             admissions: BTreeMap::new(),
+        }
+    }
+
+    fn fill_unless_alone(&mut self, node: HostNumber, at: TrueNs) {
+        let has_setting = self.gateway.iter().any(|revision| !revision.document.serve_for().is_zero());
+        if has_setting && !self.alone.contains(&node) {
+            self.began.insert(node, (at, true));
         }
     }
 
@@ -69,7 +81,7 @@ impl LocalShare {
     /// Checks the intervals that end with this payment.
     fn check(&mut self, node: HostNumber, number: RequestNumber, payment: Payment) -> Verdict {
         let Payment { bucket, cost, sent, at, .. } = payment;
-        let began = self.began.get(&node).copied().unwrap_or(0);
+        let (began, was_full) = self.began.get(&node).copied().unwrap_or_default();
         // The request was still on its way from a process that has crashed.
         if at < began {
             return Ok(());
@@ -86,7 +98,8 @@ impl LocalShare {
         let mut total = 0;
         for ((from, _), (_, cost)) in admissions.iter().rev().filter(|(_, (admitted, _))| *admitted <= at) {
             total += u128::from(*cost);
-            let bound = refill(began).min(u128::from(share.burst) + refill(*from));
+            let if_full = u128::from(share.burst) + refill(*from);
+            let bound = if was_full { if_full } else { if_full.min(refill(began)) };
             if total > bound {
                 return Err(format!(
                     "the local share of node {node} in {bucket} has paid {total} since {:.3} s, expected at most {bound}",
@@ -108,11 +121,19 @@ impl Invariant for LocalShare {
         let payments = self.payments.observe(at, event).unwrap_or_default();
         match event {
             Event::ProcessStarted { host, .. } => {
-                self.began.entry(*host).or_insert(at);
+                self.began.entry(*host).or_insert((at, false));
                 self.serving.remove(host);
+                self.fill_unless_alone(*host, at);
+            }
+            Event::Majority { host, reached: false } => {
+                self.alone.insert(*host);
+            }
+            Event::Majority { host, reached: true } => {
+                self.alone.remove(host);
+                self.fill_unless_alone(*host, at);
             }
             Event::ProcessKilled { host } if self.serving.contains(host) => {
-                self.began.insert(*host, at);
+                self.began.insert(*host, (at, false));
             }
             Event::Arrived { number, node, .. } => {
                 self.serving.insert(*node);

@@ -31,9 +31,9 @@ pub struct OutageService {
     revision: Option<Arc<Revision>>,
     nodes: u64,
     for_ms: u64,
-    started: BTreeMap<HostNumber, TrueNs>,
+    restarted: BTreeMap<HostNumber, TrueNs>,
     /// For each share of a rate limit, the time from which it refills, if it had paid every request.
-    empty_at: BTreeMap<(HostNumber, Bucket), TrueNs>,
+    empty_at: BTreeMap<(HostNumber, Bucket), i128>,
     /// What was requested of each calendar quota, at all nodes.
     requested: BTreeMap<Bucket, u128>,
     entitled: BTreeSet<RequestNumber>,
@@ -57,7 +57,7 @@ impl OutageService {
             revision: is_checked.then(|| Arc::new(setup.gateway[0].clone())),
             nodes: setup.nodes.into(),
             for_ms: plan.for_ms,
-            started: BTreeMap::new(),
+            restarted: BTreeMap::new(),
             empty_at: BTreeMap::new(),
             requested: BTreeMap::new(),
             entitled: BTreeSet::new(),
@@ -106,12 +106,13 @@ impl OutageService {
     ) -> Option<bool> {
         let limit = bucket.limit(revision).filter(|_| revision.is_plain(&bucket.quota))?;
         let token_ns = limit.per_ns.checked_mul(self.nodes)?.checked_div(limit.tokens)?;
-        let full_since = at.saturating_sub(token_ns.saturating_mul(limit.burst / self.nodes / 2));
-        let started = self.started.get(&node)? + STARTED_WITHIN_NS;
-        let empty_at = self.empty_at.entry((node, bucket)).or_default();
-        *empty_at =
-            full_since.max(started).max(*empty_at).saturating_add(token_ns.saturating_mul(cost.to_whole()?));
-        Some(*empty_at <= at)
+        let token_ns = i128::from(token_ns);
+        let full_since = i128::from(at) - token_ns * i128::from(limit.burst / self.nodes / 2);
+        // A node's first process has had a quorum, so its shares start full.
+        let restarted = self.restarted.get(&node).map_or(i128::MIN, |at| (at + STARTED_WITHIN_NS).into());
+        let empty_at = self.empty_at.entry((node, bucket)).or_insert(i128::MIN);
+        *empty_at = full_since.max(restarted).max(*empty_at) + token_ns * i128::from(cost.to_whole()?);
+        Some(*empty_at <= at.into())
     }
 }
 
@@ -122,8 +123,8 @@ impl Invariant for OutageService {
 
     fn observe(&mut self, at: TrueNs, event: &Event) -> Verdict {
         match event {
-            Event::ProcessStarted { host, .. } => {
-                self.started.insert(*host, at);
+            Event::ProcessStarted { host, process: 2.. } => {
+                self.restarted.insert(*host, at);
             }
             Event::RequestSent(request) => {
                 let Some(revision) = self.revision.clone() else { return Ok(()) };

@@ -23,8 +23,14 @@ const SURGES_MS: [(u64, u64); 2] = [(9_200, 11_000), (15_500, 17_500)];
 
 pub fn draw(seed: u64, machines: Setup) -> Setup {
     let mut random = Random::new(seed, "quorum loss");
-    let rate =
-        *random.pick(&["{rate: 120/min, burst: 120}", "{rate: 20/s, burst: 40}", "500/s", "500/s", "500/s"]);
+    let rate = *random.pick(&[
+        "{rate: 120/min, burst: 120}",
+        "{rate: 200/h, burst: 200}",
+        "{rate: 20/s, burst: 40}",
+        "500/s",
+        "500/s",
+        "500/s",
+    ]);
     let limit = *random.pick(&[100, 250, 250, 100_000]);
     let period = *random.pick(&["month", "day", "never"]);
     let mut quotas = format!(

@@ -117,13 +117,20 @@ fn quorum(status: &cluster::Status) -> String {
 
 /// What happens without a quorum.
 fn outage(policy: &QuorumLossStatus) -> String {
-    let QuorumLossStatus { serve_for_ms, left_ms, routes, closed_routes, closed_examples } = policy;
+    let QuorumLossStatus {
+        serve_for_ms,
+        left_ms,
+        routes_with_own_time,
+        routes,
+        closed_routes,
+        closed_examples,
+    } = policy;
     let more = if *closed_routes > closed_examples.len() as u64 { ", ..." } else { "" };
     let closed = format!("{closed_routes} of {routes} routes ({}{more})", closed_examples.join(", "));
     let exceptions = if *closed_routes > 0 { format!(", except {closed}") } else { String::new() };
     let serve_for = show_duration(Duration::from_millis(*serve_for_ms));
 
-    match (serve_for_ms, left_ms) {
+    let summary = match (serve_for_ms, left_ms) {
         (0, _) if *closed_routes == 0 && *routes > 0 => "no route needs a quorum".to_owned(),
         (0, _) if *closed_routes == 0 => {
             "`quorum_loss` is not set, so each quota's `on_quorum_loss` applies".to_owned()
@@ -134,6 +141,10 @@ fn outage(policy: &QuorumLossStatus) -> String {
             format!("FAILING CLOSED: this node's state is older than {serve_for}, or of unknown age")
         }
         (_, Some(left_ms)) => format!("SERVING without a quorum for another {}{exceptions}", age(*left_ms)),
+    };
+    match routes_with_own_time {
+        0 => summary,
+        count => format!("{summary}; `serve_stale_for` differs on {count} of {routes} routes"),
     }
 }
 

@@ -63,7 +63,9 @@ pub async fn show(State(state): State<Arc<AdminState>>) -> Json<Status> {
 
 fn quorum_loss(state: &AdminState, configuration: &GatewayConfiguration) -> QuorumLossStatus {
     const EXAMPLES_MAX: usize = 3;
-    let grace = configuration.outage_policy().grace;
+    let setting = configuration.serve_for();
+    let grace = if setting.is_zero() { configuration.outage_policy().grace } else { setting };
+    let times = configuration.routes.iter().map(|route| route.access.serve_stale_for());
     let outage = state.replica.outage(state.world.clock.boot());
     let left = outage.map(|outage| grace.saturating_sub(outage.stale_for().unwrap_or(grace)));
     let closed = Vec::from_iter(configuration.routes_failing_closed());
@@ -71,6 +73,7 @@ fn quorum_loss(state: &AdminState, configuration: &GatewayConfiguration) -> Quor
         serve_for_ms: grace.as_millis() as u64,
         left_ms: left.map(|left| left.as_millis() as u64),
         routes: configuration.routes.len() as u64,
+        routes_with_own_time: times.filter(|time| !time.is_zero() && *time != grace).count() as u64,
         closed_routes: closed.len() as u64,
         closed_examples: closed.iter().take(EXAMPLES_MAX).map(|route| route.name.to_string()).collect(),
     }

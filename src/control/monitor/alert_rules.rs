@@ -138,8 +138,7 @@ fn unreachable_nodes(nodes: &[NodeOverview]) -> Vec<Alert> {
 
 /// Only a leader that a majority has confirmed gives a node a quorum, so one such node proves that the cluster has one.
 fn no_quorum(nodes: &[NodeOverview]) -> Vec<Alert> {
-    const EFFECT: &str =
-        "changes are rejected, and by default routes with authentication or quotas will soon return 503";
+    const EFFECT: &str = "changes are rejected, and routes with authentication or quotas will soon return 503 unless they fail open";
     let reporters = without_quorum(nodes);
     if reporters.is_empty() || nodes.iter().any(|node| node.state.quorum == Some(true)) {
         let alert = |name: &str| {

@@ -158,7 +158,7 @@ fn advice(record: &RequestRecord, config: &GatewayConfiguration) -> Option<Strin
             "The node had no quorum. Run `quorumgate cluster status` to see which nodes are missing."
         }
         "quota-undecided" => {
-            "No leader responded in time. Check the quorum with `quorumgate cluster status`."
+            "No leader responded in time, and the quota has no local share or has used it up. Check the quorum with `quorumgate cluster status`."
         }
         "too-many-keys" | "overloaded" => {
             "The node was at capacity. Check `limits` in the node configuration."

@@ -16,6 +16,8 @@ use state::key::limit_id;
 const RETRY_SOON: Duration = Duration::from_secs(1);
 /// When to retry if the ledger has no room for another account.
 const RETRY_KEYS_FULL: Duration = Duration::from_secs(60);
+/// Only the return of the quorum or a new period helps.
+const RETRY_SHARE_SPENT: Duration = Duration::from_secs(10);
 
 /// A calendar quota or a concurrency limit, compiled once for each revision. Its limits are in the replicated accounts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,6 +141,7 @@ impl AccountError {
                     violated.iter().try_fold(0, |latest: u64, (_, status)| Some(latest.max(status.reset_s?)));
                 latest.map(Duration::from_secs)
             }
+            RejectionReason::ShareSpent => Some(RETRY_SHARE_SPENT),
             RejectionReason::KeysFull => Some(RETRY_KEYS_FULL),
             RejectionReason::ConcurrencyExceeded
             | RejectionReason::Reserved

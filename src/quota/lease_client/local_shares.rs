@@ -16,6 +16,7 @@ use crate::rule::QuotaRule;
 
 /// How long the ledger may be silent if the node's probes find no leader either.
 const SILENCE_IN_OUTAGE: Duration = Duration::from_millis(200);
+const FILLS_ANY_SHARE: Duration = Duration::from_secs(366 * 86_400);
 
 /// What the local shares held when a process stopped. This is also the layout on disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,6 +75,12 @@ impl LeaseClient {
         self.local.outage = outage;
         if outage.is_some_and(|outage| outage.is_leaderless) {
             self.local.recovers_until = now.plus(RECOVERY);
+        }
+
+        // Otherwise a new node would need an hour of uptime for its share of `100/h`. A restart during an outage still gains nothing.
+        let has_had_quorum = self.view_until > BootNs(0);
+        if has_had_quorum && outage.is_some_and(|outage| outage.policy.has_setting) {
+            self.local.saved.filled_for = FILLS_ANY_SHARE;
         }
     }
 

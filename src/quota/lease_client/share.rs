@@ -1,7 +1,6 @@
 //! The bucket behind `on_quorum_loss: local-share`: rate r/N and burst ⌊B/N⌋, at least 1.
 //!
-//! It is empty when a node starts for the first time or after a crash, and is never reset, so that a gateway cannot
-//! create tokens by leaving and joining. N is the number of gateways in the last view.
+//! It is never reset, so that a gateway cannot create tokens by leaving and joining. N is the number of gateways in the last view.
 
 use std::time::Duration;
 

@@ -74,7 +74,7 @@ impl AccountRejection {
             RejectionReason::Exhausted => ProblemType::QuotaExhausted,
             RejectionReason::Reserved => ProblemType::QuotaReserved,
             RejectionReason::ConcurrencyExceeded => ProblemType::ConcurrencyExceeded,
-            RejectionReason::Undecided => ProblemType::QuotaUndecided,
+            RejectionReason::Undecided | RejectionReason::ShareSpent => ProblemType::QuotaUndecided,
             RejectionReason::KeysFull => ProblemType::TooManyKeys,
             RejectionReason::Overloaded => ProblemType::Overloaded,
         }
@@ -113,6 +113,9 @@ impl fmt::Display for AccountRejection {
                     )?;
                 }
                 RejectionReason::KeysFull => f.write_str("has reached its maximum number of keys.")?,
+                RejectionReason::ShareSpent => f.write_str(
+                    "is only partly available during an outage of the gateway, and that part is used up.",
+                )?,
                 RejectionReason::Undecided | RejectionReason::Overloaded => {
                     f.write_str("could not be checked in time.")?
                 }

@@ -330,7 +330,8 @@ problem_types! {
     QuotaUndecided("quota-undecided", SERVICE_UNAVAILABLE, Unavailable) {
         title: "The rate limit could not be checked in time",
         cause: "The node had no tokens, budget or slot for a quota and got no decision from the leader in time, \
-            or the last tokens are with a node that has failed. `undecided-policies` names the quota.",
+            or the last tokens are with a node that has failed. Without a quorum, the quota fails closed or the \
+            node's local share is used up. `undecided-policies` names the quota.",
         remedy: "Retry after `Retry-After`. If it persists, run `quorumgate cluster status`; see [quorum \
             loss](../operate/quorum-loss.md).",
     }
