@@ -117,7 +117,6 @@ const ERRORS: &[(&str, &str, &str)] = &[
     ("limit: 10000", "limit: 10.000", "decimals or thousands"),
     ("limit: 10000", "limit: 99999999999999999999", "at most 1000000000000000000"),
     ("limit: 10000", "limit: 10000, burst: 5", "`burst` without a rate"),
-    ("limit: 10000", "limit: 10000, on_quorum_loss: local-share", "expected `deny`"),
     ("key: tenant, limit: 10000", "key: address, limit: 10000, keep_periods: 2", "`keep_periods` in a quota"),
     (
         "key: tenant, limit: 10000",

@@ -314,8 +314,8 @@ fn a_local_share_opens_only_after_a_failover_of_silence() {
     let before = bench.admitted().len();
     bench.pass(SECOND);
     bench.admit(&[one]);
-    // then only the later one is admitted
-    assert_eq!((before, bench.admitted().len()), (0, 1));
+    // then both are admitted, but only after that time
+    assert_eq!((before, bench.admitted().len()), (0, 2));
 }
 
 /// A lease client with a lease of some tokens, whose drain has begun.

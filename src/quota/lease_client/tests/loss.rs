@@ -1,6 +1,8 @@
 //! Tests of the local share during quorum loss.
 
+use config::quorum_loss::OutagePolicy;
 use state::key::{KeyValues, key};
+use state::outage::Outage;
 use state::tenants::Tenants;
 
 use super::*;
@@ -77,7 +79,6 @@ fn a_flapping_leader_refills_no_share() {
         // when the leader does not respond for longer than a failover and any lease
         bench.admit(std::slice::from_ref(&one));
         bench.pass(5 * SECOND);
-        let _ = bench.seen();
         // then the share gives what it has
         for _ in 0..9 {
             bench.admit(std::slice::from_ref(&one));
@@ -149,21 +150,41 @@ fn an_empty_share_responds_at_once_with_a_retry_time() {
 }
 
 #[test]
-fn a_request_that_waits_for_a_leader_does_not_block_the_share() {
-    // given a request that still waits for the leader when the share opens
+fn the_share_pays_the_requests_that_wait_when_it_opens() {
     let mut bench = Bench::of_five(SLOW);
     let one = charge(1, 1, SLOW, SHARED);
     bench.admit(std::slice::from_ref(&one));
     bench.pass(2400 * MS);
-    bench.verdicts.clear();
-    bench.admit(std::slice::from_ref(&one));
-    assert!(bench.seen().is_empty());
-    bench.pass(150 * MS);
-    let _ = bench.seen();
-    // when the next one comes
     bench.admit(&[one]);
-    // then it has its token
-    assert!(is_ready(&bench.seen()));
+    assert!(bench.seen().is_empty());
+
+    bench.pass(150 * MS);
+
+    assert!(matches!(bench.seen()[..], [Verdict::Ready(..), Verdict::Ready(..)]));
+}
+
+#[test]
+fn with_quorum_loss_a_new_process_has_a_full_share_only_if_it_has_had_a_quorum() {
+    for (has_had_quorum, has_setting, is_admitted) in
+        [(true, true, true), (false, true, false), (true, false, false)]
+    {
+        let mut bench = Bench::new(SLOW);
+        bench.lease_client.view_until = BootNs(has_had_quorum.into());
+        let policy = OutagePolicy { grace: Duration::from_secs(3600), has_setting, fails_open: true };
+        let outage = Outage {
+            age: Some(Duration::ZERO),
+            is_leaderless: true,
+            has_view_lease: false,
+            nodes: 1,
+            policy,
+        };
+        bench.lease_client.set_outage(bench.now, Some(outage));
+
+        bench.admit(&[charge(1, 1, SLOW, SHARED)]);
+        bench.pass(SECOND);
+
+        assert_eq!(is_ready(&bench.seen()), is_admitted);
+    }
 }
 
 #[test]
