@@ -27,6 +27,11 @@ pub async fn is_ready(admin: SocketAddr, timeout: Duration) -> bool {
     client::send(admin, &READY.call(), timeout).await.is_ok_and(|reply| reply.value.status == Health::Ready)
 }
 
+/// Whether the node accepts traffic, even if it is degraded.
+pub async fn serves(admin: SocketAddr, timeout: Duration) -> bool {
+    client::send(admin, &READY.call(), timeout).await.is_ok_and(|reply| reply.value.serves())
+}
+
 pub async fn status(admin: SocketAddr, timeout: Duration) -> Result<Status, CommandError> {
     Ok(client::send(admin, &STATUS.call(), timeout).await?.value)
 }

@@ -51,6 +51,8 @@ pub enum Condition {
     Live,
     /// The node sees all nodes as voters.
     Joined,
+    /// The node accepts traffic, with or without a quorum.
+    Serving,
     Ready,
 }
 
@@ -59,6 +61,7 @@ impl Condition {
         match self {
             Self::Live => "start",
             Self::Joined => "join the cluster",
+            Self::Serving => "accept traffic",
             Self::Ready => "become ready",
         }
     }
@@ -69,6 +72,7 @@ impl Condition {
             Self::Joined => probe::status(admin, CALL_TIMEOUT).await.is_ok_and(|status| {
                 status.members.len() == nodes && status.members.iter().all(|member| member.voter)
             }),
+            Self::Serving => probe::serves(admin, CALL_TIMEOUT).await,
             Self::Ready => probe::is_ready(admin, CALL_TIMEOUT).await,
         }
     }

@@ -42,7 +42,7 @@ pub async fn run(cluster: &mut LocalCluster, program: &Path) -> Result<Checks, C
     say!("Restarting {survivor}");
     cluster.terminate(0, RESTART_TIMEOUT).await?;
     cluster.spawn(0, program)?;
-    cluster.wait_for(Condition::Ready, Instant::now() + RESTART_TIMEOUT).await?;
+    cluster.wait_for(Condition::Serving, Instant::now() + RESTART_TIMEOUT).await?;
     steps.push(("restarted without a quorum", send(cluster).await?));
 
     say!("Starting the other nodes");
