@@ -50,7 +50,7 @@ enum JoinError {
 /// Keeps this node's membership up to date: joins a cluster, updates its address, fills a vacant voter
 /// position, and checks its status after losing contact. Returns when the node has been removed.
 pub(crate) async fn keep_joined(context: Arc<Context>) {
-    let mut last_status = String::new();
+    let mut logged = Vec::new();
     let mut confirmed = Instant::now();
     loop {
         let is_leaving = context.file.is_non_voter() && context.is_shutting_down.load(Ordering::Acquire);
@@ -70,7 +70,7 @@ pub(crate) async fn keep_joined(context: Arc<Context>) {
             role.mark_unchanged();
             if is_settled(&context, raft_node) && confirmed.elapsed() < SILENT_MAX {
                 context.lifecycle.set_joining(None);
-                last_status.clear();
+                logged.clear();
                 // Wait for a change, or until it is time to check the view lease again.
                 if let Ok(Err(_)) = timeout(JOIN_RETRY, role.changed()).await {
                     // The Raft core has stopped, and the node is exiting.
@@ -84,7 +84,7 @@ pub(crate) async fn keep_joined(context: Arc<Context>) {
                 let id = raft_node.raft_id;
                 match address::check(&context, raft_node, id, &context.file.name, &address).await {
                     Ok(()) => begin(raft_node, MemberChange::Join { id, address }).await,
-                    Err(error) => report(&context, &mut last_status, format!("{REFUSED_PREFIX}{error}")),
+                    Err(error) => report(&context, &mut logged, format!("{REFUSED_PREFIX}{error}")),
                 }
                 sleep(JOIN_RETRY).await;
                 continue;
@@ -98,8 +98,8 @@ pub(crate) async fn keep_joined(context: Arc<Context>) {
         // May be empty on a node that has not finished its bootstrap.
         let targets = join_targets(&context);
         let is_late = confirmed.elapsed() > BOOTSTRAP_GRACE;
-        if is_late && targets.is_empty() && context.raft_node().is_none() && last_status.is_empty() {
-            last_status = "no peers".to_owned();
+        if is_late && targets.is_empty() && context.raft_node().is_none() && logged.is_empty() {
+            logged.push("no peers".to_owned());
             tracing::warn!(
                 "this node belongs to no cluster and does not accept client traffic; run `quorumgate cluster init` to create a cluster"
             );
@@ -143,7 +143,7 @@ pub(crate) async fn keep_joined(context: Arc<Context>) {
                 Ok(JoinResponseV1::Retry) => format!("{} has no leader", target.name),
                 Err(reason) => format!("{}: {reason}", target.name),
             };
-            report(&context, &mut last_status, output);
+            report(&context, &mut logged, output);
             // Many non-voters join at once, and each further target costs both sides a TLS handshake.
             let is_settled = || context.raft_node().is_some_and(|raft_node| is_settled(&context, &raft_node));
             if is_answered && (context.file.is_non_voter() || is_settled()) {
@@ -162,13 +162,20 @@ pub(crate) async fn keep_joined(context: Arc<Context>) {
     }
 }
 
-/// Logs and publishes the join status, if it has changed.
-fn report(context: &Context, last_status: &mut String, status: String) {
-    if status != *last_status {
-        tracing::info!(answer = %status, "sent a join request");
-        context.lifecycle.set_joining(Some(status.clone()));
-        *last_status = status;
+/// Publishes the join status, and logs it unless it was logged recently. Peers that are down fail in turn, several times per second.
+fn report(context: &Context, logged: &mut Vec<String>, status: String) {
+    const LOGGED_MAX: usize = 16;
+
+    context.lifecycle.set_joining(Some(status.clone()));
+    if logged.contains(&status) {
+        return;
     }
+
+    tracing::info!(answer = %status, "sent a join request");
+    if logged.len() == LOGGED_MAX {
+        logged.remove(0);
+    }
+    logged.push(status);
 }
 
 /// Initializes this node with the Raft ID that the cluster assigned to it.

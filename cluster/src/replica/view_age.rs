@@ -39,7 +39,7 @@ impl ClockReading {
         Self { wall: clock.wall(), boot_id: clock.boot_id(), boot_ns: clock.boot().0 }
     }
 
-    /// The longer of the times that the two clocks show. `None` if the machine has rebooted and its wall clock has gone back.
+    /// The longer of the times that the two clocks show. `None` if the machine has rebooted and its wall clock was set back.
     fn since(&self, earlier: &Self) -> Option<Duration> {
         let by_wall = self.wall.0.checked_sub(earlier.wall.0).map(Duration::from_millis);
         if self.boot_id.is_none() || self.boot_id != earlier.boot_id {

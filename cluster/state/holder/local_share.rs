@@ -63,14 +63,14 @@ impl<'a> Context<'a> {
         }
 
         let position = self.accounts.position_at(charge.key, terms.minute)?;
-        let rejects_nobody = position.balance.limit == UNLIMITED || position.quota.mode == Mode::Shadow;
+        let never_rejects = position.balance.limit == UNLIMITED || position.quota.mode == Mode::Shadow;
         let may_share =
             position.quota.on_quorum_loss == OnQuorumLoss::LocalShare && terms.outage.allows_local_shares();
-        if !(rejects_nobody || may_share) {
+        if !(never_rejects || may_share) {
             return None;
         }
 
-        let share = if rejects_nobody { UNLIMITED } else { share_of(&position, terms.outage.nodes) };
+        let share = if never_rejects { UNLIMITED } else { share_of(&position, terms.outage.nodes) };
         let mut status = status(&position, cells.get(position.id));
         let check = if position.is_slots {
             let in_use = cells.slots_in_use(position.id);
