@@ -78,7 +78,7 @@ impl SourceArgs {
 
     /// Like [`SourceArgs::load`], but tolerates missing files that the cluster of `node` has.
     async fn load_for(&self, node: AdminAddress) -> Result<Loaded, ApplyError> {
-        let input = Input::load_with(&self.file, &self.overlays)?;
+        let input = Input::load_with(&self.file, &self.overlays.overlays)?;
         let loaded = match load_input(&input, &[]) {
             Ok(loaded) => loaded,
             Err(error) => match stored_files::find(node, &input).await.as_slice() {
@@ -338,7 +338,7 @@ pub fn read_deployed(path: &Path) -> Result<Option<(ConfigSource, String)>, Comm
 }
 
 fn load(path: &Path, overlays: &OverlayArgs) -> Result<Loaded, ApplyError> {
-    load_input(&Input::load_with(path, overlays)?, &[])
+    load_input(&Input::load_with(path, &overlays.overlays)?, &[])
 }
 
 fn load_input(input: &Input, stored: &[Unusable]) -> Result<Loaded, ApplyError> {

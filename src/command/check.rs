@@ -76,7 +76,7 @@ impl FileReport {
 
 /// Validates a file, and reads the files that it refers to as a node would.
 fn validate(path: &Path, overlays: &OverlayArgs, secrets: Secrets) -> Validation {
-    let Input { name, folder, text, warnings: skipped } = match Input::load_with(path, overlays) {
+    let Input { name, folder, text, warnings: skipped } = match Input::load_with(path, &overlays.overlays) {
         Ok(input) => input,
         Err(error) => {
             return Validation::Invalid { errors: format!("{error}\n").replacen(": ", ": error: ", 1) };

@@ -1,6 +1,5 @@
 //! Reads OpenAPI documents from this machine, and compiles them as a node would.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -94,23 +93,4 @@ impl ContractFiles {
         files.compiled = files.compiled.load(configuration, &[], &ContractStore::default());
         files
     }
-}
-
-/// Those of `files` that are OpenAPI documents, or that one of them refers to.
-pub fn among(files: &[PathBuf]) -> BTreeSet<PathBuf> {
-    let is_document = |text: String| {
-        let has_key = |key: &str| {
-            text.lines().any(|line| line.strip_prefix(key).is_some_and(|rest| rest.starts_with(':')))
-                || text.contains(&format!("\"{key}\""))
-                    && config::json::object(text.as_bytes()).is_some_and(|object| object.contains_key(key))
-        };
-        has_key("openapi") || has_key("swagger")
-    };
-    let documents = files.iter().filter(|file| bounded_read::string(file).is_ok_and(is_document));
-    let bundles = documents
-        .filter_map(|it| Bundle::read(it, &|path| bounded_read::string(path), &mut Findings::default()).ok());
-    let used: BTreeSet<PathBuf> = bundles
-        .flat_map(|bundle| Vec::from_iter(bundle.files().filter_map(|file| file.canonicalize().ok())))
-        .collect();
-    files.iter().filter(|file| file.canonicalize().is_ok_and(|file| used.contains(&file))).cloned().collect()
 }

@@ -12,7 +12,7 @@ use config::openapi::import;
 use gateway_io::say;
 use serde_json::json;
 
-use super::input::{Input, OverlayArgs};
+use super::input::Input;
 use super::run::ConfigError;
 use super::validation::{Secrets, validate};
 use super::{apply, cluster, openapi, print, probe, run};
@@ -69,8 +69,7 @@ pub struct Dev {
 impl Dev {
     /// Runs until Ctrl-C.
     pub async fn run(self) -> Result<ExitCode, CommandError> {
-        let input =
-            self.config.as_ref().map(|path| Input::load_with(path, &OverlayArgs::default())).transpose()?;
+        let input = self.config.as_ref().map(|path| Input::load(path)).transpose()?;
         let source = match &input {
             Some(input) => from_file(input)?,
             None => self.configuration()?,

@@ -142,7 +142,7 @@ struct OtherRoute {
 impl Route {
     pub fn run(self, format: Format) -> Result<ExitCode, CommandError> {
         let Action::Explain(Explain { file, overlays, mut request }) = self.action;
-        let Input { name, text, warnings, .. } = Input::load_with(&file, &overlays)?;
+        let Input { name, text, warnings, .. } = Input::load_with(&file, &overlays.overlays)?;
         print::notice(&warnings);
         let checked = config::gateway::parse(&text)
             .map_err(|diagnostics| ConfigError::invalid(&name, &text, &diagnostics))?;

@@ -4,6 +4,7 @@
 pub mod bounded_read;
 pub mod cpu_pool;
 pub mod fair_semaphore;
+pub mod input;
 pub mod lazy_timer;
 pub mod os;
 pub mod outbound;
