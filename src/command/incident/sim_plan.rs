@@ -65,6 +65,11 @@ pub fn render(events: &Events, configs: &[String]) -> String {
         print::date(events.from_ms),
         print::date(events.to_ms)
     );
+    for (number, name) in (1..).zip(simulated_order(events)) {
+        if name != format!("node-{number}") {
+            plan += &format!("# node-{number} stands for {}.\n", printable::line(name));
+        }
+    }
     if !skipped.is_empty() {
         plan += &format!("# The simulator cannot reproduce these events:\n{skipped}");
     }
@@ -82,6 +87,20 @@ pub fn render(events: &Events, configs: &[String]) -> String {
         config.lines().for_each(|line| plan += &format!("    {line}\n"));
     }
     plan
+}
+
+/// The nodes that become `node-1`, `node-2` and so on. The timeline lists them in the order in which they joined.
+fn simulated_order(events: &Events) -> Vec<&str> {
+    let mut names: Vec<&str> = events.nodes.iter().map(String::as_str).collect();
+    names.sort_unstable();
+
+    // A node that has the name of a simulated one keeps it.
+    for index in 0..names.len() {
+        if let Some(found) = names.iter().position(|name| *name == format!("node-{}", index + 1)) {
+            names.swap(index, found);
+        }
+    }
+    names
 }
 
 fn seconds(ms: u64) -> String {
@@ -103,7 +122,7 @@ fn fault_of(events: &Events, event: &TimelineEvent, alert: &Alert) -> Option<Fau
 
 /// A crash if the node restarted during the alert, and a partition otherwise. `None` if the node is no longer a member.
 fn node_failure(events: &Events, alert: &TimelineEvent, name: &str, end_ms: u64) -> Option<Fault> {
-    let number = events.nodes.iter().position(|node| node == name)? + 1;
+    let number = simulated_order(events).iter().position(|node| *node == name)? + 1;
     // If another node was elected shortly before the alert, that election dates the failure more precisely.
     let before_alert = alert.at_ms.saturating_sub(DETECTION_DELAY_MS)..=alert.at_ms;
     let election = events.events.iter().rfind(|event| {
@@ -126,6 +145,19 @@ fn node_failure(events: &Events, alert: &TimelineEvent, name: &str, end_ms: u64)
 mod tests {
     use super::super::tests::events;
     use super::*;
+
+    #[test]
+    fn a_node_keeps_its_name_whatever_the_order_in_which_nodes_joined() {
+        let plan = render(
+            &Events { nodes: ["node-3", "edge", "node-1"].map(str::to_owned).to_vec(), ..events() },
+            &[],
+        );
+        assert!(plan.contains("kill node-1 "), "{plan}");
+        assert_eq!(
+            Vec::from_iter(plan.lines().filter(|it| it.contains("stands for"))),
+            ["# node-2 stands for edge."]
+        );
+    }
 
     #[test]
     fn reproducible_events_become_faults_and_others_comments() {
