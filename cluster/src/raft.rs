@@ -79,7 +79,9 @@ pub(crate) fn heard(metrics: &types::Metrics, within: Duration) -> BTreeSet<u64>
 
 /// Whether this leader rejects proposals, because no majority has acknowledged a recent request.
 pub(crate) fn is_leader_lease_expired(metrics: &types::Metrics, election_timeout: Duration) -> bool {
-    metrics.last_quorum_acked.is_some_and(|at| at.elapsed() >= election_timeout)
+    // The only voter needs no acknowledgement, so its last one may be of any age.
+    let has_peers = metrics.membership_config.voter_ids().count() > 1;
+    has_peers && metrics.last_quorum_acked.is_some_and(|at| at.elapsed() >= election_timeout)
 }
 
 /// Time since each other member last responded to this leader, or `None` if it never did. Empty on a

@@ -176,6 +176,11 @@ impl<'a> Slot<'a> {
 
     fn take(&mut self, question: SlotRequest) {
         panic_point("slot");
+        // A rejection needs no log entry, so Raft cannot stop a deposed leader from giving one by a limit that has since been raised.
+        if matches!(question, SlotRequest::Ask(..)) && self.is_leader_lease_expired() {
+            return question.refuse();
+        }
+
         let ticket = Ticket(self.next);
         self.next += 1;
         let answer = match question {
