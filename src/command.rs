@@ -33,6 +33,7 @@ mod revisions;
 mod revoke;
 mod route;
 mod run;
+mod simulate;
 mod tenant;
 mod token;
 mod top;
@@ -99,6 +100,11 @@ enum Command {
     Import(import::Import),
     /// Preview what a gateway configuration would change.
     Plan(apply::Plan),
+    /// Try an outage on your own configuration and traffic.
+    ///
+    /// Runs a simulated cluster on this machine, and shows what its customers would see. Exits with 3 if an expectation is not met or
+    /// no request is served, and with 1 if the gateway violates one of its invariants.
+    Simulate(Box<simulate::Arguments>),
     /// Replace the cluster's gateway configuration.
     Apply(apply::Apply),
     /// Keep a configuration that was applied with --confirm-within.
@@ -231,6 +237,7 @@ impl Cli {
             Command::Import(command) => command.run(format).await?,
             Command::Openapi(command) => command.run(format).await?,
             Command::Plan(command) => command.run(format).await?,
+            Command::Simulate(_) => return Err(simulate::exec().into()),
             Command::Apply(command) => command.run(format).await?,
             Command::Confirm(command) => command.run(format).await?,
             Command::History(command) => command.run(format).await?,

@@ -74,6 +74,7 @@ mod rolling_restart;
 mod routing_example;
 mod shared_capacity;
 mod signals;
+mod simulate;
 mod slow_clients;
 mod status_without_quorum;
 mod stored_certificates;

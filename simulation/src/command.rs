@@ -1,5 +1,6 @@
 //! The command line.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -10,14 +11,13 @@ use clap::{Args, Parser, Subcommand};
 use gateway_io::{print, say};
 
 use crate::error::{FileError, PlanError, SimulatorError};
-use crate::invariant::expectations::Outcome;
 use crate::plan::{Plan, duration};
 use crate::run::report::{Files, Report};
 use crate::run::sweep::{COVERAGE, Sweep, seeds};
 use crate::run::{junit, process, repeat, shrink};
 use crate::setup::Workload;
 use crate::simulation::Simulation;
-use crate::{faults, mutants};
+use crate::{faults, mutants, simulate};
 
 /// Deterministic simulation of quorumgate clusters, with fault injection.
 #[derive(Debug, Parser)]
@@ -40,6 +40,14 @@ pub fn main() -> ExitCode {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Try outages on your own configuration and traffic. `quorumgate simulate` runs this.
+    Simulate {
+        #[command(flatten)]
+        arguments: simulate::Arguments,
+        /// The output format.
+        #[arg(long, value_parser = ["text", "json"], default_value = "text")]
+        output: String,
+    },
     /// Run one seed, or your own gateway configuration and faults. `--help` lists all faults.
     #[command(after_long_help = faults::manual())]
     Run {
@@ -121,7 +129,7 @@ enum Command {
 /// The inputs of a plan, other than the seed.
 #[derive(Clone, Debug, Args)]
 struct PlanArgs {
-    /// Use this gateway configuration instead of generated ones. If repeated, the `revision` fault applies
+    /// Use this gateway configuration, a file or a directory, instead of generated ones. If repeated, the `revision` fault applies
     /// them in order.
     #[arg(long, value_name = "FILE")]
     gateway: Vec<PathBuf>,
@@ -176,7 +184,7 @@ struct OutputArgs {
 
 impl From<OutputArgs> for Files {
     fn from(it: OutputArgs) -> Self {
-        Self { trace: it.trace, log: it.log, report: it.report }
+        Self { trace: it.trace, log: it.log, report: it.report, has_charts: false }
     }
 }
 
@@ -231,12 +239,14 @@ fn run(
     if plans.len() > 1 && files != Files::default() {
         return Err(SimulatorError::SeveralPlans { count: plans.len() });
     }
-    let reports = process::run_all(plans.iter().map(|(_, plan)| plan), jobs, &files)?;
-    for ((name, _), report) in plans.iter().zip(&reports) {
+    let runs = process::run_all(plans.iter().map(|(_, plan)| plan), jobs, &files, &|_| {})?;
+    let reports: Vec<Report> = runs.into_iter().map(|run| run.report).collect();
+    for ((name, plan), report) in plans.iter().zip(&reports) {
         if plans.len() > 1 {
             say!("\n{name}");
         }
         print_report(report)?;
+        print_substitutions(plan)?;
     }
     if let Some(file) = junit {
         let named = plans.iter().zip(&reports);
@@ -266,6 +276,9 @@ impl Cli {
     /// If it cannot be run. An invariant violation is not an error, and only sets the exit code.
     fn run(self) -> Result<ExitCode, SimulatorError> {
         match self.command {
+            Command::Simulate { arguments, output } => {
+                Ok(exit_code(&simulate::run(&arguments, output == "json")?))
+            }
             Command::Run { seed, draw, out, junit, plan: show } => {
                 let plan = draw.simulation().load()?.plan(seed)?;
                 if show {
@@ -281,7 +294,7 @@ impl Cli {
             Command::Sweep { seeds, jobs, draw, any_coverage, keep_going, shrink_to, junit } => {
                 let plan_source = Arc::new(draw.simulation().load()?);
                 // Most errors in a file affect every seed, so report them before the sweep starts.
-                plan_source.plan(Some(seeds.start))?;
+                print_substitutions(&plan_source.plan(Some(seeds.start))?)?;
                 let itself = std::env::current_exe()?;
                 let drawn = plan_source.clone();
                 let plan = Box::new(move |seed| drawn.plan(Some(seed)));
@@ -331,8 +344,17 @@ fn sources() -> String {
 }
 
 /// The command that starts this program.
-fn program() -> &'static str {
-    "cargo run --release -p quorumgate-simulation --"
+fn program() -> String {
+    std::env::args().next().unwrap_or_else(|| env!("CARGO_PKG_NAME").to_owned())
+}
+
+fn print_substitutions(plan: &Plan) -> Result<(), SimulatorError> {
+    for line in
+        BTreeSet::from_iter(plan.setup.gateway.iter().flat_map(|revision| revision.substitutions.lines()))
+    {
+        say!("not simulated: {line}");
+    }
+    Ok(())
 }
 
 fn print_report(report: &Report) -> Result<(), SimulatorError> {
@@ -344,8 +366,8 @@ fn print_report(report: &Report) -> Result<(), SimulatorError> {
         count("admissions checked"),
         count("entries applied"),
     );
-    for Outcome { expected, found, met } in expected {
-        say!("{}: {expected}: found {found}", if *met { "as expected" } else { "NOT AS EXPECTED" });
+    for outcome in expected {
+        say!("{outcome}");
     }
     // With expectations, skipped faults were already reported as unmet.
     for what in skipped.iter().filter(|_| expected.is_empty()) {

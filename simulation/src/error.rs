@@ -4,11 +4,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use config::diagnostic::{Diagnostic, render};
+use gateway_io::input::InputError;
 use gateway_io::print::OutputError;
 
 use crate::machine::addresses::NODES_MAX;
 use crate::mutants::MutantError;
 use crate::plan::duration;
+use crate::simulate::SimulateError;
 
 /// Why a command failed. The exit code is 2.
 #[derive(Debug, thiserror::Error)]
@@ -32,6 +34,8 @@ pub enum SimulatorError {
     Output(#[from] OutputError),
     #[error(transparent)]
     Mutant(#[from] MutantError),
+    #[error(transparent)]
+    Simulate(#[from] SimulateError),
 }
 
 /// Why a simulation plan could not be built.
@@ -39,6 +43,10 @@ pub enum SimulatorError {
 pub enum PlanError {
     #[error(transparent)]
     Read(#[from] FileError),
+    #[error(transparent)]
+    Input(#[from] InputError),
+    #[error("{name} is valid, but cannot be simulated with the simulator's substitutions: {why}")]
+    Unsupported { name: String, why: String },
     /// The plan and the files that it refers to, as far as they have errors.
     #[error("{}", join(.0, ""))]
     Invalid(Vec<InvalidFile>),

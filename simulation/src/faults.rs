@@ -7,9 +7,10 @@ mod isolations;
 mod kind;
 mod non_voters;
 mod sentence;
+mod several_nodes;
 mod targeted;
 
-pub use accounts::with_accounts;
+pub use accounts::{many_adjustments, with_accounts};
 pub use billing::with_billing;
 pub use draw::with_rate_limits;
 pub use kind::{
@@ -18,6 +19,7 @@ pub use kind::{
 };
 pub use non_voters::with_non_voters;
 pub use sentence::manual;
+pub use several_nodes::parse_all;
 pub use targeted::{
     with_certificates, with_held_slots, with_machines, with_quorum_loss, with_rollouts, with_slot_queues,
     with_snapshots, with_surges,

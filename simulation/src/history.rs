@@ -3,6 +3,7 @@
 pub mod certificates;
 pub mod endpoint_sets;
 pub mod event;
+pub mod outcomes;
 pub mod recorder;
 pub mod request;
 pub mod script;

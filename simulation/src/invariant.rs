@@ -94,6 +94,9 @@ pub trait Invariant {
     }
 }
 
+/// The invariants that also observe the restart of all nodes after the traffic.
+pub const OF_FINAL_RESTART: [&str; 4] = ["crashes", "one-cluster", "leaders", "agreement"];
+
 pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
     vec![
         Box::new(crashes::Crashes),
@@ -111,7 +114,7 @@ pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
         Box::new(valid_tokens::ValidTokens::new(plan)),
         Box::new(jwks_rotation::JwksRotation::new(plan)),
         Box::new(revocation::Revocation::new(plan)),
-        Box::new(at_most_once::AtMostOnce::default()),
+        Box::new(at_most_once::AtMostOnce::new(&plan.setup.gateway)),
         Box::new(request_completion::RequestCompletion::new(&plan.setup.gateway)),
         Box::new(message_integrity::MessageIntegrity),
         Box::new(header_timeout::HeaderTimeout::default()),
@@ -190,10 +193,11 @@ mod testing {
         let method = "POST".to_owned();
         let host = "api.example".to_owned();
         let path = format!("/{route}/1");
-        let route = Target { route: route.to_owned(), method, host, path }.into();
+        let route = Target { route: route.to_owned(), method, host, path, ..Target::default() }.into();
         Event::RequestSent(Request {
             number,
-            from: 41,
+            from: [127, 0, 0, 41].into(),
+            waited_ms: 0,
             node: 1,
             route,
             idempotent: false,
@@ -210,7 +214,7 @@ mod testing {
         let method = "GET".to_owned();
         let host = "api.example".to_owned();
         let path = "/open/1".to_owned();
-        let route = Target { route: "open".to_owned(), method, host, path }.into();
+        let route = Target { route: "open".to_owned(), method, host, path, ..Target::default() }.into();
         Event::RequestSent(Request { route, ..request })
     }
 

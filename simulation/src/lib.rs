@@ -1,6 +1,6 @@
 //! Deterministic simulation testing of whole quorumgate clusters. The nodes run the same `node::run` as the
 //! binary, together with simulated upstreams, clients and an operator, while faults generated from a seed are
-//! injected. The same binary and seed produce the same history, byte for byte. See `docs/simulator/usage.md`.
+//! injected. The same binary and seed produce the same history, byte for byte. See `docs/simulator/contributing.md`.
 //!
 //! ```text
 //! plan               the input of a run: setup, faults and expectations, from a file or a seed
@@ -15,6 +15,7 @@
 //! page               the HTML report
 //! mutants            mutation testing of the invariants
 //! simulation         the entry point for Rust tests
+//! simulate           `quorumgate simulate`: an operator's configuration and access log under faults
 //! command            the command line
 //! ```
 //!
@@ -61,8 +62,10 @@ mod plan;
 mod revision;
 mod run;
 mod setup;
+mod simulate;
 mod simulated_cluster;
 mod simulation;
+mod text;
 
 pub use invariant::expectations::Outcome;
 pub use run::report::{Broken, Report, Violation};

@@ -1,6 +1,7 @@
 //! The self-contained HTML report of a run: node states and leaders, faults, admissions against their bound,
 //! rejections, latency, and the events around a violation.
 
+mod calendar_quotas;
 mod chart;
 pub mod timeline;
 
@@ -10,7 +11,8 @@ use crate::history::event::ResponseClass;
 use crate::invariant::expectations::Outcome;
 use crate::invariant::over_admission::BucketLevels;
 use crate::machine::clock::{MS_NS, TrueNs};
-use crate::page::chart::{Axis, LEFT, Span, escape, number, svg};
+pub use crate::page::chart::escape;
+use crate::page::chart::{Axis, LEFT, Span, number, svg};
 use crate::page::timeline::{NODES_END, ProcessState, SECOND, Second, Timeline};
 use crate::run::report::Report;
 
@@ -22,26 +24,40 @@ const NODES_KEY: &str = "<span class=\"key up\"></span>running <span class=\"key
     <span class=\"key leases\"></span>leased tokens <span class=\"key fault\"></span>fault";
 const LANE: f64 = 26.0;
 
-pub fn page(run: &Timeline, report: &Report) -> String {
+/// A whole page around the result of [`charts`].
+pub fn page(run: &Timeline, report: &Report, charts: &str) -> String {
+    let plan = section("Simulation plan", "Replay it with <code>replay</code>.", &plan(run));
+    document(&format!("seed {}", report.seed), &(verdict(run, report, span(run, report)) + charts + &plan))
+}
+
+pub fn document(title: &str, body: &str) -> String {
+    format!(
+        "<!doctype html>\n<html lang=en><meta charset=utf-8><meta name=viewport content=\"width=device-width\">\
+         <title>quorumgate: {}</title><style>{STYLE}</style>\n<main>\n{body}</main></html>\n",
+        escape(title)
+    )
+}
+
+fn span(run: &Timeline, report: &Report) -> Span {
     let from = run.begun.unwrap_or(0);
-    let span = Span { from, to: (report.simulated_ms * MS_NS).max(from + SECOND) };
+    Span { from, to: (report.simulated_ms * MS_NS).max(from + SECOND) }
+}
+
+pub fn charts(run: &Timeline, report: &Report) -> String {
+    let span = span(run, report);
     // An unmet expectation applies to the whole run, not to an instant.
     let broken = report.broken.as_ref().filter(|_| !report.is_unexpected());
     let broken_at = broken.map(|broken| broken.at_ms * MS_NS);
-    let mut html = format!(
-        "<!doctype html>\n<html lang=en><meta charset=utf-8><meta name=viewport content=\"width=device-width\">\
-         <title>quorumgate: seed {}</title><style>{STYLE}</style>\n<main>\n",
-        report.seed
-    );
-    html += &verdict(run, report, span);
-    html += &section("Nodes and faults", NODES_KEY, &timeline(run, span, broken_at));
-    html += &limits(run, span, broken_at);
+
+    let mut html = section("Nodes and faults", NODES_KEY, &timeline(run, span, broken_at));
     html += &section("Responses per second", &legend(), &responses(run, span, broken_at));
     html += &section(
         "Latency of successful requests",
         "<span class=\"key p50\"></span>median <span class=\"key p99\"></span>99th percentile per second, in ms",
         &latency(run, span, broken_at),
     );
+    html += &limits(run, span, broken_at);
+    html += &calendar_quotas::charts(run, span, broken_at);
     html += &section(
         "Log entries per second",
         "Entries of the Raft log, each counted once.",
@@ -51,8 +67,6 @@ pub fn page(run: &Timeline, report: &Report) -> String {
     if let Some(at) = broken_at {
         html += &section("Events around the violation", "", &around(run, at));
     }
-    html += &section("Simulation plan", "Replay it with <code>replay</code>.", &plan(run));
-    html += "</main></html>\n";
     html
 }
 
@@ -192,18 +206,24 @@ fn lane_name(name: &str, top: f64) -> String {
     )
 }
 
+/// Shades the faults, and marks the recovery and the violation.
 fn marks(run: &Timeline, span: Span, broken_at: Option<TrueNs>, bottom: f64) -> String {
     let mark = |at: Option<TrueNs>, class, title: &str| {
         at.map(|at| span.mark(at, class, 0.0, bottom, title)).unwrap_or_default()
     };
-    mark(run.calm, "calm", "all faults have ended")
-        + &mark(run.converged, "calm", "the cluster has recovered")
+    let shades =
+        run.faults.iter().map(|fault| span.bar(fault.from, fault.until, 0.0, bottom, "shade", &fault.what));
+    shades.collect::<String>()
+        + &mark(run.recovered, "calm", "the cluster has recovered")
         + &mark(broken_at, "violation", "invariant violation")
 }
 
 /// One chart for each limit.
 fn limits(run: &Timeline, span: Span, broken_at: Option<TrueNs>) -> String {
     let mut bucket_levels = run.bucket_levels();
+    if bucket_levels.is_empty() {
+        return String::new();
+    }
     let left =
         |series: &BucketLevels| series.levels.iter().map(|(_, level)| *level).fold(f64::INFINITY, f64::min);
     bucket_levels.sort_by(|a, b| left(a).total_cmp(&left(b)).then(b.admitted.cmp(&a.admitted)));

@@ -6,6 +6,7 @@
 
 pub mod duration;
 pub mod expectation;
+pub mod fault_targets;
 mod read;
 #[cfg(test)]
 mod schema;
@@ -15,14 +16,15 @@ pub mod yaml;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-pub use read::Flags;
+use gateway_io::input::Input;
 use read::read;
+pub use read::{FOR_MS_MAX, Flags, expectations};
 
 use crate::error::{FileError, PlanError};
 use crate::faults::{self, Fault, FaultKind};
 use crate::plan::expectation::Expectation;
-use crate::setup::client::ClientPlan;
-use crate::setup::{DEFAULT_START, Setup, UPGRADE_FROM_MIN, Workload};
+use crate::setup::client::{ClientPlan, Replay};
+use crate::setup::{BalancerPlan, DEFAULT_START, DRAIN_DELAY_MS, Setup, UPGRADE_FROM_MIN, Workload};
 use yaml::{block, list, word};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,7 +49,7 @@ const CALM_MS: u64 = 9_000;
 impl Plan {
     /// Generates the plan of a seed, with all fault kinds.
     pub fn generate(seed: u64, workload: Workload) -> Self {
-        let flags = Flags { seed: Some(seed), workload: Some(workload), ..Flags::default() };
+        let flags = Flags { seed: Some(seed), workload: Some(workload), is_varied: true, ..Flags::default() };
         Self::of(&flags).expect("a generated plan is valid")
     }
 
@@ -75,7 +77,9 @@ impl Plan {
         let text = gateway_io::bounded_read::string(file).map_err(FileError::at(file))?;
         let folder = file.parent().unwrap_or(Path::new(""));
         read(&file.display().to_string(), &text, flags, &|name| {
-            gateway_io::bounded_read::string(folder.join(name))
+            let input = Input::load(&folder.join(name)).map_err(std::io::Error::other)?;
+            gateway_io::print::notice(&input.warnings);
+            Ok(input.text)
         })
     }
 
@@ -84,7 +88,9 @@ impl Plan {
     /// # Errors
     /// If the flags, or the files that they hold, are invalid.
     pub fn of(flags: &Flags) -> Result<Self, PlanError> {
-        read("no file", "{}", flags, &|_| Err(std::io::Error::other("a generated plan refers to no files")))
+        read("generated plan", "{}", flags, &|_| {
+            Err(std::io::Error::other("a generated plan refers to no files"))
+        })
     }
 
     /// Reads the output of [`Plan::text`].
@@ -96,15 +102,9 @@ impl Plan {
         read("plan", text, &Flags::default(), &none)
     }
 
-    /// Generates faults of these kinds. `revision` needs a second configuration, and identity provider faults
+    /// Generates faults of the selected kinds. `revision` needs a second configuration, and identity provider faults
     /// need an issuer with a JWKS.
-    fn faults(
-        seed: u64,
-        workload: Workload,
-        setup: &Setup,
-        until_ms: u64,
-        kinds: &[&'static str],
-    ) -> Vec<Fault> {
+    fn faults(seed: u64, workload: Workload, setup: &Setup, until_ms: u64, flags: &Flags) -> Vec<Fault> {
         let possible = |kind: &&'static str| match *kind {
             "revision" => setup.gateway.len() > 1,
             "rollout" => !setup.upstreams_with_sets().is_empty(),
@@ -112,7 +112,7 @@ impl Plan {
             "provider" | "new-key" => setup.has_published_keys(),
             _ => true,
         };
-        let kinds: Vec<&str> = kinds.iter().copied().filter(possible).collect();
+        let kinds: Vec<&str> = flags.kinds.iter().copied().filter(possible).collect();
         let generate = match workload {
             Workload::NonVoters => faults::with_non_voters,
             Workload::HeldSlots => faults::with_held_slots,
@@ -127,7 +127,19 @@ impl Plan {
             _ if setup.has_accounts() => faults::with_accounts,
             _ => faults::with_rate_limits,
         };
-        generate(seed, setup, until_ms, &kinds)
+        let mut faults = generate(seed, setup, until_ms, &kinds);
+
+        if flags.is_varied {
+            let more = faults::many_adjustments(seed, setup, until_ms).into_iter();
+            faults.extend(more.filter(|fault| kinds.contains(&fault.kind.name())));
+            faults.sort_by_key(|fault| fault.at_ms);
+        }
+        faults
+    }
+
+    /// When the last fault ends, from the start of the traffic.
+    pub fn faults_end_ms(&self) -> u64 {
+        self.faults.iter().map(|fault| fault.at_ms + fault.for_ms).max().unwrap_or(0)
     }
 
     /// Whether nodes start on the previous version.
@@ -187,6 +199,16 @@ impl Plan {
         if setup.upgrade_from != UPGRADE_FROM_MIN {
             text += &format!("upgrade_from: {}\n", setup.upgrade_from);
         }
+        if setup.drain_delay_ms != DRAIN_DELAY_MS {
+            text += &format!("drain_delay: {}\n", duration::show(setup.drain_delay_ms));
+        }
+        if let Some(BalancerPlan { checks, interval_ms, fall, rise, retries }) = &setup.load_balancer {
+            text += &format!(
+                "load_balancer: {{checks: [{}], interval: {}, fall: {fall}, rise: {rise}, retries: {retries}}}\n",
+                checks.join(", "),
+                duration::show(*interval_ms)
+            );
+        }
         list(&mut text, "faults", faults.iter().map(ToString::to_string));
         list(&mut text, "traffic", setup.clients.iter().map(client));
         list(&mut text, "expect", expect.iter().map(Expectation::yaml));
@@ -213,8 +235,18 @@ fn client(client: &ClientPlan) -> String {
         tenants,
         responses,
         during_ms,
+        address,
+        replay,
     } = client;
-    let mut optional = String::new();
+    let times = match replay {
+        Some(Replay { every_ms, at_ms }) => {
+            let at_ms = Vec::from_iter(at_ms.iter().map(u64::to_string)).join(" ");
+            format!("replay: {{every: {}, at_ms: \"{at_ms}\"}}", duration::show(*every_ms))
+        }
+        None => format!("rate: {rate}"),
+    };
+
+    let mut optional = address.map(|number| format!(", address: {number}")).unwrap_or_default();
     if *tenants > 1 {
         optional += &format!(", tenants: {tenants}");
     }
@@ -224,13 +256,16 @@ fn client(client: &ClientPlan) -> String {
     if responses.time_ms != (0, 0) {
         optional += &format!(", response_time: {}", range(responses.time_ms));
     }
+    if let Some(percent) = responses.headers_percent {
+        optional += &format!(", headers_percent: {percent}");
+    }
     if !responses.failures.is_empty() {
         let words: Vec<&str> = responses.failures.iter().map(|failure| failure.word()).collect();
         optional += &format!(", failures: [{}]", words.join(", "));
     }
     let client = client.as_ref().map(|client| format!(", client: {}", word(client))).unwrap_or_default();
     format!(
-        "{{route: {}, tenant: {}{client}, rate: {rate}, at_once: {at_once}, spread: {spread}, method: {}, token: {}, \
+        "{{route: {}, tenant: {}{client}, {times}, at_once: {at_once}, spread: {spread}, method: {}, token: {}, \
          protocol: {}{optional}}}",
         word(route),
         word(tenant),

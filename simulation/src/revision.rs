@@ -7,26 +7,31 @@ pub mod costs;
 pub mod listeners;
 pub mod renames;
 pub mod runnable;
+mod substitutions;
 mod targets;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use config::cost::Cost;
-use config::diagnostic::{Checked, render};
+use config::diagnostic::{Severity, render};
 use config::gateway::GatewayConfiguration;
 use config::identity::Issuer;
 use config::ids::{PlanName, QuotaName, TenantId};
 use config::quota::{KeyPart, Limit, LimitValue, Mode, Quota, QuotaKind, Tenant};
 use config::reader::{Expected, nearest};
 use config::route::Route;
+use gateway_io::input::Input;
+use gateway_io::print;
 use router::Table;
 use serde_json::{Map, Value, json};
 
-use self::targets::unpredictable_conditions;
-use crate::error::InvalidFile;
+use self::runnable::Trial;
+use self::substitutions::Substitutions;
+use crate::error::{InvalidFile, PlanError};
 
 #[derive(Clone, Debug)]
 pub struct Revision {
@@ -34,9 +39,10 @@ pub struct Revision {
     pub text: String,
     /// Each quota has the first name that it had in the run; see [`renames`].
     pub document: GatewayConfiguration,
-    /// The configuration as it was written.
+    /// The configuration with its substitutions, and with the quotas' names as they were written.
     pub(crate) source: Arc<GatewayConfiguration>,
     pub renames: renames::FirstNames,
+    pub substitutions: Arc<Substitutions>,
     /// Maps a request to the index of its route.
     table: Arc<Table<usize>>,
     /// See [`Revision::is_plain`].
@@ -56,38 +62,51 @@ impl Revision {
     /// Parses a revision. `name` is the file name in diagnostics.
     ///
     /// # Errors
-    /// If the configuration is invalid, or the simulator cannot predict its routing.
+    /// If the configuration is invalid.
     pub fn parse(name: &str, text: &str) -> Result<Self, InvalidFile> {
+        Self::with_warnings(name, text).map(|(revision, _)| revision)
+    }
+
+    fn with_warnings(name: &str, text: &str) -> Result<(Self, String), InvalidFile> {
         let text = format!("{}\n", text.trim_end());
-        match config::gateway::parse(&text) {
-            Ok(Checked { value, .. }) => {
-                let diagnostics = unpredictable_conditions(&value);
-                if !diagnostics.is_empty() {
-                    return Err(InvalidFile::new(name, &text, diagnostics));
-                }
-                let routes = value.routes.iter().enumerate();
-                let table = Arc::new(Table::with_listeners(
-                    &value.listeners,
-                    routes.map(|(place, route)| (route, place)),
-                ));
-                let plain = Arc::new(plain_quotas(&value));
-                Ok(Self {
-                    text,
-                    source: Arc::new(value.clone()),
-                    document: value,
-                    renames: BTreeMap::new(),
-                    table,
-                    plain,
-                })
-            }
-            Err(diagnostics) => Err(InvalidFile::new(name, &text, diagnostics)),
+        let checked =
+            config::gateway::parse(&text).map_err(|errors| InvalidFile::new(name, &text, errors))?;
+        let warnings = render(name, &text, &checked.warnings);
+
+        let mut document = checked.value;
+        let substitutions = Arc::new(Substitutions::apply(&mut document));
+        let routes = document.routes.iter().enumerate().map(|(index, route)| (route, index));
+        let revision = Self {
+            text,
+            source: Arc::new(document.clone()),
+            renames: BTreeMap::new(),
+            substitutions,
+            table: Arc::new(Table::with_listeners(&document.listeners, routes)),
+            plain: Arc::new(plain_quotas(&document)),
+            document,
+        };
+        Ok((revision, warnings))
+    }
+
+    /// Reads a file or a directory with its overlays, as `quorumgate apply` does, and prints its warnings.
+    ///
+    /// # Errors
+    /// If the configuration is unreadable or invalid, or would be invalid with its substitutions.
+    pub fn load(path: &Path, overlays: &[PathBuf]) -> Result<Self, PlanError> {
+        let input = Input::load_with(path, overlays)?;
+        print::notice(&input.warnings);
+        let (revision, warnings) = Self::with_warnings(&input.name, &input.text)?;
+        print::notice(&warnings);
+
+        let runnable = revision.runnable(&upstreams(std::slice::from_ref(&revision)), 0, Trial::default());
+        match runnable.check().into_iter().find(|diagnostic| diagnostic.severity == Severity::Error) {
+            Some(error) => Err(PlanError::Unsupported { name: input.name, why: error.summary() }),
+            None => Ok(revision),
         }
     }
 
-    /// The rendered warnings.
-    pub fn warnings(&self, name: &str) -> String {
-        let warnings = config::gateway::parse(&self.text).map(|checked| checked.warnings).unwrap_or_default();
-        render(name, &self.text, &warnings)
+    pub fn route(&self, name: &str) -> Option<&Route> {
+        self.document.routes.iter().find(|route| route.name.as_str() == name)
     }
 
     pub fn quota(&self, name: &str) -> Option<&Quota> {
@@ -210,10 +229,7 @@ pub fn upstreams(revisions: &[Revision]) -> Vec<String> {
 
 /// The first revision that has a route of this name, and the route.
 pub fn first_with<'e>(revisions: &'e [Revision], route: &str) -> Option<(&'e Revision, &'e Route)> {
-    revisions.iter().find_map(|revision| {
-        let found = revision.document.routes.iter().find(|held| held.name.as_str() == route)?;
-        Some((revision, found))
-    })
+    revisions.iter().find_map(|revision| Some((revision, revision.route(route)?)))
 }
 
 /// Checks the name of a route in a plan.

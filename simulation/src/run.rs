@@ -6,6 +6,7 @@ pub mod repeat;
 pub mod report;
 pub mod shrink;
 pub mod sweep;
+pub mod tally;
 
 use std::path::Path;
 
@@ -18,7 +19,8 @@ use crate::machine::clock::{MS_NS, TrueNs};
 use crate::machine::libc_overrides;
 use crate::page::{self, timeline::Timeline};
 use crate::plan::Plan;
-use crate::run::report::{Files, Report, UNMET, Violation};
+use crate::run::report::{Files, Report, Run, UNMET, Violation};
+use crate::run::tally::Tally;
 use crate::simulated_cluster::{Aborted, SimulatedCluster};
 
 /// The number of preceding events that a violation lists.
@@ -30,7 +32,7 @@ const CHECK_EVERY_MS: u64 = 10;
 ///
 /// # Errors
 /// If an output file cannot be written.
-pub fn run(plan: &Plan, files: &Files) -> Result<Report, FileError> {
+pub fn run(plan: &Plan, files: &Files) -> Result<Run, FileError> {
     libc_overrides::activate(plan.seed);
     recorder::now_runs(0, 0);
     world::hooks::check_invariants();
@@ -40,7 +42,8 @@ pub fn run(plan: &Plan, files: &Files) -> Result<Report, FileError> {
     }
     let log = files.log.as_deref();
     let logging = recorder.listen(log).map_err(FileError::at(log.unwrap_or(Path::new("log"))))?;
-    let timeline = files.report.as_ref().map(|_| Timeline::new(plan));
+
+    let timeline = (files.report.is_some() || files.has_charts).then(|| Timeline::new(plan));
     let mut checker = Checker {
         invariants: invariant::all(plan),
         expected: ExpectationChecker::new(plan),
@@ -49,20 +52,26 @@ pub fn run(plan: &Plan, files: &Files) -> Result<Report, FileError> {
         verdict: None,
     };
     let mut cluster = SimulatedCluster::new(plan, recorder.clone());
-    let ran = cluster.run(|recorder, now| {
-        if (now / MS_NS).is_multiple_of(CHECK_EVERY_MS) { checker.observe(recorder, now) } else { Ok(()) }
-    });
+    let ran = cluster.run(|recorder, now| checker.step(recorder, now));
     let now = cluster.now();
-    let _ = checker.observe(&recorder, now);
-    if let Err(aborted) = ran {
-        checker.found(now, "runs", aborted.to_string());
-    }
-    let skipped = recorder.skipped();
-    let expected = checker.end(now, &skipped);
+    checker.finish(&recorder, now, ran);
+
+    // The report describes the plan, so its figures are taken before the final restart.
     cluster.count_network_and_disks();
     for invariant in &checker.invariants {
         invariant.counts().iter().for_each(|(what, count)| recorder.count(what, *count));
     }
+    let counts = recorder.counts();
+    let timeline = checker.timeline.take();
+    let skipped = recorder.skipped();
+
+    if checker.verdict.is_none() {
+        checker.invariants.retain(|it| invariant::OF_FINAL_RESTART.contains(&it.name()));
+        let ran = cluster.restart_from_disks(|recorder, now| checker.step(recorder, now));
+        checker.finish(&recorder, cluster.now(), ran);
+    }
+    let expected = checker.outcomes(now, &skipped);
+
     // Nodes log while they are torn down.
     drop(cluster);
     drop(logging);
@@ -78,15 +87,18 @@ pub fn run(plan: &Plan, files: &Files) -> Result<Report, FileError> {
         history: format!("{hash:016x}"),
         lines,
         simulated_ms: now / MS_NS,
-        counts: recorder.counts(),
+        counts,
         expected,
         skipped,
         broken,
     };
-    if let (Some(file), Some(timeline)) = (&files.report, &checker.timeline) {
-        std::fs::write(file, page::page(timeline, &report)).map_err(FileError::at(file))?;
+
+    let tally = Tally::of(&checker.expected.requests, plan);
+    let charts = timeline.as_ref().map(|timeline| page::charts(timeline, &report)).unwrap_or_default();
+    if let (Some(file), Some(timeline)) = (&files.report, &timeline) {
+        std::fs::write(file, page::page(timeline, &report, &charts)).map_err(FileError::at(file))?;
     }
-    Ok(report)
+    Ok(Run { report, tally, charts })
 }
 
 /// The last events before an instant.
@@ -105,6 +117,10 @@ struct Checker {
 }
 
 impl Checker {
+    fn step(&mut self, recorder: &Recorder, now: TrueNs) -> Result<(), Aborted> {
+        if (now / MS_NS).is_multiple_of(CHECK_EVERY_MS) { self.observe(recorder, now) } else { Ok(()) }
+    }
+
     fn observe(&mut self, recorder: &Recorder, now: TrueNs) -> Result<(), Aborted> {
         for (at, event) in recorder.take() {
             if let Some(timeline) = &mut self.timeline {
@@ -124,7 +140,12 @@ impl Checker {
         Ok(())
     }
 
-    fn end(&mut self, now: TrueNs, skipped: &[String]) -> Vec<Outcome> {
+    /// Checks the last events, and then the run as a whole.
+    fn finish(&mut self, recorder: &Recorder, now: TrueNs, ran: Result<(), Aborted>) {
+        let _ = self.observe(recorder, now);
+        if let Err(aborted) = ran {
+            self.found(now, "runs", aborted.to_string());
+        }
         for index in 0..self.invariants.len() {
             // End-of-run checks are meaningless for a run that was aborted.
             if self.verdict.is_none()
@@ -135,6 +156,9 @@ impl Checker {
                 self.found(at.unwrap_or(now), name, how);
             }
         }
+    }
+
+    fn outcomes(&mut self, now: TrueNs, skipped: &[String]) -> Vec<Outcome> {
         let outcomes = self.expected.outcomes(skipped, self.verdict.is_some());
         let unmet: Vec<String> = outcomes
             .iter()

@@ -7,6 +7,7 @@ mod changing_access;
 mod changing_limits;
 pub mod client;
 mod draws;
+mod load_balancer;
 mod mixed_costs;
 mod non_voters;
 pub mod quorum_loss;
@@ -14,6 +15,7 @@ mod quotas;
 mod rate_shares;
 mod targeted;
 mod tenant_changes;
+mod variations;
 mod workload;
 
 use std::collections::BTreeSet;
@@ -25,6 +27,7 @@ use jiff::Timestamp;
 
 use changing_access::ChangingAccess;
 use changing_limits::ChangingLimits;
+pub use load_balancer::BalancerPlan;
 use mixed_costs::MixedCosts;
 use quotas::Quotas;
 pub use workload::Workload;
@@ -32,11 +35,15 @@ pub use workload::Workload;
 use crate::history::request::{Protocol, Token};
 use crate::machine::libc_overrides::EPOCH_UNIX_S;
 use crate::machine::random::Random;
+use crate::revision::access::{self, Credential};
 use crate::revision::{self, Revision};
 use crate::setup::client::{ClientPlan, ResponsePlan, Spread, every};
 
-/// Leaves room for the clients that faults start.
-pub const CLIENTS_MAX: usize = 150;
+pub const CLIENTS_MAX: usize = 10_000;
+/// The operator creates each API key with a request of its own, before the traffic starts.
+pub const API_KEYS_MAX: usize = 5_000;
+/// The default of [`Setup::drain_delay_ms`]: long enough for some connections to arrive.
+pub const DRAIN_DELAY_MS: u64 = 300;
 
 /// The wall clock at the start of a run, unless its plan sets another.
 pub const DEFAULT_START: Timestamp = Timestamp::constant(EPOCH_UNIX_S as i64, 0);
@@ -59,6 +66,10 @@ pub struct Setup {
     pub start: Timestamp,
     /// In a plan with `upgrade` faults, the newest protocol of the nodes that are not upgraded.
     pub upgrade_from: u64,
+    /// How long a node that shuts down keeps accepting connections.
+    pub drain_delay_ms: u64,
+    /// In front of the clients with [`Spread::Balanced`].
+    pub load_balancer: Option<BalancerPlan>,
     /// The revisions of the gateway configuration, at least one. The first is active when the clients start.
     pub gateway: Vec<Revision>,
     pub clients: Vec<ClientPlan>,
@@ -94,6 +105,8 @@ impl Setup {
             tenants: 1,
             responses: ResponsePlan::default(),
             during_ms: None,
+            address: None,
+            replay: None,
         };
         let rate = *random.pick(&[5, 10]);
         let burst = *random.pick(&[10, 20]);
@@ -139,9 +152,27 @@ impl Setup {
             snapshot_after: *random.pick(&[30, 100, 300, 20_000]),
             start: DEFAULT_START,
             upgrade_from: UPGRADE_FROM_MIN,
+            drain_delay_ms: DRAIN_DELAY_MS,
+            load_balancer: None,
             gateway: Vec::new(),
             clients: Vec::new(),
         }
+    }
+
+    /// The tenant and client of each API key that the clients send, and whether it has scopes.
+    pub fn api_keys(&self) -> BTreeSet<(String, String, bool)> {
+        let mut keys = BTreeSet::new();
+        for client in self.clients.iter().filter(|client| client.token.is_genuine()) {
+            let credential = access::credential_sent(&self.gateway, &client.route, client.token);
+            let Some(Credential::ApiKey { has_scopes }) = credential else { continue };
+            if client.tenants == 1 {
+                keys.insert((client.tenant.clone(), client.name().to_owned(), has_scopes));
+            } else if keys.len() <= API_KEYS_MAX {
+                let tenants = (1..=client.tenants).map(|number| format!("{}-{number}", client.tenant));
+                keys.extend(tenants.map(|tenant| (tenant.clone(), tenant, has_scopes)));
+            }
+        }
+        keys
     }
 
     /// Whether any revision has a calendar quota or a concurrency limit.
@@ -267,6 +298,8 @@ fn client(nodes: u8, random: &mut Random) -> (Vec<String>, ClientPlan) {
         tenants: 1,
         responses: ResponsePlan::default(),
         during_ms: None,
+        address: None,
+        replay: None,
     };
     (limits, client)
 }
@@ -309,6 +342,8 @@ fn steady_and_bursty(burst: u64) -> [ClientPlan; 2] {
         tenants: 1,
         responses: ResponsePlan::default(),
         during_ms: None,
+        address: None,
+        replay: None,
     };
     let at_once = 2 * burst;
     let bursty =

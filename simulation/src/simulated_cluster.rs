@@ -1,6 +1,7 @@
 //! The simulated cluster: steps nodes, upstreams, clients and an operator one millisecond at a time, and
 //! injects the faults of a plan.
 
+mod api_keys;
 mod billing;
 mod bodies;
 mod ca;
@@ -9,9 +10,11 @@ mod clients;
 mod crash_loop;
 mod endpoint_sets;
 mod extra_hosts;
+mod fault_clients;
 mod faults;
 mod http;
 mod listeners;
+mod load_balancer;
 mod majority;
 mod members;
 mod metered;
@@ -20,6 +23,7 @@ mod non_member;
 mod non_voters;
 mod operator;
 mod provider;
+mod recovery;
 mod reinit;
 mod scripts;
 mod tenants;
@@ -27,6 +31,7 @@ mod trials;
 mod upstream;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -39,9 +44,9 @@ use crate::faults::ProviderFault;
 use crate::history::endpoint_sets::RING_SIZE;
 use crate::history::event::Event;
 use crate::history::recorder::{self, Recorder};
-use crate::history::request::{Protocol, Token};
 use crate::machine::addresses::{
-    CLIENTS, FIRST_CLIENT, HostNumber, NODES_MAX, NON_VOTERS, OPERATOR, PROVIDER, upstream_host,
+    CLIENTS, FIRST_CLIENT, HostNumber, NODES_MAX, NON_VOTERS, OPERATOR, PROVIDER, client_host, upstream_host,
+    upstream_ports,
 };
 use crate::machine::clock::{self, MS_NS, TrueNs};
 use crate::machine::disk::SimDisk;
@@ -52,11 +57,12 @@ use crate::machine::world::world;
 use crate::plan::Plan;
 use crate::revision::costs::CostSources;
 use crate::revision::{self, Revision, access};
-use crate::setup::DEFAULT_START;
-use crate::setup::client::{ClientPlan, ResponsePlan, Spread, every};
+use crate::setup::client::{ClientPlan, Spread};
+use crate::setup::{CLIENTS_MAX, DEFAULT_START};
 use clients::{Behaviour, Kind, NewClient, REQUEST_TIMEOUT, Shared};
 use faults::ActiveFaults;
 use http::SECRET;
+use load_balancer::LoadBalancer;
 use members::Members;
 pub use node_file::HEAD_TIMEOUT_S;
 use node_file::secret_file;
@@ -71,7 +77,7 @@ const FORM_MS_MAX: u64 = 30_000;
 /// After the last fault, every node is ready within this time.
 const CONVERGE_MS_MAX: u64 = 20_000;
 /// Clients that may start within a millisecond.
-const NEW_CLIENTS_MAX: usize = 64;
+const NEW_CLIENTS_MAX: usize = CLIENTS_MAX + 256;
 /// How often to recompute which nodes can reach a majority.
 const MAJORITIES_EVERY_MS: u64 = 10;
 /// A node that has changed its version has restarted and contacted the leader by then.
@@ -92,6 +98,8 @@ pub enum Aborted {
     NotFormed,
     #[error("not every node is ready {CONVERGE_MS_MAX} ms after the last fault")]
     NotConverged,
+    #[error("not every node is ready {CONVERGE_MS_MAX} ms after all were restarted from their disks")]
+    NotRestarted,
     #[error("no node could list the usage {CONVERGE_MS_MAX} ms after the traffic ended")]
     NotAudited,
     #[error("an invariant was violated")]
@@ -164,6 +172,9 @@ impl SimulatedCluster {
             next_number: Arc::new(AtomicU64::new(0)),
             members: members.clone(),
             non_voters: fleet.serving.clone(),
+            load_balancer: setup.load_balancer.as_ref().map(|balancer| {
+                Arc::new(LoadBalancer::new(balancer, network.clone(), members.clone(), fleet.serving.clone()))
+            }),
             provider_keys: ProviderKeys::default(),
             scripts: Scripts::default(),
             seed,
@@ -181,7 +192,9 @@ impl SimulatedCluster {
             has_certificates: plan.has_certificates(),
             network: network.clone(),
             recorder: recorder.clone(),
-            setup: setup.clone(),
+            setup: Arc::new(setup.clone()),
+            api_keys: Arc::new(api_keys::of_plan(plan)),
+            faults_end_ms: plan.faults_end_ms().min(plan.for_ms - plan.calm_ms),
             founders,
             members,
             fleet,
@@ -193,6 +206,7 @@ impl SimulatedCluster {
             trials: Arc::default(),
             formed: Arc::default(),
             calm: Arc::default(),
+            recovered: Arc::default(),
             converged: Arc::default(),
             audit_due: Arc::default(),
             audited: Arc::default(),
@@ -277,14 +291,16 @@ impl SimulatedCluster {
         let converged = self.operator.converged.clone();
         let calm_since = self.now;
         let removal_ms = if self.operator.fleet.hosts.is_empty() { 0 } else { non_voters::REMOVAL_MS };
-        while !converged.load(Ordering::Relaxed) {
-            if self.now > calm_since + (CONVERGE_MS_MAX + removal_ms) * MS_NS {
+        while !(converged.load(Ordering::Relaxed) && self.operator.recovered.load(Ordering::Relaxed)) {
+            if self.now > calm_since + (CONVERGE_MS_MAX + removal_ms + self.plan.setup.drain_delay_ms) * MS_NS
+            {
                 return Err(Aborted::NotConverged);
             }
             self.step(&mut each)?;
         }
         let settled = self.now + settle_ms * MS_NS;
-        while self.now < ends {
+        // The clients start a millisecond late.
+        while self.now <= ends + MS_NS {
             self.step(&mut each)?;
         }
         self.shared.stop.store(true, Ordering::Relaxed);
@@ -380,11 +396,7 @@ impl SimulatedCluster {
         let is_permanent = matches!(ended, Err(Fatal::Setup(_)));
         let (why, bug) = match ended {
             Ok(()) => (Event::GRACEFUL_EXIT.to_owned(), false),
-            // A member must be able to restart from whatever a power cut left on its disk.
-            Err(why) => {
-                let is_unexpected = is_permanent && !self.faults.may_leave(number);
-                (why.to_string(), is_unexpected || matches!(why, Fatal::Internal(_)))
-            }
+            Err(why) => (why.to_string(), !self.faults.explains_exit(number, &why)),
         };
         self.recorder.record(Event::ProcessEnded { host: number, why, bug });
         if is_permanent {
@@ -460,19 +472,21 @@ impl SimulatedCluster {
         let quotas = revisions.iter().flat_map(|revision| revision.plain_quotas());
         let screens = quotas.filter(|quota| quota.is_pre_auth()).map(|quota| quota.name.to_string());
         let screens: Arc<BTreeSet<String>> = Arc::new(screens.collect());
+        let mut by_host: BTreeMap<HostNumber, Vec<Upstream>> = BTreeMap::new();
         for (index, (name, faults)) in self.upstream_faults.iter().enumerate() {
             let all = revisions.iter().flat_map(|revision| &revision.document.upstreams);
             let definitions: Vec<_> = all.filter(|it| it.name.as_str() == name).collect();
             let counts = definitions
                 .iter()
                 .map(|it| if it.endpoint_set.is_some() { RING_SIZE.into() } else { it.endpoints.len() });
+            let mut ports = upstream_ports(index);
+            ports.end = ports.clone().nth(counts.max().unwrap_or(0)).unwrap_or(ports.end);
             let upstream = Upstream {
                 host: upstream_host(index),
                 name: name.as_str().into(),
                 endpoint: 1,
                 has_set: definitions.iter().all(|it| it.endpoint_set.is_some()),
-                endpoints: u16::try_from(counts.max().unwrap_or(0))
-                    .expect("a configuration has few endpoints"),
+                ports,
                 screens: screens.clone(),
                 renames: self.operator.renames.clone(),
                 network: self.network.clone(),
@@ -483,8 +497,13 @@ impl SimulatedCluster {
                 faults: faults.clone(),
                 clocks: clocks.clone(),
             };
-            let host = self.hosts.get_mut(&upstream_host(index)).expect("an upstream's host");
-            host.start(self.now, upstream::serve(upstream));
+            by_host.entry(upstream.host).or_default().push(upstream);
+        }
+        for (host, upstreams) in by_host {
+            self.hosts
+                .get_mut(&host)
+                .expect("an upstream's host")
+                .start(self.now, upstream::serve(upstreams));
         }
     }
 
@@ -492,15 +511,16 @@ impl SimulatedCluster {
         let (new_clients, received) = mpsc::channel(NEW_CLIENTS_MAX);
         self.new_clients = Some(new_clients);
         let host = self.hosts.get_mut(&CLIENTS).expect("the clients' host");
-        host.start(self.now, clients::run_all(received));
-        for client in self.plan.setup.clients.clone() {
-            let behaviour = self.behaviour(&client);
-            self.start_client(behaviour, self.shared.clone());
+        host.start(self.now, clients::run_all(self.shared.clone(), received));
+        for (index, client) in self.plan.setup.clients.iter().enumerate() {
+            self.next_client = self.next_client.max(client_host(index) + 1);
+            let host = if client.spread == Spread::Balanced { CLIENTS } else { client_host(index) };
+            self.start_client(host, self.behaviour(client, client.address(index)), self.shared.clone());
         }
     }
 
     /// The first revision that has a client's route determines its requests and its token.
-    fn behaviour(&self, client: &ClientPlan) -> Behaviour {
+    fn behaviour(&self, client: &ClientPlan, address: Ipv4Addr) -> Behaviour {
         let found = revision::first_with(&self.plan.setup.gateway, &client.route);
         let (revision, route) = found.expect("a plan's clients ask for routes of its revisions");
         // A meter that a later revision adds accepts only some paths.
@@ -510,12 +530,21 @@ impl SimulatedCluster {
         let metered = self.plan.setup.gateway.iter().find(has_meter);
         let target_in = |revision: &Revision| revision.target(&client.route, Some(&client.method))?.ok();
         let target = metered.and_then(target_in).or_else(|| target_in(revision));
+        let mut target = target.expect("the plan's requests match their routes");
+        if !client.token.is_genuine() {
+            target.claims.clear();
+        }
+
+        // Runs of one log must have the same requests, however long their recovery takes.
+        let whole_run = client.replay.is_some().then_some((0, self.plan.for_ms));
         Behaviour {
             tenant: client.tenant.clone(),
             client: client.name().to_owned(),
             token: client.token,
-            claims: access::claims_sent(&self.plan.setup.gateway, &client.route, client.token),
-            target: Arc::new(target.expect("the plan's requests match their routes")),
+            address,
+            replay: client.replay.clone(),
+            credential: access::credential_sent(&self.plan.setup.gateway, &client.route, client.token),
+            target: Arc::new(target),
             every: Duration::from_nanos((client.rate.per_ns / client.rate.tokens).max(1)),
             at_once: client.at_once,
             spread: client.spread,
@@ -524,57 +553,15 @@ impl SimulatedCluster {
             kind: Kind::Normal,
             tenants: client.tenants,
             responses: client.responses.clone(),
-            during_ms: client.during_ms,
+            during_ms: client.during_ms.or(whole_run),
             costs: CostSources::of(&self.plan.setup.gateway, &client.route),
         }
     }
 
-    /// Starts a client with its own address.
-    fn start_client(&mut self, behaviour: Behaviour, shared: Shared) {
-        let host = self.next_client;
-        assert!(
-            !self.operator.fleet.hosts.contains(&host),
-            "clients have used up the addresses below the non-voters'"
-        );
-        self.next_client += 1;
+    fn start_client(&self, host: HostNumber, behaviour: Behaviour, shared: Shared) {
         let new_clients = self.new_clients.as_ref().expect("clients start before the last fault ends");
         let sent = new_clients.try_send(NewClient { shared, host, behaviour });
         assert!(sent.is_ok(), "there is room for all clients that start within a millisecond");
-    }
-
-    /// Starts the clients of a fault and returns their stop flag, or `None` if no route has a per-tenant
-    /// quota. They use one such route, or one per upstream if they send bodies.
-    fn start_fault_clients(&mut self, tenant: String, every_ms: u64, kind: Kind) -> Option<Arc<AtomicBool>> {
-        let revision = self.plan.setup.gateway.first()?;
-        let posts = matches!(kind, Kind::HangsUp | Kind::LongBodies).then_some("POST");
-        let mut targets = BTreeMap::new();
-        // A later route replaces an earlier one.
-        for route in revision.document.routes.iter().filter(|route| revision.counts_by_tenant(route)) {
-            let Some(Ok(target)) = revision.target(route.name.as_str(), posts) else { continue };
-            let upstream = posts.and_then(|_| route.upstreams().next());
-            targets.insert(upstream, (route.name.to_string(), target.method));
-        }
-        let clients = (every_ms..).zip(targets.into_values()).map(|(number, (route, method))| ClientPlan {
-            route,
-            tenant: tenant.clone(),
-            client: None,
-            rate: every(every_ms.max(1)),
-            at_once: 1,
-            spread: Spread::Turns,
-            method,
-            token: Token::Good,
-            protocol: if number.is_multiple_of(2) { Protocol::Http1 } else { Protocol::Http2 },
-            tenants: 1,
-            responses: ResponsePlan::default(),
-            during_ms: None,
-        });
-        let stop = Arc::new(AtomicBool::new(false));
-        let clients: Vec<ClientPlan> = clients.collect();
-        for client in &clients {
-            let behaviour = Behaviour { kind, ..self.behaviour(client) };
-            self.start_client(behaviour, Shared { stop: stop.clone(), ..self.shared.clone() });
-        }
-        (!clients.is_empty()).then_some(stop)
     }
 
     /// Adds the network and disk counters to the report.

@@ -3,8 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use gateway_io::print;
-
 use crate::error::{FileError, PlanError, SimulatorError};
 use crate::faults;
 use crate::plan::{Flags, Plan};
@@ -40,7 +38,7 @@ pub struct Simulation {
 }
 
 impl Simulation {
-    /// Uses this gateway configuration instead of generated ones. If called several times, the `revision`
+    /// Uses this gateway configuration, a file or a directory, instead of generated ones. If called several times, the `revision`
     /// fault applies them in order.
     #[must_use]
     pub fn gateway(mut self, file: impl AsRef<Path>) -> Self {
@@ -112,13 +110,7 @@ impl Simulation {
             let text = gateway_io::bounded_read::string(file).map_err(FileError::at(file))?;
             Ok::<_, FileError>((name, text))
         };
-        let mut gateway = Vec::new();
-        for file in &self.gateway {
-            let (name, text) = read(file)?;
-            let revision = Revision::parse(&name, &text)?;
-            print::notice(&revision.warnings(&name));
-            gateway.push(revision);
-        }
+        let gateway = self.gateway.iter().map(|path| Revision::load(path, &[])).collect::<Result<_, _>>()?;
         let kinds = self.kinds.clone().unwrap_or_else(|| faults::NAMES.to_vec());
         let expect = self.expect.as_ref().map(read).transpose()?;
         let flags = Flags {
@@ -126,6 +118,7 @@ impl Simulation {
             nodes: self.nodes,
             for_ms: self.for_ms,
             workload: self.workload,
+            is_varied: false,
             kinds,
             gateway,
             expect,
@@ -145,7 +138,7 @@ impl PlanSource {
         let is_generated =
             self.file.is_none() && self.flags.gateway.is_empty() && self.flags.expect.is_none();
         let workload = self.flags.workload.or(is_generated.then(|| Workload::of_seed(seed.unwrap_or(0))));
-        let flags = Flags { seed, workload, ..self.flags.clone() };
+        let flags = Flags { seed, workload, is_varied: is_generated, ..self.flags.clone() };
         self.file.as_ref().map_or_else(|| Plan::of(&flags), |file| Plan::read_with(file, &flags))
     }
 }

@@ -26,7 +26,7 @@ fn the_examples_go_as_expected_and_as_by_the_command_line() {
     // then it is one history, and all of it as expected
     ran.assert_passed();
     assert!(!ran.expected.is_empty() && ran.expected.iter().all(|outcome| outcome.met), "{:?}", ran.expected);
-    let manual = include_str!("../../docs/simulator/usage.md");
+    let manual = include_str!("../../docs/simulator/plans.md");
     let is_shown = |expected: &str| manual.contains(&format!("\nas expected: {expected}: found "));
     assert!(ran.expected.iter().all(|outcome| is_shown(&outcome.expected)), "{:?}", ran.expected);
     assert!(output.contains(&format!("history {} ", ran.history)), "{} is not in {output}", ran.history);

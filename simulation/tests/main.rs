@@ -5,3 +5,4 @@ mod manual;
 mod own_configuration;
 mod public_surface;
 mod same_seed_same_trace;
+mod simulate;

@@ -1,4 +1,4 @@
-//! The examples in `docs/simulator/usage.md` work: its commands run, for a shorter time, and its files are those in `examples/`.
+//! The examples in `docs/simulator/plans.md` and `contributing.md` work: their commands run, for a shorter time, and their files are those in `examples/`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,8 +11,10 @@ fn here() -> &'static Path {
 
 /// The contents of all code blocks in a language.
 fn blocks(language: &str) -> Vec<String> {
-    let page =
-        std::fs::read_to_string(here().join("../docs/simulator/usage.md")).expect("the page is readable");
+    let page = concat!(
+        include_str!("../../docs/simulator/plans.md"),
+        include_str!("../../docs/simulator/contributing.md")
+    );
     let begins = format!("```{language}\n");
     let blocks = page.split(&begins).skip(1);
     blocks.map(|rest| rest.split("```").next().expect("a split has a first part").to_owned()).collect()
@@ -38,7 +40,10 @@ fn its_commands_run() {
     for block in blocks("sh") {
         let mut folder = here().parent().expect("the workspace is above").to_owned();
         for line in block.lines() {
-            match (line.strip_prefix("cd "), line.strip_prefix(PROGRAM)) {
+            match (
+                line.strip_prefix("cd "),
+                line.strip_prefix(PROGRAM).or(line.strip_prefix("quorumgate-simulation ")),
+            ) {
                 (Some(path), _) => folder = folder.join(path),
                 (_, Some(args)) => {
                     commands.push((folder.clone(), args.split(" #").next().unwrap_or(args).trim().to_owned()))

@@ -9,8 +9,8 @@ pub(super) const GROUPS: [(&str, &[&str]); 9] = [
     (
         "Configuration commands",
         &[
-            "check", "route", "openapi", "import", "plan", "apply", "confirm", "rollback", "history", "show",
-            "diff",
+            "check", "route", "openapi", "import", "plan", "simulate", "apply", "confirm", "rollback",
+            "history", "show", "diff",
         ],
     ),
     ("Traffic commands", &["upstreams", "endpoint-set", "tenant", "idempotency"]),

@@ -54,8 +54,8 @@ pub(super) fn upgrades(nodes: u8) -> Vec<Fault> {
     (1..=nodes).map(upgrade).chain([momentary(at_ms(nodes) + 1_000, FaultKind::Revision)]).collect()
 }
 
-/// Grants and resets for budgets that clients use.
-fn adjustments(setup: &Setup, until_ms: u64, random: &mut Random) -> Vec<Fault> {
+/// The quota and the tenant of each budget that a client uses.
+fn used_budgets(setup: &Setup) -> Vec<(String, String)> {
     let budgets = setup.tenant_budgets();
     let mut accounts = Vec::new();
     for client in setup.clients.iter().filter(|client| client.tenants == 1) {
@@ -65,6 +65,41 @@ fn adjustments(setup: &Setup, until_ms: u64, random: &mut Random) -> Vec<Fault> 
         let quotas = charges.map(|charge| charge.quota.to_string()).filter(|quota| budgets.contains(quota));
         accounts.extend(quotas.map(|quota| (quota, client.tenant.clone())));
     }
+    accounts
+}
+
+/// In a third of the plans, a long series of grants, voids and resets of one budget, whose effects depend on their order.
+pub fn many_adjustments(seed: u64, setup: &Setup, until_ms: u64) -> Vec<Fault> {
+    let mut random = Random::new(seed, "many adjustments");
+    let accounts = used_budgets(setup);
+    if accounts.is_empty() || !setup.gateway[0].has_accounts() || !random.one_in(3) {
+        return Vec::new();
+    }
+
+    let account = random.pick(&accounts);
+    let mut faults = Vec::new();
+    for _ in 0..*random.pick(&[3, 6, 20]) {
+        let (quota, tenant) = account.clone();
+        let at_ms = random.within(0..=until_ms);
+        if random.one_in(3) {
+            faults.push(momentary(at_ms, FaultKind::QuotaReset { quota, tenant }));
+            continue;
+        }
+        if random.one_in(2) {
+            let void = FaultKind::QuotaVoid { quota: quota.clone(), tenant: tenant.clone() };
+            faults.push(momentary(random.within(at_ms..=until_ms), void));
+        }
+        faults.push(momentary(
+            at_ms,
+            FaultKind::QuotaGrant { quota, tenant, amount: *random.pick(&[1, 3, 7, 50]) },
+        ));
+    }
+    faults
+}
+
+/// A few grants and resets.
+fn adjustments(setup: &Setup, until_ms: u64, random: &mut Random) -> Vec<Fault> {
+    let accounts = used_budgets(setup);
     if accounts.is_empty() {
         return Vec::new();
     }

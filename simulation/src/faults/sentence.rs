@@ -72,7 +72,7 @@ const GRANT: RangeInclusive<u64> = 1..=1_000_000_000;
 const PPM_MAX: i64 = 500_000;
 
 /// The words between a kind's name and its duration.
-fn usage(name: &str) -> &'static str {
+pub(super) fn usage(name: &str) -> &'static str {
     match name {
         "power-cut" => "NODE, lost|kept|torn,",
         "cut-commit" => "NODE after COUNT operations, lost|kept|torn,",
@@ -123,7 +123,7 @@ pub fn manual() -> String {
 fn meanings() -> String {
     format!(
         "NODE is leader, follower, holder (the node that admitted a request most recently), or node-1 to node-{NODES_MAX} (replaced by \
-         another node if it has left); TIME is {}",
+         another node if it has left); several may follow each other, as for a zone; TIME is {}",
         duration::RULE
     )
 }

@@ -1,6 +1,7 @@
 //! The events that invariants check. The `Debug` form of each is one line of the history.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use api::usage::UsageRow;
@@ -18,7 +19,7 @@ use crate::machine::clock::TrueNs;
 pub struct Request {
     pub number: RequestNumber,
     /// The client's address.
-    pub from: HostNumber,
+    pub from: Ipv4Addr,
     /// The node that receives it.
     pub node: HostNumber,
     pub route: Arc<Target>,
@@ -29,6 +30,8 @@ pub struct Request {
     pub token: Token,
     /// The number of the identity provider's key that signed the token, from 1. 0 if the issuer has no JWKS.
     pub key: u64,
+    /// How long the load balancer has taken to connect to a node.
+    pub waited_ms: u64,
 }
 
 /// A charge to a bucket, as reported by the gateway.
@@ -142,6 +145,8 @@ pub enum Event {
         host: HostNumber,
         paused: bool,
     },
+    /// The clients start. The times of a plan count from here.
+    TrafficBegan,
     /// The fault's sentence.
     FaultBegan(String),
     /// The fault's name.
@@ -189,9 +194,9 @@ pub enum Event {
         number: RequestNumber,
         script: Arc<Script>,
     },
-    /// A client skipped a request, because it has too many in flight to this node.
+    /// A client skipped a request, because it has too many in flight or the load balancer reaches no node.
     RequestNotSent {
-        node: HostNumber,
+        from: Ipv4Addr,
         route: Arc<Target>,
         tenant: String,
         client: String,
@@ -281,6 +286,8 @@ pub enum Event {
     UsagePending(Box<UsageRow>),
     /// The operator read a row of usage. Before the audit, only final rows are recorded.
     UsageRead(Box<UsageRow>),
+    /// The operator read a row of a current period, and a majority confirmed it.
+    CurrentUsageRead(Box<UsageRow>),
     /// The operator begins to read all usage, after the traffic has ended.
     AuditBegan,
     /// All of its rows were recorded.
@@ -362,7 +369,11 @@ pub enum Event {
         host: HostNumber,
         reached: bool,
     },
-    /// After the last fault, every node is ready and serves the same revision.
+    /// This long after the last fault had ended, every node was ready and served the same revision.
+    Recovered {
+        after_ms: u64,
+    },
+    /// In the fault-free period, every node is ready and serves the same revision, and no change is in progress.
     Converged {
         revision: u64,
         applied: u64,

@@ -1,11 +1,17 @@
 //! What a client sends: a request for a route, with a token, over a protocol.
 
+use std::collections::BTreeMap;
 use std::fmt;
+
+use http::HeaderMap;
 
 /// Identifies a request of a run.
 pub type RequestNumber = u64;
 
-/// The token that a client sends.
+/// The values of each custom claim.
+pub type Claims = BTreeMap<String, Vec<String>>;
+
+/// The token or API key that a client sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Token {
     Good,
@@ -40,7 +46,7 @@ impl Token {
 }
 
 /// A request target. The history shows only the route's name.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct Target {
     /// The route that matches it.
     pub route: String,
@@ -49,6 +55,12 @@ pub struct Target {
     pub host: String,
     /// Without a query.
     pub path: String,
+    pub query: Option<String>,
+    /// The headers and cookies that the route matches on.
+    pub headers: HeaderMap,
+    pub claims: Claims,
+    /// Whether it arrives as from a proxy that has terminated TLS.
+    pub is_https: bool,
 }
 
 impl fmt::Debug for Target {

@@ -36,8 +36,10 @@ impl Failure {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Script {
-    /// How long the response takes. Its headers are sent after a quarter of that time.
+    /// How long the response takes.
     pub time_ms: u64,
+    /// The part of that time before the headers.
+    pub headers_percent: u32,
     pub failure: Option<Failure>,
     /// With [`Failure::Disconnect`], the time from the request until the client disconnects.
     pub disconnect_ms: Option<u64>,

@@ -9,6 +9,7 @@
 
 mod account;
 mod bill;
+mod bill_history;
 mod booking;
 mod books;
 mod budget;
@@ -53,7 +54,7 @@ type Finding = (TrueNs, String);
 type Check = fn(&Books<'_>, &mut Coverage) -> Result<(), Finding>;
 
 /// Causes come before their effects, because only the first violation is reported.
-const CHECKS: [(&str, Check); 23] = [
+const CHECKS: [(&str, Check); 24] = [
     ("calendar", calendar::check),
     ("periods", key_periods::check),
     ("suspended", suspension::check),
@@ -71,6 +72,7 @@ const CHECKS: [(&str, Check); 23] = [
     ("fallbacks", fallbacks::check),
     ("overflow", overflow::check),
     ("overage", terms::check_overage),
+    ("bill-history", bill_history::check),
     ("loss", bill::check_loss),
     ("full-use", rejections::check_full_use),
     ("slots", concurrency::check_slots_return),

@@ -4,19 +4,41 @@
 //! Source: RFC 9110 section 9.2.2. The gateway retries a request without a body over a new connection if an idle
 //! connection turns out to be closed, and a safe one at two other endpoints.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Invariant, Verdict};
 use crate::history::event::Event;
 use crate::history::recorder::Counts;
 use crate::history::request::RequestNumber;
 use crate::machine::clock::TrueNs;
+use crate::revision::Revision;
 
 #[derive(Default)]
 pub struct AtMostOnce {
     /// How often it may reach an upstream, and how often it has.
     sent: BTreeMap<RequestNumber, (u32, u32)>,
     again: u64,
+    /// Routes with `idempotent: true`, whose requests count as safe.
+    idempotent_routes: BTreeSet<String>,
+    /// The attempts that `retries_max` and `hedge_after` allow beyond the defaults.
+    extra_attempts: u32,
+}
+
+impl AtMostOnce {
+    pub fn new(revisions: &[Revision]) -> Self {
+        let routes = || revisions.iter().flat_map(|revision| &revision.document.routes);
+        let upstreams = revisions.iter().flat_map(|revision| &revision.document.upstreams);
+        let extra_retries =
+            upstreams.map(|upstream| upstream.retries_max.saturating_sub(2)).max().unwrap_or(0);
+        Self {
+            idempotent_routes: routes()
+                .filter(|route| route.idempotent)
+                .map(|route| route.name.to_string())
+                .collect(),
+            extra_attempts: extra_retries + u32::from(routes().any(|route| route.hedge_after.is_some())),
+            ..Self::default()
+        }
+    }
 }
 
 impl Invariant for AtMostOnce {
@@ -28,7 +50,8 @@ impl Invariant for AtMostOnce {
         match event {
             Event::RequestSent(request) => {
                 let most = match (request.idempotent, request.route.method.as_str()) {
-                    (true, "GET" | "HEAD" | "OPTIONS") => 4,
+                    (true, "GET" | "HEAD" | "OPTIONS") => 4 + self.extra_attempts,
+                    _ if self.idempotent_routes.contains(&request.route.route) => 4 + self.extra_attempts,
                     (true, _) => 2,
                     (false, _) => 1,
                 };

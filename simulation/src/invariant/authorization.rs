@@ -62,13 +62,13 @@ impl Authorization {
     /// The route by which a revision forwards a request to this upstream. `None` if it does not.
     fn authorizing_route(&self, revision: usize, sent: &Sent, upstream: Option<&str>) -> Option<&Route> {
         let revision = &self.gateway[revision];
-        let claims = access::claims_sent(&self.gateway, &sent.target.route, sent.token);
+        let credential = access::credential_sent(&self.gateway, &sent.target.route, sent.token);
         revision.takes(&sent.target).filter(|route| {
             // Any branch of a split is right.
             let is_its = route
                 .upstreams_with_models(&revision.document.models)
                 .any(|name| upstream.is_none_or(|upstream| name.as_str() == upstream));
-            is_its && revision.admits(route, sent.token, claims.as_ref())
+            is_its && revision.admits(route, sent.token, credential.as_ref())
         })
     }
 

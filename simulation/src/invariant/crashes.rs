@@ -1,7 +1,8 @@
 //! No node exits because of a bug.
 //!
-//! A node may exit on a disk failure or on request. A panic, an actor that exceeds its restart budget, and a
-//! violated invariant of the replicated state are bugs. Each node checks I1, I2, I8 and I12 after every
+//! A node may exit on request, or after a fault of its own disk. A log that is damaged or incomplete without such a fault is a bug.
+//! So are a panic, an actor that exceeds its restart budget, and a violated invariant of the replicated state.
+//! Each node checks I1, I2, I8 and I12 after every
 //! entry, or after every sixteenth if there are many buckets. Source: `docs/internals/quota-algorithm.md`.
 
 use super::{Invariant, Verdict};

@@ -17,7 +17,7 @@ use crate::plan::Plan;
 const RECOVERABLE: [&str; 6] = ["refuses", "resets", "fails", "garbage", "trickles", "wavers"];
 
 pub struct EndpointFailover {
-    /// Upstreams with several endpoints and without session affinity in every revision.
+    /// Upstreams with several endpoints, at least the default retries and no session affinity in every revision.
     several: BTreeSet<String>,
     /// Another fault has begun.
     is_over: bool,
@@ -34,7 +34,9 @@ impl EndpointFailover {
             let revisions = plan.setup.gateway.iter();
             let mut all = revisions.flat_map(|revision| &revision.document.upstreams);
             all.any(|upstream| {
-                upstream.name.as_str() == name && (upstream.endpoints.len() == 1 || upstream.has_affinity())
+                let has_spare = upstream.endpoints.len() != 1 && upstream.drained.is_empty();
+                let retries = upstream.retries_max >= 2 && !upstream.has_affinity();
+                upstream.name.as_str() == name && !(has_spare && retries)
             })
         };
         let several = plan.setup.upstreams().into_iter().filter(|name| !has_one(name)).collect();

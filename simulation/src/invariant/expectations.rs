@@ -1,14 +1,17 @@
 //! Evaluates a plan's expectations at the end of the run.
+//!
+//! A run must not pass without having tested anything. If every request gets 401, for example, `refused: 0` is true but means nothing.
+//! So a run fails if it served no valid client, and an expectation fails if its clients never got past routing and authentication.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::Invariant as _;
 use super::over_admission::OverAdmission;
-use crate::history::event::{self, Event, ResponseClass};
-use crate::history::request::{RequestNumber, Target};
+use crate::history::event::{Event, ResponseClass};
+use crate::history::outcomes::{self, Cause, Outcomes, RequestOutcome};
+use crate::history::request::Token;
 use crate::machine::clock::{MS_NS, TrueNs};
 use crate::plan::Plan;
 use crate::plan::expectation::{Expectation, Figure, Measure};
@@ -24,75 +27,61 @@ pub struct Outcome {
     pub met: bool,
 }
 
-/// Measures what the plan's expectations need.
-pub struct ExpectationChecker {
-    expectations: Vec<Expectation>,
-    for_ns: TrueNs,
-    exact: OverAdmission,
-    begun: Option<TrueNs>,
-    calm: Option<TrueNs>,
-    converged: Option<TrueNs>,
-    requests: BTreeMap<RequestNumber, RequestRecord>,
-    /// Requests that their clients did not send.
-    not_sent: Vec<RequestRecord>,
+impl std::fmt::Display for Outcome {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let verdict = if self.met { "as expected" } else { "NOT AS EXPECTED" };
+        write!(f, "{verdict}: {}: found {}", self.expected, self.found)
+    }
 }
 
-struct RequestRecord {
-    sent: TrueNs,
-    tenant: String,
-    client: String,
-    target: Arc<Target>,
-    admitted: bool,
-    done: Option<(TrueNs, ResponseClass)>,
+impl Outcome {
+    pub(crate) fn unmet(expected: &impl ToString, found: &impl ToString) -> Self {
+        Self { expected: expected.to_string(), found: found.to_string(), met: false }
+    }
+}
+
+/// Why an expectation has no figure.
+#[derive(Debug, thiserror::Error)]
+enum NoFigure {
+    #[error("no data: an invariant was violated first")]
+    Aborted,
+    #[error("no data: no such request was sent")]
+    NotSent,
+    #[error("no data: no request was served; {}", describe(.0))]
+    NotServed(Vec<(Cause, u64)>),
+    #[error("no data: only enforced rate limits with fixed costs have a utilisation")]
+    NoBucket,
+    #[error("no data: the cluster did not recover")]
+    NotRecovered,
+}
+
+fn describe(causes: &[(Cause, u64)]) -> String {
+    Vec::from_iter(causes.iter().map(|(cause, count)| format!("{count} × {cause}"))).join(", ")
+}
+
+impl NoFigure {
+    fn not_served(requests: &[&RequestOutcome]) -> Self {
+        if requests.is_empty() { Self::NotSent } else { Self::NotServed(outcomes::causes(requests)) }
+    }
+}
+
+/// Measures what the plan's expectations need.
+pub struct ExpectationChecker {
+    plan: Plan,
+    exact: OverAdmission,
+    pub requests: Outcomes,
 }
 
 impl ExpectationChecker {
     pub fn new(plan: &Plan) -> Self {
-        Self {
-            expectations: plan.expect.clone(),
-            for_ns: plan.for_ms * MS_NS,
-            exact: OverAdmission::new(plan),
-            begun: None,
-            calm: None,
-            converged: None,
-            requests: BTreeMap::new(),
-            not_sent: Vec::new(),
-        }
+        Self { plan: plan.clone(), exact: OverAdmission::new(plan), requests: Outcomes::default() }
     }
 
     pub fn observe(&mut self, at: TrueNs, event: &Event) {
-        if self.expectations.is_empty() {
-            return;
-        }
-        // The invariant is checked elsewhere; only its admissions are needed here.
-        let _ = self.exact.observe(at, event);
-        match event {
-            Event::RequestSent(request) => {
-                self.begun.get_or_insert(at);
-                let event::Request { number, tenant, client, route: target, .. } = request.clone();
-                let record = RequestRecord { sent: at, tenant, client, target, admitted: false, done: None };
-                self.requests.insert(number, record);
-            }
-            Event::RequestNotSent { route, tenant, client, .. } => {
-                let done = Some((at, ResponseClass::None));
-                let tenant = tenant.clone();
-                let client = client.clone();
-                let target = route.clone();
-                self.not_sent.push(RequestRecord { sent: at, tenant, client, target, admitted: false, done });
-            }
-            Event::Arrived { number, .. } => {
-                if let Some(record) = self.requests.get_mut(number) {
-                    record.admitted = true;
-                }
-            }
-            Event::RequestEnded { number, end, .. } => {
-                if let Some(record) = self.requests.get_mut(number) {
-                    record.done = Some((at, end.response()));
-                }
-            }
-            Event::Calm => self.calm = Some(at),
-            Event::Converged { .. } => self.converged = Some(at),
-            _ => {}
+        self.requests.observe(at, event);
+        if !self.plan.expect.is_empty() {
+            // The invariant is checked elsewhere; only its admissions are needed here.
+            let _ = self.exact.observe(at, event);
         }
     }
 
@@ -101,72 +90,110 @@ impl ExpectationChecker {
     /// - `skipped`: faults that could not be injected. A plan with expectations needs all of its faults.
     /// - `cut_off`: a violation aborted the run, so the expectations cannot be evaluated.
     pub fn outcomes(&self, skipped: &[String], cut_off: bool) -> Vec<Outcome> {
-        let outcome =
-            |expected: String, found: &str| Outcome { expected, found: found.to_owned(), met: false };
+        let expectations = &self.plan.expect;
         if cut_off {
-            let all = self.expectations.iter();
-            return all
-                .map(|it| outcome(it.to_string(), "no data: an invariant was violated first"))
-                .collect();
+            return expectations.iter().map(|it| Outcome::unmet(it, &NoFigure::Aborted)).collect();
         }
-        let checked = |expectation: &Expectation| {
-            let figure = self.figure(expectation);
-            let bound = &expectation.bound;
-            Outcome {
-                expected: expectation.to_string(),
-                found: figure.map_or("no data".to_owned(), |figure| bound.show(figure)),
-                met: figure.is_some_and(|figure| bound.holds(figure)),
-            }
-        };
-        let skipped = skipped.iter().filter(|_| !self.expectations.is_empty());
-        let skipped = skipped.map(|what| outcome(format!("{what} happens"), "no node to inject it into"));
-        self.expectations.iter().map(checked).chain(skipped).collect()
+
+        let mut outcomes: Vec<Outcome> = expectations.iter().map(|it| self.evaluate(it)).collect();
+        if !expectations.is_empty() {
+            outcomes.extend(skipped.iter().map(|fault| not_injected(fault)));
+        }
+
+        // A plan that lists only invalid clients tests their rejection.
+        let has_valid_client = self.plan.setup.clients.iter().any(|client| client.token == Token::Good);
+        if has_valid_client && self.requests.all().all(|it| it.result.is_err()) {
+            let why = NoFigure::not_served(&Vec::from_iter(self.requests.all()));
+            outcomes.push(Outcome::unmet(&"a valid client is served", &why));
+        }
+        outcomes
     }
 
-    fn figure(&self, it: &Expectation) -> Option<Figure> {
-        let begun = self.begun?;
-        let from = begun + it.after_ms.unwrap_or(0) * MS_NS;
-        let until = it.before_ms.map_or(begun + self.for_ns, |ms| begun + ms * MS_NS);
-        let records = || {
-            self.requests.values().chain(&self.not_sent).filter(move |record| {
-                (from..=until).contains(&record.sent)
-                    && it.tenant.as_ref().is_none_or(|tenant| *tenant == record.tenant)
-                    && it.client.as_ref().is_none_or(|client| *client == record.client)
-                    && it.route.as_ref().is_none_or(|route| *route == record.target.route)
-            })
-        };
-        let requests = |count: usize| Figure { found: count as f64, of: Some(records().count() as f64) };
-        match it.measure {
-            Measure::Admitted => Some(requests(records().filter(|record| record.admitted).count())),
-            Measure::Responses(response) => {
-                let such =
-                    |record: &&RequestRecord| record.done.as_ref().is_some_and(|(_, done)| *done == response);
-                Some(requests(records().filter(such).count()))
+    fn evaluate(&self, expectation: &Expectation) -> Outcome {
+        let bound = &expectation.bound;
+        match self.figure(expectation) {
+            Ok(figure) => Outcome {
+                expected: expectation.to_string(),
+                found: bound.show(figure),
+                met: bound.holds(figure),
+            },
+            Err(why) => Outcome::unmet(expectation, &why),
+        }
+    }
+
+    fn figure(&self, expectation: &Expectation) -> Result<Figure, NoFigure> {
+        let begun = self.requests.begun.ok_or(NoFigure::NotSent)?;
+        let from = begun + expectation.after_ms.unwrap_or(0) * MS_NS;
+        let until = begun + expectation.before_ms.unwrap_or(self.plan.for_ms) * MS_NS;
+
+        let mut requests = self.named_by(expectation);
+        if expectation.measure != Measure::Recovery {
+            if expectation.measure != Measure::Responses(ResponseClass::Unauthorized)
+                && are_locked_out(&requests)
+            {
+                return Err(NoFigure::not_served(&requests));
             }
+            requests.retain(|it| (from..=until).contains(&it.sent));
+            if requests.is_empty() {
+                return Err(NoFigure::NotSent);
+            }
+        }
+
+        let share = |count: usize| Figure { found: count as f64, of: Some(requests.len() as f64) };
+        match expectation.measure {
+            Measure::Admitted => Ok(share(requests.iter().filter(|it| it.is_admitted).count())),
+            Measure::Responses(class) => Ok(share(requests.iter().filter(|it| it.class == class).count())),
             Measure::Utilisation => {
-                let (found, allowed) =
-                    self.exact.used(it.quota.as_deref()?, it.tenant.as_deref(), from..=until)?;
-                Some(Figure { found, of: Some(allowed) })
+                let quota = expectation.quota.as_deref().unwrap_or_default();
+                if !self.plan.setup.gateway.iter().any(|revision| revision.is_plain(quota)) {
+                    return Err(NoFigure::NoBucket);
+                }
+                let used = self.exact.used(quota, expectation.tenant.as_deref(), from..=until);
+                let (found, allowed) = used.ok_or_else(|| NoFigure::not_served(&requests))?;
+                Ok(Figure { found, of: Some(allowed) })
             }
             Measure::Latency => {
-                let served = records().filter_map(|record| {
-                    let (done, response) = record.done.as_ref()?;
-                    (*response == ResponseClass::Served).then(|| done - record.sent)
-                });
-                let mut times: Vec<TrueNs> = served.collect();
-                times.sort_unstable();
-                // Nearest rank.
-                let percentile = usize::try_from(it.percentile.unwrap_or(100)).unwrap_or(100);
-                let rank = (times.len() * percentile).div_ceil(100);
-                let ns = times.get(rank.saturating_sub(1))?;
-                Some(Figure { found: *ns as f64 / MS_NS as f64, of: None })
+                let percentile = usize::try_from(expectation.percentile.unwrap_or(100)).unwrap_or(100);
+                let ns = outcomes::latency(&requests, percentile)
+                    .ok_or_else(|| NoFigure::not_served(&requests))?;
+                Ok(Figure { found: ns as f64 / MS_NS as f64, of: None })
             }
             Measure::Recovery => {
-                let took = self.converged?.saturating_sub(self.calm?);
-                Some(Figure { found: took as f64 / MS_NS as f64, of: None })
+                let ms = self.requests.recovery_ms.ok_or(NoFigure::NotRecovered)?;
+                Ok(Figure { found: ms as f64, of: None })
             }
         }
     }
+
+    /// The requests of an expectation's tenant, client, route and quota, at any time.
+    fn named_by(&self, expectation: &Expectation) -> Vec<&RequestOutcome> {
+        let Expectation { tenant, client, route, quota, .. } = expectation;
+        let is = |named: &Option<String>, value: &str| named.as_ref().is_none_or(|named| named == value);
+
+        let routes: BTreeSet<&str> = (self.plan.setup.gateway.iter())
+            .flat_map(|revision| &revision.document.routes)
+            .filter(|it| quota.is_none() || it.charges.iter().any(|charge| is(quota, charge.quota.as_str())))
+            .map(|it| it.name.as_str())
+            .filter(|name| is(route, name))
+            .collect();
+        let is_named = |it: &&RequestOutcome| {
+            is(tenant, &it.tenant) && is(client, &it.client) && routes.contains(it.target.route.as_str())
+        };
+        self.requests.all().filter(is_named).collect()
+    }
+}
+
+/// Whether requests with valid credentials were rejected as invalid, and none reached a quota or an upstream.
+fn are_locked_out(requests: &[&RequestOutcome]) -> bool {
+    let has_passed = |it: &&RequestOutcome| it.is_admitted || it.class == ResponseClass::OverQuota;
+    let is_rejected = |it: &&RequestOutcome| {
+        it.is_valid && matches!(it.result, Err(Cause::Gateway { status: 400..=499, .. }))
+    };
+    !requests.iter().any(has_passed) && requests.iter().any(is_rejected)
+}
+
+pub fn not_injected(fault: &str) -> Outcome {
+    Outcome::unmet(&format!("{fault} happens"), &"no node to inject it into")
 }
 
 #[cfg(test)]
@@ -174,7 +201,6 @@ mod tests {
     use super::super::testing::{ORDERS, limit_second, paid, responded, sent};
     use super::*;
     use crate::history::event::Request;
-    use crate::history::request::Token;
 
     const S: TrueNs = 1_000 * MS_NS;
 
@@ -186,6 +212,7 @@ mod tests {
         let text = plan.text().replace("expect: []", &format!("expect: [{expect}]"));
         let plan = Plan::parse(&text).unwrap_or_else(|diagnostics| panic!("{diagnostics}"));
         let mut expected = ExpectationChecker::new(&plan);
+        expected.observe(S, &Event::TrafficBegan);
         for number in 0..11 {
             let at = S + number * S;
             let Event::RequestSent(request) = sent(number, Token::Good) else { unreachable!("it was sent") };
@@ -198,15 +225,12 @@ mod tests {
                 expected.observe(at + S / 10, &responded(number, status, None));
             }
         }
-        let Event::RequestSent(Request { route, client, .. }) = sent(11, Token::Good) else {
+        let Event::RequestSent(Request { from, route, client, .. }) = sent(11, Token::Good) else {
             unreachable!("it was sent")
         };
-        expected.observe(
-            12 * S,
-            &Event::RequestNotSent { node: 1, route, tenant: "tenant-1".to_owned(), client },
-        );
-        expected.observe(13 * S, &Event::Calm);
-        expected.observe(15 * S, &Event::Converged { revision: 1, applied: 1 });
+        expected
+            .observe(12 * S, &Event::RequestNotSent { from, route, tenant: "tenant-1".to_owned(), client });
+        expected.observe(15 * S, &Event::Recovered { after_ms: 2_000 });
         expected.outcomes(&[], false).remove(0)
     }
 
@@ -238,25 +262,47 @@ mod tests {
 
     #[test]
     fn unmet_expectations_are_reported() {
-        for expect in
-            ["{admitted: at least 7}", "{refused: at most 24%}", "{latency: at most 99ms}", "{recovery: 1s}"]
-        {
+        for expect in [
+            "{admitted: at least 7}",
+            "{served: at least 51%}",
+            "{refused: at most 24%}",
+            "{unauthorized: 0}",
+            "{failed: 0}",
+            "{unanswered: 0}",
+            "{utilisation: at least 28%, quota: per-tenant, tenant: tenant-1}",
+            "{latency: at most 99ms}",
+            "{recovery: 1s}",
+        ] {
             assert!(!checked(expect).met, "{expect}");
         }
         for no_requests in [
             "{served: 100%, tenant: tenant-3}",
             "{refused: 0, tenant: tenant-3}",
             "{latency: 0s, tenant: tenant-3}",
+            "{utilisation: at most 50%, quota: per-tenant, tenant: tenant-3}",
         ] {
             assert!(!checked(no_requests).met, "{no_requests}");
         }
-        let starved = checked("{utilisation: at least 1%, quota: per-tenant, tenant: tenant-3}");
-        assert!(!starved.met && starved.found.starts_with("0.000% (0 of"), "{starved:?}");
+    }
+
+    #[test]
+    fn a_run_that_rejects_every_valid_client_fails_and_says_why() {
+        let text = Plan::draw(3, Some(3), 20_000, &[]).text().replace("expect: []", "expect: [{refused: 0}]");
+        let mut expected = ExpectationChecker::new(&Plan::parse(&text).expect("a plan"));
+        for event in [Event::TrafficBegan, sent(1, Token::Good), responded(1, 401, None)] {
+            expected.observe(S, &event);
+        }
+
+        let found = "no data: no request was served; 1 × 401";
+        let unmet =
+            ["refused 0", "a valid client is served"].map(|expected| Outcome::unmet(&expected, &found));
+        assert_eq!(expected.outcomes(&[], false), unmet);
     }
 
     #[test]
     fn skipped_faults_and_aborted_runs_fail_expectations() {
-        let plan = Plan::draw(3, Some(3), 20_000, &[]);
+        let mut plan = Plan::draw(3, Some(3), 20_000, &[]);
+        plan.setup.clients.clear();
         let skipped = ["at 2s kill leader for 5s".to_owned()];
         assert_eq!(ExpectationChecker::new(&plan).outcomes(&skipped, false), vec![], "nothing is expected");
         let plan = Plan::parse(&plan.text().replace("expect: []", "expect: [{recovery: at most 1h}]"))

@@ -49,10 +49,10 @@ impl JwksRotation {
 
     /// Whether all revisions authorize this request's token.
     fn admits(&self, request: &Request) -> bool {
-        let claims = access::claims_sent(&self.gateway, &request.route.route, request.token);
+        let credential = access::credential_sent(&self.gateway, &request.route.route, request.token);
         self.gateway.iter().all(|revision| {
             let route = revision.takes(&request.route);
-            route.is_some_and(|route| revision.admits(route, request.token, claims.as_ref()))
+            route.is_some_and(|route| revision.admits(route, request.token, credential.as_ref()))
         })
     }
 }

@@ -104,7 +104,11 @@ impl OutageService {
         at: TrueNs,
         cost: &Cost,
     ) -> Option<bool> {
-        let limit = bucket.limit(revision).filter(|_| revision.is_plain(&bucket.quota))?;
+        if !revision.is_plain(&bucket.quota) {
+            return None;
+        }
+
+        let limit = bucket.limit(revision)?;
         let token_ns = limit.per_ns.checked_mul(self.nodes)?.checked_div(limit.tokens)?;
         let token_ns = i128::from(token_ns);
         let full_since = i128::from(at) - token_ns * i128::from(limit.burst / self.nodes / 2);

@@ -1,8 +1,8 @@
 //! Every request completes exactly once: with its own response, or with a visible connection failure. Without
 //! faults, none times out, unless its route lets it queue for longer than the client waits.
 //!
-//! A 200 comes from the upstream that the request reached, and echoes the request's number. Every wait in the
-//! gateway has a deadline.
+//! A 200 comes from the upstream that the request reached, and echoes the request's number, unless its route has a stored
+//! response or a fallback. Every wait in the gateway has a deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,11 +21,20 @@ pub struct RequestCompletion {
     calm_since: Option<TrueNs>,
     routes_with_queues: BTreeSet<String>,
     may_queue: BTreeSet<RequestNumber>,
+    routes_with_substitutes: BTreeSet<String>,
+    may_get_substitute: BTreeSet<RequestNumber>,
 }
 
 impl RequestCompletion {
     pub fn new(revisions: &[Revision]) -> Self {
-        Self { routes_with_queues: routes_with_queues(revisions), ..Self::default() }
+        let routes = revisions.iter().flat_map(|revision| &revision.document.routes);
+        let with_substitutes =
+            routes.filter(|route| route.stale_if_error.is_some() || route.fallback.is_some());
+        Self {
+            routes_with_queues: routes_with_queues(revisions),
+            routes_with_substitutes: with_substitutes.map(|route| route.name.to_string()).collect(),
+            ..Self::default()
+        }
     }
 }
 
@@ -57,6 +66,9 @@ impl Invariant for RequestCompletion {
             Event::Calm => self.calm_since = Some(at),
             Event::RequestSent(request) => {
                 self.open.insert(request.number, (at, 0));
+                if self.routes_with_substitutes.contains(&request.route.route) {
+                    self.may_get_substitute.insert(request.number);
+                }
                 if self.routes_with_queues.contains(&request.route.route) {
                     self.may_queue.insert(request.number);
                 }
@@ -71,9 +83,10 @@ impl Invariant for RequestCompletion {
                     return Err(format!("request {number} completed twice at node {node}: {end:?}"));
                 };
                 let may_queue = self.may_queue.remove(number);
+                let needs_own_response = !self.may_get_substitute.remove(number);
                 match end {
                     RequestEnd::Responded { status: 200, echo, .. }
-                        if *echo != Some(*number) || reached == 0 =>
+                        if needs_own_response && (*echo != Some(*number) || reached == 0) =>
                     {
                         return Err(format!(
                             "request {number} got 200 from node {node} with the response to {echo:?}, having \

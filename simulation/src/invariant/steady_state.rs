@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use config::action::Action;
 use config::ids::UpstreamName;
 use config::quota::Limit;
 use config::route::Access;
@@ -18,7 +19,7 @@ use super::accounts::SUSPENDED;
 use super::{Invariant, Verdict};
 use crate::history::event::{Event, RequestEnd};
 use crate::history::request::{RequestNumber, Token};
-use crate::machine::addresses::HostNumber;
+use crate::machine::addresses::CLIENT_HOSTS;
 use crate::machine::clock::{MS_NS, TrueNs};
 use crate::plan::Plan;
 use crate::revision::Revision;
@@ -62,7 +63,11 @@ impl SteadyState {
     pub fn new(plan: &Plan) -> Self {
         let setup = &plan.setup;
         let who = |client: &ClientPlan| (client.tenant.clone(), client.route.clone());
-        let all = || setup.clients.iter().enumerate();
+        // An average rate says nothing about the bursts of a log, and comparing all pairs of many clients would take too long.
+        let is_checked =
+            setup.clients.len() <= CLIENT_HOSTS && setup.clients.iter().all(|client| client.replay.is_none());
+        let checked = if is_checked { &setup.clients[..] } else { &[] };
+        let all = || checked.iter().enumerate();
         let is_modest = |number| setup.gateway.iter().all(|revision| is_modest(setup, revision, number));
         // Events do not distinguish clients with the same tenant and route.
         let immodest: BTreeSet<ClientKey> =
@@ -101,14 +106,17 @@ fn charged(setup: &Setup, revision: &Revision, number: usize) -> Option<Vec<Char
     let buckets = |number: usize| {
         let client = &setup.clients[number];
         let route = revision.document.routes.iter().find(|route| route.name.as_str() == client.route)?;
-        let address = HostNumber::try_from(number).expect("there are fewer clients than hosts");
-        let issuer = bucket::issuer_for(&setup.gateway, &client.route);
-        let who = bucket::Requester { tenant: &client.tenant, client: client.name(), issuer, address };
+        let who = bucket::Requester::of_client(client, number, &setup.gateway);
         Some(expected_charges(revision, route, &who))
     };
     let client = &setup.clients[number];
     let route = revision.document.routes.iter().find(|route| route.name.as_str() == client.route)?;
-    if !revision.is_plain_route(route) || client.tenants > 1 || client.responses != ResponsePlan::default() {
+    let has_failing_branch = matches!(&route.action, Action::Split(split) if split.branches.iter().any(|it| it.upstream().is_none()));
+    if has_failing_branch
+        || !revision.is_plain_route(route)
+        || client.tenants > 1
+        || client.responses != ResponsePlan::default()
+    {
         return None;
     }
     let all: Vec<_> = (0..setup.clients.len()).map(buckets).collect();
@@ -140,8 +148,8 @@ fn is_modest(setup: &Setup, revision: &Revision, number: usize) -> bool {
     let named = |name: &UpstreamName| upstreams.iter().find(|it| it.name == *name);
     // Any branch of a split may get all requests.
     let Some(all) = route.upstreams().map(named).collect::<Option<Vec<_>>>() else { return false };
-    let claims = access::claims_sent(&setup.gateway, &client.route, client.token);
-    let is_authorized = revision.admits(route, client.token, claims.as_ref());
+    let credential = access::credential_sent(&setup.gateway, &client.route, client.token);
+    let is_authorized = revision.admits(route, client.token, credential.as_ref());
     let at_once: u64 = setup.clients.iter().map(|client| client.at_once).sum();
     let is_roomy = |upstream: &Upstream| {
         u64::from(upstream.connections_max) >= at_once

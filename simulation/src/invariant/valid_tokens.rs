@@ -59,7 +59,7 @@ impl ValidTokens {
     }
 
     fn never(&self, target: &Target, token: Token) -> Option<Never> {
-        let claims = access::claims_sent(&self.gateway, &target.route, token);
+        let credential = access::credential_sent(&self.gateway, &target.route, token);
         let all = |holds: &dyn Fn(&Revision, &Route) -> bool| {
             self.gateway
                 .iter()
@@ -68,7 +68,7 @@ impl ValidTokens {
         if all(&|_, route| route.access == Access::Public) {
             Some(Never::Incomplete)
         } else if token == Token::Good
-            && all(&|revision, route| revision.admits(route, token, claims.as_ref()))
+            && all(&|revision, route| revision.admits(route, token, credential.as_ref()))
         {
             Some(Never::Unauthorized)
         } else {

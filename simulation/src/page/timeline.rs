@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use api::usage::{UsageKey, UsageRow};
+
+use crate::faults::FaultKind;
 use crate::history::event::{Event, RequestEnd, ResponseClass};
 use crate::history::request::RequestNumber;
 use crate::invariant::Invariant as _;
@@ -67,8 +70,9 @@ pub struct Timeline {
     pub plan: Plan,
     pub exact: OverAdmission,
     pub begun: Option<TrueNs>,
-    pub calm: Option<TrueNs>,
-    pub converged: Option<TrueNs>,
+    pub recovered: Option<TrueNs>,
+    /// The readings of each key of each calendar quota.
+    pub usage: BTreeMap<(String, UsageKey), Vec<(TrueNs, UsageRow)>>,
     pub nodes: BTreeMap<HostNumber, Vec<(TrueNs, ProcessState)>>,
     /// Start time, node and term of each leadership.
     pub leads: Vec<(TrueNs, HostNumber, u64)>,
@@ -89,8 +93,8 @@ impl Timeline {
             plan: plan.clone(),
             exact: OverAdmission::new(plan),
             begun: None,
-            calm: None,
-            converged: None,
+            recovered: None,
+            usage: BTreeMap::new(),
             nodes: BTreeMap::new(),
             leads: Vec::new(),
             faults: Vec::new(),
@@ -124,20 +128,29 @@ impl Timeline {
             Event::Leads { host, term } => self.leads.push((at, *host, *term)),
             Event::FaultBegan(what) => self.fault_began(at, what),
             Event::Calm => {
-                self.calm = Some(at);
                 self.faults.iter_mut().for_each(|fault| fault.until = fault.until.min(at));
             }
             Event::Holdings(held) => {
                 self.leases.entry(held.host).or_default().push((at, held.tokens as f64));
             }
-            Event::Converged { .. } => self.converged = Some(at),
+            Event::TrafficBegan => self.traffic_began(at),
+            Event::Recovered { .. } if !self.faults.is_empty() => self.recovered = Some(at),
+            Event::CurrentUsageRead(row) => {
+                self.usage
+                    .entry((row.quota.clone(), row.key.clone()))
+                    .or_default()
+                    .push((at, (**row).clone()));
+            }
             Event::Applied { index, .. } if *index > self.highest_entry => {
                 self.highest_entry = *index;
                 self.second(at).entries += 1;
             }
             Event::RequestSent(request) => {
-                self.begun.get_or_insert(at);
-                self.in_flight.insert(request.number, (at, request.tenant.clone()));
+                self.in_flight
+                    .insert(request.number, (at - request.waited_ms * MS_NS, request.tenant.clone()));
+            }
+            Event::RequestNotSent { .. } => {
+                *self.second(at).responses.entry(ResponseClass::None).or_default() += 1
             }
             Event::Arrived { node, .. } => *self.second(at).forwarded.entry(*node).or_default() += 1,
             Event::RequestEnded { number, end, .. } => self.done(at, *number, end),
@@ -152,6 +165,14 @@ impl Timeline {
     fn process_changed(&mut self, host: HostNumber, at: TrueNs, state: ProcessState) {
         if host < NODES_END {
             self.nodes.entry(host).or_default().push((at, state));
+        }
+    }
+
+    fn traffic_began(&mut self, at: TrueNs) {
+        self.begun = Some(at);
+        // A rolling restart has no event of its own.
+        for fault in self.plan.faults.clone().iter().filter(|fault| fault.kind == FaultKind::RollingRestart) {
+            self.fault_began(at + fault.at_ms * MS_NS, &fault.to_string());
         }
     }
 

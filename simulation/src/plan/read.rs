@@ -1,29 +1,28 @@
 //! Parses plan files. All errors are reported together, each with its position.
 
+mod clients;
+
 use std::io;
 use std::ops::Range;
 
 use config::diagnostic::conclude;
-use config::ids::TenantId;
 use config::reader::{ConfigValue, Diagnostics, Expected, Fields};
-use config::units::Rate;
 use config::yaml::{self, Value};
 use jiff::Timestamp;
 
 use crate::error::{InvalidFile, PlanError};
-use crate::faults::{Fault, FaultKind, NAMES};
-use crate::history::request::{Protocol, Token};
-use crate::history::script::Failure;
+use crate::faults::{self, Fault, NAMES};
 use crate::machine::addresses::{NODES_MAX, UPSTREAMS_MAX};
 use crate::plan::CALM_MS;
 use crate::plan::duration;
 use crate::plan::expectation::Expectation;
-use crate::plan::traffic;
 use crate::plan::{FOR_MS, Plan};
+use crate::plan::{fault_targets, traffic};
 use crate::revision;
 use crate::revision::Revision;
-use crate::setup::client::{ClientPlan, ResponsePlan, Spread};
-use crate::setup::{CLIENTS_MAX, Setup, UPGRADE_FROM_MAX, UPGRADE_FROM_MIN, Workload};
+use crate::setup::client::Spread;
+use crate::setup::{API_KEYS_MAX, CLIENTS_MAX, Setup, UPGRADE_FROM_MAX, UPGRADE_FROM_MIN, Workload};
+use crate::text;
 
 /// Options of the command line, which take precedence over the plan file.
 #[derive(Clone, Debug)]
@@ -32,6 +31,8 @@ pub struct Flags {
     pub nodes: Option<u8>,
     pub for_ms: Option<u64>,
     pub workload: Option<Workload>,
+    /// Whether the workload gets [variations](Setup::vary). A file relies on the configuration of its workload, so it gets none.
+    pub is_varied: bool,
     /// Only these fault kinds are generated, or taken from the file.
     pub kinds: Vec<&'static str>,
     /// Overrides the file's revisions, unless empty.
@@ -47,6 +48,7 @@ impl Default for Flags {
             nodes: None,
             for_ms: None,
             workload: None,
+            is_varied: false,
             kinds: NAMES.to_vec(),
             gateway: Vec::new(),
             expect: None,
@@ -55,7 +57,7 @@ impl Default for Flags {
 }
 
 const OLD_FAULTS: &str = "weather"; // The released alias of `faults`.
-const FIELDS: [&str; 15] = [
+const FIELDS: [&str; 17] = [
     "seed",
     "workload",
     "start",
@@ -66,38 +68,22 @@ const FIELDS: [&str; 15] = [
     "disk",
     "snapshot_after_entries",
     "upgrade_from",
+    "drain_delay",
+    "load_balancer",
     "gateway",
     "traffic",
     "faults",
     OLD_FAULTS,
     "expect",
 ];
-const CLIENT_FIELDS: [&str; 13] = [
-    "route",
-    "tenant",
-    "client",
-    "rate",
-    "at_once",
-    "spread",
-    "method",
-    "token",
-    "protocol",
-    "tenants",
-    "response_time",
-    "failures",
-    "during",
-];
 /// Longer runs would take hours.
-const FOR_MS_MAX: u64 = 86_400_000;
+pub const FOR_MS_MAX: u64 = 86_400_000;
 /// Long enough for a silent non-voter to be removed.
 const NON_VOTERS_FOR_MS: u64 = 45_000;
+const DRAIN_DELAY_MS_MAX: u64 = 3_600_000;
 const DELAY_MS_MAX: u64 = 10_000;
 const FAULTS_MAX: usize = 10_000;
 const REVISIONS_MAX: usize = 100;
-/// Clients send at whole milliseconds, several requests at once if necessary.
-const PER_S_MAX: u64 = 10_000;
-const AT_ONCE_MAX: u64 = 1_000;
-const TENANTS_MAX: u64 = 100_000;
 /// From 2020 until 2100, in seconds since the Unix epoch.
 const START_UNIX_S: Range<i64> = 1_577_836_800..4_102_444_800;
 
@@ -154,6 +140,10 @@ impl Reader<'_> {
             fields.optional("workload").and_then(|entry| entry.word(&mut self.diagnostics, &Workload::WORDS));
         let workload = flags.workload.or(workload).unwrap_or(Workload::RateLimits);
         let mut setup = workload.setup(seed, nodes);
+        if flags.is_varied {
+            setup.vary(seed);
+        }
+
         if let Some(start) =
             fields.optional("start").and_then(|entry| entry.parse(&mut self.diagnostics, start))
         {
@@ -173,6 +163,12 @@ impl Reader<'_> {
         if let Some(range) = self.range(&mut fields, "disk", "sync") {
             setup.sync_ms = range;
         }
+        if let Some(ms) =
+            fields.optional("drain_delay").and_then(|entry| entry.parse(&mut self.diagnostics, drain_delay))
+        {
+            setup.drain_delay_ms = ms;
+        }
+
         let own = fields.optional("gateway").map(|entry| self.gateway(&entry));
         let own = if flags.gateway.is_empty() { own } else { Some(flags.gateway.clone()) };
         let is_own = own.is_some();
@@ -183,14 +179,8 @@ impl Reader<'_> {
             revision::renames::follow(&mut setup.gateway);
         }
         self.count_upstreams(&setup, root);
-        if let Some(entry) = fields.optional("traffic") {
-            let items = entry.items(&mut self.diagnostics, CLIENTS_MAX);
-            let read = items.iter().enumerate().map(|(number, entry)| self.client(entry, number, &setup));
-            setup.clients = read.collect::<Vec<_>>().into_iter().flatten().collect();
-        } else if is_own {
-            let first = setup.gateway.first()?;
-            setup.clients = traffic::draw(seed, setup.nodes, first);
-        }
+        self.traffic(root, &mut fields, &mut setup, is_own.then_some(seed))?;
+
         let for_ms = fields.optional("for").and_then(|entry| entry.parse(&mut self.diagnostics, time));
         let calm = fields.optional("calm");
         let calm_ms = calm.as_ref().and_then(|entry| entry.parse(&mut self.diagnostics, time));
@@ -239,11 +229,14 @@ impl Reader<'_> {
                 faults.sort_by_key(|fault| fault.at_ms);
                 faults
             }
-            None => Plan::faults(seed, workload, &setup, faults_end_ms, &flags.kinds),
+            None => Plan::faults(seed, workload, &setup, faults_end_ms, flags),
         };
         let own = fields.optional("expect");
         let expect = match &flags.expect {
-            Some((name, text)) => self.expectations(name, text, &setup, for_ms),
+            Some((name, text)) => expectations(name, text, &setup, for_ms).unwrap_or_else(|invalid| {
+                self.invalid_files.push(invalid);
+                Vec::new()
+            }),
             None => own
                 .map(|entry| Expectation::list(&entry, &mut self.diagnostics, &setup, for_ms))
                 .unwrap_or_default(),
@@ -251,27 +244,57 @@ impl Reader<'_> {
         Some(Plan { seed, for_ms, calm_ms, setup, faults, expect })
     }
 
-    /// Reads a file that only has expectations.
-    fn expectations(&mut self, name: &str, text: &str, setup: &Setup, for_ms: u64) -> Vec<Expectation> {
-        let mut diagnostics = Diagnostics::default();
-        let tree = match yaml::read(text) {
-            Ok(tree) => tree,
-            Err(diagnostic) => {
-                self.invalid_files.push(InvalidFile::new(name, text, vec![diagnostic]));
-                return Vec::new();
+    /// Sets the clients and the load balancer. With a `seed`, a plan without `traffic` gets clients for its own configuration.
+    fn traffic(
+        &mut self,
+        root: &ConfigValue<'_>,
+        fields: &mut Fields<'_>,
+        setup: &mut Setup,
+        seed: Option<u64>,
+    ) -> Option<()> {
+        let diagnostics = &mut self.diagnostics;
+        let balancer = fields.optional("load_balancer");
+        if let Some(entry) = &balancer {
+            setup.load_balancer = clients::load_balancer(entry, diagnostics);
+        }
+
+        if let Some(entry) = fields.optional("traffic") {
+            let items = entry.items(diagnostics, CLIENTS_MAX);
+            let read = items
+                .iter()
+                .enumerate()
+                .filter_map(|(number, entry)| clients::client(entry, diagnostics, number, setup));
+            setup.clients = read.collect();
+        } else {
+            if let Some(seed) = seed {
+                let first = setup.gateway.first()?;
+                setup.clients = traffic::draw(seed, setup.nodes, first);
+                if setup.clients.is_empty() {
+                    let unreachable = first.unreachable_routes();
+                    let found = if unreachable.is_empty() {
+                        "no routes".to_owned()
+                    } else {
+                        text::some_of(unreachable)
+                    };
+                    root.report_key(
+                        diagnostics,
+                        found,
+                        "a gateway configuration with a route that clients can reach",
+                    );
+                }
             }
-        };
-        let list = ConfigValue::root(&tree)
-            .fields(&mut diagnostics, &["expect"])
-            .and_then(|mut fields| fields.required(&mut diagnostics, "expect"))
-            .map(|entry| Expectation::list(&entry, &mut diagnostics, setup, for_ms));
-        match conclude(diagnostics.list, list) {
-            Ok(read) => read.value,
-            Err(diagnostics) => {
-                self.invalid_files.push(InvalidFile::new(name, text, diagnostics));
-                Vec::new()
+            if balancer.is_some() {
+                setup.clients.iter_mut().for_each(|client| client.spread = Spread::Balanced);
             }
         }
+
+        if setup.clients.iter().any(|client| client.spread == Spread::Balanced) {
+            setup.load_balancer.get_or_insert_default();
+        }
+        if setup.api_keys().len() > API_KEYS_MAX {
+            root.report_key(diagnostics, "too many clients with API keys", format!("at most {API_KEYS_MAX}"));
+        }
+        Some(())
     }
 
     /// `{delay: 1ms to 4ms}`.
@@ -325,83 +348,9 @@ impl Reader<'_> {
             root.report_key(
                 &mut self.diagnostics,
                 format!("{count} upstreams in all revisions"),
-                format!("at most {UPSTREAMS_MAX}, the number of simulated upstream hosts"),
+                format!("at most {UPSTREAMS_MAX}"),
             )
             .help = Some("let several routes share an upstream".to_owned());
-        }
-    }
-
-    fn client(&mut self, entry: &ConfigValue<'_>, number: usize, setup: &Setup) -> Option<ClientPlan> {
-        let diagnostics = &mut self.diagnostics;
-        let mut fields = entry.fields(diagnostics, &CLIENT_FIELDS)?;
-        // If no configuration could be read, route names cannot be checked.
-        let route = |text: &str| match setup.gateway.is_empty() {
-            true => Ok(text.to_owned()),
-            false => revision::known_route(&setup.gateway, text),
-        };
-        let route = fields.required(diagnostics, "route").and_then(|entry| entry.parse(diagnostics, route));
-        let tenant = fields.or(diagnostics, "tenant", ClientPlan::tenant(number), |diagnostics, entry| {
-            entry.parse(diagnostics, |text| TenantId::parse(text).map(|id| id.to_string()))
-        });
-        let client = fields.optional("client").and_then(|entry| entry.parse(diagnostics, client));
-        let rate = fields.required(diagnostics, "rate").and_then(|entry| entry.parse(diagnostics, rate));
-        let at_once = fields
-            .or(diagnostics, "at_once", 1, |diagnostics, entry| entry.integer(diagnostics, 1..=AT_ONCE_MAX));
-        let spread = fields.or(diagnostics, "spread", Spread::Turns, |diagnostics, entry| {
-            entry.parse(diagnostics, str::parse)
-        });
-        let token = fields.or(diagnostics, "token", Token::Good, |diagnostics, entry| {
-            entry.word(diagnostics, &Token::WORDS)
-        });
-        let protocol = fields.or(diagnostics, "protocol", Protocol::Http1, |diagnostics, entry| {
-            entry.word(diagnostics, &Protocol::WORDS)
-        });
-        let tenants = fields
-            .or(diagnostics, "tenants", 1, |diagnostics, entry| entry.integer(diagnostics, 1..=TENANTS_MAX));
-        let time_ms = fields.or(diagnostics, "response_time", (0, 0), |diagnostics, entry| {
-            entry.parse(diagnostics, time_range)
-        });
-        let failures = fields.or(diagnostics, "failures", Vec::new(), |diagnostics, entry| {
-            let items = entry.items(diagnostics, Failure::WORDS.len());
-            Some(items.iter().filter_map(|item| item.word(diagnostics, &Failure::WORDS)).collect())
-        });
-        let responses = ResponsePlan { time_ms, failures };
-        let during_ms = fields.optional("during").and_then(|entry| entry.parse(diagnostics, interval));
-        let method = fields.optional("method");
-        let route = route?;
-        let first = revision::first_with(&setup.gateway, &route).map(|(revision, _)| revision)?;
-        let reach = |method: Option<&str>| first.target(&route, method).expect("this revision has the route");
-        let target = match method {
-            Some(entry) => entry.parse(diagnostics, |method| reach(Some(method)))?,
-            None => match reach(None) {
-                Ok(target) => target,
-                Err(wanted) => {
-                    entry.report(diagnostics, wanted.expected);
-                    return None;
-                }
-            },
-        };
-        let rate = rate?;
-        let method = target.method;
-        Some(ClientPlan {
-            route,
-            tenant,
-            client,
-            rate,
-            at_once,
-            spread,
-            method,
-            token,
-            protocol,
-            tenants,
-            responses,
-            during_ms,
-        })
-    }
-
-    fn report(&mut self, entry: &ConfigValue<'_>, result: Result<(), Expected>) {
-        if let Err(Expected { expected, help }) = result {
-            entry.report(&mut self.diagnostics, expected).help = help;
         }
     }
 
@@ -414,59 +363,45 @@ impl Reader<'_> {
     ) -> Vec<(Fault, ConfigValue<'s>)> {
         let mut faults: Vec<(Fault, ConfigValue<'s>)> = Vec::new();
         for entry in entry.items(&mut self.diagnostics, FAULTS_MAX) {
-            let Some(fault) = entry.parse(&mut self.diagnostics, str::parse::<Fault>) else { continue };
-            if flags.kinds.contains(&fault.kind.name()) {
-                faults.push((fault, entry));
-            }
+            let read = entry.parse(&mut self.diagnostics, |text| faults::parse_all(text, setup.nodes));
+            let selected =
+                read.into_iter().flatten().filter(|fault| flags.kinds.contains(&fault.kind.name()));
+            faults.extend(selected.map(|fault| (fault, entry.clone())));
         }
-        let grows = |(fault, _): &(Fault, _)| {
-            matches!(fault.kind, FaultKind::Join | FaultKind::CutJoin { .. } | FaultKind::Replace { .. })
-        };
-        let nodes = if faults.iter().any(grows) { NODES_MAX } else { setup.nodes };
-        let upstreams = setup.upstreams();
+
+        let nodes = fault_targets::nodes_max(setup, faults.iter().map(|(fault, _)| fault));
         for (fault, entry) in &faults {
-            if let Some(unknown) = fault.kind.nodes().into_iter().find(|number| *number > nodes) {
-                let wanted = format!("an existing node: node-1 to node-{nodes}");
-                entry.report(&mut self.diagnostics, wanted).help =
-                    Some(format!("there is no node-{unknown}"));
-            }
-            match &fault.kind {
-                FaultKind::Upstream { name, .. } if !upstreams.is_empty() && !upstreams.contains(name) => {
-                    let help = config::reader::nearest(name, upstreams.iter().map(String::as_str));
-                    let wanted = format!("one of the upstreams {}", upstreams.join(", "));
-                    entry.report(&mut self.diagnostics, wanted).help = help;
-                }
-                FaultKind::Rollout if !setup.gateway.is_empty() && setup.upstreams_with_sets().is_empty() => {
-                    entry.report(
-                        &mut self.diagnostics,
-                        "an upstream with `endpoint_set` for this fault to change",
-                    );
-                }
-                FaultKind::Revision if setup.gateway.len() == 1 => {
-                    entry.report(
-                        &mut self.diagnostics,
-                        "a second gateway configuration for this fault to apply",
-                    );
-                }
-                FaultKind::QuotaGrant { quota, .. }
-                | FaultKind::QuotaReset { quota, .. }
-                | FaultKind::QuotaVoid { quota, .. }
-                    if !setup.gateway.is_empty() =>
-                {
-                    self.report(entry, setup.check_budget(quota));
-                }
-                FaultKind::Tenant { tenant, change } if !setup.gateway.is_empty() => {
-                    self.report(entry, setup.check_change(tenant, change));
-                }
-                FaultKind::Provider { .. } | FaultKind::NewKey if !setup.has_published_keys() => {
-                    let wanted = "an issuer without `keys`, which uses the identity provider's JWKS";
-                    entry.report(&mut self.diagnostics, wanted);
-                }
-                _ => {}
+            if let Err(Expected { expected, help }) = fault_targets::check(&fault.kind, setup, nodes) {
+                entry.report(&mut self.diagnostics, expected).help = help;
             }
         }
         faults
     }
+}
+
+/// Reads a file that only has expectations, for a run of `for_ms`.
+///
+/// # Errors
+/// If it is malformed, or names something that the setup lacks.
+pub fn expectations(
+    name: &str,
+    text: &str,
+    setup: &Setup,
+    for_ms: u64,
+) -> Result<Vec<Expectation>, InvalidFile> {
+    let invalid = |diagnostics| InvalidFile::new(name, text, diagnostics);
+    let tree = yaml::read(text).map_err(|diagnostic| invalid(vec![diagnostic]))?;
+
+    let mut diagnostics = Diagnostics::default();
+    let list = ConfigValue::root(&tree)
+        .fields(&mut diagnostics, &["expect"])
+        .and_then(|mut fields| fields.required(&mut diagnostics, "expect"))
+        .map(|entry| Expectation::list(&entry, &mut diagnostics, setup, for_ms));
+    conclude(diagnostics.list, list).map(|checked| checked.value).map_err(invalid)
+}
+
+fn drain_delay(text: &str) -> Result<u64, &'static str> {
+    duration::parse(text).ok().filter(|ms| *ms <= DRAIN_DELAY_MS_MAX).ok_or("a time up to 1h, such as 5s")
 }
 
 fn time(text: &str) -> Result<u64, Expected> {
@@ -481,32 +416,11 @@ fn time_range(text: &str) -> Result<(u64, u64), Expected> {
         .ok_or(Expected::from("the shortest and the longest time, up to 10s, such as `1ms to 4ms`"))
 }
 
-fn interval(text: &str) -> Result<(u64, u64), Expected> {
-    let expected = || Expected::from("a start and a later end, such as `8s to 10s`");
-    let (from, until) = text.split_once(" to ").ok_or_else(expected)?;
-    let from_ms = time(from.trim())?;
-    let until_ms = time(until.trim())?;
-    if from_ms < until_ms { Ok((from_ms, until_ms)) } else { Err(expected()) }
-}
-
 fn start(text: &str) -> Result<Timestamp, Expected> {
     let is_valid =
         |start: &Timestamp| START_UNIX_S.contains(&start.as_second()) && start.subsec_nanosecond() == 0;
     let start = text.parse().ok().filter(is_valid);
     start.ok_or_else(|| "a time from 2020 to 2099 in whole seconds, such as 2026-03-31T23:59:45+02:00".into())
-}
-
-fn client(text: &str) -> Result<String, Expected> {
-    let fits = (1..=128).contains(&text.len()) && !text.chars().any(char::is_control);
-    if fits { Ok(text.to_owned()) } else { Err("1 to 128 bytes without control characters".into()) }
-}
-
-fn rate(text: &str) -> Result<Rate, Expected> {
-    let wanted =
-        || Expected::from(format!("a rate such as 800/s, 5/min or 1/25ms, at most {PER_S_MAX}/s").as_str());
-    let rate = Rate::parse(text).map_err(|_| wanted())?;
-    let most = u128::from(PER_S_MAX) * u128::from(rate.per_ns);
-    if u128::from(rate.tokens) * 1_000_000_000 <= most { Ok(rate) } else { Err(wanted()) }
 }
 
 #[cfg(test)]

@@ -14,14 +14,15 @@ use crate::history::script::Failure;
 use crate::machine::addresses::NODES_MAX;
 use crate::plan::Plan;
 use crate::plan::expectation::{EXPECTATIONS_MAX, Measure};
-use crate::setup::{UPGRADE_FROM_MAX, UPGRADE_FROM_MIN, Workload};
+use crate::setup::client::ADDRESS_MAX;
+use crate::setup::{BalancerPlan, CLIENTS_MAX, UPGRADE_FROM_MAX, UPGRADE_FROM_MIN, Workload};
 
 fn schema() -> Value {
     let time = || json!({"type": "string", "pattern": "^([0-9]+(ms|s|m|min|h|d)|[0-9]+\\.[0-9]{1,3}s)$"});
     let range = || json!({"type": "string", "pattern": "^[0-9.]+[a-z]+( to [0-9.]+[a-z]+)?$"});
     let tokens: Vec<&str> = Token::WORDS.iter().map(|(word, _)| *word).collect();
     let protocols: Vec<&str> = Protocol::WORDS.iter().map(|(word, _)| *word).collect();
-    let spread = json!({"type": "string", "pattern": format!("^(in turn|skewed|to node-[1-{NODES_MAX}]|hops every [0-9.]+[a-z]+)$")});
+    let spread = json!({"type": "string", "pattern": format!("^(in turn|balanced|skewed|to node-[1-{NODES_MAX}]|hops every [0-9.]+[a-z]+)$")});
     let client = [
         ("route", text(), "The name of a route of the gateway configuration."),
         ("tenant", text(), "The tenant in its token; by default `tenant-N` for client number N, from 0."),
@@ -33,7 +34,27 @@ fn schema() -> Value {
             json!({"type": "string", "pattern": "^[0-9.]+[a-z]+ to [0-9.]+[a-z]+$"}),
             "When it starts and stops sending, such as `8s to 10s`; by default the whole run.",
         ),
-        ("spread", spread, "How each request selects a node. Default: round robin."),
+        (
+            "spread",
+            spread,
+            "How each request selects a node. Default: `balanced` in a plan with a `load_balancer`, else `in turn`.",
+        ),
+        (
+            "address",
+            integer(1, ADDRESS_MAX.into()),
+            "Clients with the same number share an IP address; by default each has its own.",
+        ),
+        (
+            "replay",
+            object(
+                &["every", "at_ms"],
+                [
+                    ("every", time(), "The requests repeat at this interval."),
+                    ("at_ms", text(), "The millisecond of each request, such as \"0 20 950\"."),
+                ],
+            ),
+            "The times of its requests, in place of `rate`.",
+        ),
         ("method", text(), "The method, in upper case; by default the first one that the route matches."),
         ("token", json!({"enum": tokens}), "The token that it sends; by default a valid one."),
         ("protocol", json!({"enum": protocols}), "The HTTP version; by default HTTP/1.1."),
@@ -48,14 +69,23 @@ fn schema() -> Value {
             "The shortest and longest time that a response takes, such as `200ms to 3s`.",
         ),
         (
+            "headers_percent",
+            integer(0, 100),
+            "The part of the response time before the headers; by default 25.",
+        ),
+        (
             "failures",
             json!({"type": "array", "items": {"enum": Failure::WORDS.map(|(word, _)| word)}}),
             "Failures that each affect a tenth of its requests.",
         ),
     ];
-    let traffic = json!({"type": "array", "items": object(&["route", "rate"], client), "maxItems": 150});
-    let file =
-        object(&["file"], [("file", text(), "A file with a gateway configuration, relative to the plan.")]);
+    let mut client = object(&["route"], client);
+    client["oneOf"] = json!([{"required": ["rate"]}, {"required": ["replay"]}]);
+    let traffic = json!({"type": "array", "items": client, "maxItems": CLIENTS_MAX});
+    let file = object(
+        &["file"],
+        [("file", text(), "A file or directory with a gateway configuration, relative to the plan.")],
+    );
     let gateway =
         json!({"type": "array", "items": {"anyOf": [text(), file]}, "minItems": 1, "maxItems": 100});
     let kinds = [&NAMES[..], &ALIASES.map(|(alias, _)| alias)].concat().join("|");
@@ -125,11 +155,44 @@ fn schema() -> Value {
             integer(UPGRADE_FROM_MIN, UPGRADE_FROM_MAX),
             "The protocol that nodes start on in a plan with `upgrade` faults; by default 3, or 4 for `rate-shares` and 8 for `draws`.",
         ),
+        (
+            "drain_delay",
+            time(),
+            "How long a node that shuts down keeps accepting connections; by default 300ms.",
+        ),
+        (
+            "load_balancer",
+            load_balancer(time()),
+            "A load balancer between the clients and the nodes; by default none.",
+        ),
         ("traffic", traffic, "The clients."),
         ("weather", faults.clone(), "A deprecated alias of `faults`."),
         ("faults", faults, "Faults such as `at 10s isolate leader for 5s`."),
     ];
     document("quorumgate: simulation plan", object(&[], sections))
+}
+
+fn load_balancer(time: Value) -> Value {
+    let count = |least| integer(least, BalancerPlan::COUNT_MAX);
+    let checks = json!({"type": "array", "items": {"enum": BalancerPlan::PATHS}});
+    object(
+        &[],
+        [
+            (
+                "checks",
+                checks,
+                "Requests go to the nodes that pass the first check that any node passes; by default `/readyz/tokens` and `/readyz`.",
+            ),
+            ("interval", time, "The interval and the timeout of the checks; by default 1s."),
+            ("fall", count(1), "Failed checks that remove a node; by default 2."),
+            ("rise", count(1), "Passed checks that bring it back; by default 1."),
+            (
+                "retries",
+                count(0),
+                "How often a request that cannot connect tries the next node; by default 3.",
+            ),
+        ],
+    )
 }
 
 fn expectations() -> Value {

@@ -34,7 +34,9 @@ pub fn draw(seed: u64, nodes: u8, revision: &Revision) -> Vec<ClientPlan> {
     let mut routes: Vec<_> = revision.document.routes.iter().collect();
     random.shuffle(&mut routes);
     let mut clients = Vec::new();
-    for route in routes.into_iter().take(CLIENTS_MAX / 2) {
+    for route in
+        routes.into_iter().filter(|route| revision.request_for(route, None).is_ok()).take(CLIENTS_MAX / 2)
+    {
         for greedy in [false, true] {
             let Some(Ok(target)) = revision.target(route.name.as_str(), None) else { continue };
             let tenant = tenants[clients.len() % tenants.len()].clone();
@@ -64,6 +66,8 @@ pub fn draw(seed: u64, nodes: u8, revision: &Revision) -> Vec<ClientPlan> {
                 tenants: 1,
                 responses: responses(revision, route),
                 during_ms: None,
+                address: None,
+                replay: None,
             });
         }
     }
@@ -83,6 +87,8 @@ pub fn draw(seed: u64, nodes: u8, revision: &Revision) -> Vec<ClientPlan> {
             tenants: 1,
             responses: ResponsePlan::default(),
             during_ms: None,
+            address: None,
+            replay: None,
         });
     }
     clients
@@ -97,5 +103,9 @@ fn responses(revision: &Revision, route: &Route) -> ResponsePlan {
     if !is_held {
         return ResponsePlan::default();
     }
-    ResponsePlan { time_ms: (100, 1_000), failures: Failure::WORDS.map(|(_, failure)| failure).to_vec() }
+    ResponsePlan {
+        headers_percent: None,
+        time_ms: (100, 1_000),
+        failures: Failure::WORDS.map(|(_, failure)| failure).to_vec(),
+    }
 }

@@ -1,12 +1,29 @@
 //! Which requests a revision authorizes. Derived from the gateway configuration alone, so that a node that
 //! accepts too much is detected.
 
+use std::collections::BTreeSet;
+
 use config::access::TokenAccess;
+use config::gateway::GatewayConfiguration;
 use config::identity::Issuer;
 use config::route::{Access, Route};
 
-use crate::history::request::Token;
+use crate::history::request::{Claims, Token};
+use crate::machine::random::Random;
 use crate::revision::{self, Revision, kids};
+
+/// The most scopes that the admin API accepts for a key.
+pub const API_KEY_SCOPES_MAX: usize = 64;
+
+/// What a client authenticates with. A route that accepts both gets tokens.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Credential {
+    Token(TokenClaims),
+    /// A key with the scopes of all routes, or with none.
+    ApiKey {
+        has_scopes: bool,
+    },
+}
 
 /// The claims of a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,50 +33,119 @@ pub struct TokenClaims {
     pub audience: String,
     /// The scopes that the route requires.
     pub scopes: Vec<String>,
+    /// The custom claims that the route requires.
+    pub custom: Claims,
     /// Whether the issuer uses the simulated identity provider's JWKS.
     pub is_published: bool,
 }
 
-/// The claims that a route's clients send, or `None` if there is no issuer. They are valid for the first
-/// revision that has the route; a later revision may reject them.
-pub fn claims_sent(revisions: &[Revision], route: &str, token: Token) -> Option<TokenClaims> {
+/// The credential that a route's clients send. It is valid for the first revision that has the route; a later revision may reject it.
+pub fn credential_sent(revisions: &[Revision], route: &str, token: Token) -> Option<Credential> {
     let (revision, route) = revision::first_with(revisions, route)?;
-    let claims = revision.claims(route)?;
-    Some(if token == Token::Unscoped { TokenClaims { scopes: Vec::new(), ..claims } } else { claims })
+    let lacks_scopes = token == Token::Unscoped && required_scopes(route).next().is_some();
+    if has_only_api_keys(route) {
+        return Some(Credential::ApiKey { has_scopes: !lacks_scopes });
+    }
+
+    let mut claims = revision.claims(route)?;
+    if lacks_scopes {
+        claims.scopes.clear();
+    }
+    Some(Credential::Token(claims))
+}
+
+pub fn has_only_api_keys(route: &Route) -> bool {
+    route.access.token().is_some_and(|access| access.issuers.is_empty())
+}
+
+/// The name of a client's API key, which is the client that quotas charge. Names are unique across tenants.
+pub fn api_key_name(tenant: &str, client: &str, has_scopes: bool) -> String {
+    format!("key-{:016x}", Random::new(has_scopes.into(), &format!("{tenant}\n{client}")).draw())
+}
+
+/// The scopes with which an API key can use every route.
+pub fn api_key_scopes<'c>(
+    configurations: impl IntoIterator<Item = &'c GatewayConfiguration>,
+) -> BTreeSet<&'c String> {
+    let routes = configurations.into_iter().flat_map(|configuration| &configuration.routes);
+    routes
+        .filter(|route| route.access.token().is_some_and(|access| access.api_keys))
+        .flat_map(required_scopes)
+        .collect()
+}
+
+fn required_scopes(route: &Route) -> impl Iterator<Item = &String> {
+    route.access.token().into_iter().flat_map(|access| access.scopes.iter().chain(access.any_scope.first()))
+}
+
+/// The custom claims with which a token matches a route and has access to it.
+pub fn required_claims(route: &Route) -> Claims {
+    let mut claims = Claims::new();
+    let for_access = route.access.token().into_iter().flat_map(|access| &access.claims);
+    for (name, accepted) in route.matches.claims.iter().chain(for_access) {
+        let values = claims.entry(name.clone()).or_default();
+        if !values.iter().any(|value| accepted.contains(value)) {
+            values.extend(accepted.first().cloned());
+        }
+    }
+    claims
+}
+
+/// Whether `claims` has one of the accepted values of each required claim.
+pub fn has_claims(claims: &Claims, required: &Claims) -> bool {
+    required
+        .iter()
+        .all(|(name, accepted)| claims.get(name).into_iter().flatten().any(|it| accepted.contains(it)))
 }
 
 impl Revision {
     /// Claims that are valid for a route, or for another route if it is public. `None` if there are no
     /// issuers.
     pub fn claims(&self, route: &Route) -> Option<TokenClaims> {
-        let (name, scopes) = match &route.access {
-            Access::Token(access) => (access.issuers.first(), access.scopes.clone()),
-            Access::Public => (None, Vec::new()),
-        };
         let issuers = &self.document.issuers;
-        let issuer =
-            name.map_or(issuers.first(), |name| issuers.iter().find(|issuer| issuer.name == *name))?;
+        let issuer = match &route.access {
+            Access::Token(access) => {
+                issuers.iter().find(|issuer| access.issuers.first() == Some(&issuer.name))?
+            }
+            Access::Public => issuers.first()?,
+        };
         Some(TokenClaims {
             kid: kids(issuer).into_iter().next()?,
             issuer: issuer.issuer.clone(),
             audience: issuer.audiences.first()?.clone(),
-            scopes,
+            scopes: required_scopes(route).cloned().collect(),
+            custom: required_claims(route),
             is_published: issuer.has_published_keys(),
         })
     }
 
-    /// Whether a route of this revision authorizes a client. `claims` are those of its token, even if the
-    /// token is invalid.
-    pub fn admits(&self, route: &Route, token: Token, claims: Option<&TokenClaims>) -> bool {
-        let Some(TokenAccess { issuers, scopes, .. }) = route.access.token() else { return true };
-        let Some(claims) = claims.filter(|_| token.is_genuine()) else { return false };
-        let accepts = |issuer: &Issuer| {
-            issuers.contains(&issuer.name)
+    /// Whether a route of this revision authorizes a client. `credential` describes what it sends, even if that is invalid.
+    pub fn admits(&self, route: &Route, token: Token, credential: Option<&Credential>) -> bool {
+        let Some(access) = route.access.token() else { return true };
+        if !token.is_genuine() {
+            return false;
+        }
+        match credential {
+            Some(Credential::Token(claims)) => self.accepts(access, claims),
+            Some(Credential::ApiKey { has_scopes }) => {
+                access.api_keys && (*has_scopes || required_scopes(route).next().is_none())
+            }
+            None => false,
+        }
+    }
+
+    fn accepts(&self, access: &TokenAccess, claims: &TokenClaims) -> bool {
+        let has_signed = |issuer: &Issuer| {
+            access.issuers.contains(&issuer.name)
                 && issuer.issuer == claims.issuer
                 && issuer.audiences.contains(&claims.audience)
                 && kids(issuer).contains(&claims.kid)
         };
-        self.document.issuers.iter().any(accepts) && scopes.iter().all(|scope| claims.scopes.contains(scope))
+        let has_scope = |scope: &String| claims.scopes.contains(scope);
+        self.document.issuers.iter().any(has_signed)
+            && access.scopes.iter().all(has_scope)
+            && (access.any_scope.is_empty() || access.any_scope.iter().any(has_scope))
+            && has_claims(&claims.custom, &access.claims)
     }
 }
 
@@ -83,7 +169,7 @@ routes:
         assert!(TEXT.contains(from), "{from}");
         let parse = |text: &str| Revision::parse("text", text).unwrap_or_else(|why| panic!("{why}"));
         let revisions = [parse(TEXT), parse(&TEXT.replacen(from, to, 1))];
-        let claims = claims_sent(&revisions, route, token);
+        let claims = credential_sent(&revisions, route, token);
         let route = revisions[1].document.routes.iter().find(|held| held.name.as_str() == route);
         revisions[1].admits(route.expect("no route is renamed"), token, claims.as_ref())
     }

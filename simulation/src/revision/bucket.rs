@@ -3,6 +3,7 @@
 //! second key.
 
 use std::fmt;
+use std::net::Ipv4Addr;
 
 use config::access::IdentityPart;
 use config::cost::Cost;
@@ -12,8 +13,9 @@ use state::key::is_per_origin;
 
 use crate::history::event::Request;
 use crate::history::request::Token;
-use crate::machine::addresses::HostNumber;
+use crate::revision::access::Credential;
 use crate::revision::{Revision, access};
+use crate::setup::client::ClientPlan;
 
 /// One key of a quota: a bucket, or the account of each period. A revision that changes the quota's key has different buckets.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,22 +30,36 @@ pub struct Bucket {
 pub struct Requester<'a> {
     pub tenant: &'a str,
     pub client: &'a str,
-    /// The `iss` of its token, or `None` if the configuration has no issuer.
-    pub issuer: Option<String>,
-    pub address: HostNumber,
+    pub credential: Option<Credential>,
+    pub address: Ipv4Addr,
 }
 
 impl<'a> Requester<'a> {
     /// The client that sent a request in a run with these revisions.
     pub fn of(request: &'a Request, revisions: &[Revision]) -> Self {
-        let issuer = issuer_for(revisions, &request.route.route);
-        Self { tenant: &request.tenant, client: &request.client, issuer, address: request.from }
+        let credential = access::credential_sent(revisions, &request.route.route, Token::Good);
+        Self { tenant: &request.tenant, client: &request.client, credential, address: request.from }
     }
-}
 
-/// The `iss` of the tokens that the clients of a route send.
-pub fn issuer_for(revisions: &[Revision], route: &str) -> Option<String> {
-    access::claims_sent(revisions, route, Token::Good).map(|claims| claims.issuer)
+    /// The client with this index in a plan with these revisions.
+    pub fn of_client(client: &'a ClientPlan, index: usize, revisions: &[Revision]) -> Self {
+        let credential = access::credential_sent(revisions, &client.route, Token::Good);
+        Self { tenant: &client.tenant, client: client.name(), credential, address: client.address(index) }
+    }
+
+    /// The client that quotas charge, and what authenticates it.
+    fn client_and_origin(&self, revision: &Revision) -> String {
+        match &self.credential {
+            Some(Credential::ApiKey { .. }) => {
+                format!("{} (api-key)", access::api_key_name(self.tenant, self.client, true))
+            }
+            Some(Credential::Token(claims)) => {
+                let issuer = revision.document.issuers.iter().find(|issuer| issuer.issuer == claims.issuer);
+                format!("{} ({})", self.client, issuer.map_or("", |issuer| issuer.name.as_str()))
+            }
+            None => self.client.to_owned(),
+        }
+    }
 }
 
 /// The expected charge to one bucket.
@@ -75,19 +91,16 @@ pub fn charged_keys<'e>(
     route: &'e Route,
     requester: &Requester<'_>,
 ) -> Vec<(Bucket, &'e Quota, &'e Cost)> {
-    let issuer =
-        revision.document.issuers.iter().find(|issuer| Some(&issuer.issuer) == requester.issuer.as_ref());
-    let issuer = issuer.map_or("", |issuer| issuer.name.as_str());
     let identity_header = |name: &String| match route.access.token()?.identity_headers.get(name)? {
         IdentityPart::Tenant => Some(requester.tenant.to_owned()),
-        IdentityPart::Client => Some(requester.client.to_owned()),
+        IdentityPart::Client => Some(requester.client_and_origin(revision)),
         _ => None,
     };
     let value = |part: &KeyPart| match part {
         KeyPart::Tenant => requester.tenant.to_owned(),
-        KeyPart::Client => format!("{} ({issuer})", requester.client),
+        KeyPart::Client => requester.client_and_origin(revision),
         KeyPart::Route => route.name.to_string(),
-        KeyPart::Address => format!("127.0.0.{}", requester.address),
+        KeyPart::Address => requester.address.to_string(),
         // Simulated clients have no claims and headers of their own.
         KeyPart::Header(name) => identity_header(name).unwrap_or_default(),
         KeyPart::Claim(_) | KeyPart::Model => String::new(),
@@ -147,8 +160,12 @@ routes:
     #[test]
     fn buckets_follow_from_the_client() {
         let revision = Revision::parse("text", TEXT).unwrap_or_else(|why| panic!("{why}"));
-        let requester =
-            Requester { tenant: "acme", client: "app", issuer: Some("i".to_owned()), address: 41 };
+        let requester = Requester {
+            tenant: "acme",
+            client: "app",
+            credential: revision.claims(&revision.document.routes[0]).map(Credential::Token),
+            address: [127, 0, 0, 41].into(),
+        };
         let charges = expected_charges(&revision, &revision.document.routes[0], &requester);
         let found: Vec<(String, u64, String)> = charges
             .iter()

@@ -104,6 +104,7 @@ impl CostSources {
         let header = |(name, reserve): &(String, Decimal)| (name.clone(), share(*reserve, percent));
         Script {
             time_ms,
+            headers_percent: plan.headers_percent.unwrap_or(25),
             failure,
             disconnect_ms: (failure == Some(Failure::Disconnect)).then(|| random.within(1..=time_ms.max(10))),
             cost_headers: self.headers.iter().map(header).collect(),
@@ -279,7 +280,11 @@ routes:
     fn only_an_overrun_costs_more_than_its_reservation() {
         let revisions = [Revision::parse("text", TEXT).unwrap_or_else(|why| panic!("{why}"))];
         let document = &revisions[0].document;
-        let plan = ResponsePlan { time_ms: (0, 0), failures: vec![Failure::Overrun, Failure::NoUsage] };
+        let plan = ResponsePlan {
+            headers_percent: None,
+            time_ms: (0, 0),
+            failures: vec![Failure::Overrun, Failure::NoUsage],
+        };
         // (400 + 256) tokens at 150 billionths and 100 at 600; and 0.05.
         for (route, reserved) in document.routes.iter().zip([158_400, 50_000_000]) {
             let sources = CostSources::of(&revisions, route.name.as_str());

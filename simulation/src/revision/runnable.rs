@@ -1,10 +1,10 @@
 //! Turns a revision into the configuration that simulated nodes run.
 //!
-//! The simulator replaces endpoints with simulated hosts: one host per upstream and one port per endpoint.
+//! The simulator replaces endpoints with simulated hosts: each endpoint has its own port.
 //! Issuers sign with the simulator's secret. They keep their names, `iss`, audiences and key IDs, but not
 //! their keys, claim names or lifetime limits. Issuers that use a JWKS get it from a simulated identity
 //! provider, and ACME uses a simulated CA.
-//! Everything else is unchanged: routes, access, scopes, quotas, plans, tenants and timeouts.
+//! Apart from the [`substitutions`](super::substitutions), everything else is unchanged.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,11 +14,13 @@ use config::gateway::GatewayConfiguration;
 use config::identity::{Algorithm, Issuer, Key, KeyMaterial, SecretSource};
 use config::ids::EndpointSetName;
 use config::route::Route;
-use config::upstream::Endpoint;
+use config::upstream::{Endpoint, HealthCheck, Upstream};
 use config::web_url::WebUrl;
 
 use super::{Revision, kids};
-use crate::machine::addresses::{PROVIDER, PROVIDER_PORT, SECRET_FILE, UPSTREAM_PORT, ca_url, upstream_host};
+use crate::machine::addresses::{
+    PROVIDER, PROVIDER_PORT, SECRET_FILE, address_of, ca_url, upstream_host, upstream_ports,
+};
 
 /// A change on trial: the response of a route that is added to every configuration and that no client uses.
 #[derive(Clone, Copy, Debug, Default)]
@@ -58,25 +60,8 @@ impl Revision {
     pub fn runnable(&self, upstreams: &[String], number: usize, trial: Trial) -> GatewayConfiguration {
         let mut document = GatewayConfiguration::clone(&self.source);
         for upstream in &mut document.upstreams {
-            // Simulated upstreams speak plaintext.
-            upstream.tls = None;
-            // Simulated nodes have no provider's API key.
-            upstream.credential = None;
-            // No simulated host has that address.
-            upstream.quorum_loss_endpoint = None;
-            if let Some(set) = &mut upstream.endpoint_set {
-                *set = EndpointSetName::parse(upstream.name.as_str()).expect("all names have the same rule");
-            }
-            let index = upstreams.iter().position(|name| name == upstream.name.as_str());
-            let host = upstream_host(index.expect("every revision's upstreams are among them"));
-            for (number, endpoint) in (0..).zip(&mut upstream.endpoints) {
-                *endpoint = Endpoint::new(format!("127.0.0.{host}"), UPSTREAM_PORT + number);
-            }
-        }
-        for route in &mut document.routes {
-            // Mirrored requests belong to no client, and no API version reaches its sunset during a run.
-            route.mirror = None;
-            route.lifecycle = None;
+            let index = upstreams.binary_search_by(|name| name.as_str().cmp(upstream.name.as_str()));
+            simulate_upstream(upstream, index.expect("every revision's upstreams are among them"));
         }
         super::listeners::simulate(&mut document);
         document.routes.push(trial.route());
@@ -104,6 +89,33 @@ impl Revision {
             };
         }
         document
+    }
+}
+
+fn simulate_upstream(upstream: &mut Upstream, index: usize) {
+    // Simulated upstreams speak plaintext, and simulated nodes have no provider's API key.
+    upstream.tls = None;
+    upstream.credential = None;
+    if let Some(set) = &mut upstream.endpoint_set {
+        *set = EndpointSetName::parse(upstream.name.as_str()).expect("all names have the same rule");
+    }
+    if let Some(check) = upstream.health_check.take() {
+        let path = (check.path.is_some() || check.grpc.is_some()).then(|| "/health".to_owned());
+        let check =
+            HealthCheck { path, host: None, port: None, status: None, contains: None, grpc: None, ..check };
+        upstream.health_check = Some(check);
+    }
+
+    let drained = std::mem::take(&mut upstream.drained);
+    let ports = upstream_ports(index);
+    upstream.endpoints.truncate(ports.len());
+    for (port, endpoint) in ports.zip(&mut upstream.endpoints) {
+        let is_drained = drained.iter().any(|it| it.host == endpoint.host && it.port == endpoint.port);
+        endpoint.host = address_of(upstream_host(index)).to_string();
+        endpoint.port = port;
+        if is_drained {
+            upstream.drained.push(Endpoint::new(endpoint.host.clone(), port));
+        }
     }
 }
 

@@ -1,25 +1,23 @@
 //! Predicts which route a client's request matches, and finds a request for each route.
 //!
-//! The product's own routing table matches requests to routes. Clients send no query and no cookies, only the
-//! headers in [`CLIENT_HEADERS`], and connect from 127.0.0.0/8. A route that needs more, or has no upstream,
-//! therefore has no clients. A configuration whose routing depends on values that differ between clients is
-//! rejected.
+//! The product's own routing table matches requests to routes. A client sends the path, headers, cookies, query and claims
+//! that its route requires, with an example for each regular expression.
 
-use std::net::IpAddr;
+use std::collections::BTreeMap;
 
-use config::action::{Action, Partition, Scheme};
-use config::diagnostic::{Diagnostic, Severity};
-use config::gateway::GatewayConfiguration;
+use config::action::Scheme;
 use config::meter::Api;
 use config::path::{Path, Segment};
 use config::reader::Expected;
 use config::route::{Condition, Route};
-use http::HeaderMap;
+use http::header::COOKIE;
+use http::uri::PathAndQuery;
+use http::{HeaderMap, HeaderName};
 use router::MatchInput;
 
-use super::Revision;
+use super::{Revision, access};
 use crate::history::request::Target;
-use crate::machine::addresses::NUMBER;
+use crate::machine::addresses::address_of;
 
 /// Candidates for a route that matches any value: the most natural first, and those that other routes rarely
 /// match last.
@@ -27,10 +25,16 @@ const HOSTS: [&str; 2] = ["api.example", "elsewhere.example"];
 const METHODS: [&str; 6] = ["GET", "POST", "PUT", "DELETE", "PATCH", "HEAD"];
 const LAST_SEGMENTS: std::ops::RangeInclusive<u8> = 1..=40;
 
-/// The claims in clients' tokens, and the headers that clients send. Their values differ between clients, so no route
-/// may depend on them.
-const CLIENT_CLAIMS: [&str; 7] = ["iss", "aud", "sub", "tenant", "scope", "iat", "exp"];
-const CLIENT_HEADERS: [&str; 4] = ["host", "authorization", "content-length", NUMBER];
+/// Why no client can reach a route.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unreachable {
+    #[error("it only responds with an error")]
+    OnlyErrors,
+    #[error("no example was found for one of its conditions")]
+    NoExample,
+    #[error("other routes match first")]
+    Shadowed,
+}
 
 impl Revision {
     /// The route that matches a request.
@@ -39,13 +43,15 @@ impl Revision {
             method: &target.method,
             host: &target.host,
             path: &target.path,
-            query: None,
-            headers: &HeaderMap::new(),
-            address: IpAddr::from([127, 0, 0, 1]),
-            scheme: Scheme::Http,
+            query: target.query.as_deref(),
+            headers: &target.headers,
+            address: address_of(1).into(),
+            scheme: if target.is_https { Scheme::Https } else { Scheme::Http },
             listener: "http",
         };
-        self.table.find(&asked, |_| false).ok().map(|place| &self.document.routes[*place])
+        let found =
+            self.table.find(&asked, |entry| access::has_claims(&target.claims, &entry.matches().claims));
+        found.ok().map(|place| &self.document.routes[*place])
     }
 
     /// A request that matches the named route, with `method` or the first allowed one. `None` if there is no
@@ -54,39 +60,62 @@ impl Revision {
     /// # Errors
     /// If no such request can reach the route.
     pub fn target(&self, route: &str, method: Option<&str>) -> Option<Result<Target, Expected>> {
-        let held = self.document.routes.iter().find(|held| held.name.as_str() == route)?;
-        let it = &held.matches;
-        if let Some(why) = why_no_client_reaches(held) {
-            let wanted = format!("a route that clients can reach; no client can reach this route: {why}");
-            return Some(Err(Expected { expected: wanted, help: None }));
-        }
-        let hosts = strs(&it.hosts, &HOSTS);
-        let inference = self.inference_path(held);
-        let methods = strs(&it.methods, if inference.is_some() { &["POST"] } else { &METHODS });
-        let inference = inference.as_deref().unwrap_or_default();
-        let methods = method.map_or(methods.clone(), |method| vec![method]);
-        let all = methods.iter().flat_map(|method| {
-            let below = hosts
-                .iter()
-                .flat_map(move |host| LAST_SEGMENTS.map(move |last| (host, path(&it.path, last, inference))));
-            below.map(move |(host, path)| Target {
-                route: route.to_owned(),
-                method: (*method).to_owned(),
-                // Replace the wildcard with a concrete label.
-                host: host.replacen('*', "any", 1),
-                path,
-            })
-        });
-        let found =
-            all.into_iter().find(|target| self.takes(target).is_some_and(|taken| taken.name == held.name));
-        Some(found.ok_or_else(|| {
-            let others = if it.methods.is_empty() {
-                "one that no other route matches".to_owned()
-            } else {
-                it.methods.join(", ")
+        let route = self.route(route)?;
+        Some(self.request_for(route, method).map_err(|why| {
+            let methods = &route.matches.methods;
+            let expected = match why {
+                Unreachable::Shadowed if method.is_some() && !methods.is_empty() => {
+                    format!("a method of route {}: {}", route.name, methods.join(", "))
+                }
+                _ => format!("a route that clients can reach; no client can reach this route: {why}"),
             };
-            Expected { expected: format!("a method of route {route}: {others}"), help: None }
+            Expected { expected, help: None }
         }))
+    }
+
+    /// Like [`Revision::target`], for a route of this revision.
+    pub fn request_for(&self, route: &Route, method: Option<&str>) -> Result<Target, Unreachable> {
+        if route.upstreams().next().is_none() {
+            return Err(Unreachable::OnlyErrors);
+        }
+
+        let conditions = &route.matches;
+        let mut target = with_conditions(route).ok_or(Unreachable::NoExample)?;
+        let inference = self.inference_path(route);
+        let paths = paths(&conditions.path, inference.as_deref().unwrap_or_default());
+        if paths.is_empty() {
+            return Err(Unreachable::NoExample);
+        }
+        let methods = match method {
+            Some(method) => vec![method],
+            None if inference.is_some() && conditions.methods.iter().any(|it| it == "POST") => vec!["POST"],
+            None => strs(&conditions.methods, if inference.is_some() { &["POST"] } else { &METHODS }),
+        };
+
+        for (is_https, method) in
+            [false, true].into_iter().flat_map(|it| methods.iter().map(move |method| (it, method)))
+        {
+            target.is_https = is_https;
+            target.method = (*method).to_owned();
+            for host in strs(&conditions.hosts, &HOSTS) {
+                // Replace the wildcard with a concrete label.
+                target.host = host.replacen('*', "any", 1);
+                for path in &paths {
+                    target.path.clone_from(path);
+                    if self.takes(&target).is_some_and(|taken| taken.name == route.name) {
+                        return Ok(target);
+                    }
+                }
+            }
+        }
+        Err(Unreachable::Shadowed)
+    }
+
+    /// The routes that no client can reach, each with the reason.
+    pub fn unreachable_routes(&self) -> Vec<String> {
+        let describe =
+            |route: &Route| Some(format!("{} ({})", route.name, self.request_for(route, None).err()?));
+        self.document.routes.iter().filter_map(describe).collect()
     }
 
     /// How the paths end that a route's meter accepts. `None` if it accepts any.
@@ -103,89 +132,69 @@ impl Revision {
     }
 }
 
-/// A path that matches, with `last` wherever any segment would do. A prefix is followed by `suffix`.
-fn path(path: &Path, last: u8, suffix: &str) -> String {
+/// Paths that match, with a number wherever any segment would do. A prefix is followed by `suffix`.
+fn paths(path: &Path, suffix: &str) -> Vec<String> {
     match path {
-        Path::Exact(text) => text.clone(),
-        Path::Prefix(_) | Path::Regex(_) => format!("{}/{last}{suffix}", path.text().trim_end_matches('/')),
+        Path::Exact(text) => vec![text.clone()],
+        Path::Prefix(prefix) => {
+            let below = LAST_SEGMENTS.map(|last| format!("{}/{last}{suffix}", prefix.trim_end_matches('/')));
+            // A template such as `/orders/{id}` may take all of those.
+            below.chain([prefix.clone()]).collect()
+        }
         Path::Template(template) => {
-            let segment = |segment| match segment {
+            let segment = |segment, last| match segment {
                 Segment::Literal(literal) => format!("/{literal}"),
                 Segment::Capture(_) | Segment::Rest(_) => format!("/{last}"),
             };
-            template.segments().map(segment).collect()
+            LAST_SEGMENTS.map(|last| template.segments().map(|it| segment(it, last)).collect()).collect()
+        }
+        Path::Regex(pattern) => {
+            let is_valid = |path: &String| {
+                !path.contains("//") && path.parse::<PathAndQuery>().is_ok_and(|it| it.path() == path)
+            };
+            let examples = pattern.pattern().examples().iter();
+            examples.map(|path| format!("/{}", path.trim_start_matches('/'))).filter(is_valid).collect()
         }
     }
 }
 
-/// Why no client's request can reach a route.
-fn why_no_client_reaches(route: &Route) -> Option<String> {
-    let it = &route.matches;
-    let wants = |what: &str, (name, condition): (&String, &Condition)| {
-        (*condition != Condition::Present(false)).then(|| format!("it requires {what} {name}: {condition}"))
-    };
-    let mut headers = it.headers.iter().filter_map(|wanted| wants("the header", wanted));
-    let mut query = it.query.iter().filter_map(|wanted| wants("the query parameter", wanted));
-    let mut cookies = it.cookies.iter().filter_map(|wanted| wants("the cookie", wanted));
-    let here = IpAddr::from([127, 0, 0, 1]);
-    let unreached = route.upstreams().next().is_none();
-    let unreached = unreached.then(|| format!("it uses `{}` and has no upstream", route.action.key()));
-    let elsewhere = !it.sources.is_empty() && !it.sources.iter().any(|net| net.contains(&here));
-    let pattern = matches!(it.path, Path::Regex(_)).then(|| "its path is a regular expression".to_owned());
-    let address = elsewhere.then(|| "clients connect from 127.0.0.0/8".to_owned());
-    let claims = (!it.claims.is_empty()).then(|| "it matches on token claims".to_owned());
-    let parted = match &route.action {
-        Action::Partition(Partition { otherwise: None, .. }) => {
-            Some("it is partitioned and has no `default`".to_owned())
-        }
-        _ => None,
-    };
-    let scheme = (it.scheme == Some(Scheme::Https) || !it.has_listener("http"))
-        .then(|| "clients use plain HTTP".to_owned());
-    let pattern = unreached.or(pattern).or(claims).or(parted).or(scheme);
-    pattern.or_else(|| headers.next()).or_else(|| query.next()).or_else(|| cookies.next()).or(address)
+/// A target with the headers, cookies, query and claims that a route requires.
+fn with_conditions(route: &Route) -> Option<Target> {
+    let conditions = &route.matches;
+    let mut headers = HeaderMap::new();
+    for (name, value) in examples(&conditions.headers)? {
+        headers.insert(HeaderName::try_from(name).ok()?, value.parse().ok()?);
+    }
+
+    let cookies =
+        Vec::from_iter(examples(&conditions.cookies)?.iter().map(|(name, value)| format!("{name}={value}")));
+    if !cookies.is_empty() {
+        headers.append(COOKIE, cookies.join("; ").parse().ok()?);
+    }
+
+    let query = serde_urlencoded::to_string(examples(&conditions.query)?).ok()?;
+    Some(Target {
+        route: route.name.to_string(),
+        query: (!query.is_empty()).then_some(query),
+        headers,
+        claims: access::required_claims(route),
+        ..Target::default()
+    })
 }
 
-/// Conditions that only some clients meet, and changes to the header that identifies requests.
-pub(super) fn unpredictable_conditions(document: &GatewayConfiguration) -> Vec<Diagnostic> {
-    let diagnostic = |place: usize, key: String, found: String, wanted: &str| Diagnostic {
-        severity: Severity::Error,
-        line: 0,
-        column: 0,
-        path: format!("routes[{place}].{key}"),
-        found,
-        expected: wanted.to_owned(),
-        help: Some("the simulator must know in advance which route matches a client's requests".to_owned()),
-    };
-    let mut diagnostics = Vec::new();
-    for (place, route) in document.routes.iter().enumerate() {
-        for name in route.matches.headers.keys().filter(|name| CLIENT_HEADERS.contains(&name.as_str())) {
-            let wanted = "a header that the simulator's clients do not send";
-            diagnostics.push(diagnostic(place, format!("match.headers.{name}"), format!("{name:?}"), wanted));
-        }
-        for name in route.matches.claims.keys().filter(|name| CLIENT_CLAIMS.contains(&name.as_str())) {
-            let wanted = "a claim that tokens of the simulator's clients do not have";
-            diagnostics.push(diagnostic(place, format!("match.claims.{name}"), format!("{name:?}"), wanted));
-        }
-        let config::headers::Headers { request, response } = &route.headers;
-        for (key, removed, values) in [
-            ("request", &request.remove, vec![&request.set, &request.add]),
-            ("response", &response.remove, vec![&response.set, &response.add, &response.always]),
-        ] {
-            let names = removed.iter().chain(values.into_iter().flat_map(|values| values.keys()));
-            for name in names.filter(|name| *name == NUMBER) {
-                let wanted = "no change to the header that identifies simulated requests";
-                diagnostics.push(diagnostic(place, format!("headers.{key}"), format!("{name:?}"), wanted));
-            }
-        }
-        for net in &route.matches.sources {
-            if net.network().is_loopback() && net.network().is_ipv4() && net.prefix_len() > 8 {
-                let wanted = "all of 127.0.0.0/8, where the simulator's clients are, or none of it";
-                diagnostics.push(diagnostic(place, "match.sources".to_owned(), net.to_string(), wanted));
-            }
-        }
+/// Names and values that meet the conditions.
+fn examples(conditions: &BTreeMap<String, Condition>) -> Option<Vec<(&str, &str)>> {
+    let mut examples = Vec::new();
+    for (name, condition) in conditions {
+        let value = match condition {
+            Condition::Equal(value) => value,
+            Condition::Regex(pattern) => pattern.examples().iter().find(|it| it.trim() == *it)?,
+            Condition::Present(true) => "1",
+            Condition::Present(false) => continue,
+        };
+        examples.push((name.as_str(), value));
     }
-    diagnostics
+    Some(examples)
 }
 
 fn strs<'a>(given: &'a [String], others: &[&'a str]) -> Vec<&'a str> {

@@ -51,7 +51,7 @@ fn every_route_has_a_request_that_reaches_it() {
 }
 
 #[test]
-fn unreachable_routes_are_reported_with_a_reason() {
+fn clients_meet_the_conditions_of_their_routes() {
     // given routes with all kinds of paths and conditions
     let route = |name: &str, rest: &str| {
         format!("  - {{name: {name}, upstream: web, access: public, match: {{{rest}}}}}\n")
@@ -65,10 +65,13 @@ fn unreachable_routes_are_reported_with_a_reason() {
         + &route("away", "path: /away, sources: [10.0.0.0/8]")
         + &route("header", "path: /header, headers: {x-a: {present: true}}")
         + &route("query", "path: /query, query: {a: {regex: b}}")
-        + &route("regex", "path: {regex: '/regex/.*'}");
+        + &route("regex", "path: {regex: '/regex/.*'}")
+        + &route("https", "path: /secure, scheme: https")
+        + &route("caller", "path: /caller, headers: {authorization: {present: true}}")
+        + "  - {name: gone, match: {path: /gone}, access: public, respond: {status: 410}}\n";
     let revision = Revision::parse("text", &text).unwrap_or_else(|why| panic!("{why}"));
     let target = |route: &str| revision.target(route, None).expect("there is one");
-    // then some have requests that reach them
+    // then they have requests that reach them
     for (route, host, path) in [
         ("exact", "api.example", "/exact"),
         ("template", "any.c.example", "/t/1/1"),
@@ -78,27 +81,12 @@ fn unreachable_routes_are_reported_with_a_reason() {
         let found = target(route).unwrap_or_else(|wanted| panic!("{wanted:?}"));
         assert_eq!((found.host.as_str(), found.path.as_str()), (host, path));
     }
-    // and the others report why they are unreachable
-    for (route, why) in [
-        ("cookie", "it requires the cookie a: \"b\""),
-        ("away", "clients connect from 127.0.0.0/8"),
-        ("header", "it requires the header x-a: {present: true}"),
-        ("query", "it requires the query parameter a: {regex: \"b\"}"),
-        ("regex", "its path is a regular expression"),
-    ] {
-        let wanted = target(route).expect_err(route).expected;
-        let message = format!("no client can reach this route: {why}");
-        assert!(wanted.ends_with(&message), "{route}: {wanted}");
-    }
-}
-
-#[test]
-fn conditions_that_differ_between_clients_are_rejected() {
-    for condition in ["headers: {authorization: {present: true}}", "sources: [127.0.0.9/32]"] {
-        let text = TEXT.replace("match: {path: /1}", &format!("match: {{path: /1, {condition}}}"));
-        let why = Revision::parse("text", &text).expect_err(condition).to_string();
-        assert!(why.contains("routes[1].match."), "{why}");
-    }
+    assert_eq!(target("cookie").expect("it is reached").headers["cookie"], "a=b");
+    assert_eq!(target("query").expect("it is reached").query.as_deref(), Some("a=b"));
+    assert!(target("https").expect("it is reached").is_https);
+    // and the exceptions are listed
+    assert_eq!(revision.unreachable_routes(), ["gone (it only responds with an error)"]);
+    assert!(revision.substitutions.lines().any(|line| line.ends_with("count as met: away, caller")));
 }
 
 #[test]

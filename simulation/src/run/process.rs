@@ -19,7 +19,7 @@ use crate::error::SimulatorError;
 use crate::history::recorder::Counts;
 use crate::machine::clock::SIMULATED_MS;
 use crate::plan::Plan;
-use crate::run::report::{Files, Report, Violation};
+use crate::run::report::{Files, Report, Run, Violation};
 
 /// Runs a plan in a process of its own.
 ///
@@ -35,6 +35,10 @@ pub fn run(plan: &Plan, files: &Files) -> io::Result<Report> {
 /// # Errors
 /// As [`run`].
 pub fn run_by(program: &Path, plan: &Plan, files: &Files) -> io::Result<Report> {
+    run_in_child(program, plan, files).map(|run| run.report)
+}
+
+fn run_in_child(program: &Path, plan: &Plan, files: &Files) -> io::Result<Run> {
     // Keeps the linker from discarding it.
     std::hint::black_box(&BEFORE_MAIN);
     let mut child = Command::new(program);
@@ -46,13 +50,16 @@ pub fn run_by(program: &Path, plan: &Plan, files: &Files) -> io::Result<Report> 
     let _ = io::Write::write_all(&mut stdin, plan.text().as_bytes());
     drop(stdin);
     let output = child.wait_with_output()?;
-    match serde_json::from_slice::<Result<Report, String>>(&output.stdout) {
+    match serde_json::from_slice::<Result<Run, String>>(&output.stdout) {
         Ok(ran) => ran.map_err(io::Error::other),
-        Err(_) => Ok(died(plan, &String::from_utf8_lossy(&output.stderr), &output.status.to_string())),
+        Err(_) => {
+            let report = died(plan, &String::from_utf8_lossy(&output.stderr), &output.status.to_string());
+            Ok(Run { report, ..Run::default() })
+        }
     }
 }
 
-/// Runs several plans at once. Returns their reports in the same order.
+/// Runs several plans at once. Returns their results in the same order. After each run, `progress` gets the number of finished runs.
 ///
 /// # Errors
 /// As [`run`].
@@ -60,7 +67,9 @@ pub fn run_all<'p>(
     plans: impl Iterator<Item = &'p Plan>,
     jobs: usize,
     files: &Files,
-) -> io::Result<Vec<Report>> {
+    progress: &(dyn Fn(usize) + Sync),
+) -> io::Result<Vec<Run>> {
+    let program = std::env::current_exe()?;
     let plans: Vec<&Plan> = plans.collect();
     let next = AtomicUsize::new(0);
     let reports = Mutex::new(BTreeMap::new());
@@ -69,8 +78,10 @@ pub fn run_all<'p>(
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
                 let Some(plan) = plans.get(number) else { return Ok(()) };
-                let report = run(plan, files)?;
-                reports.lock().expect("the lock is not poisoned").insert(number, report);
+                let run = run_in_child(&program, plan, files)?;
+                let mut reports = reports.lock().expect("the lock is not poisoned");
+                reports.insert(number, run);
+                progress(reports.len());
             }
         };
         let workers: Vec<_> = (0..jobs.max(1)).map(|_| scope.spawn(work)).collect();
@@ -140,7 +151,7 @@ extern "C" fn before_main() {
 /// # Errors
 /// If the plan cannot be read, or a file cannot be written.
 #[expect(clippy::disallowed_methods, reason = "the simulation is what runs on this thread, not a node")]
-fn run_from_stdin(files: Files) -> Result<Report, SimulatorError> {
+fn run_from_stdin(files: Files) -> Result<Run, SimulatorError> {
     let text = gateway_io::bounded_read::stdin()?;
     let plan = Plan::parse(&text)?;
     std::thread::spawn(watchdog);

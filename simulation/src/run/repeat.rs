@@ -13,8 +13,8 @@ use crate::run::report::Files;
 /// If no process can be started, or a file cannot be read.
 pub fn differs(plan: &Plan, folder: &Path) -> std::io::Result<Option<String>> {
     let file = |name: &str| Some(folder.join(format!("{}-{name}", plan.seed)));
-    let logged = Files { trace: file("logged.history"), log: file("log"), report: None };
-    let silent = Files { trace: file("silent.history"), log: None, report: None };
+    let logged = Files { trace: file("logged.history"), log: file("log"), ..Files::default() };
+    let silent = Files { trace: file("silent.history"), ..Files::default() };
     let (one, other) = std::thread::scope(|scope| {
         let one = scope.spawn(|| process::run(plan, &logged));
         let other = process::run(plan, &silent);

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::history::recorder::Counts;
 use crate::invariant::expectations::Outcome;
+use crate::run::tally::Tally;
 
 /// Optional output files of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,6 +17,17 @@ pub struct Files {
     pub log: Option<PathBuf>,
     /// The HTML page.
     pub report: Option<PathBuf>,
+    /// Whether [`Run::charts`] is filled in.
+    pub has_charts: bool,
+}
+
+/// Everything that the process of a run returns.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Run {
+    pub report: Report,
+    pub tally: Tally,
+    /// The sections of its HTML page.
+    pub charts: String,
 }
 
 /// The result of a run.

@@ -329,6 +329,8 @@ pub const COVERAGE: &[&str] = &[
     "overruns booked",
     "overruns beyond the limit",
     "bills checked to the unit",
+    "overage compared across a reset",
+    "API keys created",
     "bills of money checked",
     "bills with a request that outlasted its period",
     "final rows checked",

@@ -264,7 +264,7 @@ impl Generator {
         self.document.routes.push(("slow", upstream, "quotas: [parallel]".to_owned()));
         let time_ms = *self.random.pick(&[(0, 200), (200, 2_000), (2_000, 9_000)]);
         let failures = vec![Failure::Disconnect, Failure::Disconnect, Failure::Truncated];
-        self.failing_client("slow", ResponsePlan { time_ms, failures });
+        self.failing_client("slow", ResponsePlan { headers_percent: None, time_ms, failures });
     }
 
     fn late(&mut self) {
@@ -295,7 +295,7 @@ impl Generator {
         self.document.routes.push((name, upstream, format!("{settings}, on_disconnect: {on_disconnect}")));
         let time_ms = *self.random.pick(&[(0, 300), (200, 2_000), (1_000, 6_000)]);
         let failures = Failure::WORDS.map(|(_, failure)| failure).to_vec();
-        self.failing_client(name, ResponsePlan { time_ms, failures });
+        self.failing_client(name, ResponsePlan { headers_percent: None, time_ms, failures });
     }
 
     fn quota(&mut self, name: &str, settings: &str) {
@@ -336,6 +336,8 @@ impl Generator {
             tenants: 1,
             responses: ResponsePlan::default(),
             during_ms: None,
+            address: None,
+            replay: None,
         });
         self.document.clients.last_mut().expect("it was pushed just now")
     }

@@ -85,6 +85,8 @@ pub fn clients(random: &mut Random) -> [ClientPlan; 4] {
         tenants: 1,
         responses: ResponsePlan::default(),
         during_ms: None,
+        address: None,
+        replay: None,
     };
     let mut client = |route: &str, tokens: &[Token]| ClientPlan {
         route: route.to_owned(),
@@ -99,6 +101,8 @@ pub fn clients(random: &mut Random) -> [ClientPlan; 4] {
         tenants: 1,
         responses: ResponsePlan::default(),
         during_ms: None,
+        address: None,
+        replay: None,
     };
     [
         client("files", &[Token::Good, Token::Good, Token::None]),

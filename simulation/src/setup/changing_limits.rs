@@ -100,6 +100,8 @@ pub fn clients() -> [ClientPlan; 2] {
         tenants: 1,
         responses: ResponsePlan::default(),
         during_ms: None,
+        address: None,
+        replay: None,
     })
 }
 

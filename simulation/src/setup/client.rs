@@ -1,13 +1,14 @@
 //! One client of a plan: what it requests, how often, and from which nodes.
 
 use std::fmt;
+use std::net::Ipv4Addr;
 use std::str::FromStr;
 
 use config::units::Rate;
 
 use crate::history::request::{Protocol, Token};
 use crate::history::script::Failure;
-use crate::machine::addresses::node;
+use crate::machine::addresses::{CLIENT_HOSTS, address_of, client_host, node};
 use crate::machine::clock::MS_NS;
 use crate::plan::duration;
 
@@ -33,6 +34,33 @@ pub struct ClientPlan {
     pub responses: ResponsePlan,
     /// When it starts and stops sending, from the start of the traffic. `None` means the whole run.
     pub during_ms: Option<(u64, u64)>,
+    /// Clients with the same number share an IP address. With `None`, it has its own.
+    pub address: Option<u32>,
+    /// Its requests have these times instead of a steady rate.
+    pub replay: Option<Replay>,
+}
+
+/// The highest [`ClientPlan::address`].
+pub const ADDRESS_MAX: u32 = 1_000_000;
+
+/// The times of a client's requests, as an access log has them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replay {
+    /// They repeat at this interval.
+    pub every_ms: u64,
+    /// At least one, sorted, and less than `every_ms`.
+    pub at_ms: Vec<u64>,
+}
+
+impl Replay {
+    pub fn rate(&self) -> Rate {
+        Rate { tokens: self.at_ms.len() as u64, per_ns: self.every_ms * MS_NS }
+    }
+
+    /// The times of all requests, without an end.
+    pub fn times_ms(&self) -> impl Iterator<Item = u64> {
+        (0..).flat_map(move |round| self.at_ms.iter().map(move |at_ms| round * self.every_ms + at_ms))
+    }
 }
 
 /// How upstreams respond to a client's requests.
@@ -40,6 +68,8 @@ pub struct ClientPlan {
 pub struct ResponsePlan {
     /// The shortest and longest time that a response takes.
     pub time_ms: (u64, u64),
+    /// The part of that time before the headers. `None` is a quarter.
+    pub headers_percent: Option<u32>,
     /// Each affects a tenth of the requests.
     pub failures: Vec<Failure>,
 }
@@ -48,6 +78,17 @@ impl ClientPlan {
     /// The tenant of a client that names none.
     pub fn tenant(number: usize) -> String {
         format!("tenant-{number}")
+    }
+
+    /// The IP address that the gateway sees, for the client with this index in its plan.
+    pub fn address(&self, index: usize) -> Ipv4Addr {
+        let numbered =
+            |block: u8, number: u32| Ipv4Addr::from_bits(Ipv4Addr::new(127, block, 0, 0).to_bits() + number);
+        match self.address {
+            Some(number) => numbered(128, number),
+            None if index < CLIENT_HOSTS && self.spread != Spread::Balanced => address_of(client_host(index)),
+            None => numbered(1, u32::try_from(index).expect("clients are limited")),
+        }
     }
 
     pub fn name(&self) -> &str {
@@ -66,15 +107,18 @@ pub enum Spread {
     HopsEachMs(u64),
     /// Nine of ten requests to the first node.
     Skewed,
+    /// The plan's load balancer chooses.
+    Balanced,
 }
 
-/// As in plans: `to node-2`, `in turn`, `hops every 100ms` or `skewed`.
+/// As in plans: `to node-2`, `in turn`, `hops every 100ms`, `skewed` or `balanced`.
 impl fmt::Display for Spread {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::One(node) => write!(f, "to node-{node}"),
             Self::Turns => f.write_str("in turn"),
             Self::HopsEachMs(each_ms) => write!(f, "hops every {}", duration::show(*each_ms)),
+            Self::Balanced => f.write_str("balanced"),
             Self::Skewed => f.write_str("skewed"),
         }
     }
@@ -90,13 +134,18 @@ impl FromStr for Spread {
         let node = |text: &str| node(text.strip_prefix("to ")?);
         match text {
             "in turn" => Ok(Self::Turns),
+            "balanced" => Ok(Self::Balanced),
             "skewed" => Ok(Self::Skewed),
             _ => node(text)
                 .map(Self::One)
                 .or_else(|| hops(text).map(Self::HopsEachMs))
-                .ok_or("`in turn`, `skewed` (nine of ten to the first), `to node-2` or `hops every 100ms`"),
+                .ok_or("`in turn`, `balanced`, `skewed` (nine of ten to the first), `to node-2` or `hops every 100ms`"),
         }
     }
+}
+
+pub fn is_client_name(text: &str) -> bool {
+    (1..=128).contains(&text.len()) && !text.chars().any(char::is_control)
 }
 
 /// One request every `ms` milliseconds (at least 1), expressed per second where that is exact.

@@ -39,6 +39,8 @@ impl MixedCosts {
             tenants: 1,
             responses: ResponsePlan::default(),
             during_ms: None,
+            address: None,
+            replay: None,
         };
         Self {
             quota: format!("  credits: {{key: all, limit: {{rate: 1/h, burst: {burst}}}}}\n"),

@@ -29,6 +29,8 @@ pub fn draw(seed: u64, machines: Setup) -> Setup {
         tenants: 1,
         responses: ResponsePlan::default(),
         during_ms: None,
+        address: None,
+        replay: None,
     };
     Setup { gateway, clients: clients.into_iter().enumerate().map(client).collect(), ..machines }
 }

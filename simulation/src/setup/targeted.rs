@@ -164,7 +164,9 @@ pub(super) fn client(every_ms: u64, spread: Spread, time_ms: (u64, u64), random:
         token: Token::Good,
         protocol: *random.pick(&[Protocol::Http1, Protocol::Http2]),
         tenants: 1,
-        responses: ResponsePlan { time_ms, failures: Vec::new() },
+        responses: ResponsePlan { headers_percent: None, time_ms, failures: Vec::new() },
         during_ms: None,
+        address: None,
+        replay: None,
     }
 }

@@ -1,7 +1,7 @@
 //! The operator's billing system: grants, resets and voids, reads final periods, and reads all usage at the end of
 //! the run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -15,6 +15,8 @@ use crate::history::event::{Adjustment, Event};
 use crate::machine::addresses::{HostNumber, OPERATOR};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const CURRENT_USAGE_INTERVAL: Duration = Duration::from_millis(1_500);
+const WATCHED_QUOTAS_MAX: usize = 8;
 const ADJUSTMENT_ATTEMPTS: usize = 10;
 /// An adjustment is sent again this long after it succeeded, as a payment provider's webhook may be.
 const REPEAT_AFTER: Duration = Duration::from_millis(1_500);
@@ -143,6 +145,55 @@ impl Operator {
         }
     }
 
+    /// Records the largest bills of the current period, so that the effect of each command on them can be checked.
+    pub(super) async fn watch_current_usage(self) {
+        let quotas = self.setup.gateway.iter().flat_map(|revision| &revision.document.quotas);
+        let quotas = quotas.filter(|quota| quota.period.is_some() && quota.records_usage());
+        let quotas = BTreeSet::from_iter(quotas.map(|quota| quota.name.as_str()));
+        for turn in 0.. {
+            tokio::time::sleep(CURRENT_USAGE_INTERVAL).await;
+            for quota in quotas.iter().take(WATCHED_QUOTAS_MAX) {
+                if self.audit_due.load(Ordering::Relaxed) {
+                    return;
+                }
+                let Some(rows) = self.largest_bills(self.member(turn), quota).await else { break };
+                for row in rows {
+                    self.recorder.record(Event::CurrentUsageRead(Box::new(self.with_first_name(row))));
+                }
+            }
+        }
+    }
+
+    /// `None` if the node does not respond, or has no quorum.
+    async fn largest_bills(&self, node: HostNumber, quota: &str) -> Option<Vec<UsageRow>> {
+        for name in self.names_of(quota) {
+            let query = serde_urlencoded::from_str(&format!("quota={name}&sort=usage&limit=4"))
+                .expect("a valid query");
+            match call_admin_api(
+                &self.network,
+                OPERATOR,
+                node,
+                &usage::LIST_USAGE.with_query(&query),
+                POLL_TIMEOUT,
+            )
+            .await
+            {
+                Ok(page) => return page.quorum.then_some(page.usage),
+                Err(error) if error.is_rejection() => {}
+                Err(_) => return None,
+            }
+        }
+        Some(Vec::new())
+    }
+
+    fn with_first_name(&self, mut row: UsageRow) -> UsageRow {
+        if let Some(first) = self.renames.get(&row.quota) {
+            self.recorder.count("rows of renamed quotas", 1);
+            row.quota = first.to_string();
+        }
+        row
+    }
+
     /// Records all usage. `None` if the node's copy may be stale.
     async fn audit(&self, node: HostNumber) -> Option<()> {
         self.recorder.record(Event::AuditBegan);
@@ -160,13 +211,7 @@ impl Operator {
         loop {
             let call = usage::LIST_USAGE.with_query(&query);
             let page = call_admin_api(&self.network, OPERATOR, node, &call, POLL_TIMEOUT).await.ok()?;
-            for mut row in page.usage {
-                if let Some(first) = self.renames.get(&row.quota) {
-                    self.recorder.count("rows of renamed quotas", 1);
-                    row.quota = first.to_string();
-                }
-                rows.push(row);
-            }
+            rows.extend(page.usage.into_iter().map(|row| self.with_first_name(row)));
             is_current &= page.quorum;
             query.after = page.next;
             if query.after.is_none() {

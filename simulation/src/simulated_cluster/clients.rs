@@ -1,8 +1,11 @@
-//! Simulated clients. Each sends requests at a steady rate, over keep-alive connections.
+//! Simulated clients. Each sends the requests of one route, over keep-alive connections.
 
 mod hang_up;
+mod pacing;
+mod slow_head;
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -11,12 +14,13 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{Method, Request};
 use jiff::Timestamp;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::api_keys::{self, FLOOD_TENANTS};
 use super::bodies::{self, Body, content, has_body};
-use super::http::{HttpConnection, connect, exchange, token};
+use super::http::{HttpConnection, IdleConnections, connect, exchange, token};
+use super::load_balancer::LoadBalancer;
 use super::members::Members;
 use super::metered;
 use super::provider::ProviderKeys;
@@ -24,27 +28,21 @@ use super::scripts::Scripts;
 use crate::history::event::{self, Event, RequestEnd};
 use crate::history::recorder::Recorder;
 use crate::history::request::{Protocol, RequestNumber, Target, Token};
-use crate::history::script::{Outage, Script, Usage};
-use crate::machine::addresses::{HTTP_PORT, HostNumber, NUMBER};
+use crate::history::script::{ModelCall, Outage, Script, Usage};
+use crate::machine::addresses::{HTTP_PORT, HostNumber, NUMBER, address_of};
 use crate::machine::host::Ended;
 use crate::machine::network::Network;
 use crate::machine::random::Random;
-use crate::revision::access::TokenClaims;
+use crate::revision::access::Credential;
 use crate::revision::costs::CostSources;
-use crate::setup::client::{ResponsePlan, Spread};
+use crate::setup::client::{Replay, ResponsePlan, Spread};
 
 /// Longer than any deadline of a node, so a request without a response by then will never get one.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// The maximum number of requests that a client has in flight to one node.
-const IN_FLIGHT_MAX: usize = 48;
 /// Problem types after which a request with an `Idempotency-Key` is sent again.
 const NOT_FINAL: [&str; 4] =
     ["request-under-way", "idempotency-undecided", "stale-view", "incomplete-configuration"];
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// How often a client that has not started checks whether the run is over.
-const STOP_POLL_MS: u64 = 100;
-/// The interval between bytes of slowly sent headers.
-const SLOW_BYTE_EVERY: Duration = Duration::from_millis(200);
 
 /// What a client requests, how often, and how it behaves.
 #[derive(Clone)]
@@ -52,10 +50,13 @@ pub struct Behaviour {
     pub tenant: String,
     pub client: String,
     pub token: Token,
-    /// The claims of a valid token, or `None` if there is no issuer.
-    pub claims: Option<TokenClaims>,
+    /// What it would send if its token were valid.
+    pub credential: Option<Credential>,
+    pub address: Ipv4Addr,
     pub target: Arc<Target>,
     pub every: Duration,
+    /// Takes the place of `every`.
+    pub replay: Option<Replay>,
     pub at_once: u64,
     pub spread: Spread,
     pub protocol: Protocol,
@@ -93,6 +94,7 @@ pub struct Shared {
     pub members: Members,
     /// The non-voters that get requests too.
     pub non_voters: Members,
+    pub load_balancer: Option<Arc<LoadBalancer>>,
     pub provider_keys: ProviderKeys,
     pub scripts: Scripts,
     pub seed: u64,
@@ -109,7 +111,7 @@ impl Shared {
     }
 }
 
-/// One more client, with the address `host`.
+/// One more client, which connects from `host`.
 pub struct NewClient {
     pub shared: Shared,
     pub host: HostNumber,
@@ -118,59 +120,30 @@ pub struct NewClient {
 
 /// Runs all clients in one process: they share no state, and a process for each would only cost time. Exits
 /// when no more clients can start and the last one has finished.
-pub async fn run_all(mut new_clients: mpsc::Receiver<NewClient>) -> Ended {
+pub async fn run_all(shared: Shared, mut new_clients: mpsc::Receiver<NewClient>) -> Ended {
+    shared.recorder.record(Event::TrafficBegan);
+    if let Some(balancer) = shared.load_balancer {
+        balancer.start_checks(shared.seed);
+    }
+
     let mut clients = JoinSet::new();
     while let Some(NewClient { shared, host, behaviour }) = new_clients.recv().await {
-        clients.spawn(run(shared, host, behaviour));
+        let idle = match &shared.load_balancer {
+            Some(balancer) if behaviour.spread == Spread::Balanced => balancer.idle.clone(),
+            _ => IdleConnections::default(),
+        };
+        let client = Client {
+            shared,
+            behaviour,
+            host,
+            own_token: Mutex::default(),
+            idle,
+            in_flight: Mutex::default(),
+        };
+        clients.spawn(Arc::new(client).run());
     }
     while clients.join_next().await.is_some() {}
     Ok(())
-}
-
-/// Sends requests until it is stopped, and then waits for the responses.
-async fn run(shared: Shared, host: HostNumber, behaviour: Behaviour) {
-    let client = Arc::new(Client {
-        host,
-        own_token: Mutex::default(),
-        shared,
-        behaviour,
-        idle: Mutex::default(),
-        in_flight: Mutex::default(),
-    });
-    let begun = tokio::time::Instant::now();
-    let passed_ms = || u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
-    let (from_ms, until_ms) = client.behaviour.during_ms.unwrap_or((0, u64::MAX));
-    while passed_ms() < from_ms && !client.shared.stop.load(Ordering::Relaxed) {
-        let wait_ms = from_ms.saturating_sub(passed_ms()).min(STOP_POLL_MS);
-        tokio::time::sleep(Duration::from_millis(wait_ms)).await;
-    }
-    let at_once = u32::try_from(client.behaviour.at_once.max(1)).unwrap_or(u32::MAX);
-    let mut tick = tokio::time::interval(client.behaviour.every.saturating_mul(at_once));
-    let mut requests = JoinSet::new();
-    let mut sent = 0;
-    while !client.shared.stop.load(Ordering::Relaxed) {
-        tick.tick().await;
-        if passed_ms() >= until_ms {
-            break;
-        }
-        while requests.try_join_next().is_some() {}
-        for _ in 0..at_once {
-            let node = client.choose_node(sent, passed_ms());
-            sent += 1;
-            if client.may_send(node) {
-                requests.spawn(client.clone().send(node, sent));
-            } else {
-                let Behaviour { target, tenant, client: name, .. } = client.behaviour.clone();
-                client.shared.recorder.record(Event::RequestNotSent {
-                    node,
-                    route: target,
-                    tenant,
-                    client: name,
-                });
-            }
-        }
-    }
-    while requests.join_next().await.is_some() {}
 }
 
 /// The problem type in a response of the gateway; empty: there is none.
@@ -186,35 +159,18 @@ struct Client {
     host: HostNumber,
     /// The cached token, with the number of the key that signed it.
     own_token: Mutex<Option<(u64, Option<String>)>>,
-    idle: Mutex<BTreeMap<HostNumber, Vec<HttpConnection>>>,
-    in_flight: Mutex<BTreeMap<HostNumber, usize>>,
+    idle: IdleConnections,
+    /// By node. `None` is the load balancer.
+    in_flight: Mutex<BTreeMap<Option<HostNumber>, usize>>,
 }
 
 impl Client {
-    fn choose_node(&self, sent: u64, passed_ms: u64) -> HostNumber {
-        let nodes = self.shared.nodes();
-        let count = nodes.len() as u64;
-        let index = match self.behaviour.spread {
-            Spread::One(node) => return self.shared.members.named(node),
-            Spread::Turns => sent,
-            Spread::HopsEachMs(each_ms) => passed_ms / each_ms,
-            Spread::Skewed if sent % 10 < 9 => 0,
-            Spread::Skewed => sent / 10,
-        };
-        nodes[usize::try_from(index % count).expect("an index of a short list")]
-    }
-
-    /// Whether one more request may go to `node`; counts it.
-    fn may_send(&self, node: HostNumber) -> bool {
-        let mut in_flight = self.in_flight();
-        let count = in_flight.entry(node).or_default();
-        let may = *count < IN_FLIGHT_MAX;
-        *count += usize::from(may);
-        may
-    }
-
     fn make_token(&self, tenant: &str, client: &str, key: u64) -> Option<String> {
-        token(self.behaviour.claims.as_ref(), tenant, client, self.behaviour.token, key, self.shared.start)
+        let kind = self.behaviour.token;
+        match self.behaviour.credential.as_ref()? {
+            Credential::Token(claims) => token(claims, tenant, client, kind, key, self.shared.start),
+            Credential::ApiKey { has_scopes } => api_keys::secret(tenant, client, *has_scopes, kind),
+        }
     }
 
     /// The client's own token. It gets a new one as soon as its provider signs with another key.
@@ -227,34 +183,103 @@ impl Client {
         own.as_ref().and_then(|(_, token)| token.clone())
     }
 
-    async fn send(self: Arc<Self>, node: HostNumber, sent: u64) {
-        match self.behaviour.kind {
-            Kind::SlowHead => self.send_slow_head(node).await,
-            Kind::Normal | Kind::NewTenants | Kind::HangsUp | Kind::LongBodies => {
-                self.request(node, sent).await
-            }
-        }
-        *self.in_flight().entry(node).or_default() -= 1;
+    /// The tenant and the client of request number `sent`, from 1.
+    fn caller(&self, sent: u64) -> (String, String) {
+        let Behaviour { tenant, client, kind, credential, tenants, .. } = &self.behaviour;
+        let tenants = match (kind, credential) {
+            (Kind::NewTenants, Some(Credential::ApiKey { .. })) => FLOOD_TENANTS,
+            (Kind::NewTenants, _) => u64::MAX,
+            _ if *tenants > 1 => *tenants,
+            _ => return (tenant.clone(), client.clone()),
+        };
+        let tenant = format!("{tenant}-{}", 1 + (sent - 1) % tenants);
+        (tenant.clone(), tenant)
     }
 
-    async fn request(&self, node: HostNumber, sent: u64) {
-        let Behaviour { target, kind, tenants, .. } = &self.behaviour;
+    fn record_not_sent(&self, sent: u64) {
+        let (tenant, client) = self.caller(sent);
+        let route = self.behaviour.target.clone();
+        self.shared.recorder.record(Event::RequestNotSent {
+            from: self.behaviour.address,
+            route,
+            tenant,
+            client,
+        });
+    }
+
+    async fn send(self: Arc<Self>, chosen: Option<HostNumber>, sent: u64) {
+        let begun = tokio::time::Instant::now();
+        let node = match &self.shared.load_balancer {
+            Some(balancer) if chosen.is_none() => balancer.choose().await,
+            _ => chosen,
+        };
+        match node {
+            None => self.record_not_sent(sent),
+            Some(node) if self.behaviour.kind == Kind::SlowHead => self.send_slow_head(node).await,
+            Some(node) => self.request(node, sent, begun.elapsed()).await,
+        }
+        *self.in_flight().entry(chosen).or_default() -= 1;
+    }
+
+    fn head(&self, number: RequestNumber, token: Option<String>, call: Option<&ModelCall>) -> Request<()> {
+        let Behaviour { target, address, kind, .. } = &self.behaviour;
+        let mut uri = match call {
+            Some(call) if call.is_streamed => {
+                target.path.replace(":generateContent", ":streamGenerateContent?alt=sse")
+            }
+            _ => target.path.clone(),
+        };
+        if let Some(query) = &target.query {
+            uri.push(if uri.contains('?') { '&' } else { '?' });
+            uri += query;
+        }
+
+        let mut request = Request::builder()
+            .method(target.method.as_str())
+            .uri(uri)
+            .header("host", &target.host)
+            .header(NUMBER, number);
+        for (name, value) in &target.headers {
+            request = request.header(name, value);
+        }
+        if let Some(token) = token {
+            request = request.header("authorization", format!("Bearer {token}"));
+        }
+        if self.behaviour.is_idempotency_route {
+            request = request.header("idempotency-key", number);
+        }
+        if *kind != Kind::HangsUp
+            && let Some(length) = bodies::content_length(number)
+        {
+            request = request.header("content-length", length);
+        }
+
+        // Nodes trust every simulated host as a proxy.
+        if *address != address_of(self.host) {
+            request = request.header("x-forwarded-for", address.to_string());
+        }
+        if target.is_https {
+            request = request.header("x-forwarded-proto", "https");
+        }
+        request.body(()).expect("a well-formed request")
+    }
+
+    async fn request(&self, node: HostNumber, sent: u64, waited: Duration) {
+        let Behaviour { target, kind, spread, .. } = &self.behaviour;
         let mut number = self.shared.next_number.fetch_add(1, Ordering::Relaxed);
         if *kind == Kind::LongBodies || (*kind == Kind::HangsUp && sent.is_multiple_of(2)) {
             number = bodies::long(number);
         }
-        let key = self.shared.provider_keys.signing(self.behaviour.claims.as_ref());
-        let (tenant, client, token) = if *kind == Kind::NewTenants || *tenants > 1 {
-            let suffix = if *kind == Kind::NewTenants { sent } else { 1 + (sent - 1) % tenants };
-            let tenant = format!("{}-{suffix}", self.behaviour.tenant);
-            let token = self.make_token(&tenant, &tenant, key);
-            (tenant.clone(), tenant, token)
+        let key = self.shared.provider_keys.signing(self.behaviour.credential.as_ref());
+        let (tenant, client) = self.caller(sent);
+        let token = if tenant == self.behaviour.tenant {
+            self.own_token(key)
         } else {
-            (self.behaviour.tenant.clone(), self.behaviour.client.clone(), self.own_token(key))
+            self.make_token(&tenant, &client, key)
         };
         let sent = event::Request {
             number,
-            from: self.host,
+            from: self.behaviour.address,
             node,
             route: target.clone(),
             idempotent: target.is_idempotent(),
@@ -262,34 +287,16 @@ impl Client {
             client,
             token: self.behaviour.token,
             key,
+            waited_ms: u64::try_from(waited.as_millis()).expect("a few seconds"),
         };
         self.shared.recorder.record(Event::RequestSent(sent));
+
         let script = self.script(number);
         let call = script.as_ref().and_then(|script| match &script.usage {
             Some(Usage::Model(call)) => Some(call),
             _ => None,
         });
-        let path = match call {
-            Some(call) if call.is_streamed => {
-                target.path.replace(":generateContent", ":streamGenerateContent?alt=sse")
-            }
-            _ => target.path.clone(),
-        };
-        let mut request = Request::builder()
-            .method(target.method.as_str())
-            .uri(path)
-            .header("host", &target.host)
-            .header(NUMBER, number);
-        if let Some(token) = token {
-            request = request.header("authorization", format!("Bearer {token}"));
-        }
-        if self.behaviour.is_idempotency_route {
-            request = request.header("idempotency-key", number);
-        }
-        if let Some(length) = bodies::content_length(number).filter(|_| *kind != Kind::HangsUp) {
-            request = request.header("content-length", length);
-        }
-        let request = request.body(()).expect("a well-formed request");
+        let request = self.head(number, token, call);
         let is_empty = !has_body(request.method());
         let response = async {
             if *kind == Kind::HangsUp {
@@ -304,14 +311,20 @@ impl Client {
                 };
                 request.clone().map(|()| body)
             };
-            if self.behaviour.is_idempotency_route {
+            if self.behaviour.is_idempotency_route && *spread != Spread::Balanced {
                 self.send_until_final(node, number, whole).await
             } else {
                 self.response(node, number, whole()).await
             }
         };
+
         let disconnect = script.as_ref().and_then(|script| script.disconnect_ms).map(Duration::from_millis);
-        let end = match tokio::time::timeout(disconnect.unwrap_or(REQUEST_TIMEOUT), response).await {
+        let end = match tokio::time::timeout(
+            disconnect.unwrap_or(REQUEST_TIMEOUT.saturating_sub(waited)),
+            response,
+        )
+        .await
+        {
             Ok(Ok(responded)) => responded,
             Ok(Err(reused)) => RequestEnd::ConnectionFailed { reused },
             Err(_) if disconnect.is_some() => RequestEnd::ConnectionFailed { reused: true },
@@ -370,35 +383,6 @@ impl Client {
         unreachable!("the loop has no other end")
     }
 
-    /// Sends request headers byte by byte without finishing them, until the node closes the connection.
-    async fn send_slow_head(&self, node: HostNumber) {
-        let number = self.shared.next_number.fetch_add(1, Ordering::Relaxed);
-        let Ok(stream) = self.shared.network.connect(self.host, node, HTTP_PORT).await else { return };
-        self.shared.recorder.record(Event::SlowHeadBegan { number, node });
-        let (mut from, mut to) = tokio::io::split(stream);
-        let slowly = async {
-            for byte in
-                b"GET / HTTP/1.1\r\nhost: slow.example\r\nslow: ".iter().chain(std::iter::repeat(&b'a'))
-            {
-                if to.write_all(&[*byte]).await.is_err() {
-                    return;
-                }
-                tokio::time::sleep(SLOW_BYTE_EVERY).await;
-            }
-        };
-        let gone = async {
-            // The node may respond before it closes the connection.
-            let mut buffer = [0; 256];
-            while from.read(&mut buffer).await.is_ok_and(|count| count > 0) {}
-        };
-        tokio::select! {
-            biased;
-            () = gone => {}
-            () = slowly => {}
-        }
-        self.shared.recorder.record(Event::SlowHeadClosed { number });
-    }
-
     /// The error tells whether the failed connection had served a request before.
     async fn response(
         &self,
@@ -407,7 +391,7 @@ impl Client {
         request: Request<Body>,
     ) -> Result<RequestEnd, bool> {
         let is_head = request.method() == Method::HEAD;
-        let idle = self.idle().entry(node).or_default().pop().filter(|sender| !sender.is_closed());
+        let idle = self.idle.take(node);
         let reused = idle.is_some();
         let mut sender = match idle {
             Some(sender) => sender,
@@ -419,13 +403,13 @@ impl Client {
         };
         if let HttpConnection::Http2(sender) = &sender {
             // Other requests use it at the same time.
-            self.idle().entry(node).or_default().push(HttpConnection::Http2(sender.clone()));
+            self.idle.put(node, HttpConnection::Http2(sender.clone()));
         }
         let response = exchange(&mut sender, request).await.map_err(|_| reused)?;
         let echo = response.headers().get(NUMBER).and_then(|echo| echo.to_str().ok()?.parse().ok());
         let status = response.status().as_u16();
         if matches!(sender, HttpConnection::Http1(_)) {
-            self.idle().entry(node).or_default().push(sender);
+            self.idle.put(node, sender);
         }
         let expected = (!is_head && echo == Some(number)).then(|| self.expected_body(number));
         // A meter does not edit error responses.
@@ -444,11 +428,7 @@ impl Client {
         Ok(RequestEnd::Responded { status, echo, why })
     }
 
-    fn in_flight(&self) -> MutexGuard<'_, BTreeMap<HostNumber, usize>> {
+    fn in_flight(&self) -> MutexGuard<'_, BTreeMap<Option<HostNumber>, usize>> {
         self.in_flight.lock().expect("the lock is not poisoned")
-    }
-
-    fn idle(&self) -> MutexGuard<'_, BTreeMap<HostNumber, Vec<HttpConnection>>> {
-        self.idle.lock().expect("the lock is not poisoned")
     }
 }

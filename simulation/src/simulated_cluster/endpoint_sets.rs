@@ -5,7 +5,7 @@ use api::endpoint_sets::{SetEndpoint, WRITE_ENDPOINT_SETS, WriteEndpointSetsRequ
 use super::operator::{Operator, RETRY_INTERVAL};
 use crate::history::endpoint_sets::{EndpointSetEvent, endpoints_of};
 use crate::history::event::Event;
-use crate::machine::addresses::{UPSTREAM_PORT, upstream_host};
+use crate::machine::addresses::{upstream_host, upstream_ports};
 
 impl Operator {
     /// Sends a generation of all sets to each node in turn, until it succeeds.
@@ -20,7 +20,9 @@ impl Operator {
         let sets = upstreams.map(|(index, name)| {
             let endpoints = numbers.map(|number| SetEndpoint {
                 terminating: number == numbers[0],
-                ..SetEndpoint::ready(([127, 0, 0, upstream_host(index)], UPSTREAM_PORT + number - 1).into())
+                ..SetEndpoint::ready(
+                    ([127, 0, 0, upstream_host(index)], upstream_ports(index).start + number - 1).into(),
+                )
             });
             (name, Some(endpoints.to_vec()))
         });

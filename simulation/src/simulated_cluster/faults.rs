@@ -4,17 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use world::fatal::Fatal;
+
 use super::billing::BillingOrder;
 use super::clients::Kind;
 use super::crash_loop::CrashLoop;
 use super::http::SECRET;
 use super::non_voters::links_to_voters;
-use super::operator::{Order, revoked_tenant};
+use super::operator::Order;
 use super::upstream::UpstreamFaults;
 use super::{RESTART_MS, SimulatedCluster, UPGRADE_EVERY_MS, secret_file};
 use crate::faults::{Fault, FaultKind, NonVoterFault, ProviderFault, Unsynced, UpstreamFault, WhichNode};
 use crate::history::event::{Adjustment, Event};
-use crate::machine::addresses::{FIRST_CLIENT, HostNumber, NODES_MAX};
+use crate::machine::addresses::{CLIENTS, HostNumber, NODES_MAX};
 use crate::machine::clock::{MS_NS, TrueNs};
 use crate::machine::disk::DiskImage;
 use crate::machine::random::Random;
@@ -31,6 +33,8 @@ pub struct ActiveFaults {
     pub(super) crash_loops: BTreeMap<HostNumber, CrashLoop>,
     /// Nodes that the operator was asked to remove.
     leaving: BTreeSet<HostNumber>,
+    /// Nodes whose disk has been full, has failed an operation, or was reverted.
+    faulty_disks: BTreeSet<HostNumber>,
     /// Wiped nodes on which the operator runs `cluster init` when they start.
     pub(super) init_at_start: BTreeSet<HostNumber>,
     /// Nodes whose account actor panics at its next message.
@@ -47,6 +51,15 @@ impl ActiveFaults {
     /// Whether a node must not be started.
     pub fn is_kept_down(&self, number: HostNumber) -> bool {
         self.kept_down.get(&number).is_some_and(|count| *count > 0)
+    }
+
+    /// Whether a fault is a reason for a node to exit. A power cut is none: a member must be able to restart from whatever it left.
+    pub fn explains_exit(&self, number: HostNumber, exit: &Fatal) -> bool {
+        match exit {
+            Fatal::Setup(_) => self.may_leave(number),
+            Fatal::Storage(_) | Fatal::Restart(_) => self.faulty_disks.contains(&number),
+            Fatal::Internal(_) => false,
+        }
     }
 
     /// Whether a node may have been removed from the cluster.
@@ -90,7 +103,7 @@ impl SimulatedCluster {
         if let FaultKind::RollingRestart = fault.kind {
             return self.begin_rolling_restart(fault.for_ms);
         }
-        let Some(undo) = self.inject(&fault.kind, until) else {
+        let Some(undo) = self.inject(fault, until) else {
             return self.recorder.skip(fault.to_string());
         };
         self.recorder.record(Event::FaultBegan(fault.to_string()));
@@ -130,8 +143,8 @@ impl SimulatedCluster {
     }
 
     /// Injects a fault and returns how to undo it, or `None` if it has no valid target.
-    fn inject(&mut self, kind: &FaultKind, until: TrueNs) -> Option<Undo> {
-        let tenant = |name: &str| format!("{name}-{}", until / MS_NS);
+    fn inject(&mut self, fault: &Fault, until: TrueNs) -> Option<Undo> {
+        let kind = &fault.kind;
         Some(match *kind {
             FaultKind::Kill { node } => {
                 let number = self.running(node)?;
@@ -200,16 +213,19 @@ impl SimulatedCluster {
             FaultKind::ClientsCutOff { node } => {
                 let number = self.node(node);
                 let clients =
-                    (FIRST_CLIENT..self.next_client).flat_map(|client| [(client, number), (number, client)]);
+                    (CLIENTS..self.next_client).flat_map(|client| [(client, number), (number, client)]);
                 self.block(clients.collect())
             }
             FaultKind::DiskFull { node } => {
                 let number = self.node(node);
+                self.faults.faulty_disks.insert(number);
                 self.disks[&number].fill(true);
                 Undo::EmptyDisk(number)
             }
             FaultKind::DiskError { node, after_ops } => {
-                self.disks[&self.node(node)].fail_after(after_ops);
+                let number = self.node(node);
+                self.faults.faulty_disks.insert(number);
+                self.disks[&number].fail_after(after_ops);
                 Undo::Nothing
             }
             FaultKind::SlowDisk { node, by_ms } => {
@@ -255,9 +271,8 @@ impl SimulatedCluster {
             FaultKind::Trial { within_ms } => self.order(Order::Trial { within_ms, is_canary: false }),
             FaultKind::Canary { within_ms } => self.order(Order::Trial { within_ms, is_canary: true }),
             FaultKind::Revoke { every_ms } => {
-                let number = until / MS_NS;
-                let stop = self.start_fault_clients(revoked_tenant(number), every_ms, Kind::Normal)?;
-                self.order(Order::Revoke(number));
+                let stop = self.start_fault_clients(fault, every_ms, Kind::Normal)?;
+                self.order(Order::Revoke(fault.at_ms));
                 Undo::StopClients(stop)
             }
             FaultKind::NoSecret { node } => {
@@ -312,21 +327,19 @@ impl SimulatedCluster {
                 Undo::CorrectAddress(number)
             }
             FaultKind::HotKey { every_ms } => {
-                // The last client of the setup has a competitor with the same tenant.
-                let tenant = self.plan.setup.clients.last()?.tenant.clone();
-                Undo::StopClients(self.start_fault_clients(tenant, every_ms, Kind::Normal)?)
+                Undo::StopClients(self.start_fault_clients(fault, every_ms, Kind::Normal)?)
             }
             FaultKind::KeyFlood { every_ms } => {
-                Undo::StopClients(self.start_fault_clients(tenant("flood"), every_ms, Kind::NewTenants)?)
+                Undo::StopClients(self.start_fault_clients(fault, every_ms, Kind::NewTenants)?)
             }
             FaultKind::HangUps { every_ms } => {
-                Undo::StopClients(self.start_fault_clients(tenant("gone"), every_ms, Kind::HangsUp)?)
+                Undo::StopClients(self.start_fault_clients(fault, every_ms, Kind::HangsUp)?)
             }
             FaultKind::LongBodies { every_ms } => {
-                Undo::StopClients(self.start_fault_clients(tenant("much"), every_ms, Kind::LongBodies)?)
+                Undo::StopClients(self.start_fault_clients(fault, every_ms, Kind::LongBodies)?)
             }
             FaultKind::Slowloris { every_ms } => {
-                Undo::StopClients(self.start_fault_clients(tenant("slow"), every_ms, Kind::SlowHead)?)
+                Undo::StopClients(self.start_fault_clients(fault, every_ms, Kind::SlowHead)?)
             }
             FaultKind::NonMember { every_ms } => Undo::KillHost(self.start_non_member(until, every_ms)?),
             FaultKind::CrashLoop { node, times, within_ms, unsynced } => {
@@ -464,6 +477,7 @@ impl SimulatedCluster {
             Undo::EndCrashLoop(number) => drop(self.faults.crash_loops.remove(&number)),
             Undo::Revert(number, image) => {
                 self.cut_power(number, Unsynced::Lost);
+                self.faults.faulty_disks.insert(number);
                 self.disks[&number].restore(image);
                 self.start_again_after(number, RESTART_MS);
             }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use api::{ApiError, Call, Payload};
@@ -67,7 +68,7 @@ impl AdminError {
 /// - `key`: the number of the identity provider's signing key, or 0.
 /// - `start`: the wall clock at the start of the run.
 pub fn token(
-    claims: Option<&TokenClaims>,
+    claims: &TokenClaims,
     tenant: &str,
     client: &str,
     token: Token,
@@ -81,11 +82,10 @@ pub fn token(
         // Longer ago than any jump of a wall clock.
         Token::Expired => (SECRET, 90 * 86_400),
     };
-    let TokenClaims { kid, issuer, audience, scopes, is_published } = claims?;
+    let TokenClaims { kid, issuer, audience, scopes, custom, is_published } = claims;
     let scopes: Vec<&str> = scopes.iter().map(String::as_str).collect();
-    let own = BTreeMap::new();
     let lifetime = Duration::from_secs(2 * 86_400);
-    let grant = Grant { kid, issuer, audience, tenant, client, scopes: &scopes, claims: &own, lifetime };
+    let grant = Grant { kid, issuer, audience, tenant, client, scopes: &scopes, claims: custom, lifetime };
     // Issued a day ago, so that it is valid after a wall clock jumps back.
     let minted = mint(secret, &grant, UnixMs((start.as_second().unsigned_abs() - 86_400 - since_s) * 1000));
     let minted = minted.expect("the secrets are long enough");
@@ -111,6 +111,31 @@ impl HttpConnection {
             Self::Http1(sender) => sender.is_closed(),
             Self::Http2(sender) => sender.is_closed(),
         }
+    }
+}
+
+/// Keep-alive connections, by node. Clones share them.
+#[derive(Clone, Default)]
+pub struct IdleConnections(Arc<Mutex<BTreeMap<HostNumber, Vec<HttpConnection>>>>);
+
+impl IdleConnections {
+    /// The open connection that was used last.
+    pub fn take(&self, node: HostNumber) -> Option<HttpConnection> {
+        let mut all = self.lock();
+        let idle = all.get_mut(&node)?;
+        std::iter::from_fn(|| idle.pop()).find(|connection| !connection.is_closed())
+    }
+
+    pub fn put(&self, node: HostNumber, connection: HttpConnection) {
+        self.lock().entry(node).or_default().push(connection);
+    }
+
+    pub fn close(&self, node: HostNumber) {
+        self.lock().remove(&node);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<HostNumber, Vec<HttpConnection>>> {
+        self.0.lock().expect("the lock is not poisoned")
     }
 }
 

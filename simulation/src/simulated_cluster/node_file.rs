@@ -11,8 +11,6 @@ use crate::machine::addresses::{ADMIN_PORT, CLUSTER_PORT, HTTP_PORT, HostNumber,
 const FOLDER: &str = "/etc";
 /// Nothing listens here.
 const CLOSED_PORT: u16 = CLUSTER_PORT + 1;
-/// How long a draining node keeps accepting connections: long enough for some to arrive.
-const DRAIN_DELAY_MS: u64 = 300;
 
 /// Where nodes find the secret of all issuers: in the folder of their files.
 pub(super) fn secret_file() -> PathBuf {
@@ -30,6 +28,7 @@ impl SimulatedCluster {
     pub(super) fn node_file(&self, number: HostNumber, non_voter: Option<String>) -> NodeFile {
         let members = self.operator.members.all();
         let snapshot_after = self.plan.setup.snapshot_after;
+        let drain_delay_ms = self.plan.setup.drain_delay_ms;
         let port = if self.faults.wrong_addresses.contains(&number) { CLOSED_PORT } else { CLUSTER_PORT };
         let peers: String = members
             .iter()
@@ -47,8 +46,8 @@ impl SimulatedCluster {
         let workers = 1 + number % WORKERS_MAX;
         let text = format!(
             "name: {name}\ndata: /data\ncluster:\n  listen: 127.0.0.{number}:{CLUSTER_PORT}\n  advertise: 127.0.0.{number}:{port}\n  plaintext: true\n{role}{version}{peers}\
-         limits: {{header_timeout: {HEAD_TIMEOUT_S}s, drain_delay: {DRAIN_DELAY_MS}ms}}\n\
-         http: {{listen: \"127.0.0.{number}:{HTTP_PORT}\", workers: {workers}}}\nadmin: {{listen: \"127.0.0.{number}:{ADMIN_PORT}\"}}\n\
+         limits: {{header_timeout: {HEAD_TIMEOUT_S}s, drain_delay: {drain_delay_ms}ms}}\n\
+         http: {{listen: \"127.0.0.{number}:{HTTP_PORT}\", workers: {workers}, trusted_proxies: [127.0.0.0/24]}}\nadmin: {{listen: \"127.0.0.{number}:{ADMIN_PORT}\"}}\n\
          debug: {{stamp_admissions: true, snapshot_after_entries: {snapshot_after}}}\n"
         );
         match config::node::parse(&text, Path::new(FOLDER)) {

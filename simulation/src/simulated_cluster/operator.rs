@@ -10,6 +10,7 @@ use api::cluster::{
     self, Health, InitQuery, LeaveRequest, OperationStarted, Readiness, ReplaceRequest, Status,
 };
 use api::config::{self, ChangeOptions, ConfigApplied, ConfigSource, ConfirmQuery};
+use api::keys::CreateKeyRequest;
 use api::revocations::{self, RevokeRequest};
 use api::tenants::{self, TenantsYaml};
 use api::{ApiError, Call, EmptyBody, NoQuery, Operation, Payload};
@@ -51,7 +52,10 @@ const IN_TRANSIT_MAX: Duration = Duration::from_millis(500);
 pub struct Operator {
     pub network: Network,
     pub recorder: Recorder,
-    pub setup: Setup,
+    pub setup: Arc<Setup>,
+    pub api_keys: Arc<Vec<CreateKeyRequest>>,
+    /// When the last fault ends, from the start of the traffic.
+    pub faults_end_ms: u64,
     pub founders: Vec<HostNumber>,
     pub members: Members,
     pub fleet: Fleet,
@@ -73,6 +77,8 @@ pub struct Operator {
     pub formed: Arc<AtomicBool>,
     /// All faults have ended.
     pub calm: Arc<AtomicBool>,
+    /// The time of the recovery has been recorded.
+    pub recovered: Arc<AtomicBool>,
     /// Every node is ready, all serve the same revision, and nothing is on trial.
     pub converged: Arc<AtomicBool>,
     /// The traffic has ended, and nodes have had time to report it.
@@ -119,6 +125,7 @@ pub async fn operate(operator: Operator) -> Ended {
     for host in operator.fleet.hosts.iter() {
         tokio::spawn(operator.clone().probe_non_voter(*host));
     }
+    tokio::spawn(operator.clone().measure_recovery());
     tokio::spawn(operator.clone().watch_convergence());
     tokio::spawn(operator.clone().watch_listeners());
     tokio::spawn(operator.clone().init_wiped_nodes());
@@ -127,6 +134,7 @@ pub async fn operate(operator: Operator) -> Ended {
     }
     if operator.setup.has_accounts() {
         tokio::spawn(operator.clone().watch_usage());
+        tokio::spawn(operator.clone().watch_current_usage());
     }
     // Orders that have not started by now are dropped. The cluster completes changes in progress by itself.
     tokio::select! {
@@ -143,7 +151,7 @@ pub async fn operate(operator: Operator) -> Ended {
 }
 
 impl Operator {
-    fn orders(&self) -> MutexGuard<'_, VecDeque<Order>> {
+    pub(super) fn orders(&self) -> MutexGuard<'_, VecDeque<Order>> {
         self.orders.lock().expect("the lock is not poisoned")
     }
 
@@ -208,7 +216,7 @@ impl Operator {
         }
     }
 
-    async fn is_ready(&self, node: HostNumber) -> bool {
+    pub(super) async fn is_ready(&self, node: HostNumber) -> bool {
         self.health(node).await == Some(Health::Ready)
     }
 
@@ -229,6 +237,7 @@ impl Operator {
         }
         self.write_endpoint_sets(0).await;
         self.apply(0).await;
+        self.import_api_keys().await;
         for node in &self.founders {
             while !self.is_ready(*node).await {
                 tokio::time::sleep(Duration::from_millis(20)).await;
@@ -340,7 +349,7 @@ impl Operator {
     }
 
     /// Sends a request to each node in turn, until it succeeds or 404 shows that an earlier attempt did.
-    async fn send_until_done<R: Payload>(&self, call: &Call<R>) {
+    pub(super) async fn send_until_done<R: Payload>(&self, call: &Call<R>) {
         for turn in 0.. {
             match self.send(self.member(turn), call).await {
                 Err(error) if error.status() != Some(404) => tokio::time::sleep(RETRY_INTERVAL).await,

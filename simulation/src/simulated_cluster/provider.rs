@@ -23,7 +23,7 @@ use crate::history::recorder::Recorder;
 use crate::machine::addresses::{HostNumber, PROVIDER, PROVIDER_PORT};
 use crate::machine::host::Ended;
 use crate::machine::network::{Network, SimStream};
-use crate::revision::access::TokenClaims;
+use crate::revision::access::Credential;
 
 /// Longer than any node waits.
 const HANGS: Duration = Duration::from_secs(60);
@@ -46,9 +46,12 @@ impl ProviderKeys {
         self.newest.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The key that signs a token with these claims. 0: its issuer publishes none.
-    pub fn signing(&self, claims: Option<&TokenClaims>) -> u64 {
-        if claims.is_some_and(|claims| claims.is_published) { self.newest.load(Ordering::Relaxed) } else { 0 }
+    /// The key that signs a credential, or 0 if it is no token of an issuer with a JWKS.
+    pub fn signing(&self, credential: Option<&Credential>) -> u64 {
+        match credential {
+            Some(Credential::Token(claims)) if claims.is_published => self.newest.load(Ordering::Relaxed),
+            _ => 0,
+        }
     }
 
     /// The JWKS (RFC 7517).

@@ -7,6 +7,7 @@ mod scripted;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -27,7 +28,7 @@ use crate::history::endpoint_sets::EndpointSetEvent;
 use crate::history::event::{Charge, Event};
 use crate::history::recorder::Recorder;
 use crate::history::request::RequestNumber;
-use crate::machine::addresses::{HostNumber, NUMBER, UPSTREAM_PORT};
+use crate::machine::addresses::{HostNumber, NUMBER};
 use crate::machine::clock::{MachineClock, TrueNs};
 use crate::machine::host::Ended;
 use crate::machine::network::{Network, SimListener, SimStream};
@@ -49,9 +50,9 @@ pub type UpstreamFaults = Vec<(Option<u16>, UpstreamFault)>;
 pub struct Upstream {
     pub host: HostNumber,
     pub name: Arc<str>,
-    /// Each has its own port.
-    pub endpoints: u16,
-    /// Which of them this is, from 1.
+    /// One for each endpoint.
+    pub ports: Range<u16>,
+    /// The number of this endpoint within its upstream, starting at 1.
     pub endpoint: u16,
     /// Whether it has an endpoint set in every revision.
     pub has_set: bool,
@@ -91,18 +92,16 @@ impl Upstream {
     }
 }
 
-pub async fn serve(upstream: Upstream) -> Ended {
-    let listen = |number| upstream.network.listen(upstream.host, UPSTREAM_PORT + number);
-    let listeners = (0..upstream.endpoints).map(listen).collect::<Result<Vec<_>, _>>();
-    let mut listeners = listeners.map_err(|error| world::fatal::Fatal::Setup(error.to_string()))?;
-    let last = listeners.pop();
-    for (endpoint, listener) in (1..).zip(listeners) {
-        tokio::spawn(accept(Upstream { endpoint, ..upstream.clone() }, listener));
+/// Serves the upstreams of one host.
+pub async fn serve(upstreams: Vec<Upstream>) -> Ended {
+    for upstream in upstreams {
+        for (endpoint, port) in (1..).zip(upstream.ports.clone()) {
+            let listener =
+                upstream.network.listen(upstream.host, port).expect("each endpoint has its own port");
+            tokio::spawn(accept(Upstream { endpoint, ..upstream.clone() }, listener));
+        }
     }
-    if let Some(listener) = last {
-        accept(Upstream { endpoint: upstream.endpoints, ..upstream }, listener).await;
-    }
-    Ok(())
+    std::future::pending().await
 }
 
 async fn accept(upstream: Upstream, listener: SimListener) {
@@ -154,6 +153,10 @@ async fn response(
     reset: Arc<tokio::sync::Notify>,
     request: Request<Incoming>,
 ) -> Result<Response<ExchangeBody>, Infallible> {
+    if !request.headers().contains_key(NUMBER) {
+        return Ok(Exchange::new(None, 0, node).respond(health(upstream.fault()).await, false));
+    }
+
     let (number, exchange) = upstream.reached(node, request.headers());
     let response = Response::builder().header(NUMBER, number);
     let (mut response, all, whole, aborts) = match upstream.scripts.get(number) {
@@ -252,6 +255,20 @@ async fn response(
     Ok(exchange.respond(response.body(body).expect("a well-formed response"), aborts))
 }
 
+/// The response to a health check.
+async fn health(fault: Option<UpstreamFault>) -> Response<bodies::Body> {
+    let status = match fault {
+        Some(UpstreamFault::Hangs) => std::future::pending().await,
+        Some(UpstreamFault::Crawls) => {
+            tokio::time::sleep(CRAWLS).await;
+            200
+        }
+        Some(UpstreamFault::Fails | UpstreamFault::Resets) => 503,
+        _ => 200,
+    };
+    Response::builder().status(status).body(bodies::empty()).expect("a well-formed response")
+}
+
 /// Verifies a request's body. Returns when the response may begin.
 async fn receive(
     recorder: Recorder,
@@ -305,6 +322,10 @@ async fn serve_raw(
             return stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await;
         }
         let headers = fields(&received[..head_bytes]);
+        if !headers.contains_key(NUMBER) {
+            // A health check.
+            return stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await;
+        }
         let (number, _) = upstream.reached(node, &headers);
         if headers.contains_key("transfer-encoding") || upstream.scripts.get(number).is_some() {
             // This simple server neither reads chunked bodies nor follows scripts.

@@ -68,7 +68,10 @@ impl Entry<'_> {
         let oldest = calendar.step_at(disruptions.reported_until(sent));
         self.steps = oldest.min(*self.steps.start())..=calendar.step_at(booked);
 
-        let mut outages = disruptions.outages(self.trace.node()).filter(|_| !history.exceeds_drift_bound);
+        if history.exceeds_drift_bound {
+            return;
+        }
+        let mut outages = disruptions.outages(self.trace.node());
         let outage = outages.find(|outage| outage.from + LEASE_EXPIRED_NS <= sent && decided < outage.until);
         self.outage_from = outage.map(|outage| outage.from);
         if outage.is_some() && disruptions.keeps_last_reports {

@@ -104,6 +104,8 @@ pub struct History {
     indexes: BTreeMap<RequestNumber, usize>,
     pub adjustments: Vec<AdjustmentTrace>,
     pub rows: Vec<(TrueNs, UsageRow)>,
+    /// Rows that were read during their periods.
+    pub current_rows: Vec<(TrueNs, UsageRow)>,
     /// Rows of ended periods that were not final.
     pub pending_rows: Vec<(TrueNs, UsageRow)>,
     /// By tenant, in the order in which they were sent.
@@ -129,6 +131,7 @@ impl History {
             indexes: BTreeMap::new(),
             adjustments: Vec::new(),
             rows: Vec::new(),
+            current_rows: Vec::new(),
             pending_rows: Vec::new(),
             tenant_changes: BTreeMap::new(),
             billing_from: if plan.has_upgrades() { NEVER } else { 0 },
@@ -175,6 +178,7 @@ impl History {
                 self.billing_from = self.billing_from.min(at)
             }
             Event::UsagePending(row) => self.pending_rows.push((at, (**row).clone())),
+            Event::CurrentUsageRead(row) => self.current_rows.push((at, (**row).clone())),
             Event::UsageRead(row) => self.rows.push((at, (**row).clone())),
             Event::AuditBegan => self.audit_began = at,
             Event::AuditEnded => self.audited = Some(self.audit_began),

@@ -87,7 +87,8 @@ impl Run {
         let target = self.plan.setup.gateway[0].target(route, None).and_then(Result::ok).expect("a route");
         let request = Request {
             number,
-            from: 41,
+            from: [127, 0, 0, 41].into(),
+            waited_ms: 0,
             node: self.node,
             route: Arc::new(target),
             idempotent: true,

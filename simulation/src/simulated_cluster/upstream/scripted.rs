@@ -45,7 +45,9 @@ pub async fn respond(
         let content = metered::error_event(call.api);
         return ScriptedResponse { head, body: Full::new(content.clone()).boxed(), content, aborts: false };
     }
-    tokio::time::sleep(time / 4).await;
+
+    let body_time = time * (100 - script.headers_percent) / 100;
+    tokio::time::sleep(time - body_time).await;
     if script.failure == Some(Failure::Error) {
         head = head.status(500);
     }
@@ -63,11 +65,11 @@ pub async fn respond(
     };
     let aborts = script.failure == Some(Failure::Truncated);
     let sent = if aborts { content.slice(..truncated_bytes) } else { content.clone() };
-    let body = if time.is_zero() && !aborts {
+    let body = if body_time.is_zero() && !aborts {
         Full::new(sent).boxed()
     } else {
         let piece = sent.len().div_ceil(PIECES as usize);
-        bodies::slowly(sent, piece, time * 3 / 4 / PIECES)
+        bodies::slowly(sent, piece, body_time / PIECES)
     };
     ScriptedResponse { head, content, body, aborts }
 }

@@ -51,6 +51,20 @@ fn overage_is_what_exceeded_the_included_amount() {
 }
 
 #[test]
+fn a_grant_may_pay_for_overage_but_a_reset_may_not() {
+    let bill = |overage: u64, granted: u64| UsageRow {
+        included: Some("2".to_owned()),
+        overage: overage.to_string(),
+        granted: granted.to_string(),
+        ..calls(3 - overage)
+    };
+    let run = soft().serve(1_000, "calls", 3).with(8_000, Event::CurrentUsageRead(bill(1, 0).into()));
+
+    let verdict = |(grant, overage)| run.clone().adjust(9_000, grant).audit([bill(overage, 3)]).verdict();
+    assert_eq!([(Some(3), 0), (None, 1), (None, 0)].map(verdict), ["ok", "ok", "bill-history"]);
+}
+
+#[test]
 fn credit_pays_once_and_only_for_what_does_not_fit() {
     let run = (1..=5).fold(Run::replacing("limit: 3,", "limit: 3, overflow: credits,"), |run, second| {
         run.serve(second * 1_000, "calls", 1)

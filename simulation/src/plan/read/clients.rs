@@ -1,0 +1,191 @@
+//! Parses the clients and the load balancer of a plan.
+
+use config::ids::TenantId;
+use config::reader::{ConfigValue, Diagnostics, Expected};
+use config::units::Rate;
+
+use super::{time, time_range};
+use crate::history::request::{Protocol, Token};
+use crate::history::script::Failure;
+use crate::revision;
+use crate::setup::client::{ADDRESS_MAX, ClientPlan, Replay, ResponsePlan, Spread, is_client_name};
+use crate::setup::{BalancerPlan, Setup};
+
+const CLIENT_FIELDS: [&str; 16] = [
+    "route",
+    "tenant",
+    "client",
+    "rate",
+    "at_once",
+    "spread",
+    "method",
+    "token",
+    "protocol",
+    "tenants",
+    "response_time",
+    "headers_percent",
+    "failures",
+    "during",
+    "address",
+    "replay",
+];
+/// Clients send at whole milliseconds, several requests at once if necessary.
+const PER_S_MAX: u64 = 10_000;
+const AT_ONCE_MAX: u64 = 1_000;
+const TENANTS_MAX: u64 = 100_000;
+
+pub(super) fn client(
+    entry: &ConfigValue<'_>,
+    diagnostics: &mut Diagnostics,
+    number: usize,
+    setup: &Setup,
+) -> Option<ClientPlan> {
+    let mut fields = entry.fields(diagnostics, &CLIENT_FIELDS)?;
+    // If no configuration could be read, route names cannot be checked.
+    let route = |text: &str| match setup.gateway.is_empty() {
+        true => Ok(text.to_owned()),
+        false => revision::known_route(&setup.gateway, text),
+    };
+    let route = fields.required(diagnostics, "route").and_then(|entry| entry.parse(diagnostics, route));
+    let tenant = fields.or(diagnostics, "tenant", ClientPlan::tenant(number), |diagnostics, entry| {
+        entry.parse(diagnostics, |text| TenantId::parse(text).map(|id| id.to_string()))
+    });
+    let client = fields.optional("client").and_then(|entry| entry.parse(diagnostics, client_name));
+    let address = fields.optional("address").and_then(|entry| entry.integer(diagnostics, 1..=ADDRESS_MAX));
+
+    let (rate, replay) = match fields.optional("replay") {
+        Some(entry) => {
+            if let Some(rate) = fields.optional("rate") {
+                rate.report_key(diagnostics, "`rate`", "no `rate` beside `replay`");
+            }
+            let replay = replay(&entry, diagnostics);
+            (replay.as_ref().map(Replay::rate), replay)
+        }
+        None => (fields.required(diagnostics, "rate").and_then(|entry| entry.parse(diagnostics, rate)), None),
+    };
+    let at_once = fields
+        .or(diagnostics, "at_once", 1, |diagnostics, entry| entry.integer(diagnostics, 1..=AT_ONCE_MAX));
+    let spread = if setup.load_balancer.is_some() { Spread::Balanced } else { Spread::Turns };
+    let spread =
+        fields.or(diagnostics, "spread", spread, |diagnostics, entry| entry.parse(diagnostics, str::parse));
+    let token = fields
+        .or(diagnostics, "token", Token::Good, |diagnostics, entry| entry.word(diagnostics, &Token::WORDS));
+    let protocol = fields.or(diagnostics, "protocol", Protocol::Http1, |diagnostics, entry| {
+        entry.word(diagnostics, &Protocol::WORDS)
+    });
+    let tenants = fields
+        .or(diagnostics, "tenants", 1, |diagnostics, entry| entry.integer(diagnostics, 1..=TENANTS_MAX));
+
+    let time_ms = fields
+        .or(diagnostics, "response_time", (0, 0), |diagnostics, entry| entry.parse(diagnostics, time_range));
+    let failures = fields.or(diagnostics, "failures", Vec::new(), |diagnostics, entry| {
+        let items = entry.items(diagnostics, Failure::WORDS.len());
+        Some(items.iter().filter_map(|item| item.word(diagnostics, &Failure::WORDS)).collect())
+    });
+    let headers_percent =
+        fields.optional("headers_percent").and_then(|entry| entry.integer(diagnostics, 0..=100));
+    let responses = ResponsePlan { time_ms, headers_percent, failures };
+    let during_ms = fields.optional("during").and_then(|entry| entry.parse(diagnostics, interval));
+
+    let method = fields.optional("method");
+    let route = route?;
+    let first = revision::first_with(&setup.gateway, &route).map(|(revision, _)| revision)?;
+    let reach = |method: Option<&str>| first.target(&route, method).expect("this revision has the route");
+    let target = match method {
+        Some(entry) => entry.parse(diagnostics, |method| reach(Some(method)))?,
+        None => match reach(None) {
+            Ok(target) => target,
+            Err(wanted) => {
+                entry.report(diagnostics, wanted.expected);
+                return None;
+            }
+        },
+    };
+    let rate = rate?;
+    let method = target.method;
+    Some(ClientPlan {
+        route,
+        tenant,
+        client,
+        rate,
+        at_once,
+        spread,
+        method,
+        token,
+        protocol,
+        tenants,
+        responses,
+        during_ms,
+        address,
+        replay,
+    })
+}
+
+fn interval(text: &str) -> Result<(u64, u64), Expected> {
+    let expected = || Expected::from("a start and a later end, such as `8s to 10s`");
+    let (from, until) = text.split_once(" to ").ok_or_else(expected)?;
+    let from_ms = time(from.trim())?;
+    let until_ms = time(until.trim())?;
+    if from_ms < until_ms { Ok((from_ms, until_ms)) } else { Err(expected()) }
+}
+
+fn client_name(text: &str) -> Result<String, Expected> {
+    if is_client_name(text) {
+        Ok(text.to_owned())
+    } else {
+        Err("1 to 128 bytes without control characters".into())
+    }
+}
+
+fn rate(text: &str) -> Result<Rate, Expected> {
+    let wanted =
+        || Expected::from(format!("a rate such as 800/s, 5/min or 1/25ms, at most {PER_S_MAX}/s").as_str());
+    let rate = Rate::parse(text).map_err(|_| wanted())?;
+    let most = u128::from(PER_S_MAX) * u128::from(rate.per_ns);
+    if u128::from(rate.tokens) * 1_000_000_000 <= most { Ok(rate) } else { Err(wanted()) }
+}
+
+fn replay(entry: &ConfigValue<'_>, diagnostics: &mut Diagnostics) -> Option<Replay> {
+    let mut fields = entry.fields(diagnostics, &["every", "at_ms"])?;
+    let every_ms = fields.required(diagnostics, "every")?.parse(diagnostics, time)?;
+
+    // A string, because a list would exceed the limits of a YAML file.
+    let at_ms = fields.required(diagnostics, "at_ms")?.parse(diagnostics, |text| {
+        let times: Option<Vec<u64>> = text.split_whitespace().map(|ms| ms.parse().ok()).collect();
+        let is_valid =
+            |times: &Vec<u64>| times.is_sorted() && times.last().is_some_and(|last| *last < every_ms);
+        times.filter(is_valid).ok_or("rising milliseconds below `every`, such as \"0 20 950\"")
+    })?;
+    Some(Replay { every_ms, at_ms })
+}
+
+pub(super) fn load_balancer(entry: &ConfigValue<'_>, diagnostics: &mut Diagnostics) -> Option<BalancerPlan> {
+    let mut fields = entry.fields(diagnostics, &["checks", "interval", "fall", "rise", "retries"])?;
+    let default = BalancerPlan::default();
+
+    let checks = fields.or(diagnostics, "checks", default.checks, |diagnostics, entry| {
+        let paths = BalancerPlan::PATHS.map(|path| (path, path));
+        let items = entry.items(diagnostics, paths.len());
+        items.iter().map(|item| item.word(diagnostics, &paths).map(str::to_owned)).collect()
+    });
+    let interval_ms = fields.or(diagnostics, "interval", default.interval_ms, |diagnostics, entry| {
+        entry.parse(diagnostics, |text| {
+            time(text)
+                .ok()
+                .filter(|ms| BalancerPlan::INTERVALS_MS.contains(ms))
+                .ok_or("a time from 100ms to 5m")
+        })
+    });
+    let mut count = |key, least: u64, default: u64| {
+        fields.or(diagnostics, key, default, |diagnostics, entry| {
+            entry.integer(diagnostics, least..=BalancerPlan::COUNT_MAX)
+        })
+    };
+    Some(BalancerPlan {
+        checks,
+        interval_ms,
+        fall: count("fall", 1, default.fall),
+        rise: count("rise", 1, default.rise),
+        retries: count("retries", 0, default.retries),
+    })
+}

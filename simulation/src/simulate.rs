@@ -1,0 +1,149 @@
+//! `quorumgate simulate`: runs an operator's configuration and traffic with and without faults, and compares what customers saw.
+//!
+//! ```text
+//! access_log     the busiest minute of a log
+//! traffic        the clients of that minute, or generated ones
+//! reduction      fewer of them, if there are too many
+//! outages        the faults of `--fault`, or the standard set
+//! experiment     the plans that the arguments ask for
+//! limit_changes  lowered limits that one minute does not reach
+//! summary        the comparison, with `advice`; `render` prints it
+//! ```
+
+mod access_log;
+mod advice;
+#[path = "../../src/command/simulate/arguments.rs"]
+mod arguments;
+mod experiment;
+mod limit_changes;
+mod outages;
+mod reduction;
+mod render;
+mod summary;
+mod traffic;
+
+use std::io::IsTerminal;
+
+use config::reader::Expected;
+use gateway_io::{note, print, say};
+
+pub use self::arguments::Arguments;
+use self::experiment::{Case, Experiment};
+use self::summary::Summary;
+use crate::error::{FileError, SimulatorError};
+use crate::invariant::expectations::not_injected;
+use crate::plan::Plan;
+use crate::run::report::{Files, Report, Run, UNMET, Violation};
+use crate::run::{junit, process};
+
+/// Each run is a process with its own memory.
+const JOBS_MAX: usize = 8;
+
+#[derive(Debug, thiserror::Error)]
+pub enum SimulateError {
+    #[error(transparent)]
+    Log(#[from] access_log::LogError),
+    #[error("--fault {sentence:?}: expected {}{}", .why.expected, .why.help.iter().map(|it| format!("\n  help: {it}")).collect::<String>())]
+    Fault { sentence: String, why: Expected },
+    #[error("The configuration has no routes. Calls to the quota service cannot be simulated.")]
+    NoRoutes,
+    #[error("No request is left to simulate.\n  {}", .0.join("\n  "))]
+    NoTraffic(Vec<String>),
+    #[error(
+        "No request is sent during \"{title}\". Start a --fault \"at {next_s}s\", or use a log with more traffic."
+    )]
+    Idle { title: String, next_s: u64 },
+}
+
+/// Returns the report of every run.
+///
+/// # Errors
+/// If an argument or a file is invalid, or a run cannot be started.
+pub fn run(arguments: &Arguments, is_json: bool) -> Result<Vec<Report>, SimulatorError> {
+    let experiment = Experiment::prepare(arguments)?;
+    if arguments.plan {
+        experiment.notes.iter().for_each(|line| note!("note: {line}"));
+        say!(
+            "# Run it with `quorumgate-simulation replay FILE`.\n{}",
+            experiment.single_plan().text().trim_end()
+        );
+        return Ok(Vec::new());
+    }
+
+    // A wrong path must not cost the time of the runs.
+    for file in arguments.report.iter().chain(&arguments.junit) {
+        std::fs::File::options().append(true).create(true).open(file).map_err(FileError::at(file))?;
+    }
+    let runs = run_cases(&experiment, arguments.report.is_some())?;
+
+    let summary = Summary::new(&experiment, &runs);
+    if let Some(file) = &arguments.report {
+        std::fs::write(file, render::html(&summary)).map_err(FileError::at(file))?;
+    }
+    if let Some(file) = &arguments.junit {
+        let suites = experiment.cases.iter().zip(&runs).flat_map(|(case, runs)| {
+            runs.iter()
+                .map(|run| junit::of_plan(&format!("{}, seed {}", case.title, run.report.seed), &run.report))
+        });
+        junit::write(file, suites.collect())?;
+    }
+    if is_json {
+        say!("{}", serde_json::to_string_pretty(&summary).expect("a summary is plain data"));
+    } else {
+        print::output(&render::text(&summary))?;
+    }
+    Ok(runs.into_iter().flatten().map(|run| run.report).collect())
+}
+
+/// For each case, the runs of its seeds.
+fn run_cases(experiment: &Experiment, has_charts: bool) -> Result<Vec<Vec<Run>>, SimulatorError> {
+    let cases = &experiment.cases;
+    let plans = Vec::from_iter(
+        cases.iter().flat_map(|case| (0..case.seeds).map(|seed| Plan { seed, ..case.plan.clone() })),
+    );
+    let jobs = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(JOBS_MAX));
+    let progress = |done: usize| {
+        let line = format!(
+            "Simulating {} s of traffic: {done} of {} runs done",
+            plans[0].for_ms / 1_000,
+            plans.len()
+        );
+        if !std::io::stderr().is_terminal() {
+            return note!("{line}");
+        }
+        print::progress(&line);
+        if done == plans.len() {
+            note!("\n");
+        }
+    };
+
+    progress(0);
+    let runs = process::run_all(plans.iter(), jobs, &Files { has_charts, ..Files::default() }, &progress)?;
+    let mut runs = runs.into_iter();
+    Ok(cases
+        .iter()
+        .map(|case| {
+            (0..case.seeds).filter_map(|_| runs.next()).map(|run| fail_if_incomplete(run, case)).collect()
+        })
+        .collect())
+}
+
+/// A run without some of its faults or requests must not pass, even without expectations.
+fn fail_if_incomplete(mut run: Run, case: &Case) -> Run {
+    let report = &mut run.report;
+    report.expected.extend(case.unmet.clone());
+    if case.plan.expect.is_empty() {
+        report.expected.extend(report.skipped.iter().map(|fault| not_injected(fault)));
+    }
+
+    if let Some(unmet) = report.expected.iter().find(|outcome| !outcome.met) {
+        let how = unmet.to_string();
+        report.broken.get_or_insert(Violation {
+            promise: UNMET.to_owned(),
+            how,
+            at_ms: report.simulated_ms,
+            last: Vec::new(),
+        });
+    }
+    run
+}

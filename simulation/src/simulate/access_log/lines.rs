@@ -1,0 +1,147 @@
+//! Reads the entries of one log file, and tells what else it contains.
+//!
+//! Lines may have a prefix, as those of `journalctl` and `kubectl logs --prefix` do.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Seek};
+use std::path::Path;
+
+use jiff::Timestamp;
+
+use super::{Entry, LogError};
+use crate::text;
+
+/// The rest of a longer line is skipped.
+const LINE_BYTES_MAX: u64 = 1 << 20;
+
+pub(super) struct Log<'p> {
+    path: &'p Path,
+    file: File,
+}
+
+impl<'p> Log<'p> {
+    /// A pipe, or `-` for standard input, is copied to a temporary file.
+    pub(super) fn open(path: &'p Path) -> Result<Self, LogError> {
+        let open = || {
+            let mut file = File::open(if path == Path::new("-") { Path::new("/dev/stdin") } else { path })?;
+            if file.metadata()?.is_file() {
+                return Ok(file);
+            }
+            let mut copy = tempfile::tempfile()?;
+            io::copy(&mut file, &mut copy).map(|_| copy)
+        };
+        open()
+            .map(|file| Self { path, file })
+            .map_err(|source| LogError::Io { path: path.to_owned(), source })
+    }
+
+    /// Calls `each` with every entry and the Unix milliseconds at which its request arrived.
+    pub(super) fn read(&self, each: &mut dyn FnMut(i64, Entry<'_>)) -> Result<Lines, LogError> {
+        self.read_lines(each).map_err(|source| LogError::Io { path: self.path.to_owned(), source })
+    }
+
+    fn read_lines(&self, each: &mut dyn FnMut(i64, Entry<'_>)) -> io::Result<Lines> {
+        const GZIP: [u8; 2] = [0x1f, 0x8b];
+
+        (&self.file).rewind()?;
+        let mut reader: Box<dyn BufRead> = Box::new(BufReader::new(&self.file));
+        if reader.fill_buf()?.starts_with(&GZIP) {
+            reader = Box::new(BufReader::new(flate2::bufread::MultiGzDecoder::new(reader)));
+        }
+
+        let mut lines = Lines::default();
+        let mut line = Vec::new();
+        for number in 1.. {
+            line.clear();
+            match reader.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line) {
+                Ok(0) => break,
+                Ok(_) => {}
+                // A compressed file is cut off.
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                    return Ok(Lines { is_cut: true, ..lines });
+                }
+                Err(error) => return Err(error),
+            }
+            let is_complete = line.ends_with(b"\n") || reader.skip_until(b'\n')? > 0;
+
+            let line = String::from_utf8_lossy(&line);
+            match parse(&line) {
+                Some((arrived_ms, entry)) => {
+                    lines.entries += 1;
+                    each(arrived_ms, entry);
+                }
+                None if line.trim().is_empty() => {}
+                None if !is_complete && lines.entries > 0 => lines.is_cut = true,
+                None => lines.skip(number, &line),
+            }
+        }
+        Ok(lines)
+    }
+}
+
+fn parse(line: &str) -> Option<(i64, Entry<'_>)> {
+    let entry: Entry<'_> = serde_json::from_str(&line[line.find('{')?..]).ok()?;
+    let ended: Timestamp = entry.time.parse().ok()?;
+    Some((ended.as_millisecond() - (entry.total_us / 1_000).cast_signed(), entry))
+}
+
+/// What a file consists of.
+#[derive(Default)]
+pub(super) struct Lines {
+    entries: u64,
+    skipped: usize,
+    first_skipped: u64,
+    /// Whether the last line is incomplete.
+    is_cut: bool,
+    /// A known format that the skipped lines have.
+    other_format: Option<&'static str>,
+}
+
+impl Lines {
+    fn skip(&mut self, number: u64, line: &str) {
+        if self.skipped == 0 {
+            self.first_skipped = number;
+        }
+        self.skipped += 1;
+
+        if line.contains('\0') {
+            self.other_format =
+                Some("It is UTF-16 or binary. Convert it to UTF-8; only gzip is decompressed.");
+        } else if line.contains("\\\"total_us\\\"") {
+            self.other_format =
+                Some("Its entries are wrapped in other JSON. Unwrap them, for example with `jq -r .log`.");
+        } else if line.contains("] \"") && line.contains(" HTTP/") {
+            self.other_format = Some(
+                "The `combined` format has no routes. Set `access_log: {format: json}` in the node files.",
+            );
+        }
+    }
+
+    /// Notes on the skipped lines. Among several files, one may be empty, as it is after a rotation.
+    pub(super) fn describe(&self, path: &Path, may_be_empty: bool) -> Result<Vec<String>, LogError> {
+        let no_entries = |why| Err(LogError::NoEntries { path: path.to_owned(), why });
+        if self.entries == 0 && self.skipped > 0 {
+            return no_entries(
+                self.other_format
+                    .unwrap_or("Expected one JSON object per line, as `access_log: {format: json}` writes."),
+            );
+        }
+        if self.entries == 0 && !may_be_empty {
+            return no_entries(if self.is_cut { "The file is cut off." } else { "The file is empty." });
+        }
+
+        let path = path.display();
+        let mut notes = Vec::new();
+        if self.skipped > 0 {
+            let skipped = text::count(self.skipped, "line");
+            notes.push(format!(
+                "{path}: skipped {skipped} of other content, from line {} on",
+                self.first_skipped
+            ));
+        }
+        if self.is_cut {
+            notes.push(format!("{path}: skipped the last line, which is incomplete"));
+        }
+        Ok(notes)
+    }
+}

@@ -1,0 +1,153 @@
+//! Reduces heavy traffic to what a run can simulate in reasonable time.
+//!
+//! With every second request, a tenant would no longer reach its limit. So tenants are kept whole or left out: first the busiest of each
+//! route and the busiest overall, and then a sample of the others. Only a tenant that would take most of the run is thinned.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::traffic::{ANONYMOUS, requests};
+use crate::machine::random::Random;
+use crate::setup::client::ClientPlan;
+use crate::setup::{API_KEYS_MAX, CLIENTS_MAX};
+use crate::text;
+
+/// The clients of a tenant, or those of an address without one.
+type Sender = Vec<ClientPlan>;
+
+fn total(clients: &[ClientPlan]) -> usize {
+    clients.iter().map(requests).sum()
+}
+
+/// What these clients take of [`CLIENTS_MAX`]. Each caller counts for more, because it may need an API key.
+fn size(clients: &[ClientPlan]) -> usize {
+    let callers = BTreeSet::from_iter(clients.iter().map(|client| (&client.tenant, client.name())));
+    clients.len().max(callers.len() * (CLIENTS_MAX / API_KEYS_MAX))
+}
+
+/// Keeps at most `requests_max` requests, and says in `notes` what that changes.
+pub fn reduce(clients: Vec<ClientPlan>, requests_max: usize, notes: &mut Vec<String>) -> Vec<ClientPlan> {
+    let all_requests = total(&clients);
+    if all_requests <= requests_max && size(&clients) <= CLIENTS_MAX {
+        return clients;
+    }
+
+    let mut senders = senders(clients);
+    let all_senders = senders.len();
+    let thinned = thin_largest(&mut senders, requests_max);
+    let senders = select(senders, requests_max);
+    let kept_senders = senders.len();
+    let clients = senders.concat();
+
+    notes.push(format!(
+        "The traffic is reduced from {all_requests} to {} requests, of {kept_senders} of {all_senders} tenants and anonymous addresses: the \
+         busiest, and a sample of the others. Limits that they share are reached later than in reality. --max-rate allows more",
+        total(&clients)
+    ));
+    let thinned = Vec::from_iter(
+        thinned.iter().filter(|(tenant, _)| clients.iter().any(|client| client.tenant == *tenant)),
+    );
+    if !thinned.is_empty() {
+        let names = text::some_of(thinned.iter().map(|(tenant, factor)| format!("{tenant} (1 of {factor})")));
+        notes.push(format!(
+            "These send only some of their requests, so they get fewer 429 and 503 than in reality: {names}"
+        ));
+    }
+    clients
+}
+
+/// The busiest first.
+fn senders(clients: Vec<ClientPlan>) -> Vec<Sender> {
+    let mut senders: BTreeMap<(String, Option<u32>), Sender> = BTreeMap::new();
+    for client in clients {
+        let address = if client.tenant == ANONYMOUS { client.address } else { None };
+        senders.entry((client.tenant.clone(), address)).or_default().push(client);
+    }
+    let mut senders = Vec::from_iter(senders.into_values());
+    senders.sort_by_cached_key(|sender| std::cmp::Reverse(total(sender)));
+    senders
+}
+
+/// Thins each sender that would take more than half of a run. Returns their tenants, each with its factor.
+fn thin_largest(senders: &mut [Sender], requests_max: usize) -> Vec<(String, usize)> {
+    let mut thinned = Vec::new();
+    for sender in senders {
+        let mut factor = total(sender).div_ceil(requests_max.div_ceil(2));
+        if size(sender) > CLIENTS_MAX / 2 {
+            factor = factor.max(total(sender).div_ceil(API_KEYS_MAX / 2));
+        }
+        if factor == 1 {
+            continue;
+        }
+
+        thinned.push((sender[0].tenant.clone(), factor));
+        let mut turns = (0..factor).cycle();
+        for client in sender.iter_mut() {
+            let Some(replay) = &mut client.replay else { continue };
+            replay.at_ms.retain(|_| turns.next() == Some(0));
+            client.rate = replay.rate();
+        }
+        sender.retain(|client| requests(client) > 0);
+    }
+    thinned
+}
+
+/// `senders` has the busiest first.
+fn select(senders: Vec<Sender>, requests_max: usize) -> Vec<Sender> {
+    let mut routes = BTreeSet::new();
+    let mut busier_requests = 0;
+    let mut random = Random::new(0, "sample of senders");
+    let mut ranked = Vec::new();
+    for sender in senders {
+        let known_routes = routes.len();
+        routes.extend(sender.iter().map(|client| client.route.clone()));
+        busier_requests += total(&sender);
+        let is_first = routes.len() > known_routes || busier_requests <= requests_max / 2;
+        ranked.push((if is_first { 0 } else { random.draw() }, sender));
+    }
+    ranked.sort_by_key(|(rank, _)| *rank);
+
+    let mut requests_left = requests_max;
+    let mut clients_left = CLIENTS_MAX;
+    let mut kept = Vec::new();
+    for (_, sender) in ranked {
+        if total(&sender) <= requests_left && size(&sender) <= clients_left {
+            requests_left -= total(&sender);
+            clients_left -= size(&sender);
+            kept.push(sender);
+        }
+    }
+    kept
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::setup::Workload;
+    use crate::setup::client::Replay;
+
+    #[test]
+    fn tenants_stay_whole_except_one_that_would_fill_the_run_and_a_rare_route_is_kept() {
+        let template = Workload::Machines.setup(0, None).clients.remove(0);
+        let client = |tenant: &str, route: &str, requests| ClientPlan {
+            tenant: tenant.to_owned(),
+            route: route.to_owned(),
+            replay: Some(Replay { every_ms: 60_000, at_ms: (0..requests).collect() }),
+            ..template.clone()
+        };
+        let mut clients =
+            Vec::from_iter((0..200).map(|number| client(&format!("small-{number}"), "shop", 10)));
+        clients.extend([client("huge", "shop", 5_000), client("rare", "exports", 10)]);
+
+        let mut notes = Vec::new();
+        let kept = reduce(clients, 1_000, &mut notes);
+
+        assert_eq!(total(&kept), 1_000);
+        assert!(kept.iter().all(|client| requests(client) == if client.tenant == "huge" { 500 } else { 10 }));
+        assert!(kept.iter().any(|client| client.route == "exports"));
+        assert!(
+            notes[0].contains("from 7010 to 1000 requests, of 51 of 202")
+                && notes[1].ends_with("huge (1 of 10)"),
+            "{notes:?}"
+        );
+    }
+}

@@ -1,0 +1,161 @@
+//! A summary as text and as HTML. Both have the same tables and sentences.
+
+use super::summary::{CaseSummary, Row, Summary};
+use crate::page::{self, escape};
+use crate::plan::duration;
+use crate::run::tally::Responses;
+use crate::text;
+
+const ROUTES_MAX: usize = 20;
+/// For a changed configuration, every tenant that it limits is listed.
+const TENANTS_MAX: usize = 5;
+const NOTES: &str = "Differences from reality";
+
+pub fn text(summary: &Summary<'_>) -> String {
+    let mut text = format!("Traffic: {}\nCluster: {}\n", summary.traffic, summary.cluster);
+    if !summary.notes.is_empty() {
+        text += &format!("{NOTES}:\n  {}\n", summary.notes.join("\n  "));
+    }
+
+    for case in &summary.cases {
+        text += &format!("\n{}{}\n", case.title, legend(case));
+        let table = table(case);
+        let width = |column: usize| table.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+        let widths = Vec::from_iter((0..table.first().map_or(0, Vec::len)).map(width));
+        for row in &table {
+            text += &format!("  {:1$}", row[0], widths[0]);
+            text.extend(row.iter().zip(&widths).skip(1).map(|(cell, width)| format!("  {cell:>width$}")));
+            text += "\n";
+        }
+        text.extend(sentences(case).iter().map(|sentence| format!("  {sentence}\n")));
+    }
+    text
+}
+
+pub fn html(summary: &Summary<'_>) -> String {
+    let list = |items: &[String]| {
+        format!("<ul>{}</ul>", String::from_iter(items.iter().map(|it| format!("<li>{}", escape(it)))))
+    };
+    let mut body = format!(
+        "<h1>What customers saw</h1><p>{}<br>{}</p>",
+        escape(summary.traffic),
+        escape(summary.cluster)
+    );
+    if !summary.notes.is_empty() {
+        body += &format!("<section><h2>{NOTES}</h2>{}</section>\n", list(summary.notes));
+    }
+
+    for case in &summary.cases {
+        body += &format!("<section><h2>{}</h2><p>{}</p><table>", escape(case.title), legend(case));
+        for (index, row) in table(case).iter().enumerate() {
+            let tag = if index == 0 { "th" } else { "td" };
+            body += &format!("<tr><{tag}>{}", escape(&row[0]));
+            body.extend(row[1..].iter().map(|cell| format!("<{tag} class=number>{}", escape(cell))));
+        }
+        let open = if case.has_faults && summary.cases.len() <= 3 { " open" } else { "" };
+        body += &format!(
+            "</table>{}<details{open}><summary>Charts</summary>{}</details></section>\n",
+            list(&sentences(case)),
+            case.charts
+        );
+    }
+    page::document("simulated outages", &body)
+}
+
+fn legend(case: &CaseSummary<'_>) -> String {
+    match (case.has_faults, case.total.baseline) {
+        (_, None) => String::new(),
+        (true, _) if case.seeds > 1 => {
+            format!(" (the worst of {} seeds; in brackets, without faults)", case.seeds)
+        }
+        (true, _) => " (in brackets, without faults)".to_owned(),
+        (false, _) => " (in brackets, before the change)".to_owned(),
+    }
+}
+
+fn shown_tenants(case: &CaseSummary<'_>) -> usize {
+    if case.has_faults || case.total.baseline.is_none() { TENANTS_MAX } else { usize::MAX }
+}
+
+/// The headings, and the cells of each row. A run that ended in a violation has none.
+fn table(case: &CaseSummary<'_>) -> Vec<Vec<String>> {
+    type Column = (&'static str, fn(&Responses) -> String);
+
+    if case.violation.is_some() {
+        return Vec::new();
+    }
+    let mut columns: Vec<Column> = vec![
+        ("requests", |it| it.requests.to_string()),
+        ("served", served),
+        ("429", |it| it.limited.to_string()),
+        ("5xx", |it| it.failed.to_string()),
+        ("lost", |it| it.lost.to_string()),
+        ("p99", |it| it.p99_ms.map_or("-".to_owned(), duration::show)),
+    ];
+    if case.total.responses.rejected > 0 {
+        columns.insert(3, ("other 4xx", |it| it.rejected.to_string()));
+    }
+
+    let cells = |prefix: &str, row: &Row<'_>| {
+        let cells =
+            columns.iter().map(|(_, cell)| match (cell(&row.responses), row.baseline.as_ref().map(cell)) {
+                (now, Some(before)) if now != before => format!("{now} [{before}]"),
+                (now, _) => now,
+            });
+        std::iter::once(format!("{prefix}{}", row.name)).chain(cells).collect()
+    };
+    let headings = std::iter::once("").chain(columns.iter().map(|(heading, _)| *heading));
+    let mut table = vec![headings.map(str::to_owned).collect(), cells("", &case.total)];
+    table.extend(case.routes.iter().take(ROUTES_MAX).map(|row| cells("route ", row)));
+    table.extend(case.tenants.iter().take(shown_tenants(case)).map(|row| cells("tenant ", row)));
+    table
+}
+
+/// Rounded down, so that 100 % means all.
+fn served(responses: &Responses) -> String {
+    match responses.served * 1_000 / responses.requests.max(1) {
+        1_000 => "100%".to_owned(),
+        per_mille => format!("{}.{}%", per_mille / 10, per_mille % 10),
+    }
+}
+
+fn sentences(case: &CaseSummary<'_>) -> Vec<String> {
+    if let Some(violation) = case.violation {
+        return vec![
+            format!(
+                "VIOLATION of `{}` with seed {} at {} ms: {}",
+                violation.promise, case.worst_seed, violation.at_ms, violation.how
+            ),
+            "This is a bug in quorumgate or in its simulator. Report it with the output of --plan."
+                .to_owned(),
+        ];
+    }
+
+    let mut sentences = Vec::new();
+    let hidden_routes = case.routes.len().saturating_sub(ROUTES_MAX);
+    let hidden_tenants = case.tenants.len().saturating_sub(shown_tenants(case));
+    for (hidden, noun) in [(hidden_routes, "more route"), (hidden_tenants, "more affected tenant")] {
+        if hidden > 0 {
+            sentences.push(format!("--output json lists {}.", text::count(hidden, noun)));
+        }
+    }
+
+    sentences.extend(case.failures.iter().map(|it| format!("{} × {}: {}", it.count, it.cause, it.advice)));
+    sentences.extend_from_slice(case.findings);
+    match case.recovery_ms {
+        Some(0) if case.has_faults => sentences.push("All nodes were ready when the fault ended.".to_owned()),
+        Some(ms) if case.has_faults => {
+            sentences.push(format!("All nodes were ready {} after the fault ended.", duration::show(ms)))
+        }
+        _ if case.total.baseline.is_some()
+            && sentences.is_empty()
+            && case.tenants.is_empty()
+            && case.expectations.iter().all(|it| it.met) =>
+        {
+            sentences.push("The change limits no tenant of this traffic.".to_owned());
+        }
+        _ => {}
+    }
+    sentences.extend(case.expectations.iter().map(ToString::to_string));
+    sentences
+}

@@ -1,0 +1,44 @@
+//! Clients that never finish their request headers.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::Client;
+use crate::history::event::Event;
+use crate::machine::addresses::{HTTP_PORT, HostNumber};
+
+/// The interval between bytes of slowly sent headers.
+const SLOW_BYTE_EVERY: Duration = Duration::from_millis(200);
+
+impl Client {
+    /// Sends request headers byte by byte without finishing them, until the node closes the connection.
+    pub(super) async fn send_slow_head(&self, node: HostNumber) {
+        let number = self.shared.next_number.fetch_add(1, Ordering::Relaxed);
+        let Ok(stream) = self.shared.network.connect(self.host, node, HTTP_PORT).await else { return };
+        self.shared.recorder.record(Event::SlowHeadBegan { number, node });
+        let (mut from, mut to) = tokio::io::split(stream);
+        let slowly = async {
+            for byte in
+                b"GET / HTTP/1.1\r\nhost: slow.example\r\nslow: ".iter().chain(std::iter::repeat(&b'a'))
+            {
+                if to.write_all(&[*byte]).await.is_err() {
+                    return;
+                }
+                tokio::time::sleep(SLOW_BYTE_EVERY).await;
+            }
+        };
+        let gone = async {
+            // The node may respond before it closes the connection.
+            let mut buffer = [0; 256];
+            while from.read(&mut buffer).await.is_ok_and(|count| count > 0) {}
+        };
+        tokio::select! {
+            biased;
+            () = gone => {}
+            () = slowly => {}
+        }
+        self.shared.recorder.record(Event::SlowHeadClosed { number });
+    }
+}
