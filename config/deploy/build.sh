@@ -2,6 +2,7 @@
 # Builds the binary that packages and images ship, and prints its path. It uses profile-guided optimization if the tools of
 # optimise.sh are installed, unless PGO=off. The debug information is moved to PATH.debug.
 # With CONTROLLER=on, it also builds the Kubernetes controller, as PATH-controller.
+# With SIMULATOR=on, it also builds the simulator on x86-64, as PATH-simulation.
 set -eu
 cd "$(dirname "$0")/../.."
 profdata=${LLVM_PROFDATA:-$(rustc --print sysroot)/lib/rustlib/$(rustc --print host-tuple)/bin/llvm-profdata}
@@ -29,5 +30,11 @@ rm -f "$binary-controller" "$binary-controller.debug"
 if [ "${CONTROLLER:-}" = on ]; then
     RUSTFLAGS='' cargo build --profile dist --package quorumgate-controller --target-dir target
     ship target/dist/quorumgate-controller "$binary-controller"
+fi
+
+rm -f "$binary-simulation" "$binary-simulation.debug"
+if [ "${SIMULATOR:-}" = on ] && [ "$(uname -m)" = x86_64 ]; then
+    RUSTFLAGS='--cfg tokio_unstable' cargo build --release --package quorumgate-simulation --target-dir target
+    ship target/release/quorumgate-simulation "$binary-simulation"
 fi
 echo "$binary"

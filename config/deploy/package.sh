@@ -3,16 +3,22 @@
 #
 #   sh config/deploy/package.sh [BINARY] [FOLDER]
 #
-# Without BINARY, build.sh builds it first.
+# The package also gets `quorumgate-simulation`, from the directory of BINARY. Without BINARY, build.sh builds both first.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
-binary=${1:-$(sh "$root/config/deploy/build.sh")}
+binary=${1:-$(SIMULATOR=on sh "$root/config/deploy/build.sh")}
 version=$("$binary" --version | cut -d ' ' -f 2)
 tree=$(mktemp -d)
 trap 'rm -rf "$tree"' EXIT
 chmod 755 "$tree"
 install -Dm755 -s "$binary" "$tree/usr/bin/quorumgate"
+simulator=$(dirname "$binary")/quorumgate-simulation
+if [ -x "$simulator" ]; then
+    install -Dm755 -s "$simulator" "$tree/usr/bin/quorumgate-simulation"
+else
+    echo "Warning: $simulator is missing, so \`quorumgate simulate\` will not work. On x86-64, SIMULATOR=on makes build.sh build it." >&2
+fi
 install -Dm644 "$here/quorumgate.service" "$tree/lib/systemd/system/quorumgate.service"
 install -Dm644 "$here/node.yaml" "$tree/etc/quorumgate/node.yaml"
 install -Dm644 "$root/LICENSE" "$tree/usr/share/doc/quorumgate/copyright"
@@ -23,7 +29,7 @@ gzip -9n "$tree"/usr/share/man/man1/*
 "$binary" completions bash >"$tree/usr/share/bash-completion/completions/quorumgate"
 "$binary" completions zsh >"$tree/usr/share/zsh/vendor-completions/_quorumgate"
 "$binary" completions fish >"$tree/usr/share/fish/vendor_completions.d/quorumgate.fish"
-libc=$(objdump -T "$binary" | grep -o 'GLIBC_[0-9.]*' | sort -Vu | tail -1 | cut -d _ -f 2)
+libc=$(objdump -T "$tree"/usr/bin/* | grep -o 'GLIBC_[0-9.]*' | sort -Vu | tail -1 | cut -d _ -f 2)
 cat >"$tree/DEBIAN/control" <<FILE
 Package: quorumgate
 Version: $version
