@@ -1,6 +1,6 @@
 # Only a request that the leader is serving when it dies can be lost.
 for: 10s
-calm: 3s
+calm: 2s
 nodes: 3
 network: {delay: 1ms}
 disk: {sync: 1ms}

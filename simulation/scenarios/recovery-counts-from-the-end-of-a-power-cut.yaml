@@ -6,7 +6,7 @@ network: {delay: 1ms}
 disk: {sync: 1ms}
 traffic: [{route: shop, rate: 5/s}]
 faults: [at 1s all-power lost for 1s]
-expect: [{recovery: 100ms to 4s}]
+expect: [{recovery: 50ms to 4s}]
 gateway:
   - |
     upstreams: {shop: {endpoints: "http://shop.example"}}

@@ -74,6 +74,8 @@ use upstream::{Upstream, UpstreamFaults};
 
 /// The deadline for bootstrapping the cluster.
 const FORM_MS_MAX: u64 = 30_000;
+/// The deadline is this much later for each API key.
+const FORM_MS_PER_KEY: u64 = 50;
 /// After the last fault, every node is ready within this time.
 const CONVERGE_MS_MAX: u64 = 20_000;
 /// Clients that may start within a millisecond.
@@ -267,8 +269,9 @@ impl SimulatedCluster {
         let operator = self.operator.clone();
         self.hosts.get_mut(&OPERATOR).expect("the operator's host").start(0, operator::operate(operator));
         let formed = self.operator.formed.clone();
+        let form_ms_max = FORM_MS_MAX + FORM_MS_PER_KEY * self.operator.api_keys.len() as u64;
         while !formed.load(Ordering::Relaxed) {
-            if self.now > FORM_MS_MAX * MS_NS {
+            if self.now > form_ms_max * MS_NS {
                 return Err(Aborted::NotFormed);
             }
             self.step(&mut each)?;

@@ -133,7 +133,8 @@ impl Invariant for LocalShare {
                 self.fill_unless_alone(*host, at);
             }
             Event::ProcessKilled { host } if self.serving.contains(host) => {
-                self.began.insert(*host, (at, false));
+                // It may have admitted a request in the millisecond of its crash.
+                self.began.insert(*host, (at + MS_NS, false));
             }
             Event::Arrived { number, node, .. } => {
                 self.serving.insert(*node);

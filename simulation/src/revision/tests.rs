@@ -90,7 +90,7 @@ fn clients_meet_the_conditions_of_their_routes() {
 }
 
 #[test]
-fn a_route_without_an_upstream_has_no_callers_and_one_with_several_has() {
+fn routes_without_an_upstream_or_with_several_have_clients() {
     // given a split, a redirect and a direct response in place of an upstream
     let split = "split: {by: request, branches: [{upstream: db, weight: 1}, {upstream: web, weight: 1}]}";
     let others = ["redirect: {status: 308, path: /2}", "respond: {status: 200, body: hello}"];
@@ -99,22 +99,23 @@ fn a_route_without_an_upstream_has_no_callers_and_one_with_several_has() {
         assert_ne!(text, TEXT);
         Revision::parse("text", &text).unwrap_or_else(|why| panic!("{why}"))
     };
-    // then only the split has clients, and all its branches are right
+    // then all have clients, and all branches of the split are right
     let revision = of(split);
     assert!(revision.target("one", None).expect("there is one").is_ok());
     let names: Vec<&str> = revision.document.routes[1].upstreams().map(|name| name.as_str()).collect();
     assert_eq!(names, ["db", "web"]);
     for other in others {
-        let why = of(other).target("one", None).expect("there is one").expect_err("nothing is reached");
-        assert!(why.expected.contains("no client can reach this route"), "{}", why.expected);
+        let revision = of(other);
+        assert!(revision.target("one", None).expect("there is one").is_ok());
+        assert!(revision.substitutions.lines().any(|line| line.ends_with("in place of the gateway: one")));
     }
-    // and a route may not change the header that identifies requests
+    // and a route does not change the header that identifies requests
     let edits = TEXT.replace(
         "path: /1}, upstream: web",
         "path: /1}, upstream: web, headers: {response: {remove: [x-number]}}",
     );
-    let why = Revision::parse("text", &edits).expect_err("the number is the simulator's").to_string();
-    assert!(why.contains("routes[1].headers.response"), "{why}");
+    let revision = Revision::parse("text", &edits).expect("it is valid");
+    assert!(revision.document.routes[1].headers.response.remove.is_empty());
 }
 
 #[test]

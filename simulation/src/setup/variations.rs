@@ -16,7 +16,7 @@ use config::quota::{OnCrash, OnQuorumLoss, Threshold};
 use config::route::Access;
 
 use super::client::{ClientPlan, Spread, every};
-use super::{BalancerPlan, Setup};
+use super::{BalancerPlan, Setup, targeted};
 use crate::history::request::Token;
 use crate::machine::random::Random;
 use crate::revision::{Revision, renames};
@@ -45,6 +45,9 @@ impl Setup {
             if random.one_in(3) {
                 self.vary_accounts(&mut random);
             }
+            if random.one_in(2) {
+                self.add_rate_limit(&mut random);
+            }
             if random.one_in(6) {
                 self.edit(fail_open);
             }
@@ -52,7 +55,7 @@ impl Setup {
     }
 
     /// Changes every revision. Returns false, and changes none, if one would become invalid.
-    fn edit(&mut self, change: impl Fn(&mut GatewayConfiguration)) -> bool {
+    fn edit(&mut self, mut change: impl FnMut(&mut GatewayConfiguration)) -> bool {
         let edited = self.gateway.iter().map(|revision| {
             let mut configuration = GatewayConfiguration::clone(&revision.source);
             change(&mut configuration);
@@ -99,6 +102,33 @@ impl Setup {
         if is_added {
             self.insert_client(ClientPlan { route: NAME.to_owned(), ..client });
         }
+    }
+
+    /// One route gets another rate limit. In some plans, the second revision removes it and the third brings it back.
+    fn add_rate_limit(&mut self, random: &mut Random) {
+        const LATE: &str = "{reserve: 10, settle: {header: x-weight}}";
+
+        let (settings, cost) = *random.pick(&[
+            ("limit: 2/s, mode: shadow", "1"),
+            ("limit: 2000/min", LATE),
+            ("limit: 40/s", LATE),
+            ("limit: 300/min", "2"),
+        ]);
+        let added = targeted::document(
+            &format!("extra: {{key: tenant, {settings}}}"),
+            &format!("{{quota: extra, cost: {cost}}}"),
+        )
+        .document;
+        let route = random.pick(&self.clients).route.clone();
+        let mut has_it = [true, random.one_in(2)].into_iter().cycle();
+        self.edit(|configuration| {
+            let route = configuration.routes.iter_mut().find(|it| it.name.as_str() == route);
+            if let (Some(true), Some(route)) = (has_it.next(), route) {
+                route.charges.extend_from_slice(&added.routes[0].charges);
+                configuration.quotas.extend_from_slice(&added.quotas);
+                configuration.quotas.sort_by(|a, b| a.name.cmp(&b.name));
+            }
+        });
     }
 
     fn add_tenants(&mut self, random: &mut Random) {
@@ -173,8 +203,14 @@ mod tests {
     /// An edit that makes a configuration invalid is skipped, so a mistake here would go unnoticed.
     #[test]
     fn every_variation_occurs() {
-        let mut missing =
-            vec!["name: bulk", "api_keys: true", "on_crash: forgive", "notify_final", "quorum_loss"];
+        let mut missing = vec![
+            "name: bulk",
+            "x-weight",
+            "api_keys: true",
+            "on_crash: forgive",
+            "notify_final",
+            "quorum_loss",
+        ];
         for seed in 0..40 {
             let mut setup = Workload::Machines.setup(seed, None);
             setup.vary(seed);

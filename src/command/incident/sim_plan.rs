@@ -148,14 +148,12 @@ mod tests {
 
     #[test]
     fn a_node_keeps_its_name_whatever_the_order_in_which_nodes_joined() {
-        let plan = render(
-            &Events { nodes: ["node-3", "edge", "node-1"].map(str::to_owned).to_vec(), ..events() },
-            &[],
-        );
-        assert!(plan.contains("kill node-1 "), "{plan}");
+        let plan =
+            render(&Events { nodes: ["a", "node-3", "node-1"].map(str::to_owned).to_vec(), ..events() }, &[]);
+        assert!(plan.contains("kill node-2 "), "{plan}");
         assert_eq!(
             Vec::from_iter(plan.lines().filter(|it| it.contains("stands for"))),
-            ["# node-2 stands for edge."]
+            ["# node-2 stands for a."]
         );
     }
 
