@@ -17,8 +17,8 @@ use crate::support::{self, Cluster, quorumgate};
 /// The exit code that shells report for SIGPIPE.
 const READER_GONE: i32 = 141;
 
-/// The only commands that print nothing.
-const SILENT: [&str; 2] = ["run", "man"];
+/// The only commands that print nothing. For `simulate`, the simulator prints.
+const SILENT: [&str; 3] = ["run", "man", "simulate"];
 
 /// Commands without a result, which reject `--output json`.
 const NO_JSON: [&str; 4] = ["completions", "dev", "demo", "echo"];

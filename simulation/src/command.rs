@@ -35,7 +35,13 @@ const EXIT_UNMET: u8 = 3;
 
 /// Runs the command line.
 pub fn main() -> ExitCode {
-    Cli::parse().run().unwrap_or_else(|error| print::failed(&format!("quorumgate-simulation: {error}")))
+    let cli = Cli::parse();
+    let is_json = matches!(&cli.command, Command::Simulate { output, .. } if output == "json");
+    match cli.run() {
+        Ok(code) => code,
+        Err(error) if is_json => print::failed(&serde_json::json!({"error": error.to_string()}).to_string()),
+        Err(error) => print::failed(&format!("quorumgate-simulation: {error}")),
+    }
 }
 
 #[derive(Debug, Subcommand)]

@@ -63,10 +63,11 @@ pub fn run(arguments: &Arguments, is_json: bool) -> Result<Vec<Report>, Simulato
     let experiment = Experiment::prepare(arguments)?;
     if arguments.plan {
         experiment.notes.iter().for_each(|line| note!("note: {line}"));
-        say!(
+        let plan = format!(
             "# Run it with `quorumgate-simulation replay FILE`.\n{}",
-            experiment.single_plan().text().trim_end()
+            experiment.single_plan().text()
         );
+        print::output(&if is_json { format!("{}\n", serde_json::json!({"plan": plan})) } else { plan })?;
         return Ok(Vec::new());
     }
 

@@ -197,6 +197,7 @@ fn a_run_that_tests_nothing_fails_and_says_why() {
         ("simulate shop.yaml moved.yaml", "no longer match"),
         ("simulate shop.yaml --traffic gap.log", "No request is sent during"),
         ("simulate shop.yaml --fault 'upstream shop/2 fails for 1s'", "has 1 endpoint"),
+        ("simulate missing.yaml --output json", r#"{"error":"missing.yaml"#),
         ("simulate closed.yaml", "closed (it only responds with an error)"),
         ("run --gateway closed.yaml", "closed (it only responds with an error)"),
         ("simulate shop.yaml --traffic other.log", "has no such route: blog"),

@@ -114,8 +114,10 @@ impl Setup {
             ("limit: 40/s", LATE),
             ("limit: 300/min", "2"),
         ]);
+        let fails_open = self.gateway[0].document.quorum_loss.is_some();
+        let outage = if fails_open { "local-share" } else { "deny" };
         let added = targeted::document(
-            &format!("extra: {{key: tenant, {settings}}}"),
+            &format!("extra: {{key: tenant, {settings}, on_quorum_loss: {outage}}}"),
             &format!("{{quota: extra, cost: {cost}}}"),
         )
         .document;
