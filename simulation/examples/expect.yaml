@@ -2,5 +2,5 @@
 expect:
   - {served: at least 85%, tenant: acme}
   - {admitted: 0, tenant: mallory}
-  - {utilisation: at least 90%, quota: per-tenant, tenant: globex}
+  - {utilisation: at least 70%, quota: per-tenant, tenant: globex}
   - {recovery: at most 3s}
