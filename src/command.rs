@@ -5,7 +5,6 @@ mod certificate;
 mod check;
 mod client;
 mod cluster;
-mod contract_files;
 mod cookie_key;
 mod demo;
 mod dev;
@@ -20,7 +19,6 @@ mod incident;
 mod input;
 mod key;
 mod log_aliases;
-mod log_writer;
 mod openapi;
 mod operator;
 pub mod pki;
@@ -39,7 +37,6 @@ mod token;
 mod top;
 mod upstreams;
 mod usage;
-mod validation;
 mod versions;
 
 use std::collections::BTreeMap;
@@ -56,15 +53,6 @@ use gateway_io::say;
 
 use self::print::Format;
 use crate::command::error::{CommandError, CommandFailure};
-
-/// What `quorumgate-controller` shares with the commands.
-pub mod shared {
-    pub use super::apply::read_deployed;
-    pub use super::client::{AdminAddress, CHANGE_TIMEOUT, ConnectOptions, round_trip};
-    pub use super::input::list_files;
-    pub use super::log_writer::EscapingWriter;
-    pub use super::run::signals::terminated;
-}
 
 /// An API gateway cluster whose cluster-wide quotas are exact.
 #[derive(Debug, Parser)]
@@ -282,7 +270,9 @@ impl Cli {
                 let upstream =
                     upstream.map_err(CommandError::io(format!("listen on {listen} (--listen)")))?;
                 say!("echo upstream on http://{}", upstream.address);
-                run::signals::terminated().await.map_err(CommandError::io("install signal handlers"))?;
+                gateway_io::os::signals::terminated()
+                    .await
+                    .map_err(CommandError::io("install signal handlers"))?;
                 ExitCode::SUCCESS
             }
         })

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use router::rejection::ProblemType;
+use message::rejection::ProblemType;
 use serde_json::{Value, json};
 
 use crate::support::{Cluster, GATEWAY, TIMEOUT, request};

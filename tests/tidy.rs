@@ -15,21 +15,21 @@ const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     ("src/io", &["*", "stream", "proxy_protocol", "os", "outbound"]),
-    ("src/quota", &["*", "meter"]),
-    ("src/router", &["rejection", "message", "contract", "*", "settlement"]),
+    ("src/message", &["rejection", "*"]),
+    ("src/openapi", &["*", "contract"]),
     ("src/proxy", &["*", "steps", "upstream", "response", "pipeline", "client"]),
     ("src/kubernetes", &["kind", "hosts", "spec", "*", "gateway", "route", "ingress", "translator"]),
-    ("src/control", &["*", "provider", "revisions", "metrics", "monitor", "admin"]),
+    ("src/control", &["*", "provider", "revisions", "metrics", "monitor"]),
 ];
 
 /// The libraries that only a part of a crate may use, and the path prefixes of those parts.
 const LIBRARIES: &[(&str, &[&str])] = &[
     ("openraft", &["cluster/src/raft"]),
     ("bincode", &["cluster/state/codec"]),
-    ("jsonschema", &["src/router/contract", "simulation/src/plan/schema.rs"]),
+    ("jsonschema", &["src/openapi/contract", "simulation/src/plan/schema.rs"]),
     ("kube", &["src/controller"]),
     ("k8s_openapi", &["src/controller"]),
-    ("axum", &["src/control/admin"]),
+    ("axum", &["src/admin/"]),
     ("instant_acme", &["src/control/acme"]),
     ("prometheus_client", &["src/control/metrics"]),
     (
@@ -47,20 +47,12 @@ const LIBRARIES: &[(&str, &[&str])] = &[
     ("rustls", &["cluster/src/tls", "src/auth/tls", "src/io/stream/tls_client", "src/io/stream/wall_clock"]),
     ("tokio_rustls", &["cluster/src/tls", "src/auth/tls", "src/io/stream/tls_client"]),
     ("x509_parser", &["cluster/src/tls", "src/auth/tls", "src/io/stream/tls_client", "src/auth/jwt/jwks"]),
-    ("regex_syntax", &["config/src/pattern"]),
+    ("regex_syntax", &["config/src/request_parts/pattern"]),
 ];
 
 /// These macros panic on a closed pipe, so only tests may use them.
 const PRINT_MACROS: &[(&str, &[&str])] = &[
-    (
-        "println!",
-        &[
-            "src/quota/lease_client/tests",
-            "src/quota/lease_client/closed_loop",
-            "cluster/state/holder/tests",
-            "cluster/state/tests",
-        ],
-    ),
+    ("println!", &["src/quota/lease_client/tests", "cluster/state/holder/tests", "cluster/state/tests"]),
     ("print!", &[]),
     ("eprintln!", &[]),
     ("eprint!", &[]),
@@ -138,10 +130,10 @@ fn every_command_selects_the_same_features_of_each_library() {
             .map(str::to_owned)
             .collect()
     };
-    let shared = libraries(&["--package", "quorumgate-features"]);
+    let shared = libraries(&["--package", "quorumgate-unified-features"]);
     let workspace = libraries(&["--workspace"]);
     let different: Vec<_> = shared.difference(&workspace).collect();
-    assert!(different.is_empty(), "tests/features/Cargo.toml lacks a feature of: {different:#?}");
+    assert!(different.is_empty(), "tests/unified_features/Cargo.toml lacks a feature of: {different:#?}");
     let different: Vec<_> = libraries(&["--edges", "no-dev"]).difference(&workspace).cloned().collect();
     assert!(different.is_empty(), "`cargo run` and `cargo test --workspace` differ in: {different:#?}");
 }
@@ -184,7 +176,7 @@ fn module_of<'p>(folder: &str, path: &'p str) -> &'p str {
 
 /// The part of a file that is not a test.
 fn production<'t>(path: &str, text: &'t str) -> &'t str {
-    let is_test = ["test", "fixture", "closed_loop", "fuzz"].iter().any(|word| path.contains(word));
+    let is_test = ["test", "fixture", "fuzz"].iter().any(|word| path.contains(word));
     let test_modules = ["#[cfg(test)]\nmod tests {", "#[cfg(test)]\npub(super) mod testing {"];
     let end = test_modules.iter().filter_map(|start| text.find(start)).min();
     if is_test { "" } else { &text[..end.unwrap_or(text.len())] }

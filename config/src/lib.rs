@@ -9,92 +9,36 @@
 //! This crate is pure. It opens no file, reads no environment variable and has no clock, so a configuration
 //! means the same on every node.
 //!
-//! The modules are listed in dependency order.
+//! The folders are listed in dependency order. Their modules are re-exported, so a path such as
+//! `config::quota::Quota` does not name a folder.
 
-// Names and units.
-pub mod ids;
-pub mod printable;
-pub mod units;
+mod values;
+pub use values::{amount, ids, period, prices, printable, units};
 
-// YAML parsing and diagnostics.
-pub mod diagnostic;
-pub mod encoding;
-pub mod json;
-mod lookalike;
-pub mod reader;
-pub mod yaml;
+mod parsing;
+use parsing::lookalike;
+pub use parsing::{diagnostic, encoding, json, reader, yaml};
 
-// The machinery for declaring keys.
-mod declare;
-mod findings;
-mod kind;
-mod section;
-mod shape;
+mod declaration;
+use declaration::{declare, findings, kind, section, shape};
 
-// Amounts and calendar periods.
-pub mod amount;
-pub mod period;
-pub mod prices;
+mod request_parts;
+use request_parts::http;
+pub use request_parts::{host, path, path_normalization, pattern, template, web_url};
 
-// Parts of requests.
-pub mod host;
-mod http;
-pub mod path;
-pub mod path_normalization;
-pub mod pattern;
-pub mod template;
-pub mod web_url;
+mod sections;
+pub use sections::{
+    access, acme, action, contract, cors, cost, credentials, descriptor, flag, headers, identity,
+    ip_restriction, lifecycle, listener, meter, model_routing, quorum_loss, quota, response, route,
+    route_defaults, slo, team, upstream,
+};
+use sections::{configuration, limit, matching};
 
-// Configuration sections.
-pub mod access;
-pub mod acme;
-pub mod action;
-mod configuration;
-pub mod contract;
-pub mod cors;
-pub mod cost;
-pub mod credentials;
-pub mod descriptor;
-pub mod flag;
-pub mod headers;
-pub mod identity;
-pub mod ip_restriction;
-pub mod lifecycle;
-mod limit;
-pub mod listener;
-mod matching;
-pub mod meter;
-pub mod model_routing;
-pub mod quorum_loss;
-pub mod quota;
-pub mod response;
-pub mod route;
-pub mod route_defaults;
-pub mod slo;
-pub mod team;
-pub mod upstream;
+mod files;
+pub use files::{alias, gateway, node};
+use files::{check, lint, spelling, variables};
 
-// The two kinds of file.
-pub mod alias;
-mod check;
-pub mod gateway;
-mod lint;
-pub mod node;
-mod since_protocol;
-mod spelling;
-mod variables;
+mod output;
+pub use output::{diff, edit, export, reference, schema};
 
-// Diffing, editing and generating YAML.
-pub mod diff;
-pub mod edit;
-pub mod export;
-
-// OpenAPI documents.
-pub mod openapi;
-
-// Tenant records, which the cluster stores outside the configuration.
 pub mod tenants;
-
-// JSON Schemas and the reference tables.
-pub mod reference;
-pub mod schema;

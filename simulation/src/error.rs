@@ -4,8 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use config::diagnostic::{Diagnostic, render};
-use gateway_io::input::InputError;
 use gateway_io::print::OutputError;
+use loader::input::InputError;
 
 use crate::machine::addresses::NODES_MAX;
 use crate::mutants::MutantError;

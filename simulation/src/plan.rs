@@ -16,16 +16,16 @@ pub mod yaml;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use gateway_io::input::Input;
+use loader::input::Input;
 use read::read;
 pub use read::{FOR_MS_MAX, Flags, expectations};
+use yaml::{block, list, word};
 
 use crate::error::{FileError, PlanError};
 use crate::faults::{self, Fault, FaultKind};
 use crate::plan::expectation::Expectation;
 use crate::setup::client::{ClientPlan, Replay};
 use crate::setup::{BalancerPlan, DEFAULT_START, DRAIN_DELAY_MS, Setup, UPGRADE_FROM_MIN, Workload};
-use yaml::{block, list, word};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {

@@ -24,8 +24,8 @@ use config::ids::{PlanName, QuotaName, TenantId};
 use config::quota::{KeyPart, Limit, LimitValue, Mode, Quota, QuotaKind, Tenant};
 use config::reader::{Expected, nearest};
 use config::route::Route;
-use gateway_io::input::Input;
 use gateway_io::print;
+use loader::input::Input;
 use router::Table;
 use serde_json::{Map, Value, json};
 

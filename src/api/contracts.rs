@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use config::openapi::diff::{Impact, OperationChanges};
+use config::contract::{Impact, OperationChanges};
 use config::printable;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -5,6 +5,7 @@
 //! cache          verified credentials, read without a lock
 //! identity       (pure) the result of verifying a credential
 //! jwt            (pure) JWT parsing, keys, JWKS, and each issuer's policy
+//! jwks_refresh   lets a token with an unknown `kid` wait for new keys
 //! api_key        (pure) generates API keys, and looks them up in the cluster's keyring
 //! introspection  (pure) negative caching and stale results for opaque tokens
 //! login          browser login and session cookies
@@ -25,6 +26,7 @@ pub mod certificate;
 pub mod error;
 mod identity;
 mod introspection;
+pub mod jwks_refresh;
 pub mod jwt;
 pub mod login;
 mod quota_keys;

@@ -10,16 +10,15 @@ use std::time::Duration;
 use api::config::{ChangeOptions, ConfigApplied, ConfigChange, ConfigPlan, ConfigSource};
 use api::contracts::OperationChange;
 use api::{Call, Reply};
-use gateway_io::unusable::Unusable;
+use gateway_io::os::signals;
 use http::StatusCode;
+use loader::input::Input;
+use loader::{LoadError, Loaded, load, load_input};
 use router::content_id::content_id;
 
-use super::check;
 use super::client::{self, AdminAddress, AdminArgs, CHANGE_TIMEOUT, print_reply};
-use super::input::{Input, InputError, OverlayArgs};
+use super::input::OverlayArgs;
 use super::print::{self, Format};
-use super::run::signals;
-use super::validation::{Secrets, ValidationError, validate_without};
 use crate::command::error::{CommandError, CommandFailure};
 
 /// With `--watch`, files must stay unchanged for this long before they are applied.
@@ -73,16 +72,16 @@ struct SourceArgs {
 
 impl SourceArgs {
     fn load(&self) -> Result<Loaded, ApplyError> {
-        self.check_warnings(load(&self.file, &self.overlays)?)
+        self.check_warnings(load(&self.file, &self.overlays.overlays)?)
     }
 
     /// Like [`SourceArgs::load`], but tolerates missing files that the cluster of `node` has.
     async fn load_for(&self, node: AdminAddress) -> Result<Loaded, ApplyError> {
-        let input = Input::load_with(&self.file, &self.overlays.overlays)?;
+        let input = Input::load_with(&self.file, &self.overlays.overlays).map_err(LoadError::Unreadable)?;
         let loaded = match load_input(&input, &[]) {
             Ok(loaded) => loaded,
             Err(error) => match stored_files::find(node, &input).await.as_slice() {
-                [] => return Err(error),
+                [] => return Err(error.into()),
                 stored => load_input(&input, stored)?,
             },
         };
@@ -146,16 +145,8 @@ impl ChangeArgs {
 
 #[derive(Debug, thiserror::Error)]
 enum ApplyError {
-    #[error(
-        "Cannot read {0}. Expected a file, a directory of .yaml and .json files, or `-` for standard input."
-    )]
-    Unreadable(#[from] InputError),
-    #[error(
-        "{0} is a node configuration, not a gateway configuration. A node reads its own file when it starts."
-    )]
-    NodeFile(String),
     #[error(transparent)]
-    Invalid(#[from] ValidationError),
+    Load(#[from] LoadError),
     #[error("There are warnings, and --deny-warnings is set. Nothing was changed.\n{}", .0.trim_end())]
     Warnings(String),
     #[error("--watch requires a file or a directory, not standard input.")]
@@ -173,20 +164,6 @@ enum ApplyError {
 }
 
 impl CommandFailure for ApplyError {}
-
-/// A configuration that passed local validation.
-#[derive(PartialEq)]
-struct Loaded {
-    source: ConfigSource,
-    warnings: String,
-}
-
-impl Loaded {
-    fn print_warnings(self) -> ConfigSource {
-        print::notice(&self.warnings);
-        self.source
-    }
-}
 
 impl Plan {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
@@ -263,8 +240,7 @@ impl Apply {
         let mut is_initialized = false;
         loop {
             let loaded = self.load_debounced(applied.as_ref()).await;
-            let is_empty =
-                matches!(loaded, Err(ApplyError::Unreadable(InputError::FileCount { count: 0, .. })));
+            let is_empty = matches!(&loaded, Err(ApplyError::Load(error)) if error.is_empty_directory());
             let initial = self.initial.as_deref().filter(|_| is_empty);
             let report = (self.report_drift && initial.is_none())
                 .then(|| loaded.as_ref().ok().map(|loaded| content_id(&loaded.source.document)));
@@ -325,29 +301,7 @@ impl Apply {
 
 /// Reads and validates a gateway configuration, inlines its public key files, and prints its warnings.
 pub fn read_configuration(path: &Path, overlays: &OverlayArgs) -> Result<ConfigSource, CommandError> {
-    Ok(load(path, overlays)?.print_warnings())
-}
-
-/// Reads a gateway configuration as `apply` does, and returns it with its warnings. `None` for a directory without a configuration.
-pub fn read_deployed(path: &Path) -> Result<Option<(ConfigSource, String)>, CommandError> {
-    match load(path, &OverlayArgs::default()) {
-        Ok(Loaded { source, warnings }) => Ok(Some((source, warnings))),
-        Err(ApplyError::Unreadable(InputError::FileCount { count: 0, .. })) => Ok(None),
-        Err(error) => Err(error.into()),
-    }
-}
-
-fn load(path: &Path, overlays: &OverlayArgs) -> Result<Loaded, ApplyError> {
-    load_input(&Input::load_with(path, &overlays.overlays)?, &[])
-}
-
-fn load_input(input: &Input, stored: &[Unusable]) -> Result<Loaded, ApplyError> {
-    let Input { name, folder, text, warnings: skipped } = input;
-    if check::looks_like_a_node_file(text) {
-        return Err(ApplyError::NodeFile(name.clone()));
-    }
-    let (source, warnings) = validate_without(name, folder, text, Secrets::Elsewhere, stored)?;
-    Ok(Loaded { source, warnings: skipped.clone() + &warnings })
+    Ok(load(path, &overlays.overlays)?.print_warnings())
 }
 
 async fn plan(node: AdminAddress, args: &SourceArgs, format: Format) -> Result<ExitCode, CommandError> {

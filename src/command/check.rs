@@ -6,11 +6,12 @@ use std::process::ExitCode;
 use auth::tls::files::CertificateStore;
 use cluster::credentials;
 use config::diagnostic::{Severity, render, render_at};
+use loader::input::Input;
+use loader::validation::{self, Secrets};
 use serde::Serialize;
 
-use super::input::{Input, OverlayArgs};
+use super::input::OverlayArgs;
 use super::print::Format;
-use super::validation::{self, Secrets};
 use super::{print, run};
 use crate::command::error::CommandError;
 
@@ -82,7 +83,7 @@ fn validate(path: &Path, overlays: &OverlayArgs, secrets: Secrets) -> Validation
             return Validation::Invalid { errors: format!("{error}\n").replacen(": ", ": error: ", 1) };
         }
     };
-    if looks_like_a_node_file(&text) {
+    if loader::looks_like_a_node_file(&text) {
         return validate_node(&folder, &name, &text);
     }
     match validation::validate(&name, &folder, &text, secrets) {
@@ -135,31 +136,4 @@ fn validate_node(folder: &Path, name: &str, text: &str) -> Validation {
         }
     }
     if errors.is_empty() { Validation::Valid { warnings } } else { Validation::Invalid { errors } }
-}
-
-/// A node configuration has a `cluster` or `data` section; a gateway configuration has neither.
-pub fn looks_like_a_node_file(text: &str) -> bool {
-    let has_section = |name: &str| {
-        // Only a file that is not in plain block style needs parsing, and only if it has the key somewhere.
-        let is_key = |(at, _): (usize, &str)| {
-            text[at + name.len()..].trim_start_matches(['"', '\'', ' ']).starts_with(':')
-        };
-        text.lines().any(|line| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(':')))
-            || (text.match_indices(name).any(is_key)
-                && config::yaml::read_all(text).is_ok_and(|tree| tree.get(name).is_some()))
-    };
-    has_section("cluster") || has_section("data")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_file_is_recognized_in_any_style() {
-        for text in ["name: a\ndata: [", r#"{"name": "a", "data": "d"}"#, "  name: a\n  cluster : {}\n"] {
-            assert!(looks_like_a_node_file(text), "{text}");
-        }
-        assert!(!looks_like_a_node_file("upstreams:\n  data: {}\n"));
-    }
 }

@@ -1,24 +1,18 @@
 //! The CLI's client for the admin API: sends typed calls, and prints their responses.
 
-mod transport;
-
 use std::process::ExitCode;
 use std::time::Duration;
 
+use admin_client::TransportError;
+pub use admin_client::{AdminAddress, CHANGE_TIMEOUT, ConnectOptions, Download, READ_TIMEOUT, round_trip};
 use api::{ApiError, Call, Payload, ProblemDetails, Reply};
 use gateway_io::note;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-pub use self::transport::{AdminAddress, ConnectOptions, Download, round_trip};
 use super::print::{self, Format};
-use crate::command::error::{CommandError, CommandFailure, TransportError};
-
-/// The timeout of a request that changes nothing.
-pub const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longer than a node's own timeout for a change, because only the node knows the outcome.
-pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(40);
+use crate::command::error::{CommandError, CommandFailure};
 
 /// The `--admin` flag.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -79,7 +73,7 @@ impl AdminArgs {
     pub async fn download<R: Payload>(self, call: &Call<R>) -> Result<Download, CommandError> {
         let request = call.request().map_err(CommandError::other)?;
         let (head, body) =
-            transport::start(self.address, &ConnectOptions::default(), request, CHANGE_TIMEOUT)
+            admin_client::start(self.address, &ConnectOptions::default(), request, CHANGE_TIMEOUT)
                 .await?
                 .into_parts();
         if head.status.is_success() {

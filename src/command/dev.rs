@@ -5,16 +5,16 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use ::openapi::import;
 use api::config::ConfigSource;
 use config::gateway::GatewayConfiguration;
 use config::meter::Api;
-use config::openapi::import;
 use gateway_io::say;
+use loader::input::Input;
+use loader::validation::{Secrets, validate};
 use serde_json::json;
 
-use super::input::Input;
 use super::run::ConfigError;
-use super::validation::{Secrets, validate};
 use super::{apply, cluster, openapi, print, probe, run};
 use crate::command::error::CommandError;
 

@@ -3,10 +3,14 @@
 use std::error::Error;
 use std::io;
 
-use http::StatusCode;
-
+use admin_client::TransportError;
 use api::ApiError;
 use gateway_io::print::OutputError;
+use http::StatusCode;
+use loader::LoadError;
+use loader::contract_files::ContractError;
+use loader::input::InputError;
+use loader::validation::ValidationError;
 
 /// Why a command failed. It is printed to standard error, and the exit code is 2.
 #[derive(Debug, thiserror::Error)]
@@ -35,6 +39,10 @@ pub trait CommandFailure: Error + Send + Sync + 'static {}
 
 impl CommandFailure for serde_json::Error {}
 impl CommandFailure for OutputError {}
+impl CommandFailure for InputError {}
+impl CommandFailure for ContractError {}
+impl CommandFailure for ValidationError {}
+impl CommandFailure for LoadError {}
 
 impl<E: CommandFailure> From<E> for CommandError {
     fn from(error: E) -> Self {
@@ -60,16 +68,4 @@ impl CommandError {
             _ => None,
         }
     }
-}
-
-/// A request that got no response.
-#[derive(Debug, thiserror::Error)]
-#[error("{request}: {source}")]
-pub struct TransportError {
-    /// The method and URL.
-    pub request: String,
-    /// Whether the request may have reached the node, and so may have taken effect.
-    pub may_have_arrived: bool,
-    /// The cause.
-    pub source: Box<dyn Error + Send + Sync>,
 }

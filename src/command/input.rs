@@ -2,12 +2,6 @@
 
 use std::path::PathBuf;
 
-pub use gateway_io::input::{Input, InputError, list_files};
-
-use crate::command::error::CommandFailure;
-
-impl CommandFailure for InputError {}
-
 #[derive(Debug, Default, clap::Args)]
 pub struct OverlayArgs {
     /// A file or directory that overrides settings of the configuration, such as those of one environment. Repeatable; the last one wins.

@@ -5,8 +5,10 @@
 
 use tracing::level_filters::LevelFilter;
 
-/// The path of each module in release 4331b38, and its current path.
-const MOVED: &[(&str, &str)] = &[
+/// The path of a module in one release, and its path in the next. Modules that do not log may be missing.
+type Moves = &'static [(&'static str, &'static str)];
+
+const AFTER_4331B38: Moves = &[
     ("quorumgate::admin", "quorumgate_control::admin"),
     ("quorumgate::api", "quorumgate_api"),
     ("quorumgate::auth", "quorumgate_auth"),
@@ -58,6 +60,20 @@ const MOVED: &[(&str, &str)] = &[
     ("quorumgate_cluster::world", "quorumgate_world"),
 ];
 
+const AFTER_75FCA20E: Moves = &[
+    ("quorumgate_control::admin", "quorumgate_admin"),
+    ("quorumgate_proxy::pipeline::model_call", "quorumgate_proxy::pipeline::llm_fallback"),
+    ("quorumgate_quota::lease_client::key_share", "quorumgate_quota::lease_client::key_rate_share"),
+    ("quorumgate_quota::lease_client::share_group", "quorumgate_quota::lease_client::rate_share_group"),
+    ("quorumgate_quota::meter", "quorumgate_llm"),
+    ("quorumgate_router::contract", "quorumgate_openapi::contract"),
+    ("quorumgate_router::contract_rule", "quorumgate_router::policy::contract_rule"),
+    ("quorumgate_router::message", "quorumgate_message"),
+    ("quorumgate_router::rejection", "quorumgate_message::rejection"),
+    ("quorumgate_router::settlement", "quorumgate_router::charging::settlement"),
+    ("quorumgate_router::settlement::bill", "quorumgate_router::charging::settlement::billing"),
+];
+
 /// One directive of a filter. The longest `target` that a module's path starts with decides.
 struct Directive<'f> {
     target: &'f str,
@@ -77,23 +93,34 @@ impl<'f> Directive<'f> {
 
 /// Adds directives to `filter`, so that its old module paths select the lines that they used to.
 pub fn with_current_paths(filter: &str) -> String {
+    [AFTER_4331B38, AFTER_75FCA20E].iter().fold(filter.to_owned(), |filter, moves| translate(&filter, moves))
+}
+
+/// Translates a filter for one release into a filter for the next.
+fn translate(filter: &str, moves: Moves) -> String {
     let directives: Vec<_> =
         filter.split(',').filter(|text| !text.is_empty()).map(Directive::parse).collect();
-    let is_old =
-        |target: &str| target.starts_with("quorumgate::") || target.starts_with("quorumgate_cluster");
-    if !directives.iter().any(|directive| is_old(directive.target)) {
+    let is_affected = |target: &str| {
+        moves
+            .iter()
+            .any(|(old, new)| target.starts_with(old) || old.starts_with(target) && !new.starts_with(target))
+    };
+    if !directives.iter().any(|directive| is_affected(directive.target)) {
         return filter.to_owned();
     }
+
     let mut added = Vec::new();
-    for (old, new) in MOVED {
+    for (old, new) in moves {
         // A current path takes precedence over an old one.
         if !directives.iter().any(|it| new.starts_with(it.target) && !old.starts_with(it.target)) {
             let inherited =
                 directives.iter().filter(|it| old.starts_with(it.target)).max_by_key(|it| it.target.len());
             added.push(format!("{new}{}", inherited.map_or("=off", |it| &it.rest)));
         }
+
+        // Directives for the submodules of a moved module.
         for Directive { target, rest } in &directives {
-            let innermost = MOVED.iter().map(|(old, _)| old).filter(|old| target.starts_with(*old)).max();
+            let innermost = moves.iter().map(|(old, _)| old).filter(|old| target.starts_with(*old)).max();
             if innermost == Some(old) && target != old {
                 added.push(format!("{new}{}{rest}", &target[old.len()..]));
             }
@@ -115,15 +142,31 @@ mod tests {
         [Level::ERROR, Level::INFO, Level::DEBUG].map(|level| targets.would_enable(module, &level))
     }
 
+    /// The current path of a module of release 75fca20e.
+    fn current(path: &'static str) -> &'static str {
+        AFTER_75FCA20E.iter().find(|(old, _)| *old == path).map_or(path, |(_, new)| new)
+    }
+
     #[test]
-    fn an_old_filter_selects_the_same_modules_as_before() {
-        let modules = MOVED.iter().flat_map(|(old, new)| {
-            ["", "::pool"].map(|child| (format!("{old}{child}"), format!("{new}{child}")))
+    fn a_filter_for_4331b38_selects_the_same_modules_as_before() {
+        assert_same_selection(AFTER_4331B38, &["quorumgate::", "quorumgate::me", "quorumgate_cluster"]);
+    }
+
+    #[test]
+    fn a_filter_for_75fca20e_selects_the_same_modules_as_before() {
+        let parents =
+            ["quorumgate_control", "quorumgate_quota", "quorumgate_quota::lease_client", "quorumgate_router"];
+        assert_same_selection(AFTER_75FCA20E, &parents);
+    }
+
+    fn assert_same_selection(moves: Moves, prefixes: &[&str]) {
+        let modules = moves.iter().flat_map(|(old, new)| {
+            ["", "::pool"].map(|child| (format!("{old}{child}"), format!("{}{child}", current(new))))
         });
         let unmoved = ["quorumgate::command::run", "quorumgate::history", "quorumgate_cluster::raft", "h2"];
         let modules: Vec<_> = modules.chain(unmoved.map(|path| (path.to_owned(), path.to_owned()))).collect();
         let targets = modules.iter().map(|(old, _)| old.as_str());
-        for target in targets.chain(["quorumgate", "quorumgate::", "quorumgate::me", "quorumgate_cluster"]) {
+        for target in targets.chain(["quorumgate"]).chain(prefixes.iter().copied()) {
             for filter in
                 [target.to_owned(), format!("info,{target}=debug"), format!("{target}=off,quorumgate=debug")]
             {
@@ -146,14 +189,14 @@ mod tests {
     #[test]
     fn current_and_old_paths_can_be_mixed() {
         let filter = with_current_paths("error,quorumgate_router=debug,quorumgate::upstream=info");
-        assert_eq!(levels(&filter, "quorumgate_router::message"), [true, true, true]);
+        assert_eq!(levels(&filter, "quorumgate_router::manager"), [true, true, true]);
         assert_eq!(levels(&filter, "quorumgate_proxy::upstream::pool"), [true, true, false]);
         assert_eq!(levels(&filter, "quorumgate_proxy::client"), [true, false, false]);
     }
 
     #[test]
     fn every_current_path_is_a_module() {
-        for (_, new) in MOVED {
+        for new in AFTER_4331B38.iter().chain(AFTER_75FCA20E).map(|(_, new)| current(new)) {
             let (package, module) = new.split_once("::").unwrap_or((new, "lib"));
             let module = module.replace("::", "/");
             let folder = package.trim_start_matches("quorumgate_");

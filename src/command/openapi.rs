@@ -5,11 +5,11 @@ use std::process::ExitCode;
 
 use api::config::RevisionQuery;
 use api::contracts::{GET_CONTRACT, OperationChange};
-use config::openapi::{Api, Findings, diff, import};
+use loader::contract_files::ContractFile;
+use openapi::{Api, Findings, diff, import};
 use serde::Serialize;
 
 use super::client::{self, AdminArgs, READ_TIMEOUT};
-use super::contract_files::ContractFile;
 use super::print::{self, Format};
 use super::run::ConfigError;
 use crate::command::error::CommandError;
@@ -100,9 +100,9 @@ pub fn configuration(options: &import::Options<'_>) -> Result<String, CommandErr
     let mut configuration = config::gateway::parse(&text)
         .map_err(|errors| ConfigError::invalid("imported-configuration", &text, &errors))?
         .value;
-    let mut contracts = router::contract::store::ContractSet::default();
+    let mut contracts = openapi::contract::store::ContractSet::default();
     configuration.contracts[0].sha256 = Some(contracts.insert(file.compiled));
-    for warning in router::contract_lint::warnings(&configuration, &contracts) {
+    for warning in router::policy::contract_lint::warnings(&configuration, &contracts) {
         gateway_io::print::notice(&format!("warning: {}\n", warning.why));
     }
     Ok(text)

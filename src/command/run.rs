@@ -9,7 +9,9 @@ use std::str::FromStr;
 use cluster::raft::LOG_TARGET;
 use config::diagnostic::{Diagnostic, Parsed, Severity};
 use config::node::{LogFile, NodeFile};
+use gateway_io::log_writer::EscapingWriter;
 use gateway_io::note;
+use loader::input::Input;
 use telemetry::access_log;
 use tokio::sync::watch;
 use tracing::Level;
@@ -17,9 +19,8 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::{Directive, Targets};
 use world::fatal::Fatal;
 
-use super::input::{Input, OverlayArgs};
+use super::input::OverlayArgs;
 use super::log_aliases::with_current_paths;
-use super::log_writer::EscapingWriter;
 use super::print;
 use crate::command::error::{CommandError, CommandFailure};
 

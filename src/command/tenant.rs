@@ -17,10 +17,10 @@ use api::tenants::{
 use clap::Subcommand;
 use config::printable;
 use gateway_io::note;
+use loader::input::Input;
 
 use super::client::{AdminArgs, print_reply, report_unconfirmed};
 use super::error::CommandError;
-use super::input::Input;
 use super::print::Format;
 
 const IF_UNCONFIRMED: &str = "It may still use the previous limits.";

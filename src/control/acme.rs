@@ -13,7 +13,7 @@
 mod account;
 mod error;
 mod order;
-mod schedule;
+mod renewal;
 mod transport;
 
 use std::sync::Arc;
@@ -29,8 +29,8 @@ use tracing::warn;
 use world::{BootNs, BoxFuture, UnixMs};
 
 use self::error::AcmeError;
-pub(crate) use self::schedule::Schedule;
-use self::schedule::{Task, later};
+pub use self::renewal::Schedule;
+use self::renewal::{Task, later};
 use crate::clocks::TimeRange;
 
 /// The least time between two rounds, which bounds the rate of requests to the CA.
@@ -82,7 +82,7 @@ async fn round(replica: &Replica, http: &HttpClient, view: &View) -> Duration {
         );
         return IDLE_MAX;
     }
-    for change in schedule::obsolete(view, time.earliest) {
+    for change in renewal::obsolete(view, time.earliest) {
         if replica.change_certificates(change).await.is_err() {
             return Duration::ZERO;
         }
@@ -132,7 +132,7 @@ impl Round<'_> {
                     "pausing all requests to the ACME CA"
                 );
                 client.backoff.attempts = self.schedule.client.backoff.attempts + 1;
-                schedule::fail(&mut client.backoff, &error, schedule::CLIENT_DELAY_MAX, self.now());
+                renewal::fail(&mut client.backoff, &error, renewal::CLIENT_DELAY_MAX, self.now());
             }
             None if client.backoff == Backoff::default() => return Ok(()),
             None => client.backoff = Backoff::default(),

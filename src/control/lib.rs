@@ -1,4 +1,4 @@
-//! The control plane: the admin API, monitoring, and the jobs that change the configuration.
+//! The control plane: monitoring, and the jobs that change the configuration.
 //!
 //! ```text
 //! acme       orders and renews certificates
@@ -6,15 +6,14 @@
 //! revisions  rolls back trials and canaries; resolves renamed quotas, and finds what a change would lose
 //! metrics    the Prometheus exposition
 //! monitor    health, reports on the cluster, alerts
-//! admin      the admin API and the console
 //! ```
 
 pub mod acme;
-pub mod admin;
 mod certificate_report;
-mod clocks;
-mod limit_change;
+pub mod clocks;
+pub mod limit_change;
 pub mod metrics;
 pub mod monitor;
 pub mod provider;
 pub mod revisions;
+pub mod testing;

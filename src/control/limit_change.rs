@@ -38,7 +38,7 @@ impl ScaledLimit {
 }
 
 /// The effects on usage and overage, each with its figures. `mode` is the quota's mode after the change.
-pub(crate) fn on_account(row: &UsageRow, limit: Amount, mode: Mode) -> Vec<(Kind, String)> {
+pub fn on_account(row: &UsageRow, limit: Amount, mode: Mode) -> Vec<(Kind, String)> {
     let [old, new] = ScaledLimit::old_and_new(row, limit);
     let unit = row.quota.unit;
     let is_prepaid = row.quota.period == Some(PeriodKind::Never);
@@ -74,7 +74,7 @@ pub(crate) fn on_account(row: &UsageRow, limit: Amount, mode: Mode) -> Vec<(Kind
 }
 
 /// Finds the unspent grants that would pay for earlier usage under a lower limit.
-pub(crate) struct GrantCheck<'a> {
+pub struct GrantCheck<'a> {
     accounts: &'a Accounts,
     /// The part of each account's `granted` that comes from resets. Computing it visits all grants.
     resets: OnceCell<BTreeMap<AccountId, u64>>,

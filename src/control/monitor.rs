@@ -28,8 +28,6 @@ mod secrets;
 mod slo;
 mod startup;
 mod tenant_search;
-#[cfg(test)]
-pub(crate) mod test_cluster;
 mod timeline;
 mod upstreams;
 mod usage_history;
@@ -39,6 +37,7 @@ use std::sync::Arc;
 
 use api::config::ConfigDrift;
 use api::monitoring::{EventKind, MachineStatus};
+use auth::jwks_refresh::JwksRefresh;
 use auth::{Authenticator, TokenEndpoint};
 use cluster::replica::{Quorum, Replica};
 use config::ids::NodeName;
@@ -47,7 +46,6 @@ use parking_lot::Mutex;
 use quota::QuotaManager;
 use quota::accounts::AccountManager;
 use router::Routes;
-use router::jwks_refresh::JwksRefresh;
 use state::accounts::Accounts;
 use telemetry::Telemetry;
 use telemetry::slo::NAMES;
@@ -100,7 +98,7 @@ pub struct Monitor {
     node: Sources,
     timeline: Timeline,
     outages: Mutex<OutageLog>,
-    pub(crate) drift: Mutex<DriftTracker>,
+    pub drift: Mutex<DriftTracker>,
     reading_secrets: Arc<tokio::sync::Mutex<()>>,
     last_startup_obstacle: Mutex<Option<String>>,
     bucket_usage: BucketUsageCache,

@@ -4,8 +4,8 @@
 //! continues where the last one stopped. A node that sees a trial begin uses its monotonic clock alone. A node that learns of a trial
 //! late, as after a restart, subtracts the wall-clock time since the change was made.
 
-pub(crate) mod losses;
-pub(crate) mod renames;
+pub mod losses;
+pub mod renames;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,7 @@ use crate::provider::Providers;
 /// How often a trial's deadline and error rate are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest message of a revision.
-pub(crate) const MESSAGE_CHARS_MAX: usize = 1_000;
+pub const MESSAGE_CHARS_MAX: usize = 1_000;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RevisionError {

@@ -6,14 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use admin_client::{AdminAddress, CHANGE_TIMEOUT, ConnectOptions, TransportError, round_trip};
 use api::config::{CanonicalConfig, GET_CONFIG, ROLLOUT, RevisionQuery, Rollout};
 use api::{ApiError, Call, Payload, ProblemDetails};
 use bytes::Bytes;
 use config::gateway::GatewayConfiguration;
 use futures_util::future::BoxFuture;
 use http::{HeaderValue, Request, StatusCode, header};
-use quorumgate::command::error::TransportError;
-use quorumgate::command::shared::{AdminAddress, CHANGE_TIMEOUT, ConnectOptions, round_trip};
 
 use crate::system::blocking;
 use crate::token::AdminToken;

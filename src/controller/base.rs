@@ -3,14 +3,14 @@
 //! Each revision records the content ID of its base. While the files are invalid or rejected, the base of the active revision stays
 //! in use, so the controller needs no storage of its own.
 
+use crate::error::ControllerError;
+use loader::Loaded;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::config::{APPLY_CONFIG, ChangeOptions, ConfigSource, REPORT_SOURCE, SourceReport};
 use config::gateway::GatewayConfiguration;
-use quorumgate::command::error::{CommandError, CommandFailure};
-use quorumgate::command::shared::read_deployed;
 use router::content_id::content_id;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -49,22 +49,19 @@ pub enum Files {
     },
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error("The name {0:?} has the form of the names that the controller generates. Choose another one.")]
-struct ReservedName(String);
-
-impl CommandFailure for ReservedName {}
-
 /// `None` for a directory without a configuration.
-pub fn read(path: &Path) -> Result<Option<Base>, CommandError> {
-    let Some((ConfigSource { document, contracts, .. }, warnings)) = read_deployed(path)? else {
-        return Ok(None);
+pub fn read(path: &Path) -> Result<Option<Base>, ControllerError> {
+    let Loaded { source, warnings } = match loader::load(path, &[]) {
+        Err(error) if error.is_empty_directory() => return Ok(None),
+        loaded => loaded?,
     };
+    let ConfigSource { document, contracts, .. } = source;
+
     let routes = document.routes.iter().map(|route| route.name.as_str());
     let upstreams = document.upstreams.iter().map(|upstream| upstream.name.as_str());
     let listeners = document.listeners.iter().map(|listener| listener.name.as_str());
     if let Some(name) = routes.chain(upstreams).chain(listeners).find(|name| kubernetes::is_generated(name)) {
-        return Err(ReservedName(name.to_owned()).into());
+        return Err(ControllerError::ReservedName(name.to_owned()));
     }
     Ok(Some(Base { content_id: Some(content_id(&document)), document, contracts, warnings }))
 }

@@ -10,6 +10,7 @@ mod cache;
 mod certificates;
 mod election;
 mod endpoints;
+mod error;
 mod garbage;
 mod health;
 mod leader;

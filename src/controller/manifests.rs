@@ -12,13 +12,12 @@ use config::printable;
 use gateway_io::bounded_read;
 use gateway_io::print::{notice, output};
 use kubernetes::{
-    CONTROLLER_NAME, Kind, ManifestError, Object, ObjectKey, Objects, Observed, Settings, Translation,
-    Translator,
+    CONTROLLER_NAME, Kind, Object, ObjectKey, Objects, Observed, Settings, Translation, Translator,
 };
-use quorumgate::command::error::{CommandError, CommandFailure};
-use quorumgate::command::shared::list_files;
+use loader::input::list_files;
 use serde_json::json;
 
+use crate::error::ControllerError;
 use crate::{base, system};
 
 /// The kinds that belong to one controller.
@@ -49,35 +48,23 @@ pub struct Options {
     deny_warnings: bool,
 }
 
-#[derive(Debug, thiserror::Error)]
-enum InputError {
-    #[error("{file}: {source}")]
-    Manifest { file: String, source: ManifestError },
-    #[error("The manifests have no Gateway, HTTPRoute, GRPCRoute, Ingress or RoutePolicy.")]
-    NothingToCheck,
-    #[error("--config: the directory has no .yaml or .json files.")]
-    EmptyConfiguration,
-}
-
-impl CommandFailure for InputError {}
-
-pub fn check(options: &Options) -> Result<ExitCode, CommandError> {
+pub fn check(options: &Options) -> Result<ExitCode, ControllerError> {
     let (_, report) = evaluate(options)?;
     output(&report.render())?;
     Ok(report.exit_code(options))
 }
 
 /// The configuration has only the names of certificates, never their keys.
-pub fn translate(options: &Options) -> Result<ExitCode, CommandError> {
+pub fn translate(options: &Options) -> Result<ExitCode, ControllerError> {
     let (configuration, report) = evaluate(options)?;
     output(&config::export::to_yaml(&configuration))?;
     notice(&report.render());
     Ok(report.exit_code(options))
 }
 
-fn evaluate(options: &Options) -> Result<(GatewayConfiguration, Report), CommandError> {
+fn evaluate(options: &Options) -> Result<(GatewayConfiguration, Report), ControllerError> {
     let base = match &options.config {
-        Some(path) => base::read(path)?.ok_or(InputError::EmptyConfiguration)?,
+        Some(path) => base::read(path)?.ok_or(ControllerError::EmptyConfiguration)?,
         None => base::Base::default(),
     };
     let mut report = Report::default();
@@ -98,7 +85,7 @@ fn evaluate(options: &Options) -> Result<(GatewayConfiguration, Report), Command
         }
     }
     if !report.files.keys().any(|key| key.kind == Kind::RoutePolicy || SERVED_KINDS.contains(&key.kind)) {
-        return Err(InputError::NothingToCheck.into());
+        return Err(ControllerError::NothingToCheck);
     }
     add_classes(&mut objects, options);
     for gateway in kubernetes::assumed_gateways(&objects, &options.gateway_class) {
@@ -148,7 +135,7 @@ fn is_valid_name(name: &str) -> bool {
         && name.split('.').all(|label| !label.is_empty() && label.trim_matches('-') == label)
 }
 
-fn files_of(paths: &[PathBuf]) -> Result<Vec<PathBuf>, CommandError> {
+fn files_of(paths: &[PathBuf]) -> Result<Vec<PathBuf>, ControllerError> {
     let mut files = Vec::new();
     for path in paths {
         if path.is_dir() {
@@ -166,16 +153,16 @@ fn files_of(paths: &[PathBuf]) -> Result<Vec<PathBuf>, CommandError> {
 }
 
 /// Returns the file's name for messages, and its objects.
-fn read(path: &Path, namespace: &str) -> Result<(String, Vec<Object>), CommandError> {
+fn read(path: &Path, namespace: &str) -> Result<(String, Vec<Object>), ControllerError> {
     let (file, text) = if path == Path::new("-") {
         ("standard input".to_owned(), bounded_read::stdin())
     } else {
         (path.display().to_string(), bounded_read::string(path))
     };
-    let text = text.map_err(CommandError::io(format!("read {file}")))?;
+    let text = text.map_err(ControllerError::io(format!("read {file}")))?;
     match kubernetes::read_manifests(&text, namespace) {
         Ok(objects) => Ok((file, objects)),
-        Err(source) => Err(InputError::Manifest { file, source }.into()),
+        Err(source) => Err(ControllerError::Manifest { file, source }),
     }
 }
 

@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use admin_client::AdminAddress;
 use futures_util::future::join_all;
+use gateway_io::log_writer::EscapingWriter;
+use gateway_io::os::signals::terminated;
 use kubernetes::{CONTROLLER_NAME, Kind, NamespaceUsage, Settings};
 use parking_lot::Mutex;
-use quorumgate::command::error::CommandError;
-use quorumgate::command::print::Format;
-use quorumgate::command::shared::{AdminAddress, EscapingWriter, terminated};
 use serde::Deserialize;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -22,9 +22,18 @@ use crate::api_server::ApiServer;
 use crate::base::{self, Files};
 use crate::cache::Cache;
 use crate::election::Election;
+use crate::error::ControllerError;
 use crate::health::{self, Health};
 use crate::token::AdminToken;
 use crate::{leader, watcher};
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum LogFormat {
+    /// Human-readable text.
+    Text,
+    /// One JSON value on one line.
+    Json,
+}
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -74,8 +83,8 @@ pub struct Options {
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:9102")]
     health: SocketAddr,
     /// The format of the log.
-    #[arg(long, value_enum, default_value_t = Format::Text)]
-    log_format: Format,
+    #[arg(long, value_enum, default_value_t = LogFormat::Text)]
+    log_format: LogFormat,
     /// What to log, such as `debug`.
     #[arg(long, env = "QUORUMGATE_LOG", value_name = "FILTER", default_value = "info")]
     log_filter: String,
@@ -143,27 +152,27 @@ pub struct Context {
     pub health: Arc<Health>,
 }
 
-pub fn run(options: Options) -> Result<ExitCode, CommandError> {
+pub fn run(options: Options) -> Result<ExitCode, ControllerError> {
     // `kube` logs responses that it cannot parse, and they may contain Secrets.
     let filter =
-        EnvFilter::try_new(format!("{},kube=off", options.log_filter)).map_err(CommandError::other)?;
+        EnvFilter::try_new(format!("{},kube=off", options.log_filter)).map_err(ControllerError::startup)?;
     let log =
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| EscapingWriter(std::io::stderr()));
     match options.log_format {
-        Format::Json => log.json().init(),
-        Format::Text => log.with_ansi(false).with_target(false).init(),
+        LogFormat::Json => log.json().init(),
+        LogFormat::Text => log.with_ansi(false).with_target(false).init(),
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(CommandError::io("start the runtime"))?;
+    let runtime = runtime.map_err(ControllerError::io("start the runtime"))?;
     let result = runtime.block_on(Box::pin(serve(options)));
     runtime.shutdown_background();
     result.map(|()| ExitCode::SUCCESS)
 }
 
-async fn serve(options: Options) -> Result<(), CommandError> {
+async fn serve(options: Options) -> Result<(), ControllerError> {
     let listener = TcpListener::bind(options.health).await;
-    let listener = listener.map_err(CommandError::io(format!("listen on {}", options.health)))?;
-    let api_server = ApiServer::connect().await.map_err(CommandError::other)?;
+    let listener = listener.map_err(ControllerError::io(format!("listen on {}", options.health)))?;
+    let api_server = ApiServer::connect().await.map_err(ControllerError::startup)?;
     let secrets = kube::Api::namespaced(api_server.client(), &options.namespace);
     let token = options.token_secret.clone().map(|name| AdminToken::start(secrets, name));
     tracing::info!(version = env!("CARGO_PKG_VERSION"), identity = options.identity, "starting");
@@ -189,7 +198,7 @@ async fn serve(options: Options) -> Result<(), CommandError> {
     tokio::select! {
         biased;
         signal = terminated() => {
-            signal.map_err(CommandError::io("install signal handlers"))?;
+            signal.map_err(ControllerError::io("install signal handlers"))?;
         }
         () = election.run() => {}
         () = health::serve(listener, &context.health) => {}

@@ -4,8 +4,8 @@
 pub mod bounded_read;
 pub mod cpu_pool;
 pub mod fair_semaphore;
-pub mod input;
 pub mod lazy_timer;
+pub mod log_writer;
 pub mod os;
 pub mod outbound;
 pub mod print;

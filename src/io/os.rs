@@ -13,6 +13,7 @@ mod dns;
 mod domains;
 mod net;
 pub mod process;
+pub mod signals;
 
 /// The real operating system, for one node.
 pub fn real() -> World {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use cluster::replica::PeerQuery;
 use control::monitor::Evaluator;
 use control::monitor::notify::{Receivers, UsageNotifier};
-use control::{acme, admin, revisions};
+use control::{acme, revisions};
 use gateway_io::outbound::HttpClient;
-use router::message::caller::Proxies;
+use message::caller::Proxies;
 use tokio::sync::{mpsc, watch};
 
 use super::background_job::{critical_job, job};

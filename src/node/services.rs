@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use auth::jwks_refresh::JwksRefresh;
 use auth::{Authenticator, KeyringSource, TokenEndpoint};
 use cluster::replica::Replica;
 use config::node::NodeFile;
-use control::admin;
 use control::monitor::health::Probe;
 use control::monitor::{self, Monitor};
 use control::provider::Providers;
@@ -18,7 +18,6 @@ use quota::QuotaManager;
 use quota::accounts::AccountManager;
 use router::Routes;
 use router::freshness::Freshness;
-use router::jwks_refresh::JwksRefresh;
 use state::lease::Push;
 use state::view::Serving;
 use telemetry::Telemetry;

@@ -6,18 +6,17 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use config::ids::ListenerName;
-use config::node::{ControllerFile, HttpsFile, NodeFile, QuotaServiceFile};
-use world::fatal::Fatal;
-use world::{Listener, Reserved, Share, World};
-
 use auth::service_tokens::ServiceTokens;
 use auth::tls::files::CertificateStore;
 use auth::tls::stored::StoredKeys;
+use config::ids::ListenerName;
+use config::node::{ControllerFile, HttpsFile, NodeFile, QuotaServiceFile};
 use control::monitor::TlsListener;
+use message::caller::Proxies;
 use proxy::client::connection::PortSettings;
 use proxy::client::listener::ListenSocket;
-use router::message::caller::Proxies;
+use world::fatal::Fatal;
+use world::{Listener, Reserved, Share, World};
 
 /// The sockets of the admin API and the health endpoint.
 pub struct AdminSockets {

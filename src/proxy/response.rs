@@ -16,7 +16,7 @@ use bytes::Bytes;
 use config::action::Respond;
 use http::header::{self, HeaderValue};
 use http::{Method, Response};
-use router::message::request_id::{RequestId, X_REQUEST_ID};
+use message::request_id::{RequestId, X_REQUEST_ID};
 
 use self::body::BodySource;
 pub use self::body::ResponseBody;

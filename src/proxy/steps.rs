@@ -14,23 +14,23 @@ mod meter;
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use auth::jwks_refresh::JwksRefresh;
 use auth::{AccessRule, AuthError, Authenticator, CallerId, Identity, TokenEndpoint, Verification, login};
 use bytes::Bytes;
 use gateway_io::cpu_pool::CpuPool;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response};
+use message::body::ClientBody;
+use message::received::{Arrival, Received};
+use message::rejection::Rejection;
+use message::variables::Variables;
+use message::{credential, upgrade};
 use quota::QuotaManager;
 use quota::accounts::AccountManager;
-use router::decision_headers::AuthResult;
-use router::forward_auth::ForwardAuthClient;
+use router::charging::tenant_cache::TenantCache;
 use router::freshness::Freshness;
-use router::jwks_refresh::JwksRefresh;
-use router::message::body::ClientBody;
-use router::message::received::{Arrival, Received};
-use router::message::variables::Variables;
-use router::message::{credential, upgrade};
-use router::rejection::Rejection;
-use router::tenant_cache::TenantCache;
+use router::policy::decision_headers::AuthResult;
+use router::policy::forward_auth::ForwardAuthClient;
 use router::{FindRoute, Found, MatchInput, PreRoutingAuth, RouteRule};
 use state::idempotency::{IdempotencyChange, IdempotencyStatus};
 use state::proposal::ProposeError;
@@ -280,7 +280,7 @@ fn owner_of(identity: Option<&Identity>, rule: &RouteRule) -> Owner {
     Owner::of(tenant, client, &rule.route.name)
 }
 
-/// A request that has paid or reserved all its charges. Its [`Settlement`](router::settlement::Settlement) holds the reservations.
+/// A request that has paid or reserved all its charges. Its [`Settlement`](router::charging::settlement::Settlement) holds the reservations.
 #[derive(Debug)]
 pub struct Admitted {
     authenticated: Authenticated,

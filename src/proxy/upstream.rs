@@ -27,11 +27,11 @@ pub mod tunnel;
 use config::action::Scheme;
 use http::{HeaderValue, Response, StatusCode};
 use http_body::Body;
-use router::message::body::RequestEnd;
-use router::message::head;
-use router::message::header_set::HeaderSet;
-use router::message::replay::ReplayableBody;
-use router::rejection::Rejection;
+use message::body::RequestEnd;
+use message::head;
+use message::header_set::HeaderSet;
+use message::rejection::Rejection;
+use message::replay::ReplayableBody;
 use telemetry::exchange::Attempts;
 use tokio::time::Instant;
 

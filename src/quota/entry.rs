@@ -5,10 +5,11 @@
 //! clients.
 
 mod count;
-mod share;
+mod rate_share;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::time::Duration;
 
 use config::quota::Limit;
@@ -16,7 +17,7 @@ use state::ids::Key;
 use world::BootNs;
 
 use self::count::CachedCount;
-use self::share::PublishedShare;
+use self::rate_share::PublishedShare;
 pub use super::counts::Counts;
 use super::draws::{Remaining, SharedDraws};
 use super::lease_cell::LeaseCell;

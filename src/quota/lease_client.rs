@@ -6,17 +6,15 @@
 
 mod draw_reports;
 mod express;
-mod key_share;
+mod key_rate_share;
 mod key_state;
-mod local_shares;
+mod local_share;
+mod local_share_lifecycle;
 mod queues;
+mod rate_share_group;
 mod session;
-mod share;
-mod share_group;
 mod waiter;
 
-#[cfg(test)]
-mod closed_loop;
 #[cfg(test)]
 mod tests;
 
@@ -26,6 +24,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::ids::QuotaName;
+use draw_reports::DrawReports;
+use key_state::KeyState;
+use local_share_lifecycle::LocalShares;
+pub use local_share_lifecycle::SavedShares;
+use rate_share_group::HeldShares;
+use session::Session;
 use state::draws::{DRAWS_SINCE, DrawReport, ReportPace};
 use state::ids::{Key, LimitId};
 use state::lease::{LeaseRequest, Push};
@@ -34,16 +38,9 @@ use state::pipeline::PIPELINING_SINCE;
 use state::rate_shares::RATE_SHARES_SINCE;
 use state::replica::LedgerReplica;
 use state::times::FAILOVER_MAX;
-use world::BootNs;
-
-use draw_reports::DrawReports;
-use key_state::KeyState;
-use local_shares::LocalShares;
-pub use local_shares::SavedShares;
-use session::Session;
-use share_group::HeldShares;
 pub use waiter::{Charges, Payment, Verdict, WaiterId};
 use waiter::{Waiter, Waiters};
+use world::BootNs;
 
 use super::draws::SharedDraws;
 use super::entry::{Counts, Entry};

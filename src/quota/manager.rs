@@ -47,7 +47,7 @@ use super::draws::{Draws, SharedDraws};
 use super::entry::{Counts, Entry};
 use super::lease_client::{Bounds, SavedShares};
 use super::rule::{Admission, Charge, QuotaError, QuotaRule, QuotaStatus, Stats, Usage, Violation};
-use super::shares::{KeyShares, WaiterShares};
+use crate::tenant_bounds::{KeyShares, WaiterShares};
 
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 

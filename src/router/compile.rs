@@ -33,39 +33,39 @@ use config::route::{Accept, Access, Route};
 use config::upstream::Upstream;
 use gateway_io::unusable::{self, Unusable};
 use http::HeaderValue;
+use llm::MeterRule;
+use message::edits::{HeaderEdits, RouteEdits};
+use message::header_names::Lookalikes;
+use message::identity_headers::IdentityHeaders;
+use openapi::contract::store::ContractSet;
 use quota::QuotaRule;
 use quota::accounts::AccountRule;
-use quota::meter::{self, MeterRule};
 use state::ids::{LimitId, Revision};
 use state::key::limit_id;
 use state::secret::SecretKey;
 
 use self::reuse::Reusable;
-use super::charges::{ChargePhase, ChargeRule, CostRule};
-use super::cors::CorsRule;
-use super::decision_headers::{DecisionHeaders, headers_read};
-use super::direct::{Direct, Fallback};
 use super::error::RouteError;
-use super::flags::FlagsRule;
-use super::forward_auth::ForwardAuthRule;
-use super::ip_restriction::IpRule;
-use super::lifecycle::LifecycleRule;
-use super::mirror::MirrorRule;
-use super::named_quotas::NamedQuotas;
-use super::partition::PartitionRule;
-use super::quota_key::QuotaKey;
-use super::responses::ResponseRules;
 use super::rule::{Choice, RouteRule};
-use super::split::SplitRule;
-use super::table::Table;
-use super::trusted_headers::{TrustedHeaders, identity_headers};
-use super::usage::UsageRule;
 use super::{Common, PreRoutingAuth};
-use crate::contract::store::ContractSet;
-use crate::contract_rule::{self, ContractRule, Served};
-use crate::message::edits::{HeaderEdits, RouteEdits};
-use crate::message::header_names::Lookalikes;
-use crate::message::identity_headers::IdentityHeaders;
+use crate::charging::charges::{ChargePhase, ChargeRule, CostRule};
+use crate::charging::named_quotas::NamedQuotas;
+use crate::charging::quota_key::QuotaKey;
+use crate::charging::usage::UsageRule;
+use crate::matching::table::Table;
+use crate::policy::contract_rule::{self, ContractRule, Served};
+use crate::policy::cors::CorsRule;
+use crate::policy::decision_headers::{DecisionHeaders, headers_read};
+use crate::policy::direct::{Direct, Fallback};
+use crate::policy::flags::FlagsRule;
+use crate::policy::forward_auth::ForwardAuthRule;
+use crate::policy::ip_restriction::IpRule;
+use crate::policy::lifecycle::LifecycleRule;
+use crate::policy::mirror::MirrorRule;
+use crate::policy::partition::PartitionRule;
+use crate::policy::responses::ResponseRules;
+use crate::policy::split::SplitRule;
+use crate::policy::trusted_headers::{TrustedHeaders, identity_headers};
 
 /// A compiled revision: everything that requests read. Immutable.
 #[derive(Debug)]
@@ -178,7 +178,7 @@ pub fn compile(
             rules.push(rule);
             continue;
         }
-        let rule = compiler.route_with_contract(&meter::with_defaults(route)).unwrap_or_else(|error| {
+        let rule = compiler.route_with_contract(&llm::with_defaults(route)).unwrap_or_else(|error| {
             problems.push(Unusable { path: format!("routes[{index}]"), why: error.to_string() });
             RouteRule {
                 responses: responses.clone(),

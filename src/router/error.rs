@@ -7,9 +7,8 @@ use config::diagnostic::Expected;
 use config::ids::{ContractName, QuotaName};
 use config::quota::Limit;
 use gateway_io::unusable::{self, Unusable};
+use message::edits::HeaderError;
 use state::ids::Revision;
-
-use crate::message::edits::HeaderError;
 
 /// Why a route cannot be compiled. Validation rules these out, unless a node of another version accepted the configuration.
 #[derive(Debug, thiserror::Error)]

@@ -1,77 +1,25 @@
 //! Routing: matches requests to routes, and compiles the gateway configuration into per-route rules.
 //!
 //! ```text
-//! rejection         why a request is rejected, and its problem type
-//! message           HTTP messages: validation, header rewriting, bodies
-//! contract          validates a request against an OpenAPI document
-//! match_input       the parts of a request that routes match on
-//! entry             one route: whether it matches, and its precedence
-//! table             the route table
-//! ambiguous_paths   rejects ambiguous paths that an upstream could read as another route's
-//! explain           why one route wins and the others do not
-//! lint              warns of routes that never win or can be bypassed
-//! split             weighted traffic splitting
-//! partition         sharding by tenant, claim or header
-//! mirror            request mirroring
-//! direct            redirects, static responses and fallbacks
-//! ip_restriction    IP allow and deny lists
-//! cors              CORS preflights and response headers
-//! responses         compression, rate limit headers and custom error bodies
-//! forward_auth      forward auth requests and their cache keys
-//! lifecycle         deprecation and sunset of API versions
-//! contract_rule     the OpenAPI contract of a route, and its published document
-//! flags             feature flags
-//! trusted_headers   identity headers that an upstream must never get from a client
-//! decision_headers  headers that routing decisions read, with the gateway's own values
-//! charges           the quotas of a route, and their costs
-//! quota_key         the bucket or account that a request is charged to
-//! named_quotas      the quotas that callers of the quota service charge by name
-//! usage             the accounts that a `usage: true` route shows
-//! tenant_cache      suspensions, and exemptions from rate limits
-//! freshness         whether the cluster view is recent enough to serve from
-//! rule              a compiled route
-//! compile           compiles a revision
-//! manager           the router actor, which publishes each revision
-//! settlement        settles the reservations of a request
+//! matching   finds the route of a request
+//! policy     the other settings of a route, compiled
+//! charging   decides which quotas a request is charged to, and settles its reservations
+//! freshness  whether the cluster view is recent enough to serve from
+//! rule       a compiled route
+//! compile    compiles a revision
+//! manager    the router actor, which publishes each revision
 //! ```
 
-pub mod ambiguous_paths;
-pub mod charges;
+pub mod charging;
 pub mod compile;
 pub mod content_id;
-pub mod contract;
-pub mod contract_lint;
-pub mod contract_rule;
-pub mod cors;
-pub mod decision_headers;
-pub mod direct;
-pub mod entry;
 pub mod error;
-pub mod explain;
-pub mod flags;
-pub mod forward_auth;
 pub mod freshness;
-pub mod ip_restriction;
-pub mod jwks_refresh;
-pub mod lifecycle;
-pub mod lint;
 pub mod manager;
-pub mod match_input;
-pub mod message;
-pub mod mirror;
-pub mod named_quotas;
-pub mod partition;
-pub mod quota_key;
-pub mod rejection;
-pub mod responses;
+pub mod matching;
+pub mod policy;
 pub mod rule;
-pub mod settlement;
-pub mod split;
-pub mod table;
-pub mod tenant_cache;
 pub mod testing;
-mod trusted_headers;
-pub mod usage;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -79,20 +27,19 @@ use std::sync::Arc;
 
 use auth::login::CookieCipher;
 use auth::{Verification, Verifiers};
+use charging::named_quotas::NamedQuotas;
+pub use compile::Published;
 use config::access::CredentialLocation;
+pub use manager::Routes;
+use message::edits::HeaderEdits;
+use message::received::Received;
+use message::rejection::Rejection;
+use policy::cors::CorsRule;
+use policy::ip_restriction::IpRule;
+use policy::responses::ResponseRules;
+pub use rule::RouteRule;
 use state::ids::Revision;
 use state::tenants::Tenants;
-
-use crate::message::edits::HeaderEdits;
-use crate::message::received::Received;
-use crate::rejection::Rejection;
-pub use compile::Published;
-use cors::CorsRule;
-use ip_restriction::IpRule;
-pub use manager::Routes;
-use named_quotas::NamedQuotas;
-use responses::ResponseRules;
-pub use rule::RouteRule;
 
 /// The result of a route lookup.
 #[derive(Debug)]
@@ -184,5 +131,5 @@ pub trait FindRoute: Send + Sync {
         Arc::default()
     }
 }
-pub use match_input::MatchInput;
-pub use table::{NoMatch, Table};
+pub use matching::match_input::MatchInput;
+pub use matching::table::{NoMatch, Table};

@@ -27,6 +27,9 @@ use config::ids::{IssuerName, RouteName};
 use config::route::Route;
 use config::upstream::Upstream;
 use futures_util::FutureExt;
+use message::received::Received;
+use message::rejection::Rejection;
+use openapi::contract::store::ContractSet;
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, SpawnErr};
 use state::ids::Revision;
 use state::key::{ShareKey, ShareSalt, share};
@@ -43,14 +46,11 @@ use world::{BoxFuture, World};
 
 pub use self::listeners::ListenerId;
 use super::compile::{Published, Source, compile, prepare};
-use super::entry::Entry;
 use super::error::CompileError;
-use super::match_input::MatchInput;
 use super::{Cohort, Common, FindRoute, Found};
 use crate::RouteRule;
-use crate::contract::store::ContractSet;
-use crate::message::received::Received;
-use crate::rejection::Rejection;
+use crate::matching::entry::Entry;
+use crate::matching::match_input::MatchInput;
 
 /// Delay before a revision with problems is recompiled.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);

@@ -2,37 +2,38 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use auth::AccessRule;
 use config::access::CredentialLocation;
 use config::amount::Unit;
 use http::{HeaderMap, HeaderValue};
+use llm::MeterRule;
+use message::edits::RouteEdits;
+use message::header_names::Lookalikes;
+use message::identity_headers::IdentityHeaders;
+use message::named_values::without_parameter;
+use message::received::Received;
+use message::rejection::Rejection;
 use quota::QuotaRule;
-use quota::meter::MeterRule;
 use state::ids::Revision;
 
-use super::charges::ChargePhase;
-use super::cors::CorsRule;
-use super::decision_headers::{AuthResult, DecisionHeaders};
-use super::direct::{Direct, Fallback};
-use super::flags::FlagsRule;
-use super::forward_auth::ForwardAuthRule;
-use super::ip_restriction::IpRule;
-use super::lifecycle::LifecycleRule;
-use super::match_input::MatchInput;
-use super::mirror::MirrorRule;
-use super::partition::PartitionRule;
-use super::responses::ResponseRules;
-use super::split::SplitRule;
-use super::usage::UsageRule;
-use crate::contract_rule::ContractRule;
-use crate::message::edits::RouteEdits;
-use crate::message::header_names::Lookalikes;
-use crate::message::identity_headers::IdentityHeaders;
-use crate::message::named_values::without_parameter;
-use crate::message::received::Received;
-use crate::rejection::Rejection;
+use crate::charging::charges::ChargePhase;
+use crate::charging::usage::UsageRule;
+use crate::matching::match_input::MatchInput;
+use crate::policy::contract_rule::ContractRule;
+use crate::policy::cors::CorsRule;
+use crate::policy::decision_headers::{AuthResult, DecisionHeaders};
+use crate::policy::direct::{Direct, Fallback};
+use crate::policy::flags::FlagsRule;
+use crate::policy::forward_auth::ForwardAuthRule;
+use crate::policy::ip_restriction::IpRule;
+use crate::policy::lifecycle::LifecycleRule;
+use crate::policy::mirror::MirrorRule;
+use crate::policy::partition::PartitionRule;
+use crate::policy::responses::ResponseRules;
+use crate::policy::split::SplitRule;
 
 /// A route, compiled from one revision of the gateway configuration.
 pub struct RouteRule {

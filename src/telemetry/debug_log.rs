@@ -1,8 +1,8 @@
 //! Logs each exchange at `debug`, and a rate-limited warning for rejections that are not the client's fault.
 
 use config::ids::{RouteName, TenantId, UpstreamName};
+use message::rejection::Fault;
 use parking_lot::Mutex;
-use router::rejection::Fault;
 use tracing::{Level, debug, enabled, warn};
 use world::World;
 use world::warnings::WarningLimiter;

@@ -26,31 +26,30 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use access_log::AccessLog;
 use api::cluster::RequestTotals;
 use api::monitoring::{RequestRecord, RequestsQuery};
 use auth::Authenticator;
-use config::ids::{ContractName, RouteName, VersionName};
-use hdrhistogram::Histogram;
-use parking_lot::Mutex;
-use router::message::request_id::RequestId;
-use router::tenant_cache::TenantCache;
-use state::ids::Revision;
-use world::capacity::Usage;
-use world::{UnixMs, World};
-
-use access_log::AccessLog;
 use canary::CohortCounts;
+use config::ids::{ContractName, RouteName, VersionName};
 use debug_log::DebugLog;
 use exchange::{ExchangeObserver, Observers};
+use hdrhistogram::Histogram;
 use history::TrafficHistory;
+use message::request_id::RequestId;
 use operations::{Calls, OperationCounts};
+use parking_lot::Mutex;
 pub use recent::RecentActivity;
 use recorder::Tally;
 pub use recorder::{Recorder, ResponseSample};
+use router::charging::tenant_cache::TenantCache;
 use slo::{SloCounters, SloSnapshots, SloWindows};
+use state::ids::Revision;
 use tenant_counts::TenantCounts;
 use top_tenants::Window;
 use traces::Tracer;
+use world::capacity::Usage;
+use world::{UnixMs, World};
 
 /// All recorders of this process. Cheap to clone.
 #[derive(Clone, Debug, Default)]

@@ -21,9 +21,9 @@ use config::node::NodeFile;
 use config::units::Percentage;
 use gateway_io::outbound::HttpClient;
 use http::HeaderMap;
+use message::received::Arrival;
+use message::trace_context;
 use parking_lot::Mutex;
-use router::message::received::Arrival;
-use router::message::trace_context;
 use world::World;
 
 use self::export::Exporter;

@@ -7,8 +7,8 @@
 pub mod lease_cell;
 #[path = "../../src/quota/open_costs.rs"]
 pub mod open_costs;
-#[path = "../../src/quota/share_cell.rs"]
-pub mod share_cell;
+#[path = "../../src/quota/rate_share_cell.rs"]
+pub mod rate_share_cell;
 #[path = "../../src/quota/sync.rs"]
 pub mod sync;
 
@@ -18,11 +18,11 @@ mod tests {
     use loom::sync::Arc;
     use loom::thread;
 
-    use super::share_cell::ShareCell;
+    use super::rate_share_cell::RateShareCell;
 
     /// Two tokens, each of which refills in 10 ns.
-    fn share() -> Arc<ShareCell> {
-        Arc::new(ShareCell::new(10, 2, 0, super::sync::AtomicU64::new(1_000).into()))
+    fn share() -> Arc<RateShareCell> {
+        Arc::new(RateShareCell::new(10, 2, 0, super::sync::AtomicU64::new(1_000).into()))
     }
 
     #[test]

@@ -15,7 +15,7 @@ pub fn replace(configuration: &mut GatewayConfiguration, version: &str) -> Optio
     let info = json!({"version": version, "description": "x".repeat(ContractChunk::TEXT_BYTES)});
     let document = json!({"openapi": "3.1.0", "info": info, "paths": {"/": {"get": {}}}}).to_string();
     for contract in &mut configuration.contracts {
-        contract.sha256 = Some(router::contract::store::sha256(&document));
+        contract.sha256 = Some(openapi::contract::store::sha256(&document));
         contract.publish = None;
     }
     for contract in configuration.routes.iter_mut().filter_map(|route| route.contract.as_mut()) {

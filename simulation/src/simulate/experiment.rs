@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use config::diagnostic::render;
-use gateway_io::input::Input;
 use gateway_io::print;
 use jiff::Timestamp;
+use loader::input::Input;
 
 use super::access_log::Costs;
 use super::outages::{self, AFTERMATH_MS, Outage};

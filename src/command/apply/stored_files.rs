@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use config::identity::KeyMaterial;
 use gateway_io::unusable::Unusable;
+use loader::input::Input;
 
 use crate::command::client::AdminAddress;
-use crate::command::input::Input;
 use crate::command::revisions::fetch_yaml;
 
 /// One warning for each file that does not exist, and that the active revision names in the same place. Empty if the node is unreachable.

@@ -13,12 +13,13 @@ use std::time::{Duration, Instant};
 use api::config::{ROLLOUT, Rollout};
 use config::ids::NodeName;
 use futures_util::future::join_all;
+use loader::input::Input;
 use router::content_id::content_id;
 use serde::Serialize;
 
 use self::controller::ControllerCheck;
 use crate::command::error::CommandError;
-use crate::command::input::{Input, OverlayArgs};
+use crate::command::input::OverlayArgs;
 use crate::command::print::{self, Format};
 use crate::command::{apply, client, duration, node_name};
 

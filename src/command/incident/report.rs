@@ -7,7 +7,7 @@ use config::printable;
 use super::{TimelineLine, missing_nodes, time_of_day, timeline};
 use crate::command::print;
 
-const STYLE: &str = include_str!("../../control/admin/console/console.css");
+const STYLE: &str = include_str!("../../admin/console/console.css");
 
 /// Of `failed_requests`, only those within the time range of `events` are listed.
 pub fn render(events: &Events, failed_requests: &[RequestRecord]) -> String {

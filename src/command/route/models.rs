@@ -4,9 +4,9 @@ use config::gateway::GatewayConfiguration;
 use config::meter::Model;
 use config::model_routing::ModelMatch;
 use config::route::Route;
-use quota::meter::endpoint::{self, Endpoint};
-use router::message::paths;
-use router::message::received::Received;
+use llm::endpoint::{self, Endpoint};
+use message::paths;
+use message::received::Received;
 
 /// One line for each model that the request's endpoint can run, or one that says why it runs none.
 pub(super) fn describe(

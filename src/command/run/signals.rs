@@ -13,6 +13,7 @@ use std::io;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
+use gateway_io::os::signals::terminated;
 use gateway_io::stream::tls_client;
 use telemetry::access_log;
 
@@ -48,16 +49,6 @@ pub fn ignore_others() -> io::Result<()> {
     let file_size = SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw());
     // A handler stays installed when its stream is dropped.
     [file_size, SignalKind::user_defined2()].into_iter().try_for_each(|kind| signal(kind).map(drop))
-}
-
-/// Waits for `SIGTERM` or Ctrl-C, and returns which one it was.
-pub async fn terminated() -> io::Result<SignalKind> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    tokio::select! {
-        _ = terminate.recv() => Ok(SignalKind::terminate()),
-        _ = interrupt.recv() => Ok(SignalKind::interrupt()),
-    }
 }
 
 /// Lets `SIGTERM` and Ctrl-C end a command that has no handlers, even as PID 1 of a container, to which the kernel delivers no

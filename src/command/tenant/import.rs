@@ -10,6 +10,7 @@ use config::gateway::GatewayConfiguration;
 use config::quota::Tenant;
 use config::tenants::{Columns, TenantFile};
 use gateway_io::note;
+use loader::input::Input;
 use serde_json::json;
 use state::tenants::{TenantRecord, TenantUpdate};
 
@@ -17,7 +18,6 @@ use super::older_node::{self, UnsupportedFlag};
 use super::{IF_UNCONFIRMED, list, warn};
 use crate::command::client::{self, AdminArgs, CHANGE_TIMEOUT, print_value, report_unconfirmed};
 use crate::command::error::{CommandError, CommandFailure};
-use crate::command::input::Input;
 use crate::command::print::{self, Format};
 
 const BATCH_TENANTS_MAX: usize = 10_000;

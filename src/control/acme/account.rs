@@ -13,7 +13,7 @@ use tracing::{info, warn};
 
 use super::error::AcmeError;
 use super::transport::Transport;
-use super::{Round, schedule};
+use super::{Round, renewal};
 
 const ACCOUNTS_MAX: usize = 4;
 const SECRET_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
@@ -50,7 +50,7 @@ pub(super) async fn register(round: &Round<'_>, client: &mut AcmeClient) -> Resu
         Some(external) => Some(binding(round.http, external).await?),
         None => None,
     };
-    schedule::begin(&mut client.backoff, schedule::CLIENT_DELAY_MAX, round.now());
+    renewal::begin(&mut client.backoff, renewal::CLIENT_DELAY_MAX, round.now());
     round.save(client).await?;
     let new = NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
     let (created, credentials) =

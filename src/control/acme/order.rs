@@ -16,7 +16,7 @@ use tracing::{info, warn};
 use world::UnixMs;
 
 use super::error::AcmeError;
-use super::schedule::{self, HOST_DELAY_MAX, Task, later};
+use super::renewal::{self, HOST_DELAY_MAX, Task, later};
 use super::transport::Transport;
 use super::{Round, account};
 
@@ -61,7 +61,7 @@ impl Attempt<'_> {
         match self.obtain().await {
             Ok(certificate) => {
                 let expires = rfc3339(certificate.not_after);
-                schedule::succeed(&mut self.progress, &certificate, self.round.now());
+                renewal::succeed(&mut self.progress, &certificate, self.round.now());
                 self.save(Some(certificate)).await?;
                 info!(host = self.host, expires, "obtained a certificate with ACME");
                 Ok(())
@@ -70,7 +70,7 @@ impl Attempt<'_> {
             Err(error) => {
                 warn!(host = self.host, error = error.summary(), "cannot obtain a certificate with ACME");
                 self.progress.backoff.attempts = attempts + 1;
-                schedule::fail(&mut self.progress.backoff, &error, HOST_DELAY_MAX, self.round.now());
+                renewal::fail(&mut self.progress.backoff, &error, HOST_DELAY_MAX, self.round.now());
                 if !error.is_transient() || self.progress.backoff.attempts.is_multiple_of(ATTEMPTS_PER_ORDER)
                 {
                     self.progress.order = None;
@@ -134,11 +134,11 @@ impl Attempt<'_> {
 
     async fn create(&mut self) -> Result<AcmeOrder, AcmeError> {
         let key = stored::generate_key()?;
-        schedule::begin(&mut self.progress.backoff, HOST_DELAY_MAX, self.round.now());
+        renewal::begin(&mut self.progress.backoff, HOST_DELAY_MAX, self.round.now());
         self.save(None).await?;
         let identifiers = [Identifier::Dns(self.host.to_owned())];
         let mut new = NewOrder::new(&identifiers);
-        if schedule::may_name_predecessor(&self.progress)
+        if renewal::may_name_predecessor(&self.progress)
             && let Some(predecessor) = self.certificate_id()
         {
             new = new.replaces(predecessor);
@@ -175,11 +175,11 @@ impl Attempt<'_> {
         let mut random = [0; 8];
         self.round.http.world.rng.fill(&mut random);
         if let Some(renewal) = &mut self.progress.renewal {
-            renewal.check_at = schedule::next_check(self.transport.retry_after(), self.round.now());
+            renewal.check_at = renewal::next_check(self.transport.retry_after(), self.round.now());
             if let (Ok(Some(window)), Some(certificate)) =
                 (&window, self.round.schedule.stored.acme_certificate(self.host))
             {
-                schedule::follow_window(renewal, *window, certificate, u64::from_le_bytes(random));
+                renewal::follow_window(renewal, *window, certificate, u64::from_le_bytes(random));
             }
         }
         self.save(None).await?;

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use world::{BoxFuture, UnixMs};
 
 use super::error::{self, AcmeError};
-use super::schedule::RETRY_AFTER_MAX;
+use super::renewal::RETRY_AFTER_MAX;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -159,7 +159,7 @@ mod tests {
     use state::accounts::{AccountCommand, ReportItem};
 
     use super::*;
-    use crate::monitor::test_cluster::TestCluster;
+    use crate::testing::TestCluster;
 
     const MONTHLY: &str = "quotas: {q: {key: tenant, limit: 100, period: month, notify_final: true}}";
 

@@ -6,7 +6,7 @@ use std::fmt;
 use api::monitoring::{FailedRequests, RequestRecord, RequestsQuery};
 use config::gateway::GatewayConfiguration;
 use config::quota::KeyPart;
-use router::message::request_id::RequestId;
+use message::request_id::RequestId;
 use serde::{Deserialize, Serialize};
 
 use super::Monitor;

@@ -25,7 +25,7 @@ struct Outcome {
 }
 
 /// Runs the command on a directory with one file for each text.
-fn run(texts: &[&str], flags: &[&str]) -> Result<Outcome, CommandError> {
+fn run(texts: &[&str], flags: &[&str]) -> Result<Outcome, ControllerError> {
     let folder = tempfile::tempdir().expect("a temporary directory");
     for (index, text) in texts.iter().enumerate() {
         std::fs::write(folder.path().join(format!("{index}.yaml")), text).expect("written");

@@ -8,9 +8,9 @@ use std::sync::atomic::AtomicBool;
 use auth::tls::TlsAcceptor;
 use auth::tls::virtual_hosts::ListenerTls;
 use config::listener::Listener;
+use message::caller::{Caller, ConfiguredConnection};
 use router::Routes;
 use router::manager::ListenerId;
-use router::message::caller::{Caller, ConfiguredConnection};
 
 /// Shared by the listener's sockets on all threads.
 pub struct ConfiguredPort {

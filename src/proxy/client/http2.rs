@@ -23,7 +23,7 @@ use gateway_io::lazy_timer::LazyTimer;
 use gateway_io::stream::read_ahead::ReadAhead;
 use h2::server::Builder;
 use h2::{Ping, PingPong, Reason};
-use router::message::caller::Caller;
+use message::caller::Caller;
 use tokio::time::{Instant, Sleep};
 use world::Stream;
 

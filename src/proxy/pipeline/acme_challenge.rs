@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Response};
-use router::message::received::Received;
+use message::received::Received;
 
 use crate::steps::StepServices;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use auth::Identity;
 use config::ids::TenantId;
 use http::header;
+use message::rejection::Rejection;
 use quota::QuotaStatuses;
-use router::rejection::Rejection;
 use telemetry::exchange::Exchange;
 
 use super::{Gateway, login};

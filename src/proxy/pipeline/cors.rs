@@ -5,8 +5,8 @@ use std::sync::Arc;
 use config::{host, path_normalization};
 use http::uri::Authority;
 use http::{HeaderMap, Method};
+use message::rejection::Rejection;
 use router::RouteRule;
-use router::rejection::Rejection;
 use telemetry::exchange::Exchange;
 
 use super::Gateway;

@@ -4,14 +4,14 @@
 
 use std::sync::Arc;
 
-use router::direct;
-use router::message::content_coding::AcceptedCoding;
-use router::message::interim::Interim;
-use router::message::max_forwards;
-use router::rejection::Rejection;
+use message::content_coding::AcceptedCoding;
+use message::interim::Interim;
+use message::max_forwards;
+use message::rejection::Rejection;
+use router::policy::direct;
 use telemetry::exchange::Exchange;
 
-use super::{Dispatched, Gateway, model_call};
+use super::{Dispatched, Gateway, llm_fallback};
 use crate::steps::{Admitted, Destination};
 use crate::upstream::idempotency::{IdempotentRequest, IdempotentResponse};
 use crate::upstream::stale_cache::Audience;
@@ -27,7 +27,7 @@ pub(super) async fn dispatch(
         exchange.accepted_coding = AcceptedCoding::of(settings, admitted.received().headers());
     }
     if admitted.is_for_llm() {
-        let result = Box::pin(model_call::dispatch(gateway, admitted, exchange)).await;
+        let result = Box::pin(llm_fallback::dispatch(gateway, admitted, exchange)).await;
         return result.map_err(|rejection| fall_back(exchange, rejection));
     }
     // The block drops its locals before the wait for the response, which keeps them out of this future.

@@ -8,9 +8,9 @@ use auth::login::{self, CookieCipher, Login, LoginError, RequestedUrl, Session};
 use bytes::Bytes;
 use http::header::{self, HeaderValue};
 use http::{Response, StatusCode};
-use router::message::named_values::parameters;
-use router::message::received::Received;
-use router::rejection::Rejection;
+use message::named_values::parameters;
+use message::received::Received;
+use message::rejection::Rejection;
 use router::{Cohort, Common};
 
 use crate::steps::{Routed, StepServices};

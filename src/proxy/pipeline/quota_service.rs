@@ -23,10 +23,10 @@ use std::sync::Arc;
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Request, Response, StatusCode};
-use router::message::body::Incoming;
-use router::message::caller::Caller;
-use router::rejection::{CallError, Rejection};
-use router::settlement::Delivery;
+use message::body::Incoming;
+use message::caller::Caller;
+use message::rejection::{CallError, Rejection};
+use router::charging::settlement::Delivery;
 use telemetry::exchange::Exchange;
 
 use super::Gateway;

@@ -3,11 +3,11 @@
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, header};
+use message::edits::RouteEdits;
+use message::rejection::Rejection;
+use message::request_id::X_REQUEST_ID;
+use message::variables::Variables;
 use quota::QuotaStatuses;
-use router::message::edits::RouteEdits;
-use router::message::request_id::X_REQUEST_ID;
-use router::message::variables::Variables;
-use router::rejection::Rejection;
 use telemetry::exchange::Exchange;
 
 use super::settle::settle;

@@ -6,8 +6,8 @@ use std::ops::ControlFlow::{self, Break, Continue};
 
 use bytes::Bytes;
 use http::{HeaderMap, Response};
-use router::message::received::Received;
-use router::rejection::Rejection;
+use message::received::Received;
+use message::rejection::Rejection;
 use telemetry::exchange::Exchange;
 
 use super::{Gateway, acme_challenge, login};

@@ -2,8 +2,8 @@
 
 use config::cost::OnDisconnect;
 use http::{Method, Response};
-use router::rejection::{Fault, Rejection};
-use router::settlement::Delivery;
+use message::rejection::{Fault, Rejection};
+use router::charging::settlement::Delivery;
 use telemetry::exchange::Exchange;
 
 use super::Gateway;

@@ -10,10 +10,10 @@ use gateway_io::fair_semaphore::Permit;
 use http::{Response, header};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
+use llm::buffer::BodyBuffer;
+use message::body::BodyError;
 use quota::cost::{Measurement, ResponseMeter};
-use quota::meter::buffer::BodyBuffer;
-use router::message::body::BodyError;
-use router::settlement::Settlement;
+use router::charging::settlement::Settlement;
 use telemetry::exchange::{Exchange, ResponseEnd};
 use tokio::time::{Instant, Sleep, sleep};
 use world::BoxFuture;
@@ -342,10 +342,10 @@ impl Body for BodySource {
 mod tests {
     use auth::Identity;
     use http::{HeaderMap, Method};
-    use router::message::body::ClientBody;
-    use router::message::caller::Caller;
-    use router::message::received::Arrival;
-    use router::message::request_id::RequestId;
+    use message::body::ClientBody;
+    use message::caller::Caller;
+    use message::received::Arrival;
+    use message::request_id::RequestId;
     use telemetry::exchange::Observers;
 
     use super::*;

@@ -6,12 +6,11 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use gateway_io::fair_semaphore::Permit;
 use http::HeaderMap;
 use http_body::{Body, Frame};
+use message::body::BodyError;
 use world::capacity::Owner;
-
-use gateway_io::fair_semaphore::Permit;
-use router::message::body::BodyError;
 
 use super::encoder::Encoder;
 

@@ -3,7 +3,7 @@
 use config::response::Compression;
 use gateway_io::fair_semaphore::FairSemaphore;
 use http::{Method, Response};
-use router::message::content_coding;
+use message::content_coding;
 use telemetry::exchange::Exchange;
 use world::capacity::Owner;
 

@@ -6,12 +6,11 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
-
 use http_body_util::BodyExt;
+use llm::buffer::BodyBuffer;
+use message::body::BodyError;
 use quota::cost::{Measurement, ResponseMeter};
-use quota::meter::buffer::BodyBuffer;
-use router::message::body::BodyError;
-use router::settlement::Settlement;
+use router::charging::settlement::Settlement;
 use tokio::time::{Instant, timeout_at};
 
 pub(super) struct CostReader<B> {

@@ -2,10 +2,9 @@
 
 use config::response::{Placeholder, TemplatePart};
 use http::header::{self, HeaderMap};
-
-use router::message::request_id::RequestId;
-use router::rejection::Rejection;
-use router::responses::ErrorBody;
+use message::rejection::Rejection;
+use message::request_id::RequestId;
+use router::policy::responses::ErrorBody;
 
 /// The body for `rejection`, whose response has these `headers`.
 pub(super) fn render(body: &ErrorBody, id: RequestId, rejection: &Rejection, headers: &HeaderMap) -> String {

@@ -4,9 +4,8 @@
 //! `type`, and Google's `status`.
 
 use http::StatusCode;
+use message::rejection::{ProblemType, Rejection};
 use serde_json::{Value, json};
-
-use router::rejection::{ProblemType, Rejection};
 
 pub(super) fn of(rejection: &Rejection) -> Value {
     let problem = rejection.problem_type();

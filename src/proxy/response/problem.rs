@@ -10,10 +10,10 @@ use auth::AuthError;
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
-use router::message::grpc;
-use router::message::request_id::{RequestId, X_REQUEST_ID};
-use router::rejection::{ContractViolation, GrpcCode, IdempotencyConflict, ProblemType, Rejection};
-use router::responses::ErrorBody;
+use message::grpc;
+use message::rejection::{ContractViolation, GrpcCode, IdempotencyConflict, ProblemType, Rejection};
+use message::request_id::{RequestId, X_REQUEST_ID};
+use router::policy::responses::ErrorBody;
 use serde_json::json;
 
 use super::body::BodySource;

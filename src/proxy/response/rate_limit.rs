@@ -15,12 +15,12 @@ use config::ids::QuotaName;
 use config::quota::{Limit, Mode};
 use config::response::{RateLimitHeaders, ResetFormat};
 use http::header::{HeaderMap, HeaderName, HeaderValue};
+use message::header_values;
+use message::rejection::Rejection;
 use quota::QuotaStatus;
 use quota::accounts::{AccountRule, AccountStatus, Included};
 use router::RouteRule;
-use router::message::header_values;
-use router::rejection::Rejection;
-use router::settlement::Settlement;
+use router::charging::settlement::Settlement;
 use smallvec::SmallVec;
 use world::UnixMs;
 

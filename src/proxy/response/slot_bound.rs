@@ -9,11 +9,10 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use message::body::BodyError;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use world::BoxFuture;
-
-use router::message::body::BodyError;
 
 #[derive(Debug)]
 pub(super) struct SlotBoundBody<B> {

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use auth::{AccessRule, AuthError, Credential, Identity};
 use config::access::CredentialLocation;
 use http::HeaderValue;
-use router::message::credential;
-use router::rejection::Rejection;
+use message::credential;
+use message::rejection::Rejection;
 
 pub use self::session::RouteLogin;
 use super::{Authenticated, PreAuthLimited, Routed, StepServices, UNACCEPTED_CREDENTIAL, owner_of};

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use http_body::Body;
 use http_body_util::BodyExt;
-use quota::meter::buffer::{BodyBuffer, BufferBudget};
-use router::message::body::{BodyError, ClientBody};
-use router::rejection::Rejection;
+use llm::buffer::{BodyBuffer, BufferBudget};
+use message::body::{BodyError, ClientBody};
+use message::rejection::Rejection;
 
 use super::{Authenticated, Routed, StepServices, owner_of};
 

@@ -4,25 +4,25 @@
 //! The common case is synchronous. A request that has to wait computes its charges again in a boxed future, so the future
 //! of every other request does not have to hold them.
 
-mod models;
+mod llm_queue;
 
 use auth::Identity;
 use config::ids::TenantId;
+use message::received::Received;
+use message::rejection::{AccountRejection, Rejection};
 use quota::accounts::{AccountCharge, AccountError, AccountReservation};
 use quota::{Admission, Charge, ChargeIndexes, QuotaError, QuotaRule, QuotaStatuses};
 use router::RouteRule;
-use router::charges::{ChargePhase, ChargeRule};
-use router::decision_headers::AuthResult;
-use router::message::received::Received;
-use router::named_quotas::Check;
-use router::quota_key::{KeySource, QuotaKey};
-use router::rejection::{AccountRejection, Rejection};
-use router::settlement::Settlement;
+use router::charging::charges::{ChargePhase, ChargeRule};
+use router::charging::named_quotas::Check;
+use router::charging::quota_key::{KeySource, QuotaKey};
+use router::charging::settlement::Settlement;
+use router::policy::decision_headers::AuthResult;
 use smallvec::SmallVec;
 use world::BootNs;
 
-use self::models::Estimate;
-pub use self::models::ModelCharges;
+use self::llm_queue::Estimate;
+pub use self::llm_queue::ModelCharges;
 use super::StepServices;
 
 /// The charges of one request in token buckets.

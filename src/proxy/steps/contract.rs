@@ -5,11 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use config::contract::Mode;
 use http::{HeaderValue, Method, Response, header};
-use quota::meter::buffer::BufferBudget;
-use router::contract::Call;
-use router::contract_rule::ContractRule;
-use router::message::body::{BodyError, ClientBody};
-use router::rejection::{Fault, Rejection};
+use llm::buffer::BufferBudget;
+use message::body::{BodyError, ClientBody};
+use message::rejection::{Fault, Rejection};
+use openapi::contract::Call;
+use router::policy::contract_rule::ContractRule;
 use telemetry::operations::{Validation, Violation};
 use world::capacity::Owner;
 

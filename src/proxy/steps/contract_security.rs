@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use auth::{AccessRule, AuthError, Identity, TokenRule};
-use router::contract::Operation;
-use router::contract::security::{Presented, SecurityPolicy};
-use router::message::credential::{self, Sources};
-use router::rejection::Rejection;
+use message::credential::{self, Sources};
+use message::rejection::Rejection;
+use openapi::contract::Operation;
+use openapi::contract::security::{Presented, SecurityPolicy};
 
 use super::{Authenticated, Routed, StepServices};
 

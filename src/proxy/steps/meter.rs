@@ -5,13 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderValue, Response};
+use llm::buffer::BufferBudget;
+use llm::endpoint::{self, Endpoint};
+use llm::{LlmMeter, MeterError, MeterRule, ModelRequest};
+use message::paths;
+use message::rejection::Rejection;
 use percent_encoding::percent_decode_str;
 use quota::cost::Metered;
-use quota::meter::buffer::BufferBudget;
-use quota::meter::endpoint::{self, Endpoint};
-use quota::meter::{self, LlmMeter, MeterError, MeterRule, ModelRequest};
-use router::message::paths;
-use router::rejection::Rejection;
 use state::tenants::EffectiveTenant;
 
 use super::{Admitted, Authenticated, Routed, StepServices, Validated};
@@ -119,12 +119,12 @@ impl Authenticated {
                 response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
                 response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("private, no-store"));
                 self.limited.routed.llm = Some(Box::new(LlmRequest::ModelList(response)));
-                return Ok(meter::free());
+                return Ok(llm::free());
             }
         };
         if !call.counts_tokens {
-            meter::check_head(received.headers(), received.query())?;
-        } else if meter::is_encoded(received.headers()) {
+            llm::check_head(received.headers(), received.query())?;
+        } else if llm::is_encoded(received.headers()) {
             return Err(MeterError::EncodedBody.into());
         }
         let body = self.buffer_body(meter.settings.body_bytes_max, buffers, OVERLOADED).await??;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use gateway_io::cpu_pool::CpuPool;
 use gateway_io::fair_semaphore::{FairSemaphore, Permit};
+use llm::buffer::BufferBudget;
 use parking_lot::Mutex;
-use quota::meter::buffer::BufferBudget;
 use state::proposal::ProposeError;
 use tokio::time::timeout;
 use world::capacity::{Owner, Usage};

@@ -9,14 +9,13 @@ use std::time::Duration;
 
 use config::meter::Api;
 use config::upstream::UpstreamCredential;
+use gateway_io::outbound::credentials::{self, CredentialsError};
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
+use llm::endpoint::{KEY_HEADERS, key_header};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use tracing::warn;
 use world::World;
-
-use gateway_io::outbound::credentials::{self, CredentialsError};
-use quota::meter::endpoint::{KEY_HEADERS, key_header};
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a request waits for the disk. It then uses the previous secret, if there is one.

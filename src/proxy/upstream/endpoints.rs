@@ -21,8 +21,8 @@ use arc_swap::ArcSwap;
 use config::route::Importance;
 use config::upstream::{Balance, Endpoint, HealthCheck, Upstream};
 use http::HeaderValue;
+use message::head::host_of;
 use parking_lot::Mutex;
-use router::message::head::host_of;
 use smallvec::SmallVec;
 use world::{BootNs, Service};
 

@@ -6,7 +6,7 @@ use http::header::{self, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use http_body::Body;
 use http_body_util::BodyExt;
-use router::message::body::ClientBody;
+use message::body::ClientBody;
 
 use super::endpoints::Address;
 

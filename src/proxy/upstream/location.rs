@@ -75,7 +75,7 @@ fn public_target(target: &str, route: &Route) -> String {
     let target = match below.filter(|rest| rest.is_empty() || rest.starts_with(['/', '?', '#'])) {
         Some(rest) => {
             let mut text = String::new();
-            router::message::paths::encode(public.trim_end_matches('/'), &mut text);
+            message::paths::encode(public.trim_end_matches('/'), &mut text);
             text + rest
         }
         None => target.to_owned(),

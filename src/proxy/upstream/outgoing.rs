@@ -13,17 +13,17 @@ use config::upstream::{Balance, HashBy, Protocol, Upstream};
 use http::header::{self, HeaderMap, HeaderValue};
 use http::{Method, Request};
 use http_body::Body;
+use message::body::ClientBody;
+use message::header_set::HeaderSet;
+use message::interim::Interim;
+use message::named_values::cookies;
+use message::proxy_headers::ProxyHeaders;
+use message::received::Arrival;
+use message::rejection::Rejection;
+use message::request_id::X_REQUEST_ID;
+use message::upgrade::{self, Upgrade};
+use message::{credential, grpc, head};
 use router::RouteRule;
-use router::message::body::ClientBody;
-use router::message::header_set::HeaderSet;
-use router::message::interim::Interim;
-use router::message::named_values::cookies;
-use router::message::proxy_headers::ProxyHeaders;
-use router::message::received::Arrival;
-use router::message::request_id::X_REQUEST_ID;
-use router::message::upgrade::{self, Upgrade};
-use router::message::{credential, grpc, head};
-use router::rejection::Rejection;
 use tokio::time::Instant;
 use world::World;
 use world::capacity::Owner;
@@ -101,7 +101,7 @@ impl Outgoing {
         let grpc_timeout = if present.has(HeaderSet::GRPC) { grpc::timeout(&parts.headers) } else { None };
         let grpc_timeout = grpc_timeout.filter(|timeout| *timeout < route_timeout);
         let nonce = || {
-            let mut nonce = [0; router::message::websocket::NONCE_BYTES];
+            let mut nonce = [0; message::websocket::NONCE_BYTES];
             world.rng.fill(&mut nonce);
             nonce
         };
@@ -216,7 +216,7 @@ impl Outgoing {
         if is_other_provider {
             provider_headers::remove_credentials(&self.rule, &mut parts);
         }
-        let target = router::message::paths::with_query(path, parts.uri.query()).parse();
+        let target = message::paths::with_query(path, parts.uri.query()).parse();
         parts.uri = target
             .map_err(|_| Rejection::Malformed { why: "the path is too long for the model's upstream" })?;
         parts.headers.insert(header::CONTENT_LENGTH, body.len().into());

@@ -4,10 +4,10 @@ use auth::AccessRule;
 use config::access::CredentialLocation;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, header};
-use quota::meter::endpoint::KEY_HEADERS;
+use llm::endpoint::KEY_HEADERS;
+use message::header_set::HeaderSet;
+use message::{credential, head};
 use router::RouteRule;
-use router::message::header_set::HeaderSet;
-use router::message::{credential, head};
 
 /// They select or name the account that the provider bills.
 const ACCOUNT: [&str; 8] = [

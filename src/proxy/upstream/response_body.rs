@@ -7,9 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use config::upstream::Protocol;
 use http_body::{Body, Frame, SizeHint};
-use router::message::body::{BodyError, RequestEnd, cleaned};
-use router::message::head;
-use router::message::upload::Upload;
+use message::body::{BodyError, RequestEnd, cleaned};
+use message::head;
+use message::upload::Upload;
 use tokio::time::Instant;
 use world::capacity::Owner;
 

@@ -2,8 +2,8 @@
 
 use http::response::Parts;
 use http::{HeaderMap, StatusCode, Version};
-use router::message::header_set::HeaderSet;
-use router::message::{grpc, head};
+use message::header_set::HeaderSet;
+use message::{grpc, head};
 
 #[derive(Debug)]
 pub struct ResponseHead {

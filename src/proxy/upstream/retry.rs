@@ -14,9 +14,9 @@
 use std::time::Duration;
 
 use http_body::Body;
-use router::message::body::ClientBody;
-use router::message::replay::ReplayableBody;
-use router::rejection::Rejection;
+use message::body::ClientBody;
+use message::rejection::Rejection;
+use message::replay::ReplayableBody;
 use telemetry::exchange::Attempts;
 use tokio::time::{Instant, sleep};
 

@@ -6,8 +6,8 @@ use std::fmt::Write as _;
 use http::Request;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
+use message::head::{remove, set_te_trailers};
 use quota::ChargeIndexes;
-use router::message::head::{remove, set_te_trailers};
 use world::BootNs;
 
 use crate::steps::PaidCharges;

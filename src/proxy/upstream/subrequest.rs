@@ -1,8 +1,8 @@
 //! Requests that the gateway sends on its own behalf: mirrored requests and forward auth.
 
 use http::{Response, StatusCode};
-use router::message::body::BodyError;
-use router::rejection::Rejection;
+use message::body::BodyError;
+use message::rejection::Rejection;
 use telemetry::exchange::Attempts;
 
 use super::pool::Pool;

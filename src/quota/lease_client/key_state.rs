@@ -15,15 +15,15 @@ use state::lease::ShareRequest;
 use world::BootNs;
 
 pub use self::reply::ReplyEffect;
-use super::key_share::KeyShare;
-use super::share::Share;
+use super::key_rate_share::KeyShare;
+use super::local_share::Share;
 use super::waiter::WaiterId;
 use crate::entry::Entry;
 use crate::pace::{Cycle, Demand};
+use crate::rate_share_cell::RateShareCell;
 use crate::rejection::LeaderRejection;
 use crate::reservation::Reservation;
 use crate::rule::{Charge, QuotaRule};
-use crate::share_cell::ShareCell;
 
 const PREFETCH_GAP: Duration = Duration::from_millis(10);
 /// A key that holds nothing is dropped after this time without a request.
@@ -160,7 +160,7 @@ impl KeyState {
             && self.entry.share.has_plenty(charge.cost, now)
     }
 
-    pub(crate) fn open_share(&mut self, cell: ShareCell) {
+    pub(crate) fn open_share(&mut self, cell: RateShareCell) {
         self.entry.share.open(cell);
         self.is_lease_replaced = true;
         self.outgrows_draws = false;

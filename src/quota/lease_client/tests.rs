@@ -15,6 +15,7 @@ use super::*;
 use crate::rule::{Charge, QuotaRule};
 use crate::testing::Leader;
 
+mod closed_loop;
 mod costs;
 mod express;
 mod flood;

@@ -24,7 +24,7 @@ use world::hooks::panic_point;
 use super::Shared;
 use crate::lease_client::{Charges, LeaseClient, Output, Payment, SavedShares, Verdict, WaiterId};
 use crate::rule::Charge;
-use crate::shares::{KeyShares, WaiterPermit};
+use crate::tenant_bounds::{KeyShares, WaiterPermit};
 
 /// Maximum number of pushes from the leader in the mailbox.
 const PUSHES_MAX: usize = 64;

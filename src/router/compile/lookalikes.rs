@@ -11,10 +11,10 @@ use config::flag::Flag;
 use config::gateway::GatewayConfiguration;
 use config::quota::{KeyPart, Quota};
 use config::route::Route;
+use message::header_names::lookalike_of;
 
 use super::Compiler;
-use crate::message::header_names::lookalike_of;
-use crate::trusted_headers::identity_headers;
+use crate::policy::trusted_headers::identity_headers;
 
 pub(super) fn shared_names(document: &GatewayConfiguration) -> BTreeSet<String> {
     let routes = document.routes.iter().filter(|route| !is_ordered(document, route));

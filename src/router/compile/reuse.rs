@@ -12,8 +12,8 @@ use config::ids::{ListenerName, RouteName, UpstreamName};
 use config::route::Route;
 
 use super::{Compiler, Published};
+use crate::policy::trusted_headers::TrustedHeaders;
 use crate::rule::RouteRule;
-use crate::trusted_headers::TrustedHeaders;
 
 /// The previous revision, if the inputs that all routes share are unchanged.
 pub(super) struct Reusable<'a> {

@@ -13,7 +13,7 @@ use config::upstream::Endpoint;
 use http::HeaderMap;
 
 use super::*;
-use crate::match_input::MatchInput;
+use crate::matching::match_input::MatchInput;
 use crate::testing;
 
 pub(in super::super) fn secret() -> Secret {

@@ -9,10 +9,10 @@ use config::action::Scheme;
 use config::gateway::GatewayConfiguration;
 use config::ids::ListenerName;
 use config::listener::Listener;
+use message::received::Received;
+use message::rejection::Rejection;
 
 use super::{Active, Routes};
-use crate::message::received::Received;
-use crate::rejection::Rejection;
 
 /// The settings of a listener that cannot change without closing its connections.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

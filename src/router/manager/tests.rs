@@ -2,17 +2,17 @@ use std::path::Path;
 
 use auth::Authenticator;
 use config::route::Access;
+use message::body::ClientBody;
+use message::caller::Caller;
+use message::credential::find as find_credential;
+use message::received::Arrival;
+use message::request_id::RequestId;
 use state::ids::Revision;
 use world::testing::TestWorld;
 use world::{Disk, UnixMs};
 
 use super::*;
 use crate::compile::tests::{document, find};
-use crate::message::body::ClientBody;
-use crate::message::caller::Caller;
-use crate::message::credential::find as find_credential;
-use crate::message::received::Arrival;
-use crate::message::request_id::RequestId;
 
 /// A supervisor that outlives its child.
 struct Parent;

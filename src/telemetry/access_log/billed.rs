@@ -2,7 +2,7 @@
 
 use config::amount::Decimal;
 use config::ids::QuotaName;
-use router::settlement::Settled;
+use router::charging::settlement::Settled;
 use serde::Serialize;
 use state::accounts::AccountId;
 

@@ -8,13 +8,12 @@ use config::action::Scheme;
 use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderValue, Method, Request, Version, header};
+use message::caller::Caller;
+use message::received::Arrival;
+use message::request_id::RequestId;
+use message::trace_context::{self, Context};
+use message::{forwarded, head};
 use tokio::time::Instant;
-
-use router::message::caller::Caller;
-use router::message::received::Arrival;
-use router::message::request_id::RequestId;
-use router::message::trace_context::{self, Context};
-use router::message::{forwarded, head};
 
 /// An upper bound on the spans of one request.
 const SPANS_PER_REQUEST_MAX: u64 = 1_000;

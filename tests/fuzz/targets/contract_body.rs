@@ -1,3 +1,3 @@
 #![no_main]
 
-quorumgate_fuzz::target!(router::contract::fuzz);
+quorumgate_fuzz::target!(openapi::contract::fuzz);

@@ -1,3 +1,3 @@
 #![no_main]
 
-quorumgate_fuzz::target!(quota::meter::fuzz::response);
+quorumgate_fuzz::target!(llm::fuzz::response);

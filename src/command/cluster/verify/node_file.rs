@@ -1,9 +1,9 @@
 //! Validates a node configuration before a deployment has created its certificates and secrets.
 
 use config::diagnostic::render;
+use loader::input::Input;
 
 use super::Verdict;
-use crate::command::input::Input;
 use crate::command::run;
 
 pub(super) fn evaluate(Input { name, folder, text, .. }: &Input, optional_variables: &[String]) -> Verdict {

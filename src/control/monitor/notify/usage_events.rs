@@ -192,7 +192,7 @@ mod tests {
     use state::ids::{Key, LimitId};
 
     use super::*;
-    use crate::monitor::test_cluster::TestCluster;
+    use crate::testing::TestCluster;
 
     /// The batches of one walk through `due`, if none of them is completed.
     fn walk(due: &[AccountId]) -> Vec<Vec<AccountId>> {

@@ -10,7 +10,7 @@ use state::secret::SecretKey;
 use state::tenants::TenantsChange;
 
 use super::*;
-use crate::monitor::test_cluster::TestCluster;
+use crate::testing::TestCluster;
 
 const SECRET: [u8; 16] = [7; 16];
 const START: Minute = 30_000_000;

@@ -3,8 +3,7 @@
 use config::action::NewPath;
 use config::path::Path;
 use config::path_normalization::{self, decoded};
-
-use router::message::paths;
+use message::paths;
 
 /// Checks that normalisation is idempotent, decodes exactly once, does not depend on optional percent-encoding and leaves no
 /// dot segment, and that a rewritten path is valid.

@@ -7,7 +7,7 @@
 
 use std::ops::Range;
 
-use router::message::received::plain_length;
+use message::received::plain_length;
 
 /// Where the bytes become ambiguous, and why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

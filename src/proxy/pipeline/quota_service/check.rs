@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use config::ids::QuotaName;
 use config::quota::Limit;
+use message::received::Received;
+use message::rejection::{CallError, Rejection};
 use quota::{Charge, QuotaStatuses};
 use router::Common;
-use router::message::received::Received;
-use router::named_quotas::{Check, CheckEntry, Purpose};
-use router::rejection::{CallError, Rejection};
-use router::settlement::Delivery;
+use router::charging::named_quotas::{Check, CheckEntry, Purpose};
+use router::charging::settlement::Delivery;
 use telemetry::exchange::Exchange;
 
 use super::{bill, report};
@@ -80,7 +80,7 @@ fn reject_oversized(gateway: &Gateway, check: &Check) -> Result<(), Rejection> {
     let tenants = &gateway.services.tenants;
     check.oversized.named_tenants().try_for_each(|tenant| tenants.reject_suspended(tenant))?;
     let limited = check.identity.tenant.as_ref().and_then(|it| {
-        tenants.without_exemptions(&check.oversized, it, router::quota_key::QuotaKey::constant)
+        tenants.without_exemptions(&check.oversized, it, router::charging::quota_key::QuotaKey::constant)
     });
     let Some(rule) = limited.as_deref().unwrap_or(&check.oversized).buckets.first() else { return Ok(()) };
     let reservation = rule.cost.reservation(None);

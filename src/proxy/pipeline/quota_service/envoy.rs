@@ -17,13 +17,13 @@ use config::response::RateLimitHeaders;
 use h2::RecvStream;
 use h2::server::SendResponse;
 use http::{HeaderValue, Request, Response, StatusCode};
+use message::caller::Caller;
+use message::head;
+use message::received::Received;
+use message::rejection::Rejection;
 use quota::QuotaStatuses;
 use router::Common;
-use router::message::caller::Caller;
-use router::message::head;
-use router::message::received::Received;
-use router::named_quotas::{Check, Purpose};
-use router::rejection::Rejection;
+use router::charging::named_quotas::{Check, Purpose};
 use telemetry::exchange::{Exchange, ResponseEnd};
 
 use self::descriptors::Call;

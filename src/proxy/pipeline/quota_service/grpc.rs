@@ -11,9 +11,9 @@ use h2::RecvStream;
 use h2::server::SendResponse;
 use http::Response;
 use http::header::{self, HeaderMap, HeaderValue};
+use message::grpc;
+use message::rejection::{CallError, Rejection};
 use prost::Message;
-use router::message::grpc;
-use router::rejection::{CallError, Rejection};
 use tokio::time::timeout;
 
 use super::invalid;

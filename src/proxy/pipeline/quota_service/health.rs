@@ -6,8 +6,8 @@ use bytes::Bytes;
 use h2::RecvStream;
 use h2::server::SendResponse;
 use http::Request;
+use message::rejection::GrpcCode;
 use prost::Message;
-use router::rejection::GrpcCode;
 
 use super::grpc;
 use crate::pipeline::Gateway;

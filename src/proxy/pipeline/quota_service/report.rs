@@ -3,14 +3,14 @@
 use std::slice;
 
 use config::quota::Mode;
+use message::received::Received;
+use message::rejection::{AccountRejection, CallError, Rejection};
 use quota::Charge;
 use quota::accounts::{AccountCharge, AccountReservation, AccountRule};
-use router::charges::ChargeRule;
-use router::message::received::Received;
-use router::named_quotas::Check;
-use router::quota_key::{KeySource, QuotaKey};
-use router::rejection::{AccountRejection, CallError, Rejection};
-use router::settlement::Settlement;
+use router::charging::charges::ChargeRule;
+use router::charging::named_quotas::Check;
+use router::charging::quota_key::{KeySource, QuotaKey};
+use router::charging::settlement::Settlement;
 use state::key::KeyScheme;
 
 use crate::steps::{Receipt, StepServices};

@@ -1,7 +1,7 @@
 //! The end of an exchange: what listeners and end hooks see, and when.
 
 use http_body_util::BodyExt;
-use router::message::caller::Caller;
+use message::caller::Caller;
 use telemetry::exchange::{Exchange, ExchangeObserver, Observers};
 
 use super::*;

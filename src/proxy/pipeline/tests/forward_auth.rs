@@ -1,7 +1,7 @@
 //! Forward auth.
 
 use config::access::ForwardAuth;
-use router::forward_auth::ForwardAuthRule;
+use router::policy::forward_auth::ForwardAuthRule;
 
 use super::*;
 

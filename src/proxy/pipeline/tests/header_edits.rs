@@ -1,7 +1,7 @@
 //! Header templates, `always`, cookie rewriting and kept request IDs.
 
 use config::node::HttpFile;
-use router::message::caller::Proxies;
+use message::caller::Proxies;
 
 use super::callers::{get, route_of};
 use super::*;

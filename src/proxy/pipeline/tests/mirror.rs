@@ -2,7 +2,7 @@
 
 use config::action::Mirror;
 use config::units::Percentage;
-use router::mirror::MirrorRule;
+use router::policy::mirror::MirrorRule;
 use world::capacity::Owner;
 
 use super::*;

@@ -9,7 +9,7 @@ use config::quota::Limit;
 use quota::accounts::testing::TestLedger;
 use quota::testing::Leader;
 use router::Published;
-use router::quota_key::KeySource;
+use router::charging::quota_key::KeySource;
 use state::key::KeyScheme;
 use state::secret::SecretKey;
 use telemetry::exchange::{Exchange, ExchangeObserver, Observers};

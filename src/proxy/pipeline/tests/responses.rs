@@ -4,7 +4,7 @@ use std::io::Read;
 
 use flate2::read::GzDecoder;
 use http_body_util::BodyExt;
-use router::message::caller::Caller;
+use message::caller::Caller;
 
 use super::callers::{get, route_of};
 use super::*;

@@ -2,7 +2,7 @@
 
 use config::action::Respond;
 use config::upstream::{Balance, HashBy};
-use router::direct::Fallback;
+use router::policy::direct::Fallback;
 
 use super::*;
 use crate::upstream::pool::Traffic;

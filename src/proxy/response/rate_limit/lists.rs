@@ -8,8 +8,8 @@ use std::hash::BuildHasher;
 use bytes::BytesMut;
 use config::ids::QuotaName;
 use http::HeaderValue;
+use message::header_values;
 use quota::accounts::Included;
-use router::message::header_values;
 use rustc_hash::FxBuildHasher;
 
 use super::policy::Policy;

@@ -6,8 +6,8 @@ use auth::login::{CookieCipher, Login, LoginError, Session};
 use auth::{AccessRule, AuthError, TokenRule, Verifiers};
 use config::access::SessionToken;
 use http::HeaderValue;
-use router::message::received::Received;
-use router::rejection::Rejection;
+use message::received::Received;
+use message::rejection::Rejection;
 
 use crate::steps::{Routed, StepServices};
 

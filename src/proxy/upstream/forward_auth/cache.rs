@@ -7,10 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use http::{HeaderMap, header};
+use message::header_values;
 use tokio::time::Instant;
 use world::capacity::{Holdings, Owner, Usage};
-
-use router::message::header_values;
 
 /// A digest of everything that the service's decision may depend on.
 type Key = [u8; 32];

@@ -20,8 +20,8 @@ use http_body_util::BodyExt;
 use hyper::client::conn::http1::{Builder, SendRequest};
 use hyper::ext::ReasonPhrase;
 use hyper_util::rt::TokioIo;
+use message::body::ClientBody;
 use parking_lot::Mutex;
-use router::message::body::ClientBody;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{Http1Client, Http1Error, RequestHead};

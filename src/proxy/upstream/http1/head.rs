@@ -10,9 +10,9 @@ use http::response::Parts;
 use http::{Response, StatusCode, Version};
 use hyper::ext::ReasonPhrase;
 use memchr::memmem;
-use router::message::head::same_length;
-use router::message::header_set::HeaderSet;
-use router::message::received::plain_length;
+use message::head::same_length;
+use message::header_set::HeaderSet;
+use message::received::plain_length;
 
 use self::template::HeadTemplate;
 use super::Http1Error::{self, Malformed};

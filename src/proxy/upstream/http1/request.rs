@@ -8,10 +8,10 @@ use bytes::{Buf, Bytes};
 use http::Request;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http_body::{Body, Frame};
-use router::message::body::ClientBody;
-use router::message::head::is_connection_auth;
-use router::message::proxy_headers::ProxyHeaders;
-use router::message::received::Arrival;
+use message::body::ClientBody;
+use message::head::is_connection_auth;
+use message::proxy_headers::ProxyHeaders;
+use message::received::Arrival;
 use tokio::io::AsyncWrite;
 use world::Stream;
 

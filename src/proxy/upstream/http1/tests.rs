@@ -2,7 +2,7 @@ use std::future::poll_fn;
 
 use bytes::Bytes;
 use http::{Method, Request};
-use router::message::body::ClientBody;
+use message::body::ClientBody;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
 use super::fuzz::{Script, read};

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
-use router::message::body::BodyError;
+use message::body::BodyError;
 use state::idempotency::IdempotencyRecords;
 use tokio::sync::mpsc;
 use tokio::time::sleep;

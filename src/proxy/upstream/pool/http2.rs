@@ -14,21 +14,20 @@ use std::time::Duration;
 use config::upstream::Upstream;
 use futures_util::FutureExt;
 use gateway_io::lazy_timer::LazyTimer;
+use gateway_io::stream::stall::WriteTimeout;
 use http::response::Parts;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::TrySendError;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use message::body::ClientBody;
+use message::upload::{Upload, UploadExecutor, UploadTracker};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use world::Stream;
-
-use gateway_io::stream::stall::WriteTimeout;
-use router::message::body::ClientBody;
-use router::message::upload::{Upload, UploadExecutor, UploadTracker};
 
 /// How much of a response is buffered for a client that reads slowly.
 const STREAM_WINDOW_BYTES: u32 = 64 << 10;

@@ -10,9 +10,9 @@ use http::Request;
 use http::response::Parts;
 use http_body::{Body, Frame, SizeHint};
 use hyper::client::conn::TrySendError;
-use router::message::body::{BodyError, ClientBody};
-use router::message::head::to_http2;
-use router::message::upload::Upload;
+use message::body::{BodyError, ClientBody};
+use message::head::to_http2;
+use message::upload::Upload;
 use tokio::time::Instant;
 
 use super::http2::Http2Stream;

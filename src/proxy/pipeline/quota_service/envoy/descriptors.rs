@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use message::rejection::Rejection;
 use quota::named_key::KeyEntry;
-use router::named_quotas::{Check, NamedQuotas, Purpose};
-use router::rejection::Rejection;
+use router::charging::named_quotas::{Check, NamedQuotas, Purpose};
 use smallvec::SmallVec;
 use state::key::KeyScheme;
 

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use config::descriptor::DescriptorRule;
 use config::ids::QuotaName;
 use config::quota::KeyPart;
+use message::rejection::{CallError, Rejection};
 use quota::named_key::name_of;
-use router::named_quotas::{Check, DescriptorTree, NamedQuotas, Purpose};
-use router::rejection::{CallError, Rejection};
+use router::charging::named_quotas::{Check, DescriptorTree, NamedQuotas, Purpose};
 
 use super::descriptors::{MODE, REPORT, hits, network_address, validate};
 use super::messages::{Descriptor, Entry, RateLimitRequest};

@@ -8,7 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use http::header::{self, HeaderName, HeaderValue};
 use http::response::Parts;
-use router::message::received::plain_length;
+use message::received::plain_length;
 
 use super::Summary;
 

@@ -1,0 +1,10 @@
+//! The two kinds of file, and the checks that span their sections.
+
+pub mod alias;
+pub(crate) mod check;
+pub mod gateway;
+pub(crate) mod lint;
+pub mod node;
+mod since_protocol;
+pub(crate) mod spelling;
+pub(crate) mod variables;

@@ -1,0 +1,7 @@
+//! What is generated from a configuration or from its declarations: diffs, YAML, schemas and reference tables.
+
+pub mod diff;
+pub mod edit;
+pub mod export;
+pub mod reference;
+pub mod schema;

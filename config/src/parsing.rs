@@ -1,0 +1,8 @@
+//! YAML and JSON parsing, and diagnostics with positions.
+
+pub mod diagnostic;
+pub mod encoding;
+pub mod json;
+pub(crate) mod lookalike;
+pub mod reader;
+pub mod yaml;

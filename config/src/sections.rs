@@ -1,0 +1,29 @@
+//! The sections of the gateway configuration.
+
+pub mod access;
+pub mod acme;
+pub mod action;
+pub(crate) mod configuration;
+pub mod contract;
+pub mod cors;
+pub mod cost;
+pub mod credentials;
+pub mod descriptor;
+pub mod flag;
+pub mod headers;
+pub mod identity;
+pub mod ip_restriction;
+pub mod lifecycle;
+pub(crate) mod limit;
+pub mod listener;
+pub(crate) mod matching;
+pub mod meter;
+pub mod model_routing;
+pub mod quorum_loss;
+pub mod quota;
+pub mod response;
+pub mod route;
+pub mod route_defaults;
+pub mod slo;
+pub mod team;
+pub mod upstream;

@@ -1,0 +1,8 @@
+//! Names, units, amounts and calendar periods.
+
+pub mod amount;
+pub mod ids;
+pub mod period;
+pub mod prices;
+pub mod printable;
+pub mod units;

@@ -1,0 +1,418 @@
+//! The audit trail: records every change before it is made.
+//!
+//! The replicated trail is bounded, so each entry also goes to the log of the node that handles the request.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use api::config::{APPLY_CONFIG, REPORT_SOURCE, ROLL_BACK_CONFIG};
+use api::endpoint_sets::WRITE_ENDPOINT_SETS;
+use api::operators::Role;
+use api::revocations::REVOKE;
+use api::tenants::SET_TENANTS;
+use api::usage::UsageKey;
+use axum::body::{Body, Bytes, HttpBody};
+use axum::extract::Request;
+use axum::http::{Method, StatusCode, Uri, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use config::printable;
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use serde::Deserialize;
+use serde_json::Value;
+use state::audit::AuditEntry;
+use state::proposal::ProposeError;
+use tokio::time::timeout;
+
+use super::{Principal, QUOTAS_PREFIX, TENANTS_PREFIX, authorization, controller, required_role};
+use crate::offload::Lane;
+use crate::rejection::AdminRejection;
+use crate::{AdminState, configuration, endpoint_sets};
+
+/// The limit for every body except configurations, tenant imports and endpoint sets.
+const JSON_BODY_BYTES_MAX: usize = 64 << 10;
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long an oversized body is discarded, so that a client that is still sending receives the error.
+const DISCARD_FOR: Duration = Duration::from_secs(5);
+
+/// The body fields that identify the target of a change and what it grants, in the order in which they are recorded. None is a secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Field {
+    Name,
+    Role,
+    Tenant,
+    Issuer,
+    Subject,
+    Token,
+    Node,
+    Old,
+    New,
+    Team,
+    Certificate,
+    Claim,
+    Scopes,
+    Endpoint,
+    Drained,
+    Undo,
+    Force,
+    Client,
+    Route,
+    All,
+    Origin,
+    Claims,
+    Amount,
+    Id,
+    Plan,
+    Limits,
+    Model,
+    Models,
+    #[serde(rename = "billing_anchor")]
+    Anchor,
+    Reason,
+    Sets,
+    #[serde(other)]
+    Unrecorded,
+}
+
+/// Values are recorded as they were sent, even if the handler will reject them.
+type Fields = BTreeMap<Field, Value>;
+
+/// Each part of an entry has its own limit, so that padding one hides no other.
+const PART_CHARS_MAX: usize = 400;
+const PARAMETERS_MAX: usize = 8;
+const PARAMETER_CHARS_MAX: usize = 80;
+const TENANTS_NAMED_MAX: usize = 20;
+
+/// Statuses with which a handler rejects a request before it proposes anything.
+const REJECTED: [StatusCode; 4] = [
+    StatusCode::BAD_REQUEST,
+    StatusCode::FORBIDDEN,
+    StatusCode::METHOD_NOT_ALLOWED,
+    StatusCode::UNPROCESSABLE_ENTITY,
+];
+
+/// Handles an authenticated request. `denied` is set if the operator's role does not allow it.
+pub async fn handle(
+    admin: &AdminState,
+    principal: Principal,
+    denied: Option<AdminRejection>,
+    request: Request,
+    next: Next,
+) -> Response {
+    try_handle(admin, principal, denied, request, next).await.into_response()
+}
+
+async fn try_handle(
+    admin: &AdminState,
+    principal: Principal,
+    mut rejection: Option<AdminRejection>,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, AdminRejection> {
+    request.extensions_mut().insert(principal.clone());
+    if required_role(request.method(), request.uri().path()) == Role::Viewer {
+        return match rejection {
+            Some(rejection) => Err(rejection),
+            None => Ok(next.run(request).await),
+        };
+    }
+    let (head, body) = request.into_parts();
+    let path = head.uri.path();
+    let has_yaml = head.method == Method::POST && (APPLY_CONFIG.has_path(path) || SET_TENANTS.has_path(path));
+    let is_import = matches!(head.method, Method::POST | Method::PATCH) && SET_TENANTS.has_path(path);
+    let has_contracts =
+        APPLY_CONFIG.has_path(path) && configuration::is_parsed(&head.headers) && rejection.is_none();
+    let writes_endpoints = WRITE_ENDPOINT_SETS.has_path(path) && rejection.is_none();
+    // The controller copies every change of a pod, which Kubernetes has audited. Where it runs, no operator may write endpoint sets.
+    let is_routine = writes_endpoints && admin.controller.is_some() && principal.name == controller::NAME;
+    let limit = match has_yaml || is_import {
+        true if has_contracts => configuration::SOURCE_BYTES_MAX,
+        true if APPLY_CONFIG.has_path(path) && rejection.is_none() => configuration::YAML_BYTES_MAX,
+        true => configuration::BODY_BYTES_MAX,
+        false if writes_endpoints => endpoint_sets::BODY_BYTES_MAX,
+        false => JSON_BODY_BYTES_MAX,
+    };
+    let body = read_body(body, limit, head.headers.contains_key(header::EXPECT)).await?;
+    // The leader would reject both the change and its audit entry.
+    if admin.replica.is_non_voter() && !path.starts_with("/v1/test/") {
+        return Err(AdminRejection::forbidden(
+            "This node is a non-voter, and its admin API is read-only. Send the request to a voter.",
+        ));
+    }
+    let mut fields = Fields::new();
+    if !has_yaml {
+        // Handlers would read a JSON array as the fields in their order, which the entry would miss.
+        if body.trim_ascii_start().starts_with(b"[") {
+            rejection.get_or_insert_with(|| AdminRejection::invalid("The body must be a JSON object."));
+        }
+        if !is_import && !is_routine {
+            fields = recorded_fields(path, &body);
+        }
+    }
+    let mut what = describe(&head.method, &head.uri, &fields);
+    if is_import && rejection.is_none() {
+        let body = body.clone();
+        what += &admin.offload.run(Lane::Configuration, move || Ok(describe_tenants(&body))).await?;
+    }
+    // The handler rejects a body that does not parse.
+    if REVOKE.has_path(path)
+        && principal.role < Role::Owner
+        && rejection.is_none()
+        && let Ok(revocation) = serde_json::from_slice(&body)
+    {
+        let keyring = admin.replica.view().keyring.clone();
+        let check = move || Ok(authorization::check_revocation(&keyring, &revocation));
+        rejection = admin.offload.run(Lane::Reports, check).await?.err().map(AdminRejection::from);
+    }
+    let entry = Entry::new(admin, principal, what);
+    if let Some(rejection) = rejection {
+        entry.record_rejection(&rejection.detail).await;
+        return Err(rejection);
+    }
+    let is_adjustment =
+        path.starts_with(QUOTAS_PREFIX) || path.starts_with(TENANTS_PREFIX) || head.method == Method::PATCH;
+    let is_apply = APPLY_CONFIG.has_path(path);
+    let is_certificate = path.starts_with("/v1/certificates/");
+    let is_recorded = !is_routine
+        && !is_dry_run(&head.uri)
+        && !REPORT_SOURCE.has_path(path)
+        && !path.starts_with("/v1/test/");
+    if is_recorded {
+        entry.record(None).await.map_err(unavailable)?;
+    }
+    let response = next.run(Request::from_parts(head, body.into())).await;
+    let status = response.status();
+    let can_amend = is_recorded && admin.replica.view().protocol >= AuditEntry::FAIR_SHARE_PROTOCOL;
+    let rejection = response.extensions().get::<AdminRejection>().cloned();
+    // `apply --watch` repeats a breaking change, which would otherwise displace the changes that were made.
+    let is_rejected = REJECTED.contains(&status)
+        || (is_apply && status == StatusCode::CONFLICT)
+        || (is_certificate && status.is_client_error());
+    match rejection {
+        Some(denied) if status == StatusCode::FORBIDDEN => entry.record_rejection(&denied.detail).await,
+        // Without this, a grant or a tenant update that conflicts or names an unknown quota would look like one that was made.
+        Some(failed) if can_amend && is_adjustment && status.is_client_error() => {
+            entry.record_rejection(&failed.detail).await;
+        }
+        // Other error messages may quote a secret from the body.
+        _ if can_amend && is_rejected => entry.record_rejection(&status.to_string()).await,
+        _ => {}
+    }
+    Ok(response)
+}
+
+/// Whether the request changes nothing. A handler without dry runs ignores the parameter, so its requests are always recorded.
+pub(super) fn is_dry_run(uri: &Uri) -> bool {
+    let path = uri.path();
+    let has_dry_runs = APPLY_CONFIG.has_path(path)
+        || ROLL_BACK_CONFIG.has_path(path)
+        || SET_TENANTS.has_path(path)
+        || path.strip_prefix(TENANTS_PREFIX).is_some_and(|id| !id.contains('/'));
+    has_dry_runs
+        && uri.query().is_some_and(|query| query.split('&').any(|parameter| parameter == "dry_run=true"))
+}
+
+/// The `key` of a grant or a reset is an object whose parts are recorded. Elsewhere, `key` is a secret.
+fn recorded_fields(path: &str, body: &[u8]) -> Fields {
+    let mut fields: Fields = serde_json::from_slice(body).unwrap_or_default();
+    // `certificate` is the name in an operator's certificate. A client may mistake it for `chain`, and send a file that has the key too.
+    if !path.starts_with("/v1/operators") {
+        fields.remove(&Field::Certificate);
+    }
+    if path.starts_with(QUOTAS_PREFIX) {
+        #[derive(Deserialize)]
+        struct Adjustment {
+            key: UsageKey,
+        }
+        let key = serde_json::from_slice(body).and_then(|Adjustment { key }| serde_json::to_value(key));
+        fields.extend(key.and_then(serde_json::from_value::<Fields>).unwrap_or_default());
+    }
+    fields
+}
+
+fn unavailable(error: ProposeError) -> AdminRejection {
+    let detail = match error {
+        ProposeError::Unknown => {
+            "Nothing was changed, because the request could not be recorded in the audit trail in time."
+                .to_owned()
+        }
+        error => error.to_string(),
+    };
+    AdminRejection::new(StatusCode::SERVICE_UNAVAILABLE, detail)
+}
+
+/// Rejects a body with a larger `Content-Length` without buffering any of it.
+async fn read_body(mut body: Body, limit: usize, awaits_continue: bool) -> Result<Bytes, AdminRejection> {
+    let too_large = |size: String| {
+        AdminRejection::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            format!("The request body{size} exceeds the limit of {limit} bytes."),
+        )
+    };
+    let declared = body.size_hint().lower();
+    if declared > limit as u64 {
+        if !awaits_continue {
+            tokio::spawn(timeout(DISCARD_FOR, async move { while let Some(Ok(_)) = body.frame().await {} }));
+        }
+        return Err(too_large(format!(" of {declared} bytes")));
+    }
+    match timeout(BODY_TIMEOUT, Limited::new(body, limit).collect()).await {
+        Ok(Ok(collected)) => Ok(collected.to_bytes()),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large(String::new())),
+        Ok(Err(_)) => Err(AdminRejection::new(StatusCode::BAD_REQUEST, "The request body is incomplete.")),
+        Err(_) => Err(AdminRejection::new(StatusCode::REQUEST_TIMEOUT, "The request body timed out.")),
+    }
+}
+
+/// The entry for one request.
+struct Entry<'a> {
+    admin: &'a AdminState,
+    act: AuditEntry,
+}
+
+impl<'a> Entry<'a> {
+    /// A random id keeps two requests of the same millisecond apart, so that rejecting one cannot mark the other.
+    fn new(admin: &'a AdminState, principal: Principal, what: String) -> Self {
+        let mut id = [0; 4];
+        admin.world.rng.fill(&mut id);
+        let what = format!("{what} #{:08x}", u32::from_be_bytes(id));
+        Self {
+            admin,
+            act: AuditEntry { at: admin.world.clock.wall(), by: principal.name, what, refused: None },
+        }
+    }
+
+    async fn record(&self, refused: Option<String>) -> Result<(), ProposeError> {
+        tracing::info!(by = self.act.by, request = self.act.what, refused, "audit");
+        if self.admin.replica.view().cluster_id.is_none() || self.admin.replica.view().protocol < 2 {
+            return Ok(());
+        }
+        self.admin.replica.record_audit(AuditEntry { refused, ..self.act.clone() }).await.map(drop)
+    }
+
+    async fn record_rejection(&self, reason: &str) {
+        if let Err(error) = self.record(Some(shortened(reason, PART_CHARS_MAX))).await {
+            tracing::warn!(%error, request = self.act.what, "a rejection is missing from the audit trail");
+        }
+    }
+}
+
+/// Such as `POST /v1/keys name=ci tenant=acme`.
+fn describe(method: &Method, uri: &Uri, fields: &Fields) -> String {
+    let mut what = format!("{} {}", shortened(method.as_str(), 16), shortened(uri.path(), PART_CHARS_MAX));
+    let parameters = uri.query().unwrap_or_default().split('&').filter(|parameter| !parameter.is_empty());
+    for (index, parameter) in parameters.take(PARAMETERS_MAX).enumerate() {
+        what.push(if index == 0 { '?' } else { '&' });
+        what += &shortened(parameter, PARAMETER_CHARS_MAX);
+    }
+    for (field, value) in fields {
+        let is_plain = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'"');
+        let value = match value {
+            _ if *field == Field::Unrecorded => continue,
+            Value::Null | Value::Bool(false)
+                if !matches!(field, Field::Drained | Field::Plan | Field::Anchor | Field::Models) =>
+            {
+                continue;
+            }
+            Value::Array(items) if items.is_empty() => continue,
+            // A whole JWT, sent instead of its ID.
+            Value::String(text) if *field == Field::Token && text.starts_with("eyJ") => {
+                "(redacted)".to_owned()
+            }
+            Value::String(text) if is_plain(text) => text.clone(),
+            value => value.to_string(),
+        };
+        let name = format!("{field:?}").to_lowercase();
+        what += &format!(" {name}={}", shortened(&value, PART_CHARS_MAX));
+    }
+    what
+}
+
+/// The number of tenants in an import, and the first ids.
+fn describe_tenants(body: &[u8]) -> String {
+    use config::yaml::Value::Map;
+    let tree = config::yaml::read_all(&String::from_utf8_lossy(body)).map(|tree| tree.value);
+    let Ok(Map(sections)) = tree else { return String::new() };
+    let tenants = sections.into_iter().find(|(key, _)| key.text == "tenants");
+    let Some(Map(tenants)) = tenants.map(|(_, node)| node.value) else { return String::new() };
+    let named = tenants.iter().take(TENANTS_NAMED_MAX);
+    let ids: String = named.map(|(id, _)| format!(" tenant={}", shortened(&id.text, 128))).collect();
+    match tenants.len().saturating_sub(TENANTS_NAMED_MAX) {
+        0 => ids,
+        more => format!("{ids} and {more} more"),
+    }
+}
+
+/// One printable line. A longer text keeps its beginning and its end.
+fn shortened(text: &str, chars_max: usize) -> String {
+    let chars: Vec<char> = printable::line(text).chars().collect();
+    if chars.len() <= chars_max {
+        return chars.into_iter().collect();
+    }
+    chars[..chars_max / 2].iter().chain(&['…']).chain(&chars[chars.len() - chars_max / 2..]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn entry(target: &str, body: Value) -> String {
+        describe(
+            &Method::POST,
+            &target.parse().expect("a URI"),
+            &serde_json::from_str(&body.to_string()).expect("an object"),
+        )
+    }
+
+    #[test]
+    fn an_entry_names_the_target_and_omits_secrets() {
+        let key =
+            json!({"name": "ci", "tenant": "acme", "key": "secret", "scopes": ["a"], "valid_for": null});
+        assert_eq!(entry("/v1/keys", key), r#"POST /v1/keys name=ci tenant=acme scopes=["a"]"#);
+        assert_eq!(
+            entry("/r", json!({"token": "eyJ.a.b", "undo": true})),
+            "POST /r token=(redacted) undo=true"
+        );
+        assert_eq!(describe_tenants(b"tenants: {a: {}, b: {}}"), " tenant=a tenant=b");
+    }
+
+    #[test]
+    fn a_grant_is_recorded_with_its_key_amount_and_id() {
+        let path = "/v1/quotas/spend/grants";
+        let body = br#"{"id": "order-81", "amount": "2.5", "key": {"tenant": "acme", "client": "ci"}}"#;
+        assert_eq!(
+            describe(&Method::POST, &Uri::from_static(path), &recorded_fields(path, body)),
+            "POST /v1/quotas/spend/grants tenant=acme client=ci amount=2.5 id=order-81"
+        );
+    }
+
+    #[test]
+    fn only_real_dry_runs_are_left_out() {
+        let is_left_out = |path: &str| is_dry_run(&format!("{path}?dry_run=true").parse().expect("a URI"));
+        assert!(["/v1/config", "/v1/tenants", "/v1/tenants/acme"].into_iter().all(is_left_out));
+        assert!(
+            !["/v1/keys", "/v1/tenants/acme/suspend", "/v1/tenants/acme/scheduled"]
+                .into_iter()
+                .any(is_left_out)
+        );
+    }
+
+    #[test]
+    fn a_value_cannot_forge_a_field_or_a_line() {
+        let forged = json!({"subject": "a tenant=b\n\u{9b}"});
+        assert_eq!(entry("/r", forged), r#"POST /r subject="a tenant=b\n\u009b""#);
+    }
+
+    #[test]
+    fn padding_hides_no_other_part() {
+        let target = format!("/r?message={}{}revision=3", "x".repeat(900), "&".repeat(900));
+        let what = entry(&target, json!({"name": "n".repeat(9_000), "tenant": "acme"}));
+        assert!(
+            what.contains("&revision=3 ") && what.ends_with(" tenant=acme") && what.len() < 600,
+            "{what}"
+        );
+    }
+}

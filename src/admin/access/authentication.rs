@@ -1,0 +1,316 @@
+//! Authentication of admin API requests, and the role check.
+//!
+//! The loopback listener trusts its callers: they have the role owner and state their own name. The remote listener requires a bearer
+//! token, an OIDC token or a client certificate (mTLS). Both reject cross-site requests from browsers (CSRF, DNS rebinding).
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use api::config::{APPLY_CONFIG, CONFIRM_CONFIG};
+use api::operators::{CALLER_HEADER, Role};
+use auth::{AuthError, PeerCertificate, api_key, jwt};
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::{HeaderMap, HeaderName, Method, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use config::identity::{ANY_TENANT, Issuer};
+use config::ids::{IssuerName, TeamName};
+use state::keyring::KeyHash;
+use state::keyring::operators::ExternalCredential;
+
+use super::{Principal, audit, controller, credentials, required_role};
+use crate::connection::Peer;
+use crate::rejection::AdminRejection;
+use crate::{AdminState, console};
+
+const NAME_CHARS_MAX: usize = 100;
+
+/// A request that a browser sent on behalf of another site.
+#[derive(Debug, thiserror::Error)]
+enum CrossSite {
+    #[error("The Host header is not allowed: found {0:?}, wanted localhost or an address.")]
+    Host(String),
+    #[error("Cross-origin requests are not allowed, and this one is from {0:?}.")]
+    Origin(String),
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Unauthenticated {
+    #[error(
+        "No valid operator token. Send `Authorization: Bearer TOKEN`. To create a token, run `quorumgate operator add NAME` on a node."
+    )]
+    NoToken,
+    #[error(
+        "No valid operator token, and no operator has the certificate {0:?}. To add one, run `quorumgate operator add NAME` on a node."
+    )]
+    UnknownCertificate(String),
+    #[error("The token cannot be verified, because there is no gateway configuration yet.")]
+    NoConfiguration,
+    #[error("The token was rejected: {}", .0.client_detail())]
+    Rejected(AuthError),
+    #[error("An API key does not grant access to the admin API.")]
+    ApiKey,
+    #[error(transparent)]
+    Issuer(#[from] UnsuitableIssuer),
+}
+
+/// Why operators cannot authenticate with the tokens of an issuer.
+#[derive(Debug, thiserror::Error)]
+pub enum UnsuitableIssuer {
+    #[error(
+        "Issuer \"{issuer}\" cannot authenticate operators, because route \"{route}\" accepts its tokens. Use an issuer that no route \
+         accepts, such as a separate realm."
+    )]
+    AcceptedByRoute { issuer: IssuerName, route: String },
+    #[error("Issuer \"{0}\" is not in the gateway configuration, or has no keys.")]
+    NoKeys(IssuerName),
+    #[error(
+        "Issuer \"{0}\" cannot authenticate operators, because it has a shared secret. Use an issuer with public keys."
+    )]
+    SharedSecret(IssuerName),
+    #[error(
+        "Issuer \"{0}\" cannot authenticate operators, because every tenant of the provider can issue its tokens. List your own in \
+         `allowed_tenants`."
+    )]
+    AnyTenant(IssuerName),
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Forbidden {
+    #[error("This request requires the role {required}, but the operator has the role {role}.")]
+    Role { role: Role, required: Role },
+    #[error("An operator of team \"{0}\" may only apply configurations and confirm them.")]
+    Team(TeamName),
+}
+
+/// The middleware of the loopback listener.
+pub async fn local(State(admin): State<Arc<AdminState>>, request: Request, next: Next) -> Response {
+    if let Err(error) = check_loopback_site(request.headers()) {
+        return AdminRejection::forbidden(error).into_response();
+    }
+    let name = header_text(request.headers(), HeaderName::from_static(CALLER_HEADER)).unwrap_or_default();
+    let principal = Principal { name: printable_name(&name), team: None, role: Role::Owner };
+    let denied = controller::reject_other_writer(&admin, request.method(), request.uri());
+    audit::handle(&admin, principal, denied, request, next).await
+}
+
+/// The middleware of the remote listener.
+pub async fn remote(
+    State(admin): State<Arc<AdminState>>,
+    ConnectInfo(Peer { address, certificate }): ConnectInfo<Peer>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if console::has(request.uri().path()) {
+        return next.run(request).await;
+    }
+    let certificate = certificate.filter(|certificate| admin.world.clock.wall() < certificate.expires);
+    if certificate.is_some() {
+        // A browser presents its certificate regardless of which page makes the request.
+        let host = header_text(request.headers(), header::HOST).unwrap_or_default();
+        if let Err(error) = check_origin(request.headers(), &format!("https://{host}")) {
+            return AdminRejection::forbidden(error).into_response();
+        }
+    }
+    let principal = match authenticate(&admin, request.headers(), address, certificate.as_ref()).await {
+        Ok(principal) => principal,
+        Err(error) => {
+            let challenge = [(header::WWW_AUTHENTICATE, "Bearer")];
+            return (challenge, AdminRejection::new(StatusCode::UNAUTHORIZED, error)).into_response();
+        }
+    };
+    let denied =
+        check_role(&principal, request.method(), request.uri().path()).err().map(AdminRejection::forbidden);
+    let denied = denied.or_else(|| controller::reject_other_writer(&admin, request.method(), request.uri()));
+    audit::handle(&admin, principal, denied, request, next).await
+}
+
+async fn authenticate(
+    admin: &AdminState,
+    headers: &HeaderMap,
+    address: IpAddr,
+    certificate: Option<&PeerCertificate>,
+) -> Result<Principal, Unauthenticated> {
+    let certificate_name = certificate.and_then(PeerCertificate::operator).map(str::to_owned);
+    let mut hashes = Vec::from_iter(
+        certificate_name.clone().map(|name| credentials::hash(&ExternalCredential::Certificate(name))),
+    );
+    let mut subject = None;
+    let mut failure = certificate_name.map_or(Unauthenticated::NoToken, Unauthenticated::UnknownCertificate);
+    match headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer ")) {
+        Some(token) if api_key::may_be_api_key(token) => hashes.push(api_key::hash(token)),
+        Some(token) => match verify_token(admin, token, address, certificate).await {
+            Ok(verified) => {
+                hashes.extend(verified.claim_hashes);
+                subject = verified.subject;
+            }
+            Err(error) => failure = error,
+        },
+        None => {}
+    }
+    let keyring = admin.replica.view().keyring.clone();
+    let operator = credentials::find(&keyring, &hashes, admin.world.clock.wall()).ok_or(failure)?;
+    // A group claim maps many people to one operator, so the name includes the subject.
+    let name = match (&operator.external, subject) {
+        (Some(ExternalCredential::Claim { .. }), Some(subject)) => {
+            printable_name(&format!("{}: {subject}", operator.name.as_str()))
+        }
+        _ => operator.name.as_str().to_owned(),
+    };
+    Ok(Principal { name, team: operator.team.clone(), role: operator.role })
+}
+
+/// Whether the role and the team of `principal` permit a request. Its handler may still reject the body.
+pub fn is_permitted(principal: &Principal, method: &Method, path: &str) -> bool {
+    check_role(principal, method, path).is_ok()
+}
+
+fn check_role(principal: &Principal, method: &Method, path: &str) -> Result<(), Forbidden> {
+    let required = required_role(method, path);
+    if principal.role < required {
+        return Err(Forbidden::Role { role: principal.role, required });
+    }
+    let is_open_to_teams =
+        required == Role::Viewer || APPLY_CONFIG.has_path(path) || CONFIRM_CONFIG.has_path(path);
+    match &principal.team {
+        Some(team) if !is_open_to_teams => Err(Forbidden::Team(team.clone())),
+        _ => Ok(()),
+    }
+}
+
+struct VerifiedToken {
+    /// One hash for each value of each claim.
+    claim_hashes: Vec<KeyHash>,
+    subject: Option<Box<str>>,
+}
+
+/// Verifies a JWT from an identity provider.
+async fn verify_token(
+    admin: &AdminState,
+    token: &str,
+    address: IpAddr,
+    certificate: Option<&PeerCertificate>,
+) -> Result<VerifiedToken, Unauthenticated> {
+    let verify = || {
+        let published = admin.routes.load().ok_or(Unauthenticated::NoConfiguration)?;
+        let verifiers = &published.verifiers;
+        let sender = admin.tokens.verify_token(verifiers, token, certificate, admin.world.clock.wall());
+        Ok::<_, Unauthenticated>((verifiers.since(), sender))
+    };
+    let (since, mut sender) = verify()?;
+    if sender == Err(AuthError::UnknownKey) && admin.new_keys.wait_for_new_keys(since, address.into()).await {
+        sender = verify()?.1;
+    }
+    let sender = sender.map_err(Unauthenticated::Rejected)?;
+    let facts = sender.token.as_ref().ok_or(Unauthenticated::ApiKey)?;
+    check_issuer(admin, &facts.issuer)?;
+    let hash = |claim: &str, value: &str| {
+        credentials::hash(&ExternalCredential::Claim {
+            issuer: facts.issuer.clone(),
+            claim: claim.to_owned(),
+            value: value.to_owned(),
+        })
+    };
+    let claims = jwt::claims::all(token);
+    let hashes = claims.iter().flat_map(|(claim, values)| values.iter().map(move |value| hash(claim, value)));
+    Ok(VerifiedToken { claim_hashes: hashes.collect(), subject: facts.subject.clone() })
+}
+
+/// Checks that the tokens of `issuer` may authenticate operators.
+///
+/// An upstream sees the tokens that its routes accept, and could replay them here. Anyone who can change the gateway configuration
+/// can learn a shared secret, and could sign tokens with it.
+pub fn check_issuer(admin: &AdminState, issuer: &IssuerName) -> Result<(), UnsuitableIssuer> {
+    if let Some(route) = admin.routes.accepting(issuer) {
+        return Err(UnsuitableIssuer::AcceptedByRoute { issuer: issuer.clone(), route: route.to_string() });
+    }
+    let document = admin.replica.view().configuration.clone().unwrap_or_default();
+    let known = document.issuers.iter().find(|known| known.name == *issuer);
+    if known.is_some_and(|known| known.allowed_tenants.iter().any(|tenant| tenant == ANY_TENANT)) {
+        return Err(UnsuitableIssuer::AnyTenant(issuer.clone()));
+    }
+    let keys = known.map(Issuer::active_keys).unwrap_or_default();
+    if keys.is_empty() {
+        return Err(UnsuitableIssuer::NoKeys(issuer.clone()));
+    }
+    if keys.iter().any(|key| key.algorithm.is_symmetric()) {
+        return Err(UnsuitableIssuer::SharedSecret(issuer.clone()));
+    }
+    Ok(())
+}
+
+/// A browser on this machine can reach the loopback listener from any page. `Origin` reveals a page of another site, and `Host`
+/// reveals one whose DNS name was rebound to this machine.
+fn check_loopback_site(headers: &HeaderMap) -> Result<(), CrossSite> {
+    let host = header_text(headers, header::HOST).unwrap_or_default();
+    let name = host
+        .rsplit_once(':')
+        .filter(|(_, port)| port.parse::<u16>().is_ok())
+        .map_or(&*host, |(name, _)| name);
+    let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+    if !(host.is_empty() || is_address || name.eq_ignore_ascii_case("localhost")) {
+        return Err(CrossSite::Host(host));
+    }
+    check_origin(headers, &format!("http://{host}"))
+}
+
+fn check_origin(headers: &HeaderMap, console_origin: &str) -> Result<(), CrossSite> {
+    match header_text(headers, header::ORIGIN) {
+        Some(origin) if origin != console_origin => Err(CrossSite::Origin(origin)),
+        _ => Ok(()),
+    }
+}
+
+fn header_text(headers: &HeaderMap, name: HeaderName) -> Option<String> {
+    headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
+}
+
+fn printable_name(name: &str) -> String {
+    config::printable::line(name).chars().take(NAME_CHARS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cross_site_requests_are_rejected() {
+        let is_accepted = |host: &str, origin: Option<&str>| {
+            let mut headers = HeaderMap::new();
+            headers.insert(header::HOST, host.parse().expect("a header value"));
+            if let Some(origin) = origin {
+                headers.insert(header::ORIGIN, origin.parse().expect("a header value"));
+            }
+            check_loopback_site(&headers).is_ok()
+        };
+        for (host, origin, expected) in [
+            ("127.0.0.1:8201", None, true),
+            ("[::1]:8201", None, true),
+            ("localhost:8201", Some("http://localhost:8201"), true),
+            ("localhost:8201", Some("https://shop.example"), false),
+            ("localhost:8201", Some("http://localhost:3000"), false),
+            ("localhost:8201", Some("null"), false),
+            // DNS rebinding
+            ("shop.example:8201", Some("http://shop.example:8201"), false),
+            ("shop.example:8201", None, false),
+        ] {
+            assert_eq!(is_accepted(host, origin), expected, "{host} {origin:?}");
+        }
+        let headers =
+            HeaderMap::from_iter([(header::ORIGIN, "https://shop.example".parse().expect("a header value"))]);
+        assert!(check_origin(&headers, "https://node-1.internal:9443").is_err());
+        assert!(check_origin(&headers, "https://shop.example").is_ok());
+    }
+
+    #[test]
+    fn a_team_may_apply_and_confirm_under_both_paths_but_not_roll_back() {
+        let team = TeamName::parse("shop").expect("a valid name");
+        let principal = Principal { name: "anna".to_owned(), team: Some(team.clone()), role: Role::Operator };
+        for base in ["/v1/config", "/v1/document"] {
+            let check = |suffix: &str| check_role(&principal, &Method::POST, &format!("{base}{suffix}"));
+            assert_eq!(check(""), Ok(()));
+            assert_eq!(check("/confirm"), Ok(()));
+            assert_eq!(check("/rollback"), Err(Forbidden::Team(team.clone())));
+        }
+    }
+}

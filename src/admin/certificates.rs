@@ -1,0 +1,243 @@
+//! `/v1/certificates`: adds, lists, removes and renews stored certificates.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api::certificates::{
+    AcmeStatus, CertificateChanged, CertificateInfo, CertificateList, CertificateQuery,
+    PutCertificateRequest, RenewCertificateRequest,
+};
+use api::rfc3339;
+use auth::tls::stored::{self, CertificateScope, InvalidCertificate, fingerprint};
+use axum::Json;
+use axum::extract::{Path, Query, State};
+use config::gateway::GatewayConfiguration;
+use control::acme::Schedule;
+use control::clocks::TimeRange;
+use state::certificates::{CertificateChange, StoredCertificate, StoredCertificates};
+use world::UnixMs;
+
+use super::extract::JsonBody;
+use super::offload::Lane;
+use super::rejection::AdminRejection;
+use super::{AdminState, time};
+
+const NAMED_HOSTS_MAX: usize = 5;
+
+#[derive(Debug, thiserror::Error)]
+enum InvalidRequest {
+    /// The parser's own message could quote the key.
+    #[error(
+        "The body must be a JSON object with the strings `chain` and `key`, and optionally one of the booleans `default` and `listeners_only`."
+    )]
+    Body,
+    #[error(transparent)]
+    Certificate(#[from] InvalidCertificate),
+}
+
+pub async fn put(
+    State(admin): State<Arc<AdminState>>,
+    Path(name): Path<String>,
+    body: String,
+) -> Result<Json<CertificateChanged>, AdminRejection> {
+    let now = time::now(&admin).await?;
+    let work = move || validate(&name, &body, now).map_err(AdminRejection::invalid);
+    let certificate = Arc::new(admin.offload.run(Lane::Configuration, work).await?);
+    let mut warnings = put_warnings(&admin.replica.view().certificates, &certificate);
+    if !certificate.hosts.is_empty() && listeners_with(&admin, &certificate.name).is_none() {
+        warnings.extend(listener_warning(&admin));
+    }
+    // Proposed even if it seems unchanged, because this node's view may lag.
+    let unconfirmed = commit(&admin, CertificateChange::Put(certificate.clone())).await?;
+    let certificate = info(&certificate);
+    tracing::info!(name = certificate.name, sha256 = certificate.fingerprint, "stored a certificate");
+    Ok(Json(CertificateChanged { certificate, warnings, unconfirmed }))
+}
+
+fn validate(name: &str, body: &str, now: TimeRange) -> Result<StoredCertificate, InvalidRequest> {
+    let request: PutCertificateRequest = serde_json::from_str(body).map_err(|_| InvalidRequest::Body)?;
+    let scope = match (request.default, request.listeners_only) {
+        (false, false) => CertificateScope::OwnHosts,
+        (true, false) => CertificateScope::Default,
+        (false, true) => CertificateScope::ListenersOnly,
+        (true, true) => return Err(InvalidRequest::Body),
+    };
+    Ok(stored::validate(name, &request.chain, &request.key, scope, now.earliest..=now.latest)?)
+}
+
+fn put_warnings(stored: &StoredCertificates, new: &StoredCertificate) -> Vec<String> {
+    let previous = stored.get(&new.name).into_iter().flat_map(|previous| &previous.hosts);
+    let dropped = some_of(previous.filter(|host| !new.hosts.contains(host)))
+        .map(|hosts| format!("The replaced certificate was also served for {hosts}. The new one is not."));
+    let shared = new.hosts.iter().find_map(|host| {
+        let other = stored.of_host(host).iter().find(|other| other.name != new.name)?;
+        Some(format!(
+            "Certificate {} also has the name {host}. Clients get the one that was issued last.",
+            other.name
+        ))
+    });
+    let was_listeners_only = stored.get(&new.name).is_some_and(|previous| previous.hosts.is_empty());
+    let widened = some_of(new.hosts.iter().filter(|_| was_listeners_only)).map(|hosts| {
+        format!("The replaced certificate was only for `listeners`. The new one is also served on `https`, for {hosts}.")
+    });
+    dropped.into_iter().chain(shared).chain(widened).collect()
+}
+
+/// The listeners of the active revision that name a certificate. `None` if there is none.
+fn listeners_with(admin: &AdminState, certificate: &str) -> Option<String> {
+    let view = admin.replica.view();
+    let all = view.configuration.iter().flat_map(|active| &active.listeners);
+    let users = all.filter(|listener| listener.certificate_names().any(|name| name == certificate));
+    some_of(Vec::from_iter(users.map(|listener| listener.name.to_string())).iter())
+}
+
+fn listener_warning(admin: &AdminState) -> Option<String> {
+    (!admin.serves_https).then(|| {
+        format!(
+            "{} has no HTTPS listener, so it serves no certificate. Set https.listen in its node file.",
+            admin.name
+        )
+    })
+}
+
+/// What an operator must know about a configuration change that affects `acme`.
+pub fn acme_warnings(
+    admin: &AdminState,
+    before: &GatewayConfiguration,
+    after: &GatewayConfiguration,
+) -> Vec<String> {
+    if before.acme == after.acme {
+        return Vec::new();
+    }
+    let [old, new] =
+        [before, after].map(|it| BTreeSet::from_iter(it.acme.iter().flat_map(|acme| &acme.hosts)));
+    let removed = some_of(old.difference(&new).copied()).map(|hosts| {
+        format!("ACME stops renewing the certificates of {hosts}. They are served until they expire.")
+    });
+    let [old_ca, new_ca] = [before, after].map(|it| it.acme.as_ref().map(|acme| acme.directory_url()));
+    let moved = some_of(old.intersection(&new).copied().filter(|_| old_ca != new_ca)).map(|hosts| {
+        format!("acme.directory changes, so the new CA's certificates replace those of {hosts}.")
+    });
+    let no_http = (!admin.serves_http).then(|| {
+        format!(
+            "{} has no HTTP listener for the CA's challenges. Set http.listen in its node file.",
+            admin.name
+        )
+    });
+    let listeners = no_http.into_iter().chain(listener_warning(admin)).filter(|_| !new.is_empty());
+    removed.into_iter().chain(moved).chain(listeners).collect()
+}
+
+/// Lists the first few names. `None` if there is none.
+pub(super) fn some_of<'a>(mut hosts: impl Iterator<Item = &'a String>) -> Option<String> {
+    let named = Vec::from_iter(hosts.by_ref().take(NAMED_HOSTS_MAX).map(String::as_str)).join(", ");
+    match hosts.count() {
+        0 => (!named.is_empty()).then_some(named),
+        more => Some(format!("{named} and {more} more")),
+    }
+}
+
+pub async fn delete(
+    State(admin): State<Arc<AdminState>>,
+    Path(name): Path<String>,
+) -> Result<Json<CertificateChanged>, AdminRejection> {
+    let view = admin.replica.view();
+    if let Some(host) = StoredCertificate::acme_host(&name)
+        && Schedule::of(&view).is_some_and(|schedule| schedule.lists(host))
+    {
+        return Err(AdminRejection::conflict(format!(
+            "Remove {host} from acme.hosts first. To replace its certificate, run `quorumgate certificate renew {host}`."
+        )));
+    }
+    // Proposed even if it seems unknown, because this node's view may lag.
+    let unconfirmed = commit(&admin, CertificateChange::Remove(name.clone())).await?;
+    let removed = view.certificates.get(&name).ok_or_else(|| {
+        AdminRejection::not_found(format!(
+            "There is no certificate {name:?}. `quorumgate certificate list` shows all names."
+        ))
+    })?;
+    let warning = listeners_with(&admin, &name).map(|listeners| {
+        format!("These listeners still name the certificate, so their handshakes may fail: {listeners}.")
+    });
+    Ok(Json(CertificateChanged {
+        certificate: info(removed),
+        warnings: Vec::from_iter(warning),
+        unconfirmed,
+    }))
+}
+
+pub async fn renew(
+    State(admin): State<Arc<AdminState>>,
+    Path(name): Path<String>,
+    JsonBody(RenewCertificateRequest {}): JsonBody<RenewCertificateRequest>,
+) -> Result<Json<CertificateChanged>, AdminRejection> {
+    let host = StoredCertificate::acme_host(&name).unwrap_or(&name);
+    let view = admin.replica.view();
+    let schedule = Schedule::of(&view).filter(|schedule| schedule.lists(host));
+    let schedule =
+        schedule.ok_or_else(|| AdminRejection::not_found(format!("acme.hosts does not list {host:?}.")))?;
+    for change in schedule.renew_now(host) {
+        commit(&admin, change).await?;
+    }
+    let now = admin.world.clock.wall();
+    let retry_after = schedule.progress(host).backoff.retry_after.max(schedule.client.backoff.retry_after);
+    let next_attempt = Some(retry_after).filter(|at| *at > now);
+    let warning = next_attempt
+        .map(|at| format!("The order waits until {}, as the CA's Retry-After requires.", rfc3339(at)));
+    let acme = AcmeStatus { next_attempt_ms: next_attempt.map(|at| at.0), error: None };
+    let certificate = CertificateInfo { acme: Some(acme), ..acme_info(&schedule, host, now) };
+    Ok(Json(CertificateChanged { certificate, warnings: Vec::from_iter(warning), unconfirmed: Vec::new() }))
+}
+
+/// Returns the nodes that did not acknowledge the change.
+async fn commit(admin: &AdminState, change: CertificateChange) -> Result<Vec<String>, AdminRejection> {
+    let applied = admin.replica.change_certificates(change).await;
+    let if_unknown = "Check the result with `quorumgate certificate list`.";
+    Ok(applied.map_err(|error| AdminRejection::proposal(&error, if_unknown))?.unconfirmed)
+}
+
+pub async fn list(
+    State(admin): State<Arc<AdminState>>,
+    Query(query): Query<CertificateQuery>,
+) -> Json<CertificateList> {
+    let view = admin.replica.view();
+    let schedule = Schedule::of(&view);
+    let hosts = schedule.iter().flat_map(|schedule| &schedule.settings.hosts);
+    let listed: BTreeSet<String> = hosts.map(|host| StoredCertificate::acme_name(host)).collect();
+    let names = view.certificates.all().map(|certificate| &certificate.name).chain(&listed);
+    let names: BTreeSet<&String> = names.filter(|name| Some(*name) > query.after.as_ref()).collect();
+    let now = admin.world.clock.wall();
+    let describe = |name: &String| match schedule.as_ref().filter(|_| listed.contains(name)) {
+        Some(schedule) => Some(acme_info(schedule, StoredCertificate::acme_host(name)?, now)),
+        None => Some(info(view.certificates.get(name)?)),
+    };
+    let page_size = query.limit.unwrap_or_default().get();
+    Json(CertificateList {
+        is_more: names.len() > page_size,
+        certificates: names.into_iter().take(page_size).filter_map(describe).collect(),
+    })
+}
+
+fn info(certificate: &StoredCertificate) -> CertificateInfo {
+    CertificateInfo {
+        name: certificate.name.clone(),
+        hosts: certificate.hosts.clone(),
+        fingerprint: Some(fingerprint(certificate.chain.first())),
+        chain_fingerprint: Some(fingerprint(&certificate.chain)),
+        expires_ms: Some(certificate.not_after.0),
+        acme: None,
+    }
+}
+
+fn acme_info(schedule: &Schedule<'_>, host: &str, now: UnixMs) -> CertificateInfo {
+    let next_attempt = Some(schedule.order_at(host, now)).filter(|at| *at > now);
+    CertificateInfo {
+        name: StoredCertificate::acme_name(host),
+        hosts: vec![host.to_owned()],
+        acme: Some(AcmeStatus {
+            next_attempt_ms: next_attempt.map(|at| at.0),
+            error: schedule.error(host, now),
+        }),
+        ..schedule.stored.acme_certificate(host).map(|certificate| info(certificate)).unwrap_or_default()
+    }
+}

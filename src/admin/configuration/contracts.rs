@@ -1,0 +1,152 @@
+//! The OpenAPI contracts of a configuration change: which changes break clients, and storing the new documents.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use api::contracts::OperationChange;
+use config::contract::{Contract, Tolerance};
+use config::gateway::GatewayConfiguration;
+use openapi::contract::store::{self, ContractSet};
+use openapi::{Api, Findings, diff};
+use router::policy::contract_rule::{base, sunsets};
+use serde_json::Value;
+use state::view::View;
+use world::UnixMs;
+
+use crate::AdminState;
+use crate::offload::Slot;
+use crate::rejection::AdminRejection;
+
+/// The operations that the rejection of a breaking change describes.
+const DESCRIBED_MAX: usize = 20;
+
+/// Compares each active contract with its successors in `after`: the contract of the same name, and those that its routes switch to.
+pub fn changes(
+    view: &View,
+    after: &GatewayConfiguration,
+    compiled: &ContractSet,
+    now: UnixMs,
+) -> Vec<OperationChange> {
+    let Some(before) = &view.configuration else { return Vec::new() };
+    let used: BTreeMap<_, _> =
+        after.routes.iter().filter_map(|it| Some((&it.name, &it.contract.as_ref()?.name))).collect();
+    let switched =
+        before.routes.iter().filter_map(|it| Some((&it.contract.as_ref()?.name, *used.get(&it.name)?)));
+    let pairs: BTreeSet<_> = before.contracts.iter().map(|it| (&it.name, &it.name)).chain(switched).collect();
+    let compare = |old: &Contract, new: &Contract| {
+        if (&old.sha256, &old.base) == (&new.sha256, &new.base) {
+            return None;
+        }
+        let old_document: Value = serde_json::from_str(&store::read(&view.contracts, old).ok()?).ok()?;
+        let new_document: Value = serde_json::from_str(&compiled.get(new).ok()?.text).ok()?;
+        let [old_api, new_api] =
+            [&old_document, &new_document].map(|it| Api::read(it, &mut Findings::default()));
+        let mut settings =
+            before.routes.iter().filter_map(|it| it.contract.as_ref()).filter(|it| it.name == old.name);
+        let options = diff::Options {
+            now_s: now.0 / 1_000,
+            sunsets: sunsets(before, old, &old_api),
+            tolerates_read_only: settings.any(|it| it.tolerate.contains(&Tolerance::ReadOnly)),
+        };
+        let changes = diff::compare(
+            &old_api,
+            base(old, &old_api.base()),
+            &new_api,
+            base(new, &new_api.base()),
+            &options,
+        );
+        Some(
+            changes
+                .into_iter()
+                .map(|changes| OperationChange::new(old.name.as_str(), changes))
+                .collect::<Vec<_>>(),
+        )
+    };
+    pairs
+        .into_iter()
+        .filter_map(|(old, new)| compare(before.contract(old)?, after.contract(new)?))
+        .flatten()
+        .collect()
+}
+
+/// Rejects a document that some node of the cluster is too old to compile.
+pub fn check_protocol(
+    view: &View,
+    after: &GatewayConfiguration,
+    compiled: &ContractSet,
+) -> Result<(), AdminRejection> {
+    let is_stored =
+        |it: &Contract| it.sha256.as_ref().is_some_and(|hash| view.contracts.chunks(hash).is_some());
+    let is_too_new =
+        |it: &&Contract| !is_stored(it) && compiled.get(it).is_ok_and(|it| it.since_protocol > view.protocol);
+    after.contracts.iter().find(is_too_new).map_or(Ok(()), |contract| {
+        Err(AdminRejection::conflict(format!(
+            "Older nodes cannot read the document of contract {}, because it is not strictly valid OpenAPI 3.0 or 3.1. Finish the \
+             upgrade of the cluster first.",
+            contract.name
+        )))
+    })
+}
+
+/// Fills in the recent callers, and warns if some may be missing.
+pub async fn add_callers(admin: &AdminState, changes: &mut [OperationChange]) -> Option<String> {
+    let unreachable = Vec::from_iter(admin.monitor.add_callers(changes).await).join(", ");
+    (!unreachable.is_empty()).then(|| {
+        format!("The callers on these nodes are missing, because they did not respond: {unreachable}")
+    })
+}
+
+/// The response to a change that has `breaking` operations, but does not allow them.
+pub async fn rejection(admin: &AdminState, mut breaking: Vec<OperationChange>) -> AdminRejection {
+    let count = breaking.len();
+    breaking.truncate(DESCRIBED_MAX);
+    let warning = add_callers(admin, &mut breaking).await.map(|warning| warning + "\n").unwrap_or_default();
+    let described: String = breaking.iter().map(ToString::to_string).collect();
+    let rest = if count > DESCRIBED_MAX {
+        format!("`quorumgate plan` lists all {count} operations.\n")
+    } else {
+        String::new()
+    };
+    AdminRejection::conflict(format!(
+        "The change would break API clients.\n{described}{rest}{warning}To apply it anyway, pass --allow-breaking (in the admin API: \
+         allow_breaking=true)."
+    ))
+}
+
+/// The warning of a change that is applied although it affects `operations`.
+pub fn summary(operations: &[OperationChange]) -> Option<String> {
+    let breaking = operations.iter().filter(|operation| operation.is_breaking()).count();
+    let unclassified = operations.len() - breaking;
+    (!operations.is_empty()).then(|| {
+        format!(
+            "Operations with breaking changes: {breaking}. With only unclassified changes: {unclassified}."
+        )
+    })
+}
+
+/// Replicates the documents that the cluster does not have.
+pub async fn upload(
+    admin: &AdminState,
+    slot: &Slot,
+    view: &Arc<View>,
+    compiled: ContractSet,
+) -> Result<(), AdminRejection> {
+    let view = Arc::clone(view);
+    if compiled.documents().all(|(hash, _)| view.contracts.chunks(hash).is_some()) {
+        return Ok(());
+    }
+    let compress = move || {
+        let new = compiled.documents().filter(|(hash, _)| view.contracts.chunks(hash).is_none());
+        new.flat_map(|(_, text)| store::chunks(text)).collect::<Vec<_>>()
+    };
+    for chunk in slot.run(compress).await {
+        let stored = admin.replica.store_contract_chunk(chunk).await;
+        stored.map_err(|error| {
+            AdminRejection::proposal(
+                &error,
+                "Only a contract was being uploaded. Apply the configuration again.",
+            )
+        })?;
+    }
+    Ok(())
+}

@@ -1,0 +1,49 @@
+//! `/v1/grants`: the remembered grants and resets, in pages.
+
+use std::sync::Arc;
+
+use api::usage::{Grant, GrantList, GrantQuery};
+use axum::Json;
+use axum::extract::{Query, State};
+use state::accounts::AdjustmentId;
+use state::ids::Key;
+
+use super::calendar_quotas;
+use crate::AdminState;
+use crate::known_tenants::{hash_of, unknown_tenant};
+use crate::offload::Lane;
+use crate::rejection::AdminRejection;
+use crate::usage::latest_accounts;
+
+pub async fn list(
+    State(admin): State<Arc<AdminState>>,
+    Query(query): Query<GrantQuery>,
+) -> Result<Json<GrantList>, AdminRejection> {
+    let after = query.after.as_deref().map(parse_cursor).transpose()?;
+    let (accounts, quorum) = latest_accounts(&admin).await;
+    let view = admin.replica.view();
+    let quotas = calendar_quotas(&view, &accounts, query.quota.as_ref())?;
+    let page = move || {
+        let size = query.limit.unwrap_or_default().get();
+        let tenant = query.tenant.as_ref().map(|tenant| hash_of(&view, tenant));
+        let is_wanted =
+            |key: Key| quotas.contains_key(&key.limit) && tenant.is_none_or(|it| it == key.tenant);
+        let rows: Vec<_> = accounts.grants(after, is_wanted).take(size + 1).collect();
+        let next = (rows.len() > size).then(|| format_cursor(rows[size - 1].cursor));
+        let grants = rows.iter().take(size).map(|row| Grant::new(row, &accounts)).collect();
+        let named = query.tenant.filter(|_| after.is_none());
+        let warnings = Vec::from_iter(named.and_then(|tenant| unknown_tenant(&view, &accounts, &tenant)));
+        Ok(Json(GrantList { grants, next, quorum, warnings }))
+    };
+    admin.offload.run(Lane::Reports, page).await
+}
+
+fn format_cursor(AdjustmentId([high, low]): AdjustmentId) -> String {
+    format!("{high:016x}{low:016x}")
+}
+
+fn parse_cursor(text: &str) -> Result<AdjustmentId, AdminRejection> {
+    let number = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32);
+    let cursor = number.map(|number| AdjustmentId([(number >> 64) as u64, number as u64]));
+    cursor.ok_or_else(|| AdminRejection::bad_request("`after` must be the `next` of the previous page."))
+}

@@ -1,0 +1,165 @@
+//! Warnings for a grant, reset or void that succeeds, but may not do what the operator meant. Pure.
+
+use api::usage::time_of;
+use config::ids::TenantId;
+use state::accounts::{AccountId, Accounts, Adjustment, AdjustmentKind, GrantRow, Label, UsageRow};
+use state::command::BILLING_SINCE;
+use state::view::View;
+
+use crate::known_tenants::{unknown_client, unknown_tenant};
+
+fn tenant_of(label: &Label) -> Option<TenantId> {
+    TenantId::parse(label.tenant()?).ok()
+}
+
+/// It may visit all API keys and accounts.
+pub fn unknown_recipient(view: &View, accounts: &Accounts, adjustment: &Adjustment) -> Option<String> {
+    let tenant = tenant_of(&adjustment.label).and_then(|tenant| unknown_tenant(view, accounts, &tenant));
+    let mut warning = tenant.or_else(|| unknown_client(view, accounts, &adjustment.label))?;
+    if adjustment.kind != AdjustmentKind::Reset && view.protocol >= BILLING_SINCE {
+        warning += " If the name is wrong, run `quorumgate quota void`, and grant again with a new ID.";
+    }
+    Some(warning)
+}
+
+/// The ID belongs to a grant that can no longer be spent, and repeating it has not changed that.
+pub fn used_id(accounts: &Accounts, account: AccountId, id: &str) -> Option<String> {
+    let fate = match accounts.grant(account.key.limit, id).and_then(|grant| grant.voided) {
+        Some((at, _)) => format!("was voided at {}", time_of(at)),
+        None if accounts.has_ended(account) => {
+            format!("expired with its period at {}", time_of(accounts.bounds(account).end()?))
+        }
+        None => return None,
+    };
+    Some(format!("The grant with ID {id} {fate}. To grant again, use a new ID."))
+}
+
+pub fn no_effect(view: &View, row: &UsageRow) -> Option<String> {
+    if let Some(tenant) = tenant_of(&row.label).filter(|it| view.tenants.suspension(it).is_some()) {
+        return Some(format!(
+            "Tenant {tenant} is suspended, so its requests are rejected until you run `quorumgate tenant resume`."
+        ));
+    }
+    let is_unlimited = row.limit.is_none() && row.included.is_none();
+    is_unlimited.then(|| {
+        "The key's limit is `unlimited`, so this changes neither what it can use nor its bill.".to_owned()
+    })
+}
+
+/// The key had used more than its limit and grants: as overage, by an overrun, or under an earlier, higher limit.
+pub fn spent_at_once(grant: &GrantRow, before: &UsageRow) -> Option<String> {
+    let covered = before.included.or(before.limit)?.saturating_add(before.granted);
+    let excess = before.used.saturating_add(before.overage).saturating_sub(covered);
+    if excess == 0 || grant.is_reset {
+        return None;
+    }
+    let unit = grant.quota.unit;
+    let advice = match excess.saturating_sub(before.overage) {
+        0 => "That reduces the overage. If the grant was a mistake, invoice that amount by hand.".to_owned(),
+        rest => format!(
+            "{} {unit} of that usage are not overage, as after a downgrade. Grant that much more, so that the customer does not pay for \
+             it twice.",
+            unit.unscale(rest)
+        ),
+    };
+    Some(format!(
+        "The key had used {} {unit} more than its limit and grants, so {} of this grant are spent at once, and cannot be voided. {advice}",
+        unit.unscale(excess),
+        unit.unscale(excess.min(grant.amount))
+    ))
+}
+
+pub fn revived_credit(reset: &GrantRow) -> Option<String> {
+    let unit = reset.quota.unit;
+    (reset.is_reset && reset.amount > 0 && reset.bounds.end().is_none()).then(|| {
+        format!(
+            "The reset has given back {} {unit} of prepaid credit that was spent, and cannot be voided. To refund a part, use a grant.",
+            unit.unscale(reset.amount)
+        )
+    })
+}
+
+pub fn kept_after_void(grant: &GrantRow) -> Option<String> {
+    let unit = grant.quota.unit;
+    let left = unit.unscale(grant.left);
+    (grant.left > 0).then(|| format!("The key keeps {left} {unit} of the grant, which nodes had reserved for its requests. Repeating the void does not take \
+             that back. To keep a tenant from spending it, run `quorumgate tenant suspend`."))
+}
+
+#[cfg(test)]
+mod tests {
+    use control::testing::TestCluster;
+    use state::accounts::AccountCommand;
+
+    use super::*;
+
+    fn grant(account: AccountId, tenant: &str) -> Adjustment {
+        Adjustment {
+            id: "order-1".into(),
+            key: account.key,
+            label: Label::of_tenant(tenant),
+            kind: AdjustmentKind::Grant(10),
+        }
+    }
+
+    #[test]
+    fn a_grant_that_no_request_can_spend_gets_a_warning() {
+        let mut cluster = TestCluster::new("quotas: {q: {key: tenant, limit: unlimited, period: month}}");
+        let acme = cluster.spend("acme", 1, 0);
+        let typo = cluster.spend("amce", 0, 0);
+        cluster.send(AccountCommand::Adjust(grant(typo, "amce")));
+        let unknown =
+            |account, tenant| unknown_recipient(&cluster.view, cluster.accounts(), &grant(account, tenant));
+        assert_eq!(unknown(acme, "acme"), None);
+        assert!(unknown(typo, "amce").expect("a warning").contains("did you mean `acme`?"));
+        let row = cluster.accounts().usage_of(acme).expect("a row");
+        assert!(no_effect(&cluster.view, &row).expect("a warning").contains("unlimited"));
+        assert_eq!(no_effect(&cluster.view, &UsageRow { included: Some(5), ..row }), None);
+
+        assert_eq!(used_id(cluster.accounts(), typo, "order-1"), None);
+        cluster.advance("2026-02-01");
+        assert!(used_id(cluster.accounts(), typo, "order-1").expect("a warning").contains("expired"));
+    }
+
+    #[test]
+    fn a_grant_that_pays_for_earlier_usage_gets_a_warning() {
+        for (limit, advice) in [
+            ("{included: 5, up_to: 50}", Some("reduces the overage")),
+            ("5", Some("3 requests of that")),
+            ("8", None),
+        ] {
+            let mut cluster =
+                TestCluster::new(&format!("quotas: {{q: {{key: tenant, limit: {limit}, period: month}}}}"));
+            let account = cluster.spend("acme", 8, 0);
+            let before = cluster.accounts().usage_of(account).expect("a row");
+            cluster.send(AccountCommand::Adjust(grant(account, "acme")));
+            let granted = cluster.accounts().grant(account.key.limit, "order-1").expect("a grant");
+            let warning = spent_at_once(&granted, &before);
+            assert_eq!(warning.is_some(), advice.is_some(), "{limit}");
+            assert!(warning.unwrap_or_default().contains(advice.unwrap_or_default()), "{limit}");
+        }
+    }
+
+    #[test]
+    fn a_reset_of_prepaid_credit_gets_a_warning() {
+        let mut cluster = TestCluster::new("quotas: {q: {key: tenant, limit: 9, period: never}}");
+        let account = cluster.spend("acme", 8, 0);
+        cluster.send(AccountCommand::Adjust(Adjustment {
+            kind: AdjustmentKind::Reset,
+            ..grant(account, "acme")
+        }));
+        let reset = cluster.accounts().grant(account.key.limit, "order-1").expect("a reset");
+        assert!(revived_credit(&reset).expect("a warning").contains("8 requests"));
+    }
+
+    #[test]
+    fn a_void_names_what_requests_in_progress_keep() {
+        let mut cluster = TestCluster::new("quotas: {q: {key: tenant, limit: 0, period: never}}");
+        let account = cluster.spend("acme", 0, 0);
+        cluster.send(AccountCommand::Adjust(grant(account, "acme")));
+        cluster.spend("acme", 0, 3);
+        cluster.send(AccountCommand::Void(account.key.limit, "order-1".into()));
+        let voided = cluster.accounts().grant(account.key.limit, "order-1").expect("a grant");
+        assert!(kept_after_void(&voided).expect("a warning").contains("keeps 3 requests"));
+    }
+}

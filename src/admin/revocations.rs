@@ -1,0 +1,259 @@
+//! `/v1/revocations`: revokes tokens, API keys and client certificates before they expire.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::revocations::{RevocationInfo, RevocationKind, RevocationList, RevokeRequest, RevokeResponse};
+use axum::Json;
+use axum::extract::State;
+use config::gateway::GatewayConfiguration;
+use config::identity::Issuer;
+use config::ids::{BadName, IssuerName, TenantId};
+use config::route::Route;
+use config::units::{BadUnit, UnixS};
+use control::clocks::TimeRange;
+use state::keyring::{KeyringChange, RevocationScope, RevocationTarget};
+use world::UnixMs;
+
+use super::extract::{JsonBody, later, optional_duration};
+use super::rejection::AdminRejection;
+use super::{AdminState, stale_nodes, time};
+
+/// How long a revocation is retained if the lifetime of its tokens is unknown.
+const DEFAULT_RETENTION: Duration = Duration::from_secs(366 * 86_400);
+/// The retention if it also covers client certificates, whose lifetime the gateway does not limit.
+const CERTIFICATE_RETENTION: Duration = Duration::from_secs(3_660 * 86_400);
+const ID_BYTES_MAX: usize = 1_024;
+
+#[derive(Debug, thiserror::Error)]
+enum InvalidRevocation {
+    #[error(transparent)]
+    Name(#[from] BadName),
+    #[error(transparent)]
+    Unit(#[from] BadUnit),
+    #[error("Issuer \"{0}\" is not in the gateway configuration.")]
+    UnknownIssuer(IssuerName),
+    #[error("Specify a tenant, a subject, a token or an issuer to revoke.")]
+    NoTarget,
+    #[error("Specify only one of tenant, subject and token.")]
+    SeveralTargets,
+    #[error("`issued_until` cannot be combined with a single token.")]
+    TimeWithToken,
+    #[error("`issued_until` must be in the past, but it is {0:?}.")]
+    FutureTime(String),
+    #[error("A subject or token ID must have 1 to {ID_BYTES_MAX} bytes. This one has {0}.")]
+    IdLength(usize),
+}
+
+/// Once this responds, no node accepts the tokens, except on the routes that the response lists.
+pub async fn revoke(
+    State(admin): State<Arc<AdminState>>,
+    JsonBody(request): JsonBody<RevokeRequest>,
+) -> Result<Json<RevokeResponse>, AdminRejection> {
+    let document = admin.replica.view().configuration.clone().unwrap_or_default();
+    let now = time::now(&admin).await?;
+    let change = to_change(&document, now, &request).map_err(AdminRejection::invalid)?;
+    let applied = admin.replica.change_keyring(change).await;
+    let unconfirmed = applied
+        .map_err(|error| AdminRejection::proposal(&error, "It is safe to repeat the revocation."))?
+        .unconfirmed;
+    let (stale_nodes, still_accepted) = stale_nodes::find(&admin, &unconfirmed).await;
+    Ok(Json(RevokeResponse { at_ms: Some(now.latest.0), still_accepted, stale_nodes, unconfirmed }))
+}
+
+/// If the time is uncertain, the revocation covers more tokens rather than fewer.
+fn to_change(
+    document: &GatewayConfiguration,
+    now: TimeRange,
+    request: &RevokeRequest,
+) -> Result<KeyringChange, InvalidRevocation> {
+    let revoked = target(document, request)?;
+    if request.undo {
+        return Ok(KeyringChange::Restore(revoked));
+    }
+    let is_affected = |issuer: &&Issuer| revoked.issuer.as_ref().is_none_or(|name| *name == issuer.name);
+    let issuers: Vec<&Issuer> = document.issuers.iter().filter(is_affected).collect();
+    // An identity provider's clock may be ahead by its leeway.
+    let latest = later(now.latest, issuers.iter().map(|issuer| issuer.leeway).max().unwrap_or_default());
+    let issued_until = match (&request.issued_until, &request.token) {
+        (None, Some(_)) => UnixMs(u64::MAX),
+        (None, None) => latest,
+        (Some(_), Some(_)) => return Err(InvalidRevocation::TimeWithToken),
+        (Some(text), None) => {
+            let time = UnixMs(u64::from(UnixS::parse(text)?) * 1_000);
+            if time > latest {
+                return Err(InvalidRevocation::FutureTime(text.clone()));
+            }
+            time
+        }
+    };
+    let retention = optional_duration(request.keep.as_deref())?
+        .unwrap_or_else(|| default_retention(document, &issuers, &revoked));
+    Ok(KeyringChange::Revoke {
+        revoked,
+        issued_until,
+        kept_until: later(latest, retention),
+        now: now.earliest,
+    })
+}
+
+fn target(
+    document: &GatewayConfiguration,
+    request: &RevokeRequest,
+) -> Result<RevocationTarget, InvalidRevocation> {
+    let issuer = request.issuer.as_deref().map(IssuerName::parse).transpose()?;
+    if let Some(issuer) = &issuer
+        && document.issuers.iter().all(|known| known.name != *issuer)
+    {
+        return Err(InvalidRevocation::UnknownIssuer(issuer.clone()));
+    }
+    let id = |text: &str| match text.len() {
+        1..=ID_BYTES_MAX => Ok(text.to_owned()),
+        len => Err(InvalidRevocation::IdLength(len)),
+    };
+    let whose = match (&request.tenant, &request.subject, &request.token) {
+        (Some(tenant), None, None) => RevocationScope::Tenant(TenantId::parse(tenant)?),
+        (None, Some(subject), None) => RevocationScope::Subject(id(subject)?),
+        (None, None, Some(token)) => RevocationScope::Token(id(token)?),
+        (None, None, None) if issuer.is_some() => RevocationScope::All,
+        (None, None, None) => return Err(InvalidRevocation::NoTarget),
+        _ => return Err(InvalidRevocation::SeveralTargets),
+    };
+    Ok(RevocationTarget { issuer, scope: whose })
+}
+
+/// The longest time for which a revoked credential could otherwise be valid.
+fn default_retention(
+    document: &GatewayConfiguration,
+    issuers: &[&Issuer],
+    revoked: &RevocationTarget,
+) -> Duration {
+    let accepts_certificates =
+        |route: &Route| route.access.token().is_some_and(|access| access.client_certificates);
+    if matches!(
+        revoked,
+        RevocationTarget { issuer: None, scope: RevocationScope::Tenant(_) | RevocationScope::Subject(_) }
+    ) && document.routes.iter().any(accepts_certificates)
+    {
+        return CERTIFICATE_RETENTION;
+    }
+    let lifetime = |issuer: &&Issuer| {
+        // Introspection may report a token without an expiry as active, and a login session may be refreshed indefinitely.
+        let is_bounded = issuer.introspection.is_none() && issuer.login.is_none();
+        Some(issuer.lifetime_max.filter(|_| is_bounded)? + issuer.leeway)
+    };
+    let lifetimes: Option<Vec<Duration>> = issuers.iter().map(lifetime).collect();
+    lifetimes.and_then(|lifetimes| lifetimes.into_iter().max()).unwrap_or(DEFAULT_RETENTION)
+}
+
+pub async fn list(State(admin): State<Arc<AdminState>>) -> Json<RevocationList> {
+    let info = |(RevocationTarget { issuer, scope: whose }, issued_until, kept_until): (
+        &RevocationTarget,
+        UnixMs,
+        UnixMs,
+    )| {
+        let (kind, of) = match whose {
+            RevocationScope::All => (RevocationKind::All, None),
+            RevocationScope::Tenant(tenant) => (RevocationKind::Tenant, Some(tenant.to_string())),
+            RevocationScope::Subject(subject) => (RevocationKind::Subject, Some(subject.clone())),
+            RevocationScope::Token(token) => (RevocationKind::Token, Some(token.clone())),
+        };
+        RevocationInfo {
+            issuer: issuer.as_ref().map(ToString::to_string),
+            kind,
+            of,
+            issued_until_ms: (issued_until.0 < u64::MAX).then_some(issued_until.0),
+            kept_until_ms: kept_until.0,
+        }
+    };
+    Json(RevocationList { revocations: admin.replica.view().keyring.revocations().map(info).collect() })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    const NOW: UnixMs = UnixMs(1_000_000_000_000);
+    const DAY_MS: u64 = 86_400_000;
+
+    fn read(document: &GatewayConfiguration, now: UnixMs, body: &str) -> Result<KeyringChange, String> {
+        let request = serde_json::from_str(body).map_err(|error| error.to_string())?;
+        to_change(document, TimeRange::exactly(now), &request).map_err(|error| error.to_string())
+    }
+
+    fn revoke(body: Value) -> Result<(RevocationTarget, u64, u64), String> {
+        let text = "
+upstreams: {a: {endpoints: [\"http://127.0.0.1:1\"]}}
+issuers:
+  short: {issuer: \"https://a\", audiences: [a], lifetime_max: 1h}
+  any: {issuer: \"https://b\", audiences: [a]}
+routes: [{name: a, match: {path: /}, upstream: a, access: {issuers: [short, any]}}]
+";
+        let document = config::gateway::parse(text).expect("a valid configuration").value;
+        read(&document, NOW, &body.to_string()).map(|change| match change {
+            KeyringChange::Revoke { revoked, issued_until, kept_until, .. } => {
+                (revoked, issued_until.0, kept_until.0)
+            }
+            other => panic!("unexpected {other:?}"),
+        })
+    }
+
+    #[test]
+    fn a_revocation_is_retained_for_the_maximum_token_lifetime() {
+        let kept = |body| revoke(body).expect("a valid revocation").2 - NOW.0;
+        assert_eq!(kept(json!({"issuer": "short"})), 3_620_000, "an hour, and twice the leeway");
+        assert_eq!(kept(json!({"issuer": "short", "subject": "ann"})), 3_620_000);
+        assert_eq!(kept(json!({"subject": "ann"})), 366 * DAY_MS + 10_000, "one issuer permits any lifetime");
+        assert_eq!(kept(json!({"token": "7", "keep": "15min"})), 910_000);
+    }
+
+    #[test]
+    fn a_revocation_covers_tokens_issued_until_now_or_the_given_time() {
+        assert_eq!(revoke(json!({"tenant": "acme"})).map(|it| it.1), Ok(NOW.0 + 10_000));
+        assert_eq!(revoke(json!({"token": "7"})).map(|it| it.1), Ok(u64::MAX));
+        let then = revoke(json!({"issuer": "any", "issued_until": "2001-09-09T01:46:39Z"}));
+        assert_eq!(then.map(|it| it.1), Ok(999_999_999_000));
+    }
+
+    #[test]
+    fn incomplete_or_contradictory_requests_are_rejected() {
+        for body in [
+            json!({}),
+            json!({"tenant": "a", "subject": "b"}),
+            json!({"subject": ""}),
+            json!({"issuer": "unknown"}),
+            json!({"token": "7", "issued_until": "2001-09-09"}),
+            json!({"subject": "a", "issued_until": "2030-01-01"}),
+            json!({"subjct": "a"}),
+        ] {
+            assert!(revoke(body.clone()).is_err(), "{body}");
+        }
+    }
+
+    #[test]
+    fn a_revocation_that_covers_certificates_outlasts_the_lifetime_of_tokens() {
+        let text = "
+upstreams: {a: {endpoints: [\"http://127.0.0.1:1\"]}}
+issuers: {short: {issuer: \"https://a\", audiences: [a], lifetime_max: 1h}}
+routes: [{name: a, match: {path: /}, upstream: a, access: {issuers: [short], client_certificates: true}}]
+";
+        let document = config::gateway::parse(text).expect("a valid configuration").value;
+        let kept_days = |body: &str| match read(&document, NOW, body) {
+            Ok(KeyringChange::Revoke { kept_until, .. }) => (kept_until.0 - NOW.0) / DAY_MS,
+            other => panic!("unexpected {other:?}"),
+        };
+        assert_eq!(kept_days(r#"{"tenant": "acme"}"#), 3_660);
+        assert_eq!(kept_days(r#"{"tenant": "acme", "issuer": "short"}"#), 0);
+    }
+
+    #[test]
+    fn an_uncertain_time_revokes_until_its_end_and_expires_other_revocations_by_its_start() {
+        let time = TimeRange { earliest: NOW, latest: UnixMs(NOW.0 + DAY_MS) };
+        let request = RevokeRequest { subject: Some("ann".to_owned()), ..RevokeRequest::default() };
+        let change = to_change(&GatewayConfiguration::default(), time, &request);
+        let Ok(KeyringChange::Revoke { issued_until, now, .. }) = change else { panic!("{change:?}") };
+        assert_eq!((now, issued_until), (time.earliest, time.latest));
+    }
+}

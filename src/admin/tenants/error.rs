@@ -1,0 +1,84 @@
+//! Why a request about tenants is rejected before anything is proposed.
+
+use api::tenants::BadChangeTime;
+use axum::http::StatusCode;
+use config::ids::{BadName, QuotaName, TenantId};
+use state::command::BILLING_SINCE;
+use state::tenants::{Suspension, TenantsError};
+use state::view::UPGRADE_ALL;
+
+use crate::rejection::AdminRejection;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TenantError {
+    #[error("There is no gateway configuration yet. Apply one with the quotas and plans first.")]
+    NoConfiguration,
+    #[error(
+        "The tenants use plans or quotas that exist only in revision {0}, which is on trial. Confirm it first, because a rollback would \
+         remove them."
+    )]
+    DependsOnTrial(u64),
+    #[error("{0} need cluster protocol {BILLING_SINCE}: {UPGRADE_ALL}.")]
+    OldProtocol(&'static str),
+    #[error(transparent)]
+    Rejected(#[from] TenantsError),
+    #[error("Tenant \"{0}\" has no record. `quorumgate tenant list` shows all records.")]
+    NotFound(TenantId),
+    #[error(
+        "Tenant \"{0}\" has no scheduled change. Check with `quorumgate tenant show` whether it was already applied."
+    )]
+    NotScheduled(TenantId),
+    #[error("Specify `plan`, `limits` or `billing_anchor` for tenant \"{0}\".")]
+    EmptyPatch(TenantId),
+    #[error("Quota \"{0}\" is not in the gateway configuration.")]
+    UnknownQuota(QuotaName),
+    #[error("{diagnostics}")]
+    Invalid { diagnostics: String },
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error(transparent)]
+    Name(#[from] BadName),
+    #[error("The reason must be one line of at most {} bytes.", Suspension::REASON_BYTES_MAX)]
+    BadReason,
+    #[error(transparent)]
+    Time(#[from] BadChangeTime),
+    #[error(
+        "A change can only be scheduled for a later minute than the cluster's current one, which is {now}."
+    )]
+    NotInFuture { now: String },
+    #[error(
+        "A change cannot be scheduled, because the cluster has no calendar. It keeps one once a quota has a `period`."
+    )]
+    NoCalendar,
+    #[error(
+        "The cluster's calendar has not started yet. Try again, or check the clocks with `quorumgate cluster calendar`."
+    )]
+    CalendarPending,
+    #[error(
+        "No quota that is keyed by tenant has a period that ends. Schedule the change for a time instead."
+    )]
+    NoPeriod,
+    #[error("Quota \"{0}\" is not keyed by tenant, or has no period that ends.")]
+    NoPeriodIn(QuotaName),
+    #[error("A quota's period can only be selected for a change at `period-end`.")]
+    UnusedPeriod,
+}
+
+impl From<TenantError> for AdminRejection {
+    fn from(error: TenantError) -> Self {
+        let status = match error {
+            TenantError::NotFound(_) | TenantError::NotScheduled(_) => StatusCode::NOT_FOUND,
+            TenantError::NoConfiguration
+            | TenantError::DependsOnTrial(_)
+            | TenantError::OldProtocol(_)
+            | TenantError::Rejected(_)
+            | TenantError::NotInFuture { .. }
+            | TenantError::NoCalendar
+            | TenantError::NoPeriod => StatusCode::CONFLICT,
+            TenantError::Time(_) | TenantError::UnusedPeriod => StatusCode::BAD_REQUEST,
+            TenantError::CalendarPending => StatusCode::SERVICE_UNAVAILABLE,
+            _ => StatusCode::UNPROCESSABLE_ENTITY,
+        };
+        Self::new(status, error)
+    }
+}

@@ -1,0 +1,269 @@
+//! Finds what tenants lose by a change of their settings, and where the change does less than it seems to.
+//!
+//! Every kind of write is reduced to the settings before and after it, so that all of them report the same effects. Usage is what
+//! the nodes have reported so far.
+
+use std::collections::BTreeMap;
+
+use api::tenants::{TenantImpact, TenantImpactKind as Kind, TenantsSet};
+use config::amount::{Amount, Decimal};
+use config::ids::TenantId;
+use config::period::PeriodKind;
+use config::quota::{KeyPart, LimitValue, Mode, Quota, QuotaKind};
+use control::limit_change::{GrantCheck, on_account};
+use state::accounts::{AccountId, Minute, UsageRow};
+use state::command::BILLING_SINCE;
+use state::ids::LimitId;
+use state::tenants::TenantRecord;
+
+use super::context::{TenantContext, timestamp};
+
+/// Details for each tenant and kind of impact.
+const DETAILS_MAX: usize = 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WriteKind {
+    Immediate,
+    Scheduled(Minute),
+    /// The tenant falls back to its entry in the configuration.
+    Removal,
+}
+
+/// The effects of giving tenants the settings in `records`.
+pub(super) fn report(context: &TenantContext, records: &[TenantRecord], write: WriteKind) -> TenantsSet {
+    let mut analysis = Analysis {
+        context,
+        write,
+        grants: GrantCheck::new(&context.accounts),
+        found: BTreeMap::new(),
+        composite: BTreeMap::new(),
+    };
+    let mut changed = 0;
+    for after in records {
+        let before = context.settings(&after.id);
+        analysis.check_status(after);
+        if before != *after {
+            changed += 1;
+            analysis.check_removed_settings(&before, after);
+            for quota in context.quotas() {
+                analysis.check_anchor(quota, &before, after);
+                analysis.check_plan(quota, &before, after);
+                analysis.check_limit(quota, &before, after);
+            }
+        }
+    }
+    context.quotas().for_each(|quota| analysis.check_bursts(quota, records));
+    analysis.check_composite_keys();
+    let impacts = analysis.finish();
+    TenantsSet {
+        changed,
+        warnings: impacts.iter().map(ToString::to_string).collect(),
+        impacts,
+        ..TenantsSet::default()
+    }
+}
+
+struct Analysis<'a> {
+    context: &'a TenantContext,
+    write: WriteKind,
+    grants: GrantCheck<'a>,
+    found: BTreeMap<Kind, BTreeMap<&'a TenantId, Vec<String>>>,
+    /// The new limits in quotas whose key has further parts, by quota and tenant hash.
+    composite: BTreeMap<(LimitId, u64), (&'a TenantId, Amount)>,
+}
+
+impl<'a> Analysis<'a> {
+    fn add(&mut self, kind: Kind, id: &'a TenantId, detail: String) {
+        let details = self.found.entry(kind).or_default().entry(id).or_default();
+        if details.len() <= DETAILS_MAX {
+            details.push(if details.len() < DETAILS_MAX { detail } else { "and more".to_owned() });
+        }
+    }
+
+    /// When the change is applied. `None` without a calendar.
+    fn minute(&self) -> Option<Minute> {
+        match self.write {
+            WriteKind::Scheduled(at) => Some(at),
+            WriteKind::Immediate | WriteKind::Removal => self.context.accounts.calendar(),
+        }
+    }
+
+    fn check_status(&mut self, after: &'a TenantRecord) {
+        let id = &after.id;
+        let tenants = &self.context.view.tenants;
+        if let Some(change) = tenants.scheduled(id) {
+            let kind = if self.write == WriteKind::Immediate {
+                Kind::SchedulePending
+            } else {
+                Kind::ScheduleCancelled
+            };
+            let mut described = self.context.describe(change);
+            // A pending change follows the end of its period to a new anchor.
+            if kind == Kind::SchedulePending
+                && after.billing_anchor != self.context.settings(id).billing_anchor
+                && let Some(quota) =
+                    described.period_of.as_ref().and_then(|name| self.context.document.quota(name))
+                && let Some(period) = self.minute().and_then(|now| quota.period_at(now, after.billing_anchor))
+            {
+                described.at = timestamp(period.end);
+            }
+            self.add(kind, id, described.to_string());
+        }
+        if let Some(suspension) = tenants.suspension(id) {
+            self.add(
+                Kind::StillSuspended,
+                id,
+                suspension.reason.as_deref().unwrap_or("no reason given").to_owned(),
+            );
+        }
+    }
+
+    fn check_removed_settings(&mut self, before: &TenantRecord, after: &'a TenantRecord) {
+        /// A value that the request replaces is not lost, but one that the configuration's entry replaces is.
+        fn lost<T: PartialEq>(write: WriteKind, old: Option<T>, new: Option<T>) -> Option<T> {
+            old.filter(|old| new.is_none_or(|new| write == WriteKind::Removal && new != *old))
+        }
+        if let Some(plan) = lost(self.write, before.plan.as_ref(), after.plan.as_ref()) {
+            self.add(Kind::PlanRemoved, &after.id, format!("was {plan}"));
+        }
+        if let Some(anchor) = lost(self.write, before.billing_anchor, after.billing_anchor) {
+            self.add(Kind::AnchorRemoved, &after.id, format!("was {anchor}"));
+        }
+        for (quota, limit) in before.all_limits() {
+            if let Some(limit) = lost(self.write, Some(limit), after.limit(quota)) {
+                self.add(Kind::LimitRemoved, &after.id, format!("{quota} was {limit}"));
+            }
+        }
+    }
+
+    fn check_anchor(&mut self, quota: &Quota, before: &TenantRecord, after: &'a TenantRecord) {
+        let Some((kind, minute)) = quota.period.zip(self.minute()) else { return };
+        let cycle = |record: &TenantRecord| {
+            record.billing_anchor.map(|anchor| anchor.cycle(kind)).unwrap_or_default()
+        };
+        if cycle(before) == cycle(after) {
+            return;
+        }
+        let end = |record: &TenantRecord| kind.at(minute, &quota.time_zone, record.billing_anchor).end;
+        let old_end = self
+            .context
+            .period_end(&after.id, quota)
+            .filter(|end| *end > minute)
+            .unwrap_or_else(|| end(before));
+        let detail = format!("{} ends at {}", quota.name, timestamp(end(after)));
+        if self.context.view.protocol < BILLING_SINCE {
+            self.add(Kind::PeriodRestarted, &after.id, detail);
+        } else if end(after) != old_end {
+            self.add(Kind::PeriodMoved, &after.id, format!("{detail} instead of {}", timestamp(old_end)));
+        }
+    }
+
+    fn check_plan(&mut self, quota: &Quota, before: &TenantRecord, after: &'a TenantRecord) {
+        let of_plan = self.context.plan_limit(after, quota);
+        let effective = self.context.limit(after, quota);
+        let keeps_own_limit = before.limit(&quota.name) == after.limit(&quota.name);
+        if keeps_own_limit && effective != of_plan && of_plan != self.context.plan_limit(before, quota) {
+            self.add(
+                Kind::PlanOverridden,
+                &after.id,
+                format!("{} stays {effective} instead of {of_plan}", quota.name),
+            );
+        }
+    }
+
+    fn check_limit(&mut self, quota: &Quota, before: &TenantRecord, after: &'a TenantRecord) {
+        let context = self.context;
+        let limits = context.limit(before, quota).amount().zip(context.limit(after, quota).amount());
+        let Some((old, new)) = limits.filter(|(old, new)| old != new) else { return };
+        let id = &after.id;
+        let is_zero = new.finite() == Some(Decimal::ZERO);
+        let is_enforced = quota.mode != Mode::Shadow;
+        if is_zero && !is_enforced {
+            self.add(Kind::NotBlocked, id, format!("{} is in shadow mode", quota.name));
+        }
+        let Some(period) = quota.period else { return };
+        let is_lowered = new.finite().is_some_and(|new| old.finite().is_none_or(|old| new < old));
+        if period == PeriodKind::Never && is_lowered && is_enforced {
+            self.add(
+                Kind::CreditReduced,
+                id,
+                format!("the limit of {} falls from {old} to {new}", quota.name),
+            );
+        }
+        if is_zero
+            && is_enforced
+            && let Some(credit) = &quota.overflow
+        {
+            self.add(Kind::NotBlocked, id, format!("{} overflows to any balance in {credit}", quota.name));
+        }
+        let key = context.key(id, quota);
+        if quota.key != [KeyPart::Tenant] {
+            self.composite.insert((key.limit, key.tenant), (id, new));
+        } else if let Some(row) = context.accounts.current_usage(key) {
+            self.check_account(id, &row, new);
+        }
+    }
+
+    /// The configuration's own limits were compared with the costs of its routes when it was applied.
+    fn check_bursts(&mut self, quota: &Quota, records: &'a [TenantRecord]) {
+        if quota.kind() != QuotaKind::Rate || quota.mode == Mode::Shadow {
+            return;
+        }
+        let costs = self.context.document.routes.iter().filter_map(|route| {
+            let charge = route.charges.iter().find(|charge| charge.quota == quota.name)?;
+            Some((charge.cost.reservation()?.to_whole()?, &route.name))
+        });
+        let Some((cost, route)) = costs.max() else { return };
+        for record in records {
+            if let Some(limit) =
+                record.limit(&quota.name).and_then(LimitValue::rate).filter(|limit| limit.burst < cost)
+            {
+                let detail =
+                    format!("{} has a burst of {}, and route {route} costs {cost}", quota.name, limit.burst);
+                self.add(Kind::BelowCost, &record.id, detail);
+            }
+        }
+    }
+
+    /// Accounts have no index by tenant, so one pass serves all tenants.
+    fn check_composite_keys(&mut self) {
+        let limits = std::mem::take(&mut self.composite);
+        if limits.is_empty() {
+            return;
+        }
+        let owner = |id: AccountId| (id.key.limit, id.key.tenant);
+        for row in self.context.accounts.usage_where(None, |id| limits.contains_key(&owner(id))) {
+            let (id, limit) = limits[&owner(row.id)];
+            self.check_account(id, &row, limit);
+        }
+    }
+
+    fn check_account(&mut self, id: &'a TenantId, row: &UsageRow, limit: Amount) {
+        if self.minute().is_some_and(|minute| !row.bounds.has_ended_by(minute)) {
+            let consumed = self.grants.consumed(row, limit);
+            if consumed > 0 {
+                let unit = row.quota.unit;
+                self.add(
+                    Kind::GrantsConsumed,
+                    id,
+                    format!("{}: {} {unit}", row.quota.name, unit.unscale(consumed)),
+                );
+            }
+            for (kind, detail) in on_account(row, limit, row.quota.mode) {
+                self.add(kind, id, format!("{}: {detail}", row.quota.name));
+            }
+        }
+    }
+
+    fn finish(self) -> Vec<TenantImpact> {
+        let impacts = self.found.into_iter().map(|(kind, tenants)| {
+            let examples = tenants.iter().map(|(id, details)| format!("{id} ({})", details.join("; ")));
+            TenantImpact {
+                kind,
+                tenants: tenants.len(),
+                examples: examples.take(TenantImpact::EXAMPLES_MAX).collect(),
+            }
+        });
+        impacts.collect()
+    }
+}

@@ -1,0 +1,175 @@
+//! Validates a change of tenants, and turns it into log entries and a report of its effects.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api::tenants::{ChangeTime, TenantPatch, TenantPatches, TenantUpdateQuery, TenantsSet};
+use config::ids::{QuotaName, TenantId};
+use config::quota::Tenant;
+use control::revisions;
+use state::command::BILLING_SINCE;
+use state::key::limit_id;
+use state::tenants::{TenantRecord, TenantUpdate, TenantWrite, Tenants, TenantsChange, TenantsError};
+
+use super::context::{TenantContext, can_override};
+use super::error::TenantError;
+use super::impact::{self, WriteKind};
+use super::schedule;
+
+pub(super) struct PreparedImport {
+    pub changes: Vec<TenantsChange>,
+    pub report: TenantsSet,
+}
+
+/// Replaces whole records. They keep their ignored limits, which `yaml` cannot name.
+pub(super) fn replace(context: &TenantContext, yaml: &str) -> Result<PreparedImport, TenantError> {
+    let with_ignored_limits = |mut tenant: Tenant| {
+        let current = context.settings(&tenant.id);
+        for (quota, limit) in current.all_limits().filter(|(quota, limit)| context.is_ignored(quota, *limit))
+        {
+            tenant.limits.entry(quota.clone()).or_insert(limit);
+        }
+        TenantRecord::from(tenant)
+    };
+    import(context, parse(context, yaml)?.into_iter().map(with_ignored_limits).collect())
+}
+
+/// Changes only the settings that the patches name.
+pub(super) fn merge(context: &TenantContext, patches: &TenantPatches) -> Result<PreparedImport, TenantError> {
+    let mut updates = parse_patches(context, patches)?;
+    let records = updates.values().map(|update| update.merge(&context.view.tenants, &context.document));
+    let mut import = import(context, records.collect())?;
+    for change in &mut import.changes {
+        *change =
+            TenantsChange::Merge(change.ids().into_iter().filter_map(|id| updates.remove(id)).collect());
+    }
+    Ok(import)
+}
+
+fn import(context: &TenantContext, records: Vec<TenantRecord>) -> Result<PreparedImport, TenantError> {
+    check(context, &records)?;
+    let report = impact::report(context, &records, WriteKind::Immediate);
+    Ok(PreparedImport { changes: TenantsChange::in_parts(records, &context.secret()), report })
+}
+
+/// Changes one tenant, now or later.
+pub(super) fn update(
+    context: &TenantContext,
+    tenant: &str,
+    patch: TenantPatch,
+    query: TenantUpdateQuery,
+) -> Result<(TenantWrite, TenantsSet), TenantError> {
+    let at: Option<ChangeTime> = query.at.as_deref().map(str::parse).transpose()?;
+    if query.period_of.is_some() && at != Some(ChangeTime::PeriodEnd) {
+        return Err(TenantError::UnusedPeriod);
+    }
+    let id = TenantId::parse(tenant)?;
+    let update = parse_patches(context, &TenantPatches::of_one(tenant, patch))?.remove(&id);
+    let update = update.ok_or_else(|| TenantError::EmptyPatch(id.clone()))?;
+    // For a real change, the leader compares the versions.
+    let version = context.view.tenants.version(&context.document, &id);
+    if query.dry_run && query.expected.as_ref().is_some_and(|expected| *expected != version) {
+        return Err(TenantsError::Stale(id).into());
+    }
+    let update = TenantUpdate { expected: query.expected, ..update };
+    let records = [update.merge(&context.view.tenants, &context.document)];
+    check(context, &records)?;
+    let Some(at) = at else {
+        return Ok((TenantWrite::Update(update), impact::report(context, &records, WriteKind::Immediate)));
+    };
+    let (change, warning) = schedule::resolve(context, update, at, query.period_of.as_ref())?;
+    let mut report = impact::report(context, &records, WriteKind::Scheduled(change.at));
+    report.warnings.extend(warning);
+    report.scheduled = Some(context.describe(&change));
+    Ok((TenantWrite::Change(TenantsChange::Schedule(Arc::new(change))), report))
+}
+
+pub(super) fn remove(context: &TenantContext, id: &TenantId) -> Result<TenantsSet, TenantError> {
+    if context.view.tenants.get(id).is_none() && context.view.tenants.scheduled(id).is_none() {
+        return Err(TenantError::NotFound(id.clone()));
+    }
+    let configured = Tenants::default().settings(&context.document, id);
+    Ok(impact::report(context, &[configured], WriteKind::Removal))
+}
+
+fn parse(context: &TenantContext, yaml: &str) -> Result<Vec<Tenant>, TenantError> {
+    let document = context.view.configuration.as_ref().ok_or(TenantError::NoConfiguration)?;
+    let checked = config::tenants::parse(yaml, document).map_err(|errors| TenantError::Invalid {
+        diagnostics: config::diagnostic::render_body("tenants", yaml, &errors),
+    })?;
+    checked.value.iter().try_for_each(|tenant| check_protocol(context, tenant))?;
+    Ok(checked.value)
+}
+
+fn parse_patches(
+    context: &TenantContext,
+    patches: &TenantPatches,
+) -> Result<BTreeMap<TenantId, TenantUpdate>, TenantError> {
+    let to_update = |tenant: Tenant| {
+        let id = tenant.id.clone();
+        let patch = patches.tenants.get(id.as_str()).filter(|patch| **patch != TenantPatch::default());
+        let patch = patch.ok_or_else(|| TenantError::EmptyPatch(id.clone()))?;
+        let mut removed_limits = Vec::new();
+        for (name, _) in patch.limits.iter().filter(|(_, limit)| limit.is_null()) {
+            let quota = QuotaName::parse(name)?;
+            if context.document.quota(name).is_none() && context.settings(&id).limit(&quota).is_none() {
+                return Err(TenantError::UnknownQuota(quota));
+            }
+            removed_limits.push(quota);
+        }
+        let update = TenantUpdate {
+            set: tenant.into(),
+            removes_plan: patch.plan == Some(None),
+            removes_billing_anchor: patch.billing_anchor == Some(None),
+            removed_limits,
+            expected: None,
+        };
+        Ok((id, update))
+    };
+    parse(context, &patches.to_import().0)?.into_iter().map(to_update).collect()
+}
+
+/// The replica checks each log entry, which is too late for a dry run or for an import with several entries. It also cannot tell
+/// that `unlimited` is meant for a rate limit.
+fn check_protocol(context: &TenantContext, tenant: &Tenant) -> Result<(), TenantError> {
+    if context.view.protocol >= BILLING_SINCE {
+        return Ok(());
+    }
+    if context
+        .quotas()
+        .any(|quota| tenant.limits.get(&quota.name).is_some_and(|limit| quota.is_lifted_by(*limit)))
+    {
+        return Err(TenantError::OldProtocol("Unlimited rate limits"));
+    }
+    if TenantRecord::from(tenant.clone()).needs_billing() {
+        return Err(TenantError::OldProtocol("Soft limits and billing anchors with a time"));
+    }
+    Ok(())
+}
+
+/// Checks that there is room for the records, and that they stay valid if a trial is rolled back.
+fn check(context: &TenantContext, records: &[TenantRecord]) -> Result<(), TenantError> {
+    let view = &context.view;
+    let new = records.iter().filter(|record| view.tenants.get(&record.id).is_none()).count();
+    if new > 0 && view.tenants.count() + new > Tenants::RECORDS_MAX {
+        return Err(TenantsError::Full.into());
+    }
+    let Some(trial) = view.trial else { return Ok(()) };
+    let error = || TenantError::DependsOnTrial(trial.since.0);
+    let previous = revisions::find(view, Some(trial.back_to.0)).and_then(revisions::parse);
+    let previous = previous.map_err(|_| error())?.document;
+    if records.iter().filter_map(|record| record.plan.as_ref()).any(|plan| previous.plan(plan).is_none()) {
+        return Err(error());
+    }
+    for quota in context.quotas() {
+        // Limits follow the rollback of a rename.
+        let renamed = previous.quotas.iter().find(|old| limit_id(old) == limit_id(quota));
+        let old = renamed.or_else(|| previous.quota(quota.name.as_str()));
+        let mut limits = records.iter().filter_map(|record| record.limit(&quota.name));
+        if limits.any(|limit| can_override(quota, limit) && !old.is_some_and(|old| can_override(old, limit)))
+        {
+            return Err(error());
+        }
+    }
+    Ok(())
+}

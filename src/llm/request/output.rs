@@ -1,0 +1,127 @@
+//! Limits the output of a request to its model's maximum, without making the request invalid.
+
+use config::meter::{Api, MaxTokensField, Model};
+
+use super::object::{Edit, Member, Object, Spellings};
+use crate::MeterError;
+
+const POSITIVE: &str = "a positive integer";
+const CHOICES_MAX: u64 = 128;
+/// Anthropic rejects a smaller thinking budget.
+const THINKING_TOKENS_MIN: u64 = 1_024;
+/// The Responses API rejects a smaller maximum.
+const ADDED_TOKENS_MIN: u64 = 16;
+const GENERATION_CONFIG: Spellings = &["generationConfig", "generation_config"];
+
+/// The most tokens of a prompt.
+#[derive(Clone, Copy)]
+pub struct InputBound {
+    pub total: u64,
+    /// The part for embedded files, whose size says little about their tokens.
+    pub files: u64,
+}
+
+/// The fields that bound the output of a request.
+#[derive(Debug)]
+pub struct OutputFields {
+    api: Api,
+    /// `None`: the endpoint accepts no maximum.
+    maximum: Option<Member<u64>>,
+    /// The deprecated `max_tokens` of a chat completion.
+    legacy_maximum: Option<Member<u64>>,
+    thinking_budget: Option<Member<i64>>,
+    choices: u64,
+}
+
+impl OutputFields {
+    pub fn read(api: Api, root: &Object<'_>, is_compaction: bool) -> Result<Self, MeterError> {
+        let mut fields = Self { api, maximum: None, legacy_maximum: None, thinking_budget: None, choices: 1 };
+        let maximum = |names: Spellings| positive(root.member(names, POSITIVE)?, names);
+        match api {
+            Api::OpenaiChat => {
+                fields.maximum = Some(maximum(&["max_completion_tokens"])?);
+                fields.legacy_maximum = Some(maximum(&["max_tokens"])?);
+                fields.choices = choices(root, &["n"])?;
+            }
+            Api::OpenaiResponses if !is_compaction => fields.maximum = Some(maximum(&["max_output_tokens"])?),
+            Api::OpenaiResponses => {}
+            Api::OpenaiEmbeddings => fields.choices = 0,
+            Api::Anthropic => {
+                // Anthropic accepts a maximum of 0, which only fills the prompt cache.
+                fields.maximum = Some(root.member(&["max_tokens"], POSITIVE)?);
+                fields.thinking_budget = Some(root.member_of(&["thinking"], &["budget_tokens"], POSITIVE)?);
+            }
+            Api::Gemini => {
+                let names = &["maxOutputTokens", "max_output_tokens"];
+                fields.maximum = Some(positive(root.member_of(GENERATION_CONFIG, names, POSITIVE)?, names)?);
+                if let Some(config) = root.child(GENERATION_CONFIG)? {
+                    fields.choices = choices(&config, &["candidateCount", "candidate_count"])?;
+                    let thinking = &["thinkingConfig", "thinking_config"];
+                    let budget = &["thinkingBudget", "thinking_budget"];
+                    fields.thinking_budget = config.member_of(thinking, budget, "an integer").ok();
+                }
+            }
+        }
+        Ok(fields)
+    }
+
+    /// Lowers or adds the maximum, and returns the most output tokens of all choices.
+    pub fn limit(&self, model: &Model, input: InputBound, edits: &mut Vec<Edit>) -> Result<u64, MeterError> {
+        let Some(maximum) = &self.maximum else { return Ok(model.max_output_tokens * self.choices) };
+        let legacy = self.legacy_maximum.as_ref();
+        let requested = maximum.value.max(legacy.and_then(|member| member.value));
+        let limit = requested.unwrap_or_else(|| self.room(model, input)).min(model.max_output_tokens);
+        let too_high = legacy.into_iter().chain([maximum]).filter(|member| member.value > Some(limit));
+        edits.extend(too_high.map(|member| member.set(limit)));
+        match legacy.filter(|_| model.max_tokens_field == MaxTokensField::MaxTokens) {
+            Some(legacy) if legacy.value.is_none() => edits.push(legacy.set(limit)),
+            None if requested.is_none() => edits.push(maximum.set(limit)),
+            _ => {}
+        }
+        if requested != Some(limit) {
+            edits.extend(self.fit_thinking_budget(limit)?);
+        }
+        Ok(limit * self.choices)
+    }
+
+    /// The output that fits beside the prompt. Servers such as vLLM reject a maximum that does not.
+    fn room(&self, model: &Model, input: InputBound) -> u64 {
+        if self.api == Api::Gemini {
+            return model.max_output_tokens;
+        }
+        let window = model.max_input_tokens;
+        let certain = window.saturating_sub(input.total);
+        // Text typically has four bytes per token. The other half is the margin for denser text.
+        let likely = window.saturating_sub(input.total.saturating_sub(input.files) / 4) / 2;
+        certain.max(likely).max(window / 32).max(ADDED_TOKENS_MIN)
+    }
+
+    /// Thinking counts as output, so its budget must leave room for the response.
+    fn fit_thinking_budget(&self, limit: u64) -> Result<Option<Edit>, MeterError> {
+        let too_high =
+            self.thinking_budget.as_ref().filter(|budget| budget.value >= i64::try_from(limit).ok());
+        let Some(budget) = too_high else { return Ok(None) };
+        match self.api {
+            _ if limit > THINKING_TOKENS_MIN => Ok(Some(budget.set((limit / 2).max(THINKING_TOKENS_MIN)))),
+            Api::Anthropic => Err(MeterError::NoRoomToThink { output_max: limit }),
+            _ => Ok(None),
+        }
+    }
+}
+
+/// Some servers read a maximum of 0 as "unlimited".
+fn positive(member: Member<u64>, names: Spellings) -> Result<Member<u64>, MeterError> {
+    if member.value == Some(0) {
+        return Err(MeterError::InvalidField { field: names[0], expected: POSITIVE });
+    }
+    Ok(member)
+}
+
+fn choices(object: &Object<'_>, field: Spellings) -> Result<u64, MeterError> {
+    let expected = "an integer from 1 to 128";
+    let choices = object.get(field, expected)?.unwrap_or(1);
+    if !(1..=CHOICES_MAX).contains(&choices) {
+        return Err(MeterError::InvalidField { field: field[0], expected });
+    }
+    Ok(choices)
+}

@@ -1,0 +1,214 @@
+//! Prices the usage that a response has reported, and bounds what it has not.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+
+use config::ids::ModelName;
+use config::meter::{Api, Estimate};
+use config::prices::STANDARD_NAMES;
+use quota::cost::Measurement;
+
+use super::counts::Counts;
+use super::fields::Count;
+use super::usage::{Parts, ReportedUsage};
+use crate::price::{Conditions, PriceList, ServerTool, Subtotal, TokenKind};
+
+const COUNTED_TOOLS: [(ServerTool, Count); 3] = [
+    (ServerTool::WebSearch, Count::WebSearches),
+    (ServerTool::FileSearch, Count::FileSearches),
+    (ServerTool::ImageGeneration, Count::GeneratedImages),
+];
+
+/// A thread logs one in this many responses that contradict the configuration.
+const WARNING_INTERVAL: u32 = 100;
+
+/// How far the upstream has sent a response body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BodyState {
+    /// The upstream may still be generating.
+    Open,
+    Complete,
+    Broken,
+}
+
+/// What the bill needs to know about the request.
+#[derive(Debug)]
+pub struct Billing {
+    pub model: ModelName,
+    pub estimate: Estimate,
+    pub prices: PriceList,
+    pub advisor_prices: Option<Box<PriceList>>,
+    /// The requested tier and region, which apply unless the response names others.
+    pub tier: Option<String>,
+    pub region: Option<String>,
+    pub tools_billed_once: Vec<ServerTool>,
+    /// The special kinds of tokens that the request uses.
+    pub token_kinds: BTreeSet<TokenKind>,
+    /// The provider may run the model again, so the first input count is not the last.
+    pub may_run_repeatedly: bool,
+    pub reserved_input: u64,
+    /// The highest price of a million input tokens, in billionths.
+    pub input_rate: u128,
+    pub window: u64,
+    pub output_max: u64,
+}
+
+impl Billing {
+    pub fn measure(&self, api: Api, usage: &ReportedUsage, is_stream: bool, body: BodyState) -> Measurement {
+        let Parts { extra, advisor, .. } = &usage.parts;
+        let main = &self.with_assumed_details(api, usage);
+        let conditions = self.conditions(api, usage);
+        let advisor_prices = self.advisor_prices.as_deref().unwrap_or(&self.prices);
+        let mut total = self.price(&self.prices, main, conditions)
+            + self.price(&self.prices, extra, conditions)
+            + self.price(advisor_prices, advisor, Conditions { tier: None, ..conditions });
+
+        let is_complete = usage.is_final(api, is_stream, body == BodyState::Complete);
+        let has_run = usage.has_content || (is_complete && !usage.has_failed);
+        let once = self.tools_billed_once.iter().map(|tool| (*tool, u64::from(has_run)));
+        let counted = COUNTED_TOOLS.map(|(tool, count)| (tool, main.get(count)));
+        for (tool, calls) in once.chain(counted).filter(|(_, calls)| *calls > 0) {
+            match self.prices.tool_calls(tool, calls) {
+                Ok(price) => total = total + price,
+                Err(name) => self.warn_unpriced("per_tool_call", name),
+            }
+        }
+        self.check_limits(main);
+
+        let is_cut = is_stream && body != BodyState::Open && !usage.has_finished();
+        let unknown = if is_complete { None } else { self.unknown(usage, is_cut, conditions) };
+        let sum = |count: fn(&Counts) -> u64| count(main) + count(extra) + count(advisor);
+        Measurement {
+            cost: self.prices.cost(total),
+            is_complete,
+            lost_max: unknown.map(|unknown| self.prices.cost(unknown)),
+            input_tokens: sum(Counts::input),
+            cached_tokens: sum(Counts::cached),
+            output_tokens: sum(Counts::output),
+        }
+    }
+
+    /// If the request has a costlier kind of token and the response does not count it separately, all tokens get its price.
+    fn with_assumed_details(&self, api: Api, usage: &ReportedUsage) -> Counts {
+        let mut counts = usage.parts.main;
+        for kind in &self.token_kinds {
+            let (part, whole) = match kind {
+                TokenKind::CacheWrite1h => (Count::CacheOneHour, Count::CacheWrite),
+                TokenKind::CacheWrite12h => (Count::CacheTwelveHours, Count::CacheWrite),
+                // Gemini omits counts that are zero.
+                TokenKind::AudioInput if api != Api::Gemini => (Count::AudioInput, Count::Input),
+                TokenKind::AudioOutput => (Count::AudioOutput, Count::Output),
+                _ => continue,
+            };
+            if counts[part] == 0 && !usage.has(part) {
+                counts[part] = counts[whole];
+            }
+        }
+        counts
+    }
+
+    fn conditions<'c>(&'c self, api: Api, usage: &'c ReportedUsage) -> Conditions<'c> {
+        let select = |reported: &'c Option<String>,
+                      requested: Option<&'c str>,
+                      key,
+                      is_priced: fn(&PriceList, &str) -> bool| {
+            match reported.as_deref() {
+                Some(name) if STANDARD_NAMES.contains(&name) => None,
+                Some(name) if is_priced(&self.prices, name) => Some(name),
+                Some(name) if requested.is_none() => {
+                    self.warn_unpriced(key, name);
+                    None
+                }
+                _ => requested,
+            }
+        };
+        let tier = |reported, requested| select(reported, requested, "price_overrides", PriceList::has_tier);
+        let tier = match api {
+            Api::Anthropic => tier(&usage.speed, self.tier.as_deref()).or_else(|| tier(&usage.tier, None)),
+            _ => tier(&usage.tier, self.tier.as_deref()),
+        };
+        let region = select(&usage.region, self.region.as_deref(), "region_factors", PriceList::has_region);
+        Conditions { tier, region, prompt_tokens: 0 }
+    }
+
+    fn price(&self, prices: &PriceList, counts: &Counts, conditions: Conditions<'_>) -> Subtotal {
+        let conditions =
+            Conditions { prompt_tokens: counts.longest_prompt.unwrap_or(counts.input()), ..conditions };
+        counts.by_kind().fold(Subtotal::default(), |total, (kind, tokens)| {
+            if let Some(name) = prices.missing_price(kind) {
+                self.warn_unpriced("per_million", name);
+            }
+            total + Subtotal::of(tokens, prices.rate(kind, conditions))
+        })
+    }
+
+    /// What the provider may charge beyond the reported usage. `None`: the rest of the reservation.
+    ///
+    /// `is_cut`: the upstream has stopped a stream before the model finished.
+    fn unknown(&self, usage: &ReportedUsage, is_cut: bool, conditions: Conditions<'_>) -> Option<Subtotal> {
+        if usage.has_failed && !usage.has_content {
+            return Some(Subtotal::default());
+        }
+        let main = &usage.parts.main;
+        let is_tight = self.estimate == Estimate::Tight;
+        let has_stopped = usage.has_failed || (is_tight && is_cut);
+        let knows_input = main.input() > 0;
+        // Codex offers web search in every turn, and the model rarely calls it.
+        let has_run_once = has_stopped && usage.are_blocks_plain == Some(true);
+        if usage.is_malformed()
+            || (self.may_run_repeatedly && usage.has_content && !has_run_once)
+            || !(knows_input || has_stopped)
+        {
+            return None;
+        }
+        let prompt_tokens = if knows_input { main.input() } else { self.reserved_input };
+        let conditions = Conditions { prompt_tokens, ..conditions };
+        let input = if knows_input {
+            Subtotal::default()
+        } else if is_tight {
+            Subtotal::of(prompt_tokens, self.prices.rate(TokenKind::CacheRead, conditions))
+        } else {
+            Subtotal::of(prompt_tokens, self.input_rate)
+        };
+        let left = self.output_max.saturating_sub(main.output());
+        let output = if has_stopped { left.min(usage.uncounted_bytes) } else { left };
+        let kinds = self.token_kinds.iter().copied().filter(|kind| kind.is_output());
+        let rate = self.prices.rate_max(kinds.chain([TokenKind::Output, TokenKind::ImageOutput]), conditions);
+        Some(input + Subtotal::of(output, rate))
+    }
+
+    fn check_limits(&self, counts: &Counts) {
+        let model = self.model.as_str();
+        if self.may_run_repeatedly {
+            return;
+        }
+        if counts.output() > self.output_max && is_warning_due() {
+            tracing::warn!(
+                model,
+                "the upstream exceeded the output maximum; it may need another `max_tokens_field`"
+            );
+        }
+        if counts.input() > self.window && is_warning_due() {
+            tracing::warn!(
+                model,
+                "a prompt exceeded `max_input_tokens`; set it to the model's context window"
+            );
+        }
+    }
+
+    fn warn_unpriced(&self, key: &str, feature: &str) {
+        if !self.prices.is_empty() && is_warning_due() {
+            let model = self.model.as_str();
+            tracing::warn!(
+                model,
+                feature,
+                "the provider used a feature that has no price; add it to `{key}`"
+            );
+        }
+    }
+}
+
+fn is_warning_due() -> bool {
+    thread_local!(static SKIPPED: Cell<u32> = const { Cell::new(0) });
+    SKIPPED.replace((SKIPPED.get() + 1) % WARNING_INTERVAL) == 0
+}

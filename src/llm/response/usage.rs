@@ -1,0 +1,246 @@
+//! Collects what the events of a response report.
+//!
+//! Streams repeat cumulative figures, so events are never added up. For each count the highest value applies, because some
+//! servers send zeros in their last event.
+
+use config::amount::Unit;
+use config::meter::Api;
+
+use super::counts::Counts;
+use super::fields::{COUNTS, Count, Field, Fields, unquoted};
+use super::json::Captures;
+use crate::decimal;
+
+/// The output items and content blocks for which the provider runs nothing but the model, once.
+const PLAIN_BLOCKS: [&str; 11] = [
+    "apply_patch_call",
+    "computer_call",
+    "custom_tool_call",
+    "function_call",
+    "local_shell_call",
+    "message",
+    "reasoning",
+    "redacted_thinking",
+    "text",
+    "thinking",
+    "tool_use",
+];
+
+/// What a response has begun with.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Progress {
+    /// Neither content nor an error has arrived.
+    #[default]
+    Pending,
+    Content,
+    /// An error has arrived before any content.
+    Failed,
+}
+
+/// The counts of each part of a request that is billed separately.
+#[derive(Debug, Default)]
+pub struct Parts {
+    pub main: Counts,
+    /// Runs of the same model that the top-level counts leave out, such as compaction.
+    pub extra: Counts,
+    pub advisor: Counts,
+}
+
+/// What a response has reported so far.
+#[derive(Debug, Default)]
+pub struct ReportedUsage {
+    pub parts: Parts,
+    /// The sums over the array elements of the current event.
+    elements: Parts,
+    /// Whether the last value of each count was valid. `None`: there has been none.
+    is_valid: [Option<bool>; COUNTS],
+    /// Anthropic's last `input_tokens` other than 0.
+    uncached_input: u32,
+    pub tier: Option<String>,
+    pub speed: Option<String>,
+    pub region: Option<String>,
+    /// The bytes of output since the output count last rose.
+    pub uncounted_bytes: u64,
+    pub progress: Progress,
+    pub has_content: bool,
+    /// Whether the stream has announced only [`PLAIN_BLOCKS`]. `None`: it has announced no block.
+    pub are_blocks_plain: Option<bool>,
+    /// An error has arrived, and no content after it.
+    pub has_failed: bool,
+    has_finish_reason: bool,
+    has_last_event: bool,
+}
+
+impl ReportedUsage {
+    /// Records the fields of one event, or of one array element inside it.
+    pub fn add(&mut self, api: Api, captures: &Captures) {
+        let fields = Fields::of(api);
+        let mut counts = Counts::default();
+        let mut is_error = false;
+        for (path, text) in captures.values() {
+            match fields.meaning(path) {
+                Field::Count(count) => {
+                    // A larger count is malformed. It would otherwise be billed in full.
+                    let value =
+                        decimal::amount(text, Unit::Tokens).ok().and_then(|it| u32::try_from(it).ok());
+                    counts[count] = counts[count].max(value.unwrap_or(0));
+                    if !captures.is_element() {
+                        self.is_valid[count as usize] = Some(value.is_some());
+                    }
+                }
+                Field::Tier => record_name(&mut self.tier, text),
+                Field::Speed => record_name(&mut self.speed, text),
+                Field::Region => record_name(&mut self.region, text),
+                Field::SearchQuery if text != b"\"\"" => self.elements.main.increase(Count::WebSearches, 1),
+                Field::BlockType => {
+                    *self.are_blocks_plain.get_or_insert(true) &= PLAIN_BLOCKS.contains(&unquoted(text));
+                }
+                Field::Content => self.add_content(0),
+                Field::Text if text != b"\"\"" => self.add_content(captures.length(path).saturating_sub(2)),
+                Field::FinishReason => self.has_finish_reason |= text != b"\"\"",
+                Field::Error => is_error |= !matches!(text, b"false" | b"\"\""),
+                Field::EventType => {
+                    let name = unquoted(text);
+                    is_error |= matches!(name, "error" | "response.failed");
+                    self.has_last_event |= matches!(
+                        name,
+                        "DONE"
+                            | "message_stop"
+                            | "response.completed"
+                            | "response.incomplete"
+                            | "response.failed"
+                    );
+                }
+                _ => {}
+            }
+        }
+        if captures.is_element() {
+            return self.add_element(fields, captures, counts);
+        }
+        self.add_totals(api, counts);
+        self.has_failed |= is_error;
+        if self.progress == Progress::Pending && (is_error || self.has_finished()) {
+            self.progress = if is_error { Progress::Failed } else { Progress::Content };
+        }
+    }
+
+    fn add_content(&mut self, bytes: u64) {
+        self.has_content = true;
+        self.has_failed = false;
+        self.uncounted_bytes += bytes;
+        if self.progress == Progress::Pending {
+            self.progress = Progress::Content;
+        }
+    }
+
+    fn add_element(&mut self, fields: &Fields, captures: &Captures, mut counts: Counts) {
+        let word = |field| fields.word(captures, field);
+        let Parts { main, extra, advisor } = &mut self.elements;
+        if let Some(iteration) = word(Field::IterationType) {
+            counts.increase(Count::Input, counts.cache_reads_and_writes());
+            counts.longest_prompt = Some(counts.input());
+            let part = match iteration {
+                "message" | "fallback_message" => main,
+                "advisor_message" => advisor,
+                _ => extra,
+            };
+            return part.merge(&counts, u32::saturating_add);
+        }
+        // A client can make Gemini send its enums as numbers.
+        match word(Field::Modality).or(word(Field::ItemType)) {
+            Some("AUDIO" | "4") => {
+                main.increase(Count::AudioInput, counts[Count::Input]);
+                main.increase(Count::CachedAudio, counts[Count::CacheRead]);
+                main.increase(Count::AudioOutput, counts[Count::Output]);
+            }
+            Some("IMAGE" | "2") => {
+                main.increase(Count::ImageInput, counts[Count::Input]);
+                main.increase(Count::ImageOutput, counts[Count::Output]);
+            }
+            Some("web_search_call")
+                if !matches!(word(Field::ItemAction), Some("open_page" | "find_in_page")) =>
+            {
+                main.increase(Count::WebSearches, 1);
+            }
+            Some("file_search_call") => main.increase(Count::FileSearches, 1),
+            Some("image_generation_call") => main.increase(Count::GeneratedImages, 1),
+            _ => {}
+        }
+    }
+
+    fn add_totals(&mut self, api: Api, mut counts: Counts) {
+        // Some compatible servers include cached input only in the total, where it would be taken for reasoning.
+        let cached = counts.cache_reads_and_writes();
+        let rest = counts.input() + counts.get(Count::Output);
+        if api == Api::OpenaiChat
+            && counts.get(Count::Total) == rest + u64::from(cached)
+            && counts[Count::Reasoning] != cached
+        {
+            counts.increase(Count::Input, cached);
+        }
+        let Parts { main, extra, advisor } = &mut self.parts;
+        if counts.output() > main.output() {
+            self.uncounted_bytes = 0;
+        }
+        main.merge(&counts, u32::max);
+        if api == Api::Anthropic {
+            // The sum never falls, but a later event may report part of the input as cached.
+            if counts[Count::Input] > 0 {
+                self.uncached_input = counts[Count::Input];
+            }
+            let input = self.uncached_input.saturating_add(main.cache_reads_and_writes());
+            main[Count::Input] = main[Count::Input].max(input);
+        }
+        let elements = std::mem::take(&mut self.elements);
+        main.merge(&elements.main, u32::max);
+        extra.merge(&elements.extra, u32::max);
+        advisor.merge(&elements.advisor, u32::max);
+    }
+
+    pub fn has(&self, count: Count) -> bool {
+        self.is_valid[count as usize].is_some()
+    }
+
+    pub fn is_malformed(&self) -> bool {
+        self.is_valid.contains(&Some(false))
+    }
+
+    /// Whether the model has completed its output.
+    pub fn has_finished(&self) -> bool {
+        self.has_finish_reason || self.has_last_event
+    }
+
+    /// Whether the counts are the final ones.
+    ///
+    /// - `is_stream`: the response is a sequence of events. It can end without an HTTP error before the model has finished.
+    /// - `has_ended`: the response body is complete.
+    pub fn is_final(&self, api: Api, is_stream: bool, has_ended: bool) -> bool {
+        let has_output = match api {
+            Api::OpenaiEmbeddings => true,
+            // Gemini omits counts that are zero.
+            Api::Gemini => self.has(Count::Output) || self.has(Count::Total) || !self.has_content,
+            _ => self.has(Count::Output),
+        };
+        let is_finished = match api {
+            _ if !is_stream => true,
+            Api::OpenaiChat | Api::OpenaiEmbeddings => has_ended || self.has_last_event,
+            Api::OpenaiResponses => self.has_last_event,
+            Api::Anthropic | Api::Gemini => self.has_finish_reason && (has_ended || self.has_last_event),
+        };
+        // A server that does not count may still fill in the usage, with zeros.
+        let Parts { main, extra, advisor } = &self.parts;
+        let is_placeholder =
+            self.has_content && [main, extra, advisor].iter().all(|part| part.input() + part.output() == 0);
+        self.has(Count::Input) && has_output && !is_placeholder && !self.is_malformed() && is_finished
+    }
+}
+
+/// Records a tier or a region, unless the provider has not chosen one yet. Vertex AI calls `flex` `ON_DEMAND_FLEX`.
+fn record_name(known: &mut Option<String>, text: &[u8]) {
+    let name = unquoted(text).trim_start_matches("ON_DEMAND_");
+    let is_undecided =
+        matches!(name, "" | "auto" | "not_available" | "unspecified" | "TRAFFIC_TYPE_UNSPECIFIED");
+    if !is_undecided && !known.as_ref().is_some_and(|known| known.eq_ignore_ascii_case(name)) {
+        *known = Some(name.to_ascii_lowercase());
+    }
+}

@@ -1,0 +1,188 @@
+//! Routing by model: which models may serve a request, and what each of them receives.
+
+use std::sync::Arc;
+
+use config::gateway::GatewayConfiguration;
+use config::ids::{ModelName, UpstreamName};
+use config::meter::{Api, Meter};
+use config::model_routing::ModelMatch;
+use quota::cost::{Cost, Metered};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use state::tenants::EffectiveTenant;
+
+use super::buffer::BodyBuffer;
+use super::endpoint::Call;
+use super::error::{MeterError, excerpt};
+use super::{Edit, Quote, Request, Target, free};
+
+/// Meters the requests of a route's LLM APIs.
+#[derive(Debug)]
+pub struct LlmMeter {
+    pub settings: Meter,
+    /// For its models and plans.
+    pub configuration: Arc<GatewayConfiguration>,
+}
+
+/// A request that a meter has accepted, and the models that may serve it.
+pub struct ModelRequest {
+    pub api: Api,
+    pub is_stream: bool,
+    /// See [`Request::has_provider_id`]. A fallback at another upstream could not serve such a request.
+    pub has_provider_id: bool,
+    /// As the client sent it.
+    pub body: BodyBuffer,
+    /// The requested model, and then its fallbacks. Never empty.
+    pub candidates: Vec<Candidate>,
+}
+
+pub struct Candidate {
+    /// Its name in `models`, so that clients cannot invent labels through a pattern. `None`: the request only counts tokens.
+    pub model: Option<Arc<str>>,
+    pub provider_model: Option<String>,
+    /// `None`: the route's.
+    pub upstream: Option<UpstreamName>,
+    pub path: String,
+    pub quote: Quote,
+}
+
+impl std::fmt::Debug for ModelRequest {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(self.candidates.iter().map(|candidate| &candidate.model)).finish()
+    }
+}
+
+impl ModelRequest {
+    /// What admission reserves: the worst case of the costliest candidate. The candidate that serves brings its own meter.
+    pub fn metered(&self) -> Metered {
+        let costs = || self.candidates.iter().map(|candidate| candidate.quote.reservation);
+        let reservation = Cost {
+            tokens: costs().filter_map(|cost| cost.tokens).max(),
+            money: costs().filter_map(|cost| cost.money).max(),
+        };
+        Metered { reservation, model: self.candidates[0].model.clone(), ..free() }
+    }
+}
+
+impl LlmMeter {
+    /// Finds the candidates of a request. A fallback that the tenant may not call, or that cannot serve the request, is left out.
+    ///
+    /// # Errors
+    /// The body is invalid, or the caller cannot use its model.
+    pub fn accept(
+        &self,
+        call: &Call,
+        body: BodyBuffer,
+        tenant: EffectiveTenant<'_>,
+    ) -> Result<ModelRequest, MeterError> {
+        let api = call.api;
+        if call.counts_tokens {
+            let candidates = vec![self.token_counter(call, body.as_ref(), tenant)?];
+            return Ok(ModelRequest { api, is_stream: false, has_provider_id: false, body, candidates });
+        }
+        let request = Request::inspect(api, &call.path, body.as_ref(), &self.settings)?;
+        let requested = self.find(call.model().map_or_else(|| request.model(), Ok)?, &[api], tenant)?;
+        let advisor = request.advisor().map(|name| self.find(name, &[api], tenant)).transpose()?;
+        let advisor = advisor.map(|found| (found.model, found.provider_model()));
+        let advisor = advisor.as_ref().map(|(model, provider_model)| Target { model, provider_model });
+        let candidate = |found: &ModelMatch<'_>| {
+            let provider_model = found.provider_model();
+            Ok::<_, MeterError>(Candidate {
+                quote: request
+                    .quote(Target { model: found.model, provider_model: &provider_model }, advisor)?,
+                model: Some(found.model.name.as_str().into()),
+                upstream: found.model.upstream.clone(),
+                path: call.path_for(&provider_model, found.model.base_path.as_deref()),
+                provider_model: Some(provider_model),
+            })
+        };
+        let mut candidates = vec![candidate(&requested)?];
+        for fallback in requested.fallbacks(&self.configuration.models) {
+            if fallback != requested && self.check(&fallback, &[api], tenant).is_ok() {
+                candidates.extend(candidate(&fallback).ok());
+            }
+        }
+        Ok(ModelRequest {
+            api,
+            is_stream: request.is_stream() || call.is_stream(),
+            has_provider_id: request.has_provider_id(),
+            body,
+            candidates,
+        })
+    }
+
+    /// Tokens are counted by the model's own upstream. A fallback would count differently.
+    fn token_counter(
+        &self,
+        call: &Call,
+        body: &[u8],
+        tenant: EffectiveTenant<'_>,
+    ) -> Result<Candidate, MeterError> {
+        #[derive(Deserialize)]
+        struct Fields<'b> {
+            #[serde(borrow)]
+            model: Option<&'b RawValue>,
+            /// Gemini's, which repeats the model of the path.
+            #[serde(borrow, alias = "generateContentRequest")]
+            generate_content_request: Option<Box<Fields<'b>>>,
+        }
+        let Fields { model: field, generate_content_request } = serde_json::from_slice(body)
+            .map_err(|error| MeterError::InvalidJson { line: error.line(), column: error.column() })?;
+        let name = field.map(|field| serde_json::from_str::<String>(field.get())).transpose();
+        let name =
+            name.map_err(|_| MeterError::InvalidField { field: "model", expected: "the name of a model" })?;
+        let Metered { reservation, meter, .. } = free();
+        let quote = Quote { reservation, edits: Vec::new(), meter };
+        let mut candidate =
+            Candidate { model: None, provider_model: None, upstream: None, path: call.path.clone(), quote };
+        let Some(name) = call.model().or(name.as_deref()) else { return Ok(candidate) };
+        let found = self.find(name, &[call.api], tenant)?;
+        let provider_model = found.provider_model();
+        let prefix = if call.api == Api::Gemini { "models/" } else { "" };
+        let nested = generate_content_request.and_then(|request| request.model);
+        for field in field.into_iter().chain(nested).map(RawValue::get) {
+            let start = field.as_ptr().addr() - body.as_ptr().addr();
+            candidate
+                .quote
+                .edits
+                .push(Edit::replace(start..start + field.len(), format!("\"{prefix}{provider_model}\"")));
+        }
+        candidate.upstream = found.model.upstream.clone();
+        candidate.path = call.path_for(&provider_model, found.model.base_path.as_deref());
+        candidate.provider_model = Some(provider_model);
+        Ok(candidate)
+    }
+
+    /// The model that a client has named, if the tenant may call it through one of `apis`.
+    pub(super) fn find(
+        &self,
+        name: &str,
+        apis: &[Api],
+        tenant: EffectiveTenant<'_>,
+    ) -> Result<ModelMatch<'_>, MeterError> {
+        // What a pattern matches is copied into the upstream's path and body.
+        let valid = ModelName::parse(name).ok().filter(|name| !name.is_pattern());
+        let found = valid.and_then(|_| ModelMatch::find(&self.configuration.models, name));
+        let found = found.ok_or_else(|| MeterError::UnknownModel { model: excerpt(name) })?;
+        self.check(&found, apis, tenant)?;
+        Ok(found)
+    }
+
+    pub(super) fn check(
+        &self,
+        found: &ModelMatch<'_>,
+        apis: &[Api],
+        tenant: EffectiveTenant<'_>,
+    ) -> Result<(), MeterError> {
+        let model = || excerpt(&found.name());
+        let mut served = self.settings.apis_of(found.model).peekable();
+        let Some(&api) = served.peek() else { return Err(MeterError::UnknownModel { model: model() }) };
+        if !tenant.allows_model(&found.model.name) {
+            return Err(MeterError::ModelNotAllowed { model: model() });
+        }
+        if !served.any(|api| apis.contains(&api)) {
+            return Err(MeterError::WrongApi { model: model(), api: api.as_str() });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,234 @@
+//! What a request and its response cost together. Amounts are in millionths, so one token costs its price per million.
+
+use config::meter::{Api, Model};
+use http::StatusCode;
+use quota::cost::{Cost, Measurement};
+use serde_json::{Value, json};
+
+use super::fuzz::request::{priced_model, quote, settings};
+use super::fuzz::response::{EVENTS, headers, scan};
+use super::{Edit, Progress, Quote, Request, ResponseProbe, Target};
+
+fn millionths(cost: Cost) -> u64 {
+    cost.money.expect("the model has prices") / 1_000
+}
+
+fn quoted(api: Api, estimate: &str, request: &Value) -> Quote {
+    quote(api, request.to_string().as_bytes(), &priced_model(), &settings(estimate)).expect("a valid request")
+}
+
+fn stream(events: &[&Value]) -> String {
+    events.iter().map(|event| format!("data: {event}\n\n")).collect()
+}
+
+fn measure(quote: Quote, events: &[&Value]) -> Measurement {
+    scan(quote.meter, EVENTS, stream(events).as_bytes().chunks(3)).1
+}
+
+fn bill(api: Api, request: Value, response: &Value) -> u64 {
+    millionths(measure(quoted(api, "worst-case", &request), &[response]).cost)
+}
+
+fn basic_model() -> Model {
+    let prices = json!({"input": "10", "output": "50"});
+    let model =
+        json!({"name": "basic", "max_input_tokens": 9_000, "max_output_tokens": 900, "per_million": prices});
+    serde_json::from_value(model).expect("a valid model")
+}
+
+#[test]
+fn each_kind_of_token_is_billed_at_its_price() {
+    let long_cache = json!({"cache_write_tokens": 14, "cache_write_tokens_details": {"ttl_12h_tokens": 10}});
+    for (api, usage, expected) in [
+        (Api::OpenaiChat, json!({"prompt_tokens": 20, "completion_tokens": 1, "total_tokens": 30}), 20 + 50),
+        (Api::OpenaiChat, json!({"prompt_tokens": 101, "prompt_cache_hit_tokens": 100}), 1 + 10),
+        (Api::OpenaiChat, json!({"prompt_tokens": 9, "prompt_tokens_details": {"audio_tokens": 4}}), 5 + 40),
+        (Api::OpenaiChat, json!({"prompt_tokens": 200_001, "completion_tokens": 2}), 400_002 + 15),
+        (Api::OpenaiResponses, json!({"input_tokens": 15, "input_tokens_details": long_cache}), 1 + 5 + 30),
+        (
+            Api::Anthropic,
+            json!({"cache_creation_input_tokens": 9, "cache_creation": {"ephemeral_1h_input_tokens": 5}}),
+            5 + 10,
+        ),
+        (
+            Api::OpenaiChat,
+            json!({"prompt_tokens": 1, "cache_read_input_tokens": 100, "total_tokens": 101}),
+            1 + 10,
+        ),
+        (Api::Anthropic, json!({"input_tokens": 100, "inference_geo": "us"}), 110),
+    ] {
+        assert_eq!(bill(api, json!({}), &json!({"usage": usage})), expected, "{usage}");
+    }
+    let gemini = json!({"usageMetadata": {
+        "promptTokenCount": 30, "cachedContentTokenCount": 10, "candidatesTokenCount": 3,
+        "promptTokensDetails": [{"modality": "IMAGE", "tokenCount": 10}, {"tokenCount": 15, "modality": "AUDIO"}],
+        "cacheTokensDetails": [{"modality": "AUDIO", "tokenCount": 10}],
+        "candidatesTokensDetails": [{"modality": "IMAGE", "tokenCount": 2}, {"modality": "TEXT", "tokenCount": 1}],
+    }});
+    assert_eq!(bill(Api::Gemini, json!({}), &gemini), 5 + 12 + 50 + 10 + 8 + 5);
+    let without_lifetimes = json!({"usage": {"cache_creation_input_tokens": 100}});
+    assert_eq!(bill(Api::Anthropic, json!({"cache_control": {"ttl": "1h"}}), &without_lifetimes), 200);
+}
+
+#[test]
+fn the_tier_that_served_is_billed_or_else_the_requested_one() {
+    for (requested, served, expected) in
+        [("priority", None, 3), ("priority", Some("default"), 1), ("auto", Some("priority"), 3)]
+    {
+        let response = json!({"service_tier": served, "usage": {"prompt_tokens": 1}});
+        assert_eq!(bill(Api::OpenaiChat, json!({"service_tier": requested}), &response), expected);
+    }
+    let response = json!({"usage": {"input_tokens": 1, "service_tier": "standard"}});
+    assert_eq!(bill(Api::Anthropic, json!({"speed": "fast"}), &response), 6);
+}
+
+#[test]
+fn server_tools_are_billed_by_their_calls() {
+    let search = |action| json!({"type": "web_search_call", "action": {"type": action}});
+    let output = json!({"response": {"output": [search("search"), search("open_page"), {"type": "file_search_call"}]}});
+    assert_eq!(bill(Api::OpenaiResponses, json!({"tools": [{"type": "code_interpreter"}]}), &output), 42_000);
+    let searches = json!({"usage": {"server_tool_use": {"web_search_requests": 3}}});
+    assert_eq!(bill(Api::Anthropic, json!({}), &searches), 30_000);
+    let grounded = json!({"candidates": [{"groundingMetadata": {"webSearchQueries": ["a", "b"]}}]});
+    assert_eq!(
+        millionths(measure(quoted(Api::Gemini, "tight", &json!({})), &[&grounded, &grounded]).cost),
+        20_000
+    );
+}
+
+#[test]
+fn a_request_that_needs_a_missing_price_is_rejected() {
+    let added_tool =
+        json!({"type": "tool_addition", "tool": {"definition": {"type": "web_search_20990101"}}});
+    for (api, request, name) in [
+        (Api::OpenaiChat, json!({"service_tier": "priority"}), "priority"),
+        (Api::OpenaiChat, json!({"modalities": ["text", "audio"]}), "audio_output"),
+        (Api::OpenaiChat, json!({"web_search_options": {}}), "web_search"),
+        (Api::OpenaiResponses, json!({"prompt_cache_options": {"ttl": "12h"}}), "cache_write_12h"),
+        (Api::Anthropic, json!({"inference_geo": "us"}), "region_factors"),
+        (Api::Anthropic, json!({"messages": [{"content": [added_tool]}]}), "web_search"),
+        (Api::Gemini, json!({"generationConfig": {"responseModalities": ["IMAGE"]}}), "image_output"),
+        (
+            Api::Gemini,
+            json!({"contents": [{"parts": [{"inlineData": {"mimeType": "audio/wav"}}]}]}),
+            "audio_input",
+        ),
+    ] {
+        let error = |model| quote(api, request.to_string().as_bytes(), &model, &settings("tight")).err();
+        assert!(error(basic_model()).is_some_and(|error| error.to_string().contains(name)), "{request}");
+        assert_eq!(error(priced_model()), None);
+    }
+}
+
+#[test]
+fn compaction_and_an_advisor_are_billed_once_and_at_their_models_prices() {
+    let mut body = json!({"max_tokens": 9, "tools": [{"type": "advisor_20260301", "model": "basic"}]})
+        .to_string()
+        .into_bytes();
+    let request = Request::inspect(Api::Anthropic, "", &body, &settings("tight")).expect("valid");
+    assert_eq!(request.advisor(), Some("basic"));
+    let advisor = Target { model: &basic_model(), provider_model: "basic-2" };
+    let quote =
+        request.quote(Target { model: &priced_model(), provider_model: "" }, Some(advisor)).expect("valid");
+    Edit::apply_all(quote.edits.clone(), &mut body);
+    assert!(String::from_utf8_lossy(&body).contains("basic-2"));
+
+    let iterations = ["compaction", "message", "advisor_message", "message"]
+        .map(|kind| json!({"input_tokens": 150_000, "output_tokens": 1, "type": kind}));
+    let event = json!({"usage": {"input_tokens": 300_000, "output_tokens": 2, "iterations": iterations}});
+    let cost = measure(quote, &[&event, &event]).cost;
+    assert_eq!((cost.tokens, millionths(cost)), (Some(600_004), 3 * 150_005 + 1_500_050));
+}
+
+#[test]
+fn a_count_never_falls() {
+    let start = json!({"message": {"usage": {"input_tokens": 100, "output_tokens": 1}}});
+    let cached = json!({"usage": {"input_tokens": 10, "cache_read_input_tokens": 90, "output_tokens": 7}});
+    let zeros = json!({"usage": {"input_tokens": 0, "cache_read_input_tokens": 0, "output_tokens": 0}});
+    let usage = measure(quoted(Api::Anthropic, "tight", &json!({})), &[&start, &cached, &zeros]);
+    assert_eq!((usage.input_tokens, usage.cached_tokens, usage.output_tokens), (100, 90, 7));
+}
+
+#[test]
+fn an_error_event_loses_nothing_before_content_and_only_what_was_sent_after_it() {
+    let text = "a".repeat(1_000);
+    let error = json!({"error": {"message": "Overloaded"}});
+    let chunk = |content: &str| json!({"choices": [{"delta": {"role": "assistant", "content": content}}]});
+    let created = json!({"type": "response.created", "response": {"error": null, "output": []}});
+    let started = json!({"message": {"content": [], "usage": {"input_tokens": 9, "output_tokens": 1}}});
+    for (api, start, content, error, lost) in [
+        (Api::OpenaiChat, &chunk(""), chunk(&text), &error, 1_258),
+        (Api::OpenaiResponses, &created, json!({"delta": text}), &json!({"type": "error"}), 1_258),
+        (Api::OpenaiResponses, &created, json!({"delta": text}), &json!({"type": "response.failed"}), 1_258),
+        (Api::Anthropic, &started, json!({"delta": {"text": text}}), &error, 1_000),
+        (
+            Api::Gemini,
+            &json!({}),
+            json!({"candidates": [{"content": {"parts": [{"text": text}]}}]}),
+            &error,
+            1_258,
+        ),
+    ] {
+        let outcome = |events: &[&Value]| {
+            let lost_max = measure(quoted(api, "worst-case", &json!({})), events).lost_max;
+            (
+                ResponseProbe::new(api, &headers(EVENTS)).feed(stream(events).as_bytes()),
+                lost_max.and_then(|it| it.tokens),
+            )
+        };
+        assert_eq!(outcome(&[start, error]), (Progress::Failed, Some(0)), "{api:?}");
+        assert_eq!(outcome(&[start, &content, error]), (Progress::Content, Some(lost)), "{api:?}");
+    }
+    let indented = format!("{error:#}");
+    assert_eq!(ResponseProbe::new(Api::Gemini, &headers(EVENTS)).feed(indented.as_bytes()), Progress::Failed);
+}
+
+#[test]
+fn a_stream_that_stops_after_its_input_count_loses_only_output() {
+    let start = json!({"message": {"usage": {"input_tokens": 9, "output_tokens": 1}}});
+    for (estimate, is_broken, lost) in [("worst-case", true, 999), ("tight", false, 999), ("tight", true, 5)]
+    {
+        let mut meter = quoted(Api::Anthropic, estimate, &json!({"max_tokens": 1_000})).meter;
+        meter.on_head(StatusCode::OK, &mut headers(EVENTS));
+        meter.on_data(stream(&[&start, &json!({"delta": {"text": "Hello"}})]).into());
+        if is_broken {
+            meter.on_break();
+        }
+        assert_eq!(meter.measurement().lost_max.map(millionths), Some(5 * lost), "{estimate}");
+    }
+}
+
+#[test]
+fn the_reservation_has_the_highest_price_that_the_request_can_get() {
+    let request = json!({"system": "a".repeat(399_685), "speed": "fast", "cache_control": {"ttl": "1h"}});
+    let input = request.to_string().len() as u64 + 256;
+    let reserved = |estimate| millionths(quoted(Api::Anthropic, estimate, &request).reservation);
+    assert_eq!(reserved("worst-case"), input * 24 + 64_000 * 45);
+    assert_eq!(reserved("tight"), input.div_ceil(4) * 24 + 16_000 * 45);
+}
+
+#[test]
+fn a_failed_stream_loses_its_reservation_only_if_a_server_tool_was_called() {
+    let request = json!({"tools": [{"type": "web_search"}]});
+    for (api, key, plain, call) in [
+        (Api::OpenaiResponses, "item", "reasoning", "web_search_call"),
+        (Api::Anthropic, "content_block", "text", "server_tool_use"),
+    ] {
+        let lost_max = |first: &str| {
+            let events =
+                [&json!({key: {"type": first}}), &json!({key: {"type": plain}}), &json!({"type": "error"})];
+            measure(quoted(api, "tight", &request), &events).lost_max.map(millionths)
+        };
+        assert_eq!((lost_max(plain), lost_max(call)), (Some(50_000), None), "{api:?}");
+    }
+}
+
+#[test]
+fn content_with_a_usage_of_zero_is_not_free() {
+    let response = json!({
+        "choices": [{"delta": {"content": "Hi"}, "finish_reason": "stop"}],
+        "usage": {"prompt_tokens": 0, "completion_tokens": 0},
+    });
+    let usage = measure(quoted(Api::OpenaiChat, "tight", &json!({})), &[&response]);
+    assert_eq!((usage.is_complete, usage.lost_max), (false, None));
+}

@@ -1,0 +1,34 @@
+//! HTTP messages: validation, header rewriting, body streaming and rejections, independent of routing and upstreams.
+
+pub mod body;
+pub mod caller;
+mod captures;
+pub mod content_coding;
+pub mod credential;
+pub mod edits;
+pub mod forwarded;
+pub mod grpc;
+pub mod head;
+pub mod header_names;
+pub mod header_set;
+pub mod header_values;
+pub mod identity_headers;
+pub mod interim;
+pub mod max_forwards;
+pub mod named_values;
+pub mod paths;
+pub mod proxy_headers;
+pub mod received;
+pub mod redaction;
+pub mod rejection;
+pub mod replay;
+pub mod request_id;
+mod set_cookie;
+pub mod trace_context;
+pub mod upgrade;
+pub mod upload;
+pub mod variables;
+pub mod websocket;
+
+/// hyper parses up to this many headers without an allocation.
+pub const HYPER_HEADERS_MAX: usize = 100;

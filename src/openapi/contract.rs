@@ -1,0 +1,305 @@
+//! OpenAPI contracts, compiled for request validation. Pure: `proxy::steps` reads the body and applies the route's mode.
+//!
+//! [`crate`] reads the documents. A compiled contract depends on nothing but its document, so revisions share it.
+
+mod ambiguity;
+mod body;
+mod fields;
+mod form;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
+mod instance;
+mod parameter;
+mod paths;
+mod schemas;
+pub mod security;
+mod shapes;
+pub mod store;
+#[cfg(test)]
+mod tests;
+mod tolerance;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use config::contract::{Contract, Tolerance};
+use http::{Method, header};
+use message::named_values;
+use message::received::Received;
+use message::rejection::{ContractViolation, InputError, Rejection};
+use serde_json::Value;
+
+pub use self::body::BodyCheck;
+use self::body::BodyRule;
+use self::parameter::ParameterRule;
+pub use self::paths::PathTree;
+use self::paths::Segments;
+use self::schemas::SchemaSet;
+use self::shapes::Shapes;
+use crate::{Api, Findings, Requirement, Schemas, Scheme};
+
+pub struct CompiledContract {
+    /// The bundled document as JSON.
+    pub text: String,
+    /// The path of its first server.
+    pub base: String,
+    /// The security schemes that its operations require.
+    pub schemes: Vec<Scheme>,
+    /// The oldest protocol version whose nodes can compile the document.
+    pub since_protocol: u16,
+    operations: Vec<Operation>,
+    paths: PathTree,
+    schemas: SchemaSet,
+    shapes: Shapes,
+}
+
+pub struct Operation {
+    pub id: Arc<str>,
+    /// A caller must meet one of them.
+    pub security: Vec<Requirement>,
+    pub method: String,
+    /// The path, with `{}` for each of `path_parameters`.
+    pub shape: String,
+    pub path_parameters: Vec<String>,
+    /// The position of the path parameter that spans segments.
+    pub multi_segment: Option<usize>,
+    /// The query parameters that select it.
+    query: Vec<(String, Option<String>)>,
+    /// Its index in the contract.
+    index: usize,
+    /// The later operations that match the same requests, such as `/token#refresh` for `/token`.
+    twins: Vec<usize>,
+    parameters: Vec<ParameterRule>,
+    body: BodyRule,
+}
+
+/// The operation that a request calls.
+pub struct Call<'c> {
+    pub operation: &'c Operation,
+    /// Decoded, in the order of the template.
+    path_parameters: Vec<String>,
+    contract: &'c CompiledContract,
+}
+
+impl std::fmt::Debug for CompiledContract {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "CompiledContract({} operations)", self.operations.len())
+    }
+}
+
+impl CompiledContract {
+    /// Compiles `document`, whose JSON is `text`. `None` if `findings` has an error.
+    pub fn compile(document: &Value, text: String, findings: &mut Findings) -> Option<Self> {
+        if text.len() > Contract::BYTES_MAX {
+            let expected = format!("at most {} MiB", Contract::BYTES_MAX >> 20);
+            findings
+                .error("", format!("found a document of {} bytes as JSON, expected {expected}", text.len()));
+            return None;
+        }
+        let api = Api::read(document, findings);
+        let mut schemas = Schemas::new(&api);
+        let mut shapes = Shapes::default();
+        let mut operations: Vec<Operation> = Vec::new();
+        let mut endpoints = BTreeMap::new();
+        let mut ids = BTreeSet::new();
+        for (index, operation) in api.operations.iter().enumerate() {
+            let shape = operation.template_shape();
+            let query =
+                Vec::from_iter(operation.query().map(|(name, it)| (name.to_owned(), it.map(str::to_owned))));
+            let endpoint = (&operation.method, shape.clone(), operation.multi_segment, query.clone());
+            let first = *endpoints.entry(endpoint).or_insert(index);
+            let mut warn = |message| findings.warning(&operation.at.pointer, message);
+            match operations.get_mut(first) {
+                Some(twin) if twin.security == operation.security => twin.twins.push(index),
+                Some(_) => warn(
+                    "An operation that matches the same requests as another, but has other `security`, is ignored.",
+                ),
+                None => {}
+            }
+            if !ids.insert(&operation.id) {
+                warn("Operations with the same operationId share metrics and costs.");
+            }
+            let parameters = operation.parameters.iter();
+            let parameters = parameters
+                .map(|it| ParameterRule::compile(&api, operation, it, &mut schemas, &mut shapes, findings));
+            operations.push(Operation {
+                id: operation.id.as_str().into(),
+                security: operation.security.clone(),
+                method: operation.method.clone(),
+                shape,
+                path_parameters: operation.path_parameters().map(str::to_owned).collect(),
+                multi_segment: operation.multi_segment,
+                query,
+                index,
+                twins: Vec::new(),
+                parameters: parameters.collect(),
+                body: BodyRule::compile(&api, &operation.body, &mut schemas, &mut shapes, findings),
+            });
+        }
+        let paths = path_tree(&operations, |_| None);
+        let schemas = SchemaSet::compile(schemas, findings)?;
+        let since_protocol = if findings.is_lenient { 7 } else { 0 };
+        Some(Self {
+            text,
+            since_protocol,
+            base: api.base(),
+            schemes: api.schemes(),
+            operations,
+            paths,
+            schemas,
+            shapes,
+        })
+    }
+
+    pub fn operations(&self) -> &[Operation] {
+        &self.operations
+    }
+
+    /// Finds the operation of a request below the path `base`. `None` for a CORS preflight, which no contract declares.
+    ///
+    /// # Errors
+    /// The contract lacks the path or the method, or an upstream could read the path as that of another operation.
+    pub fn find(&self, base: &str, request: &Received) -> Result<Option<Call<'_>>, Rejection> {
+        self.find_in(&self.paths, base, request)
+    }
+
+    /// As [`Self::find`], in a [`path_tree`] of this contract's operations.
+    pub fn find_in(
+        &self,
+        tree: &PathTree,
+        base: &str,
+        request: &Received,
+    ) -> Result<Option<Call<'_>>, Rejection> {
+        let method = request.method();
+        let segments = paths::below(base, paths::decoded(request.sent_path()));
+        let Some(call) = segments.as_ref().and_then(|segments| self.call(tree, request, segments)) else {
+            let mut allowed: BTreeSet<&str> = BTreeSet::new();
+            if let Some(segments) = &segments {
+                tree.find(segments, &mut |indexes| {
+                    let operations = indexes.iter().map(|index| &self.operations[*index]);
+                    allowed.extend(
+                        operations.filter(|it| it.matches_query(request)).map(|it| it.method.as_str()),
+                    );
+                    None
+                });
+            }
+            if allowed.is_empty() {
+                return Err(ContractViolation::UnknownPath.into());
+            }
+            if method == Method::OPTIONS
+                && request.headers().contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
+            {
+                return Ok(None);
+            }
+            allowed.extend(allowed.contains("GET").then_some("HEAD"));
+            let allowed = allowed.into_iter().map(str::to_owned).collect();
+            return Err(Rejection::MethodNotAllowed { method: method.clone(), allowed });
+        };
+        if let Some(segments) = &segments {
+            call.check_unambiguous(tree, request, segments)?;
+        }
+        if let Some(spelled) = request.spelled() {
+            let readings = spelled.interpretations.iter().map(|it| &it.path).chain([&spelled.normalized]);
+            let mut others = readings
+                .filter_map(|path| self.call(tree, request, &paths::below(base, paths::split(path))?));
+            if others.any(|other| !std::ptr::eq(other.operation, call.operation)) {
+                return Err(Rejection::Malformed {
+                    why: "a server could read the path as that of another operation",
+                });
+            }
+        }
+        Ok(Some(call))
+    }
+
+    fn call(&self, tree: &PathTree, request: &Received, segments: &Segments<'_>) -> Option<Call<'_>> {
+        let method = request.method();
+        let (index, path_parameters) = tree.find(segments, &mut |indexes| {
+            let with = |method: &str| {
+                let operations = indexes.iter().map(|index| &self.operations[*index]);
+                let matching = operations.filter(|it| it.method == method && it.matches_query(request));
+                matching.min_by_key(|it| std::cmp::Reverse(it.query.len())).map(|it| it.index)
+            };
+            with(method.as_str()).or_else(|| with("GET").filter(|_| method == Method::HEAD))
+        })?;
+        Some(Call { operation: &self.operations[index], path_parameters, contract: self })
+    }
+}
+
+/// `multi_segment` gives the position of a parameter that spans segments although the document does not say so.
+pub fn path_tree(operations: &[Operation], multi_segment: impl Fn(&Operation) -> Option<usize>) -> PathTree {
+    let mut tree = PathTree::default();
+    tree.has_queries = operations.iter().any(|it| !it.query.is_empty());
+    tree.folded = operations.iter().any(|it| it.security != operations[0].security).then(Box::default);
+    for operation in operations {
+        let position = multi_segment(operation).or(operation.multi_segment);
+        tree.insert(&operation.shape, position, operation.index);
+        if let Some(folded) = &mut tree.folded {
+            folded.insert(&ambiguity::fold(&operation.shape), position, operation.index);
+        }
+    }
+    tree
+}
+
+/// No errors if one of the attempts has none, or else those of the first. `None` without any attempt.
+fn any_valid(mut attempts: impl Iterator<Item = Vec<InputError>>) -> Option<Vec<InputError>> {
+    let first = attempts.next()?;
+    Some(if first.is_empty() || attempts.any(|errors| errors.is_empty()) { Vec::new() } else { first })
+}
+
+impl Operation {
+    pub fn allows_anonymous(&self) -> bool {
+        self.security.iter().any(|requirement| requirement.schemes.is_empty())
+    }
+
+    fn matches_query(&self, request: &Received) -> bool {
+        self.query.iter().all(|(name, expected)| {
+            let value = form::only(named_values::parameters(request.query(), name)).flatten();
+            value.is_some_and(|value| expected.as_ref().is_none_or(|expected| *expected == value))
+        })
+    }
+
+    /// How to validate the request's body. `None`: it is not validated.
+    ///
+    /// # Errors
+    /// The operation does not accept its media type or its encoding.
+    pub fn body_check(&self, request: &Received) -> Result<Option<BodyCheck>, Rejection> {
+        Ok(self.body.select(self.index, request.headers())?)
+    }
+}
+
+impl Call<'_> {
+    /// The other operations that the request may be meant for. They have the same security requirements.
+    pub fn twins(&self) -> Vec<Self> {
+        let operations = self.operation.twins.iter().map(|index| &self.contract.operations[*index]);
+        operations
+            .map(|operation| Self { operation, path_parameters: self.path_parameters.clone(), ..*self })
+            .collect()
+    }
+
+    /// `is_supplied` tells the headers that the gateway sets.
+    ///
+    /// # Errors
+    /// The invalid and missing parameters.
+    pub fn check_parameters(
+        &self,
+        request: &Received,
+        tolerated: &[Tolerance],
+        is_supplied: impl Fn(&str) -> bool,
+    ) -> Result<(), Rejection> {
+        let parameters = self.operation.parameters.iter().filter(|it| !it.header().is_some_and(&is_supplied));
+        let errors = parameters.flat_map(|parameter| {
+            tolerance::errors(tolerated, || parameter.check(request, &self.path_parameters, self.contract))
+        });
+        ContractViolation::of(errors)
+    }
+
+    /// # Errors
+    /// The body is required. A form without fields counts as one.
+    pub fn check_absent_body(&self, request: &Received) -> Result<(), Rejection> {
+        let Some(error) = self.operation.body.absence() else { return Ok(()) };
+        match self.operation.body_check(request) {
+            Ok(Some(check)) => check.run(self.contract, b"", 0, &[]),
+            _ => ContractViolation::of([error]),
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! When the local shares of rate limits may pay, and how they pass from one process to the next (docs/internals/quorum-loss.md).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use config::quota::{Limit, OnQuorumLoss};
+use serde::{Deserialize, Serialize};
+use state::ids::{Key, Tokens};
+use state::outage::{Outage, RECOVERY};
+use state::times::FAILOVER_MAX;
+use world::BootNs;
+
+use super::local_share::Share;
+use super::{LeaseClient, WaiterId};
+use crate::rule::QuotaRule;
+
+/// How long the ledger may be silent if the node's probes find no leader either.
+const SILENCE_IN_OUTAGE: Duration = Duration::from_millis(200);
+const FILLS_ANY_SHARE: Duration = Duration::from_secs(366 * 86_400);
+
+/// What the local shares held when a process stopped. This is also the layout on disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedShares {
+    /// How long the shares of all other keys had been filling.
+    filled_for: Duration,
+    tokens: BTreeMap<Key, Tokens>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct LocalShares {
+    /// When the shares held what `saved` says. By default, they were empty.
+    from: BootNs,
+    saved: SavedShares,
+    outage: Option<Outage>,
+    recovers_until: BootNs,
+    /// Whether the ledger has been silent for too long.
+    pub is_cut_off: bool,
+}
+
+impl LocalShares {
+    pub fn new(now: BootNs) -> Self {
+        Self { from: now, ..Self::default() }
+    }
+
+    pub fn may_pay(&self, quota: &QuotaRule) -> bool {
+        quota.on_quorum_loss == OnQuorumLoss::LocalShare
+            && self.outage.is_none_or(|outage| outage.allows_local_shares())
+    }
+
+    /// Whether an outage is in progress or has only just ended.
+    pub fn is_recovering(&self, now: BootNs) -> bool {
+        now < self.recovers_until
+    }
+
+    pub fn has_no_quorum(&self) -> bool {
+        self.outage.is_some_and(|outage| outage.is_certain())
+    }
+
+    /// How long the ledger may be silent until this node is cut off.
+    pub fn silence_max(&self) -> Duration {
+        if self.outage.is_some_and(|outage| outage.is_leaderless) { SILENCE_IN_OUTAGE } else { FAILOVER_MAX }
+    }
+
+    /// The share of a key that this process has not spent from, or that was full when it was dropped.
+    pub fn unused(&self, key: Key, limit: Limit, gateways: u64) -> Share {
+        let filled =
+            || Share::new(BootNs(0)).tokens_at(BootNs(0).plus(self.saved.filled_for), limit, gateways);
+        Share::holding(self.saved.tokens.get(&key).copied().unwrap_or_else(filled), self.from)
+    }
+}
+
+impl LeaseClient {
+    /// Sets whether this node has lost its quorum.
+    pub fn set_outage(&mut self, now: BootNs, outage: Option<Outage>) {
+        self.local.outage = outage;
+        if outage.is_some_and(|outage| outage.is_leaderless) {
+            self.local.recovers_until = now.plus(RECOVERY);
+        }
+
+        // Otherwise a new node would need an hour of uptime for its share of `100/h`. A restart during an outage still gains nothing.
+        let has_had_quorum = self.view_until > BootNs(0);
+        if has_had_quorum && outage.is_some_and(|outage| outage.policy.has_setting) {
+            self.local.saved.filled_for = FILLS_ANY_SHARE;
+        }
+    }
+
+    /// Sets when callers got new keys. A new key must not find a full local share, whatever was spent under the old one.
+    pub fn set_rekeyed_at(&mut self, at: BootNs) {
+        self.local.from = self.local.from.max(at);
+    }
+
+    /// Continues the local shares of the previous process. Must precede the first request.
+    pub fn restore_local_shares(&mut self, saved: SavedShares) {
+        self.local.saved = saved;
+    }
+
+    /// What the next process may continue with, if this one admits no more requests.
+    pub fn save_local_shares(&self, now: BootNs) -> SavedShares {
+        let local = &self.local;
+        let used = self.keys.iter().filter(|(_, state)| state.share.is_some()).map(|(key, _)| key);
+        let mut tokens = BTreeMap::new();
+        for &key in used.chain(local.saved.tokens.keys()) {
+            let Some(&limit) = self.limits.limit(key) else { continue };
+            let share = self.keys.get(&key).and_then(|state| state.share);
+            let share = share.unwrap_or_else(|| local.unused(key, limit, self.gateways));
+            if !share.is_full(now, limit, self.gateways) {
+                tokens.insert(key, share.tokens_at(now, limit, self.gateways));
+            }
+        }
+        SavedShares {
+            filled_for: local.saved.filled_for + Duration::from_nanos(now.since(local.from)),
+            tokens,
+        }
+    }
+
+    /// When this node is cut off, unless the ledger responds first.
+    pub(super) fn cut_off_at(&self) -> Option<BootNs> {
+        Some(self.session.silent_since()?.plus(self.local.silence_max()))
+    }
+
+    /// Notices that this node is cut off, and then lets local shares pay the waiting requests in the order of their arrival.
+    pub(super) fn follow_silence(&mut self, now: BootNs) {
+        let is_cut_off = self.cut_off_at().is_some_and(|at| now >= at);
+        if std::mem::replace(&mut self.local.is_cut_off, is_cut_off) || !is_cut_off {
+            return;
+        }
+        let waiting: Vec<WaiterId> = self.waiters.by_id.keys().copied().collect();
+        for id in waiting {
+            self.serve(id, now);
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! The rate shares of this session, which have one deadline and are renewed together.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use state::ids::Key;
+use state::lease::ShareRequest;
+use state::rate_shares::{ShareGrant, ShareGroup, ShareOutcome, share_limit};
+use state::times::SHARES_RENEWED_EVERY;
+use world::{BootNs, HISTORY};
+
+use super::LeaseClient;
+use crate::entry::one_token;
+use crate::rate_share_cell::RateShareCell;
+
+#[derive(Debug, Default)]
+pub(super) struct HeldShares {
+    group: Option<ShareGroup>,
+    /// Keys whose share the ledger has granted, and not yet reclaimed.
+    keys: BTreeSet<Key>,
+    /// Each group has its own, so that a new group cannot extend the cells of an expired one.
+    deadline_ns: Arc<AtomicU64>,
+    renew_from: BootNs,
+}
+
+impl HeldShares {
+    /// `None` without shares.
+    pub fn renew_from(&self) -> Option<BootNs> {
+        (!self.keys.is_empty()).then_some(self.renew_from)
+    }
+}
+
+impl LeaseClient {
+    /// Handles the reply to the `requests` of a batch that was sent at `sent`.
+    pub(super) fn take_shares(
+        &mut self,
+        requests: &[ShareRequest],
+        outcome: &ShareOutcome,
+        sent: BootNs,
+        now: BootNs,
+    ) {
+        if self.shares.group != Some(outcome.group) {
+            self.forget_shares();
+            self.shares.group = Some(outcome.group);
+        }
+        // As for a lease: four fifths of the ledger's TTL, counted from the request.
+        let deadline = sent.plus(Duration::from_nanos(outcome.ttl_ns / 5 * 4));
+        self.shares.deadline_ns.fetch_max(deadline.0, Ordering::Release);
+        self.shares.renew_from = sent.plus(SHARES_RENEWED_EVERY);
+        for (request, grant) in requests.iter().zip(&outcome.grants) {
+            self.take_share(request.key, *grant, now);
+        }
+    }
+
+    fn take_share(&mut self, key: Key, grant: Option<ShareGrant>, now: BootNs) {
+        let Some(state) = self.keys.get_mut(&key) else { return };
+        self.dirty.insert(key);
+        state.rate_share.on_reply(grant, now);
+        let Some(limit) = grant.and_then(|grant| share_limit(&grant.of, grant.parts)) else {
+            state.entry.share.returned();
+            self.shares.keys.remove(&key);
+            return;
+        };
+        tracing::debug!(target: HISTORY, "rate shares granted");
+        self.shares.keys.insert(key);
+        // The limit may have changed while the reply was on its way.
+        if self.limits.limit(key).copied() != state.rate_share.limit() {
+            return state.rate_share.close(&state.entry, now);
+        }
+        let token_ns = one_token(limit).as_nanos() as u64;
+        state.open_share(RateShareCell::new(
+            token_ns,
+            limit.burst,
+            now.0,
+            Arc::clone(&self.shares.deadline_ns),
+        ));
+    }
+
+    /// Drops all shares, because their group has expired or its session is gone.
+    pub(super) fn forget_shares(&mut self) {
+        for key in std::mem::take(&mut self.shares).keys {
+            tracing::debug!(target: HISTORY, "rate shares expired");
+            if let Some(state) = self.keys.get_mut(&key) {
+                state.rate_share.forget(&state.entry);
+            }
+        }
+    }
+}

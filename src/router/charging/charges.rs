@@ -1,0 +1,187 @@
+//! The quotas of a route, compiled: which are charged in which phase, and what a request costs in each.
+//!
+//! Only token buckets with a fixed cost can be charged before authentication. Accounts and late costs always come after
+//! it, so a request with an invalid credential is never billed and holds no reservation.
+
+use std::sync::Arc;
+
+use config::amount::Unit;
+use config::cost::{Cost, Settle};
+use config::ids::{QuotaName, TenantId};
+use config::quota::{Limit, Mode, Quota, QuotaKind};
+use http::HeaderName;
+use quota::accounts::AccountRule;
+use quota::{QuotaRule, cost};
+
+use super::quota_key::QuotaKey;
+use crate::error::RouteError;
+
+/// The quotas that are charged together or not at all. Each list is in the configuration's order.
+#[derive(Default)]
+pub struct ChargePhase {
+    /// Enforced token buckets.
+    pub buckets: Vec<ChargeRule<QuotaRule>>,
+    pub shadow_buckets: Vec<ChargeRule<QuotaRule>>,
+    /// Calendar quotas and concurrency limits.
+    pub accounts: Vec<ChargeRule<AccountRule>>,
+}
+
+/// One quota of a route.
+#[derive(Clone)]
+pub struct ChargeRule<Q> {
+    pub quota: Arc<Q>,
+    pub cost: Arc<CostRule>,
+    pub key: QuotaKey,
+}
+
+impl ChargePhase {
+    pub fn is_empty(&self) -> bool {
+        self.buckets.is_empty() && self.shadow_buckets.is_empty() && self.accounts.is_empty()
+    }
+
+    /// The tenants in the keys of a call to the quota service.
+    pub fn named_tenants(&self) -> impl Iterator<Item = &TenantId> {
+        let buckets = self.buckets.iter().chain(&self.shadow_buckets).map(|rule| &rule.key);
+        buckets.chain(self.accounts.iter().map(|rule| &rule.key)).filter_map(QuotaKey::named_tenant)
+    }
+
+    /// The phase without the token buckets that `is_exempt` selects. `None` if it selects none.
+    pub(crate) fn without_buckets(&self, is_exempt: impl Fn(&QuotaKey) -> bool) -> Option<Self> {
+        let kept = |rules: &[ChargeRule<QuotaRule>]| {
+            rules.iter().filter(|rule| !is_exempt(&rule.key)).cloned().collect()
+        };
+        self.buckets.iter().chain(&self.shadow_buckets).any(|rule| is_exempt(&rule.key)).then(|| Self {
+            buckets: kept(&self.buckets),
+            shadow_buckets: kept(&self.shadow_buckets),
+            accounts: self.accounts.clone(),
+        })
+    }
+
+    /// The phase with only the quotas that `is_kept` selects.
+    pub fn filtered(&self, is_kept: impl Fn(&Quota, &CostRule) -> bool) -> Self {
+        let kept = |rules: &[ChargeRule<QuotaRule>]| {
+            rules.iter().filter(|rule| is_kept(rule.key.quota(), &rule.cost)).cloned().collect()
+        };
+        let accounts = self.accounts.iter().filter(|rule| is_kept(rule.key.quota(), &rule.cost));
+        Self {
+            buckets: kept(&self.buckets),
+            shadow_buckets: kept(&self.shadow_buckets),
+            accounts: accounts.cloned().collect(),
+        }
+    }
+
+    /// Whether the phase charges this quota.
+    pub fn has(&self, quota: &QuotaName) -> bool {
+        self.buckets.iter().chain(&self.shadow_buckets).any(|rule| rule.quota.name == *quota)
+            || self.accounts.iter().any(|rule| rule.quota.name == *quota)
+    }
+
+    pub(crate) fn add_bucket(&mut self, mode: Mode, bucket: ChargeRule<QuotaRule>) {
+        match mode {
+            Mode::Enforce => self.buckets.push(bucket),
+            Mode::Shadow => self.shadow_buckets.push(bucket),
+        }
+    }
+
+    /// Whether a hedged request would escape a limit: it would share one concurrency slot, or have a cost that no response
+    /// reports.
+    pub(crate) fn forbids_hedging(&self) -> bool {
+        self.needing_completion().is_some()
+    }
+
+    /// An enforced quota that depends on how the request ends: a concurrency limit, or one with a late cost.
+    pub fn needing_completion(&self) -> Option<&QuotaName> {
+        let accounts = self.accounts.iter().filter(|rule| rule.quota.mode == Mode::Enforce);
+        let mut costs = accounts.map(|rule| &rule.cost).chain(self.buckets.iter().map(|rule| &rule.cost));
+        costs.find(|cost| !matches!(cost.source, CostSource::Fixed(_))).map(|cost| &cost.quota)
+    }
+}
+
+/// What a request costs in one quota.
+#[derive(Debug)]
+pub struct CostRule {
+    pub quota: QuotaName,
+    pub unit: Unit,
+    pub source: CostSource,
+    /// [`Quota::exclude_cached`].
+    pub excludes_cached: bool,
+}
+
+/// Amounts are scaled as by [`Unit::scale`].
+#[derive(Debug)]
+pub enum CostSource {
+    Fixed(u64),
+    /// A response header or trailer has the cost.
+    Header {
+        reservation: u64,
+        name: HeaderName,
+    },
+    /// The route's meter measures it.
+    Meter,
+    /// A concurrency slot, which is returned when the exchange ends.
+    Slot,
+}
+
+impl CostRule {
+    /// # Errors
+    /// The cost is not valid in the quota's unit, or is out of a token bucket's range.
+    pub(crate) fn compile(quota: &Quota, cost: &Cost) -> Result<Self, RouteError> {
+        let invalid = || RouteError::Cost { quota: quota.name.clone() };
+        let scale = |amount| quota.unit.scale(amount).map_err(|_| invalid());
+        let source = match cost {
+            _ if quota.kind() == QuotaKind::Concurrency => CostSource::Slot,
+            Cost::Fixed(cost) => CostSource::Fixed(scale(*cost)?),
+            Cost::Late(late) => {
+                let Settle::Header(name) = &late.settle;
+                let name = name.parse().map_err(|_| RouteError::invalid("header name", name))?;
+                CostSource::Header { reservation: scale(late.reserve)?, name }
+            }
+            Cost::Metered => CostSource::Meter,
+        };
+        if let CostSource::Fixed(cost) = source
+            && quota.kind() == QuotaKind::Rate
+            && !(1..=Limit::COST_MAX).contains(&cost)
+        {
+            return Err(invalid());
+        }
+        Ok(Self {
+            quota: quota.name.clone(),
+            unit: quota.unit,
+            source,
+            excludes_cached: quota.exclude_cached,
+        })
+    }
+
+    /// Whether only the response reveals the cost.
+    pub fn is_late(&self) -> bool {
+        matches!(self.source, CostSource::Header { .. } | CostSource::Meter)
+    }
+
+    pub fn is_metered(&self) -> bool {
+        matches!(self.source, CostSource::Meter)
+    }
+
+    /// What a request for a language model reserves in a rate limit that can hold `burst` tokens.
+    ///
+    /// The estimate of a prompt that fits can exceed the burst, and a busy bucket is never full. What the request uses beyond its
+    /// reservation delays later requests.
+    pub fn rate_reservation(&self, estimate: u64, burst: u64) -> u64 {
+        let least = estimate.div_ceil(Limit::ESTIMATE_DIVISOR);
+        if self.excludes_cached { least } else { (burst / 4).clamp(least, estimate) }
+    }
+
+    /// What a response has used in this quota.
+    pub fn measured(&self, measurement: &cost::Measurement) -> Option<u64> {
+        let excluded = if self.excludes_cached { measurement.cached_tokens } else { 0 };
+        Some(measurement.cost.in_unit(self.unit)?.saturating_sub(excluded))
+    }
+
+    /// What a request reserves. `metered` is the worst case according to the route's meter.
+    pub fn reservation(&self, metered: Option<&cost::Cost>) -> u64 {
+        match self.source {
+            CostSource::Fixed(reservation) | CostSource::Header { reservation, .. } => reservation,
+            CostSource::Meter => metered.and_then(|cost| cost.in_unit(self.unit)).unwrap_or(0),
+            CostSource::Slot => 1,
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! Computes the key of the bucket or account that a request is charged to. Pure.
+
+use std::borrow::Cow;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use auth::Identity;
+use config::gateway::GatewayConfiguration;
+use config::ids::{RouteName, TenantId};
+use config::quota::{KeyPart, Quota};
+use http::HeaderMap;
+use smallvec::SmallVec;
+use state::accounts::{Label, LabelParts};
+use state::ids::{Key, LimitId};
+use state::key::{ClientOrigin, KeyScheme, KeyValues, is_per_origin, key_in, limit_id, unshared_key_in};
+use state::secret::SecretKey;
+
+/// A quota's key expression on one route, compiled.
+#[derive(Clone)]
+pub struct QuotaKey {
+    quota: Arc<Quota>,
+    route: RouteName,
+    limit: LimitId,
+    /// The cluster's secret.
+    secret: SecretKey,
+    has_authenticated_header: bool,
+    inputs: KeyInputs,
+    /// See [`QuotaKey::with_constant`].
+    label: Option<Label>,
+    /// See [`QuotaKey::of_tenant`].
+    tenant: Option<TenantId>,
+    /// The same key in the quota's `overflow`.
+    overflow: Option<Box<QuotaKey>>,
+}
+
+/// What a key depends on, besides the route.
+#[derive(Clone, Copy, Debug)]
+enum KeyInputs {
+    Constant(Key),
+    /// `expression` identifies the quota, the cluster's secret and, if it is part of the key, the route.
+    Identity {
+        expression: u64,
+    },
+    /// The address, a header or the model.
+    Request,
+}
+
+impl QuotaKey {
+    /// - `has_authenticated_header`: the quota counts by a header that the route's authentication sets.
+    pub fn new(
+        quota: Arc<Quota>,
+        route: RouteName,
+        secret: SecretKey,
+        has_authenticated_header: bool,
+    ) -> Self {
+        let limit = limit_id(&quota);
+        let route_only = KeyValues { route: Some(route.as_str()), ..KeyValues::default() };
+        let anonymous = key_in(limit, &secret, &quota, &route_only, KeyScheme::NEWEST);
+        let inputs = if quota.key.iter().any(KeyPart::is_client_controlled) || quota.is_per_model() {
+            KeyInputs::Request
+        } else if quota.is_pre_auth() {
+            KeyInputs::Constant(anonymous)
+        } else {
+            KeyInputs::Identity { expression: anonymous.value }
+        };
+        Self {
+            quota,
+            route,
+            limit,
+            secret,
+            has_authenticated_header,
+            inputs,
+            label: None,
+            tenant: None,
+            overflow: None,
+        }
+    }
+
+    /// Adds the key of the quota's `overflow`, if it has one.
+    pub(crate) fn with_overflow(self, document: &GatewayConfiguration) -> Self {
+        let credit = self.quota.overflow.as_ref().and_then(|name| document.quota(name.as_str()));
+        let overflow = credit.map(|credit| {
+            Self::new(
+                Arc::new(credit.clone()),
+                self.route.clone(),
+                self.secret,
+                self.has_authenticated_header,
+            )
+        });
+        Self { overflow: overflow.map(Box::new), ..self }
+    }
+
+    /// The key that a caller has named, which does not depend on the request.
+    pub(crate) fn with_constant(&self, key: Key, label: Option<Label>) -> Self {
+        Self { inputs: KeyInputs::Constant(key), label, ..self.clone() }
+    }
+
+    /// Sets the key that a caller has named in the quota's `overflow`.
+    pub fn with_constant_overflow(self, key: Option<Key>) -> Self {
+        let overflow = self.overflow.zip(key).map(|(credit, key)| Box::new(credit.with_constant(key, None)));
+        Self { overflow, ..self }
+    }
+
+    /// Sets the tenant that a caller has named. The keys of one call may name different ones.
+    pub fn of_tenant(self, tenant: Option<TenantId>) -> Self {
+        Self { tenant, ..self }
+    }
+
+    /// See [`QuotaKey::of_tenant`].
+    pub fn named_tenant(&self) -> Option<&TenantId> {
+        self.tenant.as_ref()
+    }
+
+    /// `None` if the key depends on the request.
+    pub fn constant(&self) -> Option<Key> {
+        if let KeyInputs::Constant(key) = self.inputs { Some(key) } else { None }
+    }
+
+    pub fn quota(&self) -> &Quota {
+        &self.quota
+    }
+
+    /// A request's key in the quota's `overflow`.
+    pub fn overflow_of(&self, request: &KeySource<'_>) -> Option<Key> {
+        self.overflow.as_ref().map(|credit| credit.of(request))
+    }
+
+    /// Whether the key is known before authentication.
+    pub fn is_pre_auth(&self) -> bool {
+        self.quota.is_pre_auth() && !self.has_authenticated_header
+    }
+
+    /// A request's key. One that depends only on the identity is cached there.
+    pub fn of(&self, request: &KeySource<'_>) -> Key {
+        match (self.inputs, request.identity) {
+            (KeyInputs::Constant(key), _) => key,
+            (KeyInputs::Identity { expression }, Some(identity)) => {
+                let expression = expression ^ u64::from(request.scheme.has_origins());
+                identity.quota_keys.get_or_compute(expression, || self.compute(request))
+            }
+            _ => self.compute(request),
+        }
+    }
+
+    /// Whether the credential has every value that the quota counts by.
+    pub fn is_complete(&self, request: &KeySource<'_>) -> bool {
+        let identity = request.identity;
+        self.quota.key.iter().all(|part| match part {
+            KeyPart::Tenant => identity.is_some_and(|identity| identity.tenant.is_some()),
+            KeyPart::Client => identity.is_some_and(|identity| identity.client.is_some()),
+            KeyPart::Claim(name) => identity.is_some_and(|identity| identity.only(name).is_some()),
+            KeyPart::Route | KeyPart::Address | KeyPart::Header(_) | KeyPart::Model => true,
+        })
+    }
+
+    /// The readable name of a request's account. Header values are left out, because they may be secrets.
+    pub fn label(&self, request: &KeySource<'_>) -> Label {
+        if let Some(label) = &self.label {
+            return label.clone();
+        }
+        let identity = request.identity;
+        let key = &self.quota.key;
+        let address = request.address.to_string();
+        let others = key.iter().filter_map(|part| match part {
+            KeyPart::Address => Some(Some(address.as_str())),
+            KeyPart::Claim(name) => Some(identity.and_then(|identity| identity.only(name))),
+            KeyPart::Header(_) => Some(None),
+            KeyPart::Model => Some(request.model),
+            KeyPart::Tenant | KeyPart::Client | KeyPart::Route => None,
+        });
+        let others: Vec<Option<&str>> = others.collect();
+        let origin =
+            identity.filter(|_| key.iter().any(is_per_origin)).map(|identity| match origin(identity) {
+                ClientOrigin::Issuer(name) => format!("issuer:{name}"),
+                ClientOrigin::ApiKey => "api-key".to_owned(),
+                ClientOrigin::Certificate => "certificate".to_owned(),
+            });
+        let tenant = identity.and_then(|identity| identity.tenant.as_ref()).map(TenantId::as_str);
+        let client = identity.and_then(|identity| identity.client.as_deref());
+        Label::new(LabelParts {
+            tenant: tenant.filter(|_| key.contains(&KeyPart::Tenant)),
+            client: client.filter(|_| key.contains(&KeyPart::Client)),
+            origin: origin.as_deref(),
+            route: key.contains(&KeyPart::Route).then(|| self.route.as_str()),
+            others: &others,
+        })
+    }
+
+    /// Allocates only for headers that are not UTF-8.
+    fn compute(&self, request: &KeySource<'_>) -> Key {
+        let identity = request.identity;
+        let others = self.quota.key.iter().filter_map(|part| match part {
+            KeyPart::Claim(name) => {
+                Some(identity.and_then(|identity| identity.only(name)).map(Cow::Borrowed))
+            }
+            KeyPart::Header(name) => {
+                let mut values = request.headers.get_all(name.as_str()).iter();
+                let only = values.next().filter(|_| values.next().is_none());
+                Some(only.map(|value| String::from_utf8_lossy(value.as_bytes())))
+            }
+            KeyPart::Model => Some(request.model.map(Cow::Borrowed)),
+            _ => None,
+        });
+        let others: SmallVec<[Option<Cow<'_, str>>; 2]> = others.collect();
+        let values = KeyValues {
+            tenant: identity.and_then(|identity| identity.tenant.as_ref()).map(TenantId::as_str),
+            client: identity.and_then(|identity| identity.client.as_deref()),
+            route: Some(self.route.as_str()),
+            address: Some(request.address),
+            others: &others,
+        };
+        let key = if self.has_authenticated_header {
+            unshared_key_in(self.limit, &self.secret, &self.quota, &values)
+        } else {
+            key_in(self.limit, &self.secret, &self.quota, &values, request.scheme)
+        };
+        identity
+            .filter(|_| request.scheme.has_origins())
+            .map_or(key, |identity| origin(identity).qualify(key, &self.quota))
+    }
+}
+
+/// The parts of a request from which its keys are computed.
+#[derive(Clone, Copy, Debug)]
+pub struct KeySource<'r> {
+    /// See [`RouteRule::headers_for_decisions`](crate::RouteRule::headers_for_decisions).
+    pub headers: &'r HeaderMap,
+    pub address: IpAddr,
+    /// `None` before authentication, and on public routes.
+    pub identity: Option<&'r Identity>,
+    /// See [`QuotaManager::key_scheme`](quota::QuotaManager::key_scheme).
+    pub scheme: KeyScheme,
+    /// The name of an entry of `models`.
+    pub model: Option<&'r str>,
+}
+
+fn origin(identity: &Identity) -> ClientOrigin<'_> {
+    match (&identity.token, &identity.key) {
+        (Some(token), _) => ClientOrigin::Issuer(token.issuer.as_str()),
+        (None, Some(_)) => ClientOrigin::ApiKey,
+        (None, None) => ClientOrigin::Certificate,
+    }
+}

@@ -1,0 +1,433 @@
+//! Settles what a request has reserved in accounts and token buckets, exactly once.
+//!
+//! Each cost is settled as soon as it is known, so that a long response blocks neither other requests nor the end of a
+//! period: fixed costs, refunds and cost headers with the response head, trailers and metered costs with the end of the
+//! body. Concurrency slots last until the settlement is dropped with its exchange.
+
+mod billing;
+mod reported_costs;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use config::amount::Unit;
+use config::cost::StatusPattern;
+use config::ids::QuotaName;
+use http::HeaderMap;
+use message::grpc;
+use message::request_id::RequestId;
+use quota::accounts::{AccountHold, AccountRule, AccountStatus};
+use quota::cost::{Cost, Measurement, Metered, ResponseMeter};
+use quota::{LateCosts, QuotaRule, ShadowAdmission};
+use smallvec::SmallVec;
+use state::accounts::AccountId;
+use world::BoxFuture;
+
+pub use self::billing::{Bill, Delivery, SettlementOutcome};
+use self::billing::{Evidence, Stage, is_cost_optional};
+use crate::charging::charges::{ChargePhase, ChargeRule, CostRule, CostSource};
+
+/// How long the slots of a cancelled request stay taken. The upstream must see its connection close, or its stream reset,
+/// before the next request arrives on another connection.
+const SLOT_RELEASE_DELAY: Duration = Duration::from_millis(100);
+
+/// The reservations of one request, and what became of them.
+pub struct Settlement {
+    request: RequestId,
+    /// The accounts, in the configuration's order.
+    accounts: SmallVec<[AccountLine; 1]>,
+    buckets: Vec<BucketGroup>,
+    metered: Option<Box<Metering>>,
+    shadow_rejections: Vec<QuotaName>,
+    /// Whether the upstream request was closed before its response ended.
+    is_cancelled: bool,
+    /// False with `refund_on: []`.
+    has_refunds: bool,
+    /// Whether the response is free unless it reports a cost.
+    is_cost_optional: bool,
+}
+
+/// One quota's reservation.
+#[derive(Debug)]
+struct Line {
+    cost: Arc<CostRule>,
+    reserved: u64,
+    /// `None`: not settled yet.
+    bill: Option<Bill>,
+}
+
+struct AccountLine {
+    line: Line,
+    /// The quota that pays: the line's own, or its overflow.
+    rule: Arc<AccountRule>,
+    account: Option<AccountId>,
+    /// See [`AccountHold::take_credit`].
+    credit: Option<Box<AccountStatus>>,
+    /// As of the admission, with the reservation deducted. A settled cost replaces its reservation.
+    status: AccountStatus,
+    /// `None`: settled.
+    hold: Option<AccountHold>,
+}
+
+/// Token buckets that share a guard, which settles all of them at once.
+struct BucketGroup {
+    /// One for each charge.
+    lines: Vec<Line>,
+    /// `None`: settled.
+    guard: Option<BucketGuard>,
+}
+
+enum BucketGuard {
+    Enforced(Box<LateCosts>),
+    Shadow(ShadowAdmission),
+}
+
+struct Metering {
+    model: Option<Arc<str>>,
+    /// The reservation that `model` needs. A costlier fallback may have raised that of the request.
+    worst_case: Cost,
+    /// `None`: the response body has taken it.
+    meter: Option<Box<dyn ResponseMeter>>,
+    measurement: Measurement,
+}
+
+/// What a request was billed in one quota. Amounts are scaled as by [`Unit::scale`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Settled<'s> {
+    /// The quota that has paid.
+    pub quota: &'s QuotaName,
+    /// The usage row that has the amounts. `None` for a token bucket.
+    pub account: Option<AccountId>,
+    pub unit: Unit,
+    pub reserved: u64,
+    pub used: u64,
+    pub lost: u64,
+    pub outcome: SettlementOutcome,
+}
+
+impl std::fmt::Debug for Settlement {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(self.lines()).finish()
+    }
+}
+
+/// Admission.
+impl Settlement {
+    pub fn new(request: RequestId) -> Box<Self> {
+        Box::new(Self {
+            request,
+            accounts: SmallVec::new(),
+            buckets: Vec::new(),
+            metered: None,
+            shadow_rejections: Vec::new(),
+            is_cancelled: false,
+            has_refunds: false,
+            is_cost_optional: false,
+        })
+    }
+
+    pub fn add_account(&mut self, rule: &ChargeRule<AccountRule>, mut hold: AccountHold) {
+        if hold.is_overage() {
+            self.shadow_rejections.push(rule.cost.quota.clone());
+        }
+        self.accounts.push(AccountLine {
+            line: Line { cost: Arc::clone(&rule.cost), reserved: hold.amount(), bill: None },
+            rule: Arc::clone(hold.rule()),
+            account: hold.account(),
+            credit: hold.take_credit(),
+            status: hold.status(),
+            hold: Some(hold),
+        });
+    }
+
+    /// `reserved` has one amount for each of `rules`.
+    pub fn add_late_buckets(
+        &mut self,
+        rules: &[ChargeRule<QuotaRule>],
+        reserved: impl Iterator<Item = u64>,
+        guard: Box<LateCosts>,
+    ) {
+        self.buckets.push(BucketGroup::new(rules, reserved, BucketGuard::Enforced(guard)));
+    }
+
+    /// `reserved` has one amount for each of `rules`.
+    pub fn add_shadow_buckets(
+        &mut self,
+        rules: &[ChargeRule<QuotaRule>],
+        reserved: impl Iterator<Item = u64>,
+        guard: ShadowAdmission,
+    ) {
+        self.buckets.push(BucketGroup::new(rules, reserved, BucketGuard::Shadow(guard)));
+    }
+
+    /// Refunds what the request has reserved in the quotas of `phase`, which are about to be charged for another model.
+    pub fn refund(&mut self, phase: &ChargePhase) {
+        self.accounts.retain(|account| {
+            let is_refunded = phase.has(&account.line.cost.quota);
+            if let Some(hold) = account.hold.take_if(|_| is_refunded) {
+                hold.settle(0, 0, None);
+            }
+            !is_refunded
+        });
+        let lines = self.buckets.iter_mut().flat_map(|group| &mut group.lines);
+        for line in lines.filter(|line| line.is_pending() && phase.has(&line.cost.quota)) {
+            line.bill = Some(Bill::REFUND);
+        }
+    }
+
+    /// Selects the model that is billed. The caller attaches that model's meter to the response.
+    pub fn set_model(&mut self, model: Option<Arc<str>>, worst_case: Cost) {
+        if let Some(metered) = &mut self.metered {
+            metered.model = model;
+            metered.worst_case = worst_case;
+            metered.meter = None;
+        }
+    }
+
+    pub fn set_meter(&mut self, metered: Metered) {
+        let Metered { model, meter, reservation: worst_case } = metered;
+        self.metered = Some(Box::new(Metering {
+            model,
+            worst_case,
+            meter: Some(meter),
+            measurement: Measurement::default(),
+        }));
+    }
+}
+
+/// The response.
+impl Settlement {
+    /// Settles every cost that is decided once the response head is known, or once it is known that there will be none.
+    pub fn on_head(&mut self, delivery: Delivery<'_>, refunded: &[StatusPattern]) {
+        self.is_cancelled = !matches!(delivery, Delivery::NotSent | Delivery::Responded { .. });
+        self.has_refunds = !refunded.is_empty();
+        self.settle(Stage::Head { delivery, refunded });
+        if let Delivery::Responded { status, headers } = delivery
+            && self.has_pending_cost()
+            && is_cost_optional(grpc::equivalent_status(headers).unwrap_or(status), self.metered.is_some())
+        {
+            self.expect_no_cost();
+        }
+    }
+
+    /// After the head: refunds the late costs that the response does not report, unless the route refunds nothing.
+    pub fn expect_no_cost(&mut self) {
+        self.is_cost_optional = self.has_refunds;
+    }
+
+    /// The meter through which the upstream's response must pass.
+    pub fn take_meter(&mut self) -> Option<Box<dyn ResponseMeter>> {
+        self.metered.as_mut()?.meter.take()
+    }
+
+    /// Settles the remaining costs from what the response body has reported.
+    pub fn on_body(&mut self, trailers: Option<&HeaderMap>, measurement: Option<Measurement>) {
+        if let (Some(metered), Some(measurement)) = (&mut self.metered, &measurement) {
+            metered.measurement = measurement.clone();
+        }
+        let status = trailers.and_then(grpc::equivalent_status);
+        if status.is_some_and(|status| is_cost_optional(status, self.metered.is_some())) {
+            self.expect_no_cost();
+        }
+        let is_cost_optional = self.is_cost_optional;
+        self.settle(Stage::End(Evidence { trailers, measurement: measurement.as_ref(), is_cost_optional }));
+    }
+
+    /// Settles whatever is left as missing, and collects the decisions of the shadow quotas. Slots stay taken.
+    pub fn finish(&mut self) {
+        if self.has_pending_cost() {
+            self.on_body(None, None);
+        }
+        for group in &mut self.buckets {
+            group.settle(&mut self.shadow_rejections);
+        }
+    }
+
+    /// Records that the upstream request was closed before its response ended.
+    pub fn set_cancelled(&mut self) {
+        self.is_cancelled = true;
+    }
+
+    fn settle(&mut self, stage: Stage<'_>) {
+        let model = self.metered.as_ref().and_then(|metered| metered.model.as_deref());
+        let worst_case = self.metered.as_ref().map(|metered| &metered.worst_case);
+        for account in &mut self.accounts {
+            account.line.decide(self.request, stage, worst_case);
+            account.settle(model);
+        }
+        for group in &mut self.buckets {
+            let late = group.lines.iter_mut().filter(|line| line.cost.is_late());
+            late.for_each(|line| line.decide(self.request, stage, worst_case));
+            // A shadow quota may still be waiting for its decision.
+            if matches!(group.guard, Some(BucketGuard::Enforced(_)))
+                && !group.lines.iter().any(Line::is_pending)
+            {
+                group.settle(&mut self.shadow_rejections);
+            }
+        }
+    }
+}
+
+/// Queries.
+impl Settlement {
+    /// Whether a cost is waiting for the response.
+    pub fn has_pending_cost(&self) -> bool {
+        self.accounts.iter().any(|account| account.line.is_pending())
+            || self.buckets.iter().any(|group| group.lines.iter().any(Line::is_pending))
+    }
+
+    /// Completes when this node loses one of the request's slots. `None`: no slot can expire.
+    pub fn slot_expiry(&self) -> Option<BoxFuture<'static, ()>> {
+        let slots = self.accounts.iter().filter(|account| account.line.is_slot());
+        // All slots expire at once, so one of them stands for the others.
+        slots.filter_map(|account| account.hold.as_ref()).find_map(AccountHold::expired)
+    }
+
+    /// For the `RateLimit` headers: the name of each charged quota, and the state of that quota or of its overflow.
+    pub fn account_statuses(&self) -> impl Iterator<Item = (&QuotaName, (&AccountRule, AccountStatus))> {
+        self.accounts
+            .iter()
+            .map(|account| (&account.line.cost.quota, account.advertised(self.is_cost_optional)))
+    }
+
+    /// The costs that have been settled: those of calendar quotas, and late costs in token buckets.
+    pub fn settled(&self) -> impl Iterator<Item = Settled<'_>> {
+        let accounts = self.accounts.iter().filter_map(|it| it.line.settled(&it.rule.name, it.account));
+        let buckets = self.buckets.iter().flat_map(|group| &group.lines);
+        accounts.chain(buckets.filter_map(|line| line.settled(&line.cost.quota, None)))
+    }
+
+    /// The quotas whose cost was missing or invalid, with the reason.
+    pub fn cost_errors(&self, mut report: impl FnMut(&QuotaName, &'static str)) {
+        // `for_each` runs one plain loop for each part of the chain.
+        self.lines().for_each(|line| match line.bill.map(|bill| bill.outcome) {
+            Some(SettlementOutcome::CostMissing) => report(&line.cost.quota, "missing"),
+            Some(SettlementOutcome::CostInvalid) => report(&line.cost.quota, "invalid"),
+            _ => {}
+        });
+    }
+
+    /// The model, and the usage that the response has reported. `None`: the route has no meter.
+    pub fn metered(&self) -> Option<(Option<&Arc<str>>, &Measurement)> {
+        self.metered.as_ref().map(|metered| (metered.model.as_ref(), &metered.measurement))
+    }
+
+    /// The shadow quotas that would have rejected the request. Complete after [`Settlement::finish`].
+    pub fn shadow_rejections(&self) -> &[QuotaName] {
+        &self.shadow_rejections
+    }
+
+    fn lines(&self) -> impl Iterator<Item = &Line> {
+        let buckets = self.buckets.iter().flat_map(|group| &group.lines);
+        self.accounts.iter().map(|account| &account.line).chain(buckets)
+    }
+}
+
+impl Drop for Settlement {
+    fn drop(&mut self) {
+        if !self.is_cancelled {
+            return;
+        }
+        let slots = self.accounts.iter_mut().filter(|account| account.line.is_slot());
+        let slots: Vec<AccountHold> = slots.filter_map(|account| account.hold.take()).collect();
+        if !slots.is_empty()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn(async move {
+                tokio::time::sleep(SLOT_RELEASE_DELAY).await;
+                drop(slots);
+            });
+        }
+    }
+}
+
+impl AccountLine {
+    /// Books the cost, once it is known.
+    fn settle(&mut self, model: Option<&str>) {
+        let Some(bill) = &mut self.line.bill else { return };
+        let Some(hold) = self.hold.take() else { return };
+        if hold.is_overage() {
+            // Nothing was reserved, so the account loses nothing.
+            bill.lost = 0;
+        }
+        let bill = *bill;
+        self.status = self.status_after(bill, &hold);
+        hold.settle(bill.used, bill.lost, model);
+    }
+
+    /// The status with `bill` in place of the reservation.
+    fn status_after(&self, bill: Bill, hold: &AccountHold) -> AccountStatus {
+        let reserved = self.line.reserved;
+        let mut status = self.status;
+        status.remaining = status.remaining.saturating_add(reserved).saturating_sub(bill.spent());
+        if let Some(included) = status.included.as_mut().filter(|_| bill.used != reserved) {
+            let before = match included.remaining {
+                // The reservation may have exceeded what was left.
+                0 => hold.billed().map_or(0, |billed| included.limit.saturating_sub(billed)),
+                remaining => remaining.saturating_add(reserved),
+            };
+            included.remaining = before.saturating_sub(bill.used);
+        }
+        status
+    }
+
+    /// The quota that has paid, or its credit if that pays from now on. Clients stop sending when they see that nothing remains.
+    fn advertised(&self, expects_refund: bool) -> (&AccountRule, AccountStatus) {
+        let refunded = self.hold.as_ref().filter(|_| expects_refund && self.line.is_pending());
+        let status = refunded.map_or(self.status, |hold| self.status_after(Bill::REFUND, hold));
+        let credit = self.credit.as_deref().filter(|credit| credit.remaining > 0 && status.remaining == 0);
+        self.rule.overflow.as_deref().zip(credit.copied()).unwrap_or((&self.rule, status))
+    }
+}
+
+impl Line {
+    fn settled<'s>(&self, quota: &'s QuotaName, account: Option<AccountId>) -> Option<Settled<'s>> {
+        let Bill { used, lost, outcome } = self.bill?;
+        Some(Settled { quota, account, unit: self.cost.unit, reserved: self.reserved, used, lost, outcome })
+    }
+
+    fn is_slot(&self) -> bool {
+        matches!(self.cost.source, CostSource::Slot)
+    }
+
+    fn is_pending(&self) -> bool {
+        self.bill.is_none() && self.cost.is_late()
+    }
+
+    fn decide(&mut self, request: RequestId, stage: Stage<'_>, worst_case: Option<&Cost>) {
+        if self.bill.is_some() {
+            return;
+        }
+        let reserved =
+            worst_case.map_or(self.reserved, |cost| self.reserved.min(self.cost.reservation(Some(cost))));
+        self.bill = Bill::of(&self.cost, reserved, stage).unwrap_or_else(|invalid| {
+            invalid.log(request, &self.cost.quota);
+            Some(Bill::unknown(self.reserved, SettlementOutcome::CostInvalid))
+        });
+    }
+}
+
+impl BucketGroup {
+    fn new(rules: &[ChargeRule<QuotaRule>], reserved: impl Iterator<Item = u64>, guard: BucketGuard) -> Self {
+        let line = |(rule, reserved): (&ChargeRule<_>, u64)| Line {
+            cost: Arc::clone(&rule.cost),
+            reserved,
+            bill: None,
+        };
+        Self { lines: rules.iter().zip(reserved).map(line).collect(), guard: Some(guard) }
+    }
+
+    fn settle(&mut self, shadow_rejections: &mut Vec<QuotaName>) {
+        let lines = &self.lines;
+        let spent = |index: usize| lines[index].bill.map(Bill::spent);
+        match self.guard.take() {
+            Some(BucketGuard::Enforced(late)) => late.settle(spent),
+            Some(BucketGuard::Shadow(shadow)) => {
+                shadow_rejections
+                    .extend(shadow.rejected().into_iter().map(|index| lines[index].cost.quota.clone()));
+                shadow.settle(spent);
+            }
+            None => {}
+        }
+    }
+}

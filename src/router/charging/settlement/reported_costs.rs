@@ -1,0 +1,19 @@
+//! Bills costs that a caller of the quota service reports after the work.
+
+use quota::accounts::{AccountHold, AccountRule};
+
+use super::{Bill, Settlement, SettlementOutcome};
+use crate::charging::charges::ChargeRule;
+
+impl Settlement {
+    /// The next [`Settlement::on_head`] books the rule's fixed cost, whatever `hold` has reserved.
+    pub fn add_reported(&mut self, rule: &ChargeRule<AccountRule>, hold: AccountHold) {
+        self.add_account(rule, hold);
+        // No mode would have rejected a report.
+        self.shadow_rejections.clear();
+        if let Some(account) = self.accounts.last_mut() {
+            let used = rule.cost.reservation(None);
+            account.line.bill = Some(Bill { used, lost: 0, outcome: SettlementOutcome::Charged });
+        }
+    }
+}

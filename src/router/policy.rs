@@ -1,0 +1,33 @@
+//! The other settings of a route, compiled.
+//!
+//! ```text
+//! split             weighted traffic splitting
+//! partition         sharding by tenant, claim or header
+//! mirror            request mirroring
+//! direct            redirects, static responses and fallbacks
+//! ip_restriction    IP allow and deny lists
+//! cors              CORS preflights and response headers
+//! responses         compression, rate limit headers and custom error bodies
+//! forward_auth      forward auth requests and their cache keys
+//! lifecycle         deprecation and sunset of API versions
+//! contract_rule     the OpenAPI contract of a route, and its published document
+//! flags             feature flags
+//! trusted_headers   identity headers that an upstream must never get from a client
+//! decision_headers  headers that routing decisions read, with the gateway's own values
+//! contract_lint     warns of routes that do not apply their contract as it is meant
+//! ```
+
+pub mod contract_lint;
+pub mod contract_rule;
+pub mod cors;
+pub mod decision_headers;
+pub mod direct;
+pub mod flags;
+pub mod forward_auth;
+pub mod ip_restriction;
+pub mod lifecycle;
+pub mod mirror;
+pub mod partition;
+pub mod responses;
+pub mod split;
+pub(crate) mod trusted_headers;

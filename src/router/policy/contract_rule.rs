@@ -1,0 +1,278 @@
+//! Binds compiled contracts to the routes of a revision: base path, operation costs, and the published document.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use config::amount::Unit;
+use config::contract::{Contract, Mode, RouteContract};
+use config::cost::Cost;
+use config::gateway::GatewayConfiguration;
+use config::ids::ContractName;
+use config::route::{Access, Route};
+use config::units::UnixS;
+use gateway_io::unusable::Unusable;
+use message::received::Received;
+use message::rejection::Rejection;
+use message::request_id::X_REQUEST_ID;
+use openapi::contract::security::SecurityPolicy;
+use openapi::contract::{self, Call, CompiledContract, PathTree};
+use openapi::publish::public_document;
+use openapi::{Api, Operation};
+
+use super::trusted_headers::identity_headers;
+use crate::RouteRule;
+use crate::compile::Source;
+use crate::error::RouteError;
+use crate::matching::table::Table;
+
+/// A contract of one revision. Its routes share it.
+pub struct Served {
+    pub compiled: Arc<CompiledContract>,
+    /// Without a trailing slash.
+    pub base: String,
+    pub publication: Option<Publication>,
+}
+
+pub struct Publication {
+    pub path: String,
+    /// The public document as JSON, before and after the value of `servers`.
+    pub json: [String; 2],
+}
+
+/// The path that precedes those of a document whose first server has the path `default`.
+pub fn base<'a>(contract: &'a Contract, default: &'a str) -> &'a str {
+    contract.base.as_deref().unwrap_or(default).trim_end_matches('/')
+}
+
+/// The usable contracts of a revision. The others are added to `problems`.
+pub(crate) fn serve_all(
+    source: &Source,
+    problems: &mut Vec<Unusable>,
+) -> BTreeMap<ContractName, Arc<Served>> {
+    let mut all = BTreeMap::new();
+    for contract in &source.document.contracts {
+        let mut report =
+            |key, why| problems.push(Unusable { path: format!("contracts.{}.{key}", contract.name), why });
+        let Ok(compiled) = source.contracts.get(contract).map_err(|error| report("file", error.to_string()))
+        else {
+            continue;
+        };
+        let base = base(contract, &compiled.base).to_owned();
+        let publication = contract.publish.as_ref().and_then(|path| {
+            let publication = publish(&source.document, contract, compiled, &base, path);
+            if publication.is_none() {
+                report(
+                    "publish",
+                    format!("no route with contract {} matches the path {path}", contract.name),
+                );
+            }
+            publication
+        });
+        all.insert(
+            contract.name.clone(),
+            Arc::new(Served { compiled: Arc::clone(compiled), base, publication }),
+        );
+    }
+    all
+}
+
+/// `None` if none of the contract's routes matches `path`.
+fn publish(
+    configuration: &GatewayConfiguration,
+    contract: &Contract,
+    compiled: &CompiledContract,
+    base: &str,
+    path: &str,
+) -> Option<Publication> {
+    let routes = routes_of(configuration, contract);
+    let table = Table::new(routes.iter().map(|route| (route, route)));
+    table.nearest("GET", "", path)?;
+    let route_of = |operation: &Operation<'_>| {
+        table.nearest(&operation.method, "", &format!("{base}{}", operation.template())).copied()
+    };
+    let json =
+        public_document(&compiled.text, configuration.rate_limit_headers.unwrap_or_default(), route_of);
+    Some(Publication { path: path.to_owned(), json })
+}
+
+/// The sunset date that the route of each operation has, by the operation's pointer. If routes for several hosts or headers serve it,
+/// all need a date, and the latest one counts.
+pub fn sunsets(
+    configuration: &GatewayConfiguration,
+    contract: &Contract,
+    api: &Api<'_>,
+) -> BTreeMap<String, UnixS> {
+    let routes = routes_of(configuration, contract);
+    let sunset = |route: &Route| route.lifecycle.as_ref()?.sunset;
+    let table = Table::new(routes.iter().map(|route| (route, route)));
+    let base = base(contract, &api.base()).to_owned();
+    let of_operation = |operation: &Operation<'_>| {
+        let path = format!("{base}{}", operation.template());
+        let nearest =
+            &table.nearest(&operation.method, "", &path).filter(|route| sunset(route).is_some())?.matches;
+        let alike = routes
+            .iter()
+            .filter(|it| it.matches.path == nearest.path && it.matches.methods == nearest.methods);
+        let dates: Vec<UnixS> = alike.map(sunset).collect::<Option<_>>()?;
+        Some((operation.at.pointer.clone(), dates.into_iter().max()?))
+    };
+    api.operations.iter().filter_map(of_operation).collect()
+}
+
+/// The routes that use a contract, for any host.
+fn routes_of(configuration: &GatewayConfiguration, contract: &Contract) -> Vec<Route> {
+    let uses_it = |route: &&Route| route.contract.as_ref().is_some_and(|it| it.name == contract.name);
+    let mut routes: Vec<Route> = configuration.routes.iter().filter(uses_it).cloned().collect();
+    routes.iter_mut().for_each(|route| route.matches.hosts.clear());
+    routes
+}
+
+pub struct ContractRule {
+    pub settings: RouteContract,
+    pub served: Arc<Served>,
+    pub security: SecurityPolicy,
+    /// The route as it is compiled with the cost of an operation, and for anonymous requests.
+    variants: BTreeMap<(Option<u64>, bool), Arc<RouteRule>>,
+    /// Replaces the paths of the contract, if the route declares multi-segment parameters.
+    paths: Option<PathTree>,
+    /// The request headers that the route sets.
+    supplied_headers: Vec<String>,
+}
+
+impl ContractRule {
+    /// `compile` compiles a variant of `route`, apart from its contract.
+    pub(crate) fn compile(
+        configuration: &GatewayConfiguration,
+        route: &Route,
+        settings: &RouteContract,
+        served: Arc<Served>,
+        compile: impl Fn(&Route) -> Result<RouteRule, RouteError>,
+    ) -> Result<Self, RouteError> {
+        check_names(settings, &served.compiled)?;
+        let costs: BTreeSet<u64> = settings.costs.values().copied().collect();
+        let mut variants = BTreeMap::new();
+        for cost in &costs {
+            variants.insert((Some(*cost), false), Arc::new(compile(&variant(configuration, route, *cost))?));
+        }
+        if settings.allow_anonymous && route.access != Access::Public {
+            let anonymous = anonymous_variant(configuration, route);
+            if let Err(RouteError::NeedsAuthentication { feature }) =
+                compile(&Route { access: Access::Public, ..anonymous.clone() })
+            {
+                return Err(RouteError::Anonymous { feature });
+            }
+            variants.insert((None, true), Arc::new(compile(&anonymous)?));
+            for cost in costs {
+                variants.insert(
+                    (Some(cost), true),
+                    Arc::new(compile(&variant(configuration, &anonymous, cost))?),
+                );
+            }
+        }
+        let paths = settings.operations.values().any(|it| it.multi_segment.is_some()).then(|| {
+            contract::path_tree(served.compiled.operations(), |operation| {
+                let name = settings.operations.get(&*operation.id)?.multi_segment.as_ref()?;
+                operation.path_parameters.iter().position(|found| found == name)
+            })
+        });
+        let policy = |access| SecurityPolicy::new(&served.compiled.schemes, access, &settings.schemes);
+        let security = route.access.token().map(policy).unwrap_or_default();
+        let edits = &route.headers.request;
+        let supplied_headers =
+            edits.set.keys().chain(edits.add.keys()).chain(identity_headers(route)).cloned().collect();
+        Ok(Self { settings: settings.clone(), served, security, variants, paths, supplied_headers })
+    }
+
+    /// # Errors
+    /// As for [`CompiledContract::find`].
+    pub fn find(&self, request: &Received) -> Result<Option<Call<'_>>, Rejection> {
+        let Served { compiled, base, .. } = &*self.served;
+        match &self.paths {
+            Some(paths) => compiled.find_in(paths, base, request),
+            None => compiled.find(base, request),
+        }
+    }
+
+    pub fn mode(&self, operation: &str) -> Mode {
+        self.settings.operations.get(operation).and_then(|it| it.mode).unwrap_or(self.settings.mode)
+    }
+
+    /// The rule that replaces the route's own for this operation and caller.
+    pub fn variant(&self, operation: &str, is_anonymous: bool) -> Option<&Arc<RouteRule>> {
+        let cost = self.settings.costs.get(operation).copied();
+        self.variants.get(&(cost, is_anonymous)).or_else(|| self.variants.get(&(cost, false)))
+    }
+
+    /// Whether the upstream gets this header from the gateway, whatever the client sends.
+    pub fn is_supplied(&self, name: &str) -> bool {
+        name == X_REQUEST_ID
+            || name.starts_with("x-forwarded-")
+            || name.starts_with("quorumgate-")
+            || self.supplied_headers.iter().any(|supplied| supplied == name)
+    }
+}
+
+fn check_names(settings: &RouteContract, contract: &CompiledContract) -> Result<(), RouteError> {
+    let find = |key, id: &String| {
+        let operation = contract.operations().iter().find(|operation| *operation.id == **id);
+        operation.ok_or_else(|| RouteError::UnknownOperation { key, id: id.clone() })
+    };
+    for id in settings.costs.keys() {
+        find("costs", id)?;
+    }
+    for (id, own) in &settings.operations {
+        let known = &find("operations", id)?.path_parameters;
+        if let Some(name) = own.multi_segment.clone().filter(|name| !known.contains(name)) {
+            return Err(RouteError::UnknownPathParameter { id: id.clone(), name });
+        }
+    }
+    match settings.schemes.keys().find(|name| contract.schemes.iter().all(|it| it.name != **name)) {
+        Some(name) => Err(RouteError::UnknownScheme { name: name.clone() }),
+        None => Ok(()),
+    }
+}
+
+/// `route` without the quotas whose key needs a credential.
+pub(crate) fn anonymous_variant(configuration: &GatewayConfiguration, route: &Route) -> Route {
+    let mut variant = route.clone();
+    variant
+        .charges
+        .retain(|charge| configuration.quota(charge.quota.as_str()).is_none_or(|it| it.is_pre_auth()));
+    variant
+}
+
+/// `route` with `cost` in place of its fixed costs in requests.
+fn variant(configuration: &GatewayConfiguration, route: &Route, cost: u64) -> Route {
+    let mut variant = route.clone();
+    variant.contract.iter_mut().for_each(|contract| contract.costs.clear());
+    for charge in &mut variant.charges {
+        let unit = configuration.quota(charge.quota.as_str()).map(|quota| quota.unit);
+        if unit == Some(Unit::Requests) && matches!(charge.cost, Cost::Fixed(_)) {
+            charge.cost = Cost::whole(cost);
+        }
+    }
+    variant
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_operation_has_a_sunset_date_if_its_route_has_one_for_every_host() {
+        let text = "{x-route: &route {respond: {status: 200}, access: public, contract: api},
+            upstreams: {}, contracts: {api: {file: a}}, routes: [
+            {<<: *route, name: all, match: {path: /}},
+            {<<: *route, name: a, match: {path: /a}, lifecycle: &old {version: v1, deprecated: 2026-01-01, sunset: 2027-01-01}},
+            {<<: *route, name: b, match: {path: /b}, lifecycle: *old},
+            {<<: *route, name: partner, match: {path: /b, hosts: [partner.example]}}]}";
+        let configuration = config::gateway::parse(text).expect("it is valid").value;
+        let document = serde_json::json!({"openapi": "3.1.0", "paths": {"/a": {"get": {}}, "/b": {"get": {}}, "/c": {"get": {}}}});
+        let found = sunsets(
+            &configuration,
+            &configuration.contracts[0],
+            &Api::read(&document, &mut Default::default()),
+        );
+        assert_eq!(Vec::from_iter(found.keys()), ["/paths/~1a/get"]);
+    }
+}

@@ -1,0 +1,97 @@
+//! IP allow and deny lists, compiled for binary search. Pure.
+
+use std::cmp::Reverse;
+use std::net::IpAddr;
+
+use config::ip_restriction::IpRestriction;
+use ipnet::IpNet;
+use message::rejection::Rejection;
+
+/// A compiled `ip_restriction`.
+#[derive(Debug)]
+pub struct IpRule {
+    /// `None`: every address that is not denied.
+    allow: Option<Networks>,
+    deny: Networks,
+    /// The configuration key, for logs and `explain`.
+    key: &'static str,
+}
+
+impl IpRule {
+    pub fn of_route(lists: &IpRestriction) -> Self {
+        Self::new(lists, "the route's ip_restriction")
+    }
+
+    pub fn top_level(lists: &IpRestriction) -> Self {
+        Self::new(lists, "the top-level ip_restriction")
+    }
+
+    fn new(lists: &IpRestriction, key: &'static str) -> Self {
+        let allow = (!lists.allow.is_empty()).then(|| Networks::new(&lists.allow));
+        Self { allow, deny: Networks::new(&lists.deny), key }
+    }
+
+    /// # Errors
+    /// [`Rejection::AddressDenied`] if the lists exclude the client.
+    pub fn check(&self, address: IpAddr) -> Result<(), Rejection> {
+        let address = address.to_canonical();
+        let list = if self.deny.contains(address) {
+            "in the deny list"
+        } else if self.allow.as_ref().is_some_and(|allow| !allow.contains(address)) {
+            "not in the allow list"
+        } else {
+            return Ok(());
+        };
+        Err(Rejection::AddressDenied { list, key: self.key })
+    }
+}
+
+/// Disjoint networks, sorted by their first address.
+#[derive(Debug)]
+struct Networks(Box<[IpNet]>);
+
+impl Networks {
+    fn new(networks: &[IpNet]) -> Self {
+        let mut networks = networks.to_vec();
+        networks.sort_by_key(|network| (network.network(), Reverse(network.broadcast())));
+        // Two networks are either disjoint, or one contains the other.
+        networks.dedup_by(|next, kept| kept.contains(&next.network()));
+        Self(networks.into())
+    }
+
+    fn contains(&self, address: IpAddr) -> bool {
+        let after = self.0.partition_point(|network| network.network() <= address);
+        self.0[..after].last().is_some_and(|network| network.contains(&address))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn admits(allow: &[&str], deny: &[&str], address: &str) -> bool {
+        let networks = |texts: &[&str]| texts.iter().map(|text| text.parse::<IpNet>().expect(text)).collect();
+        let rule = IpRule::of_route(&IpRestriction { allow: networks(allow), deny: networks(deny) });
+        rule.check(address.parse().expect(address)).is_ok()
+    }
+
+    #[test]
+    fn deny_takes_precedence_over_allow() {
+        for (address, is_admitted) in [("10.0.0.1", true), ("10.9.0.1", false), ("11.0.0.1", false)] {
+            assert_eq!(admits(&["10.0.0.0/8"], &["10.9.0.0/16"], address), is_admitted, "{address}");
+        }
+        assert!(admits(&[], &["10.9.0.0/16"], "11.0.0.1"));
+    }
+
+    #[test]
+    fn nested_networks_and_both_families_are_searched() {
+        let allow = ["fd00::/8", "10.0.0.0/24", "10.1.0.0/16", "192.0.2.7/32", "10.0.0.0/8"];
+        for inside in ["10.0.0.0", "10.2.0.1", "10.255.255.255", "192.0.2.7", "fd12::1", "::ffff:10.0.0.1"] {
+            assert!(admits(&allow, &[], inside), "{inside}");
+        }
+        for outside in ["9.255.255.255", "11.0.0.0", "192.0.2.8", "::1", "fe00::"] {
+            assert!(!admits(&allow, &[], outside), "{outside}");
+        }
+        assert!(!admits(&["::/0"], &[], "10.0.0.1"));
+    }
+}
