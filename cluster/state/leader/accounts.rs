@@ -1,7 +1,8 @@
-//! The leader's queue of account commands, and the calendar's way into the log.
+//! The leader's queue of account commands, and of changes to the calendar.
 //!
-//! The state machine decides what a report is granted, so the leader only batches commands. Holders and operators have separate
-//! bounds, and each member has its own for its holder, so neither a flood of grants nor one node can delay the reports of others.
+//! The state machine decides what a report is granted, so the leader only batches commands. Holders and
+//! operators have separate bounds, and each member has its own bound for its holder, so neither a flood of
+//! grants nor one node can delay the reports of others.
 
 use std::collections::VecDeque;
 
@@ -56,39 +57,59 @@ fn must_precede(first: &AccountCommand, second: &AccountCommand) -> bool {
 }
 
 impl AccountQueue {
-    /// Returns an immediate reply to this ticket if there is no room, or to an earlier attempt that it replaces.
+    /// Returns an immediate reply to this ticket if there is no room, or to an earlier attempt that it
+    /// replaces.
     pub fn push(&mut self, ticket: Ticket, request: AccountRequest) -> Option<TicketReply> {
-        let overloaded = |ticket| Some(failure(ticket, LeaseError::Overloaded));
-        let command = match request {
-            AccountRequest::Command(command) => command,
+        let rejected = match request {
+            AccountRequest::Command(command) => self.push_command(ticket, command),
             AccountRequest::SetBack(minute) => {
-                return self.set_back.replace((ticket, minute)).and_then(|(older, _)| overloaded(older));
+                self.set_back.replace((ticket, minute)).map(|(older, _)| older)
             }
         };
-        let node = command.node();
-        let is_resent = |queued: &AccountCommand| node.is_some() && *queued == command;
-        if let Some((older, _)) = self.commands.iter_mut().find(|(_, queued)| is_resent(queued)) {
-            return overloaded(std::mem::replace(older, ticket));
+        rejected.map(|ticket| failure(ticket, LeaseError::Overloaded))
+    }
+
+    /// Returns the ticket to reject, if any: this one, or that of an earlier attempt.
+    fn push_command(&mut self, ticket: Ticket, command: AccountCommand) -> Option<Ticket> {
+        // A command that a node has resent keeps its place in the queue, under the new ticket.
+        if command.node().is_some()
+            && let Some((older, _)) = self.commands.iter_mut().find(|(_, queued)| *queued == command)
+        {
+            return Some(std::mem::replace(older, ticket));
         }
-        let queued = self.commands.iter().map(|(_, queued)| queued).filter(|queued| queued.node() == node);
-        let items: usize = queued.clone().chain([&command]).map(AccountCommand::items).sum();
-        let has_room = match node {
-            Some(_) => queued.count() < HOLDER_COMMANDS_MAX && items <= HOLDER_ITEMS_MAX,
-            None => queued.count() < OTHER_COMMANDS_MAX,
-        };
-        if !has_room || !command.is_within_limits() {
-            return overloaded(ticket);
+
+        if !self.has_room(&command) || !command.is_within_limits() {
+            return Some(ticket);
         }
+
         let successor = self.commands.iter().position(|(_, queued)| must_precede(&command, queued));
         self.commands.insert(successor.unwrap_or(self.commands.len()), (ticket, command));
         None
     }
 
-    /// `reached` is `None` while the clocks of a majority are unknown.
+    /// Whether the sender of `command` stays within its bounds. Commands without a node share one bound.
+    fn has_room(&self, command: &AccountCommand) -> bool {
+        let node = command.node();
+        let same_sender =
+            self.commands.iter().map(|(_, queued)| queued).filter(|queued| queued.node() == node);
+        if node.is_none() {
+            return same_sender.count() < OTHER_COMMANDS_MAX;
+        }
+
+        let queued_items: usize = same_sender.clone().map(AccountCommand::items).sum();
+        same_sender.count() < HOLDER_COMMANDS_MAX && queued_items + command.items() <= HOLDER_ITEMS_MAX
+    }
+
+    /// Schedules an advance of the calendar if it is behind the voters' clocks.
+    ///
+    /// - `reached`: the minute that a majority has reached, or `None` while their clocks are unknown.
     pub fn observe_clocks(&mut self, state: &State, reached: Option<Minute>) {
         let accounts = state.accounts();
-        self.advance =
-            reached.filter(|minute| accounts.needs_calendar() && *minute > accounts.calendar().unwrap_or(0));
+        let calendar = accounts.calendar().unwrap_or(0);
+        self.advance = match reached {
+            Some(minute) if accounts.needs_calendar() && minute > calendar => Some(minute),
+            _ => None,
+        };
     }
 
     /// Whether there is a reason to write an entry.
@@ -101,18 +122,31 @@ impl AccountQueue {
         if !self.is_due() {
             return (None, PendingAccounts::default());
         }
-        let (set_back, minute) = self.set_back.take().unzip();
-        let calendar =
-            minute.map(CalendarChange::SetBack).or(self.advance.take().map(CalendarChange::Advance));
-        let mut items = 0;
-        let fits = |(_, command): &&(Ticket, AccountCommand)| {
-            items += command.items().max(1);
-            items <= AccountCommand::ITEMS_MAX
+
+        // An entry changes the calendar only once, so setting it back discards a pending advance.
+        let advance = self.advance.take();
+        let (set_back, set_back_to) = self.set_back.take().unzip();
+        let calendar = match set_back_to {
+            Some(minute) => Some(CalendarChange::SetBack(minute)),
+            None => advance.map(CalendarChange::Advance),
         };
-        let count = self.commands.iter().take_while(fits).count();
+
+        let count = self.commands_in_next_entry();
         let (tickets, commands) = self.commands.drain(..count).unzip();
         let pending = PendingAccounts { commands: tickets, set_back, changes_calendar: calendar.is_some() };
         (Some(AccountsChange { calendar, commands }), pending)
+    }
+
+    /// How many of the oldest commands fit into one entry. A command without items counts as one item.
+    fn commands_in_next_entry(&self) -> usize {
+        let mut items = 0;
+        for (index, (_, command)) in self.commands.iter().enumerate() {
+            items += command.items().max(1);
+            if items > AccountCommand::ITEMS_MAX {
+                return index;
+            }
+        }
+        self.commands.len()
     }
 
     /// The replies when leadership is lost.
