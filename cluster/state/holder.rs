@@ -1,19 +1,21 @@
-//! The holder: one gateway process's half of the account protocol (docs/internals/accounts.md). It is synchronous, and takes
-//! time as an argument.
+//! The holder: one gateway process's half of the account protocol (docs/internals/accounts.md). It is
+//! synchronous, and takes time as an argument.
 //!
 //! ```text
 //! request ──▶ try_reserve / enqueue ──▶ tickets ──▶ settle        replica ──▶ observe
 //!                                                                 leader  ◀── poll
 //! ```
 //!
-//! A report has no response. The holder learns from its own replica that the report was applied, and which leases it has, so
-//! it never acts on a result that is newer than the accounts by which it admits.
+//! A report has no response. The holder learns from its own replica that the report was applied, and which
+//! leases it has, so it never acts on a result that is newer than the accounts by which it admits.
 //!
 //! | module | content |
 //! | --- | --- |
 //! | `request` | inputs and results |
 //! | `cell`, `cells` | this node's figures for one account; their table, and the queue of the next report |
-//! | `admission` | reserves all charges of a request or none, and settles them |
+//! | `assessment` | decides whether each charge fits, must wait or is rejected |
+//! | `admission` | reserves all charges of a request or none |
+//! | `settlement` | replaces a reservation by the actual cost |
 //! | `overflow` | charges that do not fit: lets prepaid credit pay, and reports the rejection |
 //! | `waiters` | requests that wait for a lease |
 //! | `queue` | the order of requests that wait for open reservations |
@@ -25,6 +27,7 @@
 //! | `last_reports` | what a process that stops without a quorum leaves to the next one |
 
 mod admission;
+mod assessment;
 mod cell;
 mod cells;
 mod journal;
@@ -37,6 +40,7 @@ mod remaining;
 mod reporting;
 mod request;
 mod review;
+mod settlement;
 #[cfg(test)]
 mod tests;
 mod waiters;
@@ -70,6 +74,7 @@ use crate::pipeline::PIPELINING_SINCE;
 /// The accounts of one process.
 #[derive(Debug)]
 pub struct Holder {
+    /// Random. The process finds its registration in the replica by it.
     nonce: u128,
     node: Option<RaftId>,
     /// `None` until the replica shows the registration.
@@ -79,6 +84,7 @@ pub struct Holder {
     accounts: Arc<Accounts>,
     /// When `accounts` arrived.
     observed_at: BootNs,
+    /// When the view lease expires.
     view_until: BootNs,
     outage: Option<Outage>,
     /// Set while local shares may pay.
@@ -86,7 +92,7 @@ pub struct Holder {
     checkpoint: Checkpoint,
     /// When this node's concurrency slots expire.
     slots_until: Option<BootNs>,
-    /// Increases whenever they do.
+    /// Increases whenever the slots expire.
     slot_epoch: u64,
     /// Whether several reports may be pending.
     may_pipeline: bool,
@@ -135,29 +141,34 @@ impl Holder {
         }
     }
 
-    /// Takes a newer version of the replica's accounts. Returns the version that is no longer needed, which can be expensive to
-    /// drop.
+    /// Takes a newer version of the replica's accounts. Returns the version that is no longer needed, which
+    /// can be expensive to drop.
     pub fn observe(&mut self, now: BootNs, node: Option<RaftId>, accounts: Arc<Accounts>) -> Arc<Accounts> {
         self.node = self.node.or(node);
         if accounts.version() <= self.accounts.version() {
             return accounts;
         }
+
         let old = std::mem::replace(&mut self.accounts, accounts);
         self.observed_at = now;
         self.needs_poll = true;
+
+        // If a period has ended or an account has become constrained, cells must return their leases.
         let is_new_minute = old.calendar() != self.accounts.calendar();
-        if is_new_minute || old.constrained_version() != self.accounts.constrained_version() {
+        let has_new_constraint = old.constrained_version() != self.accounts.constrained_version();
+        if is_new_minute || has_new_constraint {
             self.scan.request();
         }
         self.scan.set_back(self.accounts.calendar().unwrap_or(0));
+
         self.expire_slots(now);
         self.follow_ledger(now);
         self.waiters.recheck_all();
         old
     }
 
-    /// Sets until when the observed accounts are recent enough to admit by. The caller must read the view lease *before* the
-    /// accounts.
+    /// Sets until when the observed accounts are recent enough to admit by. The caller must read the view
+    /// lease *before* the accounts.
     pub fn set_view_lease(&mut self, until: BootNs) {
         if until > self.view_until {
             self.view_until = until;
@@ -181,7 +192,7 @@ impl Holder {
         self.slot_epoch += 1;
         self.cells.clear();
         self.reporter = Reporter::default();
-        self.deny_waiters();
+        self.reject_waiters();
     }
 
     /// Stops admitting, reports everything, returns all leases and deregisters.
@@ -189,7 +200,7 @@ impl Holder {
         self.is_draining = true;
         self.needs_poll = true;
         self.scan.request();
-        self.deny_waiters();
+        self.reject_waiters();
     }
 
     /// Whether [`Holder::drain`] is complete.
@@ -241,9 +252,11 @@ impl Holder {
         if is_ready { self.id } else { None }
     }
 
-    /// Must precede every use of a slot. The ledger gives them to other nodes soon after they expire here.
+    /// Drops this node's slots if they have expired. Must precede every use of a slot, because the ledger
+    /// gives the slots to other nodes soon after they expire here.
     fn expire_slots(&mut self, now: BootNs) {
-        if self.slots_until.take_if(|until| *until <= now).is_some() {
+        if self.slots_until.is_some_and(|until| until <= now) {
+            self.slots_until = None;
             self.slot_epoch += 1;
             self.cells.drop_available_slots();
             self.scan.request();

@@ -11,7 +11,8 @@ use super::waiters::WaiterId;
 use crate::accounts::{AccountId, Label, Minute, ModelUsage, ReportItem, UNLIMITED};
 use crate::times::ns;
 
-/// A key prefetches its demand of this long, if it had at least `PREFETCH_REQUESTS_MIN` requests in it.
+/// A key prefetches as much as it has reserved in a window of this length, if the window had at least
+/// `PREFETCH_REQUESTS_MIN` requests.
 pub(super) const DEMAND_WINDOW: Duration = Duration::from_secs(2);
 const PREFETCH_REQUESTS_MIN: u64 = 4;
 /// A node prefetches at most the limit divided by this, which bounds the loss in a crash.
@@ -58,6 +59,12 @@ struct Window {
     amount: u64,
 }
 
+impl Window {
+    fn prefetch(self) -> u64 {
+        if self.requests >= PREFETCH_REQUESTS_MIN { self.amount } else { 0 }
+    }
+}
+
 /// Recent reservations, in two consecutive windows.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Demand {
@@ -68,12 +75,13 @@ pub(super) struct Demand {
 
 impl Demand {
     pub fn record(&mut self, now: BootNs, amount: u64) {
-        *self = self.at(now);
+        *self = self.advanced_to(now);
         self.current.requests += 1;
         self.current.amount = self.current.amount.saturating_add(amount);
     }
 
-    fn at(self, now: BootNs) -> Self {
+    /// Shifts the windows so that the current one contains `now`.
+    fn advanced_to(self, now: BootNs) -> Self {
         let elapsed = now.since(self.started_at);
         if elapsed < ns(DEMAND_WINDOW) {
             self
@@ -93,10 +101,10 @@ impl Demand {
         if limit == UNLIMITED {
             return 0;
         }
-        let Self { current, previous, .. } = self.at(now);
-        let amount =
-            |window: Window| if window.requests >= PREFETCH_REQUESTS_MIN { window.amount } else { 0 };
-        amount(current).max(amount(previous)).min(limit / PREFETCH_DIVISOR)
+
+        let Self { current, previous, .. } = self.advanced_to(now);
+        let demand = current.prefetch().max(previous.prefetch());
+        demand.min(limit / PREFETCH_DIVISOR)
     }
 }
 
@@ -104,12 +112,14 @@ impl Demand {
 pub(super) struct Cell {
     /// Kept while the account may have to be opened.
     pub label: Option<Label>,
-    /// `None` for a key that needs no share.
+    /// Whose share of the table the cell counts against. `None` for a key that needs no share.
     pub owner: Option<Owner>,
+    /// The account belongs to a concurrency limit.
     pub is_slots: bool,
     /// The end of its period, while the cell keeps the holder from settling that period.
     pub unsettled_end: Option<Minute>,
-    /// From protocol 6: its period has ended, so only a lease lets it report the requests that are still open.
+    /// From protocol 6: its period has ended, so only a lease lets it report the requests that are still
+    /// open.
     pub has_ended: bool,
     /// The amount of a request that did not fit, until it is reported.
     pub rejected: u64,
@@ -122,7 +132,7 @@ pub(super) struct Cell {
     /// The lease in the ledger, as of the last applied report.
     pub leased: u64,
     pub unreported: Unbooked,
-    /// What a pending report says about this cell. At most one includes it.
+    /// The cell's usage in a pending report. At most one pending report includes the cell.
     pub in_flight: Option<Unbooked>,
     pub urgency: Urgency,
     /// The total of all waiting requests that charge this account, even if they wait for another one.
@@ -164,9 +174,18 @@ impl Cell {
         self.blocked.values().take(WAITERS_EXAMINED_MAX).copied().min()
     }
 
-    /// The lease that it needs. Open requests of an ended period need one even if they have reserved nothing.
+    /// The part of its lease that the cell keeps in the next report.
     pub fn retained(&self) -> u64 {
-        self.available.saturating_add(self.reserved).max((self.has_ended && self.open > 0).into())
+        let held = self.available.saturating_add(self.reserved);
+
+        // Only a lease keeps the account of an ended period open, so open requests need one even if they have
+        // reserved nothing.
+        if self.has_ended && self.open > 0 { held.max(1) } else { held }
+    }
+
+    /// Whether requests are open, and the ledger already has a lease for all of them.
+    pub fn lease_covers_open_requests(&self) -> bool {
+        self.open > 0 && self.leased > 0 && self.in_flight.is_none() && self.drawn() == 0
     }
 
     /// Whether the ledger's figures differ from this cell's.
@@ -174,10 +193,12 @@ impl Cell {
         !self.unreported.is_empty() || self.leased != self.retained()
     }
 
+    /// Whether any request on this node waits for the account.
     pub fn is_contended(&self) -> bool {
         !self.blocked.is_empty() || !self.queued.is_empty()
     }
 
+    /// Whether the cell holds nothing, has nothing to report, and is not needed by any request.
     pub fn is_unused(&self) -> bool {
         [self.available, self.open, self.leased, self.wanted, self.rejected] == [0; 5]
             && self.unreported.is_empty()

@@ -13,7 +13,8 @@ use super::request::Owner;
 use crate::accounts::{AccountId, Label, Minute, Position};
 use crate::ids::Key;
 
-/// Cells in the order in which they became due. An entry is stale if its cell has another urgency, or is in a pending report.
+/// Cells in the order in which they became due. An entry is stale if its cell has another urgency, or is in a
+/// pending report.
 #[derive(Debug, Default)]
 pub(super) struct ReportQueue {
     immediate: VecDeque<AccountId>,
@@ -21,13 +22,16 @@ pub(super) struct ReportQueue {
 }
 
 impl ReportQueue {
-    /// Raises the urgency of a cell. One that is in a pending report joins the queue at [`ReportQueue::release`].
+    /// Raises the urgency of a cell. A cell that is in a pending report joins the queue at
+    /// [`ReportQueue::release`].
     pub fn push(&mut self, id: AccountId, cell: &mut Cell, urgency: Urgency) {
-        if urgency > cell.urgency {
-            cell.urgency = urgency;
-            if cell.in_flight.is_none() {
-                self.of(urgency).push_back(id);
-            }
+        if urgency <= cell.urgency {
+            return;
+        }
+
+        cell.urgency = urgency;
+        if cell.in_flight.is_none() {
+            self.list_for(urgency).push_back(id);
         }
     }
 
@@ -38,7 +42,7 @@ impl ReportQueue {
         self.push(id, cell, urgency);
     }
 
-    fn of(&mut self, urgency: Urgency) -> &mut VecDeque<AccountId> {
+    fn list_for(&mut self, urgency: Urgency) -> &mut VecDeque<AccountId> {
         if urgency == Urgency::Immediate { &mut self.immediate } else { &mut self.routine }
     }
 
@@ -70,9 +74,11 @@ pub(super) struct Cells {
     pub local_slots: BTreeMap<AccountId, u64>,
 }
 
-/// A tenant has only one key in a quota that is keyed by tenant alone, so that key needs no share.
+/// Whose share of the table the cell of `key` counts against. A tenant has only one key in a quota that is
+/// keyed by tenant alone, so that key needs no share.
 fn share_owner(tenant: Option<&TenantId>, key: Key) -> Option<Owner> {
-    (key.tenant == 0 || key.value != key.tenant).then(|| Owner::of(tenant, key))
+    let is_keyed_by_tenant_alone = key.tenant != 0 && key.value == key.tenant;
+    if is_keyed_by_tenant_alone { None } else { Some(Owner::of(tenant, key)) }
 }
 
 impl Cells {
@@ -92,7 +98,8 @@ impl Cells {
     /// Drops the cells. Local shares belong to the node and not to one holder, so they stay.
     pub fn clear(&mut self) {
         let local_slots = std::mem::take(&mut self.local_slots);
-        *self = Self { local_slots, ..Self::new(self.keys_max, std::mem::take(&mut self.journal)) };
+        let journal = std::mem::take(&mut self.journal);
+        *self = Self { local_slots, ..Self::new(self.keys_max, journal) };
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (AccountId, &Cell)> {
@@ -108,6 +115,7 @@ impl Cells {
         self.by_id.len() as u64
     }
 
+    /// Whether the table is so full that unused cells are dropped at once.
     pub fn is_crowded(&self) -> bool {
         self.count() > self.keys_max / 4
     }
@@ -142,7 +150,7 @@ impl Cells {
         Some((self.by_id.get_mut(&id)?, &mut self.queue))
     }
 
-    /// The cell of an account. The caller has checked [`Cells::has_room`] for a new one.
+    /// Finds or creates the cell of an account. For a new cell, the caller has checked [`Cells::has_room`].
     pub fn open(
         &mut self,
         position: &Position<'_>,
@@ -156,27 +164,35 @@ impl Cells {
             if let Some(owner) = &owner {
                 self.owners.add(owner, 1);
             }
+
             let unsettled_end = position.period.end();
             if let Some(end) = unsettled_end {
                 *self.period_ends.entry(end).or_default() += 1;
             }
             self.slot_cells += u64::from(is_slots);
-            // The ledger drops an account of slots whenever none is leased.
+
+            // The ledger needs the label to open an account. It drops the account of a concurrency limit
+            // whenever no slot is leased.
             let may_be_new = is_slots || !position.exists;
             // Fixed windows are never listed, so addresses and header values stay out of the log.
-            let label = (may_be_new && !position.quota.is_fixed_window()).then(label);
+            let label = if may_be_new && !position.quota.is_fixed_window() { Some(label()) } else { None };
+
             Box::new(Cell { label, owner, is_slots, unsettled_end, ..Cell::default() })
         });
         (cell, &mut self.queue)
     }
 
+    /// Sets [`Cell::unsettled_end`], and moves the cell from the count of its old end to that of the new one.
     pub fn set_unsettled_end(&mut self, id: AccountId, end: Option<Minute>) {
         let Some(cell) = self.by_id.get_mut(&id) else { return };
-        let before = std::mem::replace(&mut cell.unsettled_end, end);
+        let old_end = std::mem::replace(&mut cell.unsettled_end, end);
+
         if let Some(end) = end {
             *self.period_ends.entry(end).or_default() += 1;
         }
-        if let Some(Entry::Occupied(mut count)) = before.map(|end| self.period_ends.entry(end)) {
+        if let Some(old_end) = old_end
+            && let Entry::Occupied(mut count) = self.period_ends.entry(old_end)
+        {
             *count.get_mut() -= 1;
             if *count.get() == 0 {
                 count.remove();
@@ -199,22 +215,26 @@ impl Cells {
         self.by_id.range((from, Bound::Unbounded)).take(max_len).map(|(id, _)| *id).collect()
     }
 
-    /// Takes the next cell of this urgency from the queue.
+    /// Takes the next cell of this urgency from the queue, skipping stale entries.
     pub fn pop_due(&mut self, urgency: Urgency) -> Option<(AccountId, &mut Cell)> {
         let id = loop {
-            let id = self.queue.of(urgency).pop_front()?;
+            let id = self.queue.list_for(urgency).pop_front()?;
             if self.get(id).is_some_and(|cell| cell.urgency == urgency && cell.in_flight.is_none()) {
                 break id;
             }
         };
+
         let cell = self.by_id.get_mut(&id)?;
         cell.urgency = Urgency::None;
         Some((id, cell))
     }
 
     pub fn drop_available_slots(&mut self) {
-        if self.has_slots() {
-            self.by_id.values_mut().filter(|cell| cell.is_slots).for_each(|cell| cell.available = 0);
+        if !self.has_slots() {
+            return;
+        }
+        for cell in self.by_id.values_mut().filter(|cell| cell.is_slots) {
+            cell.available = 0;
         }
     }
 }

@@ -1,7 +1,8 @@
-//! The journal: what this node has admitted from its local shares of calendar quotas, and which of that is on its disk.
+//! The journal: what this node has admitted from its local shares of calendar quotas, and which of that is on
+//! its disk.
 //!
-//! It outlives the process, so that a restart neither renews a share nor loses a bill. One write is in progress at a time, and the next
-//! one takes all changes that were made meanwhile.
+//! It outlives the process, so that a restart neither renews a share nor loses a bill. One write is in
+//! progress at a time, and the next one takes all changes that were made meanwhile.
 
 mod booking;
 
@@ -18,7 +19,7 @@ use super::last_reports::LastReports;
 use super::request::{Owner, Settlement};
 use crate::accounts::{AccountId, Label, Minute, Position, ReportItem, UNLIMITED};
 
-/// The keys of the records on disk. Those of entries follow.
+/// The keys of the records on disk. Entries have the keys above these.
 const HEAD_KEY: u64 = 0;
 const CHECKPOINT_KEY: u64 = 1;
 
@@ -42,28 +43,40 @@ pub struct Head {
     seq: u64,
     /// The items of that report, until the replica shows it.
     pending: Vec<ReportItem>,
-    /// The latest minute in which a request was admitted. It keeps a clock that is set back from reopening a period.
+    /// The latest minute in which a request was admitted. It keeps a clock that is set back from reopening a
+    /// period.
     minute: Minute,
 }
 
 /// One account's local share.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocalUsage {
-    /// Its size when it was first used, or [`UNLIMITED`].
+    /// The size of the share when it was first used, or [`UNLIMITED`].
     pub(super) share: u64,
-    /// Costs and open reservations. On disk it includes a margin, so that most requests need not wait for a write.
+    /// Costs and open reservations. On disk it includes a margin, so that most requests need not wait for a
+    /// write.
     pub(super) spent: u64,
-    /// What no report has yet.
+    /// The usage that is not in any report yet.
     pub(super) unreported: ReportItem,
     /// From this minute on, the ledger would not keep the account.
     expires_at: Option<Minute>,
 }
 
+impl LocalUsage {
+    /// The copy for the disk. With a share of 25,600, it counts 100 more as spent, so the next 100 units are
+    /// admitted without waiting for a write.
+    fn with_margin(&self) -> Self {
+        let margin = if self.share == UNLIMITED { 0 } else { self.share / PREFETCH_DIVISOR };
+        Self { spent: self.spent.saturating_add(margin), ..self.clone() }
+    }
+}
+
 #[derive(Debug)]
 struct Entry {
     usage: LocalUsage,
+    /// The key of its record on disk.
     key: u64,
-    /// The disk says that at least this much is spent.
+    /// The record on disk counts at least this much as spent.
     covered: u64,
     /// The number of unsettled tickets.
     open: u64,
@@ -81,9 +94,9 @@ pub(super) struct Journal {
     /// The calendar when the oldest entry was created.
     first_minute: Minute,
     last_key: u64,
-    /// The entries that the next write has.
+    /// The entries to save in the next write.
     changed: BTreeSet<AccountId>,
-    /// The other records that it has.
+    /// The other changes for the next write: the head, the checkpoint and removed entries.
     records: BTreeMap<u64, Option<JournalRecord>>,
     writing: Option<JournalWrite>,
     /// The number of completed writes.
@@ -116,7 +129,7 @@ impl Journal {
         checkpoint
     }
 
-    /// Whether the ledger has all of its usage.
+    /// Whether the ledger has all of the journal's usage.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty() && self.head.pending.is_empty()
     }
@@ -158,6 +171,7 @@ impl Journal {
             self.first_minute = calendar;
             self.head.minute = 0;
         }
+
         let unreported = ReportItem { label, ..ReportItem::empty(position.id) };
         let usage = LocalUsage { share, spent: 0, unreported, expires_at: expiry(position) };
         self.last_key += 1;
@@ -169,17 +183,20 @@ impl Journal {
         entry.usage.spent = entry.usage.spent.saturating_add(amount);
         entry.open += 1;
         self.changed.insert(id);
+
         if minute > self.head.minute {
             self.head.minute = minute;
             self.save_head();
         }
     }
 
+    /// Replaces a reservation by its actual cost.
     pub fn settle(&mut self, id: AccountId, reserved: u64, cost: Settlement<'_>) {
         let Some(Entry { usage, open, .. }) = self.entries.get_mut(&id) else { return };
         *open = open.saturating_sub(1);
         usage.spent =
             usage.spent.saturating_sub(reserved).saturating_add(cost.used).saturating_add(cost.lost);
+
         usage.unreported.used = usage.unreported.used.saturating_add(cost.used);
         usage.unreported.lost = usage.unreported.lost.saturating_add(cost.lost);
         if let Some(model) = cost.model {
@@ -188,11 +205,17 @@ impl Journal {
         self.changed.insert(id);
     }
 
-    /// Drops some of the entries that have expired by `minute`. Otherwise an hour of limits per minute could fill the journal.
+    /// Drops some of the entries that have expired by `minute`. Otherwise an hour of limits per minute could
+    /// fill the journal.
     pub fn expire(&mut self, minute: Minute) {
         const STEP: usize = 4096;
-        let expired = self.expiries.iter().take_while(|(at, _)| *at <= minute.min(self.head.minute));
-        for id in expired.take(STEP).map(|(_, id)| *id).collect::<Vec<_>>() {
+
+        // The clock may be set back as far as `head.minute`, and entries that expire later would be needed
+        // again.
+        let cutoff = minute.min(self.head.minute);
+        let expired = self.expiries.iter().take_while(|(at, _)| *at <= cutoff);
+        let ids: Vec<_> = expired.take(STEP).map(|(_, id)| *id).collect();
+        for id in ids {
             self.remove(id);
         }
     }
@@ -202,7 +225,9 @@ impl Journal {
         if let Some(owner) = &owner {
             self.owners.add(owner, 1);
         }
-        self.expiries.extend(usage.expires_at.map(|at| (at, id)));
+        if let Some(at) = usage.expires_at {
+            self.expiries.insert((at, id));
+        }
         self.entries.insert(id, Entry { usage, key, covered: 0, open: 0, owner });
     }
 
@@ -249,14 +274,12 @@ impl Journal {
         let mut records = Vec::from_iter(std::mem::take(&mut self.records));
         for id in std::mem::take(&mut self.changed) {
             let Some(entry) = self.entries.get_mut(&id) else { continue };
-            let margin =
-                if entry.usage.share == UNLIMITED { 0 } else { entry.usage.share / PREFETCH_DIVISOR };
-            let spent = entry.usage.spent.saturating_add(margin);
+            let saved = entry.usage.with_margin();
             // After a refund, this write covers less than the previous one.
-            entry.covered = entry.covered.min(spent);
-            records
-                .push((entry.key, Some(JournalRecord::Entry(LocalUsage { spent, ..entry.usage.clone() }))));
+            entry.covered = entry.covered.min(saved.spent);
+            records.push((entry.key, Some(JournalRecord::Entry(saved))));
         }
+
         self.writing = Some(records.into());
         self.writing.clone()
     }
@@ -265,27 +288,33 @@ impl Journal {
     pub fn on_written(&mut self) {
         let Some(write) = self.writing.take() else { return };
         self.written += 1;
+
         for (key, record) in write.iter() {
-            if let Some(JournalRecord::Entry(saved)) = record
-                && let Some(entry) = self.entries.get_mut(&saved.unreported.account)
-                && entry.key == *key
-            {
+            let Some(JournalRecord::Entry(saved)) = record else { continue };
+            let Some(entry) = self.entries.get_mut(&saved.unreported.account) else { continue };
+            // An entry that was dropped and created again during the write has another key.
+            if entry.key == *key {
                 entry.covered = saved.spent;
             }
         }
     }
 }
 
-/// When the ledger would drop an account of a minute or an hour without announcing it. Longer periods do not pile up.
+/// When an entry may be dropped unreported, because the ledger would have dropped its account without a
+/// webhook. `None` for periods above an hour, whose entries do not pile up, unless they are fixed windows.
 fn expiry(position: &Position<'_>) -> Option<Minute> {
     let quota = position.quota;
     let end = position.period.end()?;
     if quota.is_fixed_window() {
         return Some(end);
     }
-    if quota.notify_final || !matches!(quota.period, Some(PeriodKind::Minute | PeriodKind::Hour)) {
+
+    let has_short_period = matches!(quota.period, Some(PeriodKind::Minute | PeriodKind::Hour));
+    if quota.notify_final || !has_short_period {
         return None;
     }
+
+    let period_minutes = end - position.period.start();
     // One minute more, because this node's clock may be ahead of the calendar.
-    Some(end + quota.keep_periods * (end - position.period.start()) + 1)
+    Some(end + quota.keep_periods * period_minutes + 1)
 }

@@ -1,7 +1,7 @@
 //! Admits requests without a quorum (docs/internals/quorum-loss.md).
 //!
-//! With 900 of a monthly quota left and three nodes, each node may spend 300. The journal records that. Of 10 concurrency slots, each node
-//! may use 4.
+//! With 900 of a monthly quota left and three nodes, each node may spend 300. The journal records that. Of 10
+//! concurrency slots, each node may use 4.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use config::quota::{Mode, OnQuorumLoss};
 use world::{BootNs, UnixMs};
 
 use super::Holder;
-use super::admission::{Assessment, Check};
+use super::assessment::{Assessment, Check};
 use super::cells::Cells;
 use super::journal::{JournalRecord, JournalWrite};
 use super::remaining::{remaining, status};
@@ -38,7 +38,8 @@ pub(super) struct LocalFit {
     is_overage: bool,
 }
 
-/// A node's part of what an account has left. It is rounded up, so that a limit of 2 still admits requests on three nodes.
+/// A node's part of what an account has left. It is rounded up, so that a limit of 2 still admits requests on
+/// three nodes.
 fn share_of(position: &Position<'_>, nodes: u64) -> u64 {
     let balance = &position.balance;
     let left =
@@ -47,7 +48,7 @@ fn share_of(position: &Position<'_>, nodes: u64) -> u64 {
 }
 
 impl<'a> Context<'a> {
-    /// What replaces the `regular` assessment of a charge during an outage, if anything.
+    /// Assesses a charge against the local share. `None` if the `regular` result applies.
     #[cold]
     pub(super) fn assess_locally(
         &self,
@@ -57,8 +58,12 @@ impl<'a> Context<'a> {
         regular: Check,
     ) -> Option<Assessment<'a>> {
         let terms = self.local_terms?;
-        let is_undecided = matches!(regular, Check::HolderRejection(RejectionReason::Undecided));
-        if self.is_draining || matches!(regular, Check::Uncounted) || !(self.is_cut_off || is_undecided) {
+        if self.is_draining || matches!(regular, Check::Uncounted) {
+            return None;
+        }
+        // After the outage, the share pays only for what the cluster still leaves undecided.
+        let is_undecided = matches!(regular, Check::Rejected(RejectionReason::Undecided));
+        if !self.is_cut_off && !is_undecided {
             return None;
         }
 
@@ -83,7 +88,10 @@ impl<'a> Context<'a> {
 
         // While a leader may still respond, a request beyond the share waits for it.
         let is_final = matches!(check, Check::Local(_)) || (self.has_no_quorum && !charge.is_shadow);
-        is_final.then_some(Assessment { position: Some(position), status, check })
+        if !is_final {
+            return None;
+        }
+        Some(Assessment { position: Some(position), status, check })
     }
 
     /// Whether so little is left that no node's share could pay `amount`.
@@ -108,6 +116,7 @@ impl<'a> Context<'a> {
         ticket.account = id;
         ticket.funding = Funding::Local { is_overage: fit.is_overage, needs_write: fit.needs_write };
         ticket.status.reserve(ticket.amount);
+
         if position.is_slots {
             *cells.local_slots.entry(id).or_default() += 1;
             return;
@@ -115,23 +124,28 @@ impl<'a> Context<'a> {
 
         let calendar = self.accounts.calendar().unwrap_or(0);
         if cells.journal.get(id).is_none() {
-            let label = (!position.quota.is_fixed_window()).then(|| (request.label)(index));
+            let label = if position.quota.is_fixed_window() { None } else { Some((request.label)(index)) };
             cells.journal.open(position, fit.share, Owner::of(request.tenant, id.key), label, calendar);
         }
-        cells.journal.reserve(id, ticket.amount, self.local_terms.map_or(calendar, |terms| terms.minute));
+
+        let minute = self.local_terms.map_or(calendar, |terms| terms.minute);
+        cells.journal.reserve(id, ticket.amount, minute);
     }
 }
 
+/// Checks a charge against this node's `share` of a concurrency limit.
 fn check_slot(share: u64, in_use: u64) -> Check {
     if share == 0 {
-        Check::HolderRejection(RejectionReason::ConcurrencyExceeded)
+        Check::Rejected(RejectionReason::ConcurrencyExceeded)
     } else if in_use >= share {
-        Check::HolderRejection(RejectionReason::Undecided)
+        // The other nodes may have free slots, so the client need not have reached its limit.
+        Check::Rejected(RejectionReason::Undecided)
     } else {
         Check::Local(LocalFit { share, needs_write: false, is_overage: false })
     }
 }
 
+/// Checks a charge against this node's `share` of a calendar quota.
 fn check_amount(
     cells: &Cells,
     request: &Request<'_>,
@@ -142,7 +156,7 @@ fn check_amount(
     let journal = &cells.journal;
     let id = position.id;
     if !journal.has_room(id, &Owner::of(request.tenant, id.key)) {
-        return Check::HolderRejection(RejectionReason::Overloaded);
+        return Check::Rejected(RejectionReason::Overloaded);
     }
 
     let usage = journal.get(id);
@@ -153,14 +167,19 @@ fn check_amount(
         return Check::Local(LocalFit { share, needs_write: false, is_overage: is_exhausted });
     }
     if is_exhausted {
-        return Check::HolderRejection(RejectionReason::Exhausted);
+        return Check::Rejected(RejectionReason::Exhausted);
     }
 
-    // The other nodes' shares may be unused, so the client need not have reached its limit.
-    let available = usage.map_or(share, |usage| usage.share.min(share).saturating_sub(usage.spent));
+    // A share that is in use can shrink, but not grow.
+    let available = match usage {
+        Some(usage) => usage.share.min(share).saturating_sub(usage.spent),
+        None => share,
+    };
     if available < charge.amount {
-        return Check::HolderRejection(RejectionReason::ShareSpent);
+        // The other nodes' shares may be unused, so the client need not have reached its limit.
+        return Check::Rejected(RejectionReason::ShareSpent);
     }
+
     Check::Local(LocalFit { share, needs_write: !journal.covers(id, charge.amount), is_overage: false })
 }
 
@@ -176,38 +195,70 @@ impl Holder {
 
     fn next_local_terms(&mut self, now: BootNs, wall: UnixMs) -> Option<LocalTerms> {
         let calendar = self.accounts.calendar()?;
-        let Some(outage) = self.outage else {
-            // A new process cannot register until its journal is booked, which takes longer the more keys it has.
-            let terms = self.local_terms?;
-            let is_recovering = now < terms.seen_at.plus(RECOVERY) || !self.cells.journal.has_caught_up();
-            return is_recovering.then_some(LocalTerms { minute: calendar, ..terms });
-        };
+        let Some(outage) = self.outage else { return self.recovery_terms(now, calendar) };
+
         self.cells.journal.suspend_booking();
         if !self.has_local_shares {
             return None;
         }
 
-        // The calendar was current at the last confirmation. That bounds the time, however wrong the wall clock is.
+        let minute = self.estimate_minute(now, wall, calendar, outage.age?)?;
+        Some(LocalTerms { outage, minute, seen_at: now })
+    }
+
+    /// The terms of the last outage, for as long as the node is recovering from it.
+    fn recovery_terms(&self, now: BootNs, calendar: Minute) -> Option<LocalTerms> {
+        let terms = self.local_terms?;
+
+        // A new process cannot register until its journal is booked, which takes longer the more keys it has.
+        let has_recovered = now >= terms.seen_at.plus(RECOVERY) && self.cells.journal.has_caught_up();
+        if has_recovered {
+            return None;
+        }
+        Some(LocalTerms { minute: calendar, ..terms })
+    }
+
+    /// The minute that the calendar would have reached with a quorum.
+    ///
+    /// - `view_age`: the time since a leader last confirmed this node's view.
+    fn estimate_minute(
+        &self,
+        now: BootNs,
+        wall: UnixMs,
+        calendar: Minute,
+        view_age: Duration,
+    ) -> Option<Minute> {
+        // The calendar was current at the last confirmation. That bounds the time, however wrong the wall
+        // clock is: if the calendar showed 12:00 five minutes ago, it is now between 12:05:00 and 12:06:01.
         let start_s = u64::from(calendar) * 60;
         let earliest_s = start_s + Duration::from_nanos(now.since(self.observed_at)).as_secs();
-        let latest_s = start_s + 61 + outage.age?.as_secs();
+        let latest_s = start_s + 61 + view_age.as_secs();
         let unix_s = (wall.0 / 1000).max(earliest_s).min(latest_s);
-        let minute = Minute::try_from(unix_s / 60).ok()?.max(self.cells.journal.last_minute());
-        Some(LocalTerms { outage, minute, seen_at: now })
+        let minute = Minute::try_from(unix_s / 60).ok()?;
+
+        // A clock that is set back must not reopen a period.
+        Some(minute.max(self.cells.journal.last_minute()))
     }
 
     /// The minute by which this node selects periods, or 0 if it is unknown.
     pub fn minute(&self) -> Minute {
-        self.local_terms.map(|terms| terms.minute).or(self.accounts.calendar()).unwrap_or(0)
+        match self.local_terms {
+            Some(terms) => terms.minute,
+            None => self.accounts.calendar().unwrap_or(0),
+        }
     }
 
     pub(super) fn settle_locally(&mut self, ticket: &Ticket, cost: Settlement<'_>) {
         if !ticket.is_slot {
-            return self.cells.journal.settle(ticket.account, ticket.amount, cost);
+            self.cells.journal.settle(ticket.account, ticket.amount, cost);
+            return;
         }
-        match self.cells.local_slots.get_mut(&ticket.account) {
-            Some(in_use @ 2..) => *in_use -= 1,
-            _ => drop(self.cells.local_slots.remove(&ticket.account)),
+
+        let Some(in_use) = self.cells.local_slots.get_mut(&ticket.account) else { return };
+        if *in_use > 1 {
+            *in_use -= 1;
+        } else {
+            self.cells.local_slots.remove(&ticket.account);
         }
     }
 
@@ -215,6 +266,7 @@ impl Holder {
     pub(super) fn poll_journal(&mut self, now: BootNs) -> Option<LocalReport> {
         self.update_checkpoint(now);
         self.cells.journal.expire(self.minute());
+
         if self.outage.is_some() || now >= self.view_until {
             return None;
         }
@@ -240,6 +292,7 @@ impl Holder {
     /// Returns the number of completed writes.
     pub fn on_journal_written(&mut self) -> u64 {
         self.cells.journal.on_written();
+        // With a quorum, a report or the removal of the checkpoint may have waited for this write.
         self.needs_poll |= self.outage.is_none();
         self.cells.journal.written()
     }

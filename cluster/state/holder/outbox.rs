@@ -9,7 +9,8 @@ use crate::accounts::{AccountCommand, Report};
 use crate::pipeline;
 use crate::times::{ELECTED_WITHIN, ns};
 
-/// When a command is sent again: without a response, after a failure, and if the replica does not show it after its commit.
+/// When a command is sent again: without a response, after a failure, and if the replica does not show it
+/// after its commit.
 const RESEND_AFTER: Duration = Duration::from_millis(500);
 const RESEND_AFTER_FAILURE: Duration = Duration::from_millis(50);
 const RESEND_AFTER_COMMIT: Duration = Duration::from_secs(2);
@@ -19,7 +20,7 @@ struct PendingCommand {
     command: AccountCommand,
     first_sent_at: BootNs,
     resend_at: BootNs,
-    /// It was committed after all its predecessors.
+    /// The command was committed after all its predecessors.
     is_committed: bool,
     has_failed: bool,
 }
@@ -50,12 +51,19 @@ impl Outbox {
         self.0.front().is_some_and(|oldest| now.since(oldest.first_sent_at) >= ns(ELECTED_WITHIN))
     }
 
-    /// When another report may follow the pending ones. `None` if there are none, or if it would only queue up behind them.
+    /// When another report may follow the pending ones. `None` if there are none, or if it would only queue
+    /// up behind them.
     pub fn pipeline_opens_at(&self) -> Option<BootNs> {
-        let opens_at = self.0.back()?.first_sent_at.plus(pipeline::gap(self.0.len())?);
+        let newest = self.0.back()?;
+        let gap = pipeline::gap(self.0.len())?;
+
         let items: usize = self.reports().map(|report| report.items.len()).sum();
         let has_failed = self.0.iter().any(|pending| pending.has_failed);
-        (items < AccountCommand::ITEMS_MAX && !has_failed).then_some(opens_at)
+        if items >= AccountCommand::ITEMS_MAX || has_failed {
+            return None;
+        }
+
+        Some(newest.first_sent_at.plus(gap))
     }
 
     pub fn resend_at(&self) -> Option<BootNs> {
@@ -73,7 +81,8 @@ impl Outbox {
         });
     }
 
-    /// The oldest command that is due, and all later ones, because the ledger has ignored those if it lacks that one.
+    /// The oldest command that is due, and all later commands, because the ledger ignores a report whose
+    /// predecessor it lacks.
     pub fn send_due(&mut self, now: BootNs) -> Vec<AccountCommand> {
         let mut commands = Vec::new();
         for pending in self.0.iter_mut().skip_while(|pending| now < pending.resend_at) {
@@ -89,6 +98,8 @@ impl Outbox {
         let is_in_sequence = self.0.range(..position).all(|earlier| earlier.is_committed);
         let pending = &mut self.0[position];
         pending.has_failed = !is_committed;
+
+        // A report that was committed before its predecessor may have been ignored, so it is resent soon too.
         if !is_committed || !is_in_sequence {
             pending.resend_at = pending.resend_at.min(now.plus(RESEND_AFTER_FAILURE));
         } else if matches!(pending.command, AccountCommand::Report(_)) {
@@ -99,7 +110,10 @@ impl Outbox {
 
     /// Removes the oldest report if the ledger has applied it. Also returns when it was first sent.
     pub fn pop_applied(&mut self, applied_seq: u64) -> Option<(Report, BootNs)> {
-        self.oldest().filter(|oldest| oldest.seq() <= applied_seq)?;
+        if self.oldest()?.seq() > applied_seq {
+            return None;
+        }
+
         let oldest = self.0.pop_front()?;
         let AccountCommand::Report(report) = oldest.command else { return None };
         Some((report, oldest.first_sent_at))

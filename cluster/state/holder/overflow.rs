@@ -1,80 +1,88 @@
-//! Charges that do not fit their quota: prepaid credit pays for them, and the ledger learns of them for its webhooks.
+//! Charges that do not fit their quota: prepaid credit pays for them, and the ledger learns of them for its
+//! webhooks.
 
-use super::admission::{Assessment, Assessments, Check};
+use super::assessment::{Assessment, Assessments, Check};
 use super::cell::Urgency;
 use super::cells::Cells;
 use super::queue::Arrival;
 use super::remaining::remaining;
 use super::request::{Charge, RejectionReason, Request};
 use super::review::Context;
-use crate::ids::Key;
-
-impl Assessment<'_> {
-    pub(super) fn is_exhausted(&self) -> bool {
-        matches!(self.check, Check::HolderRejection(RejectionReason::Exhausted))
-    }
-
-    pub(super) fn is_of(&self, key: Key) -> bool {
-        self.position.as_ref().is_some_and(|position| position.id.key == key)
-    }
-}
 
 impl<'a> Context<'a> {
-    /// Replaces the last assessment by that of its charge's credit, if its own quota is exhausted. If both are, the rejection names
-    /// the charge's own quota, whose next period ends it.
-    pub(super) fn overflow(
+    /// Lets prepaid credit pay for the charge that was assessed last, if the charge's own quota cannot. The
+    /// assessment of the credit then replaces the last one in `assessments`.
+    pub(super) fn overflow_to_credit(
         &self,
         cells: &Cells,
         request: &Request<'_>,
-        since: Option<Arrival>,
+        arrival: Option<Arrival>,
         assessments: &mut Assessments<'a>,
     ) {
         let Some((own, earlier)) = assessments.split_last_mut() else { return };
         let charge = &request.charges[earlier.len()];
-        let Some(key) = charge.overflow else { return };
-        // Two charges of one account would each be checked against the whole of what it has.
-        let is_distinct =
-            request.charges.iter().all(|it| it.key != key) && !earlier.iter().any(|it| it.is_of(key));
-        if is_distinct
-            && !charge.is_shadow
-            && (own.is_exhausted() || self.lacks_stranded_amount(cells, own, charge))
-        {
-            let credit = self.assess_charge(cells, request, &Charge { key, ..*charge }, since);
-            if !credit.is_exhausted() {
-                *own = credit;
-            }
+        let Some(credit_key) = charge.overflow else { return };
+
+        // Two charges of one account would each be checked against its whole balance, and could overspend it.
+        let is_credit_in_use = request.charges.iter().any(|other| other.key == credit_key)
+            || earlier.iter().any(|other| other.is_for(credit_key));
+        if is_credit_in_use || charge.is_shadow {
+            return;
+        }
+
+        let needs_credit = own.is_exhausted() || self.lacks_stranded_amount(cells, own, charge);
+        if !needs_credit {
+            return;
+        }
+
+        // If the credit is exhausted too, the rejection names the charge's own quota, because the client can
+        // retry in that quota's next period.
+        let credit = self.assess_charge(cells, request, &Charge { key: credit_key, ..*charge }, arrival);
+        if !credit.is_exhausted() {
+            *own = credit;
         }
     }
 
-    /// Unreachable nodes must not cut off a customer who has credit.
+    /// Whether the charge's own quota cannot pay only because other nodes are unreachable. That must not cut
+    /// off a customer who has credit.
     fn lacks_stranded_amount(&self, cells: &Cells, own: &Assessment<'_>, charge: &Charge) -> bool {
         let Some(position) = &own.position else { return false };
-        let is_lacking = matches!(
+        let lacks_amount = matches!(
             own.check,
             Check::Blocked(_)
-                | Check::HolderRejection(
+                | Check::Rejected(
                     RejectionReason::Reserved | RejectionReason::Undecided | RejectionReason::ShareSpent
                 )
         );
-        is_lacking
-            && (self.is_stranded(position, cells.get(position.id), charge.amount)
-                || self.exceeds_local_shares(position, charge.amount))
+        if !lacks_amount {
+            return false;
+        }
+
+        self.is_stranded(position, cells.get(position.id), charge.amount)
+            || self.exceeds_local_shares(position, charge.amount)
     }
 
-    /// Reports that the charge at `index` did not fit, unless the ledger knows that or has no use for it.
+    /// Reports that the charge at `index` did not fit its quota or its credit, unless the ledger knows that
+    /// or has no use for it.
     pub(super) fn report_rejection(&self, cells: &mut Cells, request: &Request<'_>, index: usize) {
         let charge = &request.charges[index];
-        for position in
-            std::iter::once(charge.key).chain(charge.overflow).filter_map(|key| self.accounts.position(key))
-        {
-            if self.accounts.needs_rejection_report(&position, charge.amount)
-                && remaining(&position, cells.get(position.id)) < charge.amount.into()
-                && (cells.get(position.id).is_some() || cells.has_room(request.tenant, position.id.key))
-            {
-                let (cell, queue) = cells.open(&position, request.tenant, || (request.label)(index));
-                cell.rejected = charge.amount;
-                queue.push(position.id, cell, Urgency::Routine);
+        for key in std::iter::once(charge.key).chain(charge.overflow) {
+            let Some(position) = self.accounts.position(key) else { continue };
+            if !self.accounts.needs_rejection_report(&position, charge.amount) {
+                continue;
             }
+
+            let cell = cells.get(position.id);
+            if remaining(&position, cell) >= charge.amount.into() {
+                continue;
+            }
+            if cell.is_none() && !cells.has_room(request.tenant, position.id.key) {
+                continue;
+            }
+
+            let (cell, queue) = cells.open(&position, request.tenant, || (request.label)(index));
+            cell.rejected = charge.amount;
+            queue.push(position.id, cell, Urgency::Routine);
         }
     }
 }

@@ -1,7 +1,8 @@
 //! The queue of a budget whose rest is held by open reservations (docs/internals/accounts.md).
 //!
-//! A request with a long wait asks for a lease only when it is its turn and the amount is free. Until then it is in the queue of one
-//! account, and no account leases anything for it. So it delays no request of another key, and a crash loses nothing for it.
+//! A request with a long wait requests a lease only when it is its turn and the amount is free. Until then it
+//! is in the queue of one account, and no account leases anything for it. So it delays no request of another
+//! key, and a crash loses nothing for it.
 
 use std::time::Duration;
 
@@ -23,31 +24,33 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Arrival {
     pub at: BootNs,
-    /// When it left a queue, or else `at`. The short waits of its other charges begin then.
+    /// When the request left a queue, or else `at`. The short waits of its other charges begin then.
     pub dequeued_at: BootNs,
     /// Orders the requests of this node.
     pub id: WaiterId,
-    /// Cluster time in whole seconds, which orders the requests of different nodes. Passing the turn to another node takes a commit,
-    /// so a finer order could not keep up with a busy key.
+    /// Cluster time in whole seconds, which orders the requests of different nodes. Passing the turn to
+    /// another node takes a commit, so a finer order could not keep up with a busy key.
     pub second: u64,
 }
 
 impl Charge {
+    /// The configured wait, if it is long enough for the request to join a queue. Shadow charges never do.
     pub(super) fn long_wait(&self) -> Option<Duration> {
         self.wait.filter(|wait| *wait > Quota::SHORT_WAIT_MAX && !self.is_shadow)
     }
 
+    /// The configured wait, if it is too short for a queue.
     pub(super) fn short_wait(&self) -> Option<Duration> {
         self.wait.filter(|wait| *wait <= Quota::SHORT_WAIT_MAX)
     }
 }
 
 impl Context<'_> {
-    /// When to check a request with a long wait again. `None` if the wait is over, or is futile because nodes that are down hold the
-    /// amount.
+    /// When to check a request with a long wait again. `None` if the charge has no long wait, if the wait is
+    /// over, or if nodes that are down hold the amount.
     ///
     /// - `remaining`: what would be free if every live holder returned its lease.
-    pub(super) fn long_wait_until(
+    pub(super) fn long_wait_recheck_at(
         &self,
         position: &Position<'_>,
         remaining: i128,
@@ -55,9 +58,16 @@ impl Context<'_> {
         arrival: Arrival,
     ) -> Option<BootNs> {
         let deadline = arrival.at.plus(charge.long_wait()?);
+        if self.now >= deadline {
+            return None;
+        }
+
         let stranded = self.accounts.held_by_silent_holders(position, self.age_ns);
-        let is_possible = remaining - i128::from(stranded) >= charge.amount.into();
-        (is_possible && self.now < deadline).then(|| deadline.min(self.now.plus(RECHECK_INTERVAL)))
+        if remaining - i128::from(stranded) < charge.amount.into() {
+            return None;
+        }
+
+        Some(deadline.min(self.now.plus(RECHECK_INTERVAL)))
     }
 
     /// Whether an earlier request is queued on any node, or `amount` is not free.
@@ -68,21 +78,32 @@ impl Context<'_> {
         amount: u64,
         arrival: Arrival,
     ) -> bool {
-        if cell.is_some_and(|cell| cell.queued.range(..arrival.id).next().is_some()) {
+        let has_earlier_here = cell.is_some_and(|cell| cell.queued.range(..arrival.id).next().is_some());
+        if has_earlier_here {
             return true;
         }
         if !position.balance.is_constrained {
             return false;
         }
-        let elsewhere = self.id.and_then(|id| self.accounts.queued_elsewhere(position.id, id, self.age_ns));
+
+        let oldest_elsewhere =
+            self.id.and_then(|id| self.accounts.queued_elsewhere(position.id, id, self.age_ns));
+        if oldest_elsewhere.is_some_and(|second| second < arrival.second) {
+            return true;
+        }
+
+        // Earlier requests that already wait for a lease have the first claim on what is free.
         let earlier = cell.into_iter().flat_map(|cell| cell.blocked.range(..arrival.id));
-        let promised: i128 = earlier.take(WAITERS_EXAMINED_MAX).map(|(_, amount)| i128::from(*amount)).sum();
+        let claimed: i128 = earlier.take(WAITERS_EXAMINED_MAX).map(|(_, amount)| i128::from(*amount)).sum();
         let free = position.balance.free.max(0) + i128::from(cell.map_or(0, |cell| cell.available));
-        elsewhere.is_some_and(|second| second < arrival.second) || free - promised < amount.into()
+        free - claimed < amount.into()
     }
 
-    /// What the ledger should know about a cell's queue.
+    /// What to report about a cell's queue: the second in which its oldest request arrived.
     pub(super) fn queued_since(&self, cell: &Cell) -> Option<u64> {
-        cell.queued.values().next().copied().filter(|_| self.shares_queues)
+        if !self.shares_queues {
+            return None;
+        }
+        cell.queued.values().next().copied()
     }
 }

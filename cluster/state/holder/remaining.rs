@@ -12,9 +12,11 @@ pub(super) fn remaining(position: &Position<'_>, cell: Option<&Cell>) -> i128 {
 /// The figures for response headers.
 pub(super) fn status(position: &Position<'_>, cell: Option<&Cell>) -> Status {
     let balance = &position.balance;
-    let limit = (balance.limit != UNLIMITED).then(|| balance.limit.saturating_add(balance.granted));
+    let limit =
+        if balance.limit == UNLIMITED { None } else { Some(balance.limit.saturating_add(balance.granted)) };
 
-    // A small limit is never prefetched, so the leases of other nodes pay for requests that have already arrived.
+    // A small limit is never prefetched, so the leases of other nodes pay for requests that have already
+    // arrived.
     let mut reserved = cell.map_or(0, |cell| cell.reserved);
     if limit.is_some_and(|limit| limit < PREFETCH_DIVISOR) {
         let leased_elsewhere = balance.leased.saturating_sub(cell.map_or(0, |cell| cell.leased));
@@ -26,12 +28,15 @@ pub(super) fn status(position: &Position<'_>, cell: Option<&Cell>) -> Status {
     } else {
         remaining(position, cell) - i128::from(reserved)
     };
+
     let included = position.included.map(|included| {
         let limit = included.saturating_add(balance.granted);
-        let unbooked =
-            cell.into_iter().flat_map(Cell::unbooked).fold(reserved, |sum, it| sum.saturating_add(it.used));
-        Included { limit, remaining: limit.saturating_sub(balance.used).saturating_sub(unbooked) }
+        let unbooked = cell.into_iter().flat_map(Cell::unbooked);
+        let reserved_or_unbooked = unbooked.fold(reserved, |sum, usage| sum.saturating_add(usage.used));
+        let remaining = limit.saturating_sub(balance.used).saturating_sub(reserved_or_unbooked);
+        Included { limit, remaining }
     });
+
     Status {
         limit,
         included,

@@ -26,7 +26,8 @@ pub struct Charge {
     pub amount: u64,
     /// Admit and bill the request even if it does not fit.
     pub is_shadow: bool,
-    /// How long the request waits for an amount that other requests or nodes hold. `None` selects the default.
+    /// How long the request waits for an amount that other requests or nodes hold. `None` selects the
+    /// default.
     pub wait: Option<Duration>,
 }
 
@@ -49,7 +50,10 @@ pub(super) enum Owner {
 
 impl Owner {
     pub fn of(tenant: Option<&TenantId>, key: Key) -> Self {
-        tenant.cloned().map_or(Self::Quota(key.limit), Self::Tenant)
+        match tenant {
+            Some(tenant) => Self::Tenant(tenant.clone()),
+            None => Self::Quota(key.limit),
+        }
     }
 }
 
@@ -84,7 +88,7 @@ pub struct Included {
 }
 
 impl Status {
-    /// Of a quota that this node has no figures for.
+    /// The status of a quota that this node has no figures for.
     pub const UNKNOWN: Self = Self { limit: None, remaining: 0, included: None, period: PeriodId::ENDLESS };
 
     pub(super) fn reserve(&mut self, amount: u64) {
@@ -165,7 +169,8 @@ impl Ticket {
         matches!(self.funding, Funding::Local { .. })
     }
 
-    /// Whether the request must wait for [`Holder::last_journal_write`](super::Holder::last_journal_write) before it is admitted.
+    /// Whether the request must wait for [`Holder::last_journal_write`](super::Holder::last_journal_write)
+    /// before it is admitted.
     pub fn needs_journal_write(&self) -> bool {
         matches!(self.funding, Funding::Local { needs_write: true, .. })
     }
@@ -240,14 +245,15 @@ pub struct QuotaCounters {
 }
 
 impl QuotaCounters {
-    pub(super) fn count_denial(&mut self, reason: RejectionReason) {
-        *match reason {
+    pub(super) fn count_rejection(&mut self, reason: RejectionReason) {
+        let counter = match reason {
             RejectionReason::Exhausted => &mut self.exhausted,
             RejectionReason::ConcurrencyExceeded | RejectionReason::Reserved => &mut self.reserved,
             RejectionReason::KeysFull => &mut self.keys_full,
             RejectionReason::Overloaded | RejectionReason::Undecided | RejectionReason::ShareSpent => {
                 &mut self.undecided
             }
-        } += 1;
+        };
+        *counter += 1;
     }
 }

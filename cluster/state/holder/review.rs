@@ -1,7 +1,8 @@
 //! Decides how much a cell retains, when it is reported, and when it is dropped.
 //!
-//! A cell is reviewed when its report is applied, when its waiting requests change, and by a scan of all cells. The scan runs
-//! once per second, and sooner if an account became constrained or the calendar advanced.
+//! A cell is reviewed when its report is applied, when its waiting requests change, and by a scan of all
+//! cells. The scan runs once per second, and sooner if an account became constrained or the calendar
+//! advanced.
 
 use std::time::Duration;
 
@@ -48,22 +49,30 @@ pub(super) struct Context<'a> {
 
 impl<'a> Context<'a> {
     /// The position of an account, if requests are still admitted to it.
-    pub fn current(&self, id: AccountId) -> Option<Position<'a>> {
-        self.accounts.position(id.key).filter(|position| position.id == id && !self.is_draining)
-    }
-
-    /// Whether a report would make progress for a request of `amount`: it gets a lease, or makes the account constrained.
-    pub fn is_obtainable(&self, position: &Position<'_>, available: u64, amount: u64) -> bool {
-        let Position { id, balance, .. } = position;
-        match self.id {
-            _ if !balance.is_constrained => true,
-            Some(holder) if position.is_slots => {
-                self.accounts.has_slot_for(*id, balance.limit, holder, self.age_ns)
-            }
-            _ => balance.free + i128::from(available) >= i128::from(amount),
+    pub fn current_position(&self, id: AccountId) -> Option<Position<'a>> {
+        if self.is_draining {
+            return None;
         }
+        self.accounts.position(id.key).filter(|position| position.id == id)
     }
 
+    /// Whether a report would make progress for a request of `amount`: it gets a lease, or makes the account
+    /// constrained.
+    pub fn is_obtainable(&self, position: &Position<'_>, available: u64, amount: u64) -> bool {
+        let balance = &position.balance;
+        if !balance.is_constrained {
+            return true;
+        }
+
+        if position.is_slots
+            && let Some(holder) = self.id
+        {
+            return self.accounts.has_slot_for(position.id, balance.limit, holder, self.age_ns);
+        }
+        balance.free + i128::from(available) >= i128::from(amount)
+    }
+
+    /// How much the cell should have available for future requests.
     pub fn prefetch(&self, position: &Position<'_>, cell: &Cell) -> u64 {
         if position.balance.is_constrained {
             0
@@ -72,29 +81,49 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// The most that the cell should have available.
-    pub fn target(&self, position: Option<&Position<'_>>, cell: &Cell) -> u64 {
+    /// The most that the cell should have available. Its next report returns the rest.
+    pub fn available_max(&self, position: Option<&Position<'_>>, cell: &Cell) -> u64 {
         let Some(position) = position else { return 0 };
         let balance = &position.balance;
+
         // A part of a request's amount helps no request here, but may complete one elsewhere.
         let is_too_little = cell.smallest_blocked().is_some_and(|amount| cell.available < amount);
-        if (balance.is_constrained && is_too_little) || (position.is_slots && balance.free < 0) {
-            0
-        } else if position.is_slots && !balance.is_constrained && self.idle_ns(cell) < ns(IDLE_SLOT_TTL) {
-            cell.available
-        } else {
-            cell.wanted.saturating_add(self.prefetch(position, cell))
+        if balance.is_constrained && is_too_little {
+            return 0;
         }
+
+        if position.is_slots {
+            // The limit was lowered below what the nodes hold.
+            if balance.free < 0 {
+                return 0;
+            }
+            let keeps_idle_slots = !balance.is_constrained && self.idle_ns(cell) < ns(IDLE_SLOT_TTL);
+            if keeps_idle_slots {
+                return cell.available;
+            }
+        }
+
+        cell.wanted.saturating_add(self.prefetch(position, cell))
     }
 
-    /// Lets a cell of an ended period stop delaying other accounts once the ledger has a lease for its open requests.
+    /// Updates whether the cell's period has ended, and whether the cell still keeps this node from reporting
+    /// the period as settled. Until the node does that, no account of the period becomes final.
     fn follow_period(&self, id: AccountId, position: Option<&Position<'_>>, cells: &mut Cells) {
-        let Some((cell, _)) = cells.get_mut(id).filter(|_| self.accounts.has_billing()) else { return };
-        let period = position.map_or_else(|| self.accounts.bounds(id), |position| position.period);
+        if !self.accounts.has_billing() {
+            return;
+        }
+        let Some((cell, _)) = cells.get_mut(id) else { return };
+
+        let period = match position {
+            Some(position) => position.period,
+            None => self.accounts.bounds(id),
+        };
         cell.has_ended = period.has_ended_by(self.accounts.calendar().unwrap_or(0));
-        let is_leased = cell.open > 0 && cell.leased > 0 && cell.in_flight.is_none() && cell.drawn() == 0;
-        let is_handed_over = cell.has_ended && (is_leased || cell.unsettled_end.is_none());
-        let end = period.end().filter(|_| !is_handed_over);
+
+        // A lease in the ledger keeps this one account open, so the node need not delay the others.
+        let was_handed_over = cell.unsettled_end.is_none();
+        let is_handed_over = cell.has_ended && (cell.lease_covers_open_requests() || was_handed_over);
+        let end = if is_handed_over { None } else { period.end() };
         if end != cell.unsettled_end {
             cells.set_unsettled_end(id, end);
         }
@@ -104,27 +133,46 @@ impl<'a> Context<'a> {
         self.now.since(cell.last_request_at)
     }
 
+    /// How soon a cell must be reported. `position` is `None` if the account admits no more requests.
     fn urgency(&self, id: AccountId, position: Option<&Position<'_>>, cell: &Cell) -> Urgency {
-        let blocked = position.zip(cell.smallest_blocked());
-        let is_obtainable =
-            blocked.is_some_and(|(position, amount)| self.is_obtainable(position, cell.available, amount));
-        let is_waiting_changed = self.is_waiting_for_slots(id, cell) != (cell.is_slots && blocked.is_some())
-            || cell.reported_queue != self.queued_since(cell);
-        if (is_obtainable || is_waiting_changed) && self.now >= cell.retry_at {
+        if self.waiters_need_report(id, position, cell) && self.now >= cell.retry_at {
             return Urgency::Immediate;
         }
-        if !cell.has_changes() && cell.available <= self.target(position, cell) {
+        if !cell.has_changes() && cell.available <= self.available_max(position, cell) {
             return Urgency::None;
         }
-        // Other nodes wait for the lease of a constrained account, and an ended period waits to become final.
-        let is_lease_changed = cell.available > 0 || cell.leased != cell.reserved;
-        match position {
-            Some(position) if !(position.balance.is_constrained && is_lease_changed) => Urgency::Routine,
-            _ => Urgency::Immediate,
+
+        // An ended period waits for this report to become final, and a draining node waits for it to exit.
+        let Some(position) = position else { return Urgency::Immediate };
+
+        // Other nodes wait for the lease of a constrained account.
+        let may_change_lease = cell.available > 0 || cell.leased != cell.reserved;
+        if position.balance.is_constrained && may_change_lease {
+            Urgency::Immediate
+        } else {
+            Urgency::Routine
         }
     }
 
-    fn is_waiting_for_slots(&self, id: AccountId, cell: &Cell) -> bool {
+    /// Whether a report would help a blocked request, or correct the ledger's record of what this node waits
+    /// for.
+    fn waiters_need_report(&self, id: AccountId, position: Option<&Position<'_>>, cell: &Cell) -> bool {
+        let mut waits_for_slots = false;
+        if let Some(position) = position
+            && let Some(amount) = cell.smallest_blocked()
+        {
+            if self.is_obtainable(position, cell.available, amount) {
+                return true;
+            }
+            waits_for_slots = cell.is_slots;
+        }
+
+        self.ledger_shows_slot_wait(id, cell) != waits_for_slots
+            || cell.reported_queue != self.queued_since(cell)
+    }
+
+    /// Whether the ledger lists this node as waiting for a slot of the account.
+    fn ledger_shows_slot_wait(&self, id: AccountId, cell: &Cell) -> bool {
         cell.is_slots && self.id.is_some_and(|holder| self.accounts.is_waiting_for_slots(id, holder))
     }
 }
@@ -139,8 +187,8 @@ pub(super) struct Scan {
     started_at: BootNs,
     /// The calendar at that time.
     minute: Minute,
-    /// The calendar when the last complete scan began. Every cell whose period had ended by then has its real end, even if a
-    /// change of the billing anchor has moved it.
+    /// The calendar when the last complete scan began. Every cell whose period had ended by then has its real
+    /// end, even if a change of the billing anchor has moved it.
     pub reviewed_until: Minute,
 }
 
@@ -155,17 +203,24 @@ impl Scan {
         self.reviewed_until = self.reviewed_until.min(minute);
     }
 
+    fn is_in_progress(&self) -> bool {
+        self.after.is_some()
+    }
+
+    /// When the next step is due. A scan in progress continues at once.
     pub fn due_at(&self, cells: u64) -> BootNs {
-        let pause = Duration::from_nanos(cells * SCAN_PAUSE_NS_PER_CELL);
-        match self.after {
-            Some(_) => self.started_at,
-            None if self.is_requested => self.started_at.plus(pause),
-            None => self.started_at.plus(pause.max(SCAN_INTERVAL)),
+        if self.is_in_progress() {
+            return self.started_at;
         }
+
+        let pause_min = Duration::from_nanos(cells * SCAN_PAUSE_NS_PER_CELL);
+        let pause = if self.is_requested { pause_min } else { pause_min.max(SCAN_INTERVAL) };
+        self.started_at.plus(pause)
     }
 }
 
 impl Holder {
+    /// Borrows the cells and the waiters mutably, beside a read-only view of the rest of the holder.
     pub(super) fn split(&mut self, now: BootNs) -> (Context<'_>, &mut Cells, &mut Waiters) {
         let context = Context {
             now,
@@ -186,26 +241,38 @@ impl Holder {
         (context, &mut self.cells, &mut self.waiters)
     }
 
-    pub(super) fn review(&mut self, now: BootNs, id: AccountId) {
+    pub(super) fn review_all(&mut self, now: BootNs, ids: impl IntoIterator<Item = AccountId>) {
+        for id in ids {
+            self.review(now, id);
+        }
+    }
+
+    /// Updates a cell from the replica, schedules its report, and drops the cell if it is no longer needed.
+    fn review(&mut self, now: BootNs, id: AccountId) {
         let (context, cells, _) = self.split(now);
         let is_crowded = cells.is_crowded();
-        let position = context.current(id);
+        let position = context.current_position(id);
         context.follow_period(id, position.as_ref(), cells);
+
         let Some((cell, queue)) = cells.get_mut(id) else { return };
         let is_constrained = position.is_some_and(|position| position.balance.is_constrained);
-        cell.constrained_since = is_constrained.then(|| cell.constrained_since.unwrap_or(now));
-        // It is reviewed again when its report has been applied.
+        cell.constrained_since =
+            if is_constrained { Some(cell.constrained_since.unwrap_or(now)) } else { None };
+
+        // The cell is reviewed again when its report has been applied.
         if cell.in_flight.is_some() {
             return;
         }
         let urgency = context.urgency(id, position.as_ref(), cell);
         queue.push(id, cell, urgency);
+
         // An unused cell is kept for a while, to measure its demand.
         let is_obsolete = position.is_none() || is_crowded || context.idle_ns(cell) >= ns(DEMAND_WINDOW);
-        if is_obsolete && cell.is_unused() && !context.is_waiting_for_slots(id, cell) {
+        if is_obsolete && cell.is_unused() && !context.ledger_shows_slot_wait(id, cell) {
             cells.remove(id);
         }
-        self.note_queue();
+
+        self.request_poll_if_due();
     }
 
     /// Reviews the next few cells, if a scan is due.
@@ -213,17 +280,27 @@ impl Holder {
         if now < self.scan.due_at(self.cells.count()) {
             return;
         }
-        if self.scan.after.is_none() {
-            let minute = self.accounts.calendar().unwrap_or(0);
-            self.scan = Scan { is_requested: false, started_at: now, minute, ..self.scan };
-            let accounts = &self.accounts;
-            self.counters.retain(|id, _| accounts.has_quota(*id));
+
+        if !self.scan.is_in_progress() {
+            self.start_scan(now);
         }
+
         let ids = self.cells.ids_after(self.scan.after, SCAN_STEP);
-        self.scan.after = ids.last().copied().filter(|_| ids.len() == SCAN_STEP);
-        ids.into_iter().for_each(|id| self.review(now, id));
-        if self.scan.after.is_none() {
+        let is_last_step = ids.len() < SCAN_STEP;
+        self.scan.after = if is_last_step { None } else { ids.last().copied() };
+        self.review_all(now, ids);
+
+        if is_last_step {
             self.scan.reviewed_until = self.scan.minute;
         }
+    }
+
+    /// Begins a scan, and drops the counters of removed quotas.
+    fn start_scan(&mut self, now: BootNs) {
+        self.scan.is_requested = false;
+        self.scan.started_at = now;
+        self.scan.minute = self.accounts.calendar().unwrap_or(0);
+
+        self.counters.retain(|id, _| self.accounts.has_quota(*id));
     }
 }

@@ -10,11 +10,12 @@ use world::BootNs;
 use world::capacity::{Holdings, Usage, is_within_share};
 
 use super::Holder;
-use super::admission::{Assessments, Check};
+use super::admission::Waiting;
+use super::assessment::{Assessments, Check};
 use super::cell::WAITERS_EXAMINED_MAX;
 use super::cells::Cells;
 use super::queue::Arrival;
-use super::request::{Charge, Decision, HolderRejection, Owner, RejectionReason, Request, Status};
+use super::request::{Charge, Decision, HolderRejection, Owner, RejectionReason, Request, Status, Ticket};
 use crate::accounts::{AccountId, Label};
 
 /// Increases in the order of arrival.
@@ -35,7 +36,7 @@ struct Waiter {
     request: Arc<WaitingRequest>,
     arrival: Arrival,
     recheck_at: BootNs,
-    /// The cells that count it in `wanted`, with the amounts.
+    /// The cells in which the request is parked, with the amounts that it adds to their `wanted`.
     cells: SmallVec<[(AccountId, u64); 2]>,
 }
 
@@ -48,14 +49,15 @@ pub(super) struct Waiters {
     /// The account in whose queue a request is.
     queued: BTreeMap<WaiterId, AccountId>,
     timers: BTreeSet<(BootNs, WaiterId)>,
-    /// Those that wait for this node to become ready.
+    /// The requests that wait for this node to become ready.
     unready: BTreeSet<WaiterId>,
+    /// The requests in `unready` must be checked again.
     is_unready_due: bool,
     /// The accounts that block a request.
     contended: BTreeSet<AccountId>,
     /// The accounts whose blocked requests must be checked again.
     due: BTreeSet<AccountId>,
-    verdicts: Vec<(WaiterId, Decision)>,
+    decisions: Vec<(WaiterId, Decision)>,
     owners: Holdings<Owner>,
     waiters_max: u64,
 }
@@ -72,7 +74,7 @@ impl Waiters {
             is_unready_due: false,
             contended: BTreeSet::new(),
             due: BTreeSet::new(),
-            verdicts: Vec::new(),
+            decisions: Vec::new(),
             owners: Holdings::default(),
             waiters_max,
         }
@@ -84,6 +86,10 @@ impl Waiters {
 
     pub fn is_empty(&self) -> bool {
         self.by_id.is_empty()
+    }
+
+    fn has_room(&self, owner: &Owner) -> bool {
+        is_within_share(self.owners.held(owner), self.owners.total(), self.waiters_max)
     }
 
     pub fn has_queued(&self) -> bool {
@@ -119,7 +125,11 @@ impl Waiters {
         let Some(waiter) = self.by_id.get_mut(&id) else { return };
         waiter.recheck_at = recheck_at;
         self.timers.insert((recheck_at, id));
-        if let Some(index) = assessments.iter().position(|it| matches!(it.check, Check::Queued(_)))
+
+        // A queued request is parked in that one account, and no account leases anything for it.
+        let queued_index =
+            assessments.iter().position(|assessment| matches!(assessment.check, Check::Queued(_)));
+        if let Some(index) = queued_index
             && let Some(position) = &assessments[index].position
         {
             let (cell, _) = cells.open(position, request.tenant, || (request.label)(index));
@@ -129,27 +139,31 @@ impl Waiters {
             waiter.cells.push((position.id, 0));
             return;
         }
+
         for (index, (charge, assessment)) in request.charges.iter().zip(assessments).enumerate() {
-            let (cell, account) = match (assessment.check, &assessment.position) {
-                (Check::Blocked(_), Some(position)) => {
+            if matches!(assessment.check, Check::Unready(_)) {
+                self.unready.insert(id);
+                continue;
+            }
+            let Some(position) = &assessment.position else { continue };
+
+            let cell = match assessment.check {
+                Check::Blocked(_) => {
                     let (cell, _) = cells.open(position, request.tenant, || (request.label)(index));
                     cell.blocked.insert(id, charge.amount);
                     cell.last_request_at = cell.last_request_at.max(waiter.arrival.at);
                     self.contended.insert(position.id);
-                    (cell, position.id)
+                    cell
                 }
-                (Check::Fits { .. }, Some(position)) => match cells.get_mut(position.id) {
-                    Some((cell, _)) => (cell, position.id),
-                    None => continue,
-                },
-                (Check::Unready(_), _) => {
-                    self.unready.insert(id);
-                    continue;
+                // The cell should keep this amount while the request waits for its other charges.
+                Check::Fits { .. } => {
+                    let Some((cell, _)) = cells.get_mut(position.id) else { continue };
+                    cell
                 }
                 _ => continue,
             };
             cell.wanted = cell.wanted.saturating_add(charge.amount);
-            waiter.cells.push((account, charge.amount));
+            waiter.cells.push((position.id, charge.amount));
         }
     }
 
@@ -163,59 +177,75 @@ impl Waiters {
         self.timers.remove(&(waiter.recheck_at, id));
         self.unready.remove(&id);
         self.queued.remove(&id);
+
         let mut accounts = SmallVec::new();
         for (account, amount) in waiter.cells.drain(..) {
             accounts.push(account);
-            let cell = cells.get_mut(account).map(|(cell, _)| cell);
-            let is_contended = cell.is_some_and(|cell| {
-                cell.wanted = cell.wanted.saturating_sub(amount);
-                cell.blocked.remove(&id);
-                cell.queued.remove(&id);
-                cell.is_contended()
-            });
-            if !is_contended {
+            let Some((cell, _)) = cells.get_mut(account) else {
+                self.contended.remove(&account);
+                continue;
+            };
+
+            cell.wanted = cell.wanted.saturating_sub(amount);
+            cell.blocked.remove(&id);
+            cell.queued.remove(&id);
+            if !cell.is_contended() {
                 self.contended.remove(&account);
             }
         }
         Some((Arc::clone(&waiter.request), accounts))
     }
 
+    fn insert(&mut self, request: WaitingRequest, arrival: Arrival) {
+        if let Some(owner) = &request.owner {
+            self.owners.add(owner, 1);
+        }
+        let waiter =
+            Waiter { request: Arc::new(request), arrival, recheck_at: arrival.at, cells: SmallVec::new() };
+        self.by_id.insert(arrival.id, waiter);
+    }
+
     fn remove(&mut self, id: WaiterId) {
-        if let Some(owner) = self.by_id.remove(&id).as_ref().and_then(|waiter| waiter.request.owner.as_ref())
-        {
+        let Some(waiter) = self.by_id.remove(&id) else { return };
+        if let Some(owner) = &waiter.request.owner {
             self.owners.release(owner, 1);
         }
     }
 }
 
 impl Holder {
+    /// The place of a request that arrives now, behind all requests that wait on this node.
     pub(super) fn next_arrival(&self, now: BootNs) -> Arrival {
-        let time = Duration::from_nanos(self.accounts.time_after(now.since(self.observed_at)).0);
+        let cluster_time = self.accounts.time_after(now.since(self.observed_at));
+        let second = Duration::from_nanos(cluster_time.0).as_secs();
         Arrival {
             at: now,
             dequeued_at: now,
             id: WaiterId(self.waiters.last_id + 1),
-            second: time.as_secs().max(self.waiters.last_second),
+            second: second.max(self.waiters.last_second),
         }
     }
 
-    /// Lets a request wait. Its verdict comes from [`Holder::take_verdicts`], possibly at once.
+    /// Lets a request wait. Its decision comes from [`Holder::take_verdicts`], possibly at once.
     pub fn enqueue(&mut self, now: BootNs, request: &Request<'_>) -> WaiterId {
         self.serve(now);
+
         let arrival = self.next_arrival(now);
         let id = arrival.id;
-        let waiters = &mut self.waiters;
-        waiters.last_id = id.0;
-        waiters.last_second = arrival.second;
+        self.waiters.last_id = id.0;
+        self.waiters.last_second = arrival.second;
+
+        // Without room to wait, the request is admitted or rejected at once.
         let owner = request.charges.first().map(|charge| Owner::of(request.tenant, charge.key));
-        if let Some(owner) = &owner {
-            if !is_within_share(waiters.owners.held(owner), waiters.owners.total(), waiters.waiters_max) {
-                let verdict = self.decide(now, request, None, None);
-                self.waiters.verdicts.extend(verdict.map(|verdict| (id, verdict)));
-                return id;
+        if let Some(owner) = &owner
+            && !self.waiters.has_room(owner)
+        {
+            if let Some(decision) = self.decide(now, request, Waiting::NoRoom) {
+                self.waiters.decisions.push((id, decision));
             }
-            waiters.owners.add(owner, 1);
+            return id;
         }
+
         let request = WaitingRequest {
             tenant: request.tenant.cloned(),
             charges: request.charges.to_vec(),
@@ -223,14 +253,12 @@ impl Holder {
             owner,
         };
         // The first waiter starts the short polling interval.
-        self.needs_poll |= waiters.is_empty();
-        waiters.by_id.insert(
-            id,
-            Waiter { request: Arc::new(request), arrival, recheck_at: now, cells: SmallVec::new() },
-        );
-        let mut touched = BTreeSet::new();
-        self.recheck_waiter(now, id, &mut touched);
-        touched.into_iter().for_each(|account| self.review(now, account));
+        self.needs_poll |= self.waiters.is_empty();
+        self.waiters.insert(request, arrival);
+
+        let mut to_review = BTreeSet::new();
+        self.recheck_waiter(now, id, &mut to_review);
+        self.review_all(now, to_review);
         id
     }
 
@@ -248,7 +276,7 @@ impl Holder {
             .any(|cell| cell.blocked.contains_key(&id) || cell.queued.contains_key(&id))
     }
 
-    /// Withdraws a request. Does nothing if it already has a verdict.
+    /// Withdraws a request. Does nothing if it already has a decision.
     pub fn cancel(&mut self, id: WaiterId) {
         if let Some((_, accounts)) = self.waiters.unpark(id, &mut self.cells) {
             self.waiters.due.extend(accounts);
@@ -261,9 +289,9 @@ impl Holder {
         self.waiters.is_unready_due || !self.waiters.due.is_empty()
     }
 
-    /// The verdicts of requests that have waited.
+    /// The decisions of requests that have waited.
     pub fn take_verdicts(&mut self) -> Vec<(WaiterId, Decision)> {
-        std::mem::take(&mut self.waiters.verdicts)
+        std::mem::take(&mut self.waiters.decisions)
     }
 
     /// Checks the waiting requests whose situation has changed.
@@ -272,33 +300,50 @@ impl Holder {
         if !self.has_waiters_to_serve() {
             return;
         }
-        let mut touched = std::mem::take(&mut self.waiters.due);
-        for account in touched.clone() {
-            self.serve_account(now, account, &mut touched);
+
+        let mut to_review = std::mem::take(&mut self.waiters.due);
+        for account in to_review.clone() {
+            self.serve_blocked(now, account, &mut to_review);
+            self.serve_queued(now, account, &mut to_review);
         }
-        if std::mem::take(&mut self.waiters.is_unready_due) && self.ready_id(now).is_some() {
+
+        let is_unready_due = std::mem::take(&mut self.waiters.is_unready_due);
+        if is_unready_due && self.ready_id(now).is_some() {
             for id in self.waiters.unready.clone() {
-                self.recheck_waiter(now, id, &mut touched);
+                self.recheck_waiter(now, id, &mut to_review);
             }
         }
-        touched.into_iter().for_each(|account| self.review(now, account));
+
+        self.review_all(now, to_review);
     }
 
-    /// Stops after a few requests that stay blocked, so that a long queue costs no more than a short one.
-    fn serve_account(&mut self, now: BootNs, account: AccountId, touched: &mut BTreeSet<AccountId>) {
+    /// Checks the requests that wait for a lease of `account`, oldest first. Stops after a few requests that
+    /// stay blocked, so that a long backlog costs no more than a short one.
+    fn serve_blocked(&mut self, now: BootNs, account: AccountId, to_review: &mut BTreeSet<AccountId>) {
         let mut from = WaiterId(0);
         let mut still_blocked = 0;
-        while let Some(cell) = self.cells.get(account)
-            && still_blocked < if cell.is_slots { 1 } else { WAITERS_EXAMINED_MAX }
-            && let Some((&id, _)) = cell.blocked.range(from..).next()
-        {
+        while let Some(cell) = self.cells.get(account) {
+            // In a budget, a later and smaller request may still fit. Slots all have the same size.
+            let still_blocked_max = if cell.is_slots { 1 } else { WAITERS_EXAMINED_MAX };
+            if still_blocked >= still_blocked_max {
+                break;
+            }
+            let Some((&id, _)) = cell.blocked.range(from..).next() else { break };
             from = WaiterId(id.0 + 1);
-            self.recheck_waiter(now, id, touched);
-            still_blocked +=
-                usize::from(self.cells.get(account).is_some_and(|cell| cell.blocked.contains_key(&id)));
+
+            self.recheck_waiter(now, id, to_review);
+            if self.cells.get(account).is_some_and(|cell| cell.blocked.contains_key(&id)) {
+                still_blocked += 1;
+            }
         }
-        while let Some(&first) = self.cells.get(account).and_then(|cell| cell.queued.keys().next()) {
-            self.recheck_waiter(now, first, touched);
+    }
+
+    /// Checks the requests in the queue of `account`, oldest first, until one of them stays in the queue.
+    fn serve_queued(&mut self, now: BootNs, account: AccountId, to_review: &mut BTreeSet<AccountId>) {
+        while let Some(cell) = self.cells.get(account)
+            && let Some(&first) = cell.queued.keys().next()
+        {
+            self.recheck_waiter(now, first, to_review);
             if self.waiters.queued.get(&first) == Some(&account) {
                 break;
             }
@@ -307,50 +352,68 @@ impl Holder {
 
     /// Checks the requests whose timers have expired.
     pub(super) fn serve_timers(&mut self, now: BootNs) {
-        let expired = self.waiters.timers.iter().take_while(|(at, _)| *at <= now);
-        let mut touched = BTreeSet::new();
-        for id in expired.map(|(_, id)| *id).collect::<Vec<_>>() {
-            self.recheck_waiter(now, id, &mut touched);
+        let timers = self.waiters.timers.iter();
+        let expired: Vec<_> = timers.take_while(|(at, _)| *at <= now).map(|(_, id)| *id).collect();
+
+        let mut to_review = BTreeSet::new();
+        for id in expired {
+            self.recheck_waiter(now, id, &mut to_review);
         }
-        touched.into_iter().for_each(|account| self.review(now, account));
+        self.review_all(now, to_review);
     }
 
-    /// Adds the accounts that need a review to `touched`.
-    fn recheck_waiter(&mut self, now: BootNs, id: WaiterId, touched: &mut BTreeSet<AccountId>) {
-        let queue = self.waiters.queued.get(&id).copied();
+    /// Admits or rejects a waiting request, or parks it again. Adds the accounts that need a review to
+    /// `to_review`.
+    fn recheck_waiter(&mut self, now: BootNs, id: WaiterId, to_review: &mut BTreeSet<AccountId>) {
+        let queued_in = self.waiters.queued.get(&id).copied();
         let Some(waiter) = self.waiters.by_id.get_mut(&id) else { return };
-        if queue.is_some() {
+        // Time in a queue does not count against the short waits of the other charges.
+        if queued_in.is_some() {
             waiter.arrival.dequeued_at = now;
         }
         let arrival = waiter.arrival;
+
         let Some((waiting, accounts)) = self.waiters.unpark(id, &mut self.cells) else { return };
-        touched.extend(accounts);
+        to_review.extend(accounts);
+
         let label = |index: usize| waiting.labels[index].clone();
         let request = Request { tenant: waiting.tenant.as_ref(), charges: &waiting.charges, label: &label };
-        match self.decide(now, &request, Some(arrival), Some(id)) {
-            Some(verdict) => {
+        match self.decide(now, &request, Waiting::Enqueued(arrival)) {
+            Some(decision) => {
                 self.waiters.remove(id);
-                self.waiters.verdicts.push((id, verdict));
+                self.waiters.decisions.push((id, decision));
             }
-            None => touched.extend(self.waiters.by_id[&id].cells.iter().map(|(account, _)| *account)),
+            None => {
+                let parked_in = &self.waiters.by_id[&id].cells;
+                to_review.extend(parked_in.iter().map(|(account, _)| *account));
+            }
         }
-        let left = queue.filter(|account| self.waiters.queued.get(&id) != Some(account));
-        self.waiters.due.extend(left);
+
+        // If the request has left its queue, it is the next request's turn.
+        if let Some(account) = queued_in
+            && self.waiters.queued.get(&id) != Some(&account)
+        {
+            self.waiters.recheck(account);
+        }
     }
 
-    /// Ends all waits, because this holder cannot get leases any more. Requests with only shadow charges pass.
-    pub(super) fn deny_waiters(&mut self) {
+    /// Ends all waits, because this holder cannot get leases any more. Requests with only shadow charges
+    /// pass.
+    pub(super) fn reject_waiters(&mut self) {
         for id in self.waiters.by_id.keys().copied().collect::<Vec<_>>() {
             let Some((waiting, _)) = self.waiters.unpark(id, &mut self.cells) else { continue };
             self.waiters.remove(id);
+
             let enforced = waiting.charges.iter().enumerate().filter(|(_, charge)| !charge.is_shadow);
             let charges: Vec<_> = enforced.map(|(index, _)| (index, Status::UNKNOWN)).collect();
-            let verdict = match charges.is_empty() {
-                true => Ok(waiting.charges.iter().map(super::Ticket::uncounted).collect()),
-                false => Err(HolderRejection { reason: RejectionReason::Undecided, charges }),
+            let decision = if charges.is_empty() {
+                Ok(waiting.charges.iter().map(Ticket::uncounted).collect())
+            } else {
+                Err(HolderRejection { reason: RejectionReason::Undecided, charges })
             };
-            self.count(&waiting.charges, &verdict);
-            self.waiters.verdicts.push((id, verdict));
+
+            self.count_decision(&waiting.charges, &decision);
+            self.waiters.decisions.push((id, decision));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Reports the journal's usage to the ledger when the quorum has returned.
 //!
-//! A report is written to the disk before it is sent, and stays there until the replica shows it. So a later process sends the same report
-//! under the same sequence number, and the ledger books it exactly once.
+//! A report is written to the disk before it is sent, and stays there until the replica shows it. So a later
+//! process sends the same report under the same sequence number, and the ledger books it exactly once.
 
 use std::time::Duration;
 
@@ -18,13 +18,15 @@ const PASS_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Default)]
 pub(super) struct Booking {
-    /// The write that has the pending report.
+    /// The number of the write that saves the pending report.
     write: u64,
     send_at: BootNs,
     next_pass_at: BootNs,
     /// The last pass has reached every entry.
     was_complete: bool,
+    /// The ledger has booked a complete pass.
     has_caught_up: bool,
+    /// See [`Journal::take_was_outdated`].
     was_outdated: bool,
 }
 
@@ -34,7 +36,8 @@ impl Journal {
         self.is_empty() || self.booking.has_caught_up
     }
 
-    /// Whether the usage was discarded since the last call, because the ledger has later reports of this journal.
+    /// Whether the usage was discarded since the last call, because the ledger has later reports of this
+    /// journal.
     pub fn take_was_outdated(&mut self) -> bool {
         std::mem::take(&mut self.booking.was_outdated)
     }
@@ -51,14 +54,17 @@ impl Journal {
         }
         self.follow_ledger(accounts.journal_seq(self.head.id));
 
+        // The ledger has every report so far. A new report is not sent yet, because it must be saved first.
         if self.head.pending.is_empty() {
             self.booking.has_caught_up |= self.booking.was_complete;
             if now >= self.booking.next_pass_at {
-                self.close_report(now);
+                self.prepare_report(now);
             }
             return None;
         }
-        if self.written < self.booking.write || now < self.booking.send_at {
+
+        let is_on_disk = self.written >= self.booking.write;
+        if !is_on_disk || now < self.booking.send_at {
             return None;
         }
 
@@ -67,30 +73,41 @@ impl Journal {
         Some(LocalReport { node, journal: id, seq, items: pending })
     }
 
+    /// Drops the pending report once the ledger has booked it, and all usage if the journal is outdated.
     fn follow_ledger(&mut self, booked_seq: u64) {
-        if booked_seq > self.head.seq {
+        let is_pending_booked = booked_seq == self.head.seq && !self.head.pending.is_empty();
+        // The ledger can be ahead only if the journal comes from an older copy of the disk.
+        let is_outdated = booked_seq > self.head.seq;
+        if !is_pending_booked && !is_outdated {
+            return;
+        }
+
+        if is_outdated {
             self.booking.was_outdated = true;
             for id in Vec::from_iter(self.entries.keys().copied()) {
                 self.remove(id);
             }
-        } else if booked_seq < self.head.seq || self.head.pending.is_empty() {
-            return;
         }
+
         self.head.seq = booked_seq;
         self.head.pending.clear();
         self.save_head();
     }
 
-    /// Moves usage into the next report, and drops the entries that are fully booked. Only that renews a share.
-    fn close_report(&mut self, now: BootNs) {
+    /// Moves usage into the next report, and drops the entries that are fully booked. Only dropping its entry
+    /// renews a share.
+    fn prepare_report(&mut self, now: BootNs) {
         let mut booked = Vec::new();
         let mut name_bytes = 0;
         self.booking.was_complete = true;
         for (id, entry) in &mut self.entries {
-            if self.head.pending.len() == AccountCommand::ITEMS_MAX || name_bytes >= REPORT_NAME_BYTES {
+            let is_report_full =
+                self.head.pending.len() == AccountCommand::ITEMS_MAX || name_bytes >= REPORT_NAME_BYTES;
+            if is_report_full {
                 self.booking.was_complete = false;
                 break;
             }
+
             let unreported = &mut entry.usage.unreported;
             if unreported.used > 0 || unreported.lost > 0 {
                 name_bytes += unreported.name_bytes();
@@ -101,11 +118,15 @@ impl Journal {
                 booked.push(*id);
             }
         }
-        booked.into_iter().for_each(|id| self.remove(id));
+
+        for id in booked {
+            self.remove(id);
+        }
 
         if self.booking.was_complete {
             self.booking.next_pass_at = now.plus(PASS_INTERVAL);
         }
+
         if !self.head.pending.is_empty() {
             self.head.seq += 1;
             self.save_head();

@@ -1,0 +1,109 @@
+//! Replaces the reservation of a finished request by its actual cost.
+
+use super::Holder;
+use super::cell::{Cell, Urgency};
+use super::last_reports::Checkpoint;
+use super::request::{Funding, Settlement, Ticket};
+
+impl Holder {
+    /// Ends a reservation, and books its cost to the period that admitted it. Call [`Holder::serve`]
+    /// afterwards if [`Holder::has_waiters_to_serve`].
+    ///
+    /// - `settlement`: `None` if the request was not admitted after all.
+    pub fn settle(&mut self, ticket: Ticket, settlement: Option<Settlement<'_>>) {
+        let was_admitted = settlement.is_some();
+        let cost = if ticket.is_slot { Settlement::default() } else { settlement.unwrap_or_default() };
+        self.count_settlement(&ticket, cost, was_admitted);
+
+        if ticket.is_local() {
+            self.settle_locally(&ticket, cost);
+            return;
+        }
+
+        if let Checkpoint::Saved { is_outdated, .. } = &mut self.checkpoint {
+            *is_outdated = true;
+        }
+
+        // A restart has dropped the cells of earlier generations.
+        if ticket.funding != Funding::Uncounted && ticket.generation == self.generation {
+            self.settle_in_cell(&ticket, cost, was_admitted);
+        }
+    }
+
+    fn count_settlement(&mut self, ticket: &Ticket, cost: Settlement<'_>, was_admitted: bool) {
+        let quota = ticket.account.key.limit;
+        let counters = self.counters.entry(quota).or_default();
+        if ticket.is_slot {
+            counters.slots_in_use = counters.slots_in_use.saturating_sub(1);
+        }
+        if !was_admitted {
+            return;
+        }
+
+        counters.admitted += 1;
+        if ticket.is_local() {
+            counters.shared += 1;
+        }
+        if ticket.is_overage() && self.accounts.is_shadow(quota) {
+            counters.shadowed += 1;
+        }
+        counters.used = counters.used.saturating_add(cost.used);
+        counters.lost = counters.lost.saturating_add(cost.lost);
+    }
+
+    /// Adds the cost to the cell's unreported usage, releases the reservation, and schedules a report.
+    fn settle_in_cell(&mut self, ticket: &Ticket, cost: Settlement<'_>, was_admitted: bool) {
+        let id = ticket.account();
+        let Some((cell, queue)) = self.cells.get_mut(id) else { return };
+        cell.open -= 1;
+        if let Some(model) = cost.model {
+            cell.unreported.models.add(model, cost.used);
+        }
+
+        // Each branch releases what the ticket holds, and finds out whether other nodes may be waiting for
+        // it.
+        let is_wanted_elsewhere = if ticket.is_overage() {
+            // The overage of a concurrency limit counts requests.
+            let amount = if ticket.is_slot { u64::from(was_admitted) } else { cost.used };
+            cell.unreported.overage = cell.unreported.overage.saturating_add(amount);
+            false
+        } else if ticket.is_slot {
+            cell.reserved = cell.reserved.saturating_sub(ticket.amount);
+            let has_expired = ticket.slot_epoch != self.slot_epoch;
+            let must_yield =
+                self.id.is_some_and(|holder| self.accounts.must_yield_slot(id, holder, cell.reserved));
+            if has_expired || must_yield {
+                // The slot does not become available here, so the next report returns it.
+                true
+            } else {
+                cell.available += ticket.amount;
+                cell.constrained_since.is_some() && cell.blocked.is_empty()
+            }
+        } else {
+            settle_budget(cell, ticket.amount, cost);
+            cell.constrained_since.is_some()
+        };
+
+        if is_wanted_elsewhere || self.is_draining || cell.has_ended {
+            queue.push(id, cell, Urgency::Immediate);
+        } else if !cell.unreported.is_empty() {
+            queue.push(id, cell, Urgency::Routine);
+        }
+
+        if cell.is_contended() {
+            self.waiters.recheck(id);
+        }
+        self.request_poll_if_due();
+    }
+}
+
+/// If 100 were reserved and the cost is 70, then 30 become available again. If the cost is 120, the overrun
+/// of 20 is paid from what is available, as far as that goes.
+fn settle_budget(cell: &mut Cell, reserved: u64, cost: Settlement<'_>) {
+    cell.unreported.used = cell.unreported.used.saturating_add(cost.used);
+    cell.unreported.lost = cell.unreported.lost.saturating_add(cost.lost);
+
+    let spent = cost.used.saturating_add(cost.lost);
+    cell.reserved = cell.reserved.saturating_sub(reserved);
+    cell.available = cell.available.saturating_add(reserved).saturating_sub(spent);
+}
