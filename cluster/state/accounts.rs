@@ -13,7 +13,8 @@
 //! | `balance`, `draws`, `slots` | what is free, and for which holder |
 //! | `reports` | booking and leasing |
 //! | `local_usage` | booking what was admitted without a quorum |
-//! | `terms`, `finality` | plans and overage; when a bill is complete |
+//! | `billing_terms`, `overage` | the plan and limit of a bill; the part of it that is overage |
+//! | `billing_finality`, `gaps` | when a bill is final; whether it may lack usage |
 //! | `adjustments`, `receipts`, `grants` | grants, resets and voids; their table; what is left of them |
 //! | `usage`, `notices` | queries for the admin API and for webhooks |
 //! | `sweep` | expiry |
@@ -22,14 +23,16 @@ mod account;
 mod adjustments;
 mod anchors;
 mod balance;
+mod billing_finality;
+mod billing_terms;
 mod calendar;
 mod change;
 mod configuration;
 mod draws;
-mod finality;
 mod fixed_windows;
 #[cfg(test)]
 pub(crate) mod fixture;
+mod gaps;
 mod grants;
 mod holders;
 mod ids;
@@ -37,6 +40,7 @@ mod label;
 mod local_usage;
 mod models;
 mod notices;
+mod overage;
 mod overrides;
 mod quotas;
 mod receipts;
@@ -46,7 +50,6 @@ mod slots;
 mod snapshot;
 mod store;
 mod sweep;
-mod terms;
 #[cfg(test)]
 mod tests;
 mod usage;
@@ -55,6 +58,7 @@ use std::sync::Arc;
 
 use self::account::{Account, Lease};
 pub(crate) use self::balance::Position;
+pub use self::billing_terms::{EarlierTerms, Terms};
 use self::calendar::Calendar;
 pub use self::calendar::CalendarJump;
 pub use self::change::{
@@ -62,8 +66,8 @@ pub use self::change::{
     CalendarChange, Registration, Report, ReportItem,
 };
 pub(crate) use self::draws::LARGE_DRAWS_SINCE;
-pub use self::finality::Gap;
 use self::fixed_windows::FixedWindows;
+pub use self::gaps::Gap;
 pub use self::grants::GrantRow;
 pub(crate) use self::holders::HolderRecord;
 use self::holders::Holders;
@@ -79,7 +83,6 @@ use self::receipts::Receipts;
 pub(crate) use self::snapshot::AccountsPartV1;
 use self::store::Store;
 use self::sweep::{SWEEP_LARGE, SWEEP_MIN, Sweep};
-pub use self::terms::{EarlierTerms, Terms};
 pub use self::usage::UsageRow;
 use super::State;
 use super::command::BILLING_SINCE;
@@ -313,7 +316,7 @@ impl State {
         };
         let outcomes = change.commands.iter().zip(are_from_members).map(apply).collect();
         let settled_before = accounts.settled_until();
-        accounts.finalize_periods();
+        accounts.settle_periods();
         // The sweep finds the rows that have become final.
         let is_large = is_new_minute || (accounts.has_billing && accounts.settled_until() > settled_before);
         let items: usize = change.commands.iter().map(AccountCommand::items).sum();
@@ -337,7 +340,7 @@ impl State {
         if self.accounts().holders.live().any(|holder| is_gone(holder.node)) {
             let accounts = self.accounts_mut();
             accounts.holders.mark_crashed(is_gone);
-            accounts.finalize_periods();
+            accounts.settle_periods();
         }
     }
 }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use config::ids::PlanName;
 use serde::{Deserialize, Serialize};
 
+use super::billing_terms::{EarlierTerms, Terms};
 use super::ids::{AccountId, HolderId, Minute};
 use super::label::Label;
 use super::models::ModelUsage;
 use super::notices::Events;
-use super::terms::{EarlierTerms, Terms};
 use crate::digest::Digester;
 use crate::ids::ClusterTime;
 

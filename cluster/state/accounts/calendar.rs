@@ -84,11 +84,4 @@ impl Accounts {
             CalendarChange::Advance(_) | CalendarChange::SetBack(_) => false,
         }
     }
-
-    /// Must follow every change of the calendar or of the holders.
-    pub(super) fn finalize_periods(&mut self) {
-        let settled = self.holders.live().map(|holder| holder.settled_until);
-        self.calendar.final_until =
-            self.calendar.final_until.max(settled.fold(self.calendar.minute, Minute::min));
-    }
 }

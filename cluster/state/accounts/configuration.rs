@@ -9,11 +9,11 @@ use config::ids::TenantId;
 use config::quota::{KeyPart, LimitValue, Quota, QuotaKind};
 
 use super::Accounts;
+use super::billing_terms::Terms;
 use super::ids::AccountId;
 use super::overrides::{Overrides, TenantBilling, TenantOverride};
 use super::quotas::{AccountQuota, Schedule};
 use super::sweep::SWEEP_LARGE;
-use super::terms::Terms;
 use crate::State;
 use crate::ids::{Key, LimitId};
 use crate::key::{limit_id, tenant_hash};

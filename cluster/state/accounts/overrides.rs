@@ -5,8 +5,8 @@ use config::period::Cycle;
 use serde::{Deserialize, Serialize};
 
 use super::anchors::MovedPeriod;
+use super::billing_terms::Terms;
 use super::ids::Minute;
-use super::terms::Terms;
 use crate::digest::Digester;
 use crate::paged::Paged;
 

@@ -9,9 +9,9 @@ use config::period::{Cycle, Period, PeriodKind};
 use config::quota::{Quota, QuotaKind};
 use serde::{Deserialize, Serialize};
 
+use super::billing_terms::Terms;
 use super::ids::{Minute, PeriodId};
 use super::overrides::{Overrides, TenantOverride};
-use super::terms::Terms;
 use crate::digest::Digester;
 use crate::ids::{Key, LimitId};
 

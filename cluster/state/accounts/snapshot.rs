@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Accounts;
 use super::account::{Account, Billing};
 use super::calendar::Calendar;
-use super::finality::Gap;
+use super::gaps::Gap;
 use super::holders::Holders;
 use super::ids::{AccountId, Minute};
 use super::local_usage::BookedJournals;

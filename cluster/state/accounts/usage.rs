@@ -8,11 +8,11 @@ use config::quota::Quota;
 use world::capacity::Usage;
 
 use super::Accounts;
+use super::billing_terms::EarlierTerms;
 use super::change::ReportItem;
 use super::ids::{AccountId, Minute, PeriodId};
 use super::label::Label;
 use super::models::ModelUsage;
-use super::terms::EarlierTerms;
 use crate::ids::{Key, LimitId};
 
 /// The usage of one key in one period. Amounts are in the ledger's unit of the quota.

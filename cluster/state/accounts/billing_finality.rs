@@ -1,32 +1,17 @@
-//! When an account's bill is complete.
+//! Decides when the bill of a period is final. An account passes through three stages:
 //!
-//! A holder settles a period as soon as it has reported every request that has ended, and has a lease for every one that is still
-//! open. From protocol 6, such a lease keeps only its own account from becoming final.
-
-use serde::{Deserialize, Serialize};
+//! 1. **Ended**: the calendar has reached the end of its period.
+//! 2. **Settled**: every live holder has reported the period's finished requests, and has a lease for each
+//!    request that is still open.
+//! 3. **Final**: no live holder has a lease in the account, so its bill can no longer change.
+//!
+//! A stream that outlasts its period therefore delays only the bill of its own key. Before protocol 6, every
+//! settled account is final.
 
 use super::Accounts;
 use super::account::details_of;
 use super::ids::{AccountId, HolderId, Minute, PeriodId};
 use crate::ids::{LimitId, RaftId};
-
-/// Beyond this number, the two oldest gaps are merged.
-const GAPS_MAX: usize = 64;
-
-/// A time whose usage may be missing, because the cluster was restored or recovered. This is also the layout in snapshots.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Gap {
-    /// Periods that ended by this minute were settled in the surviving data.
-    pub from: Minute,
-    /// The last affected minute. `None` until the calendar has advanced.
-    pub to: Option<Minute>,
-}
-
-impl Gap {
-    pub fn overlaps(self, period: PeriodId) -> bool {
-        !period.has_ended_by(self.from) && self.to.is_none_or(|to| period.start() <= to)
-    }
-}
 
 impl Accounts {
     /// The real bounds of an account's period. They differ from those in its ID if the billing anchor changed during it.
@@ -43,14 +28,30 @@ impl Accounts {
         self.calendar.final_until
     }
 
+    /// Advances [`Accounts::settled_until`] as far as the slowest live holder has settled, or to the current
+    /// minute if no holder is live. Must follow every change of the calendar or of the holders.
+    pub(super) fn settle_periods(&mut self) {
+        let by_holder = self.holders.live().map(|holder| holder.settled_until);
+        let settled_by_all = by_holder.fold(self.calendar.minute, Minute::min);
+        self.calendar.final_until = self.calendar.final_until.max(settled_by_all);
+    }
+
     pub(super) fn is_settled(&self, id: AccountId) -> bool {
         self.bounds(id).has_ended_by(self.settled_until())
     }
 
     /// Whether the account can no longer change.
     pub fn is_final(&self, id: AccountId) -> bool {
-        let mut leases = details_of(self.stored(id)).leases.iter();
-        self.is_settled(id) && !(self.has_billing && leases.any(|lease| self.holders.is_live(lease.holder)))
+        if !self.is_settled(id) {
+            return false;
+        }
+        if !self.has_billing {
+            return true;
+        }
+
+        // The lease of a live holder stands for open requests, whose costs are still to be reported.
+        let leases = &details_of(self.stored(id)).leases;
+        !leases.iter().any(|lease| self.holders.is_live(lease.holder))
     }
 
     /// Whether a live holder can still report to the account.
@@ -67,11 +68,12 @@ impl Accounts {
         if !self.has_ended(id) || self.is_final(id) {
             return Vec::new();
         }
+
         let period = self.bounds(id);
-        let awaited = self
-            .holders
-            .live()
-            .filter(|it| !period.has_ended_by(it.settled_until) || self.has_open_requests(id, it.id));
+        let awaited = self.holders.live().filter(|holder| {
+            let has_settled = period.has_ended_by(holder.settled_until);
+            !has_settled || self.has_open_requests(id, holder.id)
+        });
         awaited.map(|holder| holder.node).collect()
     }
 
@@ -83,28 +85,5 @@ impl Accounts {
     /// Accounts of the quota's periods that end by this minute may have been deleted.
     pub fn expired_until(&self, quota: LimitId) -> Option<Minute> {
         self.quotas.get(quota).map(|quota| quota.schedule.kept_after.max(quota.history.deleted_until))
-    }
-
-    /// Oldest first.
-    pub fn gaps(&self) -> &[Gap] {
-        &self.gaps
-    }
-
-    /// Must precede the end of the holders in a restore or a recovery.
-    pub(super) fn open_gap(&mut self) {
-        if self.gaps.len() == GAPS_MAX {
-            let oldest = self.gaps.remove(0);
-            self.gaps[0].from = oldest.from;
-        }
-        self.gaps.push(Gap { from: self.settled_until(), to: None });
-    }
-
-    /// Must follow an advance of the calendar from `previous`.
-    pub(super) fn close_gaps(&mut self, previous: Minute) {
-        // A single step means that the calendar was already current.
-        let last = if self.calendar.minute == previous + 1 { previous } else { self.calendar.minute };
-        for gap in &mut self.gaps {
-            gap.to.get_or_insert(last);
-        }
     }
 }

@@ -1,0 +1,91 @@
+//! The plan and the limit under which an account is billed, and their changes during its period.
+
+use config::ids::PlanName;
+use config::quota::{LimitValue, Quota};
+use serde::{Deserialize, Serialize};
+
+use super::UNLIMITED;
+use super::account::Account;
+use super::ids::Minute;
+
+/// An account remembers its first terms and the latest ones, up to this number.
+const EARLIER_TERMS_MAX: usize = 16;
+
+/// Amounts are in the ledger's unit of the quota.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Terms {
+    pub plan: Option<PlanName>,
+    pub(super) limit: u64,
+    /// Set for a soft limit.
+    pub included: Option<u64>,
+}
+
+impl Terms {
+    /// Converts a configured limit to the ledger's unit. `None` if the limit does not suit the quota.
+    pub(super) fn of(quota: &Quota, limit: LimitValue) -> Option<Self> {
+        let amount = limit.amount()?;
+        let limit = match amount.finite() {
+            Some(limit) => quota.unit.scale(limit).ok()?,
+            None => UNLIMITED,
+        };
+        let included = match amount.included() {
+            Some(included) => Some(quota.unit.scale(included).ok()?),
+            None => None,
+        };
+        Some(Self { plan: None, limit, included })
+    }
+
+    /// The amount beyond which requests are rejected, without grants. `None` if unlimited.
+    pub fn limit(&self) -> Option<u64> {
+        (self.limit != UNLIMITED).then_some(self.limit)
+    }
+}
+
+/// Terms that were replaced during the account's period.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EarlierTerms {
+    pub terms: Terms,
+    pub until: Minute,
+    /// The account's whole bill at that time.
+    pub billed: u64,
+}
+
+impl Account {
+    pub(super) fn terms(&self) -> Terms {
+        let billing = self.billing();
+        Terms { plan: billing.plan.clone(), limit: self.limit, included: billing.included }
+    }
+
+    pub(super) fn has_soft_limit(&self) -> bool {
+        self.billing().included.is_some()
+    }
+
+    pub(super) fn set_terms(&mut self, terms: Terms) {
+        self.limit = terms.limit;
+
+        // `billing_mut` may allocate, so it is called only for a new plan or included amount.
+        if terms != self.terms() {
+            let billing = self.billing_mut();
+            billing.plan = terms.plan;
+            billing.included = terms.included;
+        }
+    }
+
+    /// Remembers the current terms, if `new` replaces them.
+    pub(super) fn end_terms(&mut self, new: &Terms, until: Minute) {
+        let terms = self.terms();
+        // Accounts from before protocol 6 lack their plan, so filling it in is not a change of terms.
+        let new_without_plan = Terms { plan: None, ..*new };
+        if terms == *new || terms == new_without_plan {
+            return;
+        }
+
+        let billed = self.billed();
+        let earlier = &mut self.billing_mut().earlier_terms;
+        if earlier.len() == EARLIER_TERMS_MAX {
+            // The terms with which the account began are always kept.
+            earlier.remove(1);
+        }
+        earlier.push(EarlierTerms { terms, until, billed });
+    }
+}
