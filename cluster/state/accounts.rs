@@ -1,6 +1,8 @@
-//! Accounts: the replicated usage of calendar quotas, and the slots of concurrency limits (docs/internals/accounts.md).
+//! Accounts: the replicated usage of calendar quotas, and the slots of concurrency limits
+//! (docs/internals/accounts.md).
 //!
-//! [`Accounts`] is self-contained and cheap to clone. Each node admits requests by a clone of it, in [`crate::holder`].
+//! [`Accounts`] is self-contained and cheap to clone. Each node admits requests by a clone of it, in
+//! [`crate::holder`].
 //!
 //! | module | content |
 //! | --- | --- |
@@ -11,7 +13,7 @@
 //! | `fixed_windows` | the separate table for keys with an address or a header |
 //! | `holders` | the gateway processes that hold leases |
 //! | `balance`, `draws`, `slots` | what is free, and for which holder |
-//! | `reports` | booking and leasing |
+//! | `reports`, `constraint` | booking and leasing; when an account is nearly used up |
 //! | `local_usage` | booking what was admitted without a quorum |
 //! | `billing_terms`, `overage` | the plan and limit of a bill; the part of it that is overage |
 //! | `billing_finality`, `gaps` | when a bill is final; whether it may lack usage |
@@ -28,6 +30,7 @@ mod billing_terms;
 mod calendar;
 mod change;
 mod configuration;
+mod constraint;
 mod draws;
 mod fixed_windows;
 #[cfg(test)]
@@ -87,7 +90,7 @@ pub use self::usage::UsageRow;
 use super::State;
 use super::command::BILLING_SINCE;
 use super::digest::Digester;
-use super::ids::{ClusterTime, RaftId};
+use super::ids::{ClusterTime, Key, RaftId};
 use super::records::{EntryContext, Parts, Record};
 use super::snapshot::PartV1;
 
@@ -112,8 +115,9 @@ pub struct Accounts {
     /// Whether the rules of [`BILLING_SINCE`] apply. Older entries replay by the older rules.
     has_billing: bool,
     gaps: Vec<Gap>,
-    /// Short periods that start at or after this minute have large draws. Earlier ones keep their rules, so that the protocol switch
-    /// does not change what past crashes have cost. `None` before [`LARGE_DRAWS_SINCE`].
+    /// Short periods that start at or after this minute have large draws. Earlier ones keep their rules, so
+    /// that the protocol switch does not change what past crashes have cost. `None` before
+    /// [`LARGE_DRAWS_SINCE`].
     large_draws_from: Option<Minute>,
     journals: BookedJournals,
 }
@@ -141,53 +145,80 @@ impl Accounts {
         self.store.get(id).or_else(|| self.fixed_windows.store.get(id))
     }
 
-    /// A copy of an account, or a new one, without the leases of holders that are gone. During its period it gets the effective
-    /// terms, and afterwards it keeps the recorded ones.
+    /// Returns an up-to-date copy of an account, or a new account. [`Accounts::save`] stores it.
     fn open(&self, quota: &AccountQuota, id: AccountId, label: Option<&Label>) -> Account {
         let tenant = quota.overrides.of(id.key.tenant);
         let period = tenant.bounds(id.period);
-        let mut account = self.stored(id).cloned().unwrap_or_else(|| {
-            let previous = tenant.billing.previous.as_deref().filter(|(end, _)| period.has_ended_by(*end));
-            let terms = previous
-                .filter(|_| self.has_ended(id))
-                .map_or_else(|| quota.terms(id.key, tenant), |(_, terms)| terms.clone());
-            Account::new(label.cloned().unwrap_or_default(), terms)
-        });
-        if !period.has_ended_by(self.calendar.minute) {
+        let has_ended = period.has_ended_by(self.calendar.minute);
+
+        let mut account = match self.stored(id) {
+            Some(stored) => stored.clone(),
+            None => {
+                let terms = match tenant.billing.previous.as_deref() {
+                    // The first report arrives after its period, and the tenant's terms have changed since.
+                    Some((valid_until, terms)) if has_ended && period.has_ended_by(*valid_until) => {
+                        terms.clone()
+                    }
+                    _ => quota.terms(id.key, tenant),
+                };
+                Account::new(label.cloned().unwrap_or_default(), terms)
+            }
+        };
+
+        // An account follows the effective terms during its period, and keeps the recorded ones afterwards.
+        if !has_ended {
             let terms = quota.terms(id.key, tenant);
             if self.has_billing && !quota.is_concurrency() {
                 account.end_terms(&terms, self.calendar.minute);
             }
             account.set_terms(terms);
         }
-        let is_gone = |lease: &Lease| match quota.is_concurrency() {
-            true => !self.holders.holds_slots_at(lease.holder, self.now),
-            false => !self.holders.is_live(lease.holder),
+
+        self.remove_abandoned_leases(quota, &mut account);
+        account
+    }
+
+    /// Removes expired concurrency slots, and the budget leases of holders that are no longer live.
+    fn remove_abandoned_leases(&self, quota: &AccountQuota, account: &mut Account) {
+        let is_abandoned = |lease: &Lease| {
+            if quota.is_concurrency() {
+                !self.holders.holds_slots_at(lease.holder, self.now)
+            } else {
+                !self.holders.is_live(lease.holder)
+            }
         };
-        while let Some(position) = account.details().leases.iter().position(is_gone) {
+
+        while let Some(position) = account.details().leases.iter().position(is_abandoned) {
             let details = account.details_mut();
             let lease = details.leases.remove(position);
+            // Slots become free again. A budget does not, because the holder may have spent it.
             if !quota.is_concurrency() {
                 details.lost = details.lost.saturating_add(lease.amount);
             }
         }
-        account
     }
 
     /// Stores an account that came from [`Accounts::open`].
     fn save(&mut self, id: AccountId, mut account: Account) {
         let Some(quota) = self.quotas.get(id.key.limit) else { return };
+
+        // A concurrency limit has no usage, so an account without leases and overage records nothing.
         let details = account.details();
         if quota.is_concurrency() && details.leases.is_empty() && details.overage == 0 {
-            return self.store.remove(id);
+            self.store.remove(id);
+            return;
         }
-        self.constrained_version =
-            self.constrained_version.max(details.constraint.map_or(0, |it| it.version));
+
+        if let Some(constraint) = details.constraint {
+            self.constrained_version = self.constrained_version.max(constraint.version);
+        }
+
         if quota.definition.is_fixed_window() {
-            return self.fixed_windows.store_mut().set(id, account);
+            self.fixed_windows.store_mut().set(id, account);
+        } else {
+            self.update_events(quota, id, &mut account);
+            self.store.set(id, account);
         }
-        self.update_events(quota, id, &mut account);
-        self.store.set(id, account);
     }
 
     /// Brings an account up to date, if it exists.
@@ -200,20 +231,30 @@ impl Accounts {
         }
     }
 
+    /// Brings the account of a key's current period up to date, if it exists.
+    fn refresh_current(&mut self, key: Key) {
+        if let Some(period) = self.period_of(key, 0) {
+            self.refresh(AccountId { key, period });
+        }
+    }
+
     /// # Panics
     /// If an invariant is violated.
     pub(super) fn check_all(&self) {
         self.store.check();
         self.fixed_windows.store.check();
+
         assert!(self.calendar.final_until <= self.calendar.minute, "only ended periods are final");
         for holder in self.holders.live() {
             assert_eq!(self.holder_on(holder.node), Some(holder), "a node has one live holder");
             assert!(holder.settled_until >= self.calendar.final_until, "final periods are settled");
         }
+
         for (id, account) in self.store.after(None).chain(self.fixed_windows.store.after(None)) {
             assert!(self.quotas.get(id.key.limit).is_some(), "an account's quota is kept");
             let details = account.details();
             assert!(details.leases.is_sorted_by(|a, b| a.holder < b.holder), "a holder has one lease");
+
             let by_model: u128 = details.models.iter().map(|(_, amount)| u128::from(amount)).sum();
             let billed = u128::from(account.used) + u128::from(details.overage);
             assert!(
@@ -251,12 +292,14 @@ impl Record for Accounts {
         if self.version == 0 {
             return;
         }
+
         into.number(self.version).number(self.constrained_version).number(self.now.0);
         into.number(self.calendar.minute.into()).number(self.calendar.final_until.into());
         into.number(self.last_jump().map_or(0, |jump| jump.at.0)).number(self.sweep.final_until.into());
         into.number(self.store.shares().total()).number(self.store.digest()).number(self.receipts.digest);
         self.quotas.digest(into);
         self.holders.digest(into);
+
         into.unless_default(&self.has_billing).unless_default(&self.gaps);
         into.unless_default(&self.large_draws_from).unless_default(&self.journals);
         self.fixed_windows.digest(into);
@@ -273,17 +316,28 @@ impl Record for Accounts {
     }
 }
 
+/// The outcome of a command in a cluster that has never had a quota with accounts.
+fn outcome_without_quotas(command: &AccountCommand) -> AccountOutcome {
+    if command.is_adjustment() {
+        AccountOutcome::Adjusted(Err(AdjustError::UnknownQuota))
+    } else {
+        AccountOutcome::None
+    }
+}
+
 impl State {
     pub fn accounts(&self) -> &Arc<Accounts> {
         &self.records.accounts
     }
 
-    /// Starts the next version of the accounts.
+    /// Starts the next version of the accounts, and enables the rules of the cluster's current protocol.
     fn accounts_mut(&mut self) -> &mut Accounts {
         let has_billing = self.protocol() >= BILLING_SINCE;
         let has_large_draws = self.protocol() >= LARGE_DRAWS_SINCE;
+
         let accounts = Arc::make_mut(&mut self.records.accounts);
         accounts.version += 1;
+
         if has_billing && !accounts.has_billing {
             accounts.has_billing = true;
             accounts.order_grants();
@@ -294,34 +348,44 @@ impl State {
         accounts
     }
 
-    /// Returns one outcome per command.
+    /// Applies the account commands of one log entry, and returns one outcome per command.
     pub(super) fn change_accounts(&mut self, index: u64, change: &AccountsChange) -> Vec<AccountOutcome> {
         if self.accounts().version == 0 {
-            let outcome = |command: &AccountCommand| match command.is_adjustment() {
-                true => AccountOutcome::Adjusted(Err(AdjustError::UnknownQuota)),
-                false => AccountOutcome::None,
-            };
-            return change.commands.iter().map(outcome).collect();
+            return change.commands.iter().map(outcome_without_quotas).collect();
         }
+
+        // Commands from removed nodes are ignored. Membership is read before `accounts_mut` borrows the
+        // state.
+        let is_accepted = |command: &AccountCommand| match command.node() {
+            Some(node) => self.members.get(node).is_some(),
+            None => true,
+        };
+        let accepted: Vec<bool> = change.commands.iter().map(is_accepted).collect();
         let entry = self.entry_context(index);
-        let is_from_member =
-            |command: &AccountCommand| command.node().is_none_or(|it| self.members.get(it).is_some());
-        let are_from_members: Vec<bool> = change.commands.iter().map(is_from_member).collect();
+
         let accounts = self.accounts_mut();
         accounts.now = entry.now;
-        let is_new_minute = change.calendar.is_some_and(|calendar| accounts.change_calendar(calendar));
-        let apply = |(command, is_from_member)| match is_from_member {
-            true => accounts.apply(command, entry),
-            false => AccountOutcome::None,
+        let is_new_minute = match change.calendar {
+            Some(calendar) => accounts.change_calendar(calendar),
+            None => false,
         };
-        let outcomes = change.commands.iter().zip(are_from_members).map(apply).collect();
+
+        let mut outcomes = Vec::with_capacity(change.commands.len());
+        for (command, is_accepted) in change.commands.iter().zip(accepted) {
+            let outcome = if is_accepted { accounts.apply(command, entry) } else { AccountOutcome::None };
+            outcomes.push(outcome);
+        }
+
         let settled_before = accounts.settled_until();
         accounts.settle_periods();
-        // The sweep finds the rows that have become final.
-        let is_large = is_new_minute || (accounts.has_billing && accounts.settled_until() > settled_before);
+
+        // The sweep is what finds newly final bills, so it visits more accounts when there may be some.
+        let may_have_final_bills = accounts.has_billing && accounts.settled_until() > settled_before;
+        let base_budget = if is_new_minute || may_have_final_bills { SWEEP_LARGE } else { SWEEP_MIN };
         let items: usize = change.commands.iter().map(AccountCommand::items).sum();
-        accounts.sweep(2 * items + if is_large { SWEEP_LARGE } else { SWEEP_MIN });
-        if is_new_minute && accounts.last_jump().is_none() {
+        accounts.sweep(2 * items + base_budget);
+
+        if is_new_minute && !accounts.is_expiry_paused() {
             accounts.sweep_receipts(SWEEP_LARGE);
             accounts.sweep_overrides();
         }

@@ -1,4 +1,5 @@
-//! One stored account. Most accounts have only a label and a usage, so everything else is allocated on demand.
+//! One stored account. Most accounts have only a label and a usage, so everything else is allocated on
+//! demand.
 
 use std::sync::Arc;
 
@@ -17,12 +18,13 @@ use crate::ids::ClusterTime;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Account {
     pub(super) label: Label,
-    /// The effective limit when the account was last updated during its period. It applies once the period has ended.
+    /// The effective limit when the account was last updated during its period. It applies once the period
+    /// has ended.
     pub(super) limit: u64,
     /// What is billed and counts against the limit, including the overage of a soft limit.
     pub(super) used: u64,
-    /// The number of crashed holders whose draw the account has lost. Recorded once the period is final, so that those
-    /// holders can be forgotten.
+    /// The number of crashed holders whose draw the account has lost. Recorded once the period is final, so
+    /// that those holders can be forgotten.
     pub(super) crashes: u32,
     details: Option<Arc<Details>>,
     /// Snapshots store it beside the account.
@@ -40,7 +42,7 @@ pub struct Billing {
     /// What was beyond [`Account::covered`] when it was booked, since the last reset.
     pub(super) excess: u64,
     pub(super) overage_before_reset: u64,
-    /// Whether those two were booked in shadow mode.
+    /// Whether `excess` and `overage_before_reset` were booked in shadow mode.
     pub(super) is_dry_run: bool,
     pub(super) events: Events,
 }
@@ -92,8 +94,8 @@ static NO_DETAILS: Details = Details {
 pub(super) struct Lease {
     pub holder: HolderId,
     pub amount: u64,
-    /// For concurrency slots: the version since which the holder has waited without receiving one. For a budget:
-    /// [`ReportItem::queued_since`](super::ReportItem::queued_since).
+    /// For concurrency slots: the version since which the holder has waited without receiving one. For a
+    /// budget: [`ReportItem::queued_since`](super::ReportItem::queued_since).
     pub waiting_since: Option<u64>,
 }
 
@@ -118,6 +120,31 @@ impl Details {
 
     pub fn lease(&self, holder: HolderId) -> Option<&Lease> {
         self.leases.iter().find(|lease| lease.holder == holder)
+    }
+
+    /// The amount of a holder's lease, or 0.
+    pub fn leased_to(&self, holder: HolderId) -> u64 {
+        self.lease(holder).map_or(0, |lease| lease.amount)
+    }
+
+    /// See [`Lease::waiting_since`]. `None` if the holder is not waiting.
+    pub fn waiting_since(&self, holder: HolderId) -> Option<u64> {
+        self.lease(holder)?.waiting_since
+    }
+
+    fn digest(&self, into: &mut Digester) {
+        into.number(self.overage).number(self.lost).number(self.granted).number(self.restored);
+        into.number(self.reached.into()).number(self.notified.into()).number(self.overage_at.into());
+
+        if let Some(constraint) = self.constraint {
+            into.number(constraint.version).number(constraint.since.0);
+        }
+        for lease in &self.leases {
+            into.number(lease.holder.0).number(lease.amount).number(lease.waiting_since.unwrap_or(0));
+        }
+        for (model, amount) in self.models.iter() {
+            into.bytes(model.as_bytes()).number(amount);
+        }
     }
 }
 
@@ -144,13 +171,17 @@ impl Account {
         Arc::make_mut(self.details.get_or_insert_with(|| Arc::new(NO_DETAILS.clone())))
     }
 
+    pub(super) fn limit_with_grants(&self) -> i128 {
+        i128::from(self.limit) + i128::from(self.details().granted)
+    }
+
     /// Frees the details if they are all at their defaults.
     pub(super) fn compact(&mut self) {
         self.details.take_if(|details| **details == NO_DETAILS);
         self.billing.take_if(|billing| **billing == NO_BILLING);
     }
 
-    /// Replaces the lease of `lease.holder`.
+    /// Replaces the lease of `lease.holder`. A lease of 0 is stored only if its holder is waiting.
     pub(super) fn set_lease(&mut self, lease: Lease) {
         let is_empty = lease.amount == 0 && lease.waiting_since.is_none();
         let found = self.details().leases.binary_search_by_key(&lease.holder, |lease| lease.holder);
@@ -162,7 +193,7 @@ impl Account {
         }
     }
 
-    /// Whether the account records anything that a new one would not.
+    /// Whether the account has no amounts, leases or constraint, like a new account.
     pub(super) fn is_blank(&self) -> bool {
         let Details { overage, lost, granted, leases, constraint, .. } = self.details();
         [self.used, *overage, *lost, *granted] == [0; 4] && leases.is_empty() && constraint.is_none()
@@ -175,30 +206,10 @@ impl Account {
     pub(super) fn digest(&self, id: AccountId) -> u64 {
         let mut digester = Digester::new();
         id.digest(&mut digester);
-        digester
-            .bytes(self.label.as_bytes())
-            .number(self.limit)
-            .number(self.used)
-            .number(self.crashes.into());
+        digester.bytes(self.label.as_bytes());
+        digester.number(self.limit).number(self.used).number(self.crashes.into());
         if let Some(details) = &self.details {
-            digester
-                .number(details.overage)
-                .number(details.lost)
-                .number(details.granted)
-                .number(details.restored);
-            digester
-                .number(details.reached.into())
-                .number(details.notified.into())
-                .number(details.overage_at.into());
-            if let Some(constraint) = details.constraint {
-                digester.number(constraint.version).number(constraint.since.0);
-            }
-            for lease in &details.leases {
-                digester.number(lease.holder.0).number(lease.amount).number(lease.waiting_since.unwrap_or(0));
-            }
-            for (model, amount) in details.models.iter() {
-                digester.bytes(model.as_bytes()).number(amount);
-            }
+            details.digest(&mut digester);
         }
         digester.unless_default(&self.billing).finish()
     }

@@ -5,12 +5,17 @@ use std::collections::BTreeMap;
 use config::amount::Unit;
 use world::capacity::Usage;
 
+use super::Accounts;
+use super::account::Account;
+use super::balance::clamp_to_u64;
 use super::change::{AdjustError, Adjusted, Adjustment, AdjustmentKind};
+use super::constraint::Demand;
+use super::grants::Leases;
 use super::ids::{AccountId, PeriodId};
+use super::quotas::AccountQuota;
 use super::receipts::{AdjustmentId, GrantEntry, Receipt};
 use super::shares::owner;
-use super::{Accounts, UNLIMITED};
-use crate::ids::LimitId;
+use crate::ids::{Key, LimitId};
 
 impl Accounts {
     /// How full the table of grant and reset IDs is.
@@ -18,39 +23,28 @@ impl Accounts {
         Usage::undivided(self.receipts.shares.total(), self.receipts.shares.limit())
     }
 
+    /// Applies a grant or a reset to the key's current account. A repeated ID returns the first result.
     pub(super) fn adjust(&mut self, adjustment: &Adjustment) -> Result<Adjusted, AdjustError> {
         let key = adjustment.key;
-        let id = AdjustmentId::of(key.limit, &adjustment.id);
-        if let Some(receipt) = self.receipts.get(id) {
-            if (receipt.account.key, receipt.kind()) != (key, adjustment.kind) {
+        let receipt_id = AdjustmentId::of(key.limit, &adjustment.id);
+        if let Some(receipt) = self.receipts.get(receipt_id) {
+            if receipt.account.key != key || receipt.kind() != adjustment.kind {
                 return Err(AdjustError::Conflict);
             }
             return Ok(Adjusted { account: receipt.account, amount: receipt.amount, is_repeat: true });
         }
-        let quota = self.quotas.get(key.limit);
-        let quota =
-            quota.filter(|quota| quota.definition.records_usage() && quota.schedule.removed_at.is_none());
-        let quota = quota.ok_or(AdjustError::UnknownQuota)?;
-        let period = self.period_of(key, 0).ok_or(AdjustError::NoCalendar)?;
-        let account_id = AccountId { key, period };
-        if !self.receipts.shares.has_room(Some(owner(key))) {
-            return Err(AdjustError::TooManyIds);
-        }
-        if self.store.get(account_id).is_none() && !self.store.has_room(key) {
-            return Err(AdjustError::TooManyAccounts);
-        }
 
-        let mut account = self.open(quota, account_id, Some(&adjustment.label));
+        // The account is a copy, so an error before `save` changes nothing.
+        let (quota, id) = self.account_to_adjust(key)?;
+        let mut account = self.open(quota, id, Some(&adjustment.label));
         let amount = match adjustment.kind {
             AdjustmentKind::Grant(amount) => amount,
-            AdjustmentKind::Reset => {
-                let remaining = self.balance(quota, account_id, &account).remaining;
-                let details = account.details();
-                let target = i128::from(account.limit) + i128::from(details.topped_up());
-                u64::try_from((target - remaining).max(0)).unwrap_or(UNLIMITED)
-            }
+            AdjustmentKind::Reset => self.reset_amount(quota, id, &account),
         };
         let is_reset = adjustment.kind == AdjustmentKind::Reset;
+        let is_prepaid_credit = id.period == PeriodId::ENDLESS;
+
+        // These steps record the account's figures from before the grant.
         let mut entry = GrantEntry::default();
         if self.has_billing {
             entry.id = Some(adjustment.id.clone());
@@ -58,33 +52,50 @@ impl Accounts {
             if is_reset {
                 account.freeze_overage();
             }
-            if is_reset || period == PeriodId::ENDLESS {
-                self.restart_thresholds(quota, account_id, &mut account);
+            if is_reset || is_prepaid_credit {
+                self.restart_thresholds(quota, id, &mut account);
             }
         }
-        let details = account.details_mut();
-        let granted = details.granted.checked_add(amount).filter(|granted| *granted <= Unit::SCALED_MAX);
-        details.granted = granted.ok_or(AdjustError::Overflow)?;
-        if is_reset {
-            details.restored += amount;
-        }
-        // Before protocol 6, only a top-up of prepaid credit enables webhooks again.
-        if period == PeriodId::ENDLESS && !self.has_billing {
-            details.reached = 0;
-            let reached = self.reached_share(quota, account_id, &account);
-            let details = account.details_mut();
-            details.notified = details.notified.min(reached);
-        }
-        self.update_constraint(quota, account_id, &mut account, false);
-        self.save(account_id, account);
 
-        self.receipts.insert(
-            id,
-            Receipt { account: account_id, amount, is_reset, applied_at: self.calendar.minute, entry },
-        );
-        Ok(Adjusted { account: account_id, amount, is_repeat: false })
+        account.add_grant(amount, is_reset)?;
+        if is_prepaid_credit && !self.has_billing {
+            self.reenable_legacy_thresholds(quota, id, &mut account);
+        }
+        self.update_constraint(quota, id, &mut account, Demand::Met);
+        self.save(id, account);
+
+        let receipt = Receipt { account: id, amount, is_reset, applied_at: self.calendar.minute, entry };
+        self.receipts.insert(receipt_id, receipt);
+        Ok(Adjusted { account: id, amount, is_repeat: false })
     }
 
+    /// The quota and the current account of `key`, if the quota accepts grants and the tables have room.
+    fn account_to_adjust(&self, key: Key) -> Result<(&AccountQuota, AccountId), AdjustError> {
+        let quota = self.quotas.get(key.limit).ok_or(AdjustError::UnknownQuota)?;
+        if !quota.definition.records_usage() || quota.is_removed() {
+            return Err(AdjustError::UnknownQuota);
+        }
+
+        let period = self.period_of(key, 0).ok_or(AdjustError::NoCalendar)?;
+        let id = AccountId { key, period };
+
+        if !self.receipts.shares.has_room(Some(owner(key))) {
+            return Err(AdjustError::TooManyIds);
+        }
+        if self.store.get(id).is_none() && !self.store.has_room(key) {
+            return Err(AdjustError::TooManyAccounts);
+        }
+        Ok((quota, id))
+    }
+
+    /// The grant that makes the whole limit and all top-ups available again: 700, if 300 of 1,000 remain.
+    fn reset_amount(&self, quota: &AccountQuota, id: AccountId, account: &Account) -> u64 {
+        let remaining = self.balance(quota, id, account).remaining;
+        let target = i128::from(account.limit) + i128::from(account.details().topped_up());
+        clamp_to_u64(target - remaining)
+    }
+
+    /// Takes back the part of a grant that is neither spent nor leased. A repeat returns the first result.
     pub(super) fn void(&mut self, quota: LimitId, id: &str) -> Result<Adjusted, AdjustError> {
         let id = AdjustmentId::of(quota, id);
         let mut receipt = self.receipts.get(id).cloned().ok_or(AdjustError::UnknownGrant)?;
@@ -98,47 +109,60 @@ impl Accounts {
         if self.has_ended(account) {
             return Err(AdjustError::Expired);
         }
-        let amount = self.left_of(&receipt, true);
+
+        let amount = self.unspent_of_grant(&receipt, Leases::CountAsSpent);
         self.change_granted(account, account, |granted| granted - amount);
-        let end = receipt.entry.granted_before + receipt.amount;
-        for (id, mut newer) in
-            self.receipts.grants_where(|it| it.account == account && it.entry.granted_before >= end)
-        {
+
+        // Each newer grant records the sum of the grants before it, which has just shrunk.
+        let granted_with_this = receipt.entry.granted_before + receipt.amount;
+        let is_newer =
+            |grant: &Receipt| grant.account == account && grant.entry.granted_before >= granted_with_this;
+        for (newer_id, mut newer) in self.receipts.grants_where(is_newer) {
             newer.entry.granted_before -= amount;
-            self.receipts.insert(id, newer);
+            self.receipts.insert(newer_id, newer);
         }
+
         receipt.entry.voided = Some((self.calendar.minute, amount));
         self.receipts.insert(id, receipt);
         Ok(Adjusted { account, amount, is_repeat: false })
     }
 
-    /// Changes the sum of an account's grants. If the account is new, it gets the label of `like`.
-    fn change_granted(&mut self, id: AccountId, like: AccountId, change: impl FnOnce(u64) -> u64) {
-        let Some((quota, like)) = self.quotas.get(id.key.limit).zip(self.store.get(like)) else { return };
-        let mut account = self.open(quota, id, Some(&like.label));
+    /// Changes the sum of an account's grants. If the account is new, it gets the label of `label_from`.
+    fn change_granted(&mut self, id: AccountId, label_from: AccountId, change: impl FnOnce(u64) -> u64) {
+        let Some(quota) = self.quotas.get(id.key.limit) else { return };
+        let Some(labeled) = self.store.get(label_from) else { return };
+
+        let mut account = self.open(quota, id, Some(&labeled.label));
         let details = account.details_mut();
         details.granted = change(details.granted);
-        self.update_constraint(quota, id, &mut account, false);
+        self.update_constraint(quota, id, &mut account, Demand::Met);
         self.save(id, account);
     }
 
     /// After the calendar was set back: moves the grants of periods that have not begun to the current ones.
     pub(super) fn move_grants_back(&mut self) {
         let minute = self.calendar.minute;
-        for (id, mut receipt) in self.receipts.grants_where(|it| it.account.period.start() > minute) {
-            let from = receipt.account;
-            let Some(period) = self.period_of(from.key, 0) else { continue };
-            let amount = receipt.net().min(self.topped_up(from));
-            receipt.account.period = period;
+        let future_grants = self.receipts.grants_where(|grant| grant.account.period.start() > minute);
+
+        for (id, mut receipt) in future_grants {
+            let future = receipt.account;
+            let Some(period) = self.period_of(future.key, 0) else { continue };
+            let current = AccountId { key: future.key, period };
+            let amount = receipt.net().min(self.topped_up(future));
+
+            // The grant becomes the newest one of the current account.
+            receipt.account = current;
             receipt.applied_at = minute;
-            receipt.entry.granted_before = self.topped_up(receipt.account);
-            self.change_granted(receipt.account, from, |granted| granted.saturating_add(amount));
-            self.change_granted(from, from, |granted| granted - amount);
+            receipt.entry.granted_before = self.topped_up(current);
+
+            self.change_granted(current, future, |granted| granted.saturating_add(amount));
+            self.change_granted(future, future, |granted| granted - amount);
             self.receipts.insert(id, receipt);
         }
     }
 
-    /// Orders the grants from before protocol 6. The remembered ones are the newest of their account.
+    /// Fills in `granted_before` for the grants from before protocol 6. The receipts of an account's oldest
+    /// grants may have expired, so this counts down from the account's total, newest grant first.
     pub(super) fn order_grants(&mut self) {
         let mut totals = BTreeMap::new();
         for (id, mut receipt) in self.receipts.grants_where(|_| true).into_iter().rev() {
@@ -147,5 +171,19 @@ impl Accounts {
             receipt.entry.granted_before = *total;
             self.receipts.insert(id, receipt);
         }
+    }
+}
+
+impl Account {
+    fn add_grant(&mut self, amount: u64, is_reset: bool) -> Result<(), AdjustError> {
+        let details = self.details_mut();
+        details.granted = match details.granted.checked_add(amount) {
+            Some(granted) if granted <= Unit::SCALED_MAX => granted,
+            _ => return Err(AdjustError::Overflow),
+        };
+        if is_reset {
+            details.restored += amount;
+        }
+        Ok(())
     }
 }

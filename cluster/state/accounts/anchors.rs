@@ -1,8 +1,9 @@
 //! A tenant's periods across changes of its billing anchor.
 //!
-//! If the anchor changes from the 1st to the 20th on January 10, the period that began on January 1 ends on January 20. If it
-//! changes on January 25, that period ends on February 20. Its accounts keep their IDs, their usage and their grants, so the change
-//! renews nothing, and nodes need not learn of it at the same time.
+//! If the anchor changes from the 1st to the 20th on January 10, the period that began on January 1 ends on
+//! January 20. If it changes on January 25, that period ends on February 20. Its accounts keep their IDs,
+//! their usage and their grants, so the change renews nothing, and nodes need not learn of it at the same
+//! time.
 
 use config::period::Cycle;
 use serde::{Deserialize, Serialize};
@@ -11,7 +12,7 @@ use super::ids::{AccountId, Minute, PeriodId};
 use super::overrides::TenantOverride;
 use super::quotas::AccountQuota;
 
-/// A tenant has at most one for each period, and a quota keeps up to 400 periods.
+/// A tenant has at most one move for each period, and a quota keeps up to 400 periods.
 const MOVES_MAX: usize = 512;
 
 /// A period during which the anchor changed. This is also the layout in snapshots.
@@ -27,7 +28,10 @@ pub(super) struct MovedPeriod {
 impl TenantOverride {
     /// The real bounds of the period in an account's ID.
     pub(super) fn bounds(&self, period: PeriodId) -> PeriodId {
-        self.billing.moves.iter().rfind(|moved| moved.id == period).map_or(period, |moved| moved.bounds)
+        match self.billing.moves.iter().rfind(|moved| moved.id == period) {
+            Some(moved) => moved.bounds,
+            None => period,
+        }
     }
 }
 
@@ -48,44 +52,61 @@ impl AccountQuota {
     pub fn past_period(&self, tenant: &TenantOverride, minute: Minute) -> PeriodId {
         match tenant.billing.moves.iter().find(|moved| !moved.bounds.has_ended_by(minute)) {
             Some(moved) if moved.bounds.start() <= minute => moved.id,
+            // The minute precedes this change of the anchor.
             Some(moved) => self.period_at(minute, moved.cycle_before).into(),
             None => self.period_at(minute, tenant.cycle).into(),
         }
     }
 
-    /// Lets the tenant's current period end when the next period of `cycle` starts.
+    /// Switches a tenant to `cycle`. Its current period then ends when the next period of `cycle` starts.
     ///
-    /// - `is_new`: the tenant has no usage, so its period can also start by `cycle`.
-    pub fn change_cycle(&mut self, tenant: &mut TenantOverride, cycle: Cycle, minute: Minute, is_new: bool) {
-        let periods = self.current_period(tenant, minute).zip(self.current_of_cycle(cycle, minute));
+    /// - `is_unused`: the tenant has no usage, so the start of its period moves to that of `cycle` too.
+    pub fn change_cycle(
+        &mut self,
+        tenant: &mut TenantOverride,
+        cycle: Cycle,
+        minute: Minute,
+        is_unused: bool,
+    ) {
+        let current = self.current_period(tenant, minute);
         let cycle_before = std::mem::replace(&mut tenant.cycle, cycle);
-        let Some((id, regular)) = periods else { return };
-        let Some(end) = regular.end() else { return };
+
+        let Some(id) = current else { return };
+        let Some(period_of_new_cycle) = self.current_of_cycle(cycle, minute) else { return };
+        let Some(end) = period_of_new_cycle.end() else { return };
+
         let moves = &mut tenant.billing.moves;
-        let mut moved =
-            moves.pop_if(|last| last.id == id).unwrap_or(MovedPeriod { id, bounds: id, cycle_before });
-        moved.bounds = moved.bounds.ending_at(end);
-        if is_new {
+        if is_unused {
             moves.clear();
-            moved = MovedPeriod { id, bounds: regular, cycle_before: cycle };
+            moves.push(MovedPeriod { id, bounds: period_of_new_cycle, cycle_before: cycle });
+        } else {
+            // A second change within one period updates the record of the first.
+            let earlier_move = moves.pop_if(|last| last.id == id);
+            let mut moved = earlier_move.unwrap_or(MovedPeriod { id, bounds: id, cycle_before });
+            moved.bounds = moved.bounds.ending_at(end);
+            if moves.len() == MOVES_MAX {
+                moves.remove(0);
+            }
+            moves.push(moved);
         }
-        if moves.len() == MOVES_MAX {
-            moves.remove(0);
-        }
-        moves.push(moved);
+
         self.history.moved_length_max = self.history.moved_length_max.max(end - id.start());
     }
 
-    /// After the calendar was set back to `minute`: repeats the anchor changes of later periods in the current one.
+    /// After the calendar was set back to `minute`: repeats the anchor changes of later periods in the
+    /// current one.
     pub fn set_moves_back(&mut self, minute: Minute) {
         let is_later = |moved: &MovedPeriod| moved.id.start() > minute;
         let affected = self.overrides.iter().filter(|(_, tenant)| tenant.billing.moves.iter().any(is_later));
-        for (hash, mut tenant) in affected.cloned().collect::<Vec<_>>() {
-            let cycle = tenant.cycle;
+        let affected: Vec<_> = affected.cloned().collect();
+
+        for (hash, mut tenant) in affected {
+            // Undo the later changes, newest first, and then switch to the latest cycle in one step.
+            let latest_cycle = tenant.cycle;
             while let Some(moved) = tenant.billing.moves.pop_if(|moved| is_later(moved)) {
                 tenant.cycle = moved.cycle_before;
             }
-            self.change_cycle(&mut tenant, cycle, minute, false);
+            self.change_cycle(&mut tenant, latest_cycle, minute, false);
             self.overrides.set(hash, tenant);
         }
     }

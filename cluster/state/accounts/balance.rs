@@ -1,4 +1,5 @@
-//! How much of an account is free. The ledger leases by these figures, and each node admits and rejects by them.
+//! How much of an account is free. The ledger leases by these figures, and each node admits and rejects by
+//! them.
 
 use config::quota::{Mode, OnCrash, Quota};
 
@@ -49,7 +50,19 @@ pub(crate) struct Position<'a> {
     pub exists: bool,
 }
 
-/// The time in which holders can draw from an account. It is endless if they never can.
+/// The numbers of holders that may have drawn from an account without reporting it.
+struct DrawingHolders {
+    live: u32,
+    crashed: u32,
+}
+
+/// Converts a figure of a balance to an amount. A negative figure becomes 0.
+pub(super) fn clamp_to_u64(figure: i128) -> u64 {
+    u64::try_from(figure.max(0)).unwrap_or(u64::MAX)
+}
+
+/// The time in which holders can draw from an account. For a quota without draws it is [`PeriodId::ENDLESS`],
+/// for which [`HolderRecord::may_have_drawn`] is always false.
 fn draw_period(quota: &AccountQuota, id: AccountId, bounds: PeriodId) -> PeriodId {
     match bounds.end() {
         Some(end) if quota.has_draws() => id.period.ending_at(end),
@@ -68,10 +81,13 @@ impl Accounts {
         let quota = self.quotas.get(key.limit)?;
         let tenant = quota.overrides.of(key.tenant);
         let (limit, included) = quota.limits(key, tenant);
+
+        // Without a quorum the calendar stands still, so its current period may have ended by `minute`.
         let mut id = AccountId { key, period: quota.current_period(tenant, minute)? };
         if minute > self.calendar.minute && tenant.bounds(id.period).has_ended_by(minute) {
             id.period = quota.successor(id.period, minute, tenant.cycle);
         }
+
         let period = tenant.bounds(id.period);
         let draw_period = draw_period(quota, id, period);
         let account = self.stored(id);
@@ -92,67 +108,95 @@ impl Accounts {
         self.balance_in(quota, draw_period(quota, id, quota.bounds(id)), account.limit, Some(account))
     }
 
+    /// The balance of an account, which need not exist, under `limit`.
     fn balance_in(
         &self,
         quota: &AccountQuota,
-        period: PeriodId,
+        draw_period: PeriodId,
         limit: u64,
         account: Option<&Account>,
     ) -> Balance {
         let details = details_of(account);
-        let is_constrained = details.constraint.is_some();
         if quota.is_concurrency() {
-            let leased = self.slots_leased(details, self.now);
-            let free = i128::from(limit) - i128::from(leased);
-            return Balance {
-                limit,
-                free,
-                remaining: limit.into(),
-                leased,
-                is_constrained,
-                ..Balance::default()
-            };
+            return self.slot_balance(details, limit);
         }
 
+        // A crashed holder may have spent its lease, so that lease is lost.
         let mut leased = 0_u64;
         let mut lost = details.lost;
         for lease in &details.leases {
-            let total = if self.holders.is_live(lease.holder) { &mut leased } else { &mut lost };
-            *total = total.saturating_add(lease.amount);
+            if self.holders.is_live(lease.holder) {
+                leased = leased.saturating_add(lease.amount);
+            } else {
+                lost = lost.saturating_add(lease.amount);
+            }
         }
 
-        let constrained_in = details.constraint.map(|constraint| constraint.version);
-        let mut live = 0_u32;
-        let mut crashes = 0_u32;
-        for holder in self.holders.all().filter(|holder| holder.may_have_drawn(period, constrained_in)) {
-            *(if holder.has_crashed { &mut crashes } else { &mut live }) += 1;
-        }
-        let crashes = crashes.max(account.map_or(0, |account| account.crashes));
-        let allows_large =
-            quota.has_short_periods() && self.large_draws_from.is_some_and(|from| period.start() >= from);
-        let draws = Draws::new(limit, allows_large);
-        let set_aside = |holders: u32| i128::from(draws.set_aside(holders));
+        // Crashed holders are eventually forgotten, so a settled account keeps its own count of them.
+        let drawing = self.drawing_holders(details, draw_period);
+        let crashes = drawing.crashed.max(account.map_or(0, |account| account.crashes));
+        let draws = Draws::new(limit, self.allows_large_draws(quota, draw_period));
 
+        // With `on_crash: forgive`, losses are still shown, but do not count against the limit.
         let is_forgiving = quota.definition.on_crash == OnCrash::Forgive;
         let counted_crashes = if is_forgiving { 0 } else { crashes };
         let counted_loss = if is_forgiving { 0 } else { lost };
-        let all = counted_crashes.saturating_add(live);
+        let counted_holders = counted_crashes.saturating_add(drawing.live);
+
         let used = account.map_or(0, |account| account.used);
-        let unspent =
-            i128::from(limit) + i128::from(details.granted) - i128::from(used) - i128::from(counted_loss);
-        let free = unspent - i128::from(leased) - set_aside(all);
+        let limit_with_grants = i128::from(limit) + i128::from(details.granted);
+        let unspent = limit_with_grants - i128::from(used) - i128::from(counted_loss);
+        let free = unspent - i128::from(leased) - i128::from(draws.set_aside(counted_holders));
+        let remaining = unspent - i128::from(draws.set_aside(counted_crashes));
+
+        let is_constrained = details.constraint.is_some();
+        let may_draw = !is_constrained && free >= 0;
         Balance {
             limit,
             granted: details.granted,
             used,
             free,
-            remaining: unspent - set_aside(counted_crashes),
+            remaining,
             lost: lost.saturating_add(draws.set_aside(crashes)),
             leased,
             draws,
             crashes,
-            draw: if !is_constrained && free >= 0 { draws.size(all) } else { 0 },
+            draw: if may_draw { draws.size(counted_holders) } else { 0 },
             is_constrained,
+        }
+    }
+
+    #[inline]
+    fn drawing_holders(&self, details: &Details, draw_period: PeriodId) -> DrawingHolders {
+        let constrained_in = details.constraint.map(|constraint| constraint.version);
+
+        let mut drawing = DrawingHolders { live: 0, crashed: 0 };
+        for holder in self.holders.all().filter(|holder| holder.may_have_drawn(draw_period, constrained_in)) {
+            if holder.has_crashed {
+                drawing.crashed += 1;
+            } else {
+                drawing.live += 1;
+            }
+        }
+        drawing
+    }
+
+    #[inline]
+    fn allows_large_draws(&self, quota: &AccountQuota, period: PeriodId) -> bool {
+        quota.has_short_periods() && self.large_draws_from.is_some_and(|from| period.start() >= from)
+    }
+
+    /// The balance of a concurrency limit. Slots are only leased and never spent, so the whole limit remains.
+    #[inline]
+    fn slot_balance(&self, details: &Details, limit: u64) -> Balance {
+        let leased = self.slots_leased(details, self.now);
+        Balance {
+            limit,
+            free: i128::from(limit) - i128::from(leased),
+            remaining: limit.into(),
+            leased,
+            is_constrained: details.constraint.is_some(),
+            ..Balance::default()
         }
     }
 
@@ -163,25 +207,33 @@ impl Accounts {
 
     /// How much `holder` may have drawn from an account and not yet reported.
     pub(crate) fn draw_size(&self, position: &Position<'_>, holder: HolderId) -> u64 {
-        let is_counted =
-            || self.holders.get(holder).is_some_and(|it| it.may_have_drawn(position.draw_period, None));
-        if position.balance.draw > 0 && is_counted() { position.balance.draw } else { 0 }
+        if position.balance.draw == 0 {
+            return 0;
+        }
+        let Some(holder) = self.holders.get(holder) else { return 0 };
+
+        // A holder may draw only if the ledger sets a draw aside for it.
+        if holder.may_have_drawn(position.draw_period, None) { position.balance.draw } else { 0 }
     }
 
-    /// What holders that have stopped reporting keep of a constrained account, `elapsed_ns` after the last change of the accounts.
+    /// The leases and draws that silent holders still have in a constrained account, `elapsed_ns` after the
+    /// last change of the accounts.
     pub(crate) fn held_by_silent_holders(&self, position: &Position<'_>, elapsed_ns: u64) -> u64 {
         let details = details_of(self.stored(position.id));
         let Some(constraint) = details.constraint else { return 0 };
-        let is_overdue = self.now.0.saturating_add(elapsed_ns).saturating_sub(constraint.since.0) >= ns(TTL);
+
         // A running holder reports at once when an account becomes constrained, and in every minute.
+        let constrained_for_ns = self.time_after(elapsed_ns).0.saturating_sub(constraint.since.0);
+        let is_sync_overdue = constrained_for_ns >= ns(TTL);
         let is_silent = |holder: &&HolderRecord| {
-            (is_overdue && holder.synced_version < constraint.version)
-                || holder.last_minute + 1 < self.calendar.minute
+            let has_missed_constraint = is_sync_overdue && holder.synced_version < constraint.version;
+            has_missed_constraint || holder.last_minute + 1 < self.calendar.minute
         };
+
         let mut leased = 0_u64;
         let mut drawing = 0_u32;
         for holder in self.holders.live().filter(is_silent) {
-            leased = leased.saturating_add(details.lease(holder.id).map_or(0, |lease| lease.amount));
+            leased = leased.saturating_add(details.leased_to(holder.id));
             if holder.may_have_drawn(position.draw_period, Some(constraint.version)) {
                 drawing += 1;
             }
@@ -190,7 +242,7 @@ impl Accounts {
     }
 
     pub(crate) fn lease(&self, id: AccountId, holder: HolderId) -> u64 {
-        details_of(self.stored(id)).lease(holder).map_or(0, |lease| lease.amount)
+        details_of(self.stored(id)).leased_to(holder)
     }
 
     pub(crate) fn has_account(&self, id: AccountId) -> bool {

@@ -14,7 +14,8 @@ use super::ids::{AccountId, HolderId, Minute, PeriodId};
 use crate::ids::{LimitId, RaftId};
 
 impl Accounts {
-    /// The real bounds of an account's period. They differ from those in its ID if the billing anchor changed during it.
+    /// The real bounds of an account's period. They differ from those in its ID if the billing anchor changed
+    /// during it.
     pub fn bounds(&self, id: AccountId) -> PeriodId {
         self.quotas.get(id.key.limit).map_or(id.period, |quota| quota.bounds(id))
     }
@@ -23,7 +24,8 @@ impl Accounts {
         self.bounds(id).has_ended_by(self.calendar.minute)
     }
 
-    /// Periods that end by this minute get no new account. Only requests that are still open can add to their usage.
+    /// Periods that end by this minute get no new account. Only requests that are still open can add to their
+    /// usage.
     pub fn settled_until(&self) -> Minute {
         self.calendar.final_until
     }

@@ -1,5 +1,5 @@
-//! The calendar: the latest minute that the clocks of a majority of the voters have reached. It selects the current periods,
-//! and is never compared with cluster time.
+//! The calendar: the latest minute that the clocks of a majority of the voters have reached. It selects the
+//! current periods, and is never compared with cluster time.
 
 use std::time::Duration;
 
@@ -32,7 +32,8 @@ pub struct CalendarJump {
 }
 
 impl CalendarJump {
-    /// Nothing expires for this long after a jump, in cluster time, so that an operator can set the calendar back.
+    /// Nothing expires for this long after a jump, in cluster time, so that an operator can set the calendar
+    /// back.
     pub const PROTECTION: Duration = Duration::from_secs(24 * 60 * 60);
 }
 
@@ -52,36 +53,52 @@ impl Accounts {
         self.calendar.last_jump
     }
 
+    /// Whether a recent jump keeps records from expiring. See [`CalendarJump::PROTECTION`].
+    pub(super) fn is_expiry_paused(&self) -> bool {
+        self.last_jump().is_some()
+    }
+
     /// Returns whether the calendar has changed.
     pub(super) fn change_calendar(&mut self, change: CalendarChange) -> bool {
         let from = self.calendar.minute;
         match change {
-            CalendarChange::Advance(to) if to > from => {
-                self.calendar.minute = to;
-                let now = self.now;
-                self.calendar
-                    .last_jump
-                    .take_if(|jump| now.0.saturating_sub(jump.at.0) >= ns(CalendarJump::PROTECTION));
-                if from > 0 && to - from > STEP_MAX {
-                    self.calendar.last_jump = Some(CalendarJump { from, to, at: now });
-                }
-                self.quotas.advance(to);
-                self.close_gaps(from);
-                true
-            }
-            CalendarChange::SetBack(to) if (1..from).contains(&to) => {
-                let final_until = self.calendar.final_until.min(to);
-                self.calendar = Calendar { minute: to, final_until, last_jump: None };
-                self.sweep.final_until = self.sweep.final_until.min(to);
-                self.holders.set_back(to);
-                self.quotas.set_back(to);
-                self.large_draws_from = self.large_draws_from.map(|from| from.min(to + 1));
-                if self.has_billing {
-                    self.move_grants_back();
-                }
-                true
-            }
-            CalendarChange::Advance(_) | CalendarChange::SetBack(_) => false,
+            CalendarChange::Advance(to) if to > from => self.advance_calendar(to),
+            CalendarChange::SetBack(to) if (1..from).contains(&to) => self.set_calendar_back(to),
+            CalendarChange::Advance(_) | CalendarChange::SetBack(_) => return false,
+        }
+        true
+    }
+
+    fn advance_calendar(&mut self, to: Minute) {
+        let from = self.calendar.minute;
+        self.calendar.minute = to;
+
+        if let Some(jump) = self.calendar.last_jump
+            && self.now.0.saturating_sub(jump.at.0) >= ns(CalendarJump::PROTECTION)
+        {
+            self.calendar.last_jump = None;
+        }
+        // The step from 0 initializes the calendar, and is not a jump.
+        if from > 0 && to - from > STEP_MAX {
+            self.calendar.last_jump = Some(CalendarJump { from, to, at: self.now });
+        }
+
+        self.quotas.advance(to);
+        self.close_gaps(from);
+    }
+
+    /// Repairs a calendar that ran ahead. The periods that end after `to` are open again.
+    fn set_calendar_back(&mut self, to: Minute) {
+        let final_until = self.calendar.final_until.min(to);
+        self.calendar = Calendar { minute: to, final_until, last_jump: None };
+
+        self.sweep.final_until = self.sweep.final_until.min(to);
+        self.holders.set_back(to);
+        self.quotas.set_back(to);
+        self.large_draws_from = self.large_draws_from.map(|from| from.min(to + 1));
+
+        if self.has_billing {
+            self.move_grants_back();
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Log commands that change accounts, and their outcomes. These types are also the stored form and the wire form, so
-//! variants are only appended.
+//! Log commands that change accounts, and their outcomes. These types are also the stored form and the wire
+//! form, so variants are only appended.
 
 use std::sync::Arc;
 
@@ -22,7 +22,8 @@ pub struct AccountsChange {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CalendarChange {
-    /// A majority of the voters' clocks has reached this minute. Ignored unless it is later than the calendar.
+    /// A majority of the voters' clocks has reached this minute. Ignored unless it is later than the
+    /// calendar.
     Advance(Minute),
     /// An operator repairs a calendar that ran ahead. Ignored unless it is earlier than the calendar.
     SetBack(Minute),
@@ -34,7 +35,8 @@ pub enum AccountCommand {
     Register(Registration),
     Report(Report),
     Adjust(Adjustment),
-    /// Before protocol 6: records that webhooks were sent for these accounts, up to this share of the limit, in millionths.
+    /// Before protocol 6: records that webhooks were sent for these accounts, up to this share of the limit,
+    /// in millionths.
     MarkNotified(Vec<(AccountId, u32)>),
     MarkDelivered(Vec<Delivered>),
     /// Takes back what is left of the quota's grant with this ID.
@@ -84,17 +86,20 @@ impl AccountCommand {
 
     /// Whether all lists and strings are within their bounds.
     pub fn is_within_limits(&self) -> bool {
-        self.items() <= Self::ITEMS_MAX
-            && match self {
-                Self::Register(_) | Self::MarkNotified(_) | Self::MarkDelivered(_) => true,
-                Self::Void(_, id) => id.len() <= Adjustment::ID_BYTES_MAX,
-                Self::Report(Report { items, .. }) | Self::LocalReport(LocalReport { items, .. }) => {
-                    items.iter().all(ReportItem::is_within_limits)
-                }
-                Self::Adjust(adjustment) => {
-                    adjustment.id.len() <= Adjustment::ID_BYTES_MAX && adjustment.label.is_within_limits()
-                }
+        if self.items() > Self::ITEMS_MAX {
+            return false;
+        }
+
+        match self {
+            Self::Register(_) | Self::MarkNotified(_) | Self::MarkDelivered(_) => true,
+            Self::Void(_, id) => id.len() <= Adjustment::ID_BYTES_MAX,
+            Self::Report(Report { items, .. }) | Self::LocalReport(LocalReport { items, .. }) => {
+                items.iter().all(ReportItem::is_within_limits)
             }
+            Self::Adjust(adjustment) => {
+                adjustment.id.len() <= Adjustment::ID_BYTES_MAX && adjustment.label.is_within_limits()
+            }
+        }
     }
 
     /// The sequence number of a report, or 0 for any other command.
@@ -113,7 +118,8 @@ pub struct Registration {
     pub replaces: Option<HolderId>,
 }
 
-/// A holder's usage since its last report, and its requests for leases. It is resent unchanged until it is applied.
+/// A holder's usage since its last report, and its requests for leases. It is resent unchanged until it is
+/// applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     pub node: RaftId,
@@ -123,7 +129,8 @@ pub struct Report {
     /// A version of the accounts. The holder has reported everything that it drew under older versions,
     /// and will not act on them again.
     pub synced_version: u64,
-    /// The holder has reported all requests of the periods that end by this minute. From protocol 6, it may have leases for open ones.
+    /// The holder has reported all requests of the periods that end by this minute. From protocol 6, it may
+    /// have leases for open requests.
     pub settled_until: Minute,
     pub items: Vec<ReportItem>,
     /// The process shuts down, and holds nothing after this report.
@@ -147,17 +154,20 @@ pub struct ReportItem {
     pub retained: u64,
     /// What waiting requests lack in total.
     pub needed: u64,
-    /// The smallest amount that would admit a waiting request. Less is not leased. See also [`ReportItem::rejected`].
+    /// The smallest amount that would admit a waiting request. Less is not leased. See also
+    /// [`ReportItem::rejected`].
     pub needed_min: u64,
     /// What the holder would like in addition, for future requests. See also [`ReportItem::queued_since`].
     pub prefetch: u64,
 }
 
 impl ReportItem {
-    /// No amount has this bit, and a holder with a queue does not prefetch.
+    /// Set in `prefetch` if that field holds [`ReportItem::queued_since`]. The field can serve both purposes,
+    /// because no amount has this bit, and a holder with a queue does not prefetch.
     pub(crate) const QUEUED: u64 = 1 << 63;
 
-    /// From protocol 7: the second of cluster time in which the holder's oldest queued request arrived. It is sent in `prefetch`.
+    /// From protocol 7: the second of cluster time in which the holder's oldest queued request arrived. It is
+    /// sent in `prefetch`.
     pub fn queued_since(&self) -> Option<u64> {
         self.prefetch.checked_sub(Self::QUEUED)
     }
@@ -178,9 +188,10 @@ impl ReportItem {
         }
     }
 
-    /// From protocol 6, while no request waits: the amount of one that did not fit the account.
+    /// From protocol 6: the amount of a request that was rejected because it did not fit the account. It is
+    /// sent in `needed_min`, which is otherwise unused while no request waits.
     pub fn rejected(&self) -> Option<u64> {
-        (self.needed == 0 && self.needed_min > 0).then_some(self.needed_min)
+        if self.needed == 0 && self.needed_min > 0 { Some(self.needed_min) } else { None }
     }
 
     /// The size of its label and its model names.

@@ -1,16 +1,16 @@
-//! Applies the gateway configuration and the tenant records to the quotas that have accounts. A change takes effect with its
-//! log entry, and keeps all usage.
+//! Applies the gateway configuration and the tenant records to the quotas that have accounts. A change takes
+//! effect with its log entry, and keeps all usage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
 use config::ids::TenantId;
+use config::period::Cycle;
 use config::quota::{KeyPart, LimitValue, Quota, QuotaKind};
 
 use super::Accounts;
 use super::billing_terms::Terms;
-use super::ids::AccountId;
 use super::overrides::{Overrides, TenantBilling, TenantOverride};
 use super::quotas::{AccountQuota, Schedule};
 use super::sweep::SWEEP_LARGE;
@@ -30,30 +30,43 @@ impl State {
     pub(crate) fn configure_accounts(
         &mut self,
         previous: Option<&GatewayConfiguration>,
-        of_keys: &[KeyOverride],
+        key_overrides: &[KeyOverride],
     ) {
         let Some(active) = self.configuration().cloned() else { return };
         let quotas = quotas_with_accounts(&active);
         if quotas.is_empty() && self.accounts().version == 0 {
             return;
         }
-        let unused: Vec<LimitId> =
+
+        let unused_quotas: Vec<LimitId> =
             quotas.keys().copied().filter(|id| !self.accounts().has_quota(*id)).collect();
         let has_new_quota = self.accounts_mut().set_quotas(&quotas);
-        let tenants = match previous.filter(|_| !has_new_quota) {
-            Some(previous) => self.tenants_affected(previous, &active),
-            None => {
+
+        // A new or restored quota needs the overrides of all tenants, and not only of those that changed.
+        let tenants = match previous {
+            Some(previous) if !has_new_quota => self.tenants_affected(previous, &active),
+            _ => {
+                let configured = active.tenants.iter().map(|tenant| tenant.id.clone());
                 let recorded = self.tenants().all().map(|record| record.id.clone());
-                active.tenants.iter().map(|tenant| tenant.id.clone()).chain(recorded).collect()
+                configured.chain(recorded).collect()
             }
         };
-        self.set_overrides(&tenants, &unused);
-        if let Some(secret) = self.secret().filter(|_| has_new_quota && self.accounts().has_billing) {
-            let hashes = tenants.iter().map(|id| tenant_hash(&secret, id.as_str()));
-            let hashes = hashes.chain(of_keys.iter().map(|(key, _)| key.value)).collect();
-            quotas.keys().for_each(|id| self.accounts_mut().retain_overrides(*id, &hashes));
+        self.set_overrides(&tenants, &unused_quotas);
+
+        // A restored quota may still have overrides that were deleted while the quota was removed.
+        if has_new_quota
+            && self.accounts().has_billing
+            && let Some(secret) = self.secret()
+        {
+            let tenant_hashes = tenants.iter().map(|id| tenant_hash(&secret, id.as_str()));
+            let api_key_hashes = key_overrides.iter().map(|(key, _)| key.value);
+            let existing = tenant_hashes.chain(api_key_hashes).collect();
+            for id in quotas.keys() {
+                self.accounts_mut().retain_overrides(*id, &existing);
+            }
         }
-        self.configure_key_accounts(of_keys);
+
+        self.configure_key_accounts(key_overrides);
         self.accounts_mut().sweep(SWEEP_LARGE);
     }
 
@@ -68,6 +81,8 @@ impl State {
     /// Must follow every change of these tenants' records.
     pub(crate) fn configure_tenant_accounts<'a>(&mut self, ids: impl IntoIterator<Item = &'a TenantId>) {
         self.set_overrides(ids, &[]);
+
+        // Only the sweep finds the accounts of keys such as `[tenant, client]`, and records their new terms.
         let has_several_parts = |quota: &Quota| quota.key.len() > 1 && quota.period.is_some();
         if self.accounts().has_billing
             && self.accounts().active_quotas().any(|(_, quota)| has_several_parts(quota))
@@ -76,14 +91,18 @@ impl State {
         }
     }
 
+    /// Applies the settings of these tenants to every quota whose key includes the tenant.
+    ///
     /// - `unused`: quotas by which no node has admitted a request yet.
     fn set_overrides<'a>(&mut self, ids: impl IntoIterator<Item = &'a TenantId>, unused: &[LimitId]) {
-        let (Some(secret), Some(active)) = (self.secret(), self.configuration().cloned()) else { return };
+        let Some(secret) = self.secret() else { return };
+        let Some(active) = self.configuration().cloned() else { return };
         let mut quotas = quotas_with_accounts(&active);
         quotas.retain(|_, quota| quota.key.contains(&KeyPart::Tenant));
         if quotas.is_empty() {
             return;
         }
+
         let records = Arc::clone(self.tenants());
         let accounts = self.accounts_mut();
         for id in ids {
@@ -97,19 +116,24 @@ impl State {
 }
 
 impl Accounts {
-    /// Returns whether a quota was added or restored.
+    /// Makes `active` the set of active quotas. Returns whether a quota was added or restored.
     fn set_quotas(&mut self, active: &BTreeMap<LimitId, &Quota>) -> bool {
         let minute = self.calendar.minute;
         let mut has_new_quota = false;
         for (id, definition) in active {
             match self.quotas.get_mut(*id) {
-                Some(quota) if quota.schedule.removed_at.is_none() && *quota.definition == **definition => {}
-                Some(quota) => {
-                    has_new_quota |= quota.schedule.removed_at.is_some();
-                    if quota.schedule.removed_at.is_some() && !self.has_billing {
+                Some(quota) if quota.is_removed() => {
+                    has_new_quota = true;
+                    // From protocol 6, overrides also record past periods, so a restored quota keeps them.
+                    if !self.has_billing {
                         quota.overrides = Overrides::default();
                     }
                     quota.redefine(definition, minute);
+                }
+                Some(quota) => {
+                    if *quota.definition != **definition {
+                        quota.redefine(definition, minute);
+                    }
                 }
                 None => {
                     has_new_quota = true;
@@ -119,6 +143,8 @@ impl Accounts {
                 }
             }
         }
+
+        // A removed quota is only marked, so that its usage can still be reported and billed.
         let removed: Vec<LimitId> =
             self.quotas.iter().map(|(id, _)| id).filter(|id| !active.contains_key(id)).collect();
         for id in removed {
@@ -129,71 +155,101 @@ impl Accounts {
         has_new_quota
     }
 
-    /// Resets the overrides of all other tenants. Their settings may have been removed while the quota was.
-    fn retain_overrides(&mut self, id: LimitId, tenants: &BTreeSet<u64>) {
-        let stored = self.quotas.get(id).into_iter().flat_map(|quota| quota.overrides.iter());
-        for hash in stored.map(|(hash, _)| *hash).filter(|hash| !tenants.contains(hash)).collect::<Vec<_>>() {
+    /// Resets the quota's overrides, except those of the tenants and API keys with these hashes.
+    fn retain_overrides(&mut self, id: LimitId, retained: &BTreeSet<u64>) {
+        let Some(quota) = self.quotas.get(id) else { return };
+        let stored = quota.overrides.iter().map(|(hash, _)| *hash);
+        let obsolete: Vec<u64> = stored.filter(|hash| !retained.contains(hash)).collect();
+
+        for hash in obsolete {
             self.set_override(id, hash, EffectiveTenant::default(), false);
         }
     }
 
+    /// Sets or removes an API key's own limit.
     fn set_key_override(&mut self, key: Key, limit: Option<LimitValue>) {
         let Some(quota) = self.quotas.get_mut(key.limit) else { return };
+
         let mut new = TenantOverride::default();
         if let Some(terms) = limit.and_then(|limit| Terms::of(&quota.definition, limit)) {
             new.limit = Some(terms.limit);
             new.billing.included = terms.included;
         }
+
         if new != *quota.overrides.of(key.value) {
             quota.overrides.set(key.value, new);
-            if let Some(period) = self.period_of(key, 0) {
-                self.refresh(AccountId { key, period });
-            }
+            self.refresh_current(key);
         }
     }
 
+    /// Applies the plan, the limit and the billing anchor of the tenant with this hash to one quota.
     fn set_override(&mut self, id: LimitId, hash: u64, tenant: EffectiveTenant<'_>, is_quota_unused: bool) {
         let minute = self.calendar.minute;
         let key = Key { limit: id, tenant: hash, value: hash };
-        let current = self.bounds_at(key, minute).filter(|_| self.has_billing && !is_quota_unused);
+        let current_period = self.bounds_at(key, minute);
         let Some(quota) = self.quotas.get_mut(id) else { return };
-        let definition = &*quota.definition;
+
         let old = quota.overrides.of(hash);
-        let terms = tenant.limit_override(definition).and_then(|limit| Terms::of(definition, limit));
-        let plan = tenant.plan().filter(|_| self.has_billing && definition.period.is_some());
-        let anchor = tenant.billing_anchor().zip(definition.period);
-        let mut new = TenantOverride {
-            limit: terms.as_ref().map(|terms| terms.limit),
-            cycle: anchor.map(|(anchor, kind)| anchor.cycle(kind)).unwrap_or_default(),
-            billing: TenantBilling {
-                plan: plan.map(|plan| plan.name.clone()),
-                included: terms.and_then(|terms| terms.included),
-                ..old.billing.clone()
-            },
-        };
+        let mut new = updated_override(old, tenant, &quota.definition, self.has_billing);
         if new == *old {
             return;
         }
-        if let Some(start) = current.map(|period| period.start()) {
-            let is_previous_settled = start <= self.calendar.final_until;
-            if !is_previous_settled
-                && old.billing.previous.as_ref().is_none_or(|previous| previous.0 != start)
-            {
-                new.billing.previous = Some(Box::new((start, quota.terms(key, old))));
+
+        // Nodes may already have admitted requests under the old override.
+        if self.has_billing
+            && !is_quota_unused
+            && let Some(current_period) = current_period
+        {
+            // A late report for the previous period is billed under the terms with which that period ended.
+            // Those are the terms before the first change in the current period.
+            let previous_end = current_period.start();
+            let is_previous_settled = previous_end <= self.calendar.final_until;
+            let has_previous_terms =
+                old.billing.previous.as_deref().is_some_and(|(end, _)| *end == previous_end);
+            if !is_previous_settled && !has_previous_terms {
+                new.billing.previous = Some(Box::new((previous_end, quota.terms(key, old))));
             }
+
             if new.cycle != old.cycle {
                 let has_accounts = self.store.of_key(key).next().is_some()
                     || self.store.shares().held(hash) > 0
                     || (quota.definition.is_fixed_window()
                         && self.fixed_windows.store.shares().held(hash) > 0);
-                let cycle = std::mem::replace(&mut new.cycle, old.cycle);
-                quota.change_cycle(&mut new, cycle, minute, is_previous_settled && !has_accounts);
+                let is_tenant_unused = is_previous_settled && !has_accounts;
+
+                // `change_cycle` finds the current period by the old cycle, and then sets the new one.
+                let new_cycle = std::mem::replace(&mut new.cycle, old.cycle);
+                quota.change_cycle(&mut new, new_cycle, minute, is_tenant_unused);
             }
         }
         quota.overrides.set(hash, new);
+
         // Records the terms in the tenant's own account. The sweep reaches those of keys with several parts.
-        if let Some(period) = self.period_of(key, 0) {
-            self.refresh(AccountId { key, period });
-        }
+        self.refresh_current(key);
+    }
+}
+
+/// The override that a tenant's settings call for. It keeps what `old` records about earlier periods.
+fn updated_override(
+    old: &TenantOverride,
+    tenant: EffectiveTenant<'_>,
+    quota: &Quota,
+    has_billing: bool,
+) -> TenantOverride {
+    let terms = tenant.limit_override(quota).and_then(|limit| Terms::of(quota, limit));
+    let plan = if has_billing && quota.period.is_some() { tenant.plan() } else { None };
+    let cycle = match (tenant.billing_anchor(), quota.period) {
+        (Some(anchor), Some(period_kind)) => anchor.cycle(period_kind),
+        _ => Cycle::default(),
+    };
+
+    TenantOverride {
+        limit: terms.as_ref().map(|terms| terms.limit),
+        cycle,
+        billing: TenantBilling {
+            plan: plan.map(|plan| plan.name.clone()),
+            included: terms.and_then(|terms| terms.included),
+            ..old.billing.clone()
+        },
     }
 }

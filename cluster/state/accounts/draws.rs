@@ -1,7 +1,8 @@
 //! How much a holder may draw from an account without a lease, and how much the ledger sets aside for that.
 //!
-//! A crash loses the holder's draw in every account, so the base draw is tiny: 3 of 10,000. A limit of 100 has no room for it, and
-//! every request would wait for a commit. A minute or an hour soon forgets a loss, so these periods have large draws too: 5 of 100.
+//! A crash loses the holder's draw in every account, so the base draw is tiny: 3 of 10,000. A limit of 100
+//! has no room for it, and every request would wait for a commit. A loss ends with its period, so periods of
+//! a minute or an hour also have large draws: 5 of 100.
 
 use super::UNLIMITED;
 
@@ -14,14 +15,16 @@ const BASE_DIVISOR: u64 = 4096;
 const BASE_TOTAL_DIVISOR: u64 = 100;
 /// A large draw is the limit divided by this, rounded down.
 const LARGE_DIVISOR: u64 = 20;
-/// A key that needs more between two reports is busy enough to prefetch a lease.
+/// Maximum size of a large draw. A key that needs more between two reports is busy enough to prefetch a
+/// lease.
 const LARGE_MAX: u64 = 8;
 /// A holder that counts more holders than this makes no large draws.
 const LARGE_HOLDERS_MAX: u32 = 8;
 /// See [`Draws::margin`].
 const MARGIN_BASE_DRAWS: u64 = 8;
 
-/// The draws of one account. Numbers of holders count those that may have drawn from it, including crashed ones.
+/// The draws of one account. Numbers of holders count those that may have drawn from it, including crashed
+/// ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Draws {
     limit: u64,
@@ -51,15 +54,17 @@ impl Draws {
         }
     }
 
-    /// Covers what `holders` may have drawn together, even if some of them counted fewer holders when they drew.
+    /// Covers what `holders` may have drawn together, even if some of them counted fewer holders when they
+    /// drew.
     pub(super) fn set_aside(self, holders: u32) -> u64 {
         let with_large = if self.has_large { holders.min(LARGE_HOLDERS_MAX) } else { 0 };
         let base_total = self.base().saturating_mul((holders - with_large).into());
         self.large_total(with_large.into()) + base_total.min(self.limit / BASE_TOTAL_DIVISOR)
     }
 
-    /// An account becomes constrained when less than this is free, and stays so until more than twice as much is. Any value is safe.
-    /// Large draws need no margin, because their set-aside lasts until the holders have seen the constraint.
+    /// An account becomes constrained when less than this is free, and stays so until more than twice as much
+    /// is. Any value is safe. Large draws need no margin, because their set-aside lasts until the holders
+    /// have seen the constraint.
     pub(super) fn margin(self) -> u64 {
         if self.has_large { 0 } else { MARGIN_BASE_DRAWS * self.base() }
     }
@@ -72,12 +77,19 @@ impl Draws {
         (self.limit / LARGE_DIVISOR).min(LARGE_MAX)
     }
 
-    /// Shrinks by at most one unit per unit of the limit. If 100 is lowered to 99, five holders may still have drawn 25, so 24 stay set
-    /// aside, and not 20.
+    /// What is set aside for the large draws of `holders`.
+    ///
+    /// If a limit of 100 is lowered to 99, a draw shrinks from 5 to 4, but five holders may already have
+    /// drawn 25. So 24 stay set aside, and not 20: the total shrinks by at most one unit per unit of the
+    /// limit.
     fn large_total(self, holders: u64) -> u64 {
+        let under_this_limit = holders * self.large();
+
         let next_size = (self.large() + 1).min(LARGE_MAX);
-        let distance = (next_size * LARGE_DIVISOR).saturating_sub(self.limit);
-        (holders * self.large()).max((holders * next_size).saturating_sub(distance))
+        let lowered_by = (next_size * LARGE_DIVISOR).saturating_sub(self.limit);
+        let under_higher_limit = (holders * next_size).saturating_sub(lowered_by);
+
+        under_this_limit.max(under_higher_limit)
     }
 }
 

@@ -1,8 +1,8 @@
 //! The accounts of calendar quotas that count by an address or a header.
 //!
-//! A client can invent such keys, so they have a table and a sweep of their own. A flood then neither takes room from billed accounts,
-//! nor slows down their expiry and their queries. Nothing is billed here, so an account expires with its period, and does not wait
-//! for the reports of a node that is down.
+//! A client can invent such keys, so they have a table and a sweep of their own. A flood then neither takes
+//! room from billed accounts, nor slows down their expiry and their queries. Nothing is billed here, so an
+//! account expires with its period, and does not wait for the reports of a node that is down.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ use crate::digest::Digester;
 
 /// No new key is admitted beyond this number of accounts. One quota or tenant can have half of them.
 const FIXED_WINDOWS_MAX: u64 = 1 << 21;
-/// How much faster this sweep is than that of billed accounts. It must outrun new keys even if most accounts that it visits are current.
+/// How much faster this sweep is than that of billed accounts. It must outrun new keys even if most accounts
+/// that it visits are current.
 const SWEEP_FACTOR: usize = 4;
 
 /// Cheap to clone.

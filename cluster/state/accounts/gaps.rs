@@ -9,7 +9,8 @@ use super::ids::{Minute, PeriodId};
 /// Beyond this number, the two oldest gaps are merged.
 const GAPS_MAX: usize = 64;
 
-/// A time whose usage may be missing, because the cluster was restored or recovered. This is also the layout in snapshots.
+/// A time whose usage may be missing, because the cluster was restored or recovered. This is also the layout
+/// in snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gap {
     /// Periods that ended by this minute were settled in the surviving data.

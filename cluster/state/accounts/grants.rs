@@ -1,4 +1,5 @@
-//! What is left of each grant, and how long it is remembered. A key spends its limit first, then its grants, oldest first.
+//! What is left of each grant, and how long it is remembered. A key spends its limit first, then its grants,
+//! oldest first.
 
 use std::sync::Arc;
 
@@ -6,12 +7,14 @@ use config::quota::Quota;
 
 use super::Accounts;
 use super::account::details_of;
+use super::balance::clamp_to_u64;
 use super::ids::{AccountId, Minute, PeriodId};
 use super::label::Label;
 use super::quotas::DAY;
 use super::receipts::{AdjustmentId, Receipt};
 use crate::ids::{Key, LimitId};
 
+/// How long a receipt is kept at least, so that a repeated command is recognized.
 const ID_RETENTION: Minute = 35 * DAY;
 
 /// A grant or a reset. Amounts are in the ledger's unit of the quota.
@@ -35,9 +38,16 @@ pub struct GrantRow {
     pub voided: Option<(Minute, u64)>,
 }
 
+/// How to count leased amounts, which nodes may have spent without having reported it yet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Leases {
+    CountAsSpent,
+    CountAsUnspent,
+}
+
 impl Accounts {
-    /// The grants and resets of the selected keys that follow `after`, in an arbitrary order that never changes. Those of expired
-    /// accounts are left out.
+    /// The grants and resets of the selected keys that follow `after`, in an arbitrary order that never
+    /// changes. Those of expired accounts are left out.
     pub fn grants(
         &self,
         after: Option<AdjustmentId>,
@@ -64,7 +74,7 @@ impl Accounts {
             is_reset: receipt.is_reset,
             applied_at: receipt.applied_at,
             amount: receipt.amount,
-            left: self.left_of(receipt, false),
+            left: self.unspent_of_grant(receipt, Leases::CountAsUnspent),
             voided: receipt.entry.voided,
         })
     }
@@ -73,43 +83,56 @@ impl Accounts {
         details_of(self.store.get(id)).topped_up()
     }
 
-    /// - `without_leases`: leaves out what the nodes hold, because they may have spent it.
-    pub(super) fn left_of(&self, receipt: &Receipt, without_leases: bool) -> u64 {
+    /// How much of a grant can still be spent. 0 for a reset, and once the grant's period has ended.
+    pub(super) fn unspent_of_grant(&self, receipt: &Receipt, leases: Leases) -> u64 {
         let id = receipt.account;
-        let Some(quota) = self.quotas.get(id.key.limit).filter(|_| !receipt.is_reset && !self.has_ended(id))
-        else {
+        let Some(quota) = self.quotas.get(id.key.limit) else { return 0 };
+        if receipt.is_reset || self.has_ended(id) {
             return 0;
-        };
+        }
+
+        // Under a soft limit, `remaining` includes the room for overage, which belongs to no grant.
         let account = self.open(quota, id, None);
         let balance = self.balance(quota, id, &account);
-        let unspent = balance.remaining.min(i128::from(account.covered()) - i128::from(account.used));
-        let leased = if without_leases { balance.leased } else { 0 };
-        let topped_up = account.details().topped_up();
-        let newer = topped_up.saturating_sub(receipt.entry.granted_before + receipt.net());
-        let left = unspent - i128::from(leased) - i128::from(newer);
-        left.clamp(0, receipt.net().min(topped_up).into()) as u64
+        let until_overage = i128::from(account.covered()) - i128::from(account.used);
+        let mut unspent = balance.remaining.min(until_overage);
+        if leases == Leases::CountAsSpent {
+            unspent -= i128::from(balance.leased);
+        }
+
+        // Grants are spent oldest first. If 70 are unspent and newer grants total 50, this grant has 20 left.
+        let all_grants = account.details().topped_up();
+        let newer_grants = all_grants.saturating_sub(receipt.entry.granted_before + receipt.net());
+        let left = clamp_to_u64(unspent - i128::from(newer_grants));
+        left.min(receipt.net()).min(all_grants)
     }
 
     /// Checks the next `budget` receipts, and drops those that have expired.
     pub(super) fn sweep_receipts(&mut self, budget: usize) {
         let visited: Vec<_> = self.receipts.after(self.receipts.cursor).take(budget).cloned().collect();
-        self.receipts.cursor = visited.last().filter(|_| visited.len() == budget).map(|(id, _)| *id);
+        let is_end_of_pass = visited.len() < budget;
+        self.receipts.cursor = if is_end_of_pass { None } else { visited.last().map(|(id, _)| *id) };
+
         for (id, receipt) in visited {
-            let changed_at = receipt.entry.voided.map_or(receipt.applied_at, |(at, _)| at);
-            if self.calendar.minute.saturating_sub(changed_at) > ID_RETENTION && !self.is_on_record(&receipt)
-            {
+            let age = self.calendar.minute.saturating_sub(receipt.changed_at());
+            if age > ID_RETENTION && !self.keeps_old_receipt(&receipt) {
                 self.receipts.remove(id);
             }
         }
     }
 
-    /// Whether a receipt explains a bill that is still kept, or credit that can still be spent. That may fill only half of the
-    /// table, so that it never prevents a new grant.
-    fn is_on_record(&self, receipt: &Receipt) -> bool {
-        let shares = &self.receipts.shares;
-        self.has_billing
-            && shares.total() < shares.limit() / 2
-            && self.has_account(receipt.account)
-            && (receipt.account.period != PeriodId::ENDLESS || self.left_of(receipt, false) > 0)
+    /// Whether a receipt outlives [`ID_RETENTION`], because it explains a bill that is still stored, or
+    /// prepaid credit that can still be spent.
+    fn keeps_old_receipt(&self, receipt: &Receipt) -> bool {
+        if !self.has_billing || !self.has_account(receipt.account) {
+            return false;
+        }
+        // Old receipts must leave room for new grants.
+        if self.receipts.shares.is_half_full() {
+            return false;
+        }
+
+        let is_prepaid_credit = receipt.account.period == PeriodId::ENDLESS;
+        !is_prepaid_credit || self.unspent_of_grant(receipt, Leases::CountAsUnspent) > 0
     }
 }

@@ -1,7 +1,7 @@
 //! The registered gateway processes.
 //!
-//! Silence does not end a holder, so a node that was partitioned can still report its usage. A holder counts as crashed when
-//! its node's next process registers, or when its node is removed from the cluster.
+//! Silence does not end a holder, so a node that was partitioned can still report its usage. A holder counts
+//! as crashed when its node's next process registers, or when its node is removed from the cluster.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,8 +13,9 @@ use crate::times::{TTL, ns};
 
 /// While this many crashed holders with a draw are remembered, new holders get none.
 const CRASHED_MAX: usize = 256;
-/// While this many holders have a draw, crashed ones included, a non-voter gets none. About 40 draws fit into the part
-/// of a limit that is set aside for them, and no holder may draw beyond that, so crashing non-voters must not fill it.
+/// While this many holders have a draw, crashed ones included, a non-voter gets none. About 40 draws fit into
+/// the part of a limit that is set aside for them, and no holder may draw beyond that, so crashing non-voters
+/// must not fill it.
 const NON_VOTER_DRAWS_MAX: usize = 30;
 
 /// This is also the layout in snapshots.
@@ -44,13 +45,23 @@ impl HolderRecord {
     ///
     /// - `constrained_in`: the version in which the account became constrained, if it is.
     pub(super) fn may_have_drawn(&self, period: PeriodId, constrained_in: Option<u64>) -> bool {
-        self.may_draw
-            && period.end().is_some_and(|end| self.first_minute < end && self.settled_until < end)
-            && self.last_minute >= period.start()
-            && constrained_in.is_none_or(|version| self.synced_version < version)
+        if !self.may_draw {
+            return false;
+        }
+        let Some(end) = period.end() else { return false };
+
+        let was_active_in_period = self.first_minute < end && self.last_minute >= period.start();
+        let has_settled_period = self.settled_until >= end;
+        if !was_active_in_period || has_settled_period {
+            return false;
+        }
+
+        // A holder that has synced the constraint has reported its draws, and makes no more.
+        constrained_in.is_none_or(|version| self.synced_version < version)
     }
 
-    /// Whether its concurrency slots still count. That holds for a crashed holder too: a removed node may still be running.
+    /// Whether its concurrency slots still count. That holds for a crashed holder too: a removed node may
+    /// still be running.
     pub(super) fn holds_slots_at(&self, now: ClusterTime) -> bool {
         now.0 < self.reported_at.0.saturating_add(ns(TTL))
     }
@@ -98,12 +109,15 @@ impl Holders {
 
     pub fn register(&mut self, registration: &Registration, version: u64, minute: Minute, now: ClusterTime) {
         let Registration { node, nonce, replaces } = *registration;
-        if self.live_on(node).map(|holder| holder.id) != replaces
-            || self.all().any(|holder| holder.nonce == nonce)
-        {
+        let is_stale = self.live_on(node).map(|holder| holder.id) != replaces;
+        let is_repeat = self.all().any(|holder| holder.nonce == nonce);
+        if is_stale || is_repeat {
             return;
         }
+
+        // A process that shuts down gracefully deregisters, so a holder that is still live here has crashed.
         self.mark_crashed(|other| other == node);
+
         self.last_id.0 += 1;
         self.records.push(HolderRecord {
             id: self.last_id,
@@ -130,10 +144,11 @@ impl Holders {
     }
 
     pub fn mark_crashed(&mut self, is_gone: impl Fn(RaftId) -> bool) {
-        self.records
-            .iter_mut()
-            .filter(|holder| is_gone(holder.node))
-            .for_each(|holder| holder.has_crashed = true);
+        for holder in &mut self.records {
+            if is_gone(holder.node) {
+                holder.has_crashed = true;
+            }
+        }
     }
 
     pub fn remove_if(&mut self, is_obsolete: impl Fn(&HolderRecord) -> bool) {

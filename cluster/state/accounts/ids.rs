@@ -37,7 +37,7 @@ impl PeriodId {
 
     /// The first minute of the next period. `None` for [`PeriodId::ENDLESS`].
     pub fn end(self) -> Option<Minute> {
-        (self.length > 0).then(|| self.start.saturating_add(self.length))
+        if self.length > 0 { Some(self.start.saturating_add(self.length)) } else { None }
     }
 
     pub fn has_ended_by(self, minute: Minute) -> bool {
@@ -59,7 +59,7 @@ impl PeriodId {
         Self { length: end.saturating_sub(self.start).max(1), ..self }
     }
 
-    /// It has only the low 16 bits of the length, which suffice for a month.
+    /// Packs the period into 64 bits. Only the low 16 bits of the length fit, which suffice for a month.
     pub(super) fn to_bits(self) -> u64 {
         u64::from(self.start) << 32 | u64::from(self.length as u16) << 16 | u64::from(self.name_offset as u16)
     }
@@ -75,6 +75,7 @@ impl From<Period> for PeriodId {
         if period.kind == PeriodKind::Never {
             return Self::ENDLESS;
         }
+
         let length = period.end.saturating_sub(period.start).max(1);
         // No time zone is 2^15 minutes from UTC.
         let name_offset = i16::try_from(i64::from(period.id) - i64::from(period.start)).unwrap_or(0);
@@ -90,7 +91,8 @@ pub struct AccountId {
 }
 
 impl AccountId {
-    /// The ID of its usage row, 32 hexadecimal digits. Billing systems deduplicate by it, so it must never change.
+    /// The ID of its usage row, 32 hexadecimal digits. Billing systems deduplicate by it, so it must never
+    /// change.
     pub fn row_id(self) -> String {
         let half = |salt| {
             let mut digester = Digester::new();
@@ -121,6 +123,8 @@ impl PageKey for AccountId {
 impl fmt::Display for AccountId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.numbers().iter().try_for_each(|number| write!(f, "{number:016x}"))?;
+
+        // The length of a long period, such as a year, does not fit `to_bits` and needs a 65th digit.
         match self.period.length >> 16 {
             0 => Ok(()),
             length_high => write!(f, "{length_high:x}"),
@@ -139,6 +143,7 @@ impl FromStr for AccountId {
         if !(64..=65).contains(&text.len()) || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(BadAccountId);
         }
+
         let number = |at: usize| u64::from_str_radix(&text[at..at + 16], 16).map_err(|_| BadAccountId);
         let key = Key { limit: LimitId(number(0)?), tenant: number(16)?, value: number(32)? };
         let length_high = u32::from_str_radix(&text[64..], 16).unwrap_or(0);

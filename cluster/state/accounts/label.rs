@@ -24,7 +24,8 @@ pub struct LabelParts<'a> {
     pub others: &'a [Option<&'a str>],
 }
 
-/// [`LabelParts`] in one string, because there is a label for each account. Up to 23 bytes need no allocation.
+/// [`LabelParts`] in one string, because there is a label for each account. Up to 23 bytes need no
+/// allocation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Label(SmolStr);
 
@@ -33,14 +34,7 @@ impl Label {
         let named = [parts.tenant, parts.client, parts.origin, parts.route];
         let mut joined = String::new();
         for value in named.iter().chain(parts.others).take(VALUES_MAX) {
-            let end = joined.len() + VALUE_BYTES_MAX;
-            for character in value.unwrap_or_default().chars() {
-                let character = if character.is_control() { char::REPLACEMENT_CHARACTER } else { character };
-                if joined.len() + character.len_utf8() > end {
-                    break;
-                }
-                joined.push(character);
-            }
+            push_value(&mut joined, value.unwrap_or_default());
             joined.push(SEPARATOR);
         }
         Self(joined.trim_end_matches(SEPARATOR).into())
@@ -76,7 +70,9 @@ impl Label {
     /// `None` unless the label's `quota` counts by model.
     pub fn model(&self, quota: &Quota) -> Option<&str> {
         let is_named = |part: &KeyPart| matches!(part, KeyPart::Tenant | KeyPart::Client | KeyPart::Route);
-        self.other(quota.key.iter().filter(|part| !is_named(part)).position(|part| *part == KeyPart::Model)?)
+        let mut other_parts = quota.key.iter().filter(|part| !is_named(part));
+        let position = other_parts.position(|part| *part == KeyPart::Model)?;
+        self.other(position)
     }
 
     fn value(&self, position: usize) -> Option<&str> {
@@ -89,6 +85,19 @@ impl Label {
 
     pub(super) fn is_within_limits(&self) -> bool {
         self.0.len() <= VALUES_MAX * (VALUE_BYTES_MAX + 1)
+    }
+}
+
+/// Appends up to [`VALUE_BYTES_MAX`] of `value`, with its control characters replaced.
+#[inline]
+fn push_value(joined: &mut String, value: &str) {
+    let end = joined.len() + VALUE_BYTES_MAX;
+    for character in value.chars() {
+        let character = if character.is_control() { char::REPLACEMENT_CHARACTER } else { character };
+        if joined.len() + character.len_utf8() > end {
+            break;
+        }
+        joined.push(character);
     }
 }
 

@@ -1,14 +1,16 @@
 //! Books what nodes have admitted from their local shares, without a quorum (docs/internals/quorum-loss.md).
 //!
-//! The ledger had set nothing aside for that usage, and the other nodes may have spent the whole limit meanwhile. So it is billed
-//! only as far as the account is still free, and the rest is lost.
+//! The ledger had set nothing aside for that usage, and the other nodes may have spent the whole limit
+//! meanwhile. So it is billed only as far as the account is still free, and the rest is lost.
 
 use std::sync::Arc;
 
 use config::quota::Mode;
 use serde::{Deserialize, Serialize};
 
+use super::balance::clamp_to_u64;
 use super::change::ReportItem;
+use super::constraint::Demand;
 use super::ids::AccountId;
 use super::quotas::AccountQuota;
 use super::{Accounts, UNLIMITED};
@@ -19,7 +21,8 @@ pub const LOCAL_SHARES_SINCE: u16 = 9;
 /// Beyond this number, the journal that reported longest ago is forgotten.
 const JOURNALS_MAX: usize = 1024;
 
-/// Usage from a node's journal. It is resent unchanged until it is applied, even by a later process or under a new Raft ID.
+/// Usage from a node's journal. It is resent unchanged until it is applied, even by a later process or under
+/// a new Raft ID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocalReport {
     pub node: RaftId,
@@ -44,6 +47,8 @@ impl Accounts {
         if report.seq <= self.journal_seq(report.journal) {
             return;
         }
+
+        // The journal moves to the end of the list, which is ordered by the time of the last report.
         let journals = Arc::make_mut(&mut self.journals);
         journals.retain(|(id, _)| *id != report.journal);
         if journals.len() == JOURNALS_MAX {
@@ -55,31 +60,35 @@ impl Accounts {
     }
 
     fn book_local(&mut self, item: &ReportItem) {
-        let Some(quota) = self.quotas.get(item.account.key.limit).filter(|it| !it.is_concurrency()) else {
+        let Some(quota) = self.quotas.get(item.account.key.limit) else { return };
+        if quota.is_concurrency() {
             return;
-        };
+        }
         let Some(id) = self.account_for_local_usage(quota, item.account) else { return };
         let mut account = self.open(quota, id, item.label.as_ref());
 
+        // Under an enforced limit, only what is still free is billed. The rest is booked as lost.
         let balance = self.balance(quota, id, &account);
         let has_ceiling = balance.limit != UNLIMITED && quota.definition.mode == Mode::Enforce;
-        let free = u64::try_from(balance.free.max(0)).unwrap_or(u64::MAX);
+        let free = clamp_to_u64(balance.free);
         let used = if has_ceiling { item.used.min(free) } else { item.used };
         let lost = item.lost.saturating_add(item.used - used);
         let billed = ReportItem { used, lost, models: item.models.up_to(used), ..ReportItem::empty(id) };
         self.book(quota, &mut account, &billed);
 
         if !self.has_ended(id) {
-            self.update_constraint(quota, id, &mut account, false);
+            self.update_constraint(quota, id, &mut account, Demand::Met);
         }
         self.save(id, account);
     }
 
-    /// The node chose the period by its own clock and its last state. The period may not have begun, or a change of the billing anchor
-    /// may have replaced it. `None` if the usage no longer counts.
+    /// The account in which to book usage that a node has `reported`. `None` if the usage no longer counts.
     fn account_for_local_usage(&self, quota: &AccountQuota, reported: AccountId) -> Option<AccountId> {
         let tenant = quota.overrides.of(reported.key.tenant);
         let current = AccountId { period: quota.current_period(tenant, self.calendar.minute)?, ..reported };
+
+        // The node chose the period by its own clock and its last state. That period may not have begun, or a
+        // change of the billing anchor may have replaced it.
         let start = tenant.bounds(reported.period).start();
         let id = if start >= tenant.bounds(current.period).start() {
             current
@@ -95,7 +104,9 @@ impl Accounts {
         if !self.is_settled(id) {
             return Some(id);
         }
-        // A final row never changes, so the usage joins the next bill. The usage of many past minutes would exhaust the current one.
+
+        // A final bill never changes, so the usage joins the current bill. Short periods drop it instead,
+        // because the usage of many past minutes would exhaust the limit of the current minute.
         if quota.has_short_periods() { None } else { Some(current) }
     }
 }

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// Billed amounts by model, sorted by name. The usage of models that do not fit is only in the account's total.
+/// Billed amounts by model, sorted by name. The usage of models that do not fit is only in the account's
+/// total.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ModelUsage(Vec<(Arc<str>, u64)>);
 

@@ -1,20 +1,22 @@
-//! Usage webhooks. An account records which events are due and which were delivered, so each is sent once, whichever node leads.
+//! Usage webhooks. An account records which events are due and which were delivered, so each is sent once,
+//! whichever node leads.
 //!
-//! From protocol 6, the events follow the customer's situation: a rejected request counts as 100 %, and a threshold is enabled
-//! again when an upgrade or a top-up takes the usage below it.
+//! From protocol 6, the events follow the customer's situation: a rejected request counts as 100 %, and a
+//! threshold is enabled again when an upgrade or a top-up takes the usage below it.
 
 use config::quota::Threshold;
 use serde::{Deserialize, Serialize};
 
 use super::account::Account;
-use super::balance::Position;
+use super::balance::{Position, clamp_to_u64};
 use super::change::AccountCommand;
 use super::ids::AccountId;
 use super::quotas::AccountQuota;
 use super::usage::UsageRow;
 use super::{Accounts, UNLIMITED};
 
-/// A key that spends more than its limit divided by this after a rejection was not cut off. The request was only too large.
+/// A key that spends more than 1/20 of its limit after a rejection is not exhausted: the rejected request was
+/// merely too large.
 const RECOVERY_DIVISOR: i128 = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +35,8 @@ pub struct Notice {
     pub row: UsageRow,
     /// In the order of delivery. Empty if the thresholds have since been removed from the configuration.
     pub events: Vec<UsageEvent>,
-    /// Distinguishes an event from an earlier one of the same account and kind. 0 until an event is enabled again.
+    /// Distinguishes an event from an earlier one of the same account and kind. 0 until an event is enabled
+    /// again.
     pub round: u32,
     reached: u32,
 }
@@ -42,12 +45,16 @@ impl Notice {
     /// The record that the first `count` events were delivered. `None` if that is no progress.
     pub fn delivered(&self, count: usize) -> Option<Delivered> {
         let events = &self.events[..count];
-        let share = match events.last() {
-            _ if count == self.events.len() => self.reached,
-            Some(UsageEvent::Threshold(threshold)) => (*threshold).into(),
-            Some(_) => self.reached,
-            None => return None,
+        let share = if count == self.events.len() {
+            self.reached
+        } else {
+            match events.last()? {
+                UsageEvent::Threshold(threshold) => u32::from(*threshold),
+                // Thresholds are sent first, so all of them were delivered.
+                UsageEvent::Exhausted | UsageEvent::Final => self.reached,
+            }
         };
+
         Some(Delivered {
             account: self.row.id,
             round: self.round,
@@ -87,23 +94,26 @@ enum EventState {
 }
 
 impl EventState {
-    /// Follows the event's condition. Returns whether that enables the event again.
-    fn follow(&mut self, is_met: bool) -> bool {
+    /// Makes the event due when its condition begins to hold, and idle when it no longer holds. Returns
+    /// whether the condition has just ended, which enables the event again.
+    fn set_condition(&mut self, is_met: bool) -> bool {
         let was_met = *self != Self::Idle;
-        if is_met != was_met {
-            *self = if is_met { Self::Due } else { Self::Idle };
+        if !is_met {
+            *self = Self::Idle;
+        } else if !was_met {
+            *self = Self::Due;
         }
         was_met && !is_met
     }
 
-    fn deliver_if(&mut self, is_delivered: bool) {
-        if is_delivered && *self == Self::Due {
+    fn mark_delivered(&mut self) {
+        if *self == Self::Due {
             *self = Self::Delivered;
         }
     }
 }
 
-/// A request that did not fit what was left.
+/// A rejected request: its amount, and what remained in the account at that time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Shortfall {
     amount: u64,
@@ -115,7 +125,8 @@ struct Shortfall {
 pub(super) struct Events {
     /// See [`Notice::round`].
     round: u32,
-    /// What was consumed before the last reset, or the last top-up of prepaid credit. Thresholds are shares of the rest.
+    /// What was consumed before the last reset, or the last top-up of prepaid credit. Thresholds are shares
+    /// of the rest.
     baseline: u64,
     shortfall: Option<Shortfall>,
     exhausted: EventState,
@@ -155,46 +166,68 @@ impl Accounts {
         let quota = self.quotas.get(id.key.limit)?;
         let account = self.store.get(id)?;
         let row = self.usage_of(id)?;
-        let details = account.details();
         let state = account.billing().events;
-        // A rejection does not announce the lower thresholds that the usage has not reached.
-        let used_share = state.shortfall.map_or(details.reached, |_| self.reached_share(quota, id, account));
-        let is_due = |share: u32| {
-            (details.notified + 1..=details.reached).contains(&share)
-                && (share <= used_share || share == details.reached)
+
+        let thresholds = self.due_thresholds(quota, id, account);
+        let mut events: Vec<_> = thresholds.into_iter().map(UsageEvent::Threshold).collect();
+        if state.exhausted == EventState::Due {
+            events.push(UsageEvent::Exhausted);
+        }
+        if state.is_final_due() && row.is_final {
+            events.push(UsageEvent::Final);
+        }
+
+        Some(Notice { row, events, round: state.round, reached: account.details().reached })
+    }
+
+    /// The thresholds that the account has reached and that are not yet delivered, lowest first.
+    fn due_thresholds(&self, quota: &AccountQuota, id: AccountId, account: &Account) -> Vec<Threshold> {
+        let details = account.details();
+
+        // A rejection at 60 % of the limit announces a threshold of 100 %, but skips a threshold of 80 %.
+        let has_rejection = account.billing().events.shortfall.is_some();
+        let reached_by_usage =
+            if has_rejection { self.reached_share(quota, id, account) } else { details.reached };
+        let is_due = |threshold: &Threshold| {
+            let share = u32::from(*threshold);
+            let is_undelivered = (details.notified + 1..=details.reached).contains(&share);
+            let is_skipped = share > reached_by_usage && share != details.reached;
+            is_undelivered && !is_skipped
         };
-        let mut shares: Vec<_> =
-            row.quota.notify_at.iter().copied().filter(|it| is_due((*it).into())).collect();
-        shares.sort_unstable();
-        let mut events: Vec<_> = shares.into_iter().map(UsageEvent::Threshold).collect();
-        events.extend((state.exhausted == EventState::Due).then_some(UsageEvent::Exhausted));
-        events.extend((state.is_final_due() && row.is_final).then_some(UsageEvent::Final));
-        Some(Notice { row, events, round: state.round, reached: details.reached })
+
+        let mut due: Vec<_> = quota.definition.notify_at.iter().copied().filter(is_due).collect();
+        due.sort_unstable();
+        due
     }
 
     /// What counts towards the thresholds. Lost amounts do not use up the included amount of a soft limit.
     fn consumed(&self, quota: &AccountQuota, id: AccountId, account: &Account) -> i128 {
-        if account.billing().included.is_some() {
+        if account.has_soft_limit() {
             return account.billed().into();
         }
-        let details = account.details();
-        let total = i128::from(account.limit) + i128::from(details.granted);
-        total - self.balance(quota, id, account).remaining + i128::from(details.overage)
+
+        let used_and_lost = account.limit_with_grants() - self.balance(quota, id, account).remaining;
+        used_and_lost + i128::from(account.details().overage)
     }
 
     /// The highest share of `notify_at` that the account's usage is at, in millionths, or 0.
     pub(super) fn reached_share(&self, quota: &AccountQuota, id: AccountId, account: &Account) -> u32 {
-        let includes_nothing = account.billing().included.is_some() && account.covered() == 0;
+        let includes_nothing = account.has_soft_limit() && account.covered() == 0;
         if quota.definition.notify_at.is_empty() || account.covered() == UNLIMITED || includes_nothing {
             return 0;
         }
+
+        // Thresholds count from the last reset, or the last top-up of prepaid credit.
         let baseline = i128::from(account.billing().events.baseline);
         let total = i128::from(account.covered()) - baseline;
         let consumed = self.consumed(quota, id, account) - baseline;
+        if consumed <= 0 {
+            return 0;
+        }
+
+        // Tests `consumed / total >= share` without a division.
         let millionths = |share: Threshold| i128::from(u32::from(share));
-        highest_share(quota, |share| {
-            consumed > 0 && consumed * millionths(Threshold::WHOLE) >= total * millionths(share)
-        })
+        highest_share(quota, |share| consumed * millionths(Threshold::WHOLE) >= total * millionths(share))
     }
 
     /// Lets the thresholds count from the account's current usage.
@@ -203,41 +236,83 @@ impl Accounts {
             u64::try_from(self.consumed(quota, id, account)).unwrap_or(UNLIMITED);
     }
 
-    /// Must follow every change of an account that is not final.
+    /// Before protocol 6: enables the thresholds again that a top-up of prepaid credit has taken the usage
+    /// below. Saving the account then recomputes `reached`.
+    pub(super) fn reenable_legacy_thresholds(
+        &self,
+        quota: &AccountQuota,
+        id: AccountId,
+        account: &mut Account,
+    ) {
+        let reached = self.reached_share(quota, id, account);
+        let details = account.details_mut();
+        details.reached = 0;
+        details.notified = details.notified.min(reached);
+    }
+
+    /// Recomputes which webhooks are due. Must follow every change of an account that is not final.
     pub(super) fn update_events(&self, quota: &AccountQuota, id: AccountId, account: &mut Account) {
         let mut reached = self.reached_share(quota, id, account);
+        let reached_before = account.details().reached;
         if !self.has_billing {
-            if reached > account.details().reached {
+            // Before protocol 6, thresholds are the only events, and a falling share is ignored.
+            if reached > reached_before {
                 account.details_mut().reached = reached;
             }
             return;
         }
+
+        // An exhausted key counts as 100 %, even if a remainder is left that its requests do not fit into.
         let mut events = account.billing().events;
-        let is_exhausted = !quota.definition.notify_at.is_empty() && account.limit != UNLIMITED && {
-            let remaining = self.balance(quota, id, account).remaining;
-            let total = i128::from(account.limit) + i128::from(account.details().granted)
-                - i128::from(events.baseline);
-            events.shortfall.take_if(|it| {
-                remaining >= it.amount.into()
-                    || i128::from(it.remaining) - remaining > total / RECOVERY_DIVISOR
-            });
-            events.shortfall.is_some() || (remaining <= 0 && self.consumed(quota, id, account) > 0)
-        };
+        let is_exhausted = self.update_exhaustion(quota, id, account, &mut events);
         if is_exhausted {
             reached = reached.max(highest_share(quota, |share| share <= Threshold::WHOLE));
         }
-        let is_enabled_again = events.exhausted.follow(is_exhausted && account.billing().included.is_some())
-            | events.finalized.follow(false)
-            | (reached < account.details().reached);
-        events.round = events.round.wrapping_add(is_enabled_again.into());
+
+        // An event whose condition has ended can occur again, in a new round. Even a final account can
+        // reopen, if the calendar is set back.
+        let is_no_longer_exhausted = events.exhausted.set_condition(is_exhausted && account.has_soft_limit());
+        let is_no_longer_final = events.finalized.set_condition(false);
+        if is_no_longer_exhausted || is_no_longer_final || reached < reached_before {
+            events.round = events.round.wrapping_add(1);
+        }
+
+        // `billing_mut` and `details_mut` may allocate, so only changes are written.
         if events != account.billing().events {
             account.billing_mut().events = events;
         }
-        if reached != account.details().reached {
+        if reached != reached_before {
             let details = account.details_mut();
             details.reached = reached;
             details.notified = details.notified.min(reached);
         }
+    }
+
+    /// Clears an obsolete shortfall from `events`. Returns whether the key is exhausted: it still has a
+    /// shortfall, or has consumed everything. Always false for a quota without `notify_at`.
+    fn update_exhaustion(
+        &self,
+        quota: &AccountQuota,
+        id: AccountId,
+        account: &Account,
+        events: &mut Events,
+    ) -> bool {
+        if quota.definition.notify_at.is_empty() || account.limit == UNLIMITED {
+            return false;
+        }
+        let remaining = self.balance(quota, id, account).remaining;
+
+        if let Some(shortfall) = events.shortfall {
+            let would_fit_now = remaining >= i128::from(shortfall.amount);
+            let spent_since = i128::from(shortfall.remaining) - remaining;
+            let total = account.limit_with_grants() - i128::from(events.baseline);
+            let has_kept_spending = spent_since > total / RECOVERY_DIVISOR;
+            if would_fit_now || has_kept_spending {
+                events.shortfall = None;
+            }
+        }
+
+        events.shortfall.is_some() || (remaining <= 0 && self.consumed(quota, id, account) > 0)
     }
 
     /// Makes the event of a final account due, or withdraws it if the quota no longer wants it.
@@ -249,17 +324,27 @@ impl Accounts {
         }
     }
 
-    /// Whether a holder must report that a request of `amount` did not fit. One that exceeds the whole limit says nothing about
-    /// the usage.
+    /// Whether a holder must report that a request of `amount` did not fit, so that webhooks are sent.
     pub(crate) fn needs_rejection_report(&self, position: &Position<'_>, amount: u64) -> bool {
+        if !self.has_billing || position.quota.notify_at.is_empty() {
+            return false;
+        }
+
+        // If nothing remains, the ledger detects the exhaustion without a report.
         let balance = &position.balance;
-        self.has_billing
-            && !position.quota.notify_at.is_empty()
-            && balance.remaining > 0
-            && amount <= balance.limit.saturating_add(balance.granted)
-            && self.store.get(position.id).is_none_or(|account| account.billing().events.shortfall.is_none())
+        if balance.remaining <= 0 {
+            return false;
+        }
+        // A request that exceeds the whole limit is rejected at any usage.
+        if amount > balance.limit.saturating_add(balance.granted) {
+            return false;
+        }
+
+        // One recorded rejection is enough.
+        self.store.get(position.id).is_none_or(|account| account.billing().events.shortfall.is_none())
     }
 
+    /// Records a rejected request of `amount`, unless it would fit by now or the account has a shortfall.
     pub(super) fn record_rejection(
         &self,
         quota: &AccountQuota,
@@ -267,7 +352,7 @@ impl Accounts {
         account: &mut Account,
         amount: u64,
     ) {
-        let remaining = u64::try_from(self.balance(quota, id, account).remaining.max(0)).unwrap_or(UNLIMITED);
+        let remaining = clamp_to_u64(self.balance(quota, id, account).remaining);
         if remaining < amount {
             account.billing_mut().events.shortfall.get_or_insert(Shortfall { amount, remaining });
         }
@@ -281,11 +366,20 @@ impl Accounts {
     }
 
     pub(super) fn mark_delivered(&mut self, mark: &Delivered) {
-        let current = self.store.get(mark.account).filter(|it| it.billing().events.round == mark.round);
-        let Some(mut account) = current.cloned() else { return };
+        let Some(stored) = self.store.get(mark.account) else { return };
+        // A delivery from an earlier round must not suppress the events that were enabled again since.
+        if stored.billing().events.round != mark.round {
+            return;
+        }
+
+        let mut account = stored.clone();
         let events = &mut account.billing_mut().events;
-        events.exhausted.deliver_if(mark.has_exhausted);
-        events.finalized.deliver_if(mark.has_final);
+        if mark.has_exhausted {
+            events.exhausted.mark_delivered();
+        }
+        if mark.has_final {
+            events.finalized.mark_delivered();
+        }
         self.store.set(mark.account, account);
         self.mark_notified(mark.account, mark.share);
     }

@@ -26,7 +26,7 @@ pub struct TenantOverride {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TenantBilling {
     pub(super) plan: Option<PlanName>,
-    /// Belongs to [`TenantOverride::limit`].
+    /// The included amount, if [`TenantOverride::limit`] is a soft limit.
     pub(super) included: Option<u64>,
     /// The end of the previous period and its terms, for accounts whose first report is still on its way.
     pub(super) previous: Option<Box<(Minute, Terms)>>,
@@ -81,7 +81,10 @@ impl Overrides {
             self.digest = self.digest.wrapping_add(new.digest(tenant));
             self.by_tenant.set(tenant, new)
         };
-        self.digest = self.digest.wrapping_sub(old.map_or(0, |old| old.digest(tenant)));
+
+        if let Some(old) = old {
+            self.digest = self.digest.wrapping_sub(old.digest(tenant));
+        }
     }
 
     /// One page of overrides. All pages have their turn within a day.

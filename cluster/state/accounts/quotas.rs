@@ -1,6 +1,7 @@
 //! The quotas that have accounts: their limits by tenant, and their current periods.
 //!
-//! A removed quota stays here until its accounts have expired, so that its usage can still be reported and billed.
+//! A removed quota stays here until its accounts have expired, so that its usage can still be reported and
+//! billed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,8 +21,9 @@ pub(super) const DAY: Minute = 24 * 60;
 /// The replicated dates of a quota. This is also the layout in snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
-    /// The current period for each anchor. It is stored and not derived, so that a change of the time zone or of its rule
-    /// takes effect with the next period, and does not reset usage. Empty until the calendar is known.
+    /// The current period for each anchor. It is stored and not derived, so that a change of the time zone or
+    /// of its rule takes effect with the next period, and does not reset usage. Empty until the calendar is
+    /// known.
     current: Vec<PeriodId>,
     /// The accounts of periods that end by this minute have expired.
     pub(super) kept_after: Minute,
@@ -70,11 +72,15 @@ impl AccountQuota {
         self.advance(minute);
     }
 
+    pub fn is_removed(&self) -> bool {
+        self.schedule.removed_at.is_some()
+    }
+
     pub fn is_concurrency(&self) -> bool {
         self.definition.kind() == QuotaKind::Concurrency
     }
 
-    /// A year has none, because crashed holders would have to be remembered for that long.
+    /// A yearly quota has no draws, because crashed holders would have to be remembered for that long.
     pub fn has_draws(&self) -> bool {
         !matches!(self.period_kind(), PeriodKind::Year | PeriodKind::Never)
     }
@@ -89,10 +95,18 @@ impl AccountQuota {
 
     /// The effective limit of a tenant's key, and its included amount if that is a soft limit.
     pub fn limits(&self, key: Key, tenant: &TenantOverride) -> (u64, Option<u64>) {
-        let of_api_key = self.definition.is_per_client().then(|| self.overrides.of(key.value));
-        let source = of_api_key.filter(|it| it.limit.is_some()).unwrap_or(tenant);
-        let default = (self.default_terms.limit, self.default_terms.included);
-        source.limit.map_or(default, |limit| (limit, source.billing.included))
+        // An API key's own limit has precedence over that of its tenant.
+        if self.definition.is_per_client() {
+            let api_key = self.overrides.of(key.value);
+            if let Some(limit) = api_key.limit {
+                return (limit, api_key.billing.included);
+            }
+        }
+
+        match tenant.limit {
+            Some(limit) => (limit, tenant.billing.included),
+            None => (self.default_terms.limit, self.default_terms.included),
+        }
     }
 
     pub fn terms(&self, key: Key, tenant: &TenantOverride) -> Terms {
@@ -100,10 +114,17 @@ impl AccountQuota {
         Terms { plan: tenant.billing.plan.clone(), limit, included }
     }
 
-    /// `None` if the calendar is unknown. Cycles with a time of day do not depend on the time zone, so they are not stored.
+    /// The current period of a billing cycle. `None` if the calendar is unknown.
     pub fn current_of_cycle(&self, cycle: Cycle, minute: Minute) -> Option<PeriodId> {
-        let stored = self.schedule.current.get(cycle.0 as usize).copied();
-        stored.or_else(|| (minute > 0).then(|| self.period_at(minute, cycle).into()))
+        if let Some(stored) = self.schedule.current.get(cycle.0 as usize) {
+            return Some(*stored);
+        }
+        if minute == 0 {
+            return None;
+        }
+
+        // Cycles with a time of day do not depend on the time zone, so they are not stored.
+        Some(self.period_at(minute, cycle).into())
     }
 
     /// The period that contains `minute` under the current time zone.
@@ -111,7 +132,8 @@ impl AccountQuota {
         self.period_kind().at(minute, &self.definition.time_zone, Some(cycle.anchor()))
     }
 
-    /// An upper bound of the length of its periods, with room for a change of the time zone. 0 if they have no end.
+    /// An upper bound of the length of its periods, with room for a change of the time zone. 0 if they have
+    /// no end.
     pub fn period_length_max(&self) -> Minute {
         match self.definition.period {
             None | Some(PeriodKind::Never) => 0,
@@ -124,16 +146,17 @@ impl AccountQuota {
         }
     }
 
-    fn is_due(&self, minute: Minute) -> bool {
+    fn needs_advance(&self, minute: Minute) -> bool {
         let current = &self.schedule.current;
         current.is_empty() || current.iter().any(|period| period.has_ended_by(minute))
     }
 
-    /// Replaces the periods that have ended.
+    /// Replaces the periods that have ended, and lets those beyond `keep_periods` expire.
     pub fn advance(&mut self, minute: Minute) {
         if minute == 0 {
             return;
         }
+
         let current = Cycle::of_dates(self.period_kind()).map(|cycle| {
             match self.schedule.current.get(cycle.0 as usize) {
                 Some(period) if period.has_ended_by(minute) => self.successor(*period, minute, cycle),
@@ -142,11 +165,25 @@ impl AccountQuota {
             }
         });
         self.schedule.current = current.collect();
+
         let mut oldest = self.period_at(minute, Cycle::default());
         for _ in 0..self.definition.keep_periods {
             oldest = self.period_at(oldest.start.saturating_sub(1), Cycle::default());
         }
         self.schedule.kept_after = oldest.start;
+    }
+
+    /// After the calendar was set back to `minute`: replaces the periods that have not begun.
+    fn set_back(&mut self, minute: Minute) {
+        for anchor in 0..self.schedule.current.len() {
+            if self.schedule.current[anchor].start() > minute {
+                self.schedule.current[anchor] = self.period_at(minute, Cycle(anchor as u32)).into();
+            }
+        }
+        self.schedule.removed_at = self.schedule.removed_at.map(|removed_at| removed_at.min(minute));
+
+        self.advance(minute);
+        self.set_moves_back(minute);
     }
 
     /// The period that contains `minute`, and neither overlaps `ended` nor has its name.
@@ -156,9 +193,13 @@ impl AccountQuota {
         if period.id > ended.name() {
             return Period { start: period.start.max(end), ..period }.into();
         }
-        // The time zone has moved west, by up to 26 hours.
-        let next = self.period_at(period.end, cycle);
-        let next = if next.id > ended.name() { next } else { self.period_at(next.end, cycle) };
+
+        // The time zone has moved west, so the local date is back in a period that has already ended. The
+        // next period begins early instead. A move of up to 26 hours can repeat two dates.
+        let mut next = self.period_at(period.end, cycle);
+        if next.id <= ended.name() {
+            next = self.period_at(next.end, cycle);
+        }
         Period { start: end, ..next }.into()
     }
 }
@@ -189,21 +230,14 @@ impl Quotas {
     }
 
     pub fn advance(&mut self, minute: Minute) {
-        for quota in Arc::make_mut(&mut self.0).values_mut().filter(|quota| quota.is_due(minute)) {
+        for quota in Arc::make_mut(&mut self.0).values_mut().filter(|quota| quota.needs_advance(minute)) {
             Arc::make_mut(quota).advance(minute);
         }
     }
 
     pub fn set_back(&mut self, minute: Minute) {
         for quota in Arc::make_mut(&mut self.0).values_mut().map(Arc::make_mut) {
-            for anchor in 0..quota.schedule.current.len() {
-                if quota.schedule.current[anchor].start() > minute {
-                    quota.schedule.current[anchor] = quota.period_at(minute, Cycle(anchor as u32)).into();
-                }
-            }
-            quota.schedule.removed_at = quota.schedule.removed_at.map(|removed_at| removed_at.min(minute));
-            quota.advance(minute);
-            quota.set_moves_back(minute);
+            quota.set_back(minute);
         }
     }
 

@@ -61,6 +61,14 @@ impl Receipt {
         self.amount - self.entry.voided.map_or(0, |(_, amount)| amount)
     }
 
+    /// When the grant was voided, or else when it was applied.
+    pub(super) fn changed_at(&self) -> Minute {
+        match self.entry.voided {
+            Some((voided_at, _)) => voided_at,
+            None => self.applied_at,
+        }
+    }
+
     pub(super) fn kind(&self) -> AdjustmentKind {
         if self.is_reset { AdjustmentKind::Reset } else { AdjustmentKind::Grant(self.amount) }
     }
@@ -109,8 +117,8 @@ impl Receipts {
 
     /// Copies of the grants that `is_wanted` selects, without resets, oldest first. It visits all receipts.
     pub fn grants_where(&self, is_wanted: impl Fn(&Receipt) -> bool) -> Vec<(AdjustmentId, Receipt)> {
-        let mut grants: Vec<_> =
-            self.after(None).filter(|(_, it)| !it.is_reset && is_wanted(it)).cloned().collect();
+        let wanted = self.after(None).filter(|(_, receipt)| !receipt.is_reset && is_wanted(receipt));
+        let mut grants: Vec<_> = wanted.cloned().collect();
         grants.sort_by_key(|(_, receipt)| (receipt.entry.granted_before, receipt.applied_at));
         grants
     }

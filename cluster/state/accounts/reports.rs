@@ -1,17 +1,13 @@
 //! Applies a holder's report: books its usage exactly once, then leases what it needs.
 
-use std::time::Duration;
-
 use super::Accounts;
-use super::account::{Account, Constraint, Lease};
+use super::account::{Account, Lease};
+use super::balance::clamp_to_u64;
 use super::change::{Report, ReportItem};
-use super::ids::{AccountId, HolderId};
+use super::constraint::Demand;
+use super::ids::HolderId;
 use super::quotas::AccountQuota;
 use crate::pipeline::PIPELINING_SINCE;
-use crate::times::ns;
-
-/// An account stays constrained at least this long.
-const CONSTRAINED_MIN: Duration = Duration::from_secs(2);
 
 impl Accounts {
     pub(super) fn apply_report(&mut self, report: &Report, protocol: u16) {
@@ -20,65 +16,84 @@ impl Accounts {
         if holder.has_crashed || holder.node != report.node || report.seq <= holder.seq {
             return;
         }
-        // Its predecessor is lost or late. The holder sends both again.
+        // The preceding report is lost or late. The holder sends both reports again.
         if protocol >= PIPELINING_SINCE && report.seq != holder.seq + 1 {
             return;
         }
+
         holder.seq = report.seq;
-        // An account that becomes constrained in this very version has not been seen by the holder.
-        holder.synced_version = report.synced_version.min(self.version - 1).max(holder.synced_version);
         holder.last_minute = minute;
         holder.reported_at = self.now;
-        // A later minute dates from before the calendar was set back.
+
+        // The holder cannot have seen a constraint that begins in the version that is being built.
+        let synced_version = report.synced_version.min(self.version - 1);
+        holder.synced_version = holder.synced_version.max(synced_version);
+
+        // A minute in the future means that the report was built before the calendar was set back.
         if report.settled_until <= minute {
             holder.settled_until = holder.settled_until.max(report.settled_until);
         }
+
         for item in &report.items {
-            if let Some(account) = self.account_after(report.holder, item) {
-                self.save(item.account, account);
-            }
+            self.apply_item(report.holder, item);
         }
+
         if report.is_last {
             self.holders.remove_if(|holder| holder.id == report.holder);
         }
     }
 
-    /// `None` if the item has no effect.
-    fn account_after(&self, holder: HolderId, item: &ReportItem) -> Option<Account> {
+    /// Books the usage of one account, and replaces the holder's lease in it.
+    fn apply_item(&mut self, holder: HolderId, item: &ReportItem) {
         let id = item.account;
-        let quota = self.quotas.get(id.key.limit).filter(|_| self.is_open_for(id, holder))?;
+        let Some(quota) = self.quotas.get(id.key.limit) else { return };
+        if !self.is_open_for(id, holder) {
+            return;
+        }
         if quota.definition.is_fixed_window() && self.has_window_expired(id) {
-            return None;
+            return;
         }
 
         let mut account = self.open(quota, id, item.label.as_ref());
         self.book(quota, &mut account, item);
-        let waiting_since = match quota.is_concurrency() {
-            true => account.details().lease(holder).and_then(|lease| lease.waiting_since),
-            false => item.queued_since(),
+
+        // The holder returns what it does not retain. Its place in the queue for slots is kept by the ledger,
+        // whereas its place in the queue of a budget comes with each report.
+        let waiting_since = if quota.is_concurrency() {
+            account.details().waiting_since(holder)
+        } else {
+            item.queued_since()
         };
         account.set_lease(Lease { holder, amount: item.retained, waiting_since });
-        // Usage is never refused, so nodes can exceed the bound by the keys that they have already admitted.
+
+        // A full table rejects a new account only if there is nothing to record. Admitted usage is always
+        // booked, even beyond the table's capacity.
         if account.is_blank() && self.stored(id).is_none() && !self.has_room(id.key) {
-            return None;
+            return;
         }
+
+        // An ended period admits no more requests, so nothing more is leased from it.
         if !self.has_ended(id) {
-            let is_short = if quota.is_concurrency() {
+            let demand = if quota.is_concurrency() {
                 self.lease_slots(&mut account, holder, item)
-            } else if let Some(amount) = item.rejected().filter(|_| self.has_billing) {
+            } else if self.has_billing
+                && let Some(amount) = item.rejected()
+            {
                 self.record_rejection(quota, id, &mut account, amount);
-                false
+                Demand::Met
             } else {
                 self.lease_budget(quota, &mut account, holder, item)
             };
-            self.update_constraint(quota, id, &mut account, is_short);
+            self.update_constraint(quota, id, &mut account, demand);
         }
-        Some(account)
+
+        self.save(id, account);
     }
 
-    /// Adds the item's amounts.
+    /// Adds the item's usage, overage and losses to the account.
     pub(super) fn book(&self, quota: &AccountQuota, account: &mut Account, item: &ReportItem) {
         if self.has_billing && !quota.is_concurrency() {
+            // The ledger computes overage from the totals, and ignores how the holder has divided the cost.
             account.bill(&quota.definition, item.used.saturating_add(item.overage));
         } else {
             account.used = account.used.saturating_add(item.used);
@@ -88,6 +103,7 @@ impl Accounts {
                 details.overage_at = self.calendar.minute;
             }
         }
+
         if item.lost > 0 || !item.models.is_empty() {
             let details = account.details_mut();
             details.lost = details.lost.saturating_add(item.lost);
@@ -95,69 +111,53 @@ impl Accounts {
         }
     }
 
-    /// Returns whether waiting requests got less than they need.
+    /// Increases the holder's lease by what its waiting requests need and by a prefetch, as far as both are
+    /// free.
     fn lease_budget(
         &self,
         quota: &AccountQuota,
         account: &mut Account,
         holder: HolderId,
         item: &ReportItem,
-    ) -> bool {
+    ) -> Demand {
         let balance = self.balance(quota, item.account, account);
-        let free = u64::try_from(balance.free.max(0)).unwrap_or(u64::MAX);
+        let free = clamp_to_u64(balance.free);
         if free < item.needed_min {
-            return true;
+            return Demand::Unmet;
         }
-        let needed = item.needed.min(free);
-        // Leaves enough for the other holders to prefetch too.
-        let prefetch_max = (free - needed) / (2 * self.holders.live().count().max(1) as u64);
+        let for_requests = item.needed.min(free);
+
         let waiting_since = item.queued_since();
         let prefetch = if balance.is_constrained || waiting_since.is_some() {
             0
         } else {
-            item.prefetch.min(prefetch_max)
+            // Half of an equal share leaves enough for the other holders to prefetch too.
+            let holders = self.holders.live().count().max(1) as u64;
+            item.prefetch.min((free - for_requests) / (2 * holders))
         };
-        let amount = item.retained.saturating_add(needed + prefetch);
+
+        let amount = item.retained.saturating_add(for_requests + prefetch);
         account.set_lease(Lease { holder, amount, waiting_since });
-        needed < item.needed
+
+        if for_requests < item.needed { Demand::Unmet } else { Demand::Met }
     }
 
-    /// Returns whether any holder waits for a slot.
-    fn lease_slots(&self, account: &mut Account, holder: HolderId, item: &ReportItem) -> bool {
-        let leased = item.needed.min(self.slots_for(account.details(), account.limit, holder, self.now));
-        let waiting_before = account.details().lease(holder).and_then(|lease| lease.waiting_since);
-        let waiting_since = waiting_before.filter(|_| leased == 0).unwrap_or(self.version);
-        let waiting_since = (leased < item.needed).then_some(waiting_since);
-        account.set_lease(Lease { holder, amount: item.retained.saturating_add(leased), waiting_since });
-        account.details().leases.iter().any(|lease| lease.waiting_since.is_some())
-    }
+    /// Leases the slots that the holder needs and may have. The demand is unmet while any holder is waiting.
+    fn lease_slots(&self, account: &mut Account, holder: HolderId, item: &ReportItem) -> Demand {
+        let available = self.slots_for(account.details(), account.limit, holder, self.now);
+        let leased = item.needed.min(available);
 
-    pub(super) fn update_constraint(
-        &self,
-        quota: &AccountQuota,
-        id: AccountId,
-        account: &mut Account,
-        is_short: bool,
-    ) {
-        let is_short = is_short
-            || (!quota.is_concurrency() && self.waiting(account.details(), self.now).next().is_some());
-        let constraint = account.details().constraint;
-        if let Some(constraint) = constraint {
-            if is_short || self.now.0.saturating_sub(constraint.since.0) < ns(CONSTRAINED_MIN) {
-                return;
-            }
-            // Without the constraint, every holder's draw is set aside again.
-            account.details_mut().constraint = None;
-        }
-        let balance = self.balance(quota, id, account);
-        let margin = i128::from(balance.draws.margin());
-        let is_constrained = match constraint {
-            Some(_) => balance.free <= 2 * margin,
-            None => is_short || balance.free < margin,
+        let waiting_since = if leased == item.needed {
+            None
+        } else if leased > 0 {
+            // The holder has had its turn, so its wait starts again.
+            Some(self.version)
+        } else {
+            Some(account.details().waiting_since(holder).unwrap_or(self.version))
         };
-        if is_constrained {
-            let new = Constraint { version: self.version, since: self.now };
-            account.details_mut().constraint = Some(constraint.unwrap_or(new));
-        }
+        account.set_lease(Lease { holder, amount: item.retained.saturating_add(leased), waiting_since });
+
+        let is_any_waiting = account.details().leases.iter().any(|lease| lease.waiting_since.is_some());
+        if is_any_waiting { Demand::Unmet } else { Demand::Met }
     }
 }

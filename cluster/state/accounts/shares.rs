@@ -40,6 +40,10 @@ impl Shares {
         self.total
     }
 
+    pub fn is_half_full(&self) -> bool {
+        self.total >= self.limit / 2
+    }
+
     pub fn held(&self, owner: u64) -> u64 {
         self.by_owner.get(&owner).copied().unwrap_or(0)
     }

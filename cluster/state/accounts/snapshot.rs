@@ -44,8 +44,8 @@ pub enum AccountsPartV1 {
     Journals(BookedJournals),
 }
 
-/// Adds the field that the first layout of each value skips.
-fn with<K, V, F>(list: Vec<(K, V)>, field: fn(&V) -> F) -> Vec<(K, V, F)> {
+/// Puts each value's `#[serde(skip)]` field beside it, which is how the layouts from protocol 6 store it.
+fn with_skipped_field<K, V, F>(list: Vec<(K, V)>, field: fn(&V) -> F) -> Vec<(K, V, F)> {
     let extend = |(key, value)| {
         let field = field(&value);
         (key, value, field)
@@ -65,8 +65,50 @@ pub struct AccountsHeadV1 {
 }
 
 impl Accounts {
+    /// The parts of a snapshot. Large tables are copied part by part, as the iterator advances.
     pub(super) fn snapshot_parts(&self) -> impl Iterator<Item = AccountsPartV1> + Send {
-        let head = (self.version > 0).then(|| AccountsHeadV1 {
+        let billing = self.has_billing.then(|| AccountsPartV1::Billing(self.gaps.clone()));
+        let large_draws = self.large_draws_from.map(AccountsPartV1::LargeDrawsFrom);
+        let quotas = self.quotas.iter().flat_map(|(id, quota)| self.quota_parts(id, quota));
+
+        let with_billing = |list| with_skipped_field(list, |account: &Account| account.billing.clone());
+        let accounts_v2 = move |list| AccountsPartV1::AccountsV2(with_billing(list));
+        let accounts =
+            self.parts_of(self.store.after(None), ACCOUNTS_PER_PART, AccountsPartV1::Accounts, accounts_v2);
+
+        let receipts_v2 =
+            |list| AccountsPartV1::ReceiptsV2(with_skipped_field(list, |receipt| receipt.entry.clone()));
+        let receipts =
+            self.parts_of(self.receipts.after(None), PART_MAX, AccountsPartV1::Receipts, receipts_v2);
+
+        let fixed_windows = in_parts(self.fixed_windows.store.after(None).cloned(), ACCOUNTS_PER_PART)
+            .map(move |list| AccountsPartV1::FixedWindows(with_billing(list)));
+        let fixed_window_cursor = self.fixed_windows.cursor.map(AccountsPartV1::FixedWindowCursor);
+        let journals = if self.journals.is_empty() {
+            None
+        } else {
+            Some(AccountsPartV1::Journals(self.journals.clone()))
+        };
+
+        self.head_part()
+            .into_iter()
+            .chain(billing)
+            .chain(large_draws)
+            .chain(quotas)
+            .chain(accounts)
+            .chain(receipts)
+            .chain(fixed_windows)
+            .chain(fixed_window_cursor)
+            .chain(journals)
+    }
+
+    /// `None` until a quota needs accounts.
+    fn head_part(&self) -> Option<AccountsPartV1> {
+        if self.version == 0 {
+            return None;
+        }
+
+        Some(AccountsPartV1::Head(Box::new(AccountsHeadV1 {
             version: self.version,
             constrained_version: self.constrained_version,
             now: self.now,
@@ -74,38 +116,22 @@ impl Accounts {
             holders: self.holders.clone(),
             sweep: self.sweep,
             receipt_cursor: self.receipts.cursor,
-        });
-        let quotas = self.quotas.iter().flat_map(|(id, quota)| {
-            let json = serde_json::to_string(&*quota.definition).expect("a quota is plain data");
-            let overrides = self.parts_of(
-                quota.overrides.iter(),
-                PART_MAX,
-                move |list| AccountsPartV1::Overrides(id, list),
-                move |list| AccountsPartV1::OverridesV2(id, with(list, |it| it.billing.clone())),
-            );
-            let history = self.has_billing.then_some(AccountsPartV1::QuotaHistory(id, quota.history));
-            std::iter::once(AccountsPartV1::Quota(id, json, quota.schedule.clone()))
-                .chain(history)
-                .chain(overrides)
-        });
-        let accounts_v2 = |list| AccountsPartV1::AccountsV2(with(list, |it| it.billing.clone()));
-        let receipts_v2 = |list| AccountsPartV1::ReceiptsV2(with(list, |it| it.entry.clone()));
-        let fixed_windows = in_parts(self.fixed_windows.store.after(None).cloned(), ACCOUNTS_PER_PART)
-            .map(|list| AccountsPartV1::FixedWindows(with(list, |it| it.billing.clone())));
-        (head.map(|head| AccountsPartV1::Head(Box::new(head))).into_iter())
-            .chain(self.has_billing.then(|| AccountsPartV1::Billing(self.gaps.clone())))
-            .chain(self.large_draws_from.map(AccountsPartV1::LargeDrawsFrom))
-            .chain(quotas)
-            .chain(self.parts_of(
-                self.store.after(None),
-                ACCOUNTS_PER_PART,
-                AccountsPartV1::Accounts,
-                accounts_v2,
-            ))
-            .chain(self.parts_of(self.receipts.after(None), PART_MAX, AccountsPartV1::Receipts, receipts_v2))
-            .chain(fixed_windows)
-            .chain(self.fixed_windows.cursor.map(AccountsPartV1::FixedWindowCursor))
-            .chain((!self.journals.is_empty()).then(|| AccountsPartV1::Journals(self.journals.clone())))
+        })))
+    }
+
+    /// The definition comes first, because the other parts are restored into the quota that it creates.
+    fn quota_parts(&self, id: LimitId, quota: &AccountQuota) -> impl Iterator<Item = AccountsPartV1> + Send {
+        let json = serde_json::to_string(&*quota.definition).expect("a quota is plain data");
+        let definition = AccountsPartV1::Quota(id, json, quota.schedule.clone());
+        let history = self.has_billing.then_some(AccountsPartV1::QuotaHistory(id, quota.history));
+
+        let v1 = move |list| AccountsPartV1::Overrides(id, list);
+        let v2 = move |list| {
+            AccountsPartV1::OverridesV2(id, with_skipped_field(list, |tenant| tenant.billing.clone()))
+        };
+        let overrides = self.parts_of(quota.overrides.iter(), PART_MAX, v1, v2);
+
+        std::iter::once(definition).chain(history).chain(overrides)
     }
 
     /// Divides a table into parts, in the layout of the cluster's protocol.
@@ -137,31 +163,37 @@ impl Accounts {
                 }
             }
             AccountsPartV1::Overrides(id, overrides) => {
-                if let Some(quota) = self.quotas.get_mut(id) {
-                    overrides.into_iter().for_each(|(tenant, it)| quota.overrides.set(tenant, it));
+                let Some(quota) = self.quotas.get_mut(id) else { return };
+                for (hash, tenant) in overrides {
+                    quota.overrides.set(hash, tenant);
                 }
             }
             AccountsPartV1::Accounts(accounts) => {
-                accounts.into_iter().for_each(|(id, account)| self.store.set(id, account));
+                for (id, account) in accounts {
+                    self.store.set(id, account);
+                }
             }
             AccountsPartV1::Receipts(receipts) => {
-                receipts.into_iter().for_each(|(id, receipt)| self.receipts.insert(id, receipt));
+                for (id, receipt) in receipts {
+                    self.receipts.insert(id, receipt);
+                }
             }
+
+            // The parts of protocol 6.
             AccountsPartV1::Billing(gaps) => {
                 self.has_billing = true;
                 self.gaps = gaps;
             }
-            AccountsPartV1::LargeDrawsFrom(minute) => self.large_draws_from = Some(minute),
             AccountsPartV1::QuotaHistory(id, history) => {
                 if let Some(quota) = self.quotas.get_mut(id) {
                     quota.history = history;
                 }
             }
             AccountsPartV1::OverridesV2(id, overrides) => {
-                let joined = overrides
-                    .into_iter()
-                    .map(|(tenant, it, billing)| (tenant, TenantOverride { billing, ..it }));
-                self.restore_part(AccountsPartV1::Overrides(id, joined.collect()));
+                let Some(quota) = self.quotas.get_mut(id) else { return };
+                for (hash, tenant, billing) in overrides {
+                    quota.overrides.set(hash, TenantOverride { billing, ..tenant });
+                }
             }
             AccountsPartV1::AccountsV2(accounts) => {
                 for (id, mut account, billing) in accounts {
@@ -169,6 +201,14 @@ impl Accounts {
                     self.store.set(id, account);
                 }
             }
+            AccountsPartV1::ReceiptsV2(receipts) => {
+                for (id, receipt, entry) in receipts {
+                    self.receipts.insert(id, Receipt { entry, ..receipt });
+                }
+            }
+
+            // The parts of protocol 9.
+            AccountsPartV1::LargeDrawsFrom(minute) => self.large_draws_from = Some(minute),
             AccountsPartV1::FixedWindows(accounts) => {
                 for (id, mut account, billing) in accounts {
                     account.billing = billing;
@@ -177,11 +217,6 @@ impl Accounts {
             }
             AccountsPartV1::Journals(journals) => self.journals = journals,
             AccountsPartV1::FixedWindowCursor(id) => self.fixed_windows.cursor = Some(id),
-            AccountsPartV1::ReceiptsV2(receipts) => {
-                receipts
-                    .into_iter()
-                    .for_each(|(id, it, entry)| self.receipts.insert(id, Receipt { entry, ..it }));
-            }
         }
     }
 }

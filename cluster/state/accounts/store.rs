@@ -33,7 +33,8 @@ impl Default for Store {
 
 /// A tenant has only one key in a quota that is keyed by tenant alone, so that key needs no share.
 fn share_owner(key: Key) -> Option<u64> {
-    (key.tenant == 0 || key.value != key.tenant).then(|| owner(key))
+    let is_keyed_by_tenant_alone = key.tenant != 0 && key.value == key.tenant;
+    if is_keyed_by_tenant_alone { None } else { Some(owner(key)) }
 }
 
 impl Store {
@@ -73,8 +74,8 @@ impl Store {
         self.accounts.iter_after(after)
     }
 
-    /// The accounts of one tenant, in the order of [`Store::after`]. It visits all accounts if the tenant has keys with
-    /// several parts.
+    /// The accounts of one tenant, in the order of [`Store::after`]. It visits all accounts if the tenant has
+    /// keys with several parts.
     pub fn of_tenant(
         &self,
         tenant: u64,
@@ -83,13 +84,18 @@ impl Store {
         if self.shares.held(tenant) > 0 {
             return Box::new(self.after(after).filter(move |(id, _)| id.key.tenant == tenant));
         }
-        let position = |id: AccountId| (self.accounts.page_of(&id), id);
+
+        // All of its accounts are keyed by tenant alone, so one look-up per quota finds them.
         let mut found = Vec::new();
         for limit in self.by_quota.keys() {
             let key = Key { limit: *limit, tenant, value: tenant };
             found.extend(self.of_key(key));
         }
-        found.retain(|(id, _)| after.is_none_or(|after| position(*id) > position(after)));
+
+        let position = |id: AccountId| (self.accounts.page_of(&id), id);
+        if let Some(after) = after {
+            found.retain(|(id, _)| position(*id) > position(after));
+        }
         found.sort_by_key(|(id, _)| position(*id));
         Box::new(found.into_iter())
     }
@@ -110,6 +116,7 @@ impl Store {
         if self.get(id) == Some(&account) {
             return;
         }
+
         self.digest = self.digest.wrapping_add(account.digest(id));
         let is_pending = account.is_notice_pending();
         let before = self.accounts.set(id, account);
@@ -120,6 +127,7 @@ impl Store {
                 *self.by_quota.entry(id.key.limit).or_default() += 1;
             }
         }
+
         if is_pending {
             self.pending_notices.set(id, ());
         } else if before.is_some_and(|before| before.is_notice_pending()) {
@@ -132,6 +140,7 @@ impl Store {
         self.digest = self.digest.wrapping_sub(account.digest(id));
         self.shares.remove(share_owner(id.key));
         self.pending_notices.remove(&id);
+
         match self.by_quota.get(&id.key.limit).expect("a removed account was counted") {
             1 => self.by_quota.remove(&id.key.limit),
             count => self.by_quota.insert(id.key.limit, count - 1),
@@ -151,12 +160,14 @@ impl Store {
             *by_owner.entry(share_owner(id.key)).or_insert(0) += 1;
             pending += usize::from(account.is_notice_pending());
         }
+
         assert_eq!(digest, self.digest, "the checksum matches the accounts");
         assert_eq!(by_quota, self.by_quota, "accounts are counted by quota");
         assert_eq!(by_quota.values().sum::<u64>(), self.shares.total(), "accounts are counted");
-        let is_counted =
-            |(owner, held): (&Option<u64>, &u64)| owner.is_none_or(|it| self.shares.held(it) == *held);
-        assert!(by_owner.iter().all(is_counted), "accounts are counted by owner");
+        for (owner, held) in by_owner {
+            let is_counted = owner.is_none_or(|owner| self.shares.held(owner) == held);
+            assert!(is_counted, "accounts are counted by owner");
+        }
         assert_eq!(pending, self.pending_notices.iter().count(), "pending notices are indexed");
     }
 }

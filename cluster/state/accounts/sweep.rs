@@ -1,12 +1,11 @@
-//! Incremental cleanup. Each entry visits a few accounts: it drops expired ones, and brings the others up to date. A complete
-//! pass allows crashed holders and removed quotas to be forgotten.
+//! Incremental cleanup. Each log entry visits a few accounts: it drops expired ones, and brings the others up
+//! to date. A complete pass allows crashed holders and removed quotas to be forgotten.
 
 use config::period::PeriodKind;
 use serde::{Deserialize, Serialize};
 
 use super::Accounts;
 use super::account::Account;
-use super::holders::HolderRecord;
 use super::ids::{AccountId, Minute};
 use super::quotas::{AccountQuota, DAY};
 
@@ -16,9 +15,11 @@ pub(super) const SWEEP_MIN: usize = 4;
 pub(super) const SWEEP_LARGE: usize = 2048;
 /// How long the prepaid credit of a removed quota is kept.
 const REMOVED_CREDIT_RETENTION: Minute = 35 * DAY;
-/// How long an idle account of a concurrency limit is kept after its last overage. It has no period that would end.
+/// How long an idle account of a concurrency limit is kept after its last overage. It has no period that
+/// would end.
 const SLOT_OVERAGE_RETENTION: Minute = 7 * DAY;
-/// How much longer a final account is kept while its webhook is undelivered, unless half of the ledger is full.
+/// How much longer a final account is kept while its webhook is undelivered, unless half of the ledger is
+/// full.
 const UNANNOUNCED_RETENTION: Minute = 35 * DAY;
 /// How much longer than its accounts a moved period is remembered, so that the sweep reaches those first.
 const MOVE_RETENTION: Minute = UNANNOUNCED_RETENTION + 366 * DAY;
@@ -36,27 +37,38 @@ pub(super) struct Sweep {
 }
 
 impl Accounts {
+    /// Visits the next `budget` accounts. After the last account, the next call starts a new pass.
     pub(super) fn sweep(&mut self, budget: usize) {
         self.sweep_fixed_windows(budget);
 
         let visited: Vec<_> = self.store.after(self.sweep.after).take(budget).cloned().collect();
-        self.sweep.after = visited.last().filter(|_| visited.len() == budget).map(|(id, _)| *id);
+        let is_end_of_pass = visited.len() < budget;
+        self.sweep.after = if is_end_of_pass { None } else { visited.last().map(|(id, _)| *id) };
+
         for (id, account) in visited {
-            self.visit(id, account);
+            self.sweep_account(id, account);
         }
         if self.sweep.after.is_none() {
             self.finish_pass();
         }
     }
 
-    fn visit(&mut self, id: AccountId, mut account: Account) {
-        let Some(quota) = self.quotas.get(id.key.limit) else { return self.store.remove(id) };
+    /// Deletes an account if it has expired, and otherwise brings it up to date.
+    fn sweep_account(&mut self, id: AccountId, mut account: Account) {
+        let Some(quota) = self.quotas.get(id.key.limit) else {
+            self.store.remove(id);
+            return;
+        };
+
+        // This precedes the check for expiry, because a due webhook extends the retention.
         if self.is_final(id) {
             Self::announce_final(quota, &mut account);
         }
+
         if self.has_expired(quota, id, &account) {
             self.delete(id);
         } else if self.is_settled(id) {
+            // The account records how many draws it has lost, so that the crashed holders can be forgotten.
             account.crashes = self.balance(quota, id, &account).crashes;
             self.store.set(id, account);
         } else {
@@ -65,7 +77,8 @@ impl Accounts {
     }
 
     fn delete(&mut self, id: AccountId) {
-        if let Some(end) = self.bounds(id).end().filter(|_| self.has_billing)
+        if self.has_billing
+            && let Some(end) = self.bounds(id).end()
             && let Some(quota) = self.quotas.get_mut(id.key.limit)
         {
             quota.history.deleted_until = quota.history.deleted_until.max(end);
@@ -74,31 +87,38 @@ impl Accounts {
     }
 
     fn has_expired(&self, quota: &AccountQuota, id: AccountId, account: &Account) -> bool {
-        let shares = self.store.shares();
-        let awaits_receiver = account.billing().events.is_final_due() && shares.total() < shares.limit() / 2;
-        let grace = if awaits_receiver { UNANNOUNCED_RETENTION } else { 0 };
-        let is_old = match quota.bounds(id).end() {
-            Some(end) => end.saturating_add(grace) <= quota.schedule.kept_after && self.is_final(id),
+        if self.is_expiry_paused() {
+            return false;
+        }
+
+        match quota.bounds(id).end() {
+            Some(end) => {
+                let waits_for_webhook =
+                    account.billing().events.is_final_due() && !self.store.shares().is_half_full();
+                let grace = if waits_for_webhook { UNANNOUNCED_RETENTION } else { 0 };
+                end.saturating_add(grace) <= quota.schedule.kept_after && self.is_final(id)
+            }
             None if quota.is_concurrency() => {
                 let details = account.details();
-                let is_stale =
-                    self.calendar.minute.saturating_sub(details.overage_at) > SLOT_OVERAGE_RETENTION;
-                details.leases.is_empty() && (is_stale || self.is_retired(quota))
+                let overage_age = self.calendar.minute.saturating_sub(details.overage_at);
+                details.leases.is_empty() && (overage_age > SLOT_OVERAGE_RETENTION || self.is_retired(quota))
             }
+            // Prepaid credit lasts as long as its quota.
             None => self.is_retired(quota),
-        };
-        is_old && self.last_jump().is_none()
+        }
     }
 
     /// Whether the quota was removed, and no node will report more usage for it.
     fn is_retired(&self, quota: &AccountQuota) -> bool {
-        let is_credit = quota.definition.period == Some(PeriodKind::Never);
-        let delay =
-            REMOVAL_GRACE + if is_credit { REMOVED_CREDIT_RETENTION } else { quota.period_length_max() };
-        quota.schedule.removed_at.is_some_and(|at| at.saturating_add(delay) <= self.calendar.final_until)
+        let Some(removed_at) = quota.schedule.removed_at else { return false };
+
+        let is_prepaid_credit = quota.definition.period == Some(PeriodKind::Never);
+        let retention = if is_prepaid_credit { REMOVED_CREDIT_RETENTION } else { quota.period_length_max() };
+        removed_at.saturating_add(REMOVAL_GRACE + retention) <= self.settled_until()
     }
 
-    /// Forgets what a few overrides record about periods that need it no longer.
+    /// Visits one page of each quota's overrides. Drops the terms of a previous period once it is settled,
+    /// and the record of a moved period once its accounts have expired.
     pub(super) fn sweep_overrides(&mut self) {
         let mut changes = Vec::new();
         for (id, quota) in self.quotas.iter() {
@@ -106,13 +126,18 @@ impl Accounts {
                 quota.schedule.kept_after.min(self.settled_until()).saturating_sub(MOVE_RETENTION);
             for (hash, old) in quota.overrides.due_for_sweep(self.calendar.minute) {
                 let mut new = old.clone();
-                new.billing.previous.take_if(|previous| previous.0 <= self.settled_until());
+                if let Some((end, _)) = old.billing.previous.as_deref()
+                    && *end <= self.settled_until()
+                {
+                    new.billing.previous = None;
+                }
                 new.billing.moves.retain(|moved| !moved.bounds.has_ended_by(expired_until));
                 if new != *old {
                     changes.push((id, *hash, new));
                 }
             }
         }
+
         for (id, hash, new) in changes {
             if let Some(quota) = self.quotas.get_mut(id) {
                 quota.overrides.set(hash, new);
@@ -121,26 +146,51 @@ impl Accounts {
     }
 
     fn finish_pass(&mut self) {
-        let is_protected = self.last_jump().is_some();
-        let with_draws = self.quotas.iter().filter(|(_, quota)| quota.has_draws());
-        let length_max = with_draws.map(|(_, quota)| quota.period_length_max()).max().unwrap_or(0);
-        let final_until = std::mem::replace(&mut self.sweep.final_until, self.calendar.final_until);
-        let is_recorded = |holder: &HolderRecord| {
-            !is_protected && holder.last_minute.saturating_add(length_max) <= final_until
-        };
-        let now = self.now;
-        self.holders.remove_if(|holder| {
-            holder.has_crashed && !holder.holds_slots_at(now) && (!holder.may_draw || is_recorded(holder))
-        });
+        // The pass has recorded the lost draws of all periods that were settled when it began.
+        let recorded_until = self.sweep.final_until;
+        self.sweep.final_until = self.settled_until();
 
-        let removed = || self.quotas.iter().filter(|(_, quota)| quota.schedule.removed_at.is_some());
-        let has_too_many = removed().count() > REMOVED_QUOTAS_MAX;
-        let obsolete = removed().filter(|(id, quota)| {
-            let has_accounts =
-                self.store.has_accounts_of(*id) || self.fixed_windows.store.has_accounts_of(*id);
-            !has_accounts && (has_too_many || self.is_retired(quota))
+        self.forget_crashed_holders(recorded_until);
+        self.forget_removed_quotas();
+    }
+
+    /// Drops the crashed holders on which no balance depends any longer.
+    ///
+    /// - `recorded_until`: the accounts of periods that end by this minute have recorded their lost draws.
+    fn forget_crashed_holders(&mut self, recorded_until: Minute) {
+        let with_draws = self.quotas.iter().filter(|(_, quota)| quota.has_draws());
+        let longest_period = with_draws.map(|(_, quota)| quota.period_length_max()).max().unwrap_or(0);
+        let is_expiry_paused = self.is_expiry_paused();
+        let now = self.now;
+
+        self.holders.remove_if(|holder| {
+            if !holder.has_crashed || holder.holds_slots_at(now) {
+                return false;
+            }
+            if !holder.may_draw {
+                return true;
+            }
+
+            // Every period from which the holder may have drawn ends by this minute.
+            let last_period_end = holder.last_minute.saturating_add(longest_period);
+            !is_expiry_paused && last_period_end <= recorded_until
         });
-        for id in obsolete.map(|(id, _)| id).collect::<Vec<_>>() {
+    }
+
+    /// Drops the removed quotas that have no accounts left.
+    fn forget_removed_quotas(&mut self) {
+        let removed = || self.quotas.iter().filter(|(_, quota)| quota.is_removed());
+        let has_too_many = removed().count() > REMOVED_QUOTAS_MAX;
+
+        let mut obsolete = Vec::new();
+        for (id, quota) in removed() {
+            let has_accounts = self.store.has_accounts_of(id) || self.fixed_windows.store.has_accounts_of(id);
+            if !has_accounts && (has_too_many || self.is_retired(quota)) {
+                obsolete.push(id);
+            }
+        }
+
+        for id in obsolete {
             self.quotas.remove(id);
         }
     }

@@ -45,7 +45,8 @@ pub struct UsageRow {
     /// `None` if unlimited. For a calendar quota, it includes `reserved`.
     pub remaining: Option<u64>,
     pub models: ModelUsage,
-    /// The period has ended, and every node has reported all of the key's requests. The row no longer changes.
+    /// The period has ended, and every node has reported all of the key's requests. The row no longer
+    /// changes.
     pub is_final: bool,
     /// Usage may be missing; see [`Gap`](super::Gap).
     pub has_gap: bool,
@@ -59,7 +60,8 @@ impl UsageRow {
 }
 
 impl Accounts {
-    /// All accounts that follow `after`, in an arbitrary order that never changes. Fixed windows are left out.
+    /// All accounts that follow `after`, in an arbitrary order that never changes. Fixed windows are left
+    /// out.
     pub fn usage(&self, after: Option<AccountId>) -> impl Iterator<Item = UsageRow> {
         self.usage_where(after, |_| true)
     }
@@ -74,8 +76,8 @@ impl Accounts {
         wanted.filter_map(|(id, _)| self.usage_of(*id))
     }
 
-    /// As [`Accounts::usage`], for the tenant with this hash. It visits all accounts if the tenant has keys with several
-    /// parts.
+    /// As [`Accounts::usage`], for the tenant with this hash. It visits all accounts if the tenant has keys
+    /// with several parts.
     pub fn usage_of_tenant(&self, tenant: u64, after: Option<AccountId>) -> impl Iterator<Item = UsageRow> {
         self.store.of_tenant(tenant, after).filter_map(|(id, _)| self.usage_of(*id))
     }
@@ -95,26 +97,31 @@ impl Accounts {
         self.store.of_key(key).filter_map(|(id, _)| self.usage_of(*id))
     }
 
-    /// The period in the ID of a key's current account, or of the one `periods_back` before it under the current time zone. `None`
-    /// if there is no such period, or the quota or the calendar is unknown.
+    /// The period in the ID of a key's current account, or of the one `periods_back` before it under the
+    /// current time zone. `None` if there is no such period, or the quota or the calendar is unknown.
     pub fn period_of(&self, key: Key, periods_back: u32) -> Option<PeriodId> {
         let quota = self.quotas.get(key.limit)?;
         let tenant = quota.overrides.of(key.tenant);
-        (0..periods_back).try_fold(quota.current_period(tenant, self.calendar.minute)?, |period, _| {
-            Some(quota.past_period(tenant, tenant.bounds(period).start().checked_sub(1)?))
-        })
+
+        let mut period = quota.current_period(tenant, self.calendar.minute)?;
+        for _ in 0..periods_back {
+            let minute_before = tenant.bounds(period).start().checked_sub(1)?;
+            period = quota.past_period(tenant, minute_before);
+        }
+        Some(period)
     }
 
-    /// The real bounds of the key's period at a minute up to the calendar's. Only the key's quota and tenant matter.
+    /// The real bounds of the key's period at a minute up to the calendar's. Only the key's quota and tenant
+    /// matter.
     pub fn bounds_at(&self, key: Key, minute: Minute) -> Option<PeriodId> {
         let quota = self.quotas.get(key.limit)?;
         let tenant = quota.overrides.of(key.tenant);
+
         let current = tenant.bounds(self.period_of(key, 0)?);
-        Some(if current.start() <= minute {
-            current
-        } else {
-            tenant.bounds(quota.past_period(tenant, minute))
-        })
+        if current.start() <= minute {
+            return Some(current);
+        }
+        Some(tenant.bounds(quota.past_period(tenant, minute)))
     }
 
     /// The labels of all accounts.
@@ -129,7 +136,7 @@ impl Accounts {
 
     /// [`Accounts::quotas`] without the removed ones.
     pub fn active_quotas(&self) -> impl Iterator<Item = (LimitId, &Arc<Quota>)> {
-        let active = self.quotas.iter().filter(|(_, quota)| quota.schedule.removed_at.is_none());
+        let active = self.quotas.iter().filter(|(_, quota)| !quota.is_removed());
         active.map(|(id, quota)| (id, &quota.definition))
     }
 
@@ -146,10 +153,20 @@ impl Accounts {
     ) -> Option<UsageRow> {
         let quota = self.quotas.get(id.key.limit)?;
         let mut account = self.open(quota, id, None);
-        items.for_each(|item| self.book(quota, &mut account, &item));
+        for item in items {
+            self.book(quota, &mut account, &item);
+        }
+
         let balance = self.balance(quota, id, &account);
         let terms = account.terms();
-        let remaining = if quota.is_concurrency() { balance.free } else { balance.remaining };
+        let remaining = if terms.limit().is_some() {
+            let remaining = if quota.is_concurrency() { balance.free } else { balance.remaining };
+            // The figure is negative after an overrun, or if the limit was lowered.
+            Some(u64::try_from(remaining).unwrap_or(0))
+        } else {
+            None
+        };
+
         let details = account.details();
         let bounds = quota.bounds(id);
         Some(UsageRow {
@@ -166,7 +183,7 @@ impl Accounts {
             is_dry_run: account.billing().is_dry_run || details.overage > 0,
             lost: balance.lost,
             reserved: balance.leased,
-            remaining: terms.limit().map(|_| u64::try_from(remaining).unwrap_or(0)),
+            remaining,
             plan: terms.plan,
             models: details.models.clone(),
             is_final: self.is_final(id),
