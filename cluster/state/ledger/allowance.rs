@@ -1,7 +1,9 @@
-//! Allowances: the part of each large enough limit that the ledger withholds under protocols 2 to 8, because the nodes of those
-//! releases spend it without a lease. This version spends none. It needs them to replay old logs, and to run beside old nodes.
+//! Allowances: the part of each large enough limit that the ledger withholds under protocols 2 to 8, because
+//! the nodes of those releases spend it without a lease. This version spends none. It needs them to replay
+//! old logs, and to run beside old nodes.
 //!
-//! Of a limit with rate r and burst B, each node with a session has a bucket of rate r/128 and burst ⌊B/32⌋. The ledger has the rest.
+//! Of a limit with rate r and burst B, each node with a session has a bucket of rate r/128 and burst ⌊B/32⌋.
+//! The ledger has the rest.
 
 use config::quota::Limit;
 
@@ -21,21 +23,30 @@ const FILL_NS_MAX: u128 = 60_000_000_000;
 pub fn allowance(limit: &Limit) -> Option<Limit> {
     let burst = limit.burst / BURST_PARTS;
     let fill_ns = u128::from(limit.burst) * u128::from(limit.per_ns) / u128::from(limit.tokens.max(1));
+    if burst == 0 || fill_ns > FILL_NS_MAX {
+        return None;
+    }
+
+    // The rate is divided by stretching its period, which needs no rounding. The ledger's part also
+    // multiplies the tokens, so neither product may overflow.
     let per_ns = limit.per_ns.checked_mul(RATE_PARTS)?;
     limit.tokens.checked_mul(RATE_PARTS)?;
-    (burst > 0 && fill_ns <= FILL_NS_MAX).then_some(Limit { tokens: limit.tokens, per_ns, burst })
+    Some(Limit { tokens: limit.tokens, per_ns, burst })
 }
 
-/// The ledger's part of a limit.
-pub(super) fn rest(limit: &Limit, nodes: u64) -> Limit {
+/// The ledger's part of a limit: what the allowances of `nodes` nodes leave.
+pub(super) fn without_allowances(limit: &Limit, nodes: u64) -> Limit {
+    // The ledger keeps at least one part of the burst.
     let nodes = nodes.min(BURST_PARTS - 1);
-    match allowance(limit) {
-        Some(part) if nodes > 0 => Limit {
-            tokens: limit.tokens * (RATE_PARTS - nodes),
-            per_ns: part.per_ns,
-            burst: limit.burst - nodes * part.burst,
-        },
-        _ => *limit,
+    if nodes == 0 {
+        return *limit;
+    }
+    let Some(allowance) = allowance(limit) else { return *limit };
+
+    Limit {
+        tokens: limit.tokens * (RATE_PARTS - nodes),
+        per_ns: allowance.per_ns,
+        burst: limit.burst - nodes * allowance.burst,
     }
 }
 
@@ -47,7 +58,7 @@ mod tests {
     fn allowances_and_the_rest_add_up_to_the_limit() {
         let limit = Limit { tokens: 100, per_ns: 1_000_000_000, burst: 200 };
         let part = allowance(&limit).expect("it is large enough");
-        let rest = rest(&limit, 3);
+        let rest = without_allowances(&limit, 3);
         assert_eq!(3 * part.burst + rest.burst, limit.burst);
         // Both use the same period.
         assert_eq!(part.per_ns, rest.per_ns);
@@ -60,7 +71,7 @@ mod tests {
         let slow = Limit { tokens: 1_000, per_ns: 3_600_000_000_000, burst: 1_000 };
         let huge = Limit { tokens: u64::MAX, per_ns: 1, burst: 1_000 };
         for limit in [small, slow, huge] {
-            assert_eq!((allowance(&limit), rest(&limit, 5)), (None, limit));
+            assert_eq!((allowance(&limit), without_allowances(&limit, 5)), (None, limit));
         }
     }
 }

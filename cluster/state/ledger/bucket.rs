@@ -28,9 +28,9 @@ const DETACHED: SessionId = SessionId(u64::MAX);
 pub struct Lease {
     pub session: SessionId,
     pub lid: LeaseId,
-    /// Leased tokens. Always positive.
+    /// Outstanding tokens: granted, and not yet reported as spent or returned. Always positive.
     pub out: Tokens,
-    /// When the tokens are booked as spent.
+    /// The expiry, at which the outstanding tokens are booked as spent.
     pub exp: ClusterTime,
     /// Spends under `lid` that have been booked.
     pub booked: Tokens,
@@ -157,24 +157,28 @@ impl Bucket {
         rule: ChangeRule,
         tally: &mut Tally,
     ) {
-        while let Some(end) = self.expiries().filter(|exp| *exp <= to).min() {
-            self.refill(limit, end, tally);
-            self.expire(limit, end, rule, tally);
+        // Leased tokens take up room in the bucket until they expire, so the refill is computed piecewise.
+        while let Some(expiry) = self.expiries().filter(|expiry| *expiry <= to).min() {
+            self.refill(limit, expiry, tally);
+            self.expire(limit, expiry, rule, tally);
         }
+
         self.refill(limit, to, tally);
         self.check(limit);
     }
 
     /// Books the leases and rate shares that have expired by `end` as spent.
     fn expire(&mut self, limit: Option<&Limit>, end: ClusterTime, rule: ChangeRule, tally: &mut Tally) {
-        let in_shares = self.remove_shares(|share| share.exp <= end);
-        let leases = || self.leases.iter().filter(|lease| lease.exp <= end);
-        let expired = in_shares + leases().map(|lease| lease.out).sum::<Tokens>();
-        let detached: Tokens = leases()
-            .filter(|lease| matches!(lease.session, DETACHED | NO_SESSION))
-            .map(|lease| lease.out)
-            .sum();
+        let mut expired = self.remove_shares(|share| share.exp <= end);
+        let mut detached = 0;
+        for lease in self.leases.iter().filter(|lease| lease.exp <= end) {
+            expired += lease.out;
+            if matches!(lease.session, DETACHED | NO_SESSION) {
+                detached += lease.out;
+            }
+        }
         self.leases.retain(|lease| lease.exp > end);
+
         if !holds(Rule::ExpiredIsSpent) {
             self.central += signed(expired);
             return;
@@ -184,24 +188,37 @@ impl Bucket {
         if let Some(limit) = limit
             && rule.has_draws()
         {
-            // Debt stands for leased tokens that a lowered limit no longer covers. These can no longer be spent.
-            let forgiven = (-self.central).clamp(0, signed(expired));
-            if forgiven > 0 {
-                self.central += forgiven;
-                self.rem = 0;
-                tally.refilled += i128::from(forgiven);
-            }
-            self.record_loss((expired - detached).min(limit.burst), limit);
+            self.cancel_debt(expired, tally);
+
+            // A lease without a session always expires, so its expiry is no sign of a fault.
+            let lost = expired - detached;
+            self.record_loss(lost.min(limit.burst), limit);
         }
     }
 
-    /// Records that a fault has just cost the bucket tokens which no request may have spent.
-    pub(super) fn record_loss(&mut self, tokens: Tokens, limit: &Limit) {
-        if tokens > 0 {
-            let pending_ns =
-                self.lost_until.0.saturating_sub(self.at.0).saturating_add(refill_ns(limit, tokens));
-            self.lost_until = ClusterTime(self.at.0.saturating_add(pending_ns.min(ns(LOSS_REFILLED_WITHIN))));
+    /// Cancels up to `expired` tokens of debt. Debt stands for leased tokens that a lowered limit no longer
+    /// covers, and no node can spend those after their expiry.
+    fn cancel_debt(&mut self, expired: Tokens, tally: &mut Tally) {
+        let debt = (-self.central).max(0);
+        let cancelled = debt.min(signed(expired));
+        if cancelled > 0 {
+            self.central += cancelled;
+            self.rem = 0;
+            tally.refilled += i128::from(cancelled);
         }
+    }
+
+    /// Records that a fault has just cost the bucket tokens which may have been unspent.
+    ///
+    /// The loss is stored as the time at which the refill has replaced it: 5 tokens of `60/min` add 5 s.
+    pub(super) fn record_loss(&mut self, tokens: Tokens, limit: &Limit) {
+        if tokens == 0 {
+            return;
+        }
+
+        let earlier_losses_ns = self.lost_until.0.saturating_sub(self.at.0);
+        let all_losses_ns = earlier_losses_ns.saturating_add(refill_ns(limit, tokens));
+        self.lost_until = ClusterTime(self.at.0.saturating_add(all_losses_ns.min(ns(LOSS_REFILLED_WITHIN))));
     }
 
     /// The tokens that faults have cost the bucket, and that the refill has not replaced yet.
@@ -214,46 +231,63 @@ impl Bucket {
         u64::try_from(self.central).unwrap_or(0).saturating_sub(set_aside)
     }
 
+    /// Adds the tokens that accrue until `to`, up to the burst. It lets no lease expire.
     pub(crate) fn refill(&mut self, limit: Option<&Limit>, to: ClusterTime, tally: &mut Tally) {
-        let Some(dt_ns) = to.0.checked_sub(self.at.0).filter(|dt_ns| *dt_ns > 0) else { return };
+        if to <= self.at {
+            return;
+        }
+        let elapsed_ns = to.0 - self.at.0;
         self.at = to;
         let Some(limit) = limit else { return };
-        let out = if holds(Rule::CapCountsOut) { signed(self.out_total()) } else { 0 };
-        let room = signed(limit.burst) - self.central - out;
+
+        // Leased tokens count as if they were in the bucket: with 40 of 100 leased, it refills up to 60.
+        let leased = if holds(Rule::CapCountsOut) { signed(self.out_total()) } else { 0 };
+        let room = signed(limit.burst) - self.central - leased;
         if room <= 0 {
             self.rem = 0;
             return;
         }
-        // (2^64 − 1)² + 2^64 − 1 < 2^128.
-        let x = u128::from(dt_ns) * u128::from(self.unshared_rate(limit)) + u128::from(self.rem);
-        let per = u128::from(limit.per_ns);
-        let add = if x / per >= room.unsigned_abs().into() {
+
+        // In units of 1/`per_ns` tokens, like `rem`. It cannot overflow: (2^64 − 1)² + 2^64 − 1 < 2^128.
+        let accrued = u128::from(elapsed_ns) * u128::from(self.unshared_rate(limit)) + u128::from(self.rem);
+        let units_per_token = u128::from(limit.per_ns);
+        let whole_tokens = accrued / units_per_token;
+
+        let fills_bucket = whole_tokens >= u128::from(room.unsigned_abs());
+        let added = if fills_bucket {
             self.rem = 0;
             room
         } else {
-            self.rem = u64::try_from(x % per).expect("less than per_ns");
-            i64::try_from(x / per).expect("less than room")
+            self.rem = u64::try_from(accrued % units_per_token).expect("less than per_ns");
+            i64::try_from(whole_tokens).expect("less than room")
         };
-        self.central += add;
-        tally.refilled += i128::from(add);
+        self.central += added;
+        tally.refilled += i128::from(added);
     }
 
     /// Adds tokens, or removes them down to an empty bucket. Leased tokens that are no longer covered become
     /// debt, and existing debt stays. [`Bucket::change`] must follow, to cap the level at the burst.
     pub(super) fn shift(&mut self, tokens: i64, tally: &mut Tally) {
-        let shifted = tokens.max(-self.total().max(0));
-        if shifted != tokens {
+        if tokens >= 0 {
+            self.central += tokens;
+            tally.refilled += i128::from(tokens);
+            return;
+        }
+
+        let to_remove = -tokens;
+        let removed = to_remove.min(self.total().max(0));
+        if removed < to_remove {
+            // The whole tokens did not suffice, so the fractional token goes too.
             self.rem = 0;
         }
-        self.central += shifted;
-        tally.refilled += i128::from(shifted.max(0));
-        tally.cut -= i128::from(shifted.min(0));
+        self.central -= removed;
+        tally.cut += i128::from(removed);
     }
 
     /// Lets all leases expire as spent, whatever their nodes report.
     ///
-    /// Reports are not booked while a quota is removed, and a node may forget its lease meanwhile. Its next request would look
-    /// as if it had never taken the lease, and tokens that it has spent would come back.
+    /// Reports are not booked while a quota is removed, and a node may forget its lease meanwhile. Its next
+    /// request would look as if it had never taken the lease, and tokens that it has spent would come back.
     pub(super) fn detach_leases(&mut self) {
         self.leases.iter_mut().for_each(|lease| lease.session = DETACHED);
     }
@@ -261,6 +295,7 @@ impl Bucket {
     /// Switches to another limit. The bucket must already be advanced to the present with the old one. The
     /// level is capped at the new burst, and leased tokens above it become debt.
     pub(crate) fn change(&mut self, old: Option<&Limit>, new: Option<&Limit>, tally: &mut Tally) {
+        // The fractional token is counted in units of 1/`per_ns`, so it is rescaled to keep its value.
         self.rem = match (old, new) {
             (Some(old), Some(new)) if holds(Rule::RemRescaled) => {
                 let rem = u128::from(self.rem) * u128::from(new.per_ns) / u128::from(old.per_ns);
@@ -269,6 +304,7 @@ impl Bucket {
             (Some(_), Some(_)) => self.rem,
             _ => 0,
         };
+
         if let Some(new) = new {
             let cap = signed(new.burst) - signed(self.out_total());
             if self.central >= cap {
@@ -282,10 +318,8 @@ impl Bucket {
 
     /// Books what a session holds and has spent. Returns whether the tokens that it holds stay valid.
     ///
-    /// A report that no correct gateway sends (it holds more than was leased, or its spent count decreases)
-    /// voids the lease, whose tokens are booked as spent. Spends are booked only up to the number of tokens
-    /// that have left the lease. The rest is booked when those tokens leave it, so that no token is returned
-    /// twice.
+    /// If a lease had 10 tokens, and the gateway holds 4 and has spent 5 since its last report, 1 token
+    /// returns to the bucket. `spent` counts all spends under `lid`, including those of earlier reports.
     pub fn report(
         &mut self,
         session: SessionId,
@@ -295,6 +329,7 @@ impl Bucket {
         tally: &mut Tally,
     ) -> bool {
         let Some(position) = self.leases.iter().position(|lease| lease.session == session) else {
+            // If the gateway holds tokens, their lease has expired or was voided.
             return held == 0;
         };
         let lease = &mut self.leases[position];
@@ -304,15 +339,22 @@ impl Bucket {
             self.leases.swap_remove(position);
             return held == 0;
         }
+
+        // No correct gateway holds more than was leased, or lowers its count of spent tokens.
         if held > lease.out || spent < lease.booked {
             self.void(session, tally);
             return false;
         }
-        let left = lease.out - held;
-        let booked = left.min(spent - lease.booked);
+
+        // Spends are booked only up to the number of tokens that have left the lease. The rest is booked when
+        // those tokens leave it, so that no token is returned twice.
+        let no_longer_held = lease.out - held;
+        let booked = no_longer_held.min(spent - lease.booked);
+        let returned = no_longer_held - booked;
+
         lease.out = held;
         lease.booked += booked;
-        self.central += signed(left - booked);
+        self.central += signed(returned);
         tally.spent += i128::from(booked);
         true
     }
@@ -336,7 +378,7 @@ impl Bucket {
     }
 
     /// Moves between `min` and `max` tokens into the session's lease, or none, and extends the lease to at
-    /// least `exp`. A new lease gets the ID `next`. The bucket must be advanced, and the session's report
+    /// least `exp`. A new lease gets the ID `new_lid`. The bucket must be advanced, and the session's report
     /// booked.
     pub fn grant(
         &mut self,
@@ -344,18 +386,26 @@ impl Bucket {
         min: Tokens,
         max: Tokens,
         exp: ClusterTime,
-        next: LeaseId,
+        new_lid: LeaseId,
     ) -> GrantResult {
-        let grant = max.min(u64::try_from(self.central).unwrap_or(0));
-        let grant = if grant >= min.max(1) { grant } else { 0 };
+        let available = u64::try_from(self.central).unwrap_or(0);
+        let offered = max.min(available);
+        let grant = if offered >= min { offered } else { 0 };
         self.central -= signed(grant);
-        let position = self.leases.iter().position(|lease| lease.session == session).unwrap_or_else(|| {
-            self.leases.push(Lease { session, lid: next, out: 0, exp, booked: 0 });
-            self.leases.len() - 1
-        });
+
+        let position = match self.leases.iter().position(|lease| lease.session == session) {
+            Some(position) => position,
+            None => {
+                self.leases.push(Lease { session, lid: new_lid, out: 0, exp, booked: 0 });
+                self.leases.len() - 1
+            }
+        };
         let lease = &mut self.leases[position];
         lease.out += grant;
+        // The expiry never moves earlier: if the reply is lost, the gateway goes by the previous expiry.
         lease.exp = lease.exp.max(exp);
+
+        // This also removes a lease that the preceding report has emptied.
         if lease.out == 0 {
             self.leases.swap_remove(position);
             return GrantResult { lease: None, grant };
@@ -389,6 +439,7 @@ impl Bucket {
             into.number(lease.session.0).number(lease.lid.0).number(lease.out);
             into.number(lease.exp.0).number(lease.booked);
         }
+
         for RateShare { group, parts, limit, exp } in &self.shares {
             into.number(group.session.0).number(group.since.0).number(u64::from(*parts)).number(exp.0);
             into.number(limit.tokens).number(limit.per_ns).number(limit.burst);

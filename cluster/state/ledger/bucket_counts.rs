@@ -6,8 +6,8 @@
 //! per tenant    a quarter of its quota's cap, if the quota is keyed by tenant
 //! header keys   together, half of what other keys leave free; per quota, half of what other quotas leave of that
 //! ```
-//! A client can invent header values, so their buckets are counted apart from the others. From two thirds of its cap, a quota is
-//! *crowded*, and [`super::header_keys`] evicts its idle buckets.
+//! A client can invent header values, so their buckets are counted apart from the others. From two thirds of
+//! its cap, a quota is *crowded*, and [`super::header_keys`] evicts its idle buckets.
 //!
 //! At a cap, no *new* key gets a bucket. Existing buckets keep working, and each one that refills completely
 //! frees a slot. The caps are part of the replicated state machine: every node must reach the same decision.
@@ -31,10 +31,15 @@ const PART: u64 = 4;
 struct Tenant(LimitId, u64);
 
 impl Tenant {
-    /// `None` if the quota is not keyed by tenant, or by tenant alone, in which case a tenant has only one
-    /// bucket.
+    /// The tenant against whose cap a key counts, if any.
     fn of(key: Key) -> Option<Self> {
-        (key.tenant != 0 && key.value != key.tenant).then_some(Self(key.limit, key.tenant))
+        let has_tenant = key.tenant != 0;
+        // A quota that is keyed by tenant alone has one bucket per tenant, so there is nothing to count.
+        let is_keyed_by_tenant_alone = key.value == key.tenant;
+        if !has_tenant || is_keyed_by_tenant_alone {
+            return None;
+        }
+        Some(Self(key.limit, key.tenant))
     }
 }
 
@@ -74,17 +79,19 @@ impl BucketCounts {
     ///
     /// - `name_of`: describes a quota for display.
     fn usage(&self, name_of: impl Fn(LimitId) -> String) -> Usage {
-        let fullest = self.by_limit.iter().max_by_key(|(_, count)| **count);
-        let limit = (self.buckets_max / PART).max(1);
-        let fullest = fullest.map(|(id, used)| (*id, *used, limit));
+        // Header keys have their own cap, so there are two candidates, each as (quota, buckets, cap).
+        let largest = self.by_limit.iter().max_by_key(|(_, count)| **count);
+        let by_other_keys = largest.map(|(id, used)| (*id, *used, self.per_quota_max()));
         let by_header = self.header_keys.largest().map(|(id, used)| (*id, used, self.crowded_from(*id)));
+        let candidates = by_other_keys.into_iter().chain(by_header);
 
-        let top =
-            fullest.into_iter().chain(by_header).max_by_key(|(_, used, limit)| used * BUCKETS_MAX / limit);
+        // The fraction in use is scaled up, so that it survives the integer division.
+        let top = candidates.max_by_key(|(_, used, limit)| used * BUCKETS_MAX / limit);
         let top = top.map(|(id, used, limit)| ShareUsage { owner: name_of(id), used, limit });
         Usage { used: self.all, limit: self.buckets_max, top }
     }
 
+    /// Whether a quota has any bucket.
     pub fn has(&self, limit: LimitId) -> bool {
         self.by_limit.contains_key(&limit) || self.has_header_keys(limit)
     }
@@ -98,6 +105,8 @@ impl BucketCounts {
         self.header_keys.held(&limit) >= self.crowded_from(limit)
     }
 
+    /// The number of header keys from which a quota is crowded: two thirds of its cap, which is half of what
+    /// other quotas leave.
     fn crowded_from(&self, limit: LimitId) -> u64 {
         let of_other_quotas = self.header_keys.total() - self.header_keys.held(&limit);
         (self.header_keys_max().saturating_sub(of_other_quotas) / 3).max(1)
@@ -105,7 +114,16 @@ impl BucketCounts {
 
     /// The cap on the header keys of all quotas together.
     fn header_keys_max(&self) -> u64 {
-        self.buckets_max.saturating_sub(self.all - self.header_keys.total()) / 2
+        let other_keys = self.all - self.header_keys.total();
+        self.buckets_max.saturating_sub(other_keys) / 2
+    }
+
+    fn per_quota_max(&self) -> u64 {
+        (self.buckets_max / PART).max(1)
+    }
+
+    fn per_tenant_max(&self) -> u64 {
+        (self.buckets_max / PART / PART).max(1)
     }
 
     /// Whether a key that has no bucket may get one.
@@ -115,11 +133,9 @@ impl BucketCounts {
             return is_within_share(held, self.header_keys.total(), self.header_keys_max());
         }
 
-        let of_limit = self.by_limit.get(&key.limit).copied().unwrap_or(0);
+        let of_quota = self.by_limit.get(&key.limit).copied().unwrap_or(0);
         let of_tenant = self.by_tenant.get(&Tenant(key.limit, key.tenant)).copied().unwrap_or(0);
-        self.all < self.buckets_max
-            && of_limit < (self.buckets_max / PART).max(1)
-            && of_tenant < (self.buckets_max / PART / PART).max(1)
+        self.all < self.buckets_max && of_quota < self.per_quota_max() && of_tenant < self.per_tenant_max()
     }
 
     pub fn add(&mut self, key: Key) {
@@ -144,15 +160,15 @@ impl BucketCounts {
         }
 
         match self.by_limit.get(&key.limit).expect("a removed bucket was counted") {
-            1 => drop(self.by_limit.remove(&key.limit)),
-            count => drop(self.by_limit.insert(key.limit, count - 1)),
-        }
-        if let Some(tenant) = Tenant::of(key) {
-            match self.by_tenant.get(&tenant).expect("a removed bucket was counted") {
-                1 => drop(self.by_tenant.remove(&tenant)),
-                count => drop(self.by_tenant.set(tenant, count - 1)),
-            }
-        }
+            1 => self.by_limit.remove(&key.limit),
+            count => self.by_limit.insert(key.limit, count - 1),
+        };
+
+        let Some(tenant) = Tenant::of(key) else { return };
+        match self.by_tenant.get(&tenant).expect("a removed bucket was counted") {
+            1 => self.by_tenant.remove(&tenant),
+            count => self.by_tenant.set(tenant, count - 1),
+        };
     }
 
     /// Counts `keys` from scratch, with the same caps.
@@ -168,8 +184,10 @@ impl crate::State {
     pub fn bucket_usage(&self) -> Usage {
         self.ledger.census.usage(|id| {
             let mut quotas = self.configuration().into_iter().flat_map(|document| &document.quotas);
-            let quota = quotas.find(|quota| limit_id(quota) == id);
-            quota.map_or_else(|| "a removed quota".to_owned(), |quota| format!("quota {}", quota.name))
+            match quotas.find(|quota| limit_id(quota) == id) {
+                Some(quota) => format!("quota {}", quota.name),
+                None => "a removed quota".to_owned(),
+            }
         })
     }
 }

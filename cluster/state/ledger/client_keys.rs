@@ -28,20 +28,32 @@ pub(crate) struct ClientKeys(Arc<BTreeMap<LimitId, BTreeSet<u64>>>);
 
 impl ClientKeys {
     pub fn new(document: Option<&GatewayConfiguration>, protocol: u16) -> Self {
-        let Some(document) = document.filter(|_| protocol >= ClientOrigin::PROTOCOL) else {
+        let Some(document) = document else { return Self::default() };
+        let has_origins = protocol >= ClientOrigin::PROTOCOL;
+        if !has_origins {
             return Self::default();
-        };
+        }
+
         let is_by_client = |quota: &&Quota| quota.key.iter().any(is_per_origin);
-        let limits: BTreeMap<_, _> =
+        let client_quotas: BTreeMap<_, _> =
             document.quotas.iter().filter(is_by_client).map(|quota| (&quota.name, limit_id(quota))).collect();
+
         let mut offsets: BTreeMap<LimitId, BTreeSet<u64>> = BTreeMap::new();
         for route in &document.routes {
             let Some(access) = route.access.token() else { continue };
-            for limit in route.charges.iter().filter_map(|charge| limits.get(&charge.quota)) {
-                let origins = (access.issuers.iter().map(|name| ClientOrigin::Issuer(name.as_str())))
-                    .chain(access.api_keys.then_some(ClientOrigin::ApiKey))
-                    .chain(access.client_certificates.then_some(ClientOrigin::Certificate));
-                offsets.entry(*limit).or_default().extend(origins.map(ClientOrigin::offset));
+            for charge in &route.charges {
+                let Some(quota) = client_quotas.get(&charge.quota) else { continue };
+
+                let of_quota = offsets.entry(*quota).or_default();
+                for issuer in &access.issuers {
+                    of_quota.insert(ClientOrigin::Issuer(issuer.as_str()).offset());
+                }
+                if access.api_keys {
+                    of_quota.insert(ClientOrigin::ApiKey.offset());
+                }
+                if access.client_certificates {
+                    of_quota.insert(ClientOrigin::Certificate.offset());
+                }
             }
         }
         Self(Arc::new(offsets))
@@ -49,29 +61,41 @@ impl ClientKeys {
 
     /// Whether `key` has no origin, and the bucket of some origin has replaced it.
     pub fn is_superseded(&self, pages: &Pages, key: Key) -> bool {
-        self.related(key, u64::wrapping_add).any(|successor| pages.get(&successor).is_some())
+        self.possible_successors(key).any(|successor| pages.get(&successor).is_some())
     }
 
     /// A copy of the predecessor of `key`, if it has one. The copy is not advanced.
     ///
-    /// Nodes may still spend the predecessor's leases, so in the copy they block the refill until they expire, and then count
-    /// as spent.
+    /// Nodes may still spend the predecessor's leases, so in the copy they block the refill until they
+    /// expire, and then count as spent.
     ///
     /// - `lid`: the id of the one lease that stands for them.
     pub fn inherit(&self, pages: &Pages, groups: &ShareGroups, key: Key, lid: LeaseId) -> Option<Bucket> {
-        let mut bucket =
-            groups.renewed(self.related(key, u64::wrapping_sub).find_map(|old| pages.get(&old))?);
+        let predecessor = self.possible_predecessors(key).find_map(|old| pages.get(&old))?;
+        let mut bucket = groups.renewed(predecessor);
+
         let out = bucket.out_total();
         let last_expiry = bucket.expiries().max();
         bucket.leases.clear();
         bucket.shares = Box::default();
-        bucket.leases.extend(last_expiry.map(|exp| Lease { session: NO_SESSION, lid, out, exp, booked: 0 }));
+        if let Some(exp) = last_expiry {
+            bucket.leases.push(Lease { session: NO_SESSION, lid, out, exp, booked: 0 });
+        }
         Some(bucket)
     }
 
-    fn related(&self, key: Key, shift: fn(u64, u64) -> u64) -> impl Iterator<Item = Key> {
-        let offsets = self.0.get(&key.limit).into_iter().flatten();
-        offsets.map(move |offset| Key { value: shift(key.value, *offset), ..key })
+    /// The keys that result from adding each origin to `key`.
+    fn possible_successors(&self, key: Key) -> impl Iterator<Item = Key> {
+        self.offsets(key.limit).map(move |offset| Key { value: key.value.wrapping_add(*offset), ..key })
+    }
+
+    /// The keys that result from subtracting each origin from `key`, which does not show its own origin.
+    fn possible_predecessors(&self, key: Key) -> impl Iterator<Item = Key> {
+        self.offsets(key.limit).map(move |offset| Key { value: key.value.wrapping_sub(*offset), ..key })
+    }
+
+    fn offsets(&self, quota: LimitId) -> impl Iterator<Item = &u64> {
+        self.0.get(&quota).into_iter().flatten()
     }
 }
 

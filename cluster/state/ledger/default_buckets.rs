@@ -1,8 +1,8 @@
 //! Default buckets: a new key starts with a copy of one. They are never spent from, but go through every
 //! limit change.
 //!
-//! Without them, a dropped bucket would come back full although a crashed node may have drawn from it, or after a change that
-//! raises the cap without adding tokens, such as the switch from allowances to draws.
+//! Without them, a dropped bucket would come back full although a crashed node may have drawn from it, or
+//! after a change that raises the cap without adding tokens, such as the switch from allowances to draws.
 //!
 //! A quota has one default bucket, and another for each tenant with its own limit. They are advanced lazily,
 //! so the cost of changing one tenant does not depend on the number of tenants.
@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 use super::bucket::{Bucket, Tally};
 use super::bucket_counts::BucketCounts;
 use super::draw_permits::DrawPermits;
-use super::limits::{Class, Tables, TenantLimitKey};
+use super::limits::{Class, TenantLimitKey};
+use super::tables::Tables;
 use crate::digest::Digester;
 use crate::ids::{ClusterTime, Key, LimitId, Revision};
 use crate::paged::{PageKey, Paged};
@@ -23,7 +24,8 @@ pub(crate) type ClassKey = (LimitId, Class);
 
 impl PageKey for ClassKey {
     fn number(&self) -> u64 {
-        self.0.0 ^ self.1.key(self.0).tenant
+        let (limit, class) = *self;
+        limit.0 ^ class.key(limit).tenant
     }
 }
 
@@ -32,6 +34,7 @@ pub(crate) struct DefaultBuckets {
     by_class: Paged<ClassKey, Bucket>,
     /// The number of buckets at each table.
     revisions: BTreeMap<Revision, usize>,
+    /// The last bucket that the sweep has visited, or `None` at the start of a pass.
     pub cursor: Option<ClassKey>,
 }
 
@@ -78,40 +81,44 @@ impl DefaultBuckets {
         self.revisions.keys().next().copied()
     }
 
-    /// Call before the limits of `tenants` change. Each one without a default bucket gets a copy of its
-    /// quota's.
-    pub fn prepare(&mut self, tables: &Tables, tau: ClusterTime, tenants: &[TenantLimitKey]) {
+    /// Call before the limits of `tenants` change. Each tenant without a default bucket gets a copy of the
+    /// quota's, which then goes through the change like the tenant's other buckets.
+    pub fn copy_for_tenants(&mut self, tables: &Tables, now: ClusterTime, tenants: &[TenantLimitKey]) {
         for (limit, tenant) in tenants {
             let class_key = (*limit, Class::Tenant(*tenant));
             if self.by_class.get(&class_key).is_none()
-                && let Some(before) = self.advance((*limit, Class::Default), tables, tau)
+                && let Some(of_quota) = self.advance((*limit, Class::Default), tables, now)
             {
-                self.put(class_key, before);
+                self.put(class_key, of_quota);
             }
         }
     }
 
-    /// Call after a table was added at `tau`. Creates full default buckets for new quotas, and for those of
+    /// Call after a table was added at `now`. Creates full default buckets for new quotas, and for those of
     /// `tenants` that have none.
-    pub fn follow(&mut self, tables: &Tables, tau: ClusterTime, tenants: &[TenantLimitKey]) {
+    pub fn create_missing(&mut self, tables: &Tables, now: ClusterTime, tenants: &[TenantLimitKey]) {
         let newest = tables.newest();
         let quotas = newest.amounts.defaults.keys().map(|limit| (*limit, Class::Default));
         let tenants = tenants.iter().map(|(limit, tenant)| (*limit, Class::Tenant(*tenant)));
+
         for class_key in quotas.chain(tenants) {
             if self.by_class.get(&class_key).is_some() {
                 continue;
             }
+
+            let (quota, class) = class_key;
             // A tenant limit may belong to a quota that no longer exists.
-            if let Some(limit) = newest.limit(class_key.1.key(class_key.0)) {
-                self.put(class_key, Bucket::full(&limit, tau, newest.revision));
+            if let Some(limit) = newest.limit(class.key(quota)) {
+                self.put(class_key, Bucket::full(&limit, now, newest.revision));
             }
         }
     }
 
-    /// Advances a stored bucket through all tables, up to `tau`.
-    fn advance(&mut self, class_key: ClassKey, tables: &Tables, tau: ClusterTime) -> Option<Bucket> {
+    /// Advances a stored bucket through all tables, up to `now`.
+    fn advance(&mut self, class_key: ClassKey, tables: &Tables, now: ClusterTime) -> Option<Bucket> {
+        let (quota, class) = class_key;
         let mut bucket = self.by_class.get(&class_key)?.clone();
-        tables.advance(class_key.1.key(class_key.0), &mut bucket, tau, &mut Tally::default());
+        tables.advance(class.key(quota), &mut bucket, now, &mut Tally::default());
         self.put(class_key, bucket.clone());
         Some(bucket)
     }
@@ -121,60 +128,78 @@ impl DefaultBuckets {
         if self.by_class.get(&(key.limit, class)).is_some() { class } else { Class::Default }
     }
 
-    /// The bucket of a new key at `tau`. `None` if its quota has no default bucket.
-    pub fn copy(&self, tables: &Tables, key: Key, tau: ClusterTime) -> Option<Bucket> {
+    /// The bucket of a new key at `now`. `None` if its quota has no default bucket.
+    pub fn copy(&self, tables: &Tables, key: Key, now: ClusterTime) -> Option<Bucket> {
         let class = self.class_of(key);
         let mut default = self.by_class.get(&(key.limit, class))?.clone();
-        tables.advance(class.key(key.limit), &mut default, tau, &mut Tally::default());
+        tables.advance(class.key(key.limit), &mut default, now, &mut Tally::default());
         Some(default)
     }
 
     /// The default bucket of a key, advanced in place.
-    pub fn advanced(&mut self, tables: &Tables, key: Key, tau: ClusterTime) -> Option<Bucket> {
-        self.advance((key.limit, self.class_of(key)), tables, tau)
+    pub fn advanced(&mut self, tables: &Tables, key: Key, now: ClusterTime) -> Option<Bucket> {
+        self.advance((key.limit, self.class_of(key)), tables, now)
     }
 
-    /// Visits a few default buckets and advances them to the newest table. Drops those that no longer matter:
-    /// of a removed quota that has no buckets left, and of a tenant whose limit and level equal the default
-    /// again.
+    /// Visits a few default buckets and advances them to the newest table. Drops those that are obsolete.
     pub fn sweep(
         &mut self,
         tables: &Tables,
-        tau: ClusterTime,
+        now: ClusterTime,
         visits_max: usize,
         census: &BucketCounts,
         permits: &DrawPermits,
     ) {
-        let seen = self.by_class.after(self.cursor, visits_max);
-        self.cursor = if seen.len() < visits_max { None } else { seen.last().copied() };
-        let newest = tables.newest();
-        for class_key in seen {
-            let (limit, class) = class_key;
-            let is_dropped = match class {
-                _ if newest.removed.get(limit).is_some() => false,
-                _ if !newest.amounts.has(limit) => !census.has(limit),
-                Class::Default => false,
-                Class::Tenant(tenant) => {
-                    newest.amounts.tenant_limit(&(limit, tenant)).is_none()
-                        && self.is_like_default(tables, class_key, tau)
-                        && !has_larger_draws(tables, class_key, permits)
-                }
-            };
-            if is_dropped {
+        let visited = self.by_class.after(self.cursor, visits_max);
+        let is_pass_complete = visited.len() < visits_max;
+        self.cursor = if is_pass_complete { None } else { visited.last().copied() };
+
+        let newest = tables.newest().revision;
+        for class_key in visited {
+            if self.is_obsolete(tables, class_key, now, census, permits) {
                 self.remove(&class_key);
-            } else if self.by_class.get(&class_key).is_some_and(|bucket| bucket.revision < newest.revision) {
-                self.advance(class_key, tables, tau);
+            } else if self.by_class.get(&class_key).is_some_and(|bucket| bucket.revision < newest) {
+                self.advance(class_key, tables, now);
             }
         }
     }
 
-    fn is_like_default(&self, tables: &Tables, (limit, class): ClassKey, tau: ClusterTime) -> bool {
-        let at = |class: Class| {
-            let mut default = self.by_class.get(&(limit, class))?.clone();
-            let amount = tables.advance(class.key(limit), &mut default, tau, &mut Tally::default());
-            Some((amount, default.central, default.rem))
+    /// Whether a default bucket can be dropped.
+    fn is_obsolete(
+        &self,
+        tables: &Tables,
+        class_key: ClassKey,
+        now: ClusterTime,
+        census: &BucketCounts,
+        permits: &DrawPermits,
+    ) -> bool {
+        let (quota, class) = class_key;
+        let newest = tables.newest();
+
+        let is_kept_for_rollback = newest.removed.get(quota).is_some();
+        if is_kept_for_rollback {
+            return false;
+        }
+        if !newest.amounts.has(quota) {
+            // The quota no longer exists, so its default buckets go after its last bucket.
+            return !census.has(quota);
+        }
+
+        // A tenant needs its own default bucket until nothing distinguishes that from the quota's.
+        let Class::Tenant(tenant) = class else { return false };
+        newest.amounts.tenant_limit(&(quota, tenant)).is_none()
+            && self.equals_quota_default(tables, class_key, now)
+            && !has_larger_draws(tables, class_key, permits)
+    }
+
+    /// Whether a tenant's default bucket has the same limit and level as the quota's.
+    fn equals_quota_default(&self, tables: &Tables, (quota, class): ClassKey, now: ClusterTime) -> bool {
+        let limit_and_level = |class: Class| {
+            let mut default = self.by_class.get(&(quota, class))?.clone();
+            let limit = tables.advance(class.key(quota), &mut default, now, &mut Tally::default());
+            Some((limit, default.central, default.rem))
         };
-        at(class) == at(Class::Default)
+        limit_and_level(class) == limit_and_level(Class::Default)
     }
 
     pub fn digest(&self, into: &mut Digester) {
@@ -185,7 +210,8 @@ impl DefaultBuckets {
     }
 }
 
-/// Whether the expiry of some permit would cost a tenant more than other keys, because of a limit that the tenant no longer has.
+/// Whether the expiry of some permit would cost a tenant more than other keys, because of a limit that the
+/// tenant no longer has.
 fn has_larger_draws(tables: &Tables, (limit, class): ClassKey, permits: &DrawPermits) -> bool {
     permits.synced().any(|synced| {
         let draw =

@@ -1,8 +1,9 @@
-//! Draws: a node spends a few tokens of any key at once, and reports them afterwards (docs/internals/quota-algorithm.md).
+//! Draws: a node spends a few tokens of any key at once, and reports them afterwards
+//! (docs/internals/quota-algorithm.md).
 //!
-//! With `100/min` on three nodes, each node may have 8 tokens of a key that the ledger has not booked. The ledger sets 24 tokens
-//! of every key aside for them, and grants only the others. When a request needs those 24, the key becomes *constrained*: each
-//! node stops drawing from it, reports, and so releases its 8.
+//! With `100/min` on three nodes, each node may have 8 tokens of a key that the ledger has not booked. The
+//! ledger sets 24 tokens of every key aside for them, and grants only the others. When a request needs those
+//! 24, the key becomes *constrained*: each node stops drawing from it, reports, and so releases its 8.
 
 use std::time::Duration;
 
@@ -31,10 +32,15 @@ pub fn draw_size(limit: &Limit, nodes: u64) -> Tokens {
     if limit.burst < 2 * nodes {
         return 0;
     }
-    match refill_within(limit, ns(DRAW_REFILLED_WITHIN)) {
-        0 => refill_within(limit, ns(LOSS_REFILLED_WITHIN)).min(1),
-        refill => (limit.burst / (4 * nodes)).clamp(1, refill),
+
+    let size_max = refill_within(limit, ns(DRAW_REFILLED_WITHIN));
+    if size_max == 0 {
+        // A slow limit such as `60/h` still has draws of one token, but `100/d` has none.
+        return refill_within(limit, ns(LOSS_REFILLED_WITHIN)).min(1);
     }
+
+    // The draws of all nodes together take a quarter of the burst.
+    (limit.burst / (4 * nodes)).clamp(1, size_max)
 }
 
 /// The whole tokens that are refilled in a time.
@@ -45,7 +51,10 @@ pub fn refill_within(limit: &Limit, time_ns: u64) -> Tokens {
 
 /// The tokens that a bucket lacks if it is full after this time: [`refill_within`], rounded up.
 pub fn refill_pending(limit: &Limit, time_ns: u64) -> Tokens {
-    time_ns.checked_sub(1).map_or(0, |time_ns| refill_within(limit, time_ns).saturating_add(1))
+    if time_ns == 0 {
+        return 0;
+    }
+    refill_within(limit, time_ns - 1).saturating_add(1)
 }
 
 /// The time in which `tokens` are refilled, rounded down.
@@ -54,7 +63,7 @@ pub fn refill_ns(limit: &Limit, tokens: Tokens) -> u64 {
     u64::try_from(time_ns).unwrap_or(u64::MAX)
 }
 
-/// The state of a ledger, as far as it restricts draws. Both fields only grow along the log.
+/// Identifies the constraints and limits that a replica has applied. Both fields only grow along the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DrawVersion {
     /// The number of the newest constraint.
@@ -89,8 +98,8 @@ impl DrawReport {
     pub const ITEMS_MAX: usize = 512;
 }
 
-/// When the leader logs a report: at the next multiple of an interval in cluster time, so that the reports of all nodes share one
-/// entry. This is also its wire layout.
+/// When the leader logs a report: at the next multiple of an interval in cluster time, so that the reports of
+/// all nodes share one entry. This is also its wire layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ReportPace {
     Immediate,
@@ -137,11 +146,12 @@ impl Bucket {
         synced.constraint >= constraint.number || !holds(Rule::ReleaseNeedsSync)
     }
 
-    /// Removes up to `tokens` that are not leased, and returns their number. Drawn tokens never become debt, because the ideal
-    /// bucket had them when they were spent.
+    /// Removes up to `tokens` that are not leased, and returns their number. Drawn tokens never become debt,
+    /// because the ideal bucket had them when they were spent.
     pub(super) fn take_drawn(&mut self, tokens: Tokens) -> Tokens {
         let taken = tokens.min(u64::try_from(self.central).unwrap_or(0));
         if taken < tokens {
+            // The whole tokens did not suffice, so the fractional token goes too.
             self.rem = 0;
         }
         self.central -= signed(taken);
@@ -162,9 +172,18 @@ impl Ledger {
     /// The most tokens that nodes may have drawn from a bucket and not reported.
     pub(crate) fn set_aside(&self, key: Key, bucket: &Bucket) -> Tokens {
         let newest = self.tables.newest();
-        let size = newest.draw_size(key);
-        let unreleased = self.permits.synced().filter(|synced| !bucket.is_released_by(*synced));
-        unreleased.map(|synced| self.tables.largest_draw(key, synced.table..newest.revision).max(size)).sum()
+        let current_draw = newest.draw_size(key);
+
+        let mut set_aside = 0;
+        for synced in self.permits.synced() {
+            if bucket.is_released_by(synced) {
+                continue;
+            }
+            // A node that lags behind a limit change may still draw by an older, larger size.
+            let older_draw = self.tables.largest_draw(key, synced.table..newest.revision);
+            set_aside += older_draw.max(current_draw);
+        }
+        set_aside
     }
 
     /// The tokens that a grant must leave in a bucket.
@@ -172,14 +191,22 @@ impl Ledger {
         if holds(Rule::GrantLeavesSetAside) { self.set_aside(key, bucket) } else { 0 }
     }
 
-    /// Must follow the batches of every stamped entry, even one without reports.
+    /// Books an entry's draw reports, constrains its keys, and expires permits. Call it after the batches of
+    /// every stamped entry, even if the entry has no reports.
     pub(crate) fn change_draws(&mut self, change: &DrawsChange) {
         if !self.has_draws() {
             return;
         }
-        change.reports.iter().for_each(|report| self.book_report(report));
-        change.constrained.iter().for_each(|key| self.constrain(*key));
 
+        for report in &change.reports {
+            self.book_draw_report(report);
+        }
+        for key in &change.constrained {
+            self.constrain(*key);
+        }
+
+        // An expired permit costs every key a draw. A new table records that charge, and each bucket pays it
+        // when it is next advanced.
         let expired = self.permits.expire(self.cluster_time, &self.sessions);
         let nodes = self.permits.count() as u64;
         if !expired.is_empty() || nodes != self.tables.newest().nodes {
@@ -187,38 +214,44 @@ impl Ledger {
         }
     }
 
-    fn book_report(&mut self, report: &DrawReport) {
-        if self.sessions.get(report.session).is_none()
-            || report.seq <= self.permits.last_report(report.session)
-        {
+    fn book_draw_report(&mut self, report: &DrawReport) {
+        if self.sessions.get(report.session).is_none() {
             return;
         }
-        // The draws of an expired permit are charged already.
+        let is_duplicate = report.seq <= self.permits.last_report(report.session);
+        if is_duplicate {
+            return;
+        }
+
+        // If the permit has expired, its draws were charged at the expiry.
         if self.permits.is_held_by(report.session) {
-            report.draws.iter().for_each(|(key, tokens)| self.book_draw(*key, *tokens));
+            for (key, tokens) in &report.draws {
+                self.book_draw(*key, *tokens);
+            }
         }
         self.permits.renew(report, self.draw_version(), self.cluster_time);
     }
 
-    /// The tokens are spent, so they are booked even if the quota was removed meanwhile, or has reached its cap on keys.
+    /// The tokens are spent, so they are booked even if the quota was removed meanwhile, or has reached its
+    /// cap on keys.
     fn book_draw(&mut self, key: Key, tokens: Tokens) {
         let mut tally = Tally::default();
         let Some(mut bucket) = self.open_uncapped(key, &mut tally) else { return };
         tally.spent += i128::from(bucket.take_drawn(tokens));
-        self.pages.set(key, bucket);
-        self.tally.add(&tally);
+        self.store(key, bucket, &tally);
     }
 
+    /// Stops all nodes from drawing from a key, so that its set-aside tokens can be leased.
     fn constrain(&mut self, key: Key) {
         let mut tally = Tally::default();
         let Some((mut bucket, _)) = self.open(key, &mut tally) else { return };
+
         if bucket.constraint.is_none() {
             self.last_constraint += 1;
             bucket.constraint =
                 Some(Box::new(Constraint { number: self.last_constraint, since: self.cluster_time }));
         }
-        self.pages.set(key, bucket);
-        self.tally.add(&tally);
+        self.store(key, bucket, &tally);
     }
 
     /// Lets nodes draw again from a bucket that has refilled. The threshold affects only latency.
@@ -230,8 +263,11 @@ impl Ledger {
 
         let table = self.tables.newest();
         let burst = table.configured(key).map_or(0, |limit| limit.burst);
-        let threshold = (2 * table.nodes * table.draw_size(key)).min(burst * 3 / 4);
-        if bucket.central >= signed(threshold) || burst == 0 {
+        let whole_set_aside = table.nodes * table.draw_size(key);
+        let threshold = (2 * whole_set_aside).min(burst * 3 / 4);
+
+        let is_quota_dropped = burst == 0;
+        if bucket.central >= signed(threshold) || is_quota_dropped {
             bucket.constraint = None;
         }
     }

@@ -1,16 +1,16 @@
 //! Buckets for the values of a header that the client chooses (docs/internals/quota-algorithm.md).
 //!
-//! Each value has its own bucket. What a value has spent can also be recorded in two shared buckets, its *predecessors*, so a new
-//! bucket starts as the lower of them:
+//! Each value has its own bucket. What a value has spent can also be recorded in two shared buckets, its
+//! *predecessors*, so a new bucket starts as the lower of them:
 //!
-//! * Its **slot** is the bucket that it uses before protocol 9. A slot grants nothing once it has been copied, or a node that has
-//!   not yet seen the switch would spend the copied tokens a second time.
-//! * Its **merged bucket** exists only after a flood. When a quota has too many buckets, the sweep evicts idle ones, and a merged
-//!   bucket keeps the lowest level of those that map to it. So a new customer still gets a bucket, and an evicted value gets no
-//!   second burst. No request is charged to a merged bucket.
+//! * Its **slot** is the bucket that it uses before protocol 9. A slot grants nothing once it has been
+//!   copied, or a node that has not yet seen the switch would spend the copied tokens a second time.
+//! * Its **merged bucket** exists only after a flood. When a quota has too many buckets, the sweep evicts
+//!   idle ones, and a merged bucket keeps the lowest level of those that map to it. So a new customer still
+//!   gets a bucket, and an evicted value gets no second burst. No request is charged to a merged bucket.
 //!
-//! These keys have no tenant, so [`Key::tenant`] marks their kind. Logs of earlier protocols have no such keys, and are not
-//! affected by any rule here.
+//! These keys have no tenant, so [`Key::tenant`] marks their kind. Logs of earlier protocols have no such
+//! keys, and are not affected by any rule here.
 
 #[cfg(test)]
 mod tests;
@@ -18,19 +18,21 @@ mod tests;
 use super::Ledger;
 use super::bucket::{Bucket, Lease, Tally, signed};
 use super::client_keys::NO_SESSION;
-use crate::ids::{ClusterTime, Key, LeaseId};
+use crate::ids::{ClusterTime, Key};
 use crate::times::{TTL, ns};
 
 /// Marks the key of one header value. It is stored, and must never change.
 const VALUE_MARK: u64 = 0x48_4452;
-/// Marks a merged bucket. It must sort first: the sweep reads a page ahead, and would otherwise undo a merge into the same page.
+/// Marks a merged bucket. It must sort first: the sweep reads a page ahead, and would otherwise undo a merge
+/// into the same page.
 const MERGED_MARK: u64 = VALUE_MARK - 1;
 /// The most merged buckets of one quota. It divides the number of slots, so each slot has one merged bucket.
 const MERGED_MAX: u64 = Key::SHARED_SLOTS / 4;
 /// A value's slot is in the highest bits of its key, so that the values of a slot are adjacent.
 const SLOT_SHIFT: u32 = u64::BITS - Key::SHARED_SLOTS.ilog2();
 
-/// The key of a header value, given its whole hash. It sorts after `slot << SLOT_SHIFT`, because its lowest bit is set.
+/// The key of a header value, given its whole hash. It sorts after `slot << SLOT_SHIFT`, because its lowest
+/// bit is set.
 pub(super) fn value_key(hashed: Key) -> Key {
     Key { tenant: VALUE_MARK, value: hashed.value.rotate_left(SLOT_SHIFT) | 1, ..hashed }
 }
@@ -42,7 +44,10 @@ pub(super) fn is_header_key(key: Key) -> bool {
 
 /// The slot of a header value. `None` for any other key.
 pub(super) fn slot_of(key: Key) -> Option<Key> {
-    (key.tenant == VALUE_MARK).then_some(Key { tenant: 0, value: key.value >> SLOT_SHIFT, ..key })
+    if key.tenant != VALUE_MARK {
+        return None;
+    }
+    Some(Key { tenant: 0, value: key.value >> SLOT_SHIFT, ..key })
 }
 
 fn merged_key(slot: Key) -> Key {
@@ -50,7 +55,8 @@ fn merged_key(slot: Key) -> Key {
 }
 
 impl Bucket {
-    /// Lowers the level, leased tokens included, to that of `other`. Both buckets must be advanced to the same time.
+    /// Lowers the level, leased tokens included, to that of `other`. Both buckets must be advanced to the
+    /// same time.
     fn lower_to(&mut self, other: &Self) {
         if (other.total(), other.rem) < (self.total(), self.rem) {
             self.central = other.total() - signed(self.out_total());
@@ -62,47 +68,68 @@ impl Bucket {
 impl Ledger {
     /// Whether `key` is a slot that the bucket of one of its values has replaced.
     pub(super) fn is_superseded_slot(&self, key: Key) -> bool {
-        if key.tenant != 0 || key.value >= Key::SHARED_SLOTS || !self.census.has_header_keys(key.limit) {
+        let is_slot = key.tenant == 0 && key.value < Key::SHARED_SLOTS;
+        if !is_slot || !self.census.has_header_keys(key.limit) {
             return false;
         }
 
+        // The values of a slot are adjacent in one page, so one search finds the first of them.
         let before_values = Key { tenant: VALUE_MARK, value: key.value << SLOT_SHIFT, ..key };
-        self.pages.next_in_page(before_values).and_then(slot_of) == Some(key)
-            || self.pages.get(&merged_key(key)).is_some()
+        let has_value_bucket = self.pages.next_in_page(before_values).and_then(slot_of) == Some(key);
+
+        // The bucket of a value may also have been evicted into the merged bucket.
+        has_value_bucket || self.pages.get(&merged_key(key)).is_some()
     }
 
-    /// The bucket with which a header value starts at `to`. `None` if it has no predecessor, and for any other key.
+    /// The bucket with which a header value starts at `to`. `None` if it has no predecessor, and for any
+    /// other key.
     pub(super) fn inherit_header_bucket(&self, key: Key, to: ClusterTime) -> Option<Bucket> {
         let slot = slot_of(key)?;
-        let mut merged = self.predecessor(merged_key(slot), to);
-        // An evicted value has not paid for an expired permit that had released it. Any other value must.
-        if let Some(merged) = &mut merged
-            && let Some(default) = self.default_buckets.copy(&self.tables, key, to)
-        {
-            merged.lower_to(&default);
-        }
-        let Some(mut bucket) = self.predecessor(slot, to) else { return merged };
+        let merged = self.inherit_merged_bucket(key, slot, to);
+        let Some(mut bucket) = self.inherit_slot(slot, to) else { return merged };
 
-        // Nodes may still spend the slot's leases, so these block the refill until they expire, and then count as spent.
-        let out = bucket.leases.iter().map(|lease| lease.out).sum();
-        let last_expiry = bucket.leases.drain(..).map(|lease| lease.exp).max();
-        let lid = LeaseId(self.next_lid + 1);
-        bucket.leases.extend(last_expiry.map(|exp| Lease { session: NO_SESSION, lid, out, exp, booked: 0 }));
-
-        // Its rate shares also keep their rate, until every node has seen the switch or lost its view lease.
-        for share in &mut bucket.shares {
-            share.group.session = NO_SESSION;
-            share.exp = ClusterTime(to.0.saturating_add(ns(TTL)));
-        }
-
+        // With both predecessors, the lower level counts.
         if let Some(merged) = &merged {
             bucket.lower_to(merged);
         }
         Some(bucket)
     }
 
-    /// Records the level of a header value in its merged bucket, if its quota has too many buckets. Returns whether it did, in
-    /// which case the caller must drop `idle`.
+    /// A copy of the merged bucket of `slot` for the header value `key`, if there is a merged bucket.
+    fn inherit_merged_bucket(&self, key: Key, slot: Key, to: ClusterTime) -> Option<Bucket> {
+        let mut merged = self.predecessor(merged_key(slot), to)?;
+
+        // The merged bucket can be above the default bucket: an expired permit did not cost the evicted value
+        // a draw if the node had released that draw. Other values must still pay it.
+        if let Some(default) = self.default_buckets.copy(&self.tables, key, to) {
+            merged.lower_to(&default);
+        }
+        Some(merged)
+    }
+
+    /// A copy of the bucket of `slot`, if it has one. The leases and rate shares of the copy have no session.
+    fn inherit_slot(&self, slot: Key, to: ClusterTime) -> Option<Bucket> {
+        let mut bucket = self.predecessor(slot, to)?;
+
+        // Nodes may still spend the slot's leases, so these block the refill until they expire, and then
+        // count as spent.
+        let out = bucket.leases.iter().map(|lease| lease.out).sum();
+        let last_expiry = bucket.leases.drain(..).map(|lease| lease.exp).max();
+        if let Some(exp) = last_expiry {
+            let lid = self.unused_lease_id();
+            bucket.leases.push(Lease { session: NO_SESSION, lid, out, exp, booked: 0 });
+        }
+
+        // Its rate shares also keep their rate, until every node has seen the switch or lost its view lease.
+        for share in &mut bucket.shares {
+            share.group.session = NO_SESSION;
+            share.exp = ClusterTime(to.0.saturating_add(ns(TTL)));
+        }
+        Some(bucket)
+    }
+
+    /// Records the level of a header value in its merged bucket, if its quota has too many buckets. Returns
+    /// whether it did, in which case the caller must drop `idle`.
     ///
     /// - `idle`: the bucket of `key`, advanced to the present. No node may hold any of its tokens.
     pub(super) fn merge_if_crowded(&mut self, key: Key, idle: &Bucket, tally: &mut Tally) -> bool {
@@ -119,7 +146,8 @@ impl Ledger {
         }
 
         tally.opened += i128::from(merged.total());
-        if self.pages.set(target, merged) {
+        let is_new = self.pages.set(target, merged);
+        if is_new {
             self.census.add(target);
         }
         true

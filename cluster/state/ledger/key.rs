@@ -32,7 +32,8 @@ pub struct KeyValues<'a> {
     pub others: &'a [Option<Cow<'a, str>>],
 }
 
-/// How keys are computed. It follows the cluster protocol, because all nodes must charge a caller to the same bucket.
+/// How keys are computed. It follows the cluster protocol, because all nodes must charge a caller to the same
+/// bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KeyScheme {
     /// Clients of the same name share a key, and header values share slots.
@@ -80,14 +81,15 @@ impl ClientOrigin<'_> {
         Key { value: key.value.wrapping_add(offset), ..key }
     }
 
-    /// What the origin adds to [`Key::value`]. A sum, and not one hash of everything, so that the ledger can find the key
-    /// without the origin.
+    /// What the origin adds to [`Key::value`]. Unlike an input of the hash, an offset can be subtracted
+    /// again, so the ledger can find the key that the client had without an origin.
     pub(super) fn offset(self) -> u64 {
         let (tag, name) = match self {
             Self::Issuer(name) => (b'I', Some(name)),
             Self::ApiKey => (b'A', None),
             Self::Certificate => (b'C', None),
         };
+
         let mut parts = PartHasher::with_key(ORIGIN_KEY);
         parts.0.write_u8(tag);
         parts.text(name);
@@ -95,14 +97,14 @@ impl ClientOrigin<'_> {
     }
 }
 
-/// Whether a key part is a client's name, which is unique only within its [`ClientOrigin`]. Tenants and other claims mean the same
-/// at all issuers.
+/// Whether a key part is a client's name, which is unique only within its [`ClientOrigin`]. Tenants and other
+/// claims mean the same at all issuers.
 pub fn is_per_origin(part: &KeyPart) -> bool {
     part.is_per_origin()
 }
 
-/// The ID of a quota. It depends only on the original name, the key expression, the kind of quota and period, and the unit, so
-/// changing the limit keeps the buckets and accounts.
+/// The ID of a quota. It depends only on the original name, the key expression, the kind of quota and period,
+/// and the unit, so changing the limit keeps the buckets and accounts.
 pub fn limit_id(quota: &Quota) -> LimitId {
     let mut parts = PartHasher::with_key(LIMIT_ID_KEY);
     parts.text(Some(quota.original_name().as_str()));
@@ -112,6 +114,7 @@ pub fn limit_id(quota: &Quota) -> LimitId {
             parts.text(Some(name));
         }
     }
+
     // A rate limit of requests adds nothing, so that it has the same ID in all protocols.
     match quota.kind() {
         QuotaKind::Rate => {}
@@ -165,9 +168,9 @@ pub enum ShareKey<'a> {
 
 /// A uniformly distributed number that determines a request's share. It is the same on every node of a
 /// cluster.
-pub fn share(secret: &[u8; 16], draw: ShareSalt<'_>, drawn: ShareKey<'_>) -> u64 {
+pub fn share(secret: &[u8; 16], salt: ShareSalt<'_>, attribute: ShareKey<'_>) -> u64 {
     let mut parts = PartHasher::with_key(secret);
-    let (tag, name) = match draw {
+    let (tag, name) = match salt {
         ShareSalt::Split(route) => (b'S', route),
         ShareSalt::Mirror(route) => (b'M', route),
         ShareSalt::Flag(flag) => (b'F', flag),
@@ -175,10 +178,11 @@ pub fn share(secret: &[u8; 16], draw: ShareSalt<'_>, drawn: ShareKey<'_>) -> u64
     };
     parts.0.write_u8(tag);
     parts.text(Some(name));
-    if let ShareSalt::Trial(since) = draw {
+    if let ShareSalt::Trial(since) = salt {
         parts.bytes(Some(&since.0.to_le_bytes()));
     }
-    match drawn {
+
+    match attribute {
         ShareKey::Tenant(tenant) => {
             parts.0.write_u8(1);
             parts.text(tenant);
@@ -204,8 +208,9 @@ pub fn share(secret: &[u8; 16], draw: ShareSalt<'_>, drawn: ShareKey<'_>) -> u64
 /// All requests that lack an attribute share one bucket. For a quota keyed by tenant alone, the value equals
 /// the tenant hash, which shows the ledger that each tenant has only one bucket.
 ///
-/// A client can invent keys that consist of addresses and headers. A token bucket by header gets a key that the ledger can evict
-/// (`header_keys`), a fixed window has bounds of its own, and the other such keys are folded into `Key::SHARED_SLOTS` slots.
+/// A client can invent keys that consist of addresses and headers. A token bucket by header gets a key that
+/// the ledger can evict (`header_keys`), a fixed window has bounds of its own, and the other such keys are
+/// folded into `Key::SHARED_SLOTS` slots.
 pub fn key(secret: &[u8; 16], quota: &Quota, values: &KeyValues<'_>) -> Key {
     key_in(limit_id(quota), secret, quota, values, KeyScheme::NEWEST)
 }
@@ -219,8 +224,10 @@ pub fn key_in(
     scheme: KeyScheme,
 ) -> Key {
     let key = unshared_key_in(limit, secret, quota, values);
-    if !quota.is_pre_auth() || quota.is_fixed_window() || !quota.key.iter().any(KeyPart::is_client_controlled)
-    {
+    let needs_flood_protection = quota.is_pre_auth()
+        && !quota.is_fixed_window()
+        && quota.key.iter().any(KeyPart::is_client_controlled);
+    if !needs_flood_protection {
         return key;
     }
 
@@ -231,16 +238,21 @@ pub fn key_in(
     Key { value: key.value % Key::SHARED_SLOTS, ..key }
 }
 
-/// As [`key_in`], but never shared or evicted: for a header that authentication has set, whose values a client cannot make up.
+/// As [`key_in`], but never shared or evicted: for a header that authentication has set, whose values a
+/// client cannot make up.
 pub fn unshared_key_in(limit: LimitId, secret: &[u8; 16], quota: &Quota, values: &KeyValues<'_>) -> Key {
-    let tenant = values.tenant.filter(|_| quota.key.contains(&KeyPart::Tenant));
-    let tenant = tenant.map_or(0, |tenant| tenant_hash(secret, tenant));
+    let tenant = match values.tenant {
+        Some(tenant) if quota.key.contains(&KeyPart::Tenant) => tenant_hash(secret, tenant),
+        _ => 0,
+    };
     if quota.key == [KeyPart::Tenant] && tenant != 0 {
         return Key { limit, tenant, value: tenant };
     }
+
     let mut parts = PartHasher::with_key(secret);
     parts.0.write_u8(b'K');
     parts.0.write(&limit.0.to_le_bytes());
+
     let mut others = values.others.iter();
     for part in &quota.key {
         parts.0.write_u8(part_tag(part));

@@ -6,8 +6,8 @@
 use config::quota::Limit;
 
 use super::bucket::{Bucket, Tally, signed};
-use super::limits::Table;
 use super::rules::{Rule, holds};
+use super::tables::Table;
 use crate::ids::Key;
 
 /// How buckets follow a change of their configured limit.
@@ -15,9 +15,11 @@ use crate::ids::Key;
 pub(crate) enum ChangeRule {
     /// Protocols 1 to 3: the level stays, up to the new burst. The buckets of a removed quota are dropped.
     KeepLevel,
-    /// From protocol 4: the spent tokens stay spent, up to the new burst. The buckets of a removed quota are kept.
+    /// From protocol 4: the spent tokens stay spent, up to the new burst. The buckets of a removed quota are
+    /// kept.
     KeepSpent,
-    /// From protocol 9: as `KeepSpent`, but nodes have draws in place of allowances, and expired tokens are never debt.
+    /// From protocol 9: as `KeepSpent`, but nodes have draws in place of allowances, and expired tokens are
+    /// never debt.
     Draws,
 }
 
@@ -37,11 +39,17 @@ pub(crate) fn apply(key: Key, bucket: &mut Bucket, before: &Table, after: &Table
     let new = after.refill_limit(key);
     let is_restored = !before.amounts.has(key.limit) && after.amounts.has(key.limit);
     let keeps_spent = after.rule.keeps_spent();
-    // Two limits may differ in their allowances alone.
-    if old == new && !(keeps_spent && (is_restored || before.configured(key) != after.configured(key))) {
+
+    // `old` and `new` exclude the allowances, so they can be equal although the configured limit has changed.
+    let is_reconfigured = || is_restored || before.configured(key) != after.configured(key);
+    let affects_bucket = old != new || (keeps_spent && is_reconfigured());
+    if !affects_bucket {
         return;
     }
+
+    // The old limit applies up to the time of the change.
     bucket.advance(old.as_ref(), after.from, before.rule, tally);
+
     if keeps_spent {
         if is_restored && holds(Rule::RestoredLeasesExpire) {
             bucket.detach_leases();
@@ -53,20 +61,27 @@ pub(crate) fn apply(key: Key, bucket: &mut Bucket, before: &Table, after: &Table
 
 /// Tokens that the bucket gains (positive) or loses (negative) under [`ChangeRule::KeepSpent`].
 ///
-/// It follows the configured bursts, so a change in the number of nodes or in the rate alone adds nothing.
+/// With 40 of 100 tokens spent, a raise to 1,000 adds 900, and a lowering to 50 removes 50. The difference
+/// follows the configured bursts, so a change in the number of nodes or in the rate alone adds nothing.
 fn level_difference(key: Key, bucket: &Bucket, before: &Table, after: &Table) -> i64 {
     let burst = |limit: Option<Limit>| limit.map(|limit| signed(limit.burst));
     let Some(new) = burst(after.configured(key)) else { return 0 };
     let to_full = new - bucket.total();
-    // The quota is new to the ledger, and this bucket has not been swept yet.
-    let Some(old) = burst(before.configured(key)) else { return to_full };
+    let Some(old) = burst(before.configured(key)) else {
+        // The quota was dropped and added again before this bucket was swept. A new quota begins full.
+        return to_full;
+    };
+
     if new > old {
         return if holds(Rule::RaiseAddsDifference) { new - old } else { to_full };
     }
     if !holds(Rule::LoweringKeepsSpent) {
         return 0;
     }
-    // Allowances are not in this bucket. Taking their part of the difference from it would charge a key that has spent nothing.
-    let in_ledger = |table: &Table| burst(table.refill_limit(key)).unwrap_or(0);
-    (in_ledger(after) - in_ledger(before)).clamp(new - old, 0)
+
+    // Allowances are not in this bucket. Taking their part of the difference from it would charge a key that
+    // has spent nothing.
+    let old_in_ledger = burst(before.refill_limit(key)).unwrap_or(0);
+    let new_in_ledger = burst(after.refill_limit(key)).unwrap_or(0);
+    (new_in_ledger - old_in_ledger).clamp(new - old, 0)
 }

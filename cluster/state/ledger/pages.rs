@@ -53,6 +53,7 @@ impl Pages {
         for share in &bucket.shares {
             *self.shares.entry(share.group).or_default() += 1;
         }
+
         let before = self.buckets.set(key, bucket);
         if let Some(bucket) = &before {
             self.subtract(&key, bucket);
@@ -66,6 +67,7 @@ impl Pages {
         }
     }
 
+    /// Takes a replaced or removed bucket out of the running sums.
     fn subtract(&mut self, key: &Key, bucket: &Bucket) {
         self.digest = self.digest.wrapping_sub(digest(key, bucket));
         self.out -= bucket.out_total();
@@ -107,10 +109,10 @@ impl Pages {
     }
 
     /// Whether the running sums match the buckets.
-    pub fn sums_are_true(&self) -> bool {
+    pub fn sums_match_buckets(&self) -> bool {
         let sum = self.iter().fold(0_u64, |sum, (key, bucket)| sum.wrapping_add(digest(key, bucket)));
         let out: Tokens = self.iter().map(|(_, bucket)| bucket.out_total()).sum();
-        (sum, out) == (self.digest, self.out)
+        sum == self.digest && out == self.out
     }
 }
 

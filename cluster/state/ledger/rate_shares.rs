@@ -1,11 +1,13 @@
 //! Rate shares: a part of one key's rate and burst, which a node refills by its own clock
 //! (docs/internals/quota-algorithm.md).
 //!
-//! With a limit of 320/s and a burst of 640, a share of 5 parts refills at 50/s up to 50 tokens. The ledger's bucket then refills
-//! 50/s slower, and counts the 50 tokens as leased. Nothing is logged while the node spends them.
+//! With a limit of 320/s and a burst of 640, a share of 5 parts refills at 50/s up to 50 tokens. The ledger's
+//! bucket then refills 50/s slower, and counts the 50 tokens as leased. Nothing is logged while the node
+//! spends them.
 //!
-//! The shares of a session form a group with one expiry, so one log entry renews them all. Buckets learn of that expiry only when
-//! they are next used. An expired group is therefore never renewed, because some buckets may have taken their shares back already.
+//! The shares of a session form a group with one expiry, so one log entry renews them all. Buckets learn of
+//! that expiry only when they are next used. An expired group is therefore never renewed, because some
+//! buckets may have taken their shares back already.
 
 use std::collections::BTreeMap;
 
@@ -27,10 +29,11 @@ pub const PARTS: u8 = 32;
 /// The most parts that the shares of one key have together.
 pub const SHARED_PARTS_MAX: u8 = PARTS / 2;
 
-/// The rate and burst of a share with `parts` parts of `limit`. `None` for a burst below 32, and for a bucket that takes more than a
-/// minute to fill.
+/// The rate and burst of a share with `parts` parts of `limit`. `None` for a burst below 32, and for a bucket
+/// that takes more than a minute to fill.
 ///
-/// A node asks for about twice its demand. The burst is at most one second of that rate, so a crash loses about 2 s of demand.
+/// A node requests about twice its demand. The burst is at most one second of that rate, so a crash loses
+/// about 2 s of demand.
 pub fn share_limit(limit: &Limit, parts: u8) -> Option<Limit> {
     let share = proportional_share(limit, parts)?;
     let one_second = refill_within(&share, 1_000_000_000).max(1);
@@ -39,9 +42,13 @@ pub fn share_limit(limit: &Limit, parts: u8) -> Option<Limit> {
 
 /// A share as the ledger counts it before protocol 9.
 fn proportional_share(limit: &Limit, parts: u8) -> Option<Limit> {
-    // This also rules out an overflow below.
+    // Only a limit that qualifies for an allowance has shares. This also rules out an overflow below.
     allowance(limit)?;
-    (1..=SHARED_PARTS_MAX).contains(&parts).then(|| Limit {
+    if !(1..=SHARED_PARTS_MAX).contains(&parts) {
+        return None;
+    }
+
+    Some(Limit {
         tokens: limit.tokens * u64::from(parts),
         per_ns: limit.per_ns * u64::from(PARTS),
         burst: (limit.burst * u64::from(parts)).div_ceil(u64::from(PARTS)),
@@ -61,7 +68,8 @@ pub struct ShareGroup {
 pub(crate) struct RateShare {
     pub group: ShareGroup,
     pub parts: u8,
-    /// As it was granted. It does not follow a limit change, of which the node learns later.
+    /// The share's rate and burst at the grant. They do not follow a limit change, of which the node learns
+    /// later.
     pub limit: Limit,
     /// The group's expiry when the bucket was last used.
     pub exp: ClusterTime,
@@ -109,24 +117,28 @@ pub(crate) struct ShareGroups(pub(crate) BTreeMap<ShareGroup, ClusterTime>);
 impl ShareGroups {
     /// Extends the session's group to `exp`, or begins a new one if that has expired.
     fn renew(&mut self, session: SessionId, now: ClusterTime, exp: ClusterTime) -> ShareGroup {
+        let earliest = ShareGroup { session, since: ClusterTime(0) };
         let new = ShareGroup { session, since: now };
-        match self.0.range_mut(ShareGroup { session, since: ClusterTime(0) }..=new).next_back() {
-            Some((group, old)) if now < *old || !holds(Rule::ExpiredGroupEnds) => {
-                *old = exp.max(*old);
-                *group
-            }
-            _ => {
-                self.0.insert(new, exp);
-                new
-            }
+        let latest = self.0.range_mut(earliest..=new).next_back();
+
+        if let Some((group, expiry)) = latest
+            && (now < *expiry || !holds(Rule::ExpiredGroupEnds))
+        {
+            *expiry = exp.max(*expiry);
+            return *group;
         }
+
+        self.0.insert(new, exp);
+        new
     }
 
     /// A copy of a stored bucket whose shares have their current expiry. Only such a copy may be advanced.
     pub(super) fn renewed(&self, stored: &Bucket) -> Bucket {
         let mut bucket = stored.clone();
         for share in &mut bucket.shares {
-            share.exp = self.0.get(&share.group).copied().unwrap_or(share.exp);
+            if let Some(expiry) = self.0.get(&share.group) {
+                share.exp = *expiry;
+            }
         }
         bucket
     }
@@ -145,19 +157,25 @@ impl Bucket {
         self.shares.iter().map(|share| share.limit.burst).sum()
     }
 
-    /// The parts that more shares may have.
+    /// The parts of the limit that are still available for new shares.
     pub(crate) fn free_parts(&self) -> u8 {
         self.shares.iter().fold(SHARED_PARTS_MAX, |free, share| free.saturating_sub(share.parts))
     }
 
     /// The tokens per `limit.per_ns` that the shares leave to the ledger, rounded down.
     pub(crate) fn unshared_rate(&self, limit: &Limit) -> u64 {
-        let withheld = self.shares.iter().filter(|_| holds(Rule::ShareTakesRate));
-        withheld.fold(limit.tokens, |left, RateShare { limit: share, .. }| {
-            let rate =
-                (u128::from(share.tokens) * u128::from(limit.per_ns)).div_ceil(share.per_ns.max(1).into());
-            left.saturating_sub(u64::try_from(rate).unwrap_or(u64::MAX))
-        })
+        if !holds(Rule::ShareTakesRate) {
+            return limit.tokens;
+        }
+
+        let mut unshared = limit.tokens;
+        for share in &self.shares {
+            // A share has its own period, so its rate is converted to tokens per `limit.per_ns`.
+            let scaled = u128::from(share.limit.tokens) * u128::from(limit.per_ns);
+            let share_rate = scaled.div_ceil(u128::from(share.limit.per_ns.max(1)));
+            unshared = unshared.saturating_sub(u64::try_from(share_rate).unwrap_or(u64::MAX));
+        }
+        unshared
     }
 
     /// Removes some shares, and returns the sum of their bursts.
@@ -175,15 +193,17 @@ impl Bucket {
         tally.spent += i128::from(spent);
     }
 
-    /// Adds a share if the bucket has its parts, and its tokens beside `set_aside`. The bucket must be advanced.
+    /// Adds a share if enough parts are free, and the bucket holds the share's burst in addition to
+    /// `set_aside`. Returns whether it did. The bucket must be advanced.
     pub(crate) fn grant_share(&mut self, share: RateShare, set_aside: Tokens) -> bool {
         let has_tokens = self.grantable(set_aside) >= share.limit.burst || !holds(Rule::ShareNeedsTokens);
-        let fits = has_tokens && share.parts <= self.free_parts();
-        if fits {
-            self.central -= signed(share.limit.burst);
-            self.shares = self.shares.iter().copied().chain([share]).collect();
+        if !has_tokens || share.parts > self.free_parts() {
+            return false;
         }
-        fits
+
+        self.central -= signed(share.limit.burst);
+        self.shares = self.shares.iter().copied().chain([share]).collect();
+        true
     }
 }
 
@@ -197,21 +217,27 @@ impl Ledger {
         self.pages.get(&key).is_some_and(|bucket| !bucket.shares.is_empty())
     }
 
-    pub(super) fn share_batch(&mut self, session: SessionId, batch: &ShareBatch) -> ShareOutcome {
+    /// Renews all shares of the session, and replaces its shares of the keys in the batch.
+    pub(super) fn apply_share_batch(&mut self, session: SessionId, batch: &ShareBatch) -> ShareOutcome {
         let exp = ClusterTime(self.cluster_time.0.saturating_add(batch.ttl_ns));
         let group = self.share_groups.renew(session, self.cluster_time, exp);
-        let grants = batch.items.iter().map(|item| {
+
+        let mut grants = Vec::with_capacity(batch.items.len());
+        for item in &batch.items {
             self.return_share(session, item);
-            self.grant_share(group, exp, item)
-        });
-        ShareOutcome { group, ttl_ns: batch.ttl_ns, grants: grants.collect() }
+            grants.push(self.grant_share(group, exp, item));
+        }
+        ShareOutcome { group, ttl_ns: batch.ttl_ns, grants }
     }
 
-    /// Works for a removed quota too. Otherwise the session's renewals would keep its share forever.
+    /// Reclaims the session's share of a key, even of a removed quota. Otherwise the session's renewals would
+    /// keep that share forever.
     fn return_share(&mut self, session: SessionId, item: &ShareItem) {
-        let Some(stored) = self.pages.get(&item.key).filter(|bucket| !bucket.shares.is_empty()) else {
+        let Some(stored) = self.pages.get(&item.key) else { return };
+        if stored.shares.is_empty() {
             return;
-        };
+        }
+
         let mut bucket = self.share_groups.renewed(stored);
         self.tables.advance(item.key, &mut bucket, self.cluster_time, &mut self.tally);
         bucket.return_share(session, item.spent, &mut self.tally);
@@ -220,17 +246,19 @@ impl Ledger {
 
     fn grant_share(&mut self, group: ShareGroup, exp: ClusterTime, item: &ShareItem) -> Option<ShareGrant> {
         let ShareItem { key, parts, .. } = *item;
-        let of = self.limit(key)?;
-        let limit = self.share_limit(&of, parts)?;
+        let whole_limit = self.limit(key)?;
+        let share = RateShare { group, parts, limit: self.share_limit(&whole_limit, parts)?, exp };
+
         let mut tally = Tally::default();
         let (mut bucket, _) = self.open(key, &mut tally)?;
         let set_aside = self.withheld_from_grants(key, &bucket);
-        let is_granted = bucket.grant_share(RateShare { group, parts, limit, exp }, set_aside);
-        self.pages.set(key, bucket);
-        self.tally.add(&tally);
-        is_granted.then_some(ShareGrant { parts, of })
+        let is_granted = bucket.grant_share(share, set_aside);
+        self.store(key, bucket, &tally);
+
+        if is_granted { Some(ShareGrant { parts, of: whole_limit }) } else { None }
     }
 
+    /// Drops the expired groups in which no bucket has a share any more.
     pub(super) fn sweep_share_groups(&mut self) {
         self.share_groups.0.retain(|group, exp| self.cluster_time < *exp || self.pages.has_shares_in(group));
     }

@@ -34,6 +34,16 @@ pub(crate) struct RemovedQuota {
     pub until: ClusterTime,
 }
 
+impl RemovedQuota {
+    /// A quota that is removed at `now`. It is kept until its leases have expired and its slowest bucket has
+    /// filled.
+    fn new(limit: Limit, tenants: BTreeMap<u64, Limit>, now: ClusterTime) -> Self {
+        let slowest_ns = tenants.values().map(fill_ns).fold(fill_ns(&limit), u64::max);
+        let until = ClusterTime(now.0.saturating_add(LEASES_EXPIRE_NS).saturating_add(slowest_ns));
+        Self { limit, tenants, until }
+    }
+}
+
 /// Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RemovedQuotas(Arc<BTreeMap<LimitId, Arc<RemovedQuota>>>);
@@ -77,23 +87,29 @@ impl RemovedQuotas {
         if Arc::ptr_eq(&old.defaults, &new.defaults) {
             return updated;
         }
-        self.ids().filter(|id| new.has(*id)).for_each(|restored| updated.set(restored, None));
-        let gone = old.defaults.iter().filter(|(id, _)| !new.has(**id));
-        let mut gone: BTreeMap<LimitId, BTreeMap<u64, Limit>> =
-            gone.map(|(id, _)| (*id, BTreeMap::new())).collect();
-        if gone.is_empty() {
+
+        for restored in self.ids().filter(|id| new.has(*id)) {
+            updated.set(restored, None);
+        }
+
+        let mut newly_removed = BTreeMap::new();
+        for id in old.defaults.keys().filter(|id| !new.has(**id)) {
+            newly_removed.insert(*id, BTreeMap::new());
+        }
+        if newly_removed.is_empty() {
             return updated;
         }
+
+        // Tenant limits are paged by tenant, so one pass over all of them collects those of the removed
+        // quotas.
         for ((id, tenant), limit) in old.tenants.iter() {
-            if let Some(tenants) = gone.get_mut(id) {
-                tenants.insert(*tenant, *limit);
+            if let Some(tenant_limits) = newly_removed.get_mut(id) {
+                tenant_limits.insert(*tenant, *limit);
             }
         }
-        for (id, tenants) in gone {
-            let limit = old.defaults[&id];
-            let slowest_ns = tenants.values().map(fill_ns).fold(fill_ns(&limit), u64::max);
-            let until = ClusterTime(now.0.saturating_add(LEASES_EXPIRE_NS).saturating_add(slowest_ns));
-            updated.set(id, Some(RemovedQuota { limit, tenants, until }));
+
+        for (id, tenant_limits) in newly_removed {
+            updated.set(id, Some(RemovedQuota::new(old.defaults[&id], tenant_limits, now)));
         }
         updated
     }
@@ -109,15 +125,21 @@ impl RemovedQuotas {
         has_buckets: impl Fn(LimitId) -> bool,
     ) -> Option<Self> {
         let is_crowded = buckets >= CROWDED_BUCKETS;
-        let stays = |id: LimitId, quota: &RemovedQuota| now < quota.until && !(is_crowded && has_buckets(id));
+        let stays = |id: LimitId, quota: &RemovedQuota| {
+            let must_make_room = is_crowded && has_buckets(id);
+            now < quota.until && !must_make_room
+        };
+
         let tenant_limits: usize = self.0.values().map(|quota| quota.tenants.len()).sum();
-        let fits = self.0.len() <= QUOTAS_MAX && tenant_limits <= TENANT_LIMITS_MAX;
-        if fits && self.0.iter().all(|(id, quota)| stays(*id, quota)) {
+        let is_within_bounds = self.0.len() <= QUOTAS_MAX && tenant_limits <= TENANT_LIMITS_MAX;
+        if is_within_bounds && self.0.iter().all(|(id, quota)| stays(*id, quota)) {
             return None;
         }
-        // Those with the most to lose come first: they have spent tokens, and take longest to refill.
+
+        // The quotas with the most to lose come first: they have spent tokens, and take longest to refill.
         let mut candidates: Vec<_> = self.0.iter().filter(|(id, quota)| stays(**id, quota)).collect();
         candidates.sort_by_key(|(id, quota)| std::cmp::Reverse((has_buckets(**id), quota.until)));
+
         let mut kept = BTreeMap::new();
         let mut room = TENANT_LIMITS_MAX;
         for (id, quota) in candidates {

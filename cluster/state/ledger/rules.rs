@@ -36,7 +36,8 @@ pub(crate) enum Rule {
     ConstraintStopsDraws,
     /// A node's draw stays set aside until the node has synced the bucket's current constraint.
     ReleaseNeedsSync,
-    /// The larger draw of an older limit or a smaller cluster stays set aside until the node has synced the change.
+    /// The larger draw of an older limit or a smaller cluster stays set aside until the node has synced the
+    /// change.
     OldDrawsSetAside,
     /// An expired permit costs every key one draw.
     ExpiredPermitIsCharged,

@@ -34,9 +34,11 @@ pub(crate) struct Session {
 /// All sessions. IDs are never reused.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sessions {
+    /// The highest ID that has been issued, or 0.
     pub(crate) last: u64,
     pub(crate) by_id: BTreeMap<SessionId, Session>,
     by_nonce: BTreeMap<(RaftId, u128), SessionId>,
+    /// The last session that the sweep has visited, or 0 at the start of a pass.
     pub(crate) cursor: SessionId,
 }
 
@@ -75,15 +77,16 @@ impl Sessions {
     }
 
     /// Creates a session, or renews the existing one of the same node and nonce.
-    pub(crate) fn register(&mut self, register: &Register, tau: ClusterTime) -> SessionId {
+    pub(crate) fn register(&mut self, register: &Register, now: ClusterTime) -> SessionId {
         let Register { node, nonce } = *register;
         if let Some(id) = self.by_nonce.get(&(node, nonce)) {
-            self.by_id.entry(*id).and_modify(|session| session.heard = tau);
+            self.by_id.entry(*id).and_modify(|session| session.heard = now);
             return *id;
         }
+
         self.last += 1;
         let id = SessionId(self.last);
-        self.by_id.insert(id, Session { node, nonce, last_seq: 0, heard: tau, leases_end: ClusterTime(0) });
+        self.by_id.insert(id, Session { node, nonce, last_seq: 0, heard: now, leases_end: ClusterTime(0) });
         self.by_nonce.insert((node, nonce), id);
         id
     }
@@ -99,14 +102,17 @@ impl Sessions {
     }
 
     /// Visits a few sessions, and drops those that have expired and have no lease.
-    pub(crate) fn sweep(&mut self, tau: ClusterTime, visits_max: usize) {
-        let next = (Bound::Excluded(self.cursor), Bound::Unbounded);
-        let seen: Vec<SessionId> = self.by_id.range(next).take(visits_max).map(|(id, _)| *id).collect();
-        self.cursor = if seen.len() < visits_max { SessionId(0) } else { seen[visits_max - 1] };
-        for id in seen {
+    pub(crate) fn sweep(&mut self, now: ClusterTime, visits_max: usize) {
+        let unvisited = (Bound::Excluded(self.cursor), Bound::Unbounded);
+        let visited: Vec<SessionId> =
+            self.by_id.range(unvisited).take(visits_max).map(|(id, _)| *id).collect();
+        let is_pass_complete = visited.len() < visits_max;
+        self.cursor = if is_pass_complete { SessionId(0) } else { visited[visits_max - 1] };
+
+        for id in visited {
             let session = self.by_id[&id];
-            let is_idle = tau.0.saturating_sub(session.heard.0) >= IDLE_TIMEOUT_NS;
-            if is_idle && session.leases_end <= tau {
+            let is_idle = now.0.saturating_sub(session.heard.0) >= IDLE_TIMEOUT_NS;
+            if is_idle && session.leases_end <= now {
                 self.by_id.remove(&id);
                 self.by_nonce.remove(&(session.node, session.nonce));
             }

@@ -12,9 +12,10 @@ pub struct BucketView {
     pub(crate) limit: Limit,
     pub(crate) bucket: Bucket,
     pub(crate) at: ClusterTime,
-    pub(crate) next: LeaseId,
-    /// The highest level that it may have.
-    pub(crate) most: i64,
+    /// The ID for a new lease.
+    pub(crate) unused_lid: LeaseId,
+    /// The highest level that the bucket may have: that of an unused key.
+    pub(crate) level_max: i64,
     /// Tokens that nodes may have drawn, and that cannot be granted.
     pub(crate) set_aside: Tokens,
 }
@@ -60,15 +61,19 @@ impl BucketView {
 
     /// Adds tokens from a node's allowance.
     pub(crate) fn add(&mut self, tokens: Tokens) {
-        self.bucket.add(tokens, self.most, &mut Tally::default());
+        self.bucket.add(tokens, self.level_max, &mut Tally::default());
     }
 
     /// Grants at least `min` or nothing, at most `max`, for `ttl_ns` from the stamp.
     pub fn grant(&mut self, session: SessionId, min: Tokens, max: Tokens, ttl_ns: u64) -> GrantResult {
         let exp = ClusterTime(self.at.0.saturating_add(ttl_ns));
         let max = max.min(self.bucket.grantable(self.set_aside));
-        let given = self.bucket.grant(session, min, max, exp, self.next);
-        self.next.0 += u64::from(given.lease.is_some_and(|(lid, _)| lid == self.next));
-        given
+        let granted = self.bucket.grant(session, min, max, exp, self.unused_lid);
+
+        let is_new_lease = granted.lease.is_some_and(|(lid, _)| lid == self.unused_lid);
+        if is_new_lease {
+            self.unused_lid.0 += 1;
+        }
+        granted
     }
 }

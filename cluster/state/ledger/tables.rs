@@ -1,0 +1,260 @@
+//! The history of the effective limits in cluster time (docs/internals/quota-algorithm.md, "Limit changes").
+//!
+//! A limit change adds a table, and does not visit the buckets. Each bucket replays the tables that it has
+//! missed when it is next used or swept.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use config::quota::Limit;
+
+use super::allowance::without_allowances;
+use super::bucket::{Bucket, Tally};
+use super::draws::{DrawVersion, draw_size};
+use super::limit_change::{self, ChangeRule};
+use super::limits::{EffectiveLimits, LimitChanges};
+use super::removed_quotas::RemovedQuotas;
+use super::rules::{Rule, holds};
+use crate::ids::{ClusterTime, Key, LimitId, Revision, Tokens};
+
+/// The limits that apply from some cluster time on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Table {
+    /// The table's sequence number.
+    pub revision: Revision,
+    pub from: ClusterTime,
+    pub amounts: Arc<EffectiveLimits>,
+    /// The number of nodes that may draw or, before protocol 9, that have an allowance.
+    pub nodes: u64,
+    /// The synced version of each permit to draw that expired at `from`.
+    pub expired: Vec<DrawVersion>,
+    /// How buckets move from the previous table to this one.
+    pub rule: ChangeRule,
+    /// Quotas that are not in `amounts`, but whose buckets are kept.
+    pub removed: RemovedQuotas,
+    /// A marker that is compared by address. Consecutive tables share it if they differ only in tenant
+    /// limits: they have the same default limits, removed quotas and number of nodes, and no permit has
+    /// expired.
+    pub era: Arc<()>,
+}
+
+impl Table {
+    /// A table as protocols 1 to 3 have it.
+    pub(crate) fn new(
+        revision: Revision,
+        from: ClusterTime,
+        amounts: Arc<EffectiveLimits>,
+        nodes: u64,
+    ) -> Self {
+        let removed = RemovedQuotas::default();
+        Self {
+            revision,
+            from,
+            amounts,
+            nodes,
+            expired: Vec::new(),
+            rule: ChangeRule::KeepLevel,
+            removed,
+            era: Arc::default(),
+        }
+    }
+
+    /// The whole limit of a key, or its last one if the quota is removed and kept.
+    pub(crate) fn configured(&self, key: Key) -> Option<Limit> {
+        self.amounts.limit(key).or_else(|| self.removed.limit(key)).copied()
+    }
+
+    /// The limit under which the bucket of a key refills: [`Table::configured`] without the nodes'
+    /// allowances.
+    pub(super) fn refill_limit(&self, key: Key) -> Option<Limit> {
+        Some(self.ledger_part(&self.configured(key)?))
+    }
+
+    /// The ledger's part of a key's limit, without the nodes' allowances. `None` if the quota does not exist.
+    pub fn limit(&self, key: Key) -> Option<Limit> {
+        Some(self.ledger_part(self.amounts.limit(key)?))
+    }
+
+    pub(crate) fn ledger_part(&self, limit: &Limit) -> Limit {
+        if self.rule.has_draws() { *limit } else { without_allowances(limit, self.nodes) }
+    }
+
+    /// The tokens of a key that one node may draw by this table.
+    pub(crate) fn draw_size(&self, key: Key) -> Tokens {
+        match self.amounts.limit(key) {
+            Some(limit) if self.rule.has_draws() => draw_size(limit, self.nodes),
+            _ => 0,
+        }
+    }
+
+    /// A fast check that nothing has changed for `key` from `older` to this table. It may return false
+    /// negatives.
+    ///
+    /// There may be one table per recent tenant change. A page that both tables share cannot have changed in
+    /// between, because the older table's reference forces a copy on write.
+    fn is_unchanged_since(&self, older: &Self, key: Key) -> bool {
+        Arc::ptr_eq(&older.era, &self.era) && self.amounts.shares_limit_with(&older.amounts, key)
+    }
+
+    /// A fast check that `key` refills under the same limit as in `previous`. It may return false negatives.
+    fn has_same_limit_as(&self, previous: &Self, key: Key) -> bool {
+        self.nodes == previous.nodes
+            && self.rule.has_draws() == previous.rule.has_draws()
+            && self.amounts.shares_limit_with(&previous.amounts, key)
+            && self.removed.is_shared_with(&previous.removed)
+    }
+}
+
+/// Limit tables in chronological order, never empty. A table is added when limits or the number of nodes
+/// change, and dropped when no bucket needs it any more.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Tables(pub(crate) Vec<Table>);
+
+impl Default for Tables {
+    fn default() -> Self {
+        Self(vec![Table::new(Revision(0), ClusterTime(0), Arc::default(), 0)])
+    }
+}
+
+impl Tables {
+    /// The active table.
+    pub fn newest(&self) -> &Table {
+        self.0.last().expect("the newest table is never dropped")
+    }
+
+    /// Adds a table if anything changed. Returns whether it did.
+    pub(crate) fn push(&mut self, from: ClusterTime, amounts: Arc<EffectiveLimits>, nodes: u64) -> bool {
+        let newest = self.newest();
+        if newest.nodes == nodes && newest.amounts == amounts {
+            return false;
+        }
+
+        let only_tenants_changed =
+            newest.nodes == nodes && Arc::ptr_eq(&newest.amounts.defaults, &amounts.defaults);
+        let era = if only_tenants_changed { Arc::clone(&newest.era) } else { Arc::default() };
+        let removed = match newest.rule {
+            ChangeRule::KeepLevel => newest.removed.clone(),
+            ChangeRule::KeepSpent | ChangeRule::Draws => {
+                newest.removed.updated(&newest.amounts, &amounts, from)
+            }
+        };
+
+        let revision = Revision(newest.revision.0 + 1);
+        let rule = newest.rule;
+        self.0.push(Table { revision, from, amounts, nodes, expired: Vec::new(), rule, removed, era });
+        true
+    }
+
+    /// Adds a table with the same limits, and with another rule or fewer removed quotas.
+    pub(super) fn amend(&mut self, from: ClusterTime, rule: ChangeRule, removed: RemovedQuotas) {
+        let newest = self.newest();
+        let table =
+            Table::new(Revision(newest.revision.0 + 1), from, Arc::clone(&newest.amounts), newest.nodes);
+        self.0.push(Table { rule, removed, ..table });
+    }
+
+    /// Adds a table with the same limits, under which `nodes` nodes may draw.
+    pub(super) fn push_permits(&mut self, from: ClusterTime, nodes: u64, expired: Vec<DrawVersion>) {
+        let newest = self.newest();
+        let table = Table::new(Revision(newest.revision.0 + 1), from, Arc::clone(&newest.amounts), nodes);
+        self.0.push(Table { rule: ChangeRule::Draws, removed: newest.removed.clone(), expired, ..table });
+    }
+
+    /// The largest draw of a key under the tables with these revisions, or 0 if there are none.
+    pub(super) fn largest_draw(&self, key: Key, revisions: Range<Revision>) -> Tokens {
+        if revisions.is_empty() {
+            return 0;
+        }
+        if !holds(Rule::OldDrawsSetAside) {
+            return self.newest().draw_size(key);
+        }
+
+        let position = |revision| self.0.partition_point(|table| table.revision < revision);
+        let tables = &self.0[position(revisions.start)..position(revisions.end)];
+
+        // Changes of other tenants can add many tables, which need not be visited.
+        if let [first, .., last] = tables
+            && last.is_unchanged_since(first, key)
+        {
+            return last.draw_size(key);
+        }
+        tables.iter().map(|table| table.draw_size(key)).max().unwrap_or(0)
+    }
+
+    /// Charges a bucket one draw for each permit that expired at `table`, unless the node had released its
+    /// draw. The node has not reported what it spent, so the ledger assumes the most.
+    fn charge_expired_permits(&self, key: Key, bucket: &mut Bucket, table: &Table, tally: &mut Tally) {
+        let Some(limit) = table.refill_limit(key) else { return };
+        bucket.advance(Some(&limit), table.from, table.rule, tally);
+
+        let unreleased = table.expired.iter().filter(|synced| !bucket.is_released_by(**synced));
+        let drawn = unreleased.map(|synced| self.largest_draw(key, synced.table..table.revision)).sum();
+
+        let lost = bucket.take_drawn(drawn);
+        tally.deemed_spent += i128::from(lost);
+        bucket.record_loss(lost, &limit);
+    }
+
+    /// Drops the tables before `floor`, except those that determine the charge for a later expiry of permits.
+    /// Every bucket must have been advanced at least to `floor`.
+    pub(super) fn drop_before(&mut self, floor: Revision) {
+        let later_tables = self.0.iter().filter(|table| table.revision > floor);
+        let expired_permits = later_tables.flat_map(|table| &table.expired);
+        let oldest_needed = expired_permits.map(|synced| synced.table).fold(floor, Revision::min);
+
+        self.0.retain(|table| table.revision >= oldest_needed);
+        assert!(!self.0.is_empty(), "the newest table is never dropped");
+    }
+
+    /// When the effective limits last changed.
+    pub(crate) fn limits_since(&self) -> ClusterTime {
+        let newest = &self.newest().amounts;
+        let same = self.0.iter().rev().take_while(|table| Arc::ptr_eq(&table.amounts, newest));
+        same.last().map_or(ClusterTime(0), |table| table.from)
+    }
+
+    /// Quotas affected by the most recent limit change.
+    pub(crate) fn changed_last(&self) -> Vec<LimitId> {
+        let newest = &self.newest().amounts;
+        let before = self.0.iter().rev().find(|table| !Arc::ptr_eq(&table.amounts, newest));
+        let Some(before) = before else { return Vec::new() };
+
+        let LimitChanges { mut limits, tenants } = newest.changes(&before.amounts);
+        limits.extend(tenants.into_iter().map(|(limit, _)| limit));
+        limits.into_iter().collect()
+    }
+
+    /// Advances a bucket to `to` through every table since its own: refills under each old limit until it was
+    /// replaced, then applies the change. Returns the limit under which it now refills, or `None` if the
+    /// quota neither exists nor is kept.
+    pub(super) fn advance(
+        &self,
+        key: Key,
+        bucket: &mut Bucket,
+        to: ClusterTime,
+        tally: &mut Tally,
+    ) -> Option<Limit> {
+        // The bucket's own table, and all later ones.
+        let first = self.0.partition_point(|table| table.revision <= bucket.revision).saturating_sub(1);
+        let history = &self.0[first..];
+        let newest = self.newest();
+
+        if !newest.is_unchanged_since(&history[0], key) {
+            for pair in history.windows(2) {
+                let previous = &pair[0];
+                let table = &pair[1];
+                if !table.has_same_limit_as(previous, key) {
+                    limit_change::apply(key, bucket, previous, table, tally);
+                }
+                if !table.expired.is_empty() && holds(Rule::ExpiredPermitIsCharged) {
+                    self.charge_expired_permits(key, bucket, table, tally);
+                }
+            }
+        }
+
+        let limit = newest.refill_limit(key);
+        bucket.revision = newest.revision;
+        bucket.advance(limit.as_ref(), to, newest.rule, tally);
+        limit
+    }
+}
