@@ -1,7 +1,7 @@
 //! The leader's quota service: queues the gateways' batches, sizes grants, and forms log entries.
 //!
 //! ```text
-//! ask / register / changes   ->  queue                             bounded
+//! batch / register / changes ->  queue                             bounded
 //! next_close                 ->  Now, At(instant) or Idle          pipelined, at most 500 entries per second
 //! close                      ->  entry to propose, replies, pushes
 //! applied / failed / end     ->  replies, pushes
@@ -15,34 +15,33 @@ mod batches;
 mod decide;
 mod demand;
 mod draw_reports;
+mod entry;
 mod lease_cap;
 mod pending;
 mod sizing;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use world::MonoNs;
 
 use self::accounts::AccountQueue;
 pub use self::accounts::AccountRequest;
 use self::batches::{BatchQueue, QueuedBatch};
-use self::decide::{Decided, Sizing};
 use self::demand::Demands;
 use self::draw_reports::ReportQueue;
 pub use self::lease_cap::lease_cap;
-use self::pending::{PendingBatch, PendingEntry};
+use self::pending::PendingEntry;
 pub use self::sizing::{fills_fast, is_prefetched, is_scarce};
 use crate::State;
 use crate::accounts::{AccountOutcome, Minute};
 use crate::clock::ClusterClock;
-use crate::command::{Batch, ConfigChange, ConfigChangeError, Register, Stamped, StampedOutcome};
-use crate::draws::{DRAWS_SINCE, DrawReport, DrawsChange, ReportPace};
+use crate::command::{ConfigChange, ConfigChangeError, Register, Stamped, StampedOutcome};
+use crate::draws::{DRAWS_SINCE, DrawReport, ReportPace};
 use crate::ids::{RaftId, Revision, SessionId};
 use crate::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
 use crate::pipeline;
-use crate::rate_shares::RATE_SHARES_SINCE;
-use crate::tenants::{TenantWrite, TenantsChange, TenantsError};
-use crate::times::{FAILOVER_MAX, ns};
+use crate::tenants::{TenantWrite, TenantsError};
+use crate::times::ns;
 
 /// Identifies a pending request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -93,8 +92,8 @@ pub enum NextClose {
 /// Actions for the caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LenderOutput {
-    /// Propose this with the lender's term, then call [`Lender::applied`] or [`Lender::failed`], all in the order
-    /// of the entries.
+    /// Propose this with the lender's term, then call [`Lender::applied`] or [`Lender::failed`], all in the
+    /// order of the entries.
     pub entry: Option<Stamped>,
     pub replies: Vec<TicketReply>,
     /// Best effort: losing one is harmless.
@@ -105,15 +104,15 @@ pub struct LenderOutput {
 #[derive(Debug)]
 pub struct Lender {
     term: u64,
-    asks: BatchQueue,
+    batches: BatchQueue,
     registers: VecDeque<(Ticket, Register)>,
     documents: VecDeque<(Ticket, ConfigChange)>,
     tenants: VecDeque<(Ticket, TenantWrite)>,
     accounts: AccountQueue,
     reports: ReportQueue,
-    /// The last entry changed the configuration or tenants, so queued batches go before the next tenant
-    /// change.
-    has_changed: bool,
+    /// The latest [`Lender::close`] took a change of the configuration or of tenants, so queued batches go
+    /// before the next tenant change.
+    took_change: bool,
     /// The entries in flight, oldest first.
     pending: VecDeque<PendingEntry>,
     /// Before protocol 5, appends are not pipelined, so a second entry would only delay the next one.
@@ -144,13 +143,13 @@ impl Lender {
     pub fn new(term: u64) -> Self {
         Self {
             term,
-            asks: BatchQueue::default(),
+            batches: BatchQueue::default(),
             registers: VecDeque::new(),
             documents: VecDeque::new(),
             tenants: VecDeque::new(),
             accounts: AccountQueue::default(),
             reports: ReportQueue::default(),
-            has_changed: false,
+            took_change: false,
             pending: VecDeque::new(),
             may_pipeline: false,
             demands: Demands::default(),
@@ -170,17 +169,18 @@ impl Lender {
         &mut self,
         from: RaftId,
         ticket: Ticket,
-        ask: LeaseRequest,
+        request: LeaseRequest,
         now: MonoNs,
     ) -> Option<TicketReply> {
-        let void = self.asks.push(QueuedBatch { ticket, from, since: now, ask })?;
+        let void = self.batches.push(QueuedBatch { ticket, from, since: now, request })?;
         Some((void, Reply::Batch(Err(LeaseError::Overloaded))))
     }
 
     /// Queues a report of draws. It gets no reply, because its node reads the result from its own replica.
     ///
     /// # Errors
-    /// The session is not that of the member `from`, the report is too large, or the cluster's protocol has no draws.
+    /// The session is not that of the member `from`, the report is too large, or the cluster's protocol has
+    /// no draws.
     pub fn submit_draws(
         &mut self,
         state: &State,
@@ -199,7 +199,10 @@ impl Lender {
             return Err(LeaseError::Overloaded);
         }
 
-        if report.seq > state.ledger().permits().last_report(report.session) {
+        // A node resends a report until its own replica has applied it, which may be later than here.
+        let is_new = report.seq > state.ledger().permits().last_report(report.session);
+        if is_new {
+            // The reports of all nodes become due at the same instant, and so share one entry.
             let wait = clock.read(now).until_multiple_of(pace.interval());
             self.reports.push(from, report, MonoNs(now.0 + ns(wait)));
         }
@@ -239,17 +242,21 @@ impl Lender {
         None
     }
 
-    /// Queues a change of the accounts, which gets its reply once it is applied here. Returns an immediate reply to this ticket if
-    /// it cannot be queued, or to an earlier attempt that it replaces.
+    /// Queues a change of the accounts, which gets its reply once it is applied here. Returns an immediate
+    /// reply to this ticket if it cannot be queued, or to an earlier attempt that it replaces.
     #[must_use = "every ticket needs a reply"]
     pub fn accounts(&mut self, ticket: Ticket, request: AccountRequest) -> Option<TicketReply> {
         self.accounts.push(ticket, request)
     }
 
-    /// Sets the minute that a majority of the voters has reached, if that is known. Call it before [`Lender::next_close`].
+    /// Sets the minute that a majority of the voters has reached, if that is known. Call it before
+    /// [`Lender::next_close`].
     pub fn observe_clocks(&mut self, state: &State, reached: Option<Minute>) {
+        // `state` does not have a calendar change that is in flight, so the same minute would be logged
+        // again.
         let is_changing = self.pending.iter().any(|entry| entry.accounts.changes_calendar);
-        self.accounts.observe_clocks(state, reached.filter(|_| !is_changing));
+        let reached = if is_changing { None } else { reached };
+        self.accounts.observe_clocks(state, reached);
     }
 
     /// Whether draw reports are queued.
@@ -265,145 +272,44 @@ impl Lender {
     /// When another entry may follow those in flight. `None` if one of them must be applied first.
     fn pipeline_opens_at(&self) -> Option<MonoNs> {
         let Some(newest) = self.pending.back() else { return Some(MonoNs(0)) };
+
         // Batches are sized, and tenant changes are resolved, by the result of a change.
         let is_change = newest.document.is_some() || newest.tenants.is_some();
-        let gap = pipeline::gap(self.pending.len()).filter(|_| self.may_pipeline && !is_change)?;
+        if is_change || !self.may_pipeline {
+            return None;
+        }
+
+        let gap = pipeline::gap(self.pending.len())?;
         Some(MonoNs(newest.closed_at.0 + ns(gap)))
     }
 
-    /// Registrations wait for those in flight, because [`cap_sessions`] counts only applied ones.
+    /// Registrations wait for those in flight, because the cap on a member's sessions is checked against the
+    /// applied state.
     fn are_registers_due(&self) -> bool {
         !self.registers.is_empty() && self.pending.iter().all(|entry| entry.registers.is_empty())
     }
 
     /// When to call [`Lender::close`].
     pub fn next_close(&self, now: MonoNs) -> NextClose {
-        let changes_nothing = self.documents.is_empty() && self.tenants.is_empty() && !self.accounts.is_due();
-        let are_batches_due =
-            self.asks.is_due() && (self.asks.wants_tokens() || !self.reports.is_imminent(now));
-        let can_wait = !are_batches_due && !self.are_registers_due() && changes_nothing;
-        let needed_at = if can_wait { self.reports.due() } else { Some(now) };
+        let Some(needed_at) = self.entry_needed_at(now) else { return NextClose::Idle };
+        let Some(opens_at) = self.pipeline_opens_at() else { return NextClose::Idle };
+        let pace_allows_at = MonoNs(self.due.0.saturating_sub(Self::ENTRY_AHEAD_NS));
 
-        let Some((needed_at, opens_at)) = needed_at.zip(self.pipeline_opens_at()) else {
-            return NextClose::Idle;
-        };
-        let earliest = MonoNs(self.due.0.saturating_sub(Self::ENTRY_AHEAD_NS)).max(opens_at).max(needed_at);
+        let earliest = needed_at.max(opens_at).max(pace_allows_at);
         if now >= earliest { NextClose::Now } else { NextClose::At(earliest) }
     }
 
-    /// Takes queued requests, decides on them, and forms the next entry.
-    ///
-    /// The set of batches is fixed first, and only then does `mono` read the clock
-    /// ([`world::Clock::mono`]), so that no reported spend is later than the stamp (rule C4). While
-    /// `clock` may not stamp for this term (rule C3), this does nothing, and the requests stay queued.
-    ///
-    /// # Panics
-    /// If no entry may follow those in flight; see [`Lender::next_close`].
-    pub fn close(
-        &mut self,
-        state: &State,
-        clock: &mut ClusterClock,
-        mono: impl FnOnce() -> MonoNs,
-    ) -> LenderOutput {
-        assert!(self.pipeline_opens_at().is_some(), "an entry in flight must be applied first");
-        if !clock.may_stamp(self.term) {
-            return LenderOutput::default();
+    /// When the queued requests need an entry. `None` if nothing is queued that an entry could take.
+    fn entry_needed_at(&self, now: MonoNs) -> Option<MonoNs> {
+        let has_changes = !self.documents.is_empty() || !self.tenants.is_empty() || self.accounts.is_due();
+        // Batches that request no tokens can wait for the entry of the draw reports, if that follows soon.
+        let are_batches_due =
+            self.batches.is_due() && (self.batches.wants_tokens() || !self.reports.is_imminent(now));
+        if has_changes || are_batches_due || self.are_registers_due() {
+            return Some(now);
         }
-        self.may_pipeline = state.protocol() >= pipeline::PIPELINING_SINCE;
-        // A bulk import of tenants must not delay batches.
-        let others_first =
-            self.has_changed && (self.asks.is_due() || self.accounts.is_due() || self.has_reports());
-        let document = self.documents.pop_front();
-        let tenants = if document.is_some() || others_first { None } else { self.tenants.pop_front() };
-        self.has_changed = document.is_some() || tenants.is_some();
-        let is_in_flight = |key| self.pending.iter().any(|entry| entry.keys.contains(&key));
-        // Batches and reports wait for the next entry, so that they are sized by the new limits.
-        let asks = if self.has_changed { Vec::new() } else { self.asks.take(is_in_flight) };
-        let registers =
-            if self.are_registers_due() { self.registers.drain(..).collect() } else { Vec::new() };
-        let (accounts, account_tickets) =
-            if self.has_changed { Default::default() } else { self.accounts.take() };
 
-        let now = mono();
-        let Some(stamp) = clock.stamp(self.term, state.cluster_time(), now) else {
-            return LenderOutput::default();
-        };
-
-        let mut closed = LenderOutput::default();
-        let (registers, is_any_refused) = cap_sessions(state, registers, &mut closed.replies);
-        let (document_ticket, document) = document.unzip();
-        let tenants = tenants.and_then(|queued| resolve_tenants(state, queued, &mut closed.replies));
-        let (tenants_ticket, tenants) = tenants.unzip();
-        let (register_tickets, registers): (Vec<_>, Vec<_>) = registers.into_iter().unzip();
-        let mut pending = PendingEntry {
-            document: document_ticket,
-            tenants: tenants_ticket,
-            registers: register_tickets,
-            batches: Vec::new(),
-            accounts: account_tickets,
-            keys: BTreeSet::new(),
-            closed_at: now,
-        };
-        let asks = self.filter_batches(state, asks, now, &mut closed.replies);
-        let mut sizing = Sizing::new(state, &mut self.demands, stamp, now);
-        for QueuedBatch { ask, .. } in &asks {
-            sizing.return_shares(ask.session, ask.shares.as_deref().unwrap_or_default());
-        }
-        let reports: Vec<Vec<_>> = asks
-            .iter()
-            .map(|w| w.ask.items.iter().map(|item| sizing.report(w.ask.session, item)).collect())
-            .collect();
-        let mut batches = Vec::new();
-        for (waiting, reported) in asks.into_iter().zip(reports) {
-            let LeaseRequest { session, seq, items, shares } = waiting.ask;
-            let shares = shares.map(|requests| sizing.decide_shares(session, &requests));
-            let decided: Vec<Decided> = items
-                .iter()
-                .zip(reported)
-                .map(|(item, report)| sizing.decide(session, item, report))
-                .collect();
-            let logged: Vec<_> = decided.iter().filter_map(|decided| decided.item.clone()).collect();
-            let batch = PendingBatch::new(waiting.ticket, session, seq, decided);
-            if logged.is_empty() && shares.is_none() {
-                closed.replies.push(batch.immediate_reply());
-            } else {
-                pending.keys.extend(logged.iter().map(|item| item.key));
-                pending.keys.extend(shares.iter().flat_map(|shares| &shares.items).map(|item| item.key));
-                pending.batches.push(batch);
-                batches.push(Batch { session, seq, items: logged, shares });
-            }
-        }
-        let mut draws = DrawsChange { reports: Vec::new(), constrained: sizing.take_constrained() };
-        pending.keys.extend(&draws.constrained);
-        let has_content = self.has_changed
-            || accounts.is_some()
-            || !registers.is_empty()
-            || !batches.is_empty()
-            || !draws.is_empty()
-            || self.reports.due().is_some_and(|due| due <= now);
-        if has_content && !self.has_changed {
-            draws.reports = self.reports.take();
-            sizing.recall_drained_shares(&draws.reports);
-        }
-        closed.pushes = sizing.recalls;
-        self.demands.prune(now);
-
-        // A rejected registration needs an entry too, because only entries expire idle sessions.
-        if has_content || is_any_refused {
-            self.due = MonoNs(self.due.0.max(now.0) + Self::ENTRY_EVERY_NS);
-            self.pending.push_back(pending);
-            closed.entry = Some(Stamped {
-                term: self.term,
-                stamp,
-                document,
-                tenants,
-                accounts,
-                registers,
-                batches,
-                draws,
-            });
-        }
-        closed
+        self.reports.due()
     }
 
     /// Call when the oldest entry in flight has been applied here. `state` includes that entry.
@@ -412,122 +318,53 @@ impl Lender {
     /// If no entry is in flight, or the outcome is another entry's.
     pub fn applied(&mut self, outcome: &StampedOutcome, state: &State) -> LenderOutput {
         let pending = self.pending.pop_front().expect("only an entry in flight can be applied");
-        self.asks.unblock();
-        let pushes = if matches!(outcome.document, Some(Ok(_))) { changed(state) } else { Vec::new() };
+        self.batches.unblock();
+
+        let is_reconfigured = matches!(outcome.document, Some(Ok(_)));
+        let pushes = if is_reconfigured { limit_change_pushes(state) } else { Vec::new() };
         LenderOutput { entry: None, replies: pending.applied(outcome), pushes }
     }
 
     /// Call when the oldest entry in flight was rejected, lost or fenced. Everything in it is void, and
     /// the term is about to finish.
     pub fn failed(&mut self) -> Vec<TicketReply> {
-        self.asks.unblock();
+        self.batches.unblock();
         self.pending.pop_front().map(PendingEntry::lost).unwrap_or_default()
     }
 
     /// Call when leadership is lost. Replies to every pending ticket.
     pub fn end(self) -> Vec<TicketReply> {
-        let mut answers: Vec<_> = self.pending.into_iter().flat_map(PendingEntry::lost).collect();
-        answers.extend(self.asks.into_tickets().map(|t| (t, Reply::Batch(Err(LeaseError::NotLeader)))));
-        answers
-            .extend(self.registers.into_iter().map(|(t, _)| (t, Reply::Session(Err(LeaseError::NotLeader)))));
-        let not_proposed = |(ticket, _)| (ticket, Reply::Document(Err(ChangeError::NotProposed)));
-        answers.extend(self.documents.into_iter().map(not_proposed));
-        let not_proposed = |(ticket, _)| (ticket, Reply::Tenants(Err(ChangeError::NotProposed)));
-        answers.extend(self.tenants.into_iter().map(not_proposed));
-        answers.extend(self.accounts.end());
-        answers
-    }
+        // The entries in flight may still be committed by the next leader.
+        let mut replies: Vec<_> = self.pending.into_iter().flat_map(PendingEntry::lost).collect();
 
-    /// Rejects invalid and stale batches, and records the demand of the others.
-    fn filter_batches(
-        &mut self,
-        state: &State,
-        asks: Vec<QueuedBatch>,
-        now: MonoNs,
-        answers: &mut Vec<TicketReply>,
-    ) -> Vec<QueuedBatch> {
-        let mut valid = Vec::with_capacity(asks.len());
-        for waiting in asks {
-            let LeaseRequest { session, seq, ref items, ref shares } = waiting.ask;
-            let refused = match state.sessions().get(session) {
-                None => Some(LeaseError::UnknownSession),
-                Some(known) if known.node != waiting.from => Some(LeaseError::UnknownSession),
-                Some(known) if seq <= known.last_seq => Some(LeaseError::NotLeader),
-                // Some member could not read the entry.
-                Some(_) if shares.is_some() && state.protocol() < RATE_SHARES_SINCE => {
-                    Some(LeaseError::NotLeader)
-                }
-                // Its gateway has timed out, so a grant would go unused.
-                Some(_) if now.since(waiting.since) > ns(FAILOVER_MAX) => Some(LeaseError::Overloaded),
-                Some(_) => None,
-            };
-            if let Some(error) = refused {
-                answers.push((waiting.ticket, Reply::Batch(Err(error))));
-                continue;
-            }
-            for returned in shares.iter().flatten().filter(|request| request.parts_max == 0) {
-                self.demands.forget(returned.key, session);
-            }
-            for item in items {
-                self.demands.record(item.key, session, item.demand_per_ks, now);
-            }
-            valid.push(waiting);
+        // The queued requests were never proposed.
+        for ticket in self.batches.into_tickets() {
+            replies.push((ticket, Reply::Batch(Err(LeaseError::NotLeader))));
         }
-        valid
+        for (ticket, _) in self.registers {
+            replies.push((ticket, Reply::Session(Err(LeaseError::NotLeader))));
+        }
+        for (ticket, _) in self.documents {
+            replies.push((ticket, Reply::Document(Err(ChangeError::NotProposed))));
+        }
+        for (ticket, _) in self.tenants {
+            replies.push((ticket, Reply::Tenants(Err(ChangeError::NotProposed))));
+        }
+        replies.extend(self.accounts.end());
+        replies
     }
-}
-
-/// Turns a queued write into the change to log, or rejects it.
-fn resolve_tenants(
-    state: &State,
-    (ticket, write): (Ticket, TenantWrite),
-    replies: &mut Vec<TicketReply>,
-) -> Option<(Ticket, TenantsChange)> {
-    match write.resolve(
-        state.tenants(),
-        &state.configuration().cloned().unwrap_or_default(),
-        state.protocol(),
-    ) {
-        Ok(change) => Some((ticket, change)),
-        Err(error) => {
-            replies.push((ticket, Reply::Tenants(Err(error.into()))));
-            None
-        }
-    }
-}
-
-/// Rejects registrations that would give a member more than `Lender::SESSIONS_MAX` sessions. Also returns
-/// whether there were any.
-fn cap_sessions(
-    state: &State,
-    mut registers: Vec<(Ticket, Register)>,
-    answers: &mut Vec<TicketReply>,
-) -> (Vec<(Ticket, Register)>, bool) {
-    let asked = registers.len();
-    let mut new: BTreeMap<RaftId, usize> = BTreeMap::new();
-    registers.retain(|(ticket, register)| {
-        if state.sessions().is_registered(register) {
-            return true;
-        }
-        let new = new.entry(register.node).or_default();
-        let has_room = state.sessions().count_of(register.node) + *new < Lender::SESSIONS_MAX;
-        if has_room {
-            *new += 1;
-        } else {
-            answers.push((*ticket, Reply::Session(Err(LeaseError::Overloaded))));
-        }
-        has_room
-    });
-    let is_any_refused = registers.len() < asked;
-    (registers, is_any_refused)
 }
 
 /// A `Push::Changed` for each changed quota, to every node with a session.
-fn changed(state: &State) -> Vec<(RaftId, Push)> {
+fn limit_change_pushes(state: &State) -> Vec<(RaftId, Push)> {
     let limits = state.changed_limits();
     let nodes: BTreeSet<RaftId> = state.sessions().iter().map(|(_, session)| session.node).collect();
-    let to = |node| limits.iter().map(move |limit| (node, Push::Changed(*limit)));
-    nodes.into_iter().flat_map(to).collect()
+
+    let mut pushes = Vec::new();
+    for node in nodes {
+        pushes.extend(limits.iter().map(|limit| (node, Push::Changed(*limit))));
+    }
+    pushes
 }
 
 #[cfg(test)]

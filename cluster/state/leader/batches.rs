@@ -1,7 +1,7 @@
 //! The leader's queue of lease batches.
 //!
-//! Grants are sized by the applied state, so a batch waits while an entry in flight changes one of its buckets. Other batches pass
-//! it, unless they share a key or the session with it.
+//! Grants are sized by the applied state, so a batch waits while an entry in flight changes one of its
+//! buckets. Other batches pass it, unless they share a key or the session with it.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -16,7 +16,24 @@ pub(super) struct QueuedBatch {
     pub ticket: Ticket,
     pub from: RaftId,
     pub since: MonoNs,
-    pub ask: LeaseRequest,
+    pub request: LeaseRequest,
+}
+
+impl QueuedBatch {
+    /// The node must match too: a batch for another node's session voids nothing, and is rejected later.
+    fn has_same_sender(&self, other: &Self) -> bool {
+        self.request.session == other.request.session && self.from == other.from
+    }
+
+    fn shares_key_with(&self, other: &Self) -> bool {
+        let keys: BTreeSet<Key> = self.request.keys().collect();
+        other.request.keys().any(|key| keys.contains(&key))
+    }
+
+    /// Whether requests at the gateway need tokens.
+    fn has_waiters(&self) -> bool {
+        self.request.items.iter().any(|item| item.need > 0)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -28,31 +45,34 @@ pub(super) struct BatchQueue {
 }
 
 impl BatchQueue {
-    /// Returns the ticket that is void: this one if it cannot be queued, or that of an older batch which it replaces.
+    /// Queues a batch. Returns the ticket of a batch that is now void, if any: the new batch if it cannot be
+    /// queued, or an older batch that it replaces.
     pub fn push(&mut self, new: QueuedBatch) -> Option<Ticket> {
-        if new.ask.item_count() > LeaseRequest::ITEMS_MAX {
+        if new.request.item_count() > LeaseRequest::ITEMS_MAX {
             return Some(new.ticket);
         }
         self.is_blocked = false;
-        let items: usize = self.batches.iter().chain([&new]).map(|batch| batch.ask.item_count()).sum();
-        // The node must match too: a batch for another node's session voids nothing, and is rejected later.
-        let is_same_session = |old: &QueuedBatch| (old.ask.session, old.from) == (new.ask.session, new.from);
-        if let Some(position) = self.batches.iter().rposition(is_same_session) {
-            // Half of the queue is reserved for the first batch of each session.
-            let is_crowded =
-                self.batches.len() >= Lender::BATCHES_MAX / 2 || items > Lender::QUEUED_ITEMS_MAX / 2;
-            let older = &mut self.batches[position];
-            // The network has delayed this batch, and the ledger would skip it.
-            if new.ask.seq <= older.ask.seq {
+
+        let items: usize = self.batches.iter().chain([&new]).map(|batch| batch.request.item_count()).sum();
+        let is_full = self.batches.len() >= Lender::BATCHES_MAX || items > Lender::QUEUED_ITEMS_MAX;
+        let is_half_full =
+            self.batches.len() >= Lender::BATCHES_MAX / 2 || items > Lender::QUEUED_ITEMS_MAX / 2;
+
+        if let Some(previous) = self.batches.iter_mut().rfind(|queued| queued.has_same_sender(&new)) {
+            // The network has delayed the new batch, and the ledger would skip it.
+            if new.request.seq <= previous.request.seq {
                 return Some(new.ticket);
             }
-            // A gateway repeats a key only after it has given up on the older batch.
-            let keys: BTreeSet<Key> = new.ask.keys().collect();
-            if is_crowded || older.ask.keys().any(|key| keys.contains(&key)) {
-                return Some(std::mem::replace(older, new).ticket);
+
+            // Half of the queue is reserved for the first batch of each session. And a gateway repeats a key
+            // only after it has given up on the previous batch.
+            if is_half_full || new.shares_key_with(previous) {
+                let replaced = std::mem::replace(previous, new);
+                return Some(replaced.ticket);
             }
         }
-        if self.batches.len() >= Lender::BATCHES_MAX || items > Lender::QUEUED_ITEMS_MAX {
+
+        if is_full {
             return Some(new.ticket);
         }
         self.batches.push_back(new);
@@ -64,11 +84,11 @@ impl BatchQueue {
         !self.batches.is_empty() && !self.is_blocked
     }
 
-    /// Whether any batch asks for tokens.
+    /// Whether any batch requests tokens.
     pub fn wants_tokens(&self) -> bool {
         self.batches
             .iter()
-            .flat_map(|batch| &batch.ask.items)
+            .flat_map(|batch| &batch.request.items)
             .any(|item| item.need > 0 || item.want > item.held)
     }
 
@@ -77,37 +97,50 @@ impl BatchQueue {
         self.is_blocked = false;
     }
 
-    /// The oldest batches that fit into one entry. Sessions without waiters are sorted first, so that the tokens they return are
-    /// available to the others.
+    /// Takes the batches for one entry. `is_in_flight` is whether an entry in flight changes a key's bucket.
     pub fn take(&mut self, is_in_flight: impl Fn(Key) -> bool) -> Vec<QueuedBatch> {
+        let mut taken = self.take_unblocked(is_in_flight);
+        self.is_blocked = taken.is_empty();
+
+        // Sessions without waiters go first, so that the tokens they return are available to the others. The
+        // sort is stable, so the batches of one session stay in order.
+        let sessions_with_waiters: BTreeSet<_> =
+            taken.iter().filter(|batch| batch.has_waiters()).map(|batch| batch.request.session).collect();
+        taken.sort_by_key(|batch| sessions_with_waiters.contains(&batch.request.session));
+        taken
+    }
+
+    /// Takes the oldest batches that need not wait for another entry, as many as fit into one entry.
+    fn take_unblocked(&mut self, is_in_flight: impl Fn(Key) -> bool) -> Vec<QueuedBatch> {
         let mut taken = Vec::new();
         let mut items = 0;
         let mut blocked_keys = BTreeSet::new();
         let mut blocked_sessions = BTreeSet::new();
         let mut taken_keys = BTreeSet::new();
+
         let mut position = 0;
-        while let Some(QueuedBatch { ask, from, .. }) = self.batches.get(position) {
-            if blocked_sessions.contains(&ask.session)
-                || ask.keys().any(|key| is_in_flight(key) || blocked_keys.contains(&key))
-                // A retry must follow the entry of the void batch, so that its report returns what that batch is granted.
-                || ask.keys().any(|key| taken_keys.contains(&(*from, ask.session, key)))
-            {
-                blocked_sessions.insert(ask.session);
-                blocked_keys.extend(ask.keys());
+        while let Some(QueuedBatch { request, from, .. }) = self.batches.get(position) {
+            let is_key_blocked = |key| {
+                // A retry must follow the entry of the void batch, so that its report returns what that batch
+                // is granted.
+                let is_retry = taken_keys.contains(&(*from, request.session, key));
+                is_retry || is_in_flight(key) || blocked_keys.contains(&key)
+            };
+            if blocked_sessions.contains(&request.session) || request.keys().any(is_key_blocked) {
+                // No later batch with the same session or one of the same keys may pass this batch.
+                blocked_sessions.insert(request.session);
+                blocked_keys.extend(request.keys());
                 position += 1;
                 continue;
             }
-            items += ask.item_count();
+
+            items += request.item_count();
             if items > Lender::ENTRY_ITEMS_MAX {
                 break;
             }
-            taken_keys.extend(ask.keys().map(|key| (*from, ask.session, key)));
+            taken_keys.extend(request.keys().map(|key| (*from, request.session, key)));
             taken.extend(self.batches.remove(position));
         }
-        self.is_blocked = taken.is_empty();
-        let with_waiters = taken.iter().filter(|batch| batch.ask.items.iter().any(|item| item.need > 0));
-        let with_waiters: BTreeSet<_> = with_waiters.map(|batch| batch.ask.session).collect();
-        taken.sort_by_key(|batch| with_waiters.contains(&batch.ask.session));
         taken
     }
 

@@ -10,11 +10,12 @@ use world::MonoNs;
 
 use super::demand::{Demands, Recalled};
 use super::lease_cap::lease_cap;
-use super::sizing::{self, ItemRequest, Level};
+use super::sizing::{self, ItemRequest, Level, RetryAdvice};
 use crate::State;
 use crate::command::Item;
 use crate::ids::{ClusterTime, Key, RaftId, SessionId, Tokens};
 use crate::lease::{Granted, LeaseRequestItem, Push};
+use crate::ledger::bucket::Lease;
 use crate::shadow::BucketView;
 use crate::times::{TTL, ns};
 
@@ -30,10 +31,28 @@ const KILOSECOND_NS: u128 = 1_000_000_000_000;
 pub(crate) struct Reported {
     /// The tokens that the gateway holds stay valid.
     keep: bool,
-    /// It frees tokens, closes a lease, or voids the gateway's lease, so it must be logged.
-    moves: bool,
-    /// The lease is due for renewal.
-    renew: bool,
+    /// The report frees tokens, or closes, voids or renews a lease, so it is logged even without a grant.
+    must_log: bool,
+}
+
+/// What the reply says about the requests that wait at the gateway.
+#[derive(Clone, Copy, Debug)]
+enum Waiters {
+    /// The gateway has tokens for all of them.
+    Served,
+    /// Some of them lack tokens.
+    Short(RetryAdvice),
+    /// Some of them lack tokens, but may be within their limit: see [`withheld`].
+    Undecided(RetryAdvice),
+}
+
+impl Waiters {
+    fn advice(self) -> Option<RetryAdvice> {
+        match self {
+            Self::Served => None,
+            Self::Short(advice) | Self::Undecided(advice) => Some(advice),
+        }
+    }
 }
 
 /// The decision on one item.
@@ -77,6 +96,7 @@ impl<'a> Sizing<'a> {
         }
     }
 
+    /// This entry's copy of a key's bucket, which is made on first use.
     fn shadow(&mut self, key: Key) -> Option<&mut BucketView> {
         self.shadows.entry(key).or_insert_with(|| self.state.shadow(key, self.stamp)).as_mut()
     }
@@ -86,25 +106,31 @@ impl<'a> Sizing<'a> {
     pub fn report(&mut self, session: SessionId, item: &LeaseRequestItem) -> Option<Reported> {
         let stamp = self.stamp;
         let shadow = self.shadow(item.key)?;
-        let gives = item.lid.is_none() && item.spent > 0;
-        if gives {
+
+        let returns_allowance = item.lid.is_none() && item.spent > 0;
+        if returns_allowance {
             shadow.add(item.spent);
         }
-        let before = shadow.lease(session).cloned();
+        let lease_before = shadow.lease(session).cloned();
         let keep = shadow.report(session, item.lid, item.held, item.spent);
-        let (moves, renew) = match before {
+
+        let must_log = match lease_before {
             Some(lease) if Some(lease.lid) == item.lid => {
-                let left_ns = lease.exp.0.saturating_sub(stamp.0);
-                (lease.out != item.held, item.held > 0 && left_ns < RENEWED_BELOW_NS)
+                let expires_in_ns = lease.exp.0.saturating_sub(stamp.0);
+                let needs_renewal = item.held > 0 && expires_in_ns < RENEWED_BELOW_NS;
+                lease.out != item.held || needs_renewal
             }
-            Some(_) => (true, false),
-            // This must go through the log, because another leader might still count that lease.
-            None => (item.held > 0 || item.lid.is_some() || gives, false),
+            // The gateway never received the ledger's lease, whose tokens now return.
+            Some(_) => true,
+            // A lease that only the gateway knows is closed through the log, because another leader might
+            // still count it.
+            None => item.held > 0 || item.lid.is_some() || returns_allowance,
         };
-        Some(Reported { keep, moves, renew })
+        Some(Reported { keep, must_log })
     }
 
-    /// Decides on an item whose report is booked.
+    /// Sizes the grant for one item, and forms the reply. `reported` is the item's result of
+    /// [`Sizing::report`].
     pub fn decide(
         &mut self,
         session: SessionId,
@@ -121,6 +147,8 @@ impl<'a> Sizing<'a> {
             demand: item.demand_per_ks,
             demand_all: self.demands.total_per_ks(item.key, self.now).max(item.demand_per_ks),
         };
+
+        // The grant is taken from the copy of the bucket, so that later items of the entry see what is left.
         let Some(Some(shadow)) = self.shadows.get_mut(&item.key) else { return self.no_bucket(item) };
         let grant = sizing::grant(&Level::of(shadow), &request);
         if grant > 0 {
@@ -129,37 +157,31 @@ impl<'a> Sizing<'a> {
         let level = Level::of(shadow);
         let in_shares = shadow.bucket.in_shares();
 
-        let lacking = if request.is_short(grant) { request.lacking(grant) } else { 0 };
-        let others: Vec<(SessionId, Tokens)> = if lacking > 0 {
-            shadow.leases().iter().map(|lease| (lease.session, lease.out)).collect()
-        } else {
-            Vec::new()
-        };
+        // If tokens run short, get back those that are set aside for draws or held by other gateways.
+        let is_short = request.is_short(grant);
+        let leases = if is_short { shadow.leases().to_vec() } else { Vec::new() };
         if request.want > held {
+            let lacking = if is_short { request.lacking(grant) } else { 0 };
             self.constrain_if_low(item.key, &level, lacking);
         }
+        let mut expects_tokens = false;
+        if in_shares > 0 && (is_short || shares::falls_behind(&level, in_shares, request.demand_all)) {
+            expects_tokens |= self.recall_shares(item.key, 0);
+        }
+        if is_short {
+            expects_tokens |= self.recall_leases(item.key, session, &leases, is_urgent(&level, &request));
+        }
 
-        let withheld = self.withheld(item.key, &level, lacking);
-        let wants_shares = in_shares > 0
-            && (request.is_short(grant) || shares::falls_behind(&level, in_shares, request.demand_all));
-        let expects_shares = wants_shares && self.recall_shares(item.key, 0);
-        let refused = request.is_short(grant).then(|| {
-            let urgent = level.tight() || !request.saturates(&level.limit) || sizing::is_scarce(&level.limit);
-            let recalled = self.recall(item.key, session, &others, urgent) || expects_shares;
-            match withheld {
-                Some(advice) if advice.hold || !recalled => advice,
-                _ => sizing::rejection(&level, &request, grant, recalled),
-            }
-        });
+        let waiters = self.advise_waiters(item.key, &level, &request, grant, expects_tokens);
         let granted = Granted {
             key: item.key,
             keep: reported.keep,
             lid: item.lid,
             grant: 0,
             ttl_ns: 0,
-            retry_after_ns: refused.map_or(0, |rejection| rejection.retry_after_ns),
-            hold: refused.is_some_and(|rejection| rejection.hold),
-            is_undecided: withheld.is_some(),
+            retry_after_ns: waiters.advice().map_or(0, |advice| advice.retry_after_ns),
+            hold: waiters.advice().is_some_and(|advice| advice.hold),
+            is_undecided: matches!(waiters, Waiters::Undecided(_)),
             tight: level.tight(),
             plenty: level.plenty(),
             left: level.central,
@@ -168,42 +190,56 @@ impl<'a> Sizing<'a> {
             unknown: false,
             full: false,
         };
-        let logged = grant > 0 || reported.moves || reported.renew;
-        let item = logged.then(|| Item {
-            key: item.key,
-            lid: item.lid,
-            held: item.held,
-            spent: item.spent,
-            min: if grant > 0 { item.min.min(grant) } else { 0 },
-            max: grant,
-            ttl_ns: ns(TTL),
-        });
-        Decided { granted, item, need: request.need, held }
+
+        let logged = if grant > 0 || reported.must_log { Some(item_to_log(item, grant)) } else { None };
+        Decided { granted, item: logged, need: request.need, held }
+    }
+
+    /// What becomes of the gateway's waiters after `grant`. `expects_tokens` is whether another gateway is
+    /// expected to respond to a recall.
+    fn advise_waiters(
+        &self,
+        key: Key,
+        level: &Level,
+        request: &ItemRequest,
+        grant: Tokens,
+        expects_tokens: bool,
+    ) -> Waiters {
+        if !request.is_short(grant) {
+            return Waiters::Served;
+        }
+
+        let usual_advice = || sizing::rejection(level, request, grant, expects_tokens);
+        let Some(advice) = self.advice_if_withheld(key, level, request.lacking(grant)) else {
+            return Waiters::Short(usual_advice());
+        };
+
+        // The withheld tokens are not worth waiting for, but the recalled tokens are.
+        if !advice.hold && expects_tokens {
+            return Waiters::Undecided(usual_advice());
+        }
+        Waiters::Undecided(advice)
     }
 
     /// Recalls tokens from other gateways that probably have spare ones. Returns whether any is expected to
     /// respond.
-    fn recall(
-        &mut self,
-        key: Key,
-        requester: SessionId,
-        leases: &[(SessionId, Tokens)],
-        urgent: bool,
-    ) -> bool {
-        // A rejection by a slow bucket lasts long, so it must not be based on a guess of what the others have spent.
+    fn recall_leases(&mut self, key: Key, requester: SessionId, leases: &[Lease], is_urgent: bool) -> bool {
+        // A rejection by a slow bucket lasts long, so it must not be based on a guess of what the others have
+        // spent.
         let is_slow = self.state.limit(key).is_some_and(|limit| lease_cap(&limit).is_some());
-        let mut awaited = false;
-        for &(session, out) in leases.iter().filter(|(session, _)| *session != requester) {
-            let (age_ns, demand) = self.demands.last(key, session, self.now).unwrap_or((u64::MAX, 0));
-            let spent = u128::from(demand).saturating_mul(u128::from(age_ns));
-            let spare =
-                u128::from(out) * KILOSECOND_NS * 2 > spent.saturating_mul(2).saturating_add(KILOSECOND_NS);
-            if !(spare || is_slow || (urgent && age_ns >= SILENT_NS)) {
-                continue;
+
+        let mut expects_response = false;
+        for lease in leases.iter().filter(|lease| lease.session != requester) {
+            // A gateway without a report counts as silent, and as having spent nothing.
+            let last_report = self.demands.last(key, lease.session, self.now);
+            let (age_ns, demand_per_ks) = last_report.unwrap_or((u64::MAX, 0));
+            let is_silent = age_ns >= SILENT_NS;
+
+            if is_slow || has_spare_tokens(lease, demand_per_ks, age_ns) || (is_urgent && is_silent) {
+                expects_response |= self.recall_from(key, lease.session);
             }
-            awaited |= self.recall_from(key, session);
         }
-        awaited
+        expects_response
     }
 
     /// Recalls a key from one gateway, unless that was just done. Returns whether it is expected to respond.
@@ -238,5 +274,36 @@ impl<'a> Sizing<'a> {
             full: limit.is_some(),
         };
         Decided { granted, item: None, need: item.need, held: 0 }
+    }
+}
+
+/// Whether a shortage justifies a recall from gateways that have probably spent their leases. It does if
+/// unreported spends are about to stop the refill, if the demand is within the limit, or if each token
+/// matters.
+fn is_urgent(level: &Level, request: &ItemRequest) -> bool {
+    level.tight() || !request.saturates(&level.limit) || sizing::is_scarce(&level.limit)
+}
+
+/// Whether more than half a token of a lease is left, if its gateway has spent at the rate `demand_per_ks`
+/// for `age_ns`.
+fn has_spare_tokens(lease: &Lease, demand_per_ks: u64, age_ns: u64) -> bool {
+    // All three are in units of 1/`KILOSECOND_NS` tokens.
+    let leased = u128::from(lease.out) * KILOSECOND_NS;
+    let spent = u128::from(demand_per_ks).saturating_mul(u128::from(age_ns));
+    let half_token = KILOSECOND_NS / 2;
+
+    leased > spent.saturating_add(half_token)
+}
+
+/// The gateway's report and the leader's grant, as the log stores them.
+fn item_to_log(item: &LeaseRequestItem, grant: Tokens) -> Item {
+    Item {
+        key: item.key,
+        lid: item.lid,
+        held: item.held,
+        spent: item.spent,
+        min: item.min.min(grant),
+        max: grant,
+        ttl_ns: ns(TTL),
     }
 }

@@ -4,6 +4,7 @@
 //! gateway.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use world::MonoNs;
 
@@ -65,13 +66,16 @@ impl Demands {
 
     /// Records a session's demand for `key`.
     pub fn record(&mut self, key: Key, session: SessionId, demand_per_ks: u64, now: MonoNs) {
-        let known = self.keys.get(&key).is_some_and(|sessions| sessions.contains_key(&session));
-        if !known {
+        let is_known = self.keys.get(&key).is_some_and(|sessions| sessions.contains_key(&session));
+        if !is_known {
             if self.reported >= Self::REPORTS_MAX {
                 return;
             }
             self.reported += 1;
         }
+
+        // The report counts as the response to any recall. The time of that recall is kept, to pace the next
+        // one.
         let sessions = self.keys.entry(key).or_default();
         let recalled_at = sessions.get(&session).and_then(|reported| reported.recalled_at);
         sessions.insert(session, Report { demand_per_ks, at: now, recalled_at, unanswered_since: None });
@@ -79,8 +83,10 @@ impl Demands {
 
     /// Drops a session's report for `key`, and with it any unanswered recall.
     pub fn forget(&mut self, key: Key, session: SessionId) {
-        let report = self.keys.get_mut(&key).and_then(|sessions| sessions.remove(&session));
-        self.reported -= usize::from(report.is_some());
+        let Some(sessions) = self.keys.get_mut(&key) else { return };
+        if sessions.remove(&session).is_some() {
+            self.reported -= 1;
+        }
     }
 
     /// Demand of all sessions for `key`, per 1000 s.
@@ -102,37 +108,30 @@ impl Demands {
             self.record(key, session, 0, now);
         }
         let Some(reported) = self.keys.get_mut(&key).and_then(|sessions| sessions.get_mut(&session)) else {
+            // There was no room for the report, so recalls could not be paced.
             return Recalled::Dead;
         };
-        let dead = reported.unanswered_since.is_some_and(|since| now.since(since) >= UNANSWERED_MAX_NS);
-        let every = if dead { RECALL_DEAD_EVERY_NS } else { RECALL_EVERY_NS };
-        match reported.recalled_at {
-            Some(at) if now.since(at) < every => {
-                if dead {
-                    Recalled::Dead
-                } else {
-                    Recalled::Before
-                }
-            }
-            _ => {
-                reported.recalled_at = Some(now);
-                reported.unanswered_since.get_or_insert(now);
-                Recalled::Now
-            }
+
+        let is_dead = reported.unanswered_since.is_some_and(|since| now.since(since) >= UNANSWERED_MAX_NS);
+        let interval_ns = if is_dead { RECALL_DEAD_EVERY_NS } else { RECALL_EVERY_NS };
+        let is_too_soon = reported.recalled_at.is_some_and(|at| now.since(at) < interval_ns);
+        if is_too_soon {
+            return if is_dead { Recalled::Dead } else { Recalled::Before };
         }
+
+        reported.recalled_at = Some(now);
+        reported.unanswered_since.get_or_insert(now);
+        Recalled::Now
     }
 
     /// Drops expired reports of a few keys. Called once per entry.
     pub fn prune(&mut self, now: MonoNs) {
-        let from = self.next.map_or(std::ops::Bound::Unbounded, std::ops::Bound::Included);
-        let visited: Vec<Key> = self
-            .keys
-            .range((from, std::ops::Bound::Unbounded))
-            .map(|(key, _)| *key)
-            .take(PRUNED_KEYS + 1)
-            .collect();
-        self.next = visited.get(PRUNED_KEYS).copied();
-        for key in visited.into_iter().take(PRUNED_KEYS) {
+        let from = self.next.map_or(Bound::Unbounded, Bound::Included);
+        let mut remaining = self.keys.range((from, Bound::Unbounded)).map(|(key, _)| *key);
+        let visited: Vec<Key> = remaining.by_ref().take(PRUNED_KEYS).collect();
+        self.next = remaining.next();
+
+        for key in visited {
             let sessions = self.keys.entry(key).or_default();
             let before = sessions.len();
             sessions.retain(|_, reported| now.since(reported.at) < EXPIRES_NS);
@@ -145,9 +144,10 @@ impl Demands {
 }
 
 impl Report {
+    /// The reported demand, halved for each `HALVED_EVERY_NS` that has begun since the report was fresh.
     fn decayed(&self, now: MonoNs) -> u64 {
-        let old = now.since(self.at).saturating_sub(FRESH_NS);
-        let halvings = u32::try_from(old.div_ceil(HALVED_EVERY_NS)).unwrap_or(u32::MAX);
+        let stale_ns = now.since(self.at).saturating_sub(FRESH_NS);
+        let halvings = u32::try_from(stale_ns.div_ceil(HALVED_EVERY_NS)).unwrap_or(u32::MAX);
         self.demand_per_ks.checked_shr(halvings).unwrap_or(0)
     }
 }

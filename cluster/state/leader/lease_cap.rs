@@ -1,6 +1,7 @@
 //! How many tokens of a slow bucket may be leased ahead of demand (docs/internals/quota-algorithm.md).
 //!
-//! A lease is lost with its node. A fast bucket refills that loss within a minute; a daily or monthly quota does not.
+//! A lease is lost with its node. A fast bucket refills that loss within a minute; a daily or monthly quota
+//! does not.
 
 use config::quota::Limit;
 
@@ -14,7 +15,10 @@ const CAP_PERCENT: u64 = 2;
 /// `None` if the bucket is fast, and its leases are sized by demand alone.
 pub fn lease_cap(limit: &Limit) -> Option<Tokens> {
     let fill_ns = u128::from(limit.burst) * u128::from(limit.per_ns) / u128::from(limit.tokens.max(1));
-    (fill_ns > FAST_FILL_NS_MAX).then(|| limit.burst.saturating_mul(CAP_PERCENT) / 100)
+    if fill_ns <= FAST_FILL_NS_MAX {
+        return None;
+    }
+    Some(limit.burst.saturating_mul(CAP_PERCENT) / 100)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use world::MonoNs;
 
 use super::accounts::PendingAccounts;
 use super::decide::Decided;
-use super::sizing::OUTRUN;
+use super::sizing::RETRY_SOON;
 use super::{ChangeError, Reply, Ticket, TicketReply};
 use crate::command::{BatchOutcome, ItemOutcome, StampedOutcome};
 use crate::ids::{Key, SessionId, Tokens};
@@ -29,6 +29,7 @@ pub(crate) struct PendingEntry {
 }
 
 impl PendingEntry {
+    /// Pairs each ticket with its part of the entry's outcome.
     pub fn applied(self, outcome: &StampedOutcome) -> Vec<TicketReply> {
         assert_eq!(self.registers.len(), outcome.sessions.len(), "one session per registration, in order");
         assert_eq!(self.batches.len(), outcome.batches.len(), "one outcome per batch, in order");
@@ -38,35 +39,41 @@ impl PendingEntry {
             "one outcome per configuration change"
         );
         assert_eq!(self.tenants.is_some(), outcome.tenants.is_some(), "one outcome per tenant change");
-        let document = self.document.into_iter().zip(outcome.document.clone());
-        let tenants = self.tenants.into_iter().zip(outcome.tenants.clone());
-        let registers = self.registers.into_iter().zip(&outcome.sessions);
-        let batches = self.batches.into_iter().zip(&outcome.batches);
-        document
-            .map(|(ticket, revision)| (ticket, Reply::Document(revision.map_err(ChangeError::Rejected))))
-            .chain(
-                tenants.map(|(ticket, index)| (ticket, Reply::Tenants(index.map_err(ChangeError::Tenants)))),
-            )
-            .chain(registers.map(|(ticket, session)| (ticket, Reply::Session(Ok(*session)))))
-            .chain(batches.map(|(batch, outcome)| batch.applied(outcome)))
-            .chain(self.accounts.applied(&outcome.accounts))
-            .collect()
+
+        let mut replies = Vec::with_capacity(self.registers.len() + self.batches.len());
+        if let Some((ticket, result)) = self.document.zip(outcome.document.clone()) {
+            replies.push((ticket, Reply::Document(result.map_err(ChangeError::Rejected))));
+        }
+        if let Some((ticket, result)) = self.tenants.zip(outcome.tenants.clone()) {
+            replies.push((ticket, Reply::Tenants(result.map_err(ChangeError::Tenants))));
+        }
+        for (ticket, session) in self.registers.into_iter().zip(&outcome.sessions) {
+            replies.push((ticket, Reply::Session(Ok(*session))));
+        }
+        for (batch, outcome) in self.batches.into_iter().zip(&outcome.batches) {
+            replies.push(batch.applied(outcome));
+        }
+        replies.extend(self.accounts.applied(&outcome.accounts));
+        replies
     }
 
     /// The replies if it is unknown whether the entry will be applied.
     pub fn lost(self) -> Vec<TicketReply> {
-        let document = self.document.map(|ticket| (ticket, Reply::Document(Err(ChangeError::Unknown))));
-        let tenants = self.tenants.map(|ticket| (ticket, Reply::Tenants(Err(ChangeError::Unknown))));
-        let session = |ticket| (ticket, Reply::Session(Err(LeaseError::NotLeader)));
-        let batch = |batch: PendingBatch| (batch.ticket, Reply::Batch(Err(LeaseError::NotLeader)));
-        let registers = self.registers.into_iter().map(session);
-        document
-            .into_iter()
-            .chain(tenants)
-            .chain(registers)
-            .chain(self.batches.into_iter().map(batch))
-            .chain(self.accounts.lost())
-            .collect()
+        let mut replies = Vec::new();
+        if let Some(ticket) = self.document {
+            replies.push((ticket, Reply::Document(Err(ChangeError::Unknown))));
+        }
+        if let Some(ticket) = self.tenants {
+            replies.push((ticket, Reply::Tenants(Err(ChangeError::Unknown))));
+        }
+        for ticket in self.registers {
+            replies.push((ticket, Reply::Session(Err(LeaseError::NotLeader))));
+        }
+        for batch in self.batches {
+            replies.push((batch.ticket, Reply::Batch(Err(LeaseError::NotLeader))));
+        }
+        replies.extend(self.accounts.lost());
+        replies
     }
 }
 
@@ -111,6 +118,8 @@ impl PendingBatch {
             }
             BatchOutcome::Stale => return (self.ticket, Reply::Batch(Err(LeaseError::NotLeader))),
         };
+
+        // Items that were not logged keep the reply that the leader decided on.
         let logged: Vec<&mut PendingItem> = self.items.iter_mut().filter(|item| item.logged).collect();
         assert_eq!(logged.len(), outcomes.len(), "one outcome per item, in order");
         for (item, outcome) in logged.into_iter().zip(outcomes) {
@@ -134,11 +143,18 @@ impl PendingItem {
         granted.grant = outcome.grant;
         granted.ttl_ns = outcome.ttl_ns;
         granted.left = outcome.left;
-        (granted.unknown, granted.full) = (outcome.unknown, outcome.full);
+        granted.unknown = outcome.unknown;
+        granted.full = outcome.full;
+        if outcome.unknown || outcome.full {
+            return;
+        }
+
+        // If the leader expected to serve all waiters, the reply has no retry time yet.
         let held = if outcome.keep { self.held } else { 0 };
-        let short = self.need > 0 && held.saturating_add(outcome.grant) < self.need;
-        if short && granted.retry_after_ns == 0 && !outcome.unknown && !outcome.full {
-            (granted.retry_after_ns, granted.hold) = (OUTRUN.retry_after_ns, OUTRUN.hold);
+        let has_waiters_left = held.saturating_add(outcome.grant) < self.need;
+        if has_waiters_left && granted.retry_after_ns == 0 {
+            granted.retry_after_ns = RETRY_SOON.retry_after_ns;
+            granted.hold = RETRY_SOON.hold;
         }
     }
 }

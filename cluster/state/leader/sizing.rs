@@ -67,8 +67,13 @@ impl Level {
     /// Whether refill is about to stop because spends are not yet reported, so that reports are urgent.
     pub fn tight(&self) -> bool {
         let room = i128::from(self.limit.burst) - i128::from(self.central) - i128::from(self.out);
-        let refilled = i128::from(2 * report_interval_ns(&self.limit)) * i128::from(self.limit.tokens);
-        room.saturating_mul(i128::from(self.limit.per_ns)) < refilled && self.is_low()
+
+        // Both sides of the comparison are in units of 1/`per_ns` tokens.
+        let two_reports_ns = 2 * report_interval_ns(&self.limit);
+        let refill = i128::from(two_reports_ns) * i128::from(self.limit.tokens);
+        let refill_stops_soon = room.saturating_mul(i128::from(self.limit.per_ns)) < refill;
+
+        refill_stops_soon && self.is_low()
     }
 
     /// Whether the bucket has so many tokens that gateways may hold more and send fewer batches.
@@ -79,7 +84,8 @@ impl Level {
     /// Whether less than a quarter is left, or less than half and only a few tokens. Leases take half of the
     /// bucket even at a modest demand (see [`holdable`]), so half is no sign of a shortage.
     fn is_low(&self) -> bool {
-        i128::from(self.central) * 4 < i128::from(self.limit.burst) || self.central < 4 && self.below_half()
+        let is_below_quarter = i128::from(self.central) * 4 < i128::from(self.limit.burst);
+        is_below_quarter || (self.central < 4 && self.below_half())
     }
 
     /// Tokens that still fit. Leased tokens count towards the burst.
@@ -97,12 +103,15 @@ impl Level {
     /// half a token late on average.
     fn until_holds_ns(&self, tokens: Tokens) -> u64 {
         let lacking = i128::from(tokens) - i128::from(self.central);
-        let parts = lacking.saturating_mul(i128::from(self.limit.per_ns)) - i128::from(self.rem);
-        if parts <= 0 {
+        // A token has `per_ns` units, and `limit.tokens` units are refilled per nanosecond.
+        let lacking_units = lacking.saturating_mul(i128::from(self.limit.per_ns)) - i128::from(self.rem);
+        if lacking_units <= 0 {
             return 0;
         }
-        let rate = i128::from(self.limit.tokens.max(1));
-        u64::try_from((parts + rate - 1) / rate).unwrap_or(u64::MAX)
+
+        let units_per_ns = i128::from(self.limit.tokens.max(1));
+        let rounded_up_ns = (lacking_units + units_per_ns - 1) / units_per_ns;
+        u64::try_from(rounded_up_ns).unwrap_or(u64::MAX)
     }
 }
 
@@ -129,63 +138,94 @@ impl ItemRequest {
         self.need > 0 && self.held.saturating_add(grant) < self.need
     }
 
-    /// The tokens that the next waiter lacks after `grant`, as far as the leader knows.
+    /// The tokens that the next waiter lacks after `grant`. The leader knows only the first waiter's cost,
+    /// and assumes one token for a later waiter.
     pub fn lacking(&self, grant: Tokens) -> Tokens {
         if grant >= self.min { 1 } else { self.min }
     }
 
     /// Whether the total demand is at least 95% of the rate.
     pub fn saturates(&self, limit: &Limit) -> bool {
-        (u128::from(self.demand_all) * u128::from(limit.per_ns)).saturating_mul(100)
-            >= u128::from(limit.tokens).saturating_mul(95 * KILOSECOND_NS)
+        // demand_all / 1000 s ≥ 0.95 · tokens / per_ns, without divisions.
+        let demand = u128::from(self.demand_all) * u128::from(limit.per_ns);
+        demand.saturating_mul(100) >= u128::from(limit.tokens).saturating_mul(95 * KILOSECOND_NS)
+    }
+
+    /// This gateway's part of `tokens`, in proportion to its demand and rounded down.
+    fn share_of(&self, tokens: Tokens) -> Tokens {
+        let demand_all = self.demand_all.max(self.demand).max(1);
+        let share = u128::from(tokens) * u128::from(self.demand) / u128::from(demand_all);
+        u64::try_from(share).unwrap_or(u64::MAX)
     }
 }
 
-/// The grant for one item.
+/// The grant for one item: tokens for the gateway's waiters, and a prefetch for its next requests.
 ///
-/// The base grant serves waiters, up to the gateway's share of the demand; the first waiter is served in full
-/// or not at all. An extra grant lets the gateway serve requests for a while without another batch: its share
-/// of half the remainder, up to `H` of its demand. If tokens are scarce, the extra leaves half the bucket for
-/// other gateways, because they would have to recall every token that sits idle here.
-///
-/// A slow bucket serves all waiters while it has tokens, and its extra stays within the [`lease_cap`].
+/// The first waiter is served in full or not at all.
 pub(crate) fn grant(level: &Level, request: &ItemRequest) -> Tokens {
-    let avail = level.grantable();
-    if avail < request.min.max(1) {
+    if level.grantable() < request.min.max(1) {
         return 0;
     }
-    let share_of = |tokens: u64, parts: u64| -> u64 {
-        let all = request.demand_all.max(request.demand).max(1);
-        let scaled = u128::from(tokens) * u128::from(request.demand) / (u128::from(all) * u128::from(parts));
-        u64::try_from(scaled).unwrap_or(u64::MAX)
-    };
-    // Leased tokens count, because other gateways already have their shares. Rounded up, so that every share
-    // is at least one.
-    let share = share_of(avail.saturating_add(level.out), 1).saturating_add(1);
-    let cap = lease_cap(&level.limit);
-    let share = if cap.is_some() { avail } else { share };
-    let base = request.need.saturating_sub(request.held).min(request.min.max(share)).min(avail);
-    let holding = request.held.saturating_add(base);
-    // Tokens that are reserved for late costs serve no other request, so they come on top.
-    let reserved = request.need.min(request.held);
-    let room =
-        holdable(&level.limit, request).saturating_add(reserved).min(request.want).saturating_sub(holding);
-    let rest = avail - base;
-    let for_others = level.limit.burst.div_ceil(2).saturating_sub(level.set_aside);
-    let spare = if is_scarce(&level.limit) { rest.saturating_sub(for_others) } else { rest };
-    let below_cap = cap.map_or(Tokens::MAX, |cap| {
-        let of_all = cap.saturating_sub(level.out).saturating_sub(base);
-        of_all.min(share_of(cap, 1).saturating_sub(request.held))
-    });
-    base + room.min(share_of(rest, 2)).min(spare).min(below_cap)
+
+    let slow_bucket_cap = lease_cap(&level.limit);
+    let for_waiters = grant_for_waiters(level, request, slow_bucket_cap.is_some());
+    let mut prefetch = prefetch(level, request, for_waiters);
+
+    // All leases of a slow bucket stay within the cap together, and each within its gateway's share of the
+    // cap.
+    if let Some(cap) = slow_bucket_cap {
+        let left_of_cap = cap.saturating_sub(level.out).saturating_sub(for_waiters);
+        let left_of_share = request.share_of(cap).saturating_sub(request.held);
+        prefetch = prefetch.min(left_of_cap).min(left_of_share);
+    }
+    for_waiters + prefetch
 }
 
-/// The most that a gateway may hold without waiters: its demand over the horizon `H`.
+/// Serves the gateway's waiters up to its share of all tokens, and the first waiter even beyond that. A slow
+/// bucket serves all waiters while it has tokens.
+fn grant_for_waiters(level: &Level, request: &ItemRequest, is_slow_bucket: bool) -> Tokens {
+    let available = level.grantable();
+    let payable = request.need.saturating_sub(request.held).min(available);
+    if is_slow_bucket {
+        return payable;
+    }
+
+    // Leased tokens count, because other gateways already have their shares. Rounded up, so that every share
+    // is at least one.
+    let fair_share = request.share_of(available.saturating_add(level.out)).saturating_add(1);
+    payable.min(fair_share.max(request.min))
+}
+
+/// Tokens beyond `for_waiters`, with which the gateway serves requests for a while without another batch: its
+/// share of half the remainder, as far as it may hold them.
+fn prefetch(level: &Level, request: &ItemRequest, for_waiters: Tokens) -> Tokens {
+    // Tokens that are reserved for late costs serve no other request, so they come on top.
+    let reserved = request.need.min(request.held);
+    let target = holdable(&level.limit, request).saturating_add(reserved).min(request.want);
+    let wanted = target.saturating_sub(request.held.saturating_add(for_waiters));
+
+    let remainder = level.grantable() - for_waiters;
+    let prefetch = wanted.min(request.share_of(remainder) / 2);
+    if !is_scarce(&level.limit) {
+        return prefetch;
+    }
+
+    // Other gateways would have to recall every scarce token that sits idle here, so half of the bucket stays
+    // for them. The set-aside counts towards that half.
+    let for_others = level.limit.burst.div_ceil(2).saturating_sub(level.set_aside);
+    prefetch.min(remainder.saturating_sub(for_others))
+}
+
+/// The most that a gateway may hold without waiters: its demand over the horizon `H`, the time in which all
+/// gateways together spend half of the burst.
+///
+/// With a burst of 100 and a total demand of 100/s, `H` is 0.5 s, so a gateway with 20/s may hold 10 tokens.
 fn holdable(limit: &Limit, request: &ItemRequest) -> Tokens {
-    let all = u128::from(request.demand_all.max(1));
-    let h_ns = (u128::from(limit.burst) * KILOSECOND_NS / (2 * all))
-        .clamp(u128::from(ns(HOLD_MIN)), u128::from(ns(HOLD_MAX)));
-    u64::try_from(u128::from(request.demand) * h_ns / KILOSECOND_NS).unwrap_or(u64::MAX)
+    let demand_all = u128::from(request.demand_all.max(1));
+    let half_burst_ns = u128::from(limit.burst) * KILOSECOND_NS / (2 * demand_all);
+    let horizon_ns = half_burst_ns.clamp(u128::from(ns(HOLD_MIN)), u128::from(ns(HOLD_MAX)));
+
+    u64::try_from(u128::from(request.demand) * horizon_ns / KILOSECOND_NS).unwrap_or(u64::MAX)
 }
 
 /// The reply to a gateway whose waiters got too few tokens.
@@ -197,6 +237,8 @@ pub(crate) struct RetryAdvice {
     pub hold: bool,
 }
 
+/// When a gateway with unserved waiters should retry, and whether they stay queued until then.
+///
 /// `level` is the level after `grant`. `recalled` is whether a recall from another gateway is pending.
 pub(crate) fn rejection(level: &Level, request: &ItemRequest, grant: Tokens, recalled: bool) -> RetryAdvice {
     let refill_ns = level.until_holds_ns(request.lacking(grant));
@@ -205,15 +247,18 @@ pub(crate) fn rejection(level: &Level, request: &ItemRequest, grant: Tokens, rec
     if recalled {
         return RetryAdvice { retry_after_ns: retry_after_ns.min(RECALL_RETRY_NS), hold: true };
     }
-    // Only its share kept these tokens from this gateway. With so few, no other gateway is certain to use
-    // them.
+
+    // The bucket has the tokens, and only the gateway's fair share limited the grant. With so few tokens, no
+    // other gateway is certain to use them.
     let is_available = refill_ns == 0 && is_scarce(&level.limit);
-    RetryAdvice { retry_after_ns, hold: is_available || !saturated && refill_ns < HOLD_WAITERS_NS }
+    let is_refilled_soon = !saturated && refill_ns < HOLD_WAITERS_NS;
+    RetryAdvice { retry_after_ns, hold: is_available || is_refilled_soon }
 }
 
 /// The reply if the ledger granted less than predicted, because earlier batches of the entry took the tokens.
-pub(crate) const OUTRUN: RetryAdvice = RetryAdvice { retry_after_ns: POLL_FINE_NS, hold: true };
+pub(crate) const RETRY_SOON: RetryAdvice = RetryAdvice { retry_after_ns: POLL_FINE_NS, hold: true };
 
+/// The minimum time before a rejected gateway retries.
 fn poll_ns(limit: &Limit, saturated: bool) -> u64 {
     if is_scarce(limit) || !saturated { POLL_FINE_NS } else { coarse_poll_ns(limit) }
 }
@@ -234,8 +279,8 @@ pub fn fills_fast(limit: &Limit) -> bool {
     u128::from(limit.burst) * u128::from(limit.per_ns) < u128::from(limit.tokens) * u128::from(10_000 * MS)
 }
 
-/// Whether nodes lease tokens ahead of demand when draws do not suffice. Under a limit such as `100/min` they do not, because each
-/// token matters to the remaining count, and a crash would lose it for long.
+/// Whether nodes lease tokens ahead of demand when draws do not suffice. Under a limit such as `100/min` they
+/// do not, because each token matters to the remaining count, and a crash would lose it for long.
 pub fn is_prefetched(limit: &Limit) -> bool {
     fills_fast(limit) || !is_scarce(limit)
 }
