@@ -19,8 +19,9 @@ use std::fmt;
 use std::path::Path;
 
 use config::node::NodeFile;
+use config::protocol::{Feature, ProtocolVersion};
 use state::audit::AuditEntry;
-use state::command::{BILLING_SINCE, Command, Member};
+use state::command::{Command, Member};
 use state::ids::{RaftId, Revision};
 use state::view::ViewMember;
 use world::World;
@@ -112,9 +113,9 @@ pub(crate) async fn write_cluster(
     held.state.apply(index, 0, &Command::Audit(entry));
     // Older protocols cannot record that usage may be missing. A cluster of one node would switch at its start anyway.
     if held.state.accounts().needs_calendar()
-        && node.cluster.protocol_max.is_none_or(|max| max >= BILLING_SINCE)
+        && node.cluster.protocol_max.is_none_or(|max| max.supports(Feature::Billing))
     {
-        held.state.apply(index, 0, &Command::SetProtocol(BILLING_SINCE));
+        held.state.apply(index, 0, &Command::SetProtocol(Feature::Billing.since()));
     }
     let mut random = [0; 16];
     world.rng.fill(&mut random);

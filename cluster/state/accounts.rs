@@ -59,6 +59,8 @@ mod usage;
 
 use std::sync::Arc;
 
+use config::protocol::{Feature, ProtocolVersion};
+
 use self::account::{Account, Lease};
 pub(crate) use self::balance::Position;
 pub use self::billing_terms::{EarlierTerms, Terms};
@@ -68,7 +70,6 @@ pub use self::change::{
     AccountCommand, AccountOutcome, AccountsChange, AdjustError, Adjusted, Adjustment, AdjustmentKind,
     CalendarChange, Registration, Report, ReportItem,
 };
-pub(crate) use self::draws::LARGE_DRAWS_SINCE;
 use self::fixed_windows::FixedWindows;
 pub use self::gaps::Gap;
 pub use self::grants::GrantRow;
@@ -77,7 +78,7 @@ use self::holders::Holders;
 pub use self::ids::{AccountId, BadAccountId, HolderId, Minute, PeriodId};
 pub use self::label::{Label, LabelParts};
 use self::local_usage::BookedJournals;
-pub use self::local_usage::{LOCAL_SHARES_SINCE, LocalReport};
+pub use self::local_usage::LocalReport;
 pub use self::models::ModelUsage;
 pub use self::notices::{Delivered, Notice, UsageEvent};
 use self::quotas::{AccountQuota, Quotas};
@@ -88,7 +89,6 @@ use self::store::Store;
 use self::sweep::{SWEEP_LARGE, SWEEP_MIN, Sweep};
 pub use self::usage::UsageRow;
 use super::State;
-use super::command::BILLING_SINCE;
 use super::digest::Digester;
 use super::ids::{ClusterTime, Key, RaftId};
 use super::records::{EntryContext, Parts, Record};
@@ -112,12 +112,12 @@ pub struct Accounts {
     fixed_windows: FixedWindows,
     receipts: Receipts,
     sweep: Sweep,
-    /// Whether the rules of [`BILLING_SINCE`] apply. Older entries replay by the older rules.
+    /// Whether the rules of `Feature::Billing` apply. Older entries replay by the older rules.
     has_billing: bool,
     gaps: Vec<Gap>,
     /// Short periods that start at or after this minute have large draws. Earlier ones keep their rules, so
     /// that the protocol switch does not change what past crashes have cost. `None` before
-    /// [`LARGE_DRAWS_SINCE`].
+    /// `Feature::LargeDraws`.
     large_draws_from: Option<Minute>,
     journals: BookedJournals,
 }
@@ -332,8 +332,8 @@ impl State {
 
     /// Starts the next version of the accounts, and enables the rules of the cluster's current protocol.
     fn accounts_mut(&mut self) -> &mut Accounts {
-        let has_billing = self.protocol() >= BILLING_SINCE;
-        let has_large_draws = self.protocol() >= LARGE_DRAWS_SINCE;
+        let has_billing = self.protocol().supports(Feature::Billing);
+        let has_large_draws = self.protocol().supports(Feature::LargeDraws);
 
         let accounts = Arc::make_mut(&mut self.records.accounts);
         accounts.version += 1;

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use config::ids::ContractName;
+use config::protocol::{Feature, ProtocolVersion};
 
 use super::accounts::{AccountOutcome, AccountsChange};
-use super::draws::{DRAWS_SINCE, DrawsChange};
+use super::draws::DrawsChange;
 use super::ids::{ClusterTime, Key, LeaseId, RaftId, Revision, SessionId, Tokens};
 use super::limits::InvalidLimit;
 pub use super::members::Member;
 use super::members::{MemberChange, StartOutcome};
-use super::rate_shares::{RATE_SHARES_SINCE, ShareBatch, ShareOutcome};
+use super::rate_shares::{ShareBatch, ShareOutcome};
 use super::records::audit::AuditEntry;
 use super::records::certificates::{CertificateChange, CertificateChangeError};
 use super::records::contracts::ContractChunk;
@@ -21,13 +22,6 @@ use super::records::tenants::{TenantsChange, TenantsError};
 use super::revisions::{ChangeKind, RevisionNote};
 use crate::secret::SecretKey;
 use crate::stored_json;
-
-/// The protocol that introduced accounts and the calendar.
-pub const ACCOUNTS_SINCE: u16 = 4;
-/// The protocol that introduced soft limits, voids, finality by key, suspensions and scheduled changes.
-pub const BILLING_SINCE: u16 = 6;
-/// The protocol that introduced non-voters.
-pub const NON_VOTERS_SINCE: u16 = 4;
 
 /// A command in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,30 +76,32 @@ impl Command {
     pub fn protocol(&self) -> u16 {
         match self {
             Self::Keyring(change) => change.protocol(),
-            Self::Stamped(stamped) if !stamped.draws.is_empty() => DRAWS_SINCE,
+            Self::Stamped(stamped) if !stamped.draws.is_empty() => Feature::Draws.since(),
             Self::Stamped(Stamped { document: Some(change), .. })
                 if stored_json::is_compressed(&change.json) =>
             {
-                stored_json::COMPRESSED_SINCE
+                Feature::CompressedConfigurations.since()
             }
-            Self::Stamped(stamped) if stamped.needs_billing() => BILLING_SINCE,
-            Self::Stamped(stamped) if stamped.has_shares() => RATE_SHARES_SINCE,
-            Self::Stamped(Stamped { accounts: Some(_), .. }) => ACCOUNTS_SINCE,
+            Self::Stamped(stamped) if stamped.needs_billing() => Feature::Billing.since(),
+            Self::Stamped(stamped) if stamped.has_shares() => Feature::RateShares.since(),
+            Self::Stamped(Stamped { accounts: Some(_), .. }) => Feature::Accounts.since(),
             Self::Stamped(Stamped { document: Some(ConfigChange { note: Some(note), .. }), .. })
                 if matches!(note.lasting, ChangeKind::Tracked(_)) =>
             {
-                ChangeKind::TRACKED_SINCE
+                Feature::TrackedChanges.since()
             }
-            Self::Stamped(Stamped { tenants: Some(_), .. }) => 3,
-            Self::Stamped(Stamped { document: Some(document), .. }) if document.note.is_some() => 2,
-            // Protocol 2 introduced this command itself.
-            Self::SetProtocol(protocol) => (*protocol).max(2),
+            Self::Stamped(Stamped { tenants: Some(_), .. }) => Feature::TenantRecords.since(),
+            Self::Stamped(Stamped { document: Some(document), .. }) if document.note.is_some() => {
+                Feature::ChangeNotes.since()
+            }
+            Self::SetProtocol(protocol) => (*protocol).max(Feature::RollingUpgrades.since()),
             Self::Idempotency(change) => change.protocol(),
-            Self::Contract(_) => ContractChunk::SINCE,
-            Self::Certificates(_) => CertificateChange::SINCE,
-            Self::EndpointSets(_) => EndpointSetsChange::SINCE,
-            Self::Confirm(_) | Self::Audit(_) => 2,
-            Self::AdmitNonVoter(_) | Self::RemoveNonVoters(_) => NON_VOTERS_SINCE,
+            Self::Contract(_) => Feature::Contracts.since(),
+            Self::Certificates(_) => Feature::Certificates.since(),
+            Self::EndpointSets(_) => Feature::EndpointSets.since(),
+            Self::Confirm(_) => Feature::ChangeNotes.since(),
+            Self::Audit(_) => Feature::Operators.since(),
+            Self::AdmitNonVoter(_) | Self::RemoveNonVoters(_) => Feature::NonVoters.since(),
             Self::Stamped(_)
             | Self::Bootstrap { .. }
             | Self::Admit(_)
@@ -139,7 +135,7 @@ impl Stamped {
                 .accounts
                 .iter()
                 .flat_map(|change| &change.commands)
-                .any(|it| it.protocol() >= BILLING_SINCE)
+                .any(|it| it.protocol().supports(Feature::Billing))
     }
 
     pub fn has_shares(&self) -> bool {

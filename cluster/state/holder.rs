@@ -48,6 +48,7 @@ mod waiters;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use config::protocol::{Feature, ProtocolVersion};
 use world::BootNs;
 use world::capacity::Usage;
 
@@ -66,10 +67,9 @@ pub use self::request::{
 use self::review::Scan;
 pub use self::waiters::WaiterId;
 use self::waiters::Waiters;
-use crate::accounts::{Accounts, HolderId, LOCAL_SHARES_SINCE, UsageRow};
+use crate::accounts::{Accounts, HolderId, UsageRow};
 use crate::ids::{Key, LimitId, RaftId};
 use crate::outage::Outage;
-use crate::pipeline::PIPELINING_SINCE;
 
 /// The accounts of one process.
 #[derive(Debug)]
@@ -178,9 +178,9 @@ impl Holder {
 
     /// Sets the cluster's protocol, as far as this node's replica has applied it.
     pub fn set_protocol(&mut self, protocol: u16) {
-        self.may_pipeline = protocol >= PIPELINING_SINCE;
-        self.shares_queues = protocol >= queue::SHARED_QUEUES_SINCE;
-        self.has_local_shares = protocol >= LOCAL_SHARES_SINCE;
+        self.may_pipeline = protocol.supports(Feature::Pipelining);
+        self.shares_queues = protocol.supports(Feature::SharedQueues);
+        self.has_local_shares = protocol.supports(Feature::AccountLocalShares);
     }
 
     /// Gives up everything, and registers as a new holder. For the ledger, this is a crash.

@@ -22,6 +22,7 @@ mod sizing;
 
 use std::collections::{BTreeSet, VecDeque};
 
+use config::protocol::{Feature, ProtocolVersion};
 use world::MonoNs;
 
 use self::accounts::AccountQueue;
@@ -32,16 +33,15 @@ use self::draw_reports::ReportQueue;
 pub use self::lease_cap::lease_cap;
 use self::pending::PendingEntry;
 pub use self::sizing::{fills_fast, is_prefetched, is_scarce};
-use crate::State;
 use crate::accounts::{AccountOutcome, Minute};
 use crate::clock::ClusterClock;
 use crate::command::{ConfigChange, ConfigChangeError, Register, Stamped, StampedOutcome};
-use crate::draws::{DRAWS_SINCE, DrawReport, ReportPace};
+use crate::draws::{DrawReport, ReportPace};
 use crate::ids::{RaftId, Revision, SessionId};
 use crate::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
-use crate::pipeline;
 use crate::tenants::{TenantWrite, TenantsError};
 use crate::times::ns;
+use crate::{State, pipeline};
 
 /// Identifies a pending request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -189,7 +189,7 @@ impl Lender {
         (report, pace): (DrawReport, ReportPace),
         now: MonoNs,
     ) -> Result<(), LeaseError> {
-        if state.protocol() < DRAWS_SINCE {
+        if !state.protocol().supports(Feature::Draws) {
             return Err(LeaseError::NotLeader);
         }
         if state.sessions().get(report.session).is_none_or(|session| session.node != from) {

@@ -64,14 +64,14 @@ pub mod view;
 use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
+use config::protocol::{Feature, ProtocolVersion};
 use config::quota::Limit;
 
 use self::accounts::CalendarChange;
 use self::command::{
-    BILLING_SINCE, Batch, Command, ConfigChange, ConfigChangeError, Member, Outcome, Stamped, StampedOutcome,
+    Batch, Command, ConfigChange, ConfigChangeError, Member, Outcome, Stamped, StampedOutcome,
 };
 use self::digest::Digester;
-use self::draws::DRAWS_SINCE;
 use self::ids::{ClusterTime, Key, LimitId, RaftId, Revision};
 use self::ledger::Ledger;
 use self::ledger::client_keys::ClientKeys;
@@ -92,17 +92,7 @@ pub use self::records::{audit, certificates, contracts, endpoint_sets, idempoten
 use self::revisions::RevisionHistory;
 use crate::secret::SecretKey;
 
-/// The newest protocol version that this build supports. A cluster enables a version once all its members
-/// support it:
-///
-/// - 2: idempotency keys; author and reason of configuration changes; trial and canary rollouts.
-/// - 3: tenant records.
-/// - 4: limit changes that keep what was spent; per-tenant shares of replicated stores.
-/// - 5: rate shares; pipelined reports and appends.
-/// - 6: soft limits, voids, finality by key, renamed quotas, suspensions and scheduled changes.
-/// - 7: certificates and ACME orders; limits and models of API keys.
-/// - 8: compressed configurations; endpoint sets; listeners in the configuration; the route settings that the Kubernetes controller needs.
-/// - 9: draws from token buckets; a bucket for each header value; fixed windows by address.
+/// The newest protocol version that this build supports. [`Feature`] lists what each version enables.
 pub const PROTOCOL_MAX: u16 = 9;
 
 /// Extra items that a tenant change adds to the sweep's budget, on top of one per tenant.
@@ -207,16 +197,16 @@ impl State {
     }
 
     fn set_protocol(&mut self, protocol: u16) {
-        let was_first = self.protocol() == 1;
+        let had_allowances = self.protocol().supports(Feature::Allowances);
         self.protocol = self.protocol.max(Some(protocol));
-        if was_first {
+        if !had_allowances {
             self.count_nodes();
         }
-        if self.protocol() >= 4 {
+        if self.protocol().supports(Feature::LimitChangesKeepSpent) {
             self.ledger.keep_spent();
         }
         self.records.upgrade(self.protocol());
-        if self.protocol() >= BILLING_SINCE && !self.accounts().has_billing() {
+        if self.protocol().supports(Feature::Billing) && !self.accounts().has_billing() {
             // Records the tenants' plans.
             self.configure_accounts(None, &[]);
         }
@@ -228,9 +218,8 @@ impl State {
         self.ledger.client_keys = ClientKeys::new(self.configuration().map(Arc::as_ref), self.protocol());
     }
 
-    /// Only protocols 2 to 8 have allowances.
     fn count_nodes(&mut self) {
-        if (2..DRAWS_SINCE).contains(&self.protocol()) {
+        if self.protocol().supports(Feature::Allowances) && !self.protocol().supports(Feature::Draws) {
             self.ledger.count_nodes();
         }
     }
@@ -238,7 +227,7 @@ impl State {
     fn stamped(&mut self, index: u64, stamped: &Stamped) -> StampedOutcome {
         self.ledger.advance_time(stamped.stamp);
         // Not at the switch itself, which has no stamp: since the last stamp, a node of an older release may have spent allowances.
-        if self.protocol() >= DRAWS_SINCE {
+        if self.protocol().supports(Feature::Draws) {
             self.ledger.enable_draws();
         }
         self.count_nodes();
@@ -282,7 +271,8 @@ impl State {
         if let Some(note) = change.note.as_deref() {
             self.revisions.check_allowed(note)?;
             // The same JSON means something different in format 1, so it needs a revision of its own.
-            let ends_migration = self.protocol() >= 4 && self.revisions.is_migrated();
+            let ends_migration =
+                self.protocol().supports(Feature::EndOfMigration) && self.revisions.is_migrated();
             if self.revisions.is_active(&json) && !ends_migration {
                 self.revisions.replace_source(note);
                 self.revisions.update_trial(Some(note), None);

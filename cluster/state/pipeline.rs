@@ -3,9 +3,6 @@
 
 use std::time::Duration;
 
-/// From this protocol on, the ledger applies reports only in sequence, and followers sync concurrent appends together.
-pub const PIPELINING_SINCE: u16 = 5;
-
 /// Maximum number of messages that one sender has in flight.
 pub const IN_FLIGHT_MAX: usize = 32;
 

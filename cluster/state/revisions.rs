@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
+use config::protocol::{Feature, ProtocolVersion};
 use config::units::Percentage;
 use serde::{Deserialize, Serialize};
 use world::UnixMs;
@@ -52,11 +53,6 @@ pub enum ChangeKind {
     Rollback(Revision),
     /// From protocol 4: like `Permanent`, and it records the ID of the content that a deployment tool has applied.
     Tracked(u128),
-}
-
-impl ChangeKind {
-    /// The protocol that introduced [`Self::Tracked`].
-    pub const TRACKED_SINCE: u16 = 4;
 }
 
 /// The newest revision with a content ID, and that ID. Later changes and rollbacks keep it.
@@ -125,8 +121,6 @@ impl RevisionHistory {
     /// Number of key refreshes that are kept. They have their own limit, so that a provider that rotates its keys every few
     /// hours does not evict the operators' revisions.
     const KEY_REFRESHES_MAX: usize = 8;
-    /// Before this protocol, key refreshes count towards `HISTORY_MAX`.
-    const KEY_REFRESHES_APART_SINCE: u16 = 4;
 
     /// The active configuration.
     pub fn configuration(&self) -> Option<&Arc<GatewayConfiguration>> {
@@ -248,7 +242,7 @@ impl RevisionHistory {
         newest.migrate(&mut document);
         Arc::make_mut(&mut self.history).push_back(newest);
         let is_apart = |stored: &StoredRevision| {
-            protocol >= Self::KEY_REFRESHES_APART_SINCE
+            protocol.supports(Feature::SeparateKeyRefreshes)
                 && stored.note.as_ref().is_some_and(|note| note.lasting == ChangeKind::KeyRefresh)
         };
         self.evict(Self::KEY_REFRESHES_MAX, is_apart);

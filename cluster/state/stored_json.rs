@@ -12,9 +12,8 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use config::gateway::GatewayConfiguration;
+use config::protocol::{Feature, ProtocolVersion};
 
-/// The protocol that introduced compression.
-pub const COMPRESSED_SINCE: u16 = 8;
 /// Maximum size of the stored form and the YAML source of one revision together.
 pub const REVISION_BYTES_MAX: usize = 7 << 19;
 /// Maximum size of JSON that is not compressed.
@@ -46,11 +45,12 @@ pub fn pack(json: &str, protocol: u16) -> Result<Arc<str>, TooLarge> {
     if json.len() > GatewayConfiguration::JSON_BYTES_MAX {
         return Err(TooLarge::Json(json.len()));
     }
-    let stored: Arc<str> = if protocol >= COMPRESSED_SINCE && json.len() >= COMPRESSED_FROM_BYTES {
-        compress(json).into()
-    } else {
-        json.into()
-    };
+    let stored: Arc<str> =
+        if protocol.supports(Feature::CompressedConfigurations) && json.len() >= COMPRESSED_FROM_BYTES {
+            compress(json).into()
+        } else {
+            json.into()
+        };
     check_size(&stored, None)?;
     Ok(stored)
 }

@@ -11,9 +11,6 @@ use std::sync::Arc;
 use config::ids::{RouteName, TenantId};
 use serde::{Deserialize, Serialize};
 
-/// The protocol from which the replicated state enforces shares.
-pub const SHARES_SINCE: u16 = 4;
-
 /// Whether an owner that holds `held` of the `used` units may take more.
 pub fn is_within_share(held: u64, used: u64, limit: u64) -> bool {
     held < limit.saturating_sub(used)

@@ -12,6 +12,8 @@
 //! The folders are listed in dependency order. Their modules are re-exported, so a path such as
 //! `config::quota::Quota` does not name a folder.
 
+pub mod protocol;
+
 mod values;
 pub use values::{amount, ids, period, prices, printable, units};
 

@@ -9,6 +9,7 @@ use auth::api_key;
 use axum::Json;
 use axum::extract::{Path, State};
 use config::ids::{IssuerName, TeamName};
+use config::protocol::{Feature, ProtocolVersion};
 use state::keyring::operators::{ExternalCredential, Operator, OperatorChange, OperatorName};
 use state::view::{UPGRADE_ALL, View};
 
@@ -79,7 +80,7 @@ fn check_conflicts(view: &View, operator: &Operator) -> Result<(), OperatorError
     if matches!(operator.external, Some(ExternalCredential::Claim { .. })) && view.trial.is_some() {
         return Err(OperatorError::TrialInProgress);
     }
-    if view.protocol < 2 {
+    if !view.protocol.supports(Feature::Operators) {
         return Err(OperatorError::OldProtocol);
     }
     if !operator.role.exists_in(view.protocol) {

@@ -15,10 +15,10 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use config::amount::{BadAmount, Unit};
 use config::ids::QuotaName;
+use config::protocol::{Feature, ProtocolVersion};
 use config::quota::{Quota, QuotaKind};
 use quota::named_key::KeyError;
 use state::accounts::{self, Accounts, AdjustError, Adjustment, AdjustmentKind};
-use state::command::BILLING_SINCE;
 use state::ids::LimitId;
 use state::key::limit_id;
 use state::view::{UPGRADE_ALL, View};
@@ -50,7 +50,7 @@ pub(super) enum QuotaError {
     Amount { amount: String, unit: Unit, cause: BadAmount },
     #[error("The amount must be greater than 0.")]
     Zero,
-    #[error("Voiding a grant requires cluster protocol {BILLING_SINCE}: {UPGRADE_ALL}.")]
+    #[error("Voiding a grant requires cluster protocol {protocol}: {UPGRADE_ALL}.", protocol = Feature::Billing.since())]
     OldProtocol,
     #[error(transparent)]
     Key(#[from] KeyError),
@@ -181,7 +181,7 @@ fn check_id(id: &str) -> Result<(), QuotaError> {
 fn prepare_void(view: &View, accounts: &Accounts, name: &QuotaName, id: &str) -> Result<LimitId, QuotaError> {
     check_id(id)?;
     let quotas = calendar_quotas(view, accounts, Some(name))?.into_keys();
-    if view.protocol < BILLING_SINCE {
+    if !view.protocol.supports(Feature::Billing) {
         return Err(QuotaError::OldProtocol);
     }
     let configured = configured_quota(view, name).map(limit_id);

@@ -23,7 +23,7 @@ use api::tenants::{
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use config::ids::TenantId;
-use state::command::BILLING_SINCE;
+use config::protocol::{Feature, ProtocolVersion};
 use state::tenants::{Suspension, TenantWrite, TenantsChange};
 
 use self::context::TenantContext;
@@ -195,7 +195,7 @@ async fn commit_import(
         let view = admin.replica.view();
         // Older protocols log only whole records. Merging each entry just before it is proposed keeps the race short.
         if let TenantsChange::Merge(updates) = &change
-            && view.protocol < BILLING_SINCE
+            && !view.protocol.supports(Feature::Billing)
         {
             let document = view.configuration.clone().unwrap_or_default();
             change = TenantsChange::set(

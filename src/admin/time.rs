@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use axum::http::StatusCode;
+use config::protocol::{Feature, ProtocolVersion};
 use control::clocks::TimeRange;
-use state::command::ACCOUNTS_SINCE;
 use state::times::FAILOVER_MAX;
 use tokio::time::timeout;
 use world::UnixMs;
@@ -21,7 +21,7 @@ const UNCERTAINTY_MAX: Duration = Duration::from_secs(60);
 pub async fn now(admin: &AdminState) -> Result<TimeRange, AdminRejection> {
     let clock = &admin.world.clock;
     // Under older protocols, nodes do not report their clocks.
-    if admin.replica.view().protocol < ACCOUNTS_SINCE {
+    if !admin.replica.view().protocol.supports(Feature::Accounts) {
         return Ok(TimeRange::exactly(clock.wall()));
     }
     // A new leader has no reports yet.

@@ -62,7 +62,6 @@ const AFTER_4331B38: Moves = &[
 
 const AFTER_75FCA20E: Moves = &[
     ("quorumgate_control::admin", "quorumgate_admin"),
-    ("quorumgate_proxy::pipeline::model_call", "quorumgate_proxy::pipeline::llm_fallback"),
     ("quorumgate_quota::lease_client::key_share", "quorumgate_quota::lease_client::key_rate_share"),
     ("quorumgate_quota::lease_client::share_group", "quorumgate_quota::lease_client::rate_share_group"),
     ("quorumgate_quota::meter", "quorumgate_llm"),

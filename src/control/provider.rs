@@ -17,13 +17,19 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use auth::actor::{CallError, IdentityProviders};
+use auth::jwt::jwks::{self, JwksError, MetadataError};
+use auth::jwt::policy::IntrospectionEndpoint;
+use auth::login::PostForm;
 use bytes::Bytes;
 use cluster::replica::Replica;
 use config::gateway::GatewayConfiguration;
 use config::identity::{Issuer, JwkMembers, Key, LoginEndpoints};
 use config::ids::IssuerName;
+use config::protocol::{Feature, ProtocolVersion};
 use config::web_url::WebUrl;
 use futures_util::future::join_all;
+use gateway_io::outbound::{HttpClient, OutboundError, Service};
 use parking_lot::Mutex;
 use state::proposal::ProposeError;
 use state::revisions::{ChangeKind, RevisionNote};
@@ -32,20 +38,12 @@ use tracing::{info, warn};
 use world::hooks::panic_point;
 use world::{BootNs, BoxFuture, World};
 
-use auth::actor::{CallError, IdentityProviders};
-use auth::jwt::jwks::{self, JwksError, MetadataError};
-use auth::jwt::policy::IntrospectionEndpoint;
-use auth::login::PostForm;
-use gateway_io::outbound::{HttpClient, OutboundError, Service};
-
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 /// Bounds how often tokens with forged key IDs can make the cluster call a provider.
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// How often new keys are proposed when concurrent configuration changes conflict with them.
 const ATTEMPTS_MAX: usize = 5;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Nodes of an earlier protocol disable keys that share a `kid`, and do not know [`JwkMembers`].
-const FULL_JWKS_SINCE: u16 = 4;
 
 /// Why an issuer's keys could not be fetched.
 #[derive(Debug, thiserror::Error)]
@@ -231,7 +229,7 @@ impl Providers {
         }
         let jwks = jwks::read(&self.get(issuer, &url).await?);
         let (mut keys, skipped) = jwks.map_err(|error| FetchError::Jwks { url: url.to_string(), error })?;
-        if self.replica.view().protocol < FULL_JWKS_SINCE {
+        if !self.replica.view().protocol.supports(Feature::FullJwks) {
             keys.dedup_by(|later, first| later.kid == first.kid);
             keys.iter_mut().for_each(|key| key.jwk = JwkMembers::default());
         }

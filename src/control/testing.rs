@@ -1,12 +1,13 @@
 //! The replicated state of a cluster with one node, for tests of the code that reads accounts.
 
 use config::ids::NodeName;
+use config::protocol::Feature;
 use state::State;
 use state::accounts::{
     AccountCommand, AccountId, Accounts, AccountsChange, CalendarChange, HolderId, Label, Minute,
     Registration, Report, ReportItem,
 };
-use state::command::{BILLING_SINCE, Command, ConfigChange, Member, Stamped};
+use state::command::{Command, ConfigChange, Member, Stamped};
 use state::ids::{ClusterTime, Key, RaftId};
 use state::key::tenant_hash;
 use state::secret::SecretKey;
@@ -38,7 +39,7 @@ impl TestCluster {
         let view = View { secret: Some(secret), members: vec![member], ..View::default() };
         let mut cluster = Self { state: State::default(), index: 0, reports: 0, view };
         cluster.apply(&Command::Bootstrap { cluster_id: 1, secret, founder: Member { name, address } });
-        cluster.apply(&Command::SetProtocol(BILLING_SINCE));
+        cluster.apply(&Command::SetProtocol(Feature::Billing.since()));
         cluster.configure(configuration);
         cluster.advance("2026-01-10");
         cluster.send(AccountCommand::Register(Registration { node: NODE, nonce: 1, replaces: None }));

@@ -10,6 +10,7 @@ use std::fmt;
 use config::gateway::GatewayConfiguration;
 use config::listener::Listener;
 use config::pattern::Pattern;
+use config::protocol::Feature;
 use serde::{Deserialize, Serialize};
 use state::certificates::StoredCertificates;
 use state::stored_json;
@@ -88,8 +89,8 @@ impl Budget {
         // Leaves room for base64, and for the compressed structure around the strings.
         const STRING_BYTES_MAX: usize = stored_json::REVISION_BYTES_MAX / 7 * 4;
         let json = base.to_canonical_json();
-        let packed =
-            stored_json::pack(&json, stored_json::COMPRESSED_SINCE).map_or(usize::MAX, |packed| packed.len());
+        let packed = stored_json::pack(&json, Feature::CompressedConfigurations.since())
+            .map_or(usize::MAX, |packed| packed.len());
         let regexes = base.routes.iter().flat_map(|route| route.matches.patterns()).count();
         let bounds = [
             (Resource::Routes, GatewayConfiguration::ROUTES_MAX, base.routes.len()),

@@ -9,6 +9,7 @@ mod statuses;
 
 use config::action::Action;
 use config::gateway::GatewayConfiguration;
+use config::protocol::Feature;
 use config::route::Route;
 use router::{MatchInput, Table};
 use serde_json::{Value, json};
@@ -129,7 +130,8 @@ impl TestCluster {
         let json = translation.configuration.to_canonical_json();
         let received = GatewayConfiguration::from_canonical_json(&json).expect("a valid configuration");
         received.validate_patterns().expect("valid expressions");
-        state::stored_json::pack(&json, state::stored_json::COMPRESSED_SINCE).expect("fits into a revision");
+        state::stored_json::pack(&json, Feature::CompressedConfigurations.since())
+            .expect("fits into a revision");
         assert_eq!(crate::base_of(received), self.base);
         translation
     }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use cluster::journal_file::{self, JournalFile};
 use cluster::record_file::RecordFile;
+use config::protocol::{Feature, ProtocolVersion};
 use quota::accounts::AccountManager;
-use state::accounts::LOCAL_SHARES_SINCE;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use world::fatal::Fatal;
@@ -112,7 +112,7 @@ async fn save_local_shares(services: &Services) {
     let view = services.replica.view();
     let fails_open = view.configuration.as_ref().is_some_and(|it| it.outage_policy().fails_open);
     // Under an older protocol, the next process could be of a version that leaves the file in place.
-    if !fails_open || view.protocol < LOCAL_SHARES_SINCE {
+    if !fails_open || !view.protocol.supports(Feature::AccountLocalShares) {
         return;
     }
     let Some(shares) = services.quota_manager.save_local_shares().await else { return };

@@ -23,6 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use config::contract::{Contract, Tolerance};
+use config::protocol::Feature;
 use http::{Method, header};
 use message::named_values;
 use message::received::Received;
@@ -138,7 +139,7 @@ impl CompiledContract {
         }
         let paths = path_tree(&operations, |_| None);
         let schemas = SchemaSet::compile(schemas, findings)?;
-        let since_protocol = if findings.is_lenient { 7 } else { 0 };
+        let since_protocol = if findings.is_lenient { Feature::LenientContracts.since() } else { 0 };
         Some(Self {
             text,
             since_protocol,

@@ -24,18 +24,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::ids::QuotaName;
+use config::protocol::{Feature, ProtocolVersion};
 use draw_reports::DrawReports;
 use key_state::KeyState;
 use local_share_lifecycle::LocalShares;
 pub use local_share_lifecycle::SavedShares;
 use rate_share_group::HeldShares;
 use session::Session;
-use state::draws::{DRAWS_SINCE, DrawReport, ReportPace};
+use state::draws::{DrawReport, ReportPace};
 use state::ids::{Key, LimitId};
 use state::lease::{LeaseRequest, Push};
 use state::limits::EffectiveLimits;
-use state::pipeline::PIPELINING_SINCE;
-use state::rate_shares::RATE_SHARES_SINCE;
 use state::replica::LedgerReplica;
 use state::times::FAILOVER_MAX;
 pub use waiter::{Charges, Payment, Verdict, WaiterId};
@@ -310,9 +309,9 @@ impl LeaseClient {
 
     /// Sets the cluster's protocol.
     pub fn set_protocol(&mut self, protocol: u16) {
-        self.may_draw = protocol >= DRAWS_SINCE;
-        self.may_share = protocol >= RATE_SHARES_SINCE;
-        self.may_pipeline = protocol >= PIPELINING_SINCE;
+        self.may_draw = protocol.supports(Feature::Draws);
+        self.may_share = protocol.supports(Feature::RateShares);
+        self.may_pipeline = protocol.supports(Feature::Pipelining);
     }
 
     /// Sets until when the view's limits are known to be effective.

@@ -23,11 +23,12 @@ use std::time::Duration;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use config::ids::{QuotaName, TenantId};
 use config::node::Limits;
+use config::protocol::{Feature, ProtocolVersion};
 use config::quota::Limit;
 use ractor::{Actor, ActorCell, ActorRef, SpawnErr};
 use rustc_hash::FxBuildHasher;
 use state::allowance::allowance;
-use state::draws::{DRAWS_SINCE, DrawReport, ReportPace};
+use state::draws::{DrawReport, ReportPace};
 use state::ids::{Key, SessionId};
 use state::key::KeyScheme;
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
@@ -294,7 +295,7 @@ impl QuotaManager {
     pub fn cost_max(&self, charge: &Charge) -> u64 {
         let view = self.shared.views.borrow();
         let limit = limit_in(&view, charge);
-        if view.protocol >= DRAWS_SINCE {
+        if view.protocol.supports(Feature::Draws) {
             return limit.burst;
         }
         let nodes = view.members.len().max(1) as u64;

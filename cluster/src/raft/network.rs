@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::ids::NodeName;
+use config::protocol::{Feature, ProtocolVersion};
 use futures_util::stream::{BoxStream, Stream, StreamExt};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
@@ -24,7 +25,6 @@ use serde::de::DeserializeOwned;
 use state::blob::Blob;
 use state::codec;
 use state::ids::RaftId;
-use state::pipeline::PIPELINING_SINCE;
 use world::{BoxFuture, HISTORY, World};
 
 use super::acknowledged::{Acknowledged, is_valid_for_non_voter};
@@ -120,7 +120,7 @@ impl LocalNode {
     fn may_pipeline(&self, after: u64, through: u64) -> bool {
         let Some((shared, log)) = self.shared.as_ref().zip(self.log.as_ref()) else { return false };
         let protocol = shared.replicated.lock().state.protocol();
-        protocol >= PIPELINING_SINCE && log.bytes_between(after, through) < PIPELINE_BYTES_MAX
+        protocol.supports(Feature::Pipelining) && log.bytes_between(after, through) < PIPELINE_BYTES_MAX
     }
 
     /// Proves to `other` that this node is a member.

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use config::protocol::Feature;
 use state::accounts::{AccountCommand, AccountOutcome};
 use state::codec;
-use state::command::ACCOUNTS_SINCE;
 use state::leader::AccountRequest;
 use state::lease::LeaseError;
 use state::proposal::ProposeError;
@@ -36,7 +36,11 @@ pub(crate) enum Proposal {
 }
 
 fn is_supported(raft_node: &RaftNode, proposal: &Proposal) -> bool {
-    let since = if let Proposal::Command(command) = proposal { command.protocol() } else { ACCOUNTS_SINCE };
+    let since = if let Proposal::Command(command) = proposal {
+        command.protocol()
+    } else {
+        Feature::Accounts.since()
+    };
     raft_node.shared.replicated.lock().state.protocol() >= since
 }
 

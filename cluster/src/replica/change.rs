@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::ids::TenantId;
+use config::protocol::{Feature, ProtocolVersion};
 use state::audit::AuditEntry;
 use state::certificates::CertificateChange;
 use state::codec;
-use state::command::{BILLING_SINCE, Command, ConfigChange, Outcome};
+use state::command::{Command, ConfigChange, Outcome};
 use state::contracts::ContractChunk;
 use state::endpoint_sets::{EndpointSetsChange, EndpointSetsError};
 use state::idempotency::{IdempotencyChange, IdempotencyStatus};
@@ -41,11 +42,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout for all attempts to change an idempotency record. Short, because a client is waiting.
 const IDEMPOTENCY_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The protocol version that introduced notes, trials and idempotency keys.
-const NOTES_SINCE: u16 = 2;
-/// The protocol version that introduced tenant records.
-const TENANTS_SINCE: u16 = 3;
 
 /// A proposal. Retries are safe, because the state machine deduplicates them.
 #[derive(Clone, Debug)]
@@ -132,25 +128,27 @@ pub(crate) enum Attempt {
 /// Proposes `change` until the result is known.
 pub(crate) async fn propose(context: &Context, mut change: Change) -> Result<Applied, ProposeError> {
     let protocol = context.raft_node().map_or(1, |it| it.shared.replicated.lock().state.protocol());
-    if protocol < TENANTS_SINCE && matches!(change, Change::Tenants(_) | Change::TenantUpdate(_)) {
+    if !protocol.supports(Feature::TenantRecords)
+        && matches!(change, Change::Tenants(_) | Change::TenantUpdate(_))
+    {
         return Err(too_old("tenant records"));
     }
-    if protocol < TenantsChange::V2_SINCE && change.has_amounts_or_anchor() {
+    if !protocol.supports(Feature::TenantAmounts) && change.has_amounts_or_anchor() {
         return Err(too_old("tenant records with amounts or a billing anchor"));
     }
-    if protocol < BILLING_SINCE && change.needs_billing() {
+    if !protocol.supports(Feature::Billing) && change.needs_billing() {
         return Err(too_old("soft limits, billing anchors with a time, suspensions and scheduled changes"));
     }
-    if protocol < ContractChunk::SINCE && matches!(change, Change::Contract(_)) {
+    if !protocol.supports(Feature::Contracts) && matches!(change, Change::Contract(_)) {
         return Err(too_old("contracts"));
     }
-    if protocol < CertificateChange::SINCE && matches!(change, Change::Certificates(_)) {
+    if !protocol.supports(Feature::Certificates) && matches!(change, Change::Certificates(_)) {
         return Err(too_old("stored certificates"));
     }
-    if protocol < EndpointSetsChange::SINCE && matches!(change, Change::EndpointSets { .. }) {
+    if !protocol.supports(Feature::EndpointSets) && matches!(change, Change::EndpointSets { .. }) {
         return Err(too_old("endpoint sets"));
     }
-    if protocol < TenantId::EXTENDED_SINCE && change.has_extended_tenant_id() {
+    if !protocol.supports(Feature::ExtendedTenantIds) && change.has_extended_tenant_id() {
         return Err(too_old(TenantId::EXTENDED));
     }
     // The audited action waits for its entry.
@@ -186,7 +184,7 @@ async fn attempt(context: &Context, change: &Change) -> Attempt {
         return Attempt::NotDone;
     }
     // Every leader upgrades from protocol 1 at once.
-    if raft_node.shared.replicated.lock().state.protocol() < NOTES_SINCE {
+    if !raft_node.shared.replicated.lock().state.protocol().supports(Feature::ChangeNotes) {
         return Attempt::NotDone;
     }
     if raft_node.is_leader() {
@@ -344,7 +342,7 @@ pub(crate) async fn change_idempotency(
     while Instant::now() < end {
         let Some(raft_node) = context.raft_node() else { return Err(ProposeError::NoLeader) };
         let protocol = raft_node.shared.replicated.lock().state.protocol();
-        if protocol < NOTES_SINCE {
+        if !protocol.supports(Feature::ChangeNotes) {
             return Err(too_old("idempotency keys"));
         }
         if raft_node.shared.replicated.lock().state.has_no_legacy_record(&change) {

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use config::protocol::{Feature, ProtocolVersion};
 use state::codec;
 use state::command::Register;
-use state::draws::{DRAWS_SINCE, DrawReport, ReportPace};
+use state::draws::{DrawReport, ReportPace};
 use state::ids::SessionId;
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse};
-use state::rate_shares::RATE_SHARES_SINCE;
 
 use crate::context::Context;
 use crate::context::raft_node::RaftNode;
@@ -31,11 +31,11 @@ pub(crate) async fn request_leases(
         return raft_node.call_slot(|reply| SlotRequest::Ask(raft_node.raft_id, ask, reply)).await;
     }
     let protocol = raft_node.shared.replicated.lock().state.protocol();
-    if protocol >= DRAWS_SINCE {
+    if protocol.supports(Feature::Draws) {
         let request = codec::encode(&LeaseRequestV2::from(ask));
         return call::<LeaseResponseV3>(context, &raft_node, kind::ASK_V3, request).await?.into();
     }
-    if protocol >= RATE_SHARES_SINCE {
+    if protocol.supports(Feature::RateShares) {
         let request = codec::encode(&LeaseRequestV2::from(ask));
         return call::<LeaseResponseV2>(context, &raft_node, kind::ASK_V2, request).await?.into();
     }

@@ -17,8 +17,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use config::protocol::{Feature, ProtocolVersion};
 use state::codec;
-use state::command::{ACCOUNTS_SINCE, Command};
+use state::command::Command;
 use state::ids::{RaftId, Revision};
 use state::times::{FAILOVER_MAX, ns};
 use state::view::Serving;
@@ -215,11 +216,12 @@ async fn probe(context: &Context, raft_node: &RaftNode, probe: ProbeV1) -> Optio
         answer
     } else {
         let leader = raft_node.leader()?;
-        let (kind, payload) = if raft_node.shared.replicated.lock().state.protocol() >= ACCOUNTS_SINCE {
-            (kind::PROBE_V2, codec::encode(&ProbeV2 { probe, wall }))
-        } else {
-            (kind::PROBE, codec::encode(&probe))
-        };
+        let (kind, payload) =
+            if raft_node.shared.replicated.lock().state.protocol().supports(Feature::Accounts) {
+                (kind::PROBE_V2, codec::encode(&ProbeV2 { probe, wall }))
+            } else {
+                (kind::PROBE, codec::encode(&probe))
+            };
         let answer = context
             .peers
             .call(&leader, Lane::Control, kind, Bytes::from(payload), probe_timeout(context, raft_node))

@@ -3,14 +3,14 @@
 
 use std::sync::Arc;
 
+use config::protocol::Feature;
 use serde::{Deserialize, Serialize};
 
 use super::ids::{AccountId, HolderId, Minute};
 use super::label::Label;
-use super::local_usage::{LOCAL_SHARES_SINCE, LocalReport};
+use super::local_usage::LocalReport;
 use super::models::ModelUsage;
 use super::notices::Delivered;
-use crate::command::{ACCOUNTS_SINCE, BILLING_SINCE};
 use crate::ids::{Key, LimitId, RaftId};
 
 /// The part of a log entry that concerns accounts. The calendar changes first.
@@ -61,9 +61,11 @@ impl AccountCommand {
     /// The protocol that introduced it.
     pub fn protocol(&self) -> u16 {
         match self {
-            Self::Register(_) | Self::Report(_) | Self::Adjust(_) | Self::MarkNotified(_) => ACCOUNTS_SINCE,
-            Self::MarkDelivered(_) | Self::Void(..) => BILLING_SINCE,
-            Self::LocalReport(_) => LOCAL_SHARES_SINCE,
+            Self::Register(_) | Self::Report(_) | Self::Adjust(_) | Self::MarkNotified(_) => {
+                Feature::Accounts.since()
+            }
+            Self::MarkDelivered(_) | Self::Void(..) => Feature::Billing.since(),
+            Self::LocalReport(_) => Feature::AccountLocalShares.since(),
         }
     }
 

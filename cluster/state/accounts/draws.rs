@@ -6,9 +6,6 @@
 
 use super::UNLIMITED;
 
-/// The protocol that introduced large draws.
-pub(crate) const LARGE_DRAWS_SINCE: u16 = 9;
-
 /// A base draw is the limit divided by this, rounded up.
 const BASE_DIVISOR: u64 = 4096;
 /// All base draws together are at most the limit divided by this.

@@ -16,8 +16,6 @@ use super::quotas::AccountQuota;
 use super::{Accounts, UNLIMITED};
 use crate::ids::RaftId;
 
-/// The protocol that introduced local shares of accounts.
-pub const LOCAL_SHARES_SINCE: u16 = 9;
 /// Beyond this number, the journal that reported longest ago is forgotten.
 const JOURNALS_MAX: usize = 1024;
 

@@ -4,6 +4,7 @@
 //! From protocol 6, the events follow the customer's situation: a rejected request counts as 100 %, and a
 //! threshold is enabled again when an upgrade or a top-up takes the usage below it.
 
+use config::protocol::{Feature, ProtocolVersion};
 use config::quota::Threshold;
 use serde::{Deserialize, Serialize};
 
@@ -79,7 +80,7 @@ pub struct Delivered {
 impl AccountCommand {
     /// Records deliveries, in the form that `protocol` supports.
     pub fn delivered(marks: Vec<Delivered>, protocol: u16) -> Self {
-        if protocol >= crate::command::BILLING_SINCE {
+        if protocol.supports(Feature::Billing) {
             return Self::MarkDelivered(marks);
         }
         Self::MarkNotified(marks.iter().map(|mark| (mark.account, mark.share)).collect())

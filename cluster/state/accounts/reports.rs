@@ -1,5 +1,7 @@
 //! Applies a holder's report: books its usage exactly once, then leases what it needs.
 
+use config::protocol::{Feature, ProtocolVersion};
+
 use super::Accounts;
 use super::account::{Account, Lease};
 use super::balance::clamp_to_u64;
@@ -7,7 +9,6 @@ use super::change::{Report, ReportItem};
 use super::constraint::Demand;
 use super::ids::HolderId;
 use super::quotas::AccountQuota;
-use crate::pipeline::PIPELINING_SINCE;
 
 impl Accounts {
     pub(super) fn apply_report(&mut self, report: &Report, protocol: u16) {
@@ -17,7 +18,7 @@ impl Accounts {
             return;
         }
         // The preceding report is lost or late. The holder sends both reports again.
-        if protocol >= PIPELINING_SINCE && report.seq != holder.seq + 1 {
+        if protocol.supports(Feature::Pipelining) && report.seq != holder.seq + 1 {
             return;
         }
 

@@ -10,11 +10,12 @@ mod tenants;
 
 use config::ids::TenantId;
 use config::period::BillingAnchor;
+use config::protocol::Feature;
 
 use super::fixture::{Ledger, START};
 use super::quotas::DAY;
 use super::*;
-use crate::command::{BILLING_SINCE, Command, Member, Outcome, Register, Stamped};
+use crate::command::{Command, Member, Outcome, Register, Stamped};
 use crate::ids::Key;
 use crate::key::tenant_hash;
 use crate::members::{MemberChange, StartOutcome};
@@ -113,7 +114,7 @@ const PLANS: &str = "plans: {free: {limits: {q: 10}}, pro: {limits: {q: {include
 /// One node on protocol 6, with [`PLANS`].
 fn selling(quotas: &str) -> Ledger {
     let mut ledger = started(1, quotas);
-    ledger.apply(&Command::SetProtocol(BILLING_SINCE));
+    ledger.apply(&Command::SetProtocol(Feature::Billing.since()));
     ledger.configure(quotas, PLANS);
     ledger
 }

@@ -15,8 +15,6 @@ use super::review::Context;
 use super::waiters::WaiterId;
 use crate::accounts::Position;
 
-/// The protocol from which holders report their queues. Before it, the order holds only within each node.
-pub(super) const SHARED_QUEUES_SINCE: u16 = 7;
 /// How often a request with a long wait checks that the cluster can still serve it.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use config::protocol::{Feature, ProtocolVersion};
 use world::MonoNs;
 
 use super::accounts::PendingAccounts;
@@ -9,16 +10,15 @@ use super::batches::QueuedBatch;
 use super::decide::Sizing;
 use super::pending::{PendingBatch, PendingEntry};
 use super::{Lender, LenderOutput, Reply, Ticket, TicketReply};
+use crate::State;
 use crate::accounts::AccountsChange;
 use crate::clock::ClusterClock;
 use crate::command::{Batch, ConfigChange, Register, Stamped};
 use crate::draws::DrawsChange;
 use crate::ids::{ClusterTime, Key, RaftId};
 use crate::lease::{LeaseError, LeaseRequest};
-use crate::rate_shares::RATE_SHARES_SINCE;
 use crate::tenants::TenantWrite;
 use crate::times::{FAILOVER_MAX, ns};
-use crate::{State, pipeline};
 
 /// The requests that are taken from the queues for one entry. They are not validated yet.
 #[derive(Default)]
@@ -60,7 +60,7 @@ impl Lender {
         if !clock.may_stamp(self.term) {
             return LenderOutput::default();
         }
-        self.may_pipeline = state.protocol() >= pipeline::PIPELINING_SINCE;
+        self.may_pipeline = state.protocol().supports(Feature::Pipelining);
 
         let requests = self.take_requests();
         let now = mono();
@@ -180,7 +180,7 @@ fn validate_batch(state: &State, batch: &QueuedBatch, now: MonoNs) -> Result<(),
     }
 
     // Some member could not read an entry with rate shares.
-    if request.shares.is_some() && state.protocol() < RATE_SHARES_SINCE {
+    if request.shares.is_some() && !state.protocol().supports(Feature::RateShares) {
         return Err(LeaseError::NotLeader);
     }
 

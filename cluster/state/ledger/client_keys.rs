@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
+use config::protocol::{Feature, ProtocolVersion};
 use config::quota::Quota;
 
 use super::bucket::{Bucket, Lease};
@@ -29,7 +30,7 @@ pub(crate) struct ClientKeys(Arc<BTreeMap<LimitId, BTreeSet<u64>>>);
 impl ClientKeys {
     pub fn new(document: Option<&GatewayConfiguration>, protocol: u16) -> Self {
         let Some(document) = document else { return Self::default() };
-        let has_origins = protocol >= ClientOrigin::PROTOCOL;
+        let has_origins = protocol.supports(Feature::ClientOrigins);
         if !has_origins {
             return Self::default();
         }

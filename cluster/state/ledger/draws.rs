@@ -16,9 +16,6 @@ use super::rules::{Rule, holds};
 use crate::ids::{ClusterTime, Key, Revision, SessionId, Tokens};
 use crate::times::{LOSS_REFILLED_WITHIN, ns};
 
-/// The protocol that introduced draws from token buckets.
-pub const DRAWS_SINCE: u16 = 9;
-
 /// A crash costs every key one draw, so a draw has no more tokens than are refilled in this time.
 const DRAW_REFILLED_WITHIN: Duration = Duration::from_secs(30);
 /// Smaller clusters have the draws of this many nodes, so that a crash costs them no more.

@@ -6,6 +6,7 @@ use std::hash::Hasher;
 use std::net::{IpAddr, Ipv4Addr};
 
 use config::amount::Unit;
+use config::protocol::{Feature, ProtocolVersion};
 use config::quota::{KeyPart, Quota, QuotaKind};
 use siphasher::sip::SipHasher24;
 
@@ -48,10 +49,12 @@ impl KeyScheme {
     pub const NEWEST: Self = Self::HeaderValues;
 
     pub fn of(protocol: u16) -> Self {
-        match protocol {
-            9.. => Self::HeaderValues,
-            ClientOrigin::PROTOCOL..9 => Self::ClientOrigins,
-            _ => Self::Plain,
+        if protocol.supports(Feature::HeaderValueBuckets) {
+            Self::HeaderValues
+        } else if protocol.supports(Feature::ClientOrigins) {
+            Self::ClientOrigins
+        } else {
+            Self::Plain
         }
     }
 
@@ -72,9 +75,6 @@ pub enum ClientOrigin<'a> {
 }
 
 impl ClientOrigin<'_> {
-    /// The protocol from which keys include the origin.
-    pub const PROTOCOL: u16 = 4;
-
     /// The key of this origin's client, given the key of its name alone in `quota`.
     pub fn qualify(self, key: Key, quota: &Quota) -> Key {
         let offset = if quota.key.iter().any(is_per_origin) { self.offset() } else { 0 };

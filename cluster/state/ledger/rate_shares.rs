@@ -22,8 +22,6 @@ use super::rules::{Rule, holds};
 use crate::digest::Digester;
 use crate::ids::{ClusterTime, Key, SessionId, Tokens};
 
-/// The protocol that introduced rate shares.
-pub const RATE_SHARES_SINCE: u16 = 5;
 /// A limit is divided into this many parts.
 pub const PARTS: u8 = 32;
 /// The most parts that the shares of one key have together.

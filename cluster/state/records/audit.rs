@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
+use config::protocol::{Feature, ProtocolVersion};
 use serde::{Deserialize, Serialize};
 use world::UnixMs;
 
@@ -24,10 +25,6 @@ pub struct AuditEntry {
 }
 
 impl AuditEntry {
-    /// The protocol from which operators get equal shares of the trail, and an entry can be marked as
-    /// rejected afterwards.
-    pub const FAIR_SHARE_PROTOCOL: u16 = 4;
-
     /// The operator, without the subject that follows for those who log in as a group.
     pub fn operator(&self) -> &str {
         self.by.split_once(": ").map_or(self.by.as_str(), |(operator, _)| operator)
@@ -41,7 +38,7 @@ const REJECTED_MAX: usize = 100;
 
 /// Adds an entry, and evicts another if the trail is full. The same entry may arrive twice.
 fn push(trail: &mut VecDeque<AuditEntry>, entry: &AuditEntry, protocol: u16) {
-    if protocol < AuditEntry::FAIR_SHARE_PROTOCOL {
+    if !protocol.supports(Feature::FairAuditTrail) {
         return push_evicting_oldest(trail, entry);
     }
     let is_same_request =

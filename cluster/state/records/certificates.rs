@@ -80,8 +80,6 @@ pub enum CertificateChange {
 }
 
 impl CertificateChange {
-    /// The protocol that introduced stored certificates.
-    pub const SINCE: u16 = 7;
     const BYTES_MAX: usize = 96 << 10;
 
     pub fn is_within_limits(&self) -> bool {

@@ -34,8 +34,6 @@ pub struct ContractChunk {
 }
 
 impl ContractChunk {
-    /// The protocol that introduced contracts.
-    pub const SINCE: u16 = 4;
     /// The part of a document that one chunk encodes.
     pub const TEXT_BYTES: usize = 256 << 10;
 

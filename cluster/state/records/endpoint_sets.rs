@@ -57,9 +57,6 @@ pub struct EndpointSetsChange {
 }
 
 impl EndpointSetsChange {
-    /// The protocol that introduced endpoint sets.
-    pub const SINCE: u16 = 8;
-
     pub fn is_within_limits(&self) -> bool {
         let endpoints = || self.sets.values().flatten().flat_map(|set| set.iter());
         self.sets.len() <= CHANGE_SETS_MAX

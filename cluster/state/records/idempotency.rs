@@ -18,8 +18,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use config::ids::RouteName;
+use config::protocol::{Feature, ProtocolVersion};
 use serde::{Deserialize, Serialize};
-use world::capacity::{Holdings, Owner, SHARES_SINCE, Usage, is_within_share};
+use world::capacity::{Holdings, Owner, Usage, is_within_share};
 
 use super::{EntryContext, Parts, Record};
 use crate::blob::Blob;
@@ -95,8 +96,12 @@ impl IdempotencyChange {
     /// The protocol that introduced this change.
     pub fn protocol(&self) -> u16 {
         match self {
-            Self::Begin { .. } | Self::Complete { .. } | Self::Release { .. } => 2,
-            Self::BeginOwned { .. } | Self::BeginLegacy { .. } | Self::Purge(_) => SHARES_SINCE,
+            Self::Begin { .. } | Self::Complete { .. } | Self::Release { .. } => {
+                Feature::IdempotencyKeys.since()
+            }
+            Self::BeginOwned { .. } | Self::BeginLegacy { .. } | Self::Purge(_) => {
+                Feature::TenantBounds.since()
+            }
         }
     }
 
@@ -105,7 +110,7 @@ impl IdempotencyChange {
         let change = match self {
             Self::BeginOwned { key, payload, attempt, within_ns, keep_ns, .. }
             | Self::BeginLegacy { key, payload, attempt, within_ns, keep_ns }
-                if protocol < SHARES_SINCE =>
+                if !protocol.supports(Feature::TenantBounds) =>
             {
                 Self::Begin { key, payload, attempt, within_ns, keep_ns }
             }
@@ -381,7 +386,11 @@ impl IdempotencyRecords {
 
     /// Bytes in use, in a cluster that uses `protocol`.
     pub fn usage(&self, protocol: u16) -> Usage {
-        let limit = if protocol < SHARES_SINCE { Self::UNSHARED_BYTES_MAX } else { Self::BYTES_MAX };
+        let limit = if !protocol.supports(Feature::TenantBounds) {
+            Self::UNSHARED_BYTES_MAX
+        } else {
+            Self::BYTES_MAX
+        };
         Usage::new(self.bytes as u64, limit as u64, self.holdings.largest())
     }
 
@@ -615,7 +624,7 @@ mod tests {
             store.apply_at(&begin_owned(count, "pay", "acme"), ClusterTime(0)),
             IdempotencyStatus::Claimed
         );
-        let top = store.usage(SHARES_SINCE).top.expect("there are owners");
+        let top = store.usage(Feature::TenantBounds.since()).top.expect("there are owners");
         assert!(top.owner == "tenant greedy" && top.used >= top.limit, "{top:?}");
     }
 
@@ -665,7 +674,7 @@ mod tests {
     #[test]
     fn an_older_protocol_gets_a_plain_begin_and_no_purge() {
         let owned = begin_owned(1, "a", "x");
-        assert_eq!(owned.clone().for_protocol(SHARES_SINCE), Some(owned.clone()));
+        assert_eq!(owned.clone().for_protocol(Feature::TenantBounds.since()), Some(owned.clone()));
         assert!(matches!(owned.for_protocol(3), Some(IdempotencyChange::Begin { .. })));
         assert_eq!(IdempotencyChange::Purge(Selection::default()).for_protocol(3), None);
     }
@@ -689,7 +698,7 @@ mod tests {
         use crate::tests::fixture::{Cluster, through_snapshot};
 
         let mut state = Cluster::with(10, 10).state;
-        state.apply(50, 1, &Command::SetProtocol(SHARES_SINCE));
+        state.apply(50, 1, &Command::SetProtocol(Feature::TenantBounds.since()));
         state.apply(51, 1, &Command::Idempotency(begin_owned(1, "pay", "acme")));
         state.apply(52, 1, &Command::Idempotency(begin(2, 1, 1)));
         let restored = through_snapshot(&state);

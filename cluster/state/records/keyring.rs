@@ -12,6 +12,7 @@ mod revocations;
 mod tests;
 
 use config::ids::{KeyName, TenantId};
+use config::protocol::{Feature, ProtocolVersion};
 use serde::{Deserialize, Serialize};
 use world::UnixMs;
 
@@ -101,9 +102,9 @@ impl KeyringChange {
             | Self::Used(_)
             | Self::Revoke { .. }
             | Self::Restore(_) => 1,
-            Self::RotateCookieKey(_) => 4,
-            Self::Operator(_) => operators::RECORDS_SINCE,
-            Self::CreateWith(..) | Self::Update(..) => 7,
+            Self::RotateCookieKey(_) => Feature::CookieKeyRotation.since(),
+            Self::Operator(_) => Feature::OperatorRecords.since(),
+            Self::CreateWith(..) | Self::Update(..) => Feature::ApiKeySettings.since(),
         }
     }
 }
@@ -235,7 +236,7 @@ impl Record for Keyring {
     }
 
     fn upgrade(&mut self, protocol: u16) {
-        if protocol >= operators::RECORDS_SINCE {
+        if protocol.supports(Feature::OperatorRecords) {
             self.migrate_operators();
         }
     }

@@ -137,9 +137,6 @@ impl TenantsChange {
     /// Maximum number of tenants per change, which is one log entry.
     pub const TENANTS_MAX: usize = 250;
 
-    /// The protocol that introduced [`TenantsChange::SetV2`].
-    pub const V2_SINCE: u16 = 4;
-
     /// Adds or replaces records, in the oldest encoding that can hold them.
     pub fn set(records: Vec<TenantRecord>) -> Self {
         if records.iter().any(TenantRecord::needs_v2) { Self::SetV2(records) } else { Self::Set(records) }
@@ -162,7 +159,7 @@ impl TenantsChange {
         }
     }
 
-    /// Whether it needs [`BILLING_SINCE`](crate::command::BILLING_SINCE).
+    /// Whether it needs `Feature::Billing`.
     pub fn needs_billing(&self) -> bool {
         match self {
             Self::Set(_) | Self::Remove(_) => false,

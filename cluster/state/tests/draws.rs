@@ -4,12 +4,13 @@ mod properties;
 pub(crate) mod rig;
 
 use config::gateway::GatewayConfiguration;
+use config::protocol::Feature;
 use config::quota::Limit;
 
 use self::rig::{EXPIRY, Rig};
 use super::fixture::{Cluster, S, document, key_of, limit, through_snapshot};
 use crate::command::Command;
-use crate::draws::{DRAWS_SINCE, DrawReport};
+use crate::draws::DrawReport;
 use crate::ids::SessionId;
 use crate::rate_shares::{ShareBatch, ShareItem};
 
@@ -227,7 +228,7 @@ fn the_tokens_of_the_allowances_refill_from_the_first_stamp_after_the_switch() {
     let key = key_of("a");
     assert_eq!((rig.draw_limit(key), rig.bucket(key).set_aside), (0, 0));
 
-    rig.cluster.state.apply(0, 1, &Command::SetProtocol(DRAWS_SINCE));
+    rig.cluster.state.apply(0, 1, &Command::SetProtocol(Feature::Draws.since()));
     rig.cluster.state = through_snapshot(&rig.cluster.state);
     rig.now = 10 * S;
     rig.renew(&[0, 1, 2]);

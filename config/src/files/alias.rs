@@ -8,13 +8,11 @@ use std::borrow::Cow;
 use crate::diagnostic::Position;
 use crate::diagnostic::limits::truncate;
 use crate::findings::ValuePath;
+use crate::protocol::{Feature, ProtocolVersion};
 use crate::reader::{Diagnostics, PATH_KEY_CHARS_MAX};
 use crate::shape::{Key, Shape};
 use crate::yaml::{self, Node, Value};
 use crate::{configuration, gateway, spelling};
-
-/// The first protocol version whose nodes all know the current names.
-const CURRENT_NAMES_PROTOCOL: u16 = 4;
 
 /// The two names of a renamed key.
 #[derive(Clone, Copy)]
@@ -55,7 +53,7 @@ pub(crate) fn normalize(tree: &mut Node, keys: &[Key], diagnostics: &mut Diagnos
 /// Returns `None` if the source is invalid, spells a value in a way that older nodes reject, or cannot be respelled without
 /// changing its meaning.
 pub fn spell_for_protocol(source: &str, protocol: u16) -> Option<Cow<'_, str>> {
-    if protocol >= CURRENT_NAMES_PROTOCOL {
+    if protocol.supports(Feature::CurrentKeyNames) {
         return Some(Cow::Borrowed(source));
     }
     if !spelling::is_of_protocol_3(source) {

@@ -14,6 +14,7 @@ use crate::gateway::GatewayConfiguration;
 use crate::ids::TenantId;
 use crate::path::{Path, Template, has_trailing_slash};
 use crate::period::{BillingAnchor, PeriodKind};
+use crate::protocol::Feature;
 use crate::quota::{OnQuorumLoss, Quota, Threshold};
 use crate::route::Route;
 
@@ -36,7 +37,7 @@ impl GatewayConfiguration {
             .extend(sections.into_iter().filter_map(|(name, is_used)| is_used.then_some((name, 4))));
         let flagged = self.flags.iter().flat_map(|flag| &flag.tenants);
         if self.tenants.iter().map(|tenant| &tenant.id).chain(flagged).any(TenantId::is_extended) {
-            findings.versioned_keys.insert((TenantId::EXTENDED, TenantId::EXTENDED_SINCE));
+            findings.versioned_keys.insert((TenantId::EXTENDED, Feature::ExtendedTenantIds.since()));
         }
         for issuer in &self.issuers {
             let Some(login) = &issuer.login else { continue };

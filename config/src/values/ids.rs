@@ -149,8 +149,6 @@ impl TenantId {
     /// The longest tenant id, in bytes.
     pub const LEN_BYTES_MAX: usize = 128;
 
-    /// The protocol that introduced [extended](Self::is_extended) IDs.
-    pub const EXTENDED_SINCE: u16 = 4;
     /// Names extended IDs in messages.
     pub const EXTENDED: &str = "tenant IDs with spaces or non-ASCII characters";
 

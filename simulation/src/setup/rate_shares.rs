@@ -8,7 +8,7 @@
 //! A surge empties a full bucket in about a second, so a token that is both in a share and in the ledger exceeds the bound. One tenant
 //! surges just after the last node fails, and the other about when that node's shares expire. Both surge again after the faults.
 
-use state::rate_shares::RATE_SHARES_SINCE;
+use config::protocol::Feature;
 
 use super::Setup;
 use super::client::{ClientPlan, Spread};
@@ -48,7 +48,7 @@ pub fn draw(seed: u64, machines: Setup) -> Setup {
             clients.push(ClientPlan { during_ms, ..client(tenant, SURGE_EVERY_MS, spread, &mut random) });
         }
     }
-    Setup { gateway, clients, upgrade_from: u64::from(RATE_SHARES_SINCE - 1), ..machines }
+    Setup { gateway, clients, upgrade_from: u64::from(Feature::RateShares.since() - 1), ..machines }
 }
 
 pub(super) fn client(tenant: &str, every_ms: u64, spread: Spread, random: &mut Random) -> ClientPlan {

@@ -17,6 +17,7 @@ use axum::http::{Method, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use config::printable;
+use config::protocol::{Feature, ProtocolVersion};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde::Deserialize;
 use serde_json::Value;
@@ -183,7 +184,7 @@ async fn try_handle(
     }
     let response = next.run(Request::from_parts(head, body.into())).await;
     let status = response.status();
-    let can_amend = is_recorded && admin.replica.view().protocol >= AuditEntry::FAIR_SHARE_PROTOCOL;
+    let can_amend = is_recorded && admin.replica.view().protocol.supports(Feature::FairAuditTrail);
     let rejection = response.extensions().get::<AdminRejection>().cloned();
     // `apply --watch` repeats a breaking change, which would otherwise displace the changes that were made.
     let is_rejected = REJECTED.contains(&status)
@@ -285,7 +286,9 @@ impl<'a> Entry<'a> {
 
     async fn record(&self, refused: Option<String>) -> Result<(), ProposeError> {
         tracing::info!(by = self.act.by, request = self.act.what, refused, "audit");
-        if self.admin.replica.view().cluster_id.is_none() || self.admin.replica.view().protocol < 2 {
+        if self.admin.replica.view().cluster_id.is_none()
+            || !self.admin.replica.view().protocol.supports(Feature::Operators)
+        {
             return Ok(());
         }
         self.admin.replica.record_audit(AuditEntry { refused, ..self.act.clone() }).await.map(drop)

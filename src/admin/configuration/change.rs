@@ -13,6 +13,7 @@ use cluster::replica::Applied;
 use config::alias::spell_for_protocol;
 use config::gateway::GatewayConfiguration;
 use config::identity::Issuer;
+use config::protocol::{Feature, ProtocolVersion};
 use config::units::{BadUnit, Percentage};
 use control::revisions::losses::{Losses, keep_history};
 use control::revisions::{self, MESSAGE_CHARS_MAX, renames};
@@ -343,7 +344,9 @@ impl Checked {
         now: world::UnixMs,
     ) -> Result<Self, AdminRejection> {
         check_cluster_state(&view, &document, change.is_canary()).map_err(AdminRejection::conflict)?;
-        if matches!(change.lasting, ChangeKind::Tracked(_)) && view.protocol < ChangeKind::TRACKED_SINCE {
+        if matches!(change.lasting, ChangeKind::Tracked(_))
+            && !view.protocol.supports(Feature::TrackedChanges)
+        {
             return Err(AdminRejection::conflict(Conflict::UnsupportedContentId));
         }
         authorization::check_change(&change.principal, &view, &document, change.lasting)?;

@@ -2,8 +2,8 @@
 
 use api::usage::time_of;
 use config::ids::TenantId;
+use config::protocol::{Feature, ProtocolVersion};
 use state::accounts::{AccountId, Accounts, Adjustment, AdjustmentKind, GrantRow, Label, UsageRow};
-use state::command::BILLING_SINCE;
 use state::view::View;
 
 use crate::known_tenants::{unknown_client, unknown_tenant};
@@ -16,7 +16,7 @@ fn tenant_of(label: &Label) -> Option<TenantId> {
 pub fn unknown_recipient(view: &View, accounts: &Accounts, adjustment: &Adjustment) -> Option<String> {
     let tenant = tenant_of(&adjustment.label).and_then(|tenant| unknown_tenant(view, accounts, &tenant));
     let mut warning = tenant.or_else(|| unknown_client(view, accounts, &adjustment.label))?;
-    if adjustment.kind != AdjustmentKind::Reset && view.protocol >= BILLING_SINCE {
+    if adjustment.kind != AdjustmentKind::Reset && view.protocol.supports(Feature::Billing) {
         warning += " If the name is wrong, run `quorumgate quota void`, and grant again with a new ID.";
     }
     Some(warning)

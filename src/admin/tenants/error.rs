@@ -3,7 +3,7 @@
 use api::tenants::BadChangeTime;
 use axum::http::StatusCode;
 use config::ids::{BadName, QuotaName, TenantId};
-use state::command::BILLING_SINCE;
+use config::protocol::Feature;
 use state::tenants::{Suspension, TenantsError};
 use state::view::UPGRADE_ALL;
 
@@ -18,7 +18,7 @@ pub(super) enum TenantError {
          remove them."
     )]
     DependsOnTrial(u64),
-    #[error("{0} need cluster protocol {BILLING_SINCE}: {UPGRADE_ALL}.")]
+    #[error("{0} need cluster protocol {protocol}: {UPGRADE_ALL}.", protocol = Feature::Billing.since())]
     OldProtocol(&'static str),
     #[error(transparent)]
     Rejected(#[from] TenantsError),

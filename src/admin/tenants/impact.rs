@@ -9,10 +9,10 @@ use api::tenants::{TenantImpact, TenantImpactKind as Kind, TenantsSet};
 use config::amount::{Amount, Decimal};
 use config::ids::TenantId;
 use config::period::PeriodKind;
+use config::protocol::{Feature, ProtocolVersion};
 use config::quota::{KeyPart, LimitValue, Mode, Quota, QuotaKind};
 use control::limit_change::{GrantCheck, on_account};
 use state::accounts::{AccountId, Minute, UsageRow};
-use state::command::BILLING_SINCE;
 use state::ids::LimitId;
 use state::tenants::TenantRecord;
 
@@ -151,7 +151,7 @@ impl<'a> Analysis<'a> {
             .filter(|end| *end > minute)
             .unwrap_or_else(|| end(before));
         let detail = format!("{} ends at {}", quota.name, timestamp(end(after)));
-        if self.context.view.protocol < BILLING_SINCE {
+        if !self.context.view.protocol.supports(Feature::Billing) {
             self.add(Kind::PeriodRestarted, &after.id, detail);
         } else if end(after) != old_end {
             self.add(Kind::PeriodMoved, &after.id, format!("{detail} instead of {}", timestamp(old_end)));

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use api::tenants::{ChangeTime, TenantPatch, TenantPatches, TenantUpdateQuery, TenantsSet};
 use config::ids::{QuotaName, TenantId};
+use config::protocol::{Feature, ProtocolVersion};
 use config::quota::Tenant;
 use control::revisions;
-use state::command::BILLING_SINCE;
 use state::key::limit_id;
 use state::tenants::{TenantRecord, TenantUpdate, TenantWrite, Tenants, TenantsChange, TenantsError};
 
@@ -132,7 +132,7 @@ fn parse_patches(
 /// The replica checks each log entry, which is too late for a dry run or for an import with several entries. It also cannot tell
 /// that `unlimited` is meant for a rate limit.
 fn check_protocol(context: &TenantContext, tenant: &Tenant) -> Result<(), TenantError> {
-    if context.view.protocol >= BILLING_SINCE {
+    if context.view.protocol.supports(Feature::Billing) {
         return Ok(());
     }
     if context

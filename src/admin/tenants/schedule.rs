@@ -6,9 +6,9 @@ use api::tenants::ChangeTime;
 use config::amount::Amount;
 use config::ids::QuotaName;
 use config::period::PeriodKind;
+use config::protocol::{Feature, ProtocolVersion};
 use config::quota::Quota;
 use state::accounts::Minute;
-use state::command::BILLING_SINCE;
 use state::key::limit_id;
 use state::tenants::{ScheduledChange, TenantUpdate};
 
@@ -22,7 +22,7 @@ pub(super) fn resolve(
     at: ChangeTime,
     period_of: Option<&QuotaName>,
 ) -> Result<(ScheduledChange, Option<String>), TenantError> {
-    if context.view.protocol < BILLING_SINCE {
+    if !context.view.protocol.supports(Feature::Billing) {
         return Err(TenantError::OldProtocol("Scheduled changes"));
     }
     if !context.accounts.needs_calendar() {

@@ -1,6 +1,7 @@
 use api::tenants::{TenantImpactKind as Kind, TenantQuery};
 use config::amount::Amount;
 use config::ids::NodeName;
+use config::protocol::Feature;
 use control::limit_change::on_account;
 use control::testing::TestCluster;
 use serde_json::{Value, from_value, json};
@@ -263,7 +264,7 @@ fn a_lower_limit_reports_the_grants_that_it_consumes() {
         let context = TenantContext {
             accounts: Arc::new(cluster.accounts().clone()),
             document: cluster.view.configuration.clone().unwrap(),
-            view: Arc::new(View { protocol: BILLING_SINCE, ..cluster.view }),
+            view: Arc::new(View { protocol: Feature::Billing.since(), ..cluster.view }),
         };
         let report = prepare::replace(&context, "tenants: {acme: {limits: {q: 6}}}").unwrap().report;
         let warnings = report.warnings.join("\n");

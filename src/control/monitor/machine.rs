@@ -7,10 +7,10 @@ use std::time::Duration;
 use api::monitoring::{Alert, AlertRule, MachineStatus, NodeOverview};
 use cluster::raft::log::{WRITE_STALLED, WriteDurations};
 use config::node::Severity;
+use config::protocol::{Feature, ProtocolVersion};
 use config::units::show_duration;
 use futures_util::future::join;
 use state::calendar::CLOCK_VALID_FOR;
-use state::command::ACCOUNTS_SINCE;
 use state::times::ns;
 use world::BoxFuture;
 
@@ -64,7 +64,7 @@ impl Monitor {
     }
 
     async fn sample_clocks(&self) {
-        if self.node.replica.view().protocol < ACCOUNTS_SINCE {
+        if !self.node.replica.view().protocol.supports(Feature::Accounts) {
             return;
         }
         let clock = &self.node.world.clock;

@@ -3,8 +3,8 @@
 use std::slice;
 
 use config::ids::TenantId;
+use config::protocol::{Feature, ProtocolVersion};
 use state::accounts::Label;
-use state::command::BILLING_SINCE;
 use state::holder::{Charge, RejectionReason, Request, Status};
 
 use super::{AccountCharge, AccountError, AccountManager, AccountReservation, AccountStatus};
@@ -12,7 +12,7 @@ use super::{AccountCharge, AccountError, AccountManager, AccountReservation, Acc
 impl AccountManager {
     /// Under an older protocol, the ledger would book a cost in an exhausted account as shadow overage, which is not billed.
     pub fn accepts_reported_costs(&self) -> bool {
-        self.shared.ledger.protocol() >= BILLING_SINCE
+        self.shared.ledger.protocol().supports(Feature::Billing)
     }
 
     /// Reserves nothing in a charge's own account, even if it is exhausted. Also returns what the account has left. Never waits.

@@ -1,5 +1,7 @@
 //! Overage, plans and finality in usage rows.
 
+use config::protocol::Feature;
+
 use super::*;
 
 const SOFT: &str = "q: {key: tenant, limit: {included: 100, up_to: 500}, period: month}";
@@ -53,7 +55,7 @@ fn shadow_overage_below_the_limit_is_corrected_by_the_first_report_after_the_upg
     let mut ledger = started(1, "q: {key: tenant, limit: 100, period: month, mode: shadow}");
     let item = ReportItem { overage: 30, ..ledger.item("acme", 10) };
     ledger.report(0, vec![item.clone()]);
-    ledger.apply(&Command::SetProtocol(BILLING_SINCE));
+    ledger.apply(&Command::SetProtocol(Feature::Billing.since()));
     assert_eq!(ledger.bill(), (10, 30));
     for bill in [(80, 0), (100, 20)] {
         ledger.report(0, vec![item.clone()]);

@@ -1,5 +1,7 @@
 //! Listing and voiding grants.
 
+use config::protocol::Feature;
+
 use super::*;
 
 const CREDIT: &str = "q: {key: tenant, limit: 0, period: never}";
@@ -68,7 +70,7 @@ fn grants_from_before_the_upgrade_can_be_voided() {
     ledger.advance(START + 1);
     ledger.grant("b", 50);
     ledger.spend("acme", 30);
-    ledger.apply(&Command::SetProtocol(BILLING_SINCE));
+    ledger.apply(&Command::SetProtocol(Feature::Billing.since()));
     assert_eq!((ledger.void("a"), ledger.left("b")), (Ok((70, false)), Some(50)));
 }
 

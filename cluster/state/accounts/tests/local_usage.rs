@@ -1,9 +1,11 @@
 //! Usage that nodes have admitted without a quorum.
 
+use config::protocol::Feature;
+
 use super::*;
 
 fn one_node() -> Ledger {
-    let mut ledger = Ledger::with_protocol(LOCAL_SHARES_SINCE, 1, MONTHLY);
+    let mut ledger = Ledger::with_protocol(Feature::AccountLocalShares.since(), 1, MONTHLY);
     ledger.register(0);
     ledger
 }

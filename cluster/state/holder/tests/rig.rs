@@ -4,19 +4,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use config::protocol::Feature;
 use config::quota::{Mode, QuotaKind};
 use world::BootNs;
 
 use crate::accounts::fixture::{Ledger, START};
-use crate::accounts::{
-    AccountCommand, AccountId, Accounts, CalendarChange, LARGE_DRAWS_SINCE, Label, UsageRow,
-};
+use crate::accounts::{AccountCommand, AccountId, Accounts, CalendarChange, Label, UsageRow};
 use crate::command::Command;
 use crate::holder::{
     Bounds, Charge, Decision, Holder, LastReports, RejectionReason, Request, Settlement, Tickets, WaiterId,
 };
 use crate::ids::Key;
-use crate::pipeline::PIPELINING_SINCE;
 
 const MS: u64 = 1_000_000;
 const PROBE_INTERVAL_MS: u64 = 500;
@@ -130,7 +128,7 @@ impl Rig {
     }
 
     pub fn with_large_draws(nodes: usize, quotas: &str) -> Self {
-        Self::start(0, Ledger::with_protocol(LARGE_DRAWS_SINCE, nodes, quotas))
+        Self::start(0, Ledger::with_protocol(Feature::LargeDraws.since(), nodes, quotas))
     }
 
     fn start(seed: u64, ledger: Ledger) -> Self {
@@ -163,19 +161,19 @@ impl Rig {
 
     /// Switches the ledger from protocol 4 to one with several pending reports.
     pub fn enable_pipelining(&mut self) {
-        self.ledger.apply(&Command::SetProtocol(PIPELINING_SINCE));
+        self.ledger.apply(&Command::SetProtocol(Feature::Pipelining.since()));
     }
 
     pub fn enable_billing(&mut self) {
-        self.ledger.apply(&Command::SetProtocol(crate::command::BILLING_SINCE));
+        self.ledger.apply(&Command::SetProtocol(Feature::Billing.since()));
     }
 
     pub fn enable_shared_queues(&mut self) {
-        self.ledger.apply(&Command::SetProtocol(crate::holder::queue::SHARED_QUEUES_SINCE));
+        self.ledger.apply(&Command::SetProtocol(Feature::SharedQueues.since()));
     }
 
     pub fn enable_large_draws(&mut self) {
-        self.ledger.apply(&Command::SetProtocol(LARGE_DRAWS_SINCE));
+        self.ledger.apply(&Command::SetProtocol(Feature::LargeDraws.since()));
     }
 
     fn now(&self) -> BootNs {

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use config::ids::{KeyName, TenantId};
+use config::protocol::{Feature, ProtocolVersion};
 use serde::{Deserialize, Serialize};
 use world::UnixMs;
-use world::capacity::{Owner, SHARES_SINCE, Usage, is_within_share};
+use world::capacity::{Owner, Usage, is_within_share};
 
 use super::{Keyring, KeyringError, PAGES};
 use crate::digest::Digester;
@@ -202,7 +203,7 @@ impl Keyring {
         if count >= Self::KEYS_MAX {
             return Err(KeyringError::KeysFull);
         }
-        if let Some(tenant) = key.tenant.as_ref().filter(|_| protocol >= SHARES_SINCE)
+        if let Some(tenant) = key.tenant.as_ref().filter(|_| protocol.supports(Feature::TenantBounds))
             && !is_within_share(self.api_keys.count_of(tenant), count as u64, Self::KEYS_MAX as u64)
         {
             return Err(KeyringError::KeyShareFull(tenant.clone()));

@@ -12,15 +12,13 @@ use std::fmt;
 use std::sync::Arc;
 
 use config::ids::{IssuerName, KeyName, TeamName};
+use config::protocol::{Feature, ProtocolVersion};
 use serde::{Deserialize, Serialize};
 use world::UnixMs;
 
 use super::{ApiKey, KeyHash, Keyring, KeyringChange, KeyringError, PAGES};
 use crate::digest::Digester;
 use crate::paged::Paged;
-
-/// The protocol from which operators are stored as records.
-pub(crate) const RECORDS_SINCE: u16 = 4;
 
 /// What an operator may do. Each role includes the lower ones, in the order of [`Role::ALL`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,7 +41,7 @@ impl Role {
 
     /// Whether the nodes of a cluster with this protocol know the role.
     pub fn exists_in(self, protocol: u16) -> bool {
-        self != Self::Billing || protocol >= RECORDS_SINCE
+        self != Self::Billing || protocol.supports(Feature::OperatorRecords)
     }
 
     fn rank(self) -> Option<usize> {
@@ -182,7 +180,7 @@ impl OperatorChange {
     /// The change to propose in a cluster that uses `protocol`. The result stays valid if the protocol is raised meanwhile.
     pub fn for_protocol(self, protocol: u16) -> KeyringChange {
         match self {
-            change if protocol >= RECORDS_SINCE => KeyringChange::Operator(change),
+            change if protocol.supports(Feature::OperatorRecords) => KeyringChange::Operator(change),
             Self::Add(operator) => KeyringChange::Create(legacy::encode(&operator)),
             Self::Remove(name) => KeyringChange::Delete(name.0),
         }
@@ -287,7 +285,7 @@ impl Keyring {
     /// The operator that `key` stands for, if `protocol` stores it as a record. A node that has not yet seen the switch
     /// still proposes the old form.
     pub(super) fn late_legacy_operator(key: &ApiKey, protocol: u16) -> Option<Operator> {
-        (protocol >= RECORDS_SINCE).then(|| legacy::decode(key)).flatten()
+        (protocol.supports(Feature::OperatorRecords)).then(|| legacy::decode(key)).flatten()
     }
 
     /// Converts the API keys that stand for operators into records.

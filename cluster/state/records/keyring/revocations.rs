@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use config::ids::{IssuerName, TenantId};
+use config::protocol::{Feature, ProtocolVersion};
 use serde::{Deserialize, Serialize};
 use world::UnixMs;
-use world::capacity::{SHARES_SINCE, Usage};
+use world::capacity::Usage;
 
 use super::{Keyring, KeyringError};
 use crate::digest::Digester;
@@ -76,7 +77,7 @@ impl Revocations {
         now: UnixMs,
         protocol: u16,
     ) -> Result<(), KeyringError> {
-        let has_shares = protocol >= SHARES_SINCE;
+        let has_shares = protocol.supports(Feature::TenantBounds);
         let competes = |other: &RevocationTarget| !has_shares || other.scope.kind() == revoked.scope.kind();
         let is_full = |all: &BTreeMap<RevocationTarget, Cutoff>| {
             all.len() >= Keyring::REVOCATIONS_MAX

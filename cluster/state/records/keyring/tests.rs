@@ -1,5 +1,5 @@
 use config::ids::IssuerName;
-use world::capacity::SHARES_SINCE;
+use config::protocol::Feature;
 
 use super::*;
 use crate::ids::ClusterTime;
@@ -12,7 +12,7 @@ fn entry(index: u64, protocol: u16) -> EntryContext {
 
 impl Keyring {
     fn change(&mut self, index: u64, change: &KeyringChange) -> Result<u64, KeyringError> {
-        self.apply(change, entry(index, SHARES_SINCE))
+        self.apply(change, entry(index, Feature::TenantBounds.since()))
     }
 }
 

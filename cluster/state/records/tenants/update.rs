@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 
 use config::gateway::GatewayConfiguration;
 use config::ids::{QuotaName, TenantId};
+use config::protocol::{Feature, ProtocolVersion};
 use config::quota::{LimitValue, Tenant};
 use serde::{Deserialize, Serialize};
 
 use super::{TenantRecord, Tenants, TenantsChange, TenantsError};
-use crate::command::BILLING_SINCE;
 
 /// Changes some settings of a tenant, and keeps the others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,7 +57,9 @@ impl TenantWrite {
     ) -> Result<TenantsChange, TenantsError> {
         match self {
             Self::Change(change) => Ok(change),
-            Self::Update(update) if protocol >= BILLING_SINCE => Ok(TenantsChange::Merge(vec![update])),
+            Self::Update(update) if protocol.supports(Feature::Billing) => {
+                Ok(TenantsChange::Merge(vec![update]))
+            }
             Self::Update(update) => {
                 tenants.resolve(&TenantsChange::Merge(vec![update]), document).map(Cow::into_owned)
             }

@@ -1,9 +1,10 @@
 use config::ids::NodeName;
+use config::protocol::Feature;
 use state::State;
 use state::accounts::{
     AccountCommand, AccountsChange, Adjustment, AdjustmentKind, CalendarChange, Label, LabelParts, Minute,
 };
-use state::command::{BILLING_SINCE, Command, ConfigChange, Member, Stamped};
+use state::command::{Command, ConfigChange, Member, Stamped};
 use state::ids::ClusterTime;
 use state::key::{KeyValues, key};
 use state::secret::SecretKey;
@@ -41,7 +42,7 @@ impl Cluster {
         let mut cluster = Self::default();
         let founder = Member { name: NodeName::parse("n").expect("a name"), address: "n:1".to_owned() };
         cluster.apply(&Command::Bootstrap { cluster_id: 1, secret: SecretKey::new(SECRET), founder });
-        cluster.apply(&Command::SetProtocol(BILLING_SINCE));
+        cluster.apply(&Command::SetProtocol(Feature::Billing.since()));
         cluster.configure(&parse(ACTIVE));
         cluster.advance(START);
         cluster

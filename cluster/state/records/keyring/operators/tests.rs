@@ -1,3 +1,5 @@
+use config::protocol::Feature;
+
 use super::*;
 use crate::command::{Command, Outcome};
 use crate::snapshot::{PartV1, parts};
@@ -68,7 +70,7 @@ fn released_cluster() -> State {
 }
 
 fn upgraded(mut state: State) -> State {
-    state.apply(10, 1, &Command::SetProtocol(RECORDS_SINCE));
+    state.apply(10, 1, &Command::SetProtocol(Feature::OperatorRecords.since()));
     state
 }
 

@@ -1,0 +1,119 @@
+//! What each version of the cluster protocol enables.
+//!
+//! For example, a node requests rate shares only if `protocol.supports(Feature::RateShares)`. A cluster switches
+//! to a version once all its members support it, so no node receives a command that it cannot decode. Old log
+//! entries replay by the rules of their own version, so the number of a released feature never changes.
+//!
+//! Each release takes at most one new number. A configuration key declares its own version with `.since(N)`.
+
+macro_rules! features {
+    ($($(#[$doc:meta])* $name:ident: $since:literal,)*) => {
+        /// A behaviour that needs the support of every member of the cluster.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Feature {
+            $($(#[$doc])* $name,)*
+        }
+
+        impl Feature {
+            /// The protocol version that introduced this feature.
+            #[inline]
+            pub const fn since(self) -> u16 {
+                match self {
+                    $(Self::$name => $since,)*
+                }
+            }
+        }
+    };
+}
+
+features! {
+    /// The command that switches the protocol.
+    RollingUpgrades: 2,
+    /// The author and reason of a configuration change, trials and canaries.
+    ChangeNotes: 2,
+    /// Stored responses for `Idempotency-Key`.
+    IdempotencyKeys: 2,
+    /// Operator accounts and the audit trail.
+    Operators: 2,
+    /// Tokens that a node spends from a full bucket without a lease. [`Self::Draws`] replaces them.
+    Allowances: 2,
+
+    /// Tenants outside the configuration.
+    TenantRecords: 3,
+
+    /// Accounts and the calendar.
+    Accounts: 4,
+    /// Nodes that serve requests without a vote.
+    NonVoters: 4,
+    /// A changed rate limit keeps what was spent.
+    LimitChangesKeepSpent: 4,
+    /// No tenant can fill a replicated store.
+    TenantBounds: 4,
+    /// Operators get equal shares of the audit trail, and an entry can be marked as rejected afterwards.
+    FairAuditTrail: 4,
+    /// Stored OpenAPI documents.
+    Contracts: 4,
+    /// Operators are stored as records instead of as API keys.
+    OperatorRecords: 4,
+    /// A new key for session cookies.
+    CookieKeyRotation: 4,
+    /// Tenant records with amounts and a billing anchor.
+    TenantAmounts: 4,
+    /// See [`TenantId::is_extended`](crate::ids::TenantId::is_extended).
+    ExtendedTenantIds: 4,
+    /// The changes of `apply --if-changed`.
+    TrackedChanges: 4,
+    /// JWKS refreshes do not count towards the length of the revision history.
+    SeparateKeyRefreshes: 4,
+    /// A new revision ends the special treatment of a configuration that was migrated from format 1.
+    EndOfMigration: 4,
+    /// The current names of configuration keys, in addition to their aliases.
+    CurrentKeyNames: 4,
+    /// Keys that share a `kid`, and the further members of a JWK.
+    FullJwks: 4,
+    /// The quota key of a client includes where its ID comes from.
+    ClientOrigins: 4,
+
+    /// A node refills a part of a busy bucket locally.
+    RateShares: 5,
+    /// The ledger applies reports only in sequence, and followers sync concurrent appends together.
+    Pipelining: 5,
+
+    /// Soft limits, voids, finality by key, renamed quotas, suspensions and scheduled changes.
+    Billing: 6,
+
+    /// Stored certificates and ACME orders.
+    Certificates: 7,
+    /// The limits and models of an API key.
+    ApiKeySettings: 7,
+    /// Holders report their queues. Without that, the order of waiting requests holds only within each node.
+    SharedQueues: 7,
+    /// OpenAPI documents whose errors are tolerated with a warning.
+    LenientContracts: 7,
+
+    /// Large configurations are stored compressed.
+    CompressedConfigurations: 8,
+    /// Endpoints that change without a new revision.
+    EndpointSets: 8,
+
+    /// Draws from token buckets.
+    Draws: 9,
+    /// Larger draws from accounts.
+    LargeDraws: 9,
+    /// Local shares of accounts, for a loss of quorum.
+    AccountLocalShares: 9,
+    /// Each header value has its own token bucket.
+    HeaderValueBuckets: 9,
+}
+
+/// A version of the cluster protocol, which is stored and sent as a plain number.
+pub trait ProtocolVersion {
+    fn supports(self, feature: Feature) -> bool;
+}
+
+impl ProtocolVersion for u16 {
+    #[inline]
+    fn supports(self, feature: Feature) -> bool {
+        self >= feature.since()
+    }
+}
