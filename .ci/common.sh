@@ -7,7 +7,12 @@ export CARGO_PROFILE_RELEASE_LTO=off
 export no_proxy="localhost,127.0.0.1,::1,${no_proxy:-${NO_PROXY:-}}"
 export NO_PROXY=$no_proxy
 
-step() { printf '\n=== %s (%ss)\n' "$1" "$SECONDS"; }
+# Prints a heading with the elapsed time, and the CPU time of the commands that this shell has waited for so far.
+step() {
+    local stat
+    read -ra stat <"/proc/$BASHPID/stat"
+    printf '\n=== %s (%s s, CPU %s s)\n' "$1" "$SECONDS" "$(((stat[15] + stat[16]) / $(getconf CLK_TCK)))"
+}
 
 # need COMMAND PACKAGE...: installs the Debian packages unless the command exists.
 need() {
