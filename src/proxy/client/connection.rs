@@ -48,6 +48,7 @@ use super::http1::strict::{ScanControl, Strict};
 use super::protocol_detection::{Detection, ExpectedProtocol, ProtocolDetector};
 use super::timeouts::{TimeoutKind, Timeouts, TrackedBody, TrackedStream};
 use crate::pipeline::{self, Gateway, quota_service};
+use crate::response::ResponseBody;
 use crate::upstream::tunnel::Tunnel;
 
 /// An accepted connection, within the limit on open connections.
@@ -149,6 +150,7 @@ impl Connection {
             Self::Accepted(accepted) => open(accepted, gateway, drain).await?,
             Self::Woken(idle, begun) => (idle, begun),
         };
+
         // Boxed, so that a client that has sent nothing needs only the memory of this future.
         match idle.caller.quota_service {
             None => Box::pin(http1::<false>(idle, begun, gateway, drain)).await,
@@ -174,6 +176,8 @@ impl Idle {
     /// Waits until the next request begins, or the connection closes.
     pub(super) async fn wait(self, limits: &Limits, drain: &Drain) -> Result<Connection, CloseReason> {
         let Self { stream, caller } = self;
+
+        // The connection was already idle for `PARK_AFTER` before it was parked.
         let idle_timeout = limits.idle_timeout.saturating_sub(PARK_AFTER);
         match ProtocolDetector::new(stream, ExpectedProtocol::Http1, limits.head_timeout, idle_timeout)
             .detect(drain)
@@ -181,13 +185,16 @@ impl Idle {
         {
             Detection::Http1(stream, begun) => Ok(Connection::Woken(Self { stream, caller }, begun)),
             Detection::Http2(_) => unreachable!("only HTTP/1.1 is expected"),
-            Detection::TimedOut(_, late) => Err(CloseReason::TimedOut(late)),
-            Detection::Closed(end) => Err(end),
+            Detection::TimedOut(_, kind) => Err(CloseReason::TimedOut(kind)),
+            Detection::Closed(reason) => Err(reason),
         }
     }
 }
 
-/// Serves a new connection until an HTTP/1.1 request begins, and returns when it began. Serves any other connection until it closes.
+/// Sets up a new connection: the PROXY header, the TLS handshake, then protocol detection.
+///
+/// For HTTP/1.1, returns `Continue` with the connection and the time at which its first request began.
+/// Any other connection, including HTTP/2, is served here until it closes.
 async fn open(
     accepted: Accepted,
     gateway: &Arc<Gateway>,
@@ -195,6 +202,7 @@ async fn open(
 ) -> ControlFlow<CloseReason, (Idle, Instant)> {
     let Accepted { mut stream, mut peer, mut entrance } = accepted;
     let limits = &gateway.limits;
+
     if entrance.proxies.sends_proxy_protocol(peer.ip()) {
         match Box::pin(proxy_protocol::read_header(&mut stream, limits.head_timeout)).await {
             Ok(source) => peer = source.unwrap_or(peer),
@@ -204,9 +212,11 @@ async fn open(
             }
         }
     }
+
     // Below TLS, because TLS buffers writes.
-    let stalls = WriteTimeout::new(stream, limits.body_idle_timeout).with_min_rate(limits.body_rate_min);
-    stream = Box::new(stalls);
+    let timed = WriteTimeout::new(stream, limits.body_idle_timeout).with_min_rate(limits.body_rate_min);
+    stream = Box::new(timed);
+
     if let Some(port) = &entrance.configured {
         entrance.tls = port.acceptor(peer.ip());
     }
@@ -214,10 +224,11 @@ async fn open(
     let mut caller = Caller::new(peer, scheme, entrance.port, entrance.proxies);
     caller.named_listener = entrance.name;
     if entrance.quota_service.is_some() {
-        // Its calls are authenticated before their forwarding headers decide anything.
+        // The quota service authenticates each call before it uses the forwarding headers.
         caller.is_trusted = true;
         caller.quota_service = entrance.quota_service;
     }
+
     let mut protocol = ExpectedProtocol::Either;
     let mut server_name = None;
     if let Some(tls) = entrance.tls.take() {
@@ -239,13 +250,14 @@ async fn open(
         port.attach(&mut caller, server_name);
     }
     let caller = Arc::new(caller);
-    let opening = ProtocolDetector::new(
+
+    let detector = ProtocolDetector::new(
         ReadAhead::new(stream, Bytes::new()),
         protocol,
         limits.head_timeout,
         limits.idle_timeout,
     );
-    ControlFlow::Break(match opening.detect(drain).await {
+    ControlFlow::Break(match detector.detect(drain).await {
         Detection::Http1(stream, begun) => return ControlFlow::Continue((Idle { stream, caller }, begun)),
         // Boxed: otherwise the more common HTTP/1.1 connections would carry its size.
         Detection::Http2(stream) if caller.quota_service.is_none() => {
@@ -254,18 +266,18 @@ async fn open(
         Detection::Http2(stream) => {
             Box::pin(super::http2::serve::<true>(stream, caller, gateway.clone(), drain.clone())).await
         }
-        Detection::TimedOut(mut stream, late) => {
-            if late == TimeoutKind::Head {
+        Detection::TimedOut(mut stream, kind) => {
+            if kind == TimeoutKind::Head {
                 send_request_timeout(&mut stream, limits.body_idle_timeout).await;
                 Box::pin(Linger::new(stream, None).discard_rest(limits)).await;
             }
-            CloseReason::TimedOut(late)
+            CloseReason::TimedOut(kind)
         }
-        Detection::Closed(end) => {
-            if let CloseReason::WrongProtocol(reason) = end {
-                gateway.recorder.connection_failed(reason);
+        Detection::Closed(reason) => {
+            if let CloseReason::WrongProtocol(slug) = reason {
+                gateway.recorder.connection_failed(slug);
             }
-            end
+            reason
         }
     })
 }
@@ -273,9 +285,10 @@ async fn open(
 /// How long an idle HTTP/1.1 connection keeps its handler and hyper's buffers.
 pub(super) const PARK_AFTER: Duration = Duration::from_secs(2);
 
-/// Serves HTTP/1.1 until the connection closes, becomes a tunnel, or has been idle for [`PARK_AFTER`]. `begun`: when the first request head began.
+/// Serves HTTP/1.1 until the connection closes, becomes a tunnel, or has been idle for [`PARK_AFTER`].
 ///
-/// The kind of port is a constant, so that requests do not test it.
+/// `begun` is the time at which the first request head began. The kind of port is a constant, so that
+/// requests do not test it.
 async fn http1<const IS_QUOTA_SERVICE: bool>(
     idle: Idle,
     begun: Instant,
@@ -285,26 +298,32 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
     let Idle { stream, caller } = idle;
     let limits = &gateway.limits;
     let idle_timeout = limits.idle_timeout.min(PARK_AFTER);
-    let pace = Arc::new(Timeouts::begun(begun, limits.head_timeout, idle_timeout));
+    let timeouts = Arc::new(Timeouts::begun(begun, limits.head_timeout, idle_timeout));
+
+    // The layers below hyper reject ambiguous requests, track the timeouts, and write 1xx responses.
     let control = ScanControl::default();
     let stream = Strict::new(stream, caller.peer, limits.head_bytes_max, control.clone());
     let interim_queue = InterimQueue::default();
-    let stream = InterimWriter::new(TrackedStream::new(stream, pace.clone()), interim_queue.clone());
+    let stream = InterimWriter::new(TrackedStream::new(stream, timeouts.clone()), interim_queue.clone());
+
+    // hyper calls the service for each request. A response that upgrades the connection leaves its
+    // tunnel in `upgrade`.
     let upgrade = Mutex::new(None::<Box<Tunnel>>);
     let service = {
         let caller = &caller;
-        let pace = &pace;
+        let timeouts = &timeouts;
         let upgrade = &upgrade;
         let control = &control;
         let interim_queue = &interim_queue;
         let requests = AtomicUsize::new(0);
         service_fn(move |request: http::Request<hyper::body::Incoming>| {
-            pace.request();
+            timeouts.head_received();
             drain.activity.set_busy();
-            let number = requests.fetch_add(1, Ordering::Relaxed) + 1;
+            let request_number = requests.fetch_add(1, Ordering::Relaxed) + 1;
             let is_chunked = request.body().size_hint().exact().is_none();
             // HTTP/1.0 has no interim responses.
             let interim = (request.version() == Version::HTTP_11).then(Arc::<Interim>::default);
+
             async move {
                 panic_point("connection");
                 // Not before the first poll: until then, hyper reads the part of a rejected body that has arrived.
@@ -325,77 +344,118 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
                         None => responding.await,
                     }
                 };
-                // hyper reads at most one more piece of an unread body. The end of a chunked body counts as one.
-                let Progress { complete, pieces } = control.progress();
+
                 let must_close =
-                    complete < number || (is_chunked && pieces > 1 && response.body().is_local());
+                    leaves_body_unread(control.progress(), request_number, is_chunked, response.body());
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                     control.disable();
                 } else if must_close || drain.is_stopping() {
                     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
                 }
+
                 if let Some(tunnel) = response.body_mut().take_tunnel() {
                     *upgrade.lock() = Some(tunnel);
                 }
-                Ok::<_, Infallible>(response.map(|body| TrackedBody::new(body, pace.clone())))
+                Ok::<_, Infallible>(response.map(|body| TrackedBody::new(body, timeouts.clone())))
             }
         })
     };
-    let mut builder = http1::Builder::new();
-    builder
-        .header_read_timeout(None)
-        .half_close(false)
-        .max_buf_size(limits.head_bytes_max.max(BUFFER_BYTES_MIN))
-        .max_header_size(limits.head_bytes_max);
-    if limits.headers_max != HYPER_HEADERS_MAX {
-        builder.max_headers(limits.headers_max);
-    }
+    let builder = http1_builder(limits);
     let mut connection = builder.serve_connection(TokioIo::new(stream), service);
+
+    // Run hyper until it finishes, or the head or idle timeout expires.
     let mut timer = LazyTimer::default();
     let mut draining = false;
-    let end = poll_fn(|cx| {
+    let reason = poll_fn(|cx| {
         loop {
-            if let Poll::Ready(done) = connection.poll_unpin(cx) {
-                return Poll::Ready(done.map_or_else(CloseReason::Http1Error, |()| CloseReason::Closed));
+            match connection.poll_unpin(cx) {
+                Poll::Ready(Ok(())) => return Poll::Ready(CloseReason::Closed),
+                Poll::Ready(Err(error)) => return Poll::Ready(CloseReason::Http1Error(error)),
+                Poll::Pending => {}
             }
-            if pace.is_waiting() {
+
+            if timeouts.is_waiting() {
                 drain.activity.set_waiting();
             }
             if draining || !drain.is_requested(cx) {
-                return pace.poll_timeout(&mut timer, cx).map(CloseReason::TimedOut);
+                return timeouts.poll_timeout(&mut timer, cx).map(CloseReason::TimedOut);
             }
+
             // Only after a poll, so that a request that has already arrived gets its response.
             draining = true;
             Pin::new(&mut connection).graceful_shutdown();
         }
     })
     .await;
+
     // Not closed cleanly: a truncated response must not look complete.
-    if matches!(&end, CloseReason::Http1Error(error) if !error.is_parse()) {
-        return ControlFlow::Break(end);
+    if matches!(&reason, CloseReason::Http1Error(error) if !error.is_parse()) {
+        return ControlFlow::Break(reason);
     }
+
     // hyper has written its last response and releases the stream.
     let parts = connection.into_parts();
     let mut stream = parts.io.into_inner();
-    let tunnel = upgrade.lock().take().filter(|_| matches!(end, CloseReason::Closed));
+
+    // A tunnel starts only if hyper has finished normally.
+    let mut tunnel = upgrade.lock().take();
+    if !matches!(reason, CloseReason::Closed) {
+        tunnel = None;
+    }
     if tunnel.is_some() && control.has_rejected() {
         return ControlFlow::Break(CloseReason::WrongProtocol("unclear-before-its-upgrade"));
     }
-    if tunnel.is_some() || matches!(end, CloseReason::TimedOut(TimeoutKind::Idle)) {
+
+    // A tunnel or an idle connection stays open without hyper.
+    if tunnel.is_some() || matches!(reason, CloseReason::TimedOut(TimeoutKind::Idle)) {
+        // Unwraps `InterimWriter`, `TrackedStream`, `Strict` and `ReadAhead`.
         let stream = stream.into_inner().into_inner().into_inner().into_inner();
-        // A copy, because even an empty rest keeps hyper's buffer alive.
+        // A copy, because even an empty slice keeps hyper's buffer alive.
         let unread = Bytes::copy_from_slice(&parts.read_buf);
         return ControlFlow::Continue(match tunnel {
             Some(tunnel) => Parked::Tunnel(tunnel, stream, unread),
             None => Parked::Idle(Idle { stream: ReadAhead::new(stream, unread), caller: caller.clone() }),
         });
     }
+
+    // All others get a lingering close, so that the client can still read its response.
     drain.activity.set_waiting();
-    if let CloseReason::TimedOut(TimeoutKind::Head) = end {
+    if let CloseReason::TimedOut(TimeoutKind::Head) = reason {
         send_request_timeout(&mut stream, limits.body_idle_timeout).await;
     }
     Box::pin(stream.into_inner().into_inner().into_linger().discard_rest(limits)).await;
-    ControlFlow::Break(end)
+    ControlFlow::Break(reason)
+}
+
+/// Whether a part of the request's body may remain unread after `response`, which prevents keep-alive.
+///
+/// - `request_number`: the position of the request among those that the scanner has seen, starting at 1.
+#[inline]
+fn leaves_body_unread(
+    progress: Progress,
+    request_number: usize,
+    is_chunked: bool,
+    response: &ResponseBody,
+) -> bool {
+    let is_still_arriving = progress.complete < request_number;
+    // hyper reads at most one more piece of an unread body. The end of a chunked body counts as one.
+    let is_too_long_to_skip = is_chunked && progress.pieces > 1;
+    is_still_arriving || (is_too_long_to_skip && response.is_local())
+}
+
+/// Applies the limits of the node configuration. [`Timeouts`] replaces hyper's timeout for request heads.
+fn http1_builder(limits: &Limits) -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder
+        .header_read_timeout(None)
+        .half_close(false)
+        .max_buf_size(limits.head_bytes_max.max(BUFFER_BYTES_MIN))
+        .max_header_size(limits.head_bytes_max);
+
+    if limits.headers_max != HYPER_HEADERS_MAX {
+        builder.max_headers(limits.headers_max);
+    }
+    builder
 }
 
 /// hyper does not accept a smaller buffer.

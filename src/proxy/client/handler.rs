@@ -94,6 +94,7 @@ impl Handlers {
                 Err(error) => return warn!(%error, "connection handler could not be started"),
             },
         };
+
         // A spare handler stops only with its listener, which closes all connections.
         let _ = handler.send_message(Serve(connection, open));
     }
@@ -110,10 +111,13 @@ struct Open {
 impl Open {
     fn new(handlers: Arc<Handlers>, accepted: &Accepted, slot: Slot) -> Self {
         handlers.gateway.recorder.connection_opened();
+
+        // Receivers wait only for zero, so an increment does not wake them.
         handlers.open.send_if_modified(|open| {
             *open += 1;
             false
         });
+
         let drain = Arc::new(Drain::new(&accepted.entrance, slot.activity().clone()));
         Self { handlers, peer: accepted.peer, drain, slot }
     }
@@ -125,6 +129,7 @@ impl Open {
             served = connection.serve(&self.handlers.gateway, &self.drain) => served,
             end = self.evicted() => ControlFlow::Break(end),
         };
+
         match served {
             ControlFlow::Continue(Parked::Idle(idle)) => drop(tokio::spawn(self.park(idle))),
             ControlFlow::Continue(Parked::Tunnel(tunnel, client, early)) => {
@@ -138,7 +143,9 @@ impl Open {
     /// Holds an idle connection until it closes, or needs a handler again.
     async fn park(self, idle: Idle) {
         let handlers = self.handlers.clone();
-        let drains = async {
+
+        // A parked connection is not listed in `busy`, so it watches for the listener's drain itself.
+        let forward_drain = async {
             // The sender lives as long as `handlers`.
             let _ = handlers.draining.subscribe().wait_for(|draining| *draining).await;
             self.drain.request();
@@ -148,8 +155,9 @@ impl Open {
             biased;
             woken = idle.wait(&handlers.gateway.limits, &self.drain) => woken,
             end = self.evicted() => Err(end),
-            never = drains => never,
+            never = forward_drain => never,
         };
+
         match woken {
             Ok(connection) => handlers.assign(connection, self).await,
             Err(end) => self.closed(&end),
@@ -240,6 +248,7 @@ impl Actor for Handler {
             let busy = Busy::new(handlers, me.get_id(), &open.drain);
             open.serve(connection).await;
             drop(busy);
+
             let mut spare = handlers.spare.lock();
             if spare.len() < handlers.spare_max {
                 spare.push(me)

@@ -34,6 +34,7 @@ use super::timeouts::TimeoutKind;
 use crate::pipeline::Gateway;
 use crate::pipeline::quota_service::{envoy, health};
 
+/// Serves the connection until it closes. All of its streams run inside this future.
 pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
     stream: ReadAhead<Box<dyn Stream>>,
     caller: Arc<Caller>,
@@ -47,47 +48,54 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
         Ok(connection) => connection,
         Err(error) => return CloseReason::Http2Error(error),
     };
+
     let mut pings = connection.ping_pong().map(|pings| Pings::new(pings, has_received, &limits.http2));
     let mut running = Running::default();
     let mut idle = Idle { since: None, closing: false, timer: LazyTimer::default() };
     poll_fn(|cx| {
-        if drain.is_requested(cx) && idle.close() {
+        if drain.is_requested(cx) && idle.begin_closing() {
             connection.graceful_shutdown();
         }
+
         loop {
             while let Poll::Ready(next) = connection.poll_accept(cx) {
-                match next {
-                    Some(Ok((request, respond))) => {
-                        if drain.is_stopping() {
-                            drain.request();
-                        }
-                        drain.activity.set_busy();
-                        let gateway = gateway.clone();
-                        let caller = caller.clone();
-                        if IS_QUOTA_SERVICE && envoy::is_call(&request) {
-                            running.add(envoy::serve(gateway, caller, request, respond));
-                        } else if IS_QUOTA_SERVICE && health::is_call(&request) {
-                            running.add(health::serve(gateway, drain.is_stopping(), request, respond));
-                        } else {
-                            running
-                                .add(streams::answer::<IS_QUOTA_SERVICE>(gateway, caller, request, respond));
-                        }
-                    }
+                let (request, respond) = match next {
+                    Some(Ok(stream)) => stream,
                     Some(Err(error)) => return Poll::Ready(CloseReason::Http2Error(error)),
                     None => return Poll::Ready(CloseReason::Closed),
+                };
+
+                if drain.is_stopping() {
+                    drain.request();
+                }
+                drain.activity.set_busy();
+
+                let gateway = gateway.clone();
+                let caller = caller.clone();
+                if IS_QUOTA_SERVICE && envoy::is_call(&request) {
+                    running.add(envoy::serve(gateway, caller, request, respond));
+                } else if IS_QUOTA_SERVICE && health::is_call(&request) {
+                    running.add(health::serve(gateway, drain.is_stopping(), request, respond));
+                } else {
+                    running.add(streams::serve::<IS_QUOTA_SERVICE>(gateway, caller, request, respond));
                 }
             }
+
             running.poll(cx);
             if running.is_empty() {
                 drain.activity.set_waiting();
             }
-            if pings.as_mut().is_some_and(|pings| pings.poll_lost(cx).is_ready()) {
+
+            // The client does not respond to pings. The next `poll_accept` carries out the shutdown.
+            if pings.as_mut().is_some_and(|pings| pings.poll_unresponsive(cx).is_ready()) {
                 pings = None;
                 connection.abrupt_shutdown(Reason::NO_ERROR);
                 continue;
             }
-            ready!(idle.poll_late(running.is_empty(), limits, cx));
-            if !idle.close() {
+
+            // The first timeout without streams sends GOAWAY, and the second drops the connection.
+            ready!(idle.poll_timeout(running.is_empty(), limits, cx));
+            if !idle.begin_closing() {
                 return Poll::Ready(CloseReason::TimedOut(TimeoutKind::Idle));
             }
             connection.graceful_shutdown();
@@ -98,17 +106,17 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
 
 /// Applies the limits of the node configuration.
 fn builder(limits: &Limits) -> Builder {
-    let own = &limits.http2;
+    let http2 = &limits.http2;
     let mut builder = Builder::new();
     builder
-        .max_concurrent_streams(own.streams_max)
-        .initial_window_size(own.stream_window_bytes)
-        .initial_connection_window_size(own.connection_window_bytes)
-        .max_frame_size(own.frame_bytes_max)
-        .max_send_buffer_size(own.send_buffer_bytes_max as usize)
+        .max_concurrent_streams(http2.streams_max)
+        .initial_window_size(http2.stream_window_bytes)
+        .initial_connection_window_size(http2.connection_window_bytes)
+        .max_frame_size(http2.frame_bytes_max)
+        .max_send_buffer_size(http2.send_buffer_bytes_max as usize)
         .max_header_list_size(u32::try_from(limits.head_bytes_max).unwrap_or(u32::MAX))
-        .max_pending_accept_reset_streams(own.resets_pending_max as usize)
-        .max_local_error_reset_streams(Some(own.resets_local_max as usize))
+        .max_pending_accept_reset_streams(http2.resets_pending_max as usize)
+        .max_local_error_reset_streams(Some(http2.resets_local_max as usize))
         .enable_connect_protocol();
     builder
 }
@@ -117,8 +125,8 @@ fn builder(limits: &Limits) -> Builder {
 struct Pings {
     pings: PingPong,
     has_received: Arc<AtomicBool>,
-    last_heard: Instant,
-    is_asked: bool,
+    last_received: Instant,
+    awaits_pong: bool,
     timer: Pin<Box<Sleep>>,
     interval: Duration,
     timeout: Duration,
@@ -129,27 +137,36 @@ impl Pings {
         let interval = limits.ping_interval;
         let timeout = limits.ping_timeout;
         let timer = Box::pin(tokio::time::sleep(interval));
-        Self { pings, has_received, last_heard: Instant::now(), is_asked: false, timer, interval, timeout }
+        Self {
+            pings,
+            has_received,
+            last_received: Instant::now(),
+            awaits_pong: false,
+            timer,
+            interval,
+            timeout,
+        }
     }
 
     /// Ready if the client is silent for too long. Any received byte counts, because a pong may be queued behind other data.
-    fn poll_lost(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.is_asked && self.pings.poll_pong(cx).is_ready() {
-            self.is_asked = false;
+    fn poll_unresponsive(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.awaits_pong && self.pings.poll_pong(cx).is_ready() {
+            self.awaits_pong = false;
         }
         if self.has_received.swap(false, Ordering::Relaxed) {
-            self.last_heard = Instant::now();
+            self.last_received = Instant::now();
         }
+
         loop {
             ready!(self.timer.as_mut().poll(cx));
             let now = Instant::now();
-            let silent = self.last_heard + self.interval;
-            if now < silent {
-                self.timer.as_mut().reset(silent);
-            } else if now < silent + self.timeout {
+            let ping_at = self.last_received + self.interval;
+            if now < ping_at {
+                self.timer.as_mut().reset(ping_at);
+            } else if now < ping_at + self.timeout {
                 // Fails if a ping is already in flight, which is enough.
-                self.is_asked |= self.pings.send_ping(Ping::opaque()).is_ok();
-                self.timer.as_mut().reset(silent + self.timeout);
+                self.awaits_pong |= self.pings.send_ping(Ping::opaque()).is_ok();
+                self.timer.as_mut().reset(ping_at + self.timeout);
             } else {
                 return Poll::Ready(());
             }
@@ -166,17 +183,18 @@ struct Idle {
 
 impl Idle {
     /// Returns false if closing had already begun.
-    fn close(&mut self) -> bool {
+    fn begin_closing(&mut self) -> bool {
         self.since = None;
         !std::mem::replace(&mut self.closing, true)
     }
 
     /// Ready if there was no stream for too long.
-    fn poll_late(&mut self, is_empty: bool, limits: &Limits, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_timeout(&mut self, is_empty: bool, limits: &Limits, cx: &mut Context<'_>) -> Poll<()> {
         if !is_empty {
             self.since = None;
             return Poll::Pending;
         }
+
         let timeout = if self.closing { limits.head_timeout } else { limits.idle_timeout };
         let deadline = *self.since.get_or_insert_with(Instant::now) + timeout;
         self.timer.poll_until(deadline, cx)

@@ -104,12 +104,14 @@ impl Listener {
         if self.actor.send_message(Msg::Drain(closed)).is_err() {
             return 0;
         }
+
         let finished = async {
             // On an error the actor has stopped, and so have its connections.
             let _ = confirmed.await;
             let _ = open.wait_for(|open| *open == 0).await;
         };
         let _ = timeout(drain_timeout, finished).await;
+
         let remaining = *open.borrow();
         self.actor.stop(None);
         remaining
@@ -178,6 +180,7 @@ impl Actor for ListenerActor {
         let is_configured = ports.iter().any(|port| port.entrance.configured.is_some());
         let spare_max = if is_configured { CONFIGURED_SPARE_MAX } else { SPARE_MAX };
         let handlers = Handlers::new(gateway.clone(), me.get_cell(), open, spare_max);
+
         let (closing, closed) = watch::channel(false);
         let accept_loop = |port| AcceptLoop {
             port,
@@ -187,6 +190,7 @@ impl Actor for ListenerActor {
             closing: closed.clone(),
         };
         let loops: Vec<AcceptLoop> = ports.into_iter().map(accept_loop).collect();
+
         let accepting = loops
             .iter()
             .enumerate()
@@ -203,6 +207,7 @@ impl Actor for ListenerActor {
                     // Panics were caught in the task.
                     let _ = accepting.await;
                 }
+
                 // The node may have stopped waiting.
                 let _ = closed.send(());
                 state.handlers.drain();
@@ -262,6 +267,7 @@ async fn accept(accept_loop: AcceptLoop) {
     // An aborted earlier loop may still hold the lock until its next await.
     let mut socket = accept_loop.port.socket.lock().await;
     let Some(listening) = socket.as_mut() else { return };
+
     let mut back_off = BACK_OFF_MIN;
     // On an error the actor has stopped.
     let mut closed = std::pin::pin!(closing.wait_for(|closing| *closing).map(drop));
@@ -286,6 +292,8 @@ async fn accept(accept_loop: AcceptLoop) {
             }
         }
     }
+
+    // Empty the kernel's accept queue, then close the socket.
     for _ in 0..QUEUE_MAX {
         match timeout(QUEUE_POLL_TIMEOUT, listening.accept()).await {
             Ok(Ok((stream, peer))) => accept_loop.admit(stream, peer).await,
@@ -299,9 +307,12 @@ async fn accept(accept_loop: AcceptLoop) {
 impl AcceptLoop {
     async fn admit(&self, stream: Box<dyn Stream>, peer: SocketAddr) {
         panic_point("listener");
+
+        // A proxy carries many clients, so its connections do not count against the share of one address.
         let proxies = &self.port.entrance.proxies;
         let is_proxy = proxies.is_trusted(peer.ip()) || proxies.sends_proxy_protocol(peer.ip());
-        let owner = (!is_proxy).then(|| peer.ip().into());
+        let owner = if is_proxy { None } else { Some(peer.ip().into()) };
+
         let Some(slot) = self.connections.try_admit(owner).await else {
             return self.gateway.recorder.connection_refused();
         };

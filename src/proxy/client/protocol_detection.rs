@@ -62,6 +62,7 @@ fn detect(bytes: &[u8]) -> Detected {
     if bytes[..compared] != PREFACE[..compared] {
         return Detected::Http1;
     }
+
     match bytes.get(PREFACE.len() + FRAME_TYPE_AT) {
         Some(&SETTINGS) if bytes.len() >= HTTP2_BYTES => Detected::Http2,
         Some(&SETTINGS) | None => Detected::More,
@@ -105,20 +106,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ProtocolDetector<S> {
     /// Reads until the protocol is known or a timeout expires. If the node drains, a connection that has sent nothing is
     /// closed.
     pub(crate) async fn detect(mut self, drain: &Drain) -> Detection<S> {
+        // Only a parked HTTP/1.1 connection can start with buffered bytes.
         if !self.ahead.bytes().is_empty() {
             return Detection::Http1(self.ahead, Instant::now());
         }
+
         let mut timer = std::pin::pin!(tokio::time::sleep(self.idle_timeout));
         let mut begun = None;
         let detected = poll_fn(|cx| self.poll_detect(&mut begun, timer.as_mut(), drain, cx)).await;
+
         match detected {
             Ok(Detected::Http1) => Detection::Http1(self.ahead, begun.unwrap_or_else(Instant::now)),
             Ok(Detected::Http2) => Detection::Http2(self.ahead),
             Ok(Detected::WrongProtocol(what)) => Detection::Closed(CloseReason::WrongProtocol(what)),
-            Ok(Detected::More) => Detection::TimedOut(
-                self.ahead,
-                if begun.is_some() { TimeoutKind::Head } else { TimeoutKind::Idle },
-            ),
+            Ok(Detected::More) => {
+                let kind = if begun.is_some() { TimeoutKind::Head } else { TimeoutKind::Idle };
+                Detection::TimedOut(self.ahead, kind)
+            }
             Err(end) => {
                 if matches!(end, CloseReason::Closed) {
                     // So that a TLS client knows that nothing was cut off.
@@ -152,6 +156,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ProtocolDetector<S> {
                 Ok(_) => {}
                 Err(error) => return Poll::Ready(Err(CloseReason::IoError(error))),
             }
+
+            // From the first byte on, the head timeout replaces the idle timeout.
             let begun = *begun.get_or_insert_with(Instant::now);
             match self.expected.detect(self.ahead.bytes()) {
                 Detected::More => timer.as_mut().reset(begun + self.head_timeout),

@@ -28,9 +28,9 @@ pub enum TimeoutKind {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Waits for a request. `None`: since now.
+    /// Waits for a request, since this time. `None`: the clock has not been read yet.
     Idle(Option<Instant>),
-    /// Reads a request head. `None`: since now.
+    /// Reads a request head, since this time. `None`: the clock has not been read yet.
     Head(Option<Instant>),
     /// Handles a request, which has its own deadlines.
     Busy,
@@ -42,7 +42,7 @@ pub(crate) struct Timeouts {
     phase: Mutex<Phase>,
     /// Whether the last write is pending because the client does not read. A response body ends as soon as hyper has
     /// buffered it, and hyper then writes until its buffer is empty or a write is pending.
-    unsent: AtomicBool,
+    is_write_pending: AtomicBool,
     head_timeout: Duration,
     idle_timeout: Duration,
 }
@@ -51,11 +51,11 @@ impl Timeouts {
     /// For a connection whose first request head has begun.
     pub(crate) fn begun(at: Instant, head_timeout: Duration, idle_timeout: Duration) -> Self {
         let phase = Mutex::new(Phase::Head(Some(at)));
-        Self { phase, unsent: AtomicBool::new(false), head_timeout, idle_timeout }
+        Self { phase, is_write_pending: AtomicBool::new(false), head_timeout, idle_timeout }
     }
 
     /// Bytes were received.
-    fn bytes(&self) {
+    fn bytes_received(&self) {
         let mut phase = self.phase.lock();
         if matches!(*phase, Phase::Idle(_)) {
             *phase = Phase::Head(None);
@@ -63,7 +63,7 @@ impl Timeouts {
     }
 
     /// A request head is complete.
-    pub(crate) fn request(&self) {
+    pub(crate) fn head_received(&self) {
         *self.phase.lock() = Phase::Busy;
     }
 
@@ -74,18 +74,18 @@ impl Timeouts {
 
     /// Whether no request is being handled, and no response is being written.
     pub(crate) fn is_waiting(&self) -> bool {
-        !self.unsent.load(Ordering::Relaxed) && *self.phase.lock() != Phase::Busy
+        !self.is_write_pending.load(Ordering::Relaxed) && *self.phase.lock() != Phase::Busy
     }
 
     /// Records whether a write is pending. Returns its result.
-    fn wrote<T>(&self, polled: Poll<T>) -> Poll<T> {
-        self.unsent.store(polled.is_pending(), Ordering::Relaxed);
+    fn record_write<T>(&self, polled: Poll<T>) -> Poll<T> {
+        self.is_write_pending.store(polled.is_pending(), Ordering::Relaxed);
         polled
     }
 
     /// The current deadline. `None` while a request is being handled or its response is being written.
     fn deadline(&self, now: impl Fn() -> Instant) -> Option<(TimeoutKind, Instant)> {
-        if self.unsent.load(Ordering::Relaxed) {
+        if self.is_write_pending.load(Ordering::Relaxed) {
             return None;
         }
         match &mut *self.phase.lock() {
@@ -101,20 +101,20 @@ impl Timeouts {
 
     /// Ready when a timeout has expired.
     pub(crate) fn poll_timeout(&self, timer: &mut LazyTimer, cx: &mut Context<'_>) -> Poll<TimeoutKind> {
-        let Some((late, deadline)) = self.deadline(Instant::now) else { return Poll::Pending };
-        timer.poll_until(deadline, cx).map(|()| late)
+        let Some((kind, deadline)) = self.deadline(Instant::now) else { return Poll::Pending };
+        timer.poll_until(deadline, cx).map(|()| kind)
     }
 }
 
 /// Reports received bytes and pending writes to [`Timeouts`].
 pub(crate) struct TrackedStream<S> {
     stream: S,
-    pace: Arc<Timeouts>,
+    timeouts: Arc<Timeouts>,
 }
 
 impl<S> TrackedStream<S> {
-    pub(crate) fn new(stream: S, pace: Arc<Timeouts>) -> Self {
-        Self { stream, pace }
+    pub(crate) fn new(stream: S, timeouts: Arc<Timeouts>) -> Self {
+        Self { stream, timeouts }
     }
 
     pub(crate) fn into_inner(self) -> S {
@@ -131,7 +131,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for TrackedStream<S> {
         let before = buf.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(cx, buf);
         if buf.filled().len() > before {
-            self.pace.bytes();
+            self.timeouts.bytes_received();
         }
         polled
     }
@@ -140,7 +140,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for TrackedStream<S> {
 impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.stream).poll_write(cx, buf);
-        self.pace.wrote(polled)
+        self.timeouts.record_write(polled)
     }
 
     fn poll_write_vectored(
@@ -149,7 +149,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<S> {
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
-        self.pace.wrote(polled)
+        self.timeouts.record_write(polled)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -158,7 +158,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.stream).poll_flush(cx);
-        self.pace.wrote(polled)
+        self.timeouts.record_write(polled)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -169,18 +169,18 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<S> {
 /// Reports the end of a response body to [`Timeouts`].
 pub(crate) struct TrackedBody<B> {
     body: B,
-    pace: Arc<Timeouts>,
+    timeouts: Arc<Timeouts>,
 }
 
 impl<B> TrackedBody<B> {
-    pub(crate) fn new(body: B, pace: Arc<Timeouts>) -> Self {
-        Self { body, pace }
+    pub(crate) fn new(body: B, timeouts: Arc<Timeouts>) -> Self {
+        Self { body, timeouts }
     }
 }
 
 impl<B> Drop for TrackedBody<B> {
     fn drop(&mut self) {
-        self.pace.response_finished();
+        self.timeouts.response_finished();
     }
 }
 
@@ -215,23 +215,23 @@ mod tests {
     async fn the_head_timeout_runs_from_the_first_byte_until_the_head_is_complete() {
         // given an idle connection
         let begin = Instant::now();
-        let pace = Timeouts::begun(begin, HEAD, IDLE);
-        let at = |now: Instant| pace.deadline(|| now);
+        let timeouts = Timeouts::begun(begin, HEAD, IDLE);
+        let at = |now: Instant| timeouts.deadline(|| now);
         assert_eq!(at(begin), Some((TimeoutKind::Head, begin + HEAD)));
-        pace.request();
-        pace.response_finished();
+        timeouts.head_received();
+        timeouts.response_finished();
         assert_eq!(at(begin), Some((TimeoutKind::Idle, begin + IDLE)));
         // when a request head begins, and more of it arrives
         let later = begin + Duration::from_secs(30);
-        pace.bytes();
+        timeouts.bytes_received();
         assert_eq!(at(later), Some((TimeoutKind::Head, later + HEAD)));
-        pace.bytes();
+        timeouts.bytes_received();
         // then its deadline does not move until it is complete
         assert_eq!(at(later + HEAD), Some((TimeoutKind::Head, later + HEAD)));
-        pace.request();
-        pace.bytes();
+        timeouts.head_received();
+        timeouts.bytes_received();
         assert_eq!(at(later + HEAD), None);
-        pace.response_finished();
+        timeouts.response_finished();
         assert_eq!(at(later + IDLE), Some((TimeoutKind::Idle, later + IDLE + IDLE)));
     }
 
@@ -239,16 +239,16 @@ mod tests {
     async fn no_timeout_runs_while_a_response_is_being_written() {
         // given a response that hyper has buffered, but the client has not read
         let begin = Instant::now();
-        let pace = Timeouts::begun(begin, HEAD, IDLE);
-        pace.request();
-        pace.response_finished();
-        let _ = pace.wrote(Poll::<()>::Pending);
+        let timeouts = Timeouts::begun(begin, HEAD, IDLE);
+        timeouts.head_received();
+        timeouts.response_finished();
+        let _ = timeouts.record_write(Poll::<()>::Pending);
         // when the next head begins meanwhile
-        pace.bytes();
-        assert_eq!(pace.deadline(|| begin), None);
+        timeouts.bytes_received();
+        assert_eq!(timeouts.deadline(|| begin), None);
         // then its time limit starts once the response is sent
-        let _ = pace.wrote(Poll::Ready(()));
+        let _ = timeouts.record_write(Poll::Ready(()));
         let later = begin + IDLE;
-        assert_eq!(pace.deadline(|| later), Some((TimeoutKind::Head, later + HEAD)));
+        assert_eq!(timeouts.deadline(|| later), Some((TimeoutKind::Head, later + HEAD)));
     }
 }

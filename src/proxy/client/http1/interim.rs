@@ -34,6 +34,7 @@ impl InterimQueue {
         if self.0.is_busy.load(Ordering::Relaxed) || queued.len() > BYTES_MAX {
             return;
         }
+
         let status = response.status();
         let reason = status.canonical_reason().unwrap_or_default();
         // Writing to memory cannot fail.
@@ -70,6 +71,7 @@ impl<S: AsyncWrite + Unpin> InterimWriter<S> {
         if !shared.has_queued.load(Ordering::Relaxed) {
             return Poll::Ready(Ok(()));
         }
+
         let mut queued = shared.queued.lock();
         while !queued.is_empty() {
             let count = ready!(Pin::new(&mut self.stream).poll_write(cx, &queued))?;

@@ -36,15 +36,16 @@ impl<S: AsyncRead + Unpin> Linger<S> {
     pub(crate) async fn discard_rest(mut self, limits: &Limits) {
         // If the task has used up its tokio budget, reads return `Pending` even if there is data.
         tokio::task::yield_now().await;
+
         let mut left_bytes = limits.linger_bytes_max;
-        let all = async {
+        let discarding = async {
             while left_bytes > 0 {
                 let Ok(Some(count)) = timeout(SILENCE_MAX, self.read()).await else { return };
                 left_bytes = left_bytes.saturating_sub(count as u64);
             }
         };
         // By now the client has had time to read the response.
-        let _ = timeout(limits.linger_timeout, all).await;
+        let _ = timeout(limits.linger_timeout, discarding).await;
     }
 
     /// Returns the number of bytes read. `None`: there is nothing more to wait for.
@@ -52,19 +53,21 @@ impl<S: AsyncRead + Unpin> Linger<S> {
         poll_fn(|cx| {
             let mut piece = [MaybeUninit::uninit(); PIECE_BYTES];
             let mut buf = ReadBuf::uninit(&mut piece);
-            match Pin::new(&mut self.stream).poll_read(cx, &mut buf) {
-                Poll::Pending if self.scan.as_ref().is_some_and(Scan::is_between_requests) => {
-                    Poll::Ready(None)
-                }
-                Poll::Pending => Poll::Pending,
-                Poll::Ready(Ok(())) if !buf.filled().is_empty() => {
-                    if self.scan.as_mut().is_some_and(|scan| scan.feed(buf.filled()).is_err()) {
-                        self.scan = None;
-                    }
-                    Poll::Ready(Some(buf.filled().len()))
-                }
-                Poll::Ready(_) => Poll::Ready(None),
+            let Poll::Ready(read) = Pin::new(&mut self.stream).poll_read(cx, &mut buf) else {
+                let is_request_complete = self.scan.as_ref().is_some_and(Scan::is_between_requests);
+                return if is_request_complete { Poll::Ready(None) } else { Poll::Pending };
+            };
+            if read.is_err() || buf.filled().is_empty() {
+                return Poll::Ready(None);
             }
+
+            // After ambiguous bytes, the end of the request cannot be found.
+            if let Some(scan) = &mut self.scan
+                && scan.feed(buf.filled()).is_err()
+            {
+                self.scan = None;
+            }
+            Poll::Ready(Some(buf.filled().len()))
         })
         .await
     }

@@ -24,7 +24,7 @@ const CHUNK_LINE_BYTES_MAX: usize = 1024;
 const CHUNK_DIGITS_MAX: usize = 16;
 
 /// Not allowed in trailers: they would change the meaning of the head if merged into it (RFC 9110 section 6.5.1).
-const NEVER_TRAILERS: [&str; 16] = [
+const FORBIDDEN_TRAILERS: [&str; 16] = [
     "authorization",
     "connection",
     "content-encoding",
@@ -59,7 +59,7 @@ enum State {
     /// Headers after the last chunk.
     Trailers,
     /// The head is too large. hyper rejects it.
-    Beyond,
+    HeadTooLarge,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,9 +82,9 @@ pub(crate) struct Scan {
     /// The beginning of an incomplete line, at most `head_bytes_max` long.
     line: Vec<u8>,
     /// The size of the current head or trailers.
-    bytes: usize,
+    section_bytes: usize,
     head_bytes_max: usize,
-    /// Positions in the most recent bytes.
+    /// See [`Self::take_unencoded`].
     unencoded: Vec<usize>,
     progress: Progress,
 }
@@ -105,7 +105,7 @@ impl Scan {
         Self {
             state,
             line: Vec::new(),
-            bytes: 0,
+            section_bytes: 0,
             head_bytes_max,
             unencoded: Vec::new(),
             progress: Progress::default(),
@@ -132,10 +132,11 @@ impl Scan {
     /// [`Ambiguity`]. Do not call this again after an error.
     pub(crate) fn feed(&mut self, bytes: &[u8]) -> Result<(), Ambiguity> {
         let mut at = 0;
-        while let Some(rest) = bytes.get(at..).filter(|rest| !rest.is_empty()) {
+        while at < bytes.len() {
+            let rest = &bytes[at..];
             at += match self.state {
-                State::Beyond => return Ok(()),
-                State::Data { left, then } => self.pass(rest.len(), left, then),
+                State::HeadTooLarge => return Ok(()),
+                State::Data { left, then } => self.skip_data(rest.len(), left, then),
                 _ => self.scan_line(at, rest).map_err(|Ambiguity { clear_bytes, why }| Ambiguity {
                     clear_bytes: at + clear_bytes,
                     why,
@@ -146,7 +147,7 @@ impl Scan {
     }
 
     /// Skips body data. Returns how many bytes were skipped.
-    fn pass(&mut self, available: usize, left: u64, then: After) -> usize {
+    fn skip_data(&mut self, available: usize, left: u64, then: After) -> usize {
         self.progress.pieces += 1;
         let passed = usize::try_from(left).unwrap_or(usize::MAX).min(available);
         self.state = match (left - passed as u64, then) {
@@ -169,45 +170,60 @@ impl Scan {
         if matches!(self.state, State::Start { .. })
             && memchr::memchr3(b'"', b'<', b'>', &rest[..count]).is_some()
         {
-            let query = query_in(&self.line, &rest[..count]);
-            let found = memchr::memchr3_iter(b'"', b'<', b'>', &rest[query.clone()]);
-            self.unencoded.extend(found.map(|found| at + query.start + found));
+            self.record_unencoded(at, &rest[..count]);
         }
-        self.bytes += count;
-        if self.bytes > self.bytes_max() {
+
+        self.section_bytes += count;
+        if self.section_bytes > self.bytes_max() {
             return match self.state {
                 State::Start { .. } | State::Fields(_) => {
-                    self.state = State::Beyond;
+                    self.state = State::HeadTooLarge;
                     Ok(count)
                 }
                 _ => Err(Ambiguity { clear_bytes: 0, why: "a chunk's line or the trailers are too long" }),
             };
         }
+
         let Some(end) = end else {
             self.line.extend_from_slice(rest);
             return Ok(count);
         };
+
+        // The line is complete. It is copied only if it began in an earlier read.
         let ambiguity = |why| Ambiguity { clear_bytes: end, why };
         let was_start = matches!(self.state, State::Start { .. });
         if self.line.is_empty() {
-            self.state = self.after(&rest[..count]).map_err(ambiguity)?;
+            self.state = self.state_after(&rest[..count]).map_err(ambiguity)?;
         } else {
             let mut line = std::mem::take(&mut self.line);
             line.extend_from_slice(&rest[..count]);
-            self.state = self.after(&line).map_err(ambiguity)?;
+            self.state = self.state_after(&line).map_err(ambiguity)?;
             line.clear();
             self.line = line;
         }
-        match (was_start, self.state) {
-            (false, State::Start { .. }) => self.progress.complete += 1,
-            (true, State::Fields(_)) => self.progress.pieces = 0,
+
+        match self.state {
+            State::Start { .. } if !was_start => self.progress.complete += 1,
+            State::Fields(_) if was_start => self.progress.pieces = 0,
             _ => {}
         }
-        if !matches!(self.state, State::Fields(_) | State::Trailers | State::Start { after_empty_line: true })
-        {
-            self.bytes = 0;
+
+        // The size limit covers a whole head or all trailers, but each line of a chunk separately.
+        let section_continues = matches!(
+            self.state,
+            State::Fields(_) | State::Trailers | State::Start { after_empty_line: true }
+        );
+        if !section_continues {
+            self.section_bytes = 0;
         }
         Ok(count)
+    }
+
+    /// Records positions for [`Self::take_unencoded`] in a `part` of the request line that begins at `at`.
+    fn record_unencoded(&mut self, at: usize, part: &[u8]) {
+        let query = query_in(&self.line, part);
+        let offsets = memchr::memchr3_iter(b'"', b'<', b'>', &part[query.clone()]);
+        self.unencoded.extend(offsets.map(|offset| at + query.start + offset));
     }
 
     fn bytes_max(&self) -> usize {
@@ -218,7 +234,7 @@ impl Scan {
     }
 
     /// What follows a complete line.
-    fn after(&self, line: &[u8]) -> Result<State, &'static str> {
+    fn state_after(&self, line: &[u8]) -> Result<State, &'static str> {
         let line = line.strip_suffix(b"\r\n").ok_or("a line does not end in CR LF")?;
         match self.state {
             State::Start { after_empty_line: true } if line.is_empty() => {
@@ -236,7 +252,7 @@ impl Scan {
             State::ChunkEnd => Err("a chunk is longer than its size"),
             State::Trailers if line.is_empty() => Ok(State::Start { after_empty_line: false }),
             State::Trailers => check_trailer(line).map(|()| State::Trailers),
-            State::Data { .. } | State::Beyond => Ok(self.state),
+            State::Data { .. } | State::HeadTooLarge => Ok(self.state),
         }
     }
 }
@@ -283,15 +299,18 @@ fn value_after<'l>(name: &[u8], line: &'l [u8]) -> Option<&'l [u8]> {
 ///
 /// - `line`: the request line before `more`.
 fn query_in(line: &[u8], more: &[u8]) -> Range<usize> {
-    let all = line.len() + more.len();
-    let next = |expected: u8, from: usize| {
+    let total_bytes = line.len() + more.len();
+    let find = |expected: u8, from: usize| {
         let mut bytes = line.iter().chain(more).skip(from);
-        bytes.position(|b| *b == expected).map_or(all, |at| from + at)
+        bytes.position(|b| *b == expected).map_or(total_bytes, |at| from + at)
     };
-    let target = next(b' ', 0) + 1;
-    let end = next(b' ', target);
-    let query = (next(b'?', target) + 1).min(end);
-    query.saturating_sub(line.len())..end.saturating_sub(line.len())
+
+    // Positions in the whole line, `METHOD /path?query VERSION`.
+    let target_start = find(b' ', 0) + 1;
+    let target_end = find(b' ', target_start);
+    let query_start = (find(b'?', target_start) + 1).min(target_end);
+
+    query_start.saturating_sub(line.len())..target_end.saturating_sub(line.len())
 }
 
 /// Rejects fragments, which hyper would drop, and bytes that must be percent-encoded, which hyper would pass on.
@@ -303,6 +322,7 @@ fn check_request_line(line: &[u8]) -> Result<(), &'static str> {
     let (Some(target), Some(_version)) = (parts.next(), parts.next()) else {
         return Err("the request line has no HTTP version");
     };
+
     if target.iter().all(|b| b.is_ascii_graphic() && *b != b'#') {
         Ok(())
     } else {
@@ -325,20 +345,27 @@ fn check_codings(value: &[u8]) -> Result<(), &'static str> {
 
 /// Parses a chunk size. Extensions must follow the grammar of RFC 9112 section 7.1.1, and are ignored.
 fn chunk_size(line: &[u8]) -> Result<u64, &'static str> {
-    let digits = line.iter().take_while(|b| b.is_ascii_hexdigit()).count();
-    let (size, mut rest) = line.split_at(digits);
-    let size = std::str::from_utf8(size).ok().filter(|size| (1..=CHUNK_DIGITS_MAX).contains(&size.len()));
-    let size =
-        size.and_then(|size| u64::from_str_radix(size, 16).ok()).ok_or("a chunk's size is not a number")?;
+    const NOT_A_NUMBER: &str = "a chunk's size is not a number";
+
+    let digit_count = line.iter().take_while(|b| b.is_ascii_hexdigit()).count();
+    if !(1..=CHUNK_DIGITS_MAX).contains(&digit_count) {
+        return Err(NOT_A_NUMBER);
+    }
+    let (digits, mut rest) = line.split_at(digit_count);
+    let digits = std::str::from_utf8(digits).map_err(|_| NOT_A_NUMBER)?;
+    let size = u64::from_str_radix(digits, 16).map_err(|_| NOT_A_NUMBER)?;
+
     while !rest.is_empty() {
         rest = after_extension(rest).ok_or("a chunk's extension is malformed")?;
     }
     Ok(size)
 }
 
-/// The text after one chunk extension.
+/// The bytes after one chunk extension: `;name`, `;name=token` or `;name="quoted"`. `None`: it is malformed.
 fn after_extension(text: &[u8]) -> Option<&[u8]> {
-    let rest = after_token(trim_start(trim_start(text).strip_prefix(b";")?))?;
+    let extension = trim_start(text).strip_prefix(b";")?;
+    let rest = after_token(trim_start(extension))?;
+
     match trim_start(rest).strip_prefix(b"=").map(trim_start) {
         None => Some(rest),
         Some([b'"', quoted @ ..]) => after_quoted(quoted),
@@ -368,16 +395,17 @@ fn check_trailer(line: &[u8]) -> Result<(), &'static str> {
     if after_token(name) != Some(b"") || !value.iter().copied().all(is_text) {
         return Err("a trailer is not a valid header");
     }
-    let begins = |prefix: &str| name.get(..prefix.len()).is_some_and(|it| is_taken_for(it, prefix));
-    let is_never = NEVER_TRAILERS.iter().any(|never| is_taken_for(name, never));
-    if is_never || begins("x-forwarded-") || begins("quorumgate-") {
+
+    let has_prefix = |prefix: &str| name.get(..prefix.len()).is_some_and(|it| is_lookalike(it, prefix));
+    let is_forbidden = FORBIDDEN_TRAILERS.iter().any(|forbidden| is_lookalike(name, forbidden));
+    if is_forbidden || has_prefix("x-forwarded-") || has_prefix("quorumgate-") {
         return Err("a trailer is only allowed as a header");
     }
     Ok(())
 }
 
 /// Whether a service that reads every special character as `-` would take `name` for `other`.
-fn is_taken_for(name: &[u8], other: &str) -> bool {
+fn is_lookalike(name: &[u8], other: &str) -> bool {
     let same = |(a, b): (&u8, u8)| a.eq_ignore_ascii_case(&b) || (b == b'-' && !a.is_ascii_alphanumeric());
     name.len() == other.len() && name.iter().zip(other.bytes()).all(same)
 }

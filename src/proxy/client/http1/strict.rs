@@ -79,7 +79,8 @@ impl<S> Strict<S> {
     where
         S: AsyncRead + Unpin,
     {
-        Linger::new(self.stream, (!self.rejected).then_some(self.scan))
+        let scan = if self.rejected { None } else { Some(self.scan) };
+        Linger::new(self.stream, scan)
     }
 }
 
@@ -117,11 +118,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for Strict<S> {
             // hyper already has enough to reject the request. EOF would cut off a response that is being written.
             return Poll::Pending;
         }
+
         let before = buf.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(cx, buf);
         if polled.is_pending() || self.control.0.disabled.load(Ordering::Acquire) {
             return polled;
         }
+
         let scanned = self.scan.feed(&buf.filled()[before..]);
         let unencoded = self.scan.take_unencoded();
         if let Err(ambiguity) = scanned {
@@ -130,6 +133,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for Strict<S> {
             self.rejected = true;
             self.control.0.rejected.store(true, Ordering::Release);
         }
+
+        // Replace the bytes that were read. The replacement may not fit into `buf`, so later reads return
+        // the rest of it.
         if self.rejected || !unencoded.is_empty() {
             self.changed = encoded(&buf.filled()[before..], &unencoded);
             if self.rejected {
@@ -138,6 +144,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Strict<S> {
             buf.set_filled(before);
             copy_into(&mut self.changed, buf);
         }
+
         let Progress { complete, pieces } = self.scan.progress();
         self.control.0.complete.store(complete, Ordering::Release);
         self.control.0.pieces.store(pieces, Ordering::Release);

@@ -43,6 +43,7 @@ impl AsyncRead for Extended {
                 None => return Poll::Ready(Ok(())),
             }
         }
+
         let count = self.rest.len().min(buf.remaining());
         buf.put_slice(&self.rest[..count]);
         self.rest.advance(count);
@@ -60,6 +61,7 @@ impl AsyncWrite for Extended {
             let room = ready!(self.to_client.poll_capacity(cx));
             room.ok_or(io::ErrorKind::BrokenPipe)?.map_err(reset)?;
         }
+
         let count = self.to_client.capacity().min(expected);
         self.to_client.send_data(Bytes::copy_from_slice(&buf[..count]), false).map_err(reset)?;
         Poll::Ready(Ok(count))

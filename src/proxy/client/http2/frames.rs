@@ -47,7 +47,7 @@ pub(crate) struct Frames<S> {
     /// The beginning of a frame that cannot be interpreted yet.
     held: Vec<u8>,
     /// Bytes that are ready for h2 to read.
-    known: Vec<u8>,
+    output: Vec<u8>,
 }
 
 impl<S> Frames<S> {
@@ -60,7 +60,7 @@ impl<S> Frames<S> {
             left_bytes: PREFACE_BYTES,
             open: Vec::new(),
             held: Vec::new(),
-            known: Vec::new(),
+            output: Vec::new(),
         }
     }
 
@@ -76,23 +76,26 @@ impl<S> Frames<S> {
             self.left_bytes -= count;
             return Some(count);
         }
+
+        // A new frame begins.
         let head = bytes.first_chunk::<HEAD_BYTES>()?;
-        let ends = head[4] & END_STREAM != 0;
-        let open = self.position(head);
-        match (head[3], open) {
+        let [_, _, _, frame_type, flags, ..] = *head;
+        let ends_stream = flags & END_STREAM != 0;
+        match (frame_type, self.position(head)) {
             // A frame of the maximum size has no room for another header, and is too long for trailers anyway.
             (HEADERS, Some(_)) if length(head) < self.frame_bytes_max => return None,
-            (HEADERS, None) if !ends => {
+            (HEADERS, None) if !ends_stream => {
                 if self.open.len() == OPEN_MAX {
                     self.open.remove(0);
                 }
                 self.open.push(stream(head));
             }
-            (kind, Some(position)) if kind == RST_STREAM || (kind == DATA && ends) => {
+            (kind, Some(position)) if kind == RST_STREAM || (kind == DATA && ends_stream) => {
                 self.open.remove(position);
             }
             _ => {}
         }
+
         self.left_bytes = length(head);
         Some(HEAD_BYTES)
     }
@@ -102,30 +105,43 @@ impl<S> Frames<S> {
         self.open.iter().rposition(|open| *open == stream(head))
     }
 
-    /// Moves bytes from `held` to `known` as far as they can be interpreted.
+    /// Moves bytes from `held` to `output` as far as they can be interpreted.
     fn parse_held(&mut self) {
         let held = std::mem::take(&mut self.held);
         let mut rest = held.as_slice();
         while !rest.is_empty() {
             if let Some(count) = self.pass(rest) {
-                self.known.extend_from_slice(&rest[..count]);
+                self.output.extend_from_slice(&rest[..count]);
                 rest = &rest[count..];
                 continue;
             }
-            let Some((head, payload)) = rest.split_first_chunk::<HEAD_BYTES>() else { break };
-            let Some(fields) = fields_at(head[4], payload, length(head)) else { break };
-            let longer = u32::try_from(length(head) + 1).unwrap_or_default().to_be_bytes();
-            self.known.extend_from_slice(&longer[1..]);
-            self.known.extend_from_slice(&head[3..]);
-            self.known.extend_from_slice(&payload[..fields]);
-            self.known.push(AGE);
-            self.left_bytes = length(head) - fields;
-            if let Some(position) = self.position(head) {
-                self.open.remove(position);
-            }
-            rest = &payload[fields..];
+
+            let Some(remainder) = self.rewrite_trailers(rest) else { break };
+            rest = remainder;
         }
         self.held = rest.to_vec();
+    }
+
+    /// Copies the start of a trailers frame to `output`, and inserts `age` before its first header. Returns
+    /// the bytes from that header on. `None`: more bytes are needed.
+    fn rewrite_trailers<'b>(&mut self, frame: &'b [u8]) -> Option<&'b [u8]> {
+        let (head, payload) = frame.split_first_chunk::<HEAD_BYTES>()?;
+        let flags = head[4];
+        let first_header = fields_at(flags, payload, length(head))?;
+
+        // A frame begins with its 24-bit length, which grows by the one byte of `age`.
+        let new_length = u32::try_from(length(head) + 1).unwrap_or_default().to_be_bytes();
+        self.output.extend_from_slice(&new_length[1..]);
+        self.output.extend_from_slice(&head[3..]);
+        self.output.extend_from_slice(&payload[..first_header]);
+        self.output.push(AGE);
+        self.left_bytes = length(head) - first_header;
+
+        // Trailers complete the request.
+        if let Some(position) = self.position(head) {
+            self.open.remove(position);
+        }
+        Some(&payload[first_header..])
     }
 }
 
@@ -141,18 +157,23 @@ fn stream(head: &[u8; HEAD_BYTES]) -> u32 {
 /// The position of the first header in the payload of a HEADERS frame: after padding length, priority and table size
 /// updates. `None`: more bytes are needed.
 fn fields_at(flags: u8, payload: &[u8], length: usize) -> Option<usize> {
-    let announced = usize::from(flags & PADDED != 0) + if flags & PRIORITY != 0 { 5 } else { 0 };
-    let mut at = announced.min(length);
-    while at < length.min(announced + SIZES_BYTES_MAX) {
+    let pad_length_bytes = usize::from(flags & PADDED != 0);
+    let priority_bytes = if flags & PRIORITY != 0 { 5 } else { 0 };
+    let block_start = pad_length_bytes + priority_bytes;
+
+    let mut at = block_start.min(length);
+    while at < length.min(block_start + SIZES_BYTES_MAX) {
         let first = payload.get(at)?;
-        if first >> 5 != 0b001 {
+        let is_size_update = first >> 5 == 0b001;
+        if !is_size_update {
             break;
         }
         at += 1;
+
         // The size is an integer with a 5-bit prefix (RFC 7541 section 5.1).
-        let mut goes_on = first & 0x1f == 0x1f;
-        while goes_on && at < length {
-            goes_on = payload.get(at)? & 0x80 != 0;
+        let mut has_more_bytes = first & 0x1f == 0x1f;
+        while has_more_bytes && at < length {
+            has_more_bytes = payload.get(at)? & 0x80 != 0;
             at += 1;
         }
     }
@@ -166,24 +187,27 @@ impl<S: AsyncRead + Unpin> AsyncRead for Frames<S> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         loop {
-            if !self.known.is_empty() {
-                let count = self.known.len().min(buf.remaining());
-                buf.put_slice(&self.known[..count]);
-                self.known.drain(..count);
+            if !self.output.is_empty() {
+                let count = self.output.len().min(buf.remaining());
+                buf.put_slice(&self.output[..count]);
+                self.output.drain(..count);
                 return Poll::Ready(Ok(()));
             }
+
             let before = buf.filled().len();
             ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
             let bytes = &buf.filled()[before..];
             if bytes.is_empty() {
                 // Lets h2 detect the truncated frame.
-                self.known = std::mem::take(&mut self.held);
-                if self.known.is_empty() {
+                self.output = std::mem::take(&mut self.held);
+                if self.output.is_empty() {
                     return Poll::Ready(Ok(()));
                 }
                 continue;
             }
             self.has_received.store(true, Ordering::Relaxed);
+
+            // Usually all bytes stay in `buf` unchanged. New bytes must not overtake those in `held`.
             let mut passed = 0;
             while self.held.is_empty() && passed < bytes.len() {
                 match self.pass(&bytes[passed..]) {
@@ -194,6 +218,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for Frames<S> {
             if passed == bytes.len() {
                 return Poll::Ready(Ok(()));
             }
+
+            // The rest is taken back out of `buf`. An empty read would mean EOF, so in that case loop again.
             self.held.extend_from_slice(&bytes[passed..]);
             self.parse_held();
             buf.set_filled(before + passed);

@@ -59,13 +59,15 @@ impl Running {
 }
 
 /// Handles one stream, up to the end of its response or tunnel.
-pub(crate) async fn answer<const IS_QUOTA_SERVICE: bool>(
+pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
     gateway: Arc<Gateway>,
     caller: Arc<Caller>,
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
 ) {
     panic_point("stream");
+
+    // Convert the request to the form that the pipeline also gets from hyper.
     let (mut parts, stream) = request.into_parts();
     join_cookies(&mut parts.headers);
     if let Some(protocol) = parts.extensions.remove::<h2::ext::Protocol>() {
@@ -79,20 +81,26 @@ pub(crate) async fn answer<const IS_QUOTA_SERVICE: bool>(
         (Some(Incoming::of_stream(stream, &parts.headers, &interim)), None)
     };
     let request = Request::from_parts(parts, body);
+
     let response = if IS_QUOTA_SERVICE {
-        let mut answer = Box::pin(quota_service::handle(&gateway, &caller, request));
-        poll_fn(|cx| poll_response(answer.as_mut(), &interim, &mut respond, cx)).await
+        let mut responding = Box::pin(quota_service::handle(&gateway, &caller, request));
+        poll_fn(|cx| poll_response(responding.as_mut(), &interim, &mut respond, cx)).await
     } else {
         let begun = pipeline::begin(&gateway, &caller, request);
-        let mut answer = pin!(pipeline::handle(&gateway, begun, Some(interim.clone())));
-        poll_fn(|cx| poll_response(answer.as_mut(), &interim, &mut respond, cx)).await
+        let mut responding = pin!(pipeline::handle(&gateway, begun, Some(interim.clone())));
+        poll_fn(|cx| poll_response(responding.as_mut(), &interim, &mut respond, cx)).await
     };
     let Some(mut response) = response else { return };
+
+    // Send the response head.
     let tunnel = response.body_mut().take_tunnel();
     let (mut parts, body) = response.into_parts();
     finish_head(&gateway, &mut parts.headers);
     let has_ended = tunnel.is_none() && body.is_end_stream();
-    if let Some(length) = body.size_hint().exact().filter(|_| !has_ended && tunnel.is_none()) {
+    if !has_ended
+        && tunnel.is_none()
+        && let Some(length) = body.size_hint().exact()
+    {
         parts.headers.entry(header::CONTENT_LENGTH).or_insert_with(|| HeaderValue::from(length));
     }
     let to_client = match respond.send_response(Response::from_parts(parts, ()), has_ended) {
@@ -102,6 +110,8 @@ pub(crate) async fn answer<const IS_QUOTA_SERVICE: bool>(
             return respond.send_reset(Reason::INTERNAL_ERROR);
         }
     };
+
+    // Run the tunnel, or send the body.
     let limits = &gateway.limits;
     match (tunnel, from_client) {
         (Some(tunnel), Some(from_client)) => {
@@ -113,15 +123,16 @@ pub(crate) async fn answer<const IS_QUOTA_SERVICE: bool>(
     }
 }
 
-/// Sends interim responses meanwhile. `None`: the client has reset the stream and expects no response.
+/// Polls for the final response, and sends the interim responses that precede it. `None`: the client has
+/// reset the stream and expects no response.
 #[inline]
 fn poll_response<F: Future>(
-    answer: Pin<&mut F>,
+    responding: Pin<&mut F>,
     interim: &Interim,
     respond: &mut SendResponse<Bytes>,
     cx: &mut Context<'_>,
 ) -> Poll<Option<F::Output>> {
-    let response = interim.poll_response(answer, cx, |response| {
+    let response = interim.poll_response(responding, cx, |response| {
         // The client does not depend on interim responses.
         let _ = respond.send_informational(response);
     });
@@ -137,6 +148,7 @@ fn finish_head(gateway: &Gateway, headers: &mut HeaderMap) {
     if HeaderSet::of(headers).has(HeaderSet::HOP_BY_HOP) {
         head::strip_hop_by_hop(headers);
     }
+
     headers.entry(header::DATE).or_insert_with(|| {
         let now = SystemTime::UNIX_EPOCH + Duration::from_millis(gateway.services.world.clock.wall().0);
         HeaderValue::try_from(httpdate::fmt_http_date(now)).expect("a date is a valid header value")
@@ -145,14 +157,14 @@ fn finish_head(gateway: &Gateway, headers: &mut HeaderMap) {
 
 /// HTTP/2 may split `Cookie` into several headers. HTTP/1.1 allows only one (RFC 9113 section 8.2.3).
 fn join_cookies(headers: &mut HeaderMap) {
-    let mut with_cookies = headers.get_all(header::COOKIE).iter();
-    if with_cookies.next().is_none() || with_cookies.next().is_none() {
+    let has_several = headers.get_all(header::COOKIE).iter().nth(1).is_some();
+    if !has_several {
         return;
     }
-    let with_cookies: Vec<&[u8]> =
-        headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
+
+    let cookies: Vec<&[u8]> = headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
     // Joined valid values are always valid.
-    if let Ok(joined) = HeaderValue::from_bytes(&with_cookies.join(b"; ".as_slice())) {
+    if let Ok(joined) = HeaderValue::from_bytes(&cookies.join(b"; ".as_slice())) {
         headers.insert(header::COOKIE, joined);
     }
 }
@@ -198,6 +210,7 @@ impl ResponseSender {
                 }
                 None => return Ok(self.to_client.send_data(Bytes::new(), true)?),
             };
+
             match frame.into_data() {
                 Ok(data) => {
                     let is_last = body.is_end_stream();
@@ -219,6 +232,7 @@ impl ResponseSender {
         if data.is_empty() {
             return Ok(self.to_client.send_data(data, is_last)?);
         }
+
         while !data.is_empty() {
             let piece = data.split_to(PIECE_BYTES.min(data.len()));
             let is_last = is_last && data.is_empty();
@@ -233,19 +247,21 @@ impl ResponseSender {
     }
 
     async fn send_piece(&mut self, mut piece: Bytes, is_last: bool) -> Result<(), Reset> {
-        let mut is_own = false;
+        let mut is_copied = false;
         while !piece.is_empty() {
             self.to_client.reserve_capacity(piece.len());
             while self.to_client.capacity() == 0 {
-                if !std::mem::replace(&mut is_own, true) {
+                if !is_copied {
                     // The piece may be a slice of a large read buffer, which it would keep in memory while it waits.
                     piece = Bytes::copy_from_slice(&piece);
+                    is_copied = true;
                 }
                 poll_fn(|cx| self.to_client.poll_capacity(cx)).await.ok_or(Reset)??;
             }
+
             let room = self.to_client.capacity().min(piece.len());
-            let now = piece.split_to(room);
-            self.to_client.send_data(now, is_last && piece.is_empty())?;
+            let sendable = piece.split_to(room);
+            self.to_client.send_data(sendable, is_last && piece.is_empty())?;
         }
         Ok(())
     }
