@@ -41,8 +41,8 @@ pub enum BodyError {
 
 /// For a request body.
 impl From<BodyError> for Rejection {
-    fn from(fault: BodyError) -> Self {
-        match fault {
+    fn from(error: BodyError) -> Self {
+        match error {
             BodyError::TooLarge { bytes_max } => Self::BodyTooLarge { bytes_max },
             BodyError::TimedOut => Self::BodyTooSlow,
             BodyError::Malformed => Self::Malformed { why: "the body has an invalid chunked encoding" },
@@ -50,6 +50,7 @@ impl From<BodyError> for Rejection {
         }
     }
 }
+
 /// The deadline for a sender that is silent or too slow. Time only counts while the reader waits for data, so that a slow
 /// reader is not mistaken for a slow sender.
 #[derive(Debug)]
@@ -101,7 +102,31 @@ pub struct StreamBody {
     /// The rest of the announced `Content-Length`.
     left_bytes: Option<u64>,
     /// Used to send `100 Continue`, if the client waits for it.
-    awaited: Option<Arc<Interim>>,
+    pending_continue: Option<Arc<Interim>>,
+}
+
+impl StreamBody {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        if let Some(interim) = self.pending_continue.take() {
+            interim.send_continue();
+        }
+
+        let frame = match ready!(self.stream.poll_data(cx)) {
+            Some(Ok(data)) => {
+                self.left_bytes = self.left_bytes.map(|left| left.saturating_sub(data.len() as u64));
+                // Reopens the client's flow-control window. Fails only if the stream has ended.
+                let _ = self.stream.flow_control().release_capacity(data.len());
+                Ok(Frame::data(data))
+            }
+            Some(Err(_)) => Err(BodyError::Broken),
+            None => match ready!(self.stream.poll_trailers(cx)) {
+                Ok(Some(trailers)) => Ok(Frame::trailers(trailers)),
+                Ok(None) => return Poll::Ready(None),
+                Err(_) => Err(BodyError::Broken),
+            },
+        };
+        Poll::Ready(Some(frame))
+    }
 }
 
 impl Incoming {
@@ -110,35 +135,17 @@ impl Incoming {
         // h2 checks that the body has this length.
         let left_bytes = headers.get(CONTENT_LENGTH).and_then(|length| plain_length(length.as_bytes()));
         // Other expectations were rejected.
-        let awaited = headers.contains_key(EXPECT).then(|| Arc::clone(interim));
-        Self::Http2(StreamBody { stream, left_bytes, awaited })
+        let pending_continue = headers.contains_key(EXPECT).then(|| Arc::clone(interim));
+        Self::Http2(StreamBody { stream, left_bytes, pending_continue })
     }
 
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let StreamBody { stream, left_bytes, awaited } = match self {
-            Self::Http1(body) => {
-                let fault =
-                    |error| if is_malformed(&error) { BodyError::Malformed } else { BodyError::Broken };
-                return Pin::new(body).poll_frame(cx).map(|next| next.map(|next| next.map_err(fault)));
-            }
-            Self::Http2(body) => body,
-        };
-        if let Some(interim) = awaited.take() {
-            interim.send_continue();
+        match self {
+            Self::Http1(body) => Pin::new(body)
+                .poll_frame(cx)
+                .map_err(|error| if is_malformed(&error) { BodyError::Malformed } else { BodyError::Broken }),
+            Self::Http2(body) => body.poll_frame(cx),
         }
-        Poll::Ready(match ready!(stream.poll_data(cx)) {
-            Some(Ok(data)) => {
-                *left_bytes = left_bytes.map(|left| left.saturating_sub(data.len() as u64));
-                // Fails only if the stream has ended.
-                let _ = stream.flow_control().release_capacity(data.len());
-                Some(Ok(Frame::data(data)))
-            }
-            Some(Err(_)) => Some(Err(BodyError::Broken)),
-            None => match ready!(stream.poll_trailers(cx)) {
-                Ok(trailers) => trailers.map(|trailers| Ok(Frame::trailers(trailers))),
-                Err(_) => Some(Err(BodyError::Broken)),
-            },
-        })
     }
 
     fn is_end_stream(&self) -> bool {
@@ -175,7 +182,7 @@ struct Progress {
 #[derive(Debug)]
 enum Stage {
     /// More data may arrive. Holds the waker of the task that waits for the end.
-    Coming(Option<Waker>),
+    Receiving(Option<Waker>),
     /// It was dropped before its end.
     Dropped,
     Ended(Result<(), BodyError>),
@@ -183,7 +190,7 @@ enum Stage {
 
 impl Default for Stage {
     fn default() -> Self {
-        Self::Coming(None)
+        Self::Receiving(None)
     }
 }
 
@@ -191,11 +198,13 @@ impl Progress {
     /// Sets the final stage and wakes the waiting task.
     fn finish(&self, last: Stage) {
         let mut stage = self.stage.lock();
-        if let Stage::Coming(waker) = &mut *stage {
-            let waker = waker.take();
-            *stage = last;
-            drop(stage);
-            waker.into_iter().for_each(Waker::wake);
+        let Stage::Receiving(waker) = &mut *stage else { return };
+        let waker = waker.take();
+        *stage = last;
+        drop(stage);
+
+        if let Some(waker) = waker {
+            waker.wake();
         }
     }
 }
@@ -215,8 +224,8 @@ impl RequestEnd {
     pub fn result(&self) -> Option<Result<(), BodyError>> {
         let Some(progress) = &self.0 else { return Some(Ok(())) };
         match *progress.stage.lock() {
-            Stage::Ended(how) => Some(how),
-            Stage::Coming(_) | Stage::Dropped => None,
+            Stage::Ended(result) => Some(result),
+            Stage::Receiving(_) | Stage::Dropped => None,
         }
     }
 
@@ -234,7 +243,7 @@ impl RequestEnd {
     pub fn poll(&self, cx: &mut Context<'_>) -> Poll<()> {
         let Some(progress) = &self.0 else { return Poll::Ready(()) };
         match &mut *progress.stage.lock() {
-            Stage::Coming(waker) => {
+            Stage::Receiving(waker) => {
                 *waker = Some(cx.waker().clone());
                 Poll::Pending
             }
@@ -251,7 +260,7 @@ pub struct ClientBody {
     /// `None`: there is no body, or it has ended.
     streamed: Option<Box<Streamed>>,
     /// Set if the request is sent over a shared (HTTP/2) connection.
-    courier: Option<Box<UploadTracker>>,
+    upload_tracker: Option<Box<UploadTracker>>,
 }
 
 /// A body that has not ended.
@@ -260,10 +269,10 @@ struct Streamed {
     source: Source,
     bytes_max: u64,
     left_bytes: u64,
-    silence: ReadTimeout,
+    read_timeout: ReadTimeout,
     reporter: Reporter,
-    copy: Option<Tee>,
-    is_call: bool,
+    tee: Option<Tee>,
+    is_grpc: bool,
     /// Headers that the route removes are removed from the trailers, too.
     edits: Option<Arc<RouteEdits>>,
 }
@@ -280,10 +289,12 @@ enum Source {
 impl ClientBody {
     /// `idle_timeout` limits each read, and `credit` enforces the minimum rate.
     pub fn new(incoming: Option<Incoming>, bytes_max: u64, idle_timeout: Duration, credit: Credit) -> Self {
-        let incoming = incoming.filter(|incoming| !incoming.is_end_stream());
-        incoming.map_or_else(Self::empty, |incoming| {
-            Self::of(Source::Client(incoming), bytes_max, ReadTimeout::new(idle_timeout, credit))
-        })
+        match incoming {
+            Some(incoming) if !incoming.is_end_stream() => {
+                Self::of(Source::Client(incoming), bytes_max, ReadTimeout::new(idle_timeout, credit))
+            }
+            _ => Self::empty(),
+        }
     }
 
     /// A complete body in memory.
@@ -306,19 +317,19 @@ impl ClientBody {
         Self::of(Source::Resumed(read, Box::new(self)), u64::MAX, timeout)
     }
 
-    fn of(source: Source, bytes_max: u64, silence: ReadTimeout) -> Self {
+    fn of(source: Source, bytes_max: u64, read_timeout: ReadTimeout) -> Self {
         let reporter = Reporter(Arc::default());
         let streamed = Streamed {
             source,
             bytes_max,
             left_bytes: bytes_max,
-            silence,
+            read_timeout,
             reporter,
-            copy: None,
-            is_call: false,
+            tee: None,
+            is_grpc: false,
             edits: None,
         };
-        Self { streamed: Some(Box::new(streamed)), courier: None }
+        Self { streamed: Some(Box::new(streamed)), upload_tracker: None }
     }
 
     pub fn empty() -> Self {
@@ -337,9 +348,9 @@ impl ClientBody {
     /// response's deadline limits the call. `idle_timeout` replaces the limit on pauses before the response.
     pub fn set_grpc(&mut self, idle_timeout: Option<Duration>) {
         if let Some(streamed) = &mut self.streamed {
-            streamed.is_call = true;
-            streamed.silence.credit = Credit::unlimited();
-            streamed.silence.idle_timeout = idle_timeout.unwrap_or(streamed.silence.idle_timeout);
+            streamed.is_grpc = true;
+            streamed.read_timeout.credit = Credit::unlimited();
+            streamed.read_timeout.idle_timeout = idle_timeout.unwrap_or(streamed.read_timeout.idle_timeout);
         }
     }
 
@@ -351,21 +362,22 @@ impl ClientBody {
     }
 
     /// Sends the request over a shared connection.
-    pub fn set_upload_tracker(&mut self, courier: UploadTracker) {
-        self.courier = Some(Box::new(courier));
+    pub fn set_upload_tracker(&mut self, upload_tracker: UploadTracker) {
+        self.upload_tracker = Some(Box::new(upload_tracker));
     }
 
     /// Copies all data from now on.
-    pub fn copy_to(&mut self, copy: Tee) {
+    pub fn copy_to(&mut self, tee: Tee) {
         if let Some(streamed) = &mut self.streamed {
-            streamed.copy = Some(copy);
+            streamed.tee = Some(tee);
         }
     }
 
     /// Detaches the copy that [`Self::copy_to`] attached.
     pub(super) fn take_tee(&mut self) -> Option<Tee> {
-        self.streamed.as_mut()?.copy.take()
+        self.streamed.as_mut()?.tee.take()
     }
+
     /// Whether there is nothing to send, so that the request can be retried.
     pub fn is_empty(&self) -> bool {
         self.streamed.is_none()
@@ -375,16 +387,19 @@ impl ClientBody {
         RequestEnd(self.streamed.as_ref().map(|streamed| Arc::clone(&streamed.reporter.0)))
     }
 
-    fn end(&mut self, how: Result<(), BodyError>) {
+    fn end(&mut self, result: Result<(), BodyError>) {
         let Some(streamed) = self.streamed.take() else { return };
-        if let Some(copy) = streamed.copy.filter(|_| how.is_ok()) {
-            copy.finish();
+        match streamed.tee {
+            Some(tee) if result.is_ok() => tee.finish(),
+            incomplete => drop(incomplete),
         }
-        streamed.reporter.0.finish(Stage::Ended(how));
+        streamed.reporter.0.finish(Stage::Ended(result));
     }
 }
 
 impl Streamed {
+    /// The next frame. Frames from the client are subject to the read timeout and the size limit.
+    ///
     /// - `is_answered`: whether the response has begun.
     fn poll_frame(
         &mut self,
@@ -398,27 +413,31 @@ impl Streamed {
                 if let Some(data) = read.pop() {
                     return Poll::Ready(Some(Ok(Frame::data(data))));
                 }
-                self.edits.iter().for_each(|edits| rest.set_trailer_edits(edits));
+                if let Some(edits) = &self.edits {
+                    rest.set_trailer_edits(edits);
+                }
                 return Pin::new(&mut **rest).poll_frame(cx);
             }
         };
+
         let Poll::Ready(next) = incoming.poll_frame(cx) else {
-            ready!(self.silence.poll(cx));
-            if self.is_call && is_answered() {
+            ready!(self.read_timeout.poll(cx));
+            // A gRPC client may pause for any time once the response has begun.
+            if self.is_grpc && is_answered() {
                 return Poll::Pending;
             }
             return Poll::Ready(Some(Err(BodyError::TimedOut)));
         };
-        self.silence.on_frame(bytes_of(next.as_ref()));
-        let frame = match next {
-            Some(Ok(mut frame)) => {
-                if let (Some(edits), Some(trailers)) = (&self.edits, frame.trailers_mut()) {
-                    edits.request.clean_trailers(trailers);
-                }
-                cleaned(frame, head::clean_client_trailers)
+        self.read_timeout.on_frame(bytes_of(next.as_ref()));
+        let Some(Ok(mut frame)) = next else { return Poll::Ready(next) };
+
+        if let Some(trailers) = frame.trailers_mut() {
+            if let Some(edits) = &self.edits {
+                edits.request.clean_trailers(trailers);
             }
-            end => return Poll::Ready(end),
-        };
+            head::clean_client_trailers(trailers);
+        }
+
         if let Some(data) = frame.data_ref() {
             match self.left_bytes.checked_sub(data.len() as u64) {
                 Some(left) => self.left_bytes = left,
@@ -429,11 +448,11 @@ impl Streamed {
     }
 
     /// Accounts for a frame that goes to the upstream.
-    fn passed(&mut self, frame: &Frame<Bytes>) {
+    fn record_forwarded(&mut self, frame: &Frame<Bytes>) {
         let bytes = frame.data_ref().map_or(0, Bytes::len);
         self.reporter.0.bytes.fetch_add(bytes as u64, Relaxed);
-        if let Some(copy) = &mut self.copy {
-            copy.push(frame.data_ref());
+        if let Some(tee) = &mut self.tee {
+            tee.push(frame.data_ref());
         }
     }
 
@@ -460,24 +479,26 @@ impl Body for ClientBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let Self { streamed, courier } = &mut *self;
-        if let Some(courier) = courier {
-            courier.on_poll();
+        let Self { streamed, upload_tracker } = &mut *self;
+        if let Some(upload_tracker) = upload_tracker {
+            upload_tracker.on_poll();
         }
         let Some(streamed) = streamed else { return Poll::Ready(None) };
-        let is_answered = || courier.as_ref().is_some_and(|courier| courier.is_answered());
+
+        let is_answered =
+            || upload_tracker.as_ref().is_some_and(|upload_tracker| upload_tracker.is_answered());
         let next = ready!(streamed.poll_frame(cx, is_answered));
         match &next {
             Some(Ok(frame)) => {
-                if let Some(courier) = courier {
-                    courier.on_data();
+                if let Some(upload_tracker) = upload_tracker {
+                    upload_tracker.on_data();
                 }
-                streamed.passed(frame);
+                streamed.record_forwarded(frame);
                 if streamed.is_end_stream() {
                     self.end(Ok(()));
                 }
             }
-            Some(Err(fault)) => self.end(Err(*fault)),
+            Some(Err(error)) => self.end(Err(*error)),
             None => self.end(Ok(())),
         }
         Poll::Ready(next)

@@ -30,13 +30,9 @@ pub struct AcceptedCoding {
 impl AcceptedCoding {
     /// `None`: the request accepts none of them, prefers no coding, or forbids transformations.
     pub fn of(settings: &Compression, request: &HeaderMap) -> Option<Box<Self>> {
-        let weight_of = |names: &[&str]| {
-            items(request, header::ACCEPT_ENCODING).find_map(|item| {
-                let (coding, parameter) = item.split_once(';').unwrap_or((item, "q=1"));
-                let is_named = names.iter().any(|name| name.eq_ignore_ascii_case(coding.trim()));
-                is_named.then(|| weight(parameter).unwrap_or(0.0))
-            })
-        };
+        let weight_of = |names: &[&str]| accepted_weight(request, names);
+
+        // The highest weight wins. Among equal weights, the route's order decides.
         let offered = if settings.codings.is_empty() { &[Coding::Gzip][..] } else { &settings.codings };
         let weighted = offered.iter().filter_map(|&coding| {
             let weight = match coding {
@@ -47,11 +43,14 @@ impl AcceptedCoding {
             Some((coding, weight?))
         });
         let (coding, weight) = weighted.reduce(|best, next| if next.1 > best.1 { next } else { best })?;
+
         let is_accepted = weight > 0.0 && weight >= weight_of(&["identity"]).unwrap_or(0.0);
-        (is_accepted && !has_item(request, header::CACHE_CONTROL, "no-transform")).then(|| {
-            let weak = items(request, header::IF_NONE_MATCH).filter_map(|tag| tag.strip_prefix("W/"));
-            Box::new(Self { coding, weak_tags: weak.map(str::to_owned).collect() })
-        })
+        if !is_accepted || has_item(request, header::CACHE_CONTROL, "no-transform") {
+            return None;
+        }
+
+        let weak_tags = items(request, header::IF_NONE_MATCH).filter_map(|tag| tag.strip_prefix("W/"));
+        Some(Box::new(Self { coding, weak_tags: weak_tags.map(str::to_owned).collect() }))
     }
 
     /// Whether the client has stored a compressed response, given the headers of the 304 that confirms it.
@@ -60,9 +59,24 @@ impl AcceptedCoding {
     }
 }
 
+/// The weight of the first item of `Accept-Encoding` that has one of these names, such as 0.5 for
+/// `gzip;q=0.5`. An invalid weight counts as 0.
+fn accepted_weight(request: &HeaderMap, names: &[&str]) -> Option<f32> {
+    for item in items(request, header::ACCEPT_ENCODING) {
+        let (coding, parameter) = item.split_once(';').unwrap_or((item, "q=1"));
+        if names.iter().any(|name| name.eq_ignore_ascii_case(coding.trim())) {
+            return Some(weight(parameter).unwrap_or(0.0));
+        }
+    }
+    None
+}
+
 fn weight(parameter: &str) -> Option<f32> {
     let (name, value) = parameter.split_once('=')?;
-    value.trim().parse().ok().filter(|_| name.trim().eq_ignore_ascii_case("q"))
+    if !name.trim().eq_ignore_ascii_case("q") {
+        return None;
+    }
+    value.trim().parse().ok()
 }
 
 /// Whether the response may be compressed for this request. Adds `Vary` if the answer depends on the request, and gives a
@@ -81,19 +95,23 @@ pub fn negotiate(
         }
         return false;
     }
+
     let has_no_body = status.is_informational() || matches!(status.as_u16(), 204 | 205);
     if has_no_body || !is_compressible(settings, headers) {
         return false;
     }
+
     // Ranges refer to the uncompressed body.
     if status == StatusCode::PARTIAL_CONTENT || headers.contains_key(header::CONTENT_RANGE) {
         add_vary(headers);
         return false;
     }
+
     let length = headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
     if length.is_some_and(|length: u64| length < settings.bytes_min) {
         return false;
     }
+
     add_vary(headers);
     request.is_some()
 }
@@ -121,6 +139,7 @@ fn is_selected(settings: &Compression, content_type: &str) -> bool {
     if media_type == "text/event-stream" || media_type.starts_with("application/grpc") {
         return false;
     }
+
     let matches = |range: &str| match range.split_once('*') {
         Some((prefix, suffix)) => {
             range == "*/*" || (media_type.starts_with(prefix) && media_type.ends_with(suffix))
@@ -145,8 +164,9 @@ fn strong_etag(headers: &HeaderMap) -> Option<&HeaderValue> {
 
 /// A strong tag promises identical bytes.
 fn weaken_etag(headers: &mut HeaderMap) {
-    let weak = strong_etag(headers).map(|tag| [&b"W/"[..], tag.as_bytes()].concat());
-    if let Some(weak) = weak.and_then(|weak| HeaderValue::try_from(weak).ok()) {
+    let Some(strong) = strong_etag(headers) else { return };
+    let weak = [&b"W/"[..], strong.as_bytes()].concat();
+    if let Ok(weak) = HeaderValue::try_from(weak) {
         headers.insert(header::ETAG, weak);
     }
 }

@@ -20,12 +20,12 @@ const LEN_BYTES_MAX: usize = auth::jwt::token::TOKEN_LEN_BYTES_MAX;
 /// # Errors
 /// [`AuthError::Missing`], or [`AuthError::Malformed`] if that source has several or an invalid one.
 pub fn find<'r>(
-    places: &[CredentialLocation],
+    locations: &[CredentialLocation],
     headers: &'r HeaderMap,
     query: Option<&'r str>,
 ) -> Result<Credential<'r>, AuthError> {
-    for place in places {
-        if let Some(credential) = at(place, headers, query)? {
+    for location in locations {
+        if let Some(credential) = read_location(location, headers, query)? {
             if credential.text.len() > LEN_BYTES_MAX {
                 return Err(AuthError::Malformed { reason: "longer than 64 KiB" });
             }
@@ -35,30 +35,28 @@ pub fn find<'r>(
     Err(AuthError::Missing)
 }
 
-fn at<'r>(
-    place: &CredentialLocation,
+/// The credential at one location. `None`: the request has none there.
+fn read_location<'r>(
+    location: &CredentialLocation,
     headers: &'r HeaderMap,
     query: Option<&'r str>,
 ) -> Result<Option<Credential<'r>>, AuthError> {
-    let text = match place {
+    let text = match location {
         CredentialLocation::Authorization => return authorization(headers),
-        CredentialLocation::Header(_) if place.is_authorization() => {
-            let value = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-            let text = value.map(|value| value.split_once(' ').map_or(value, |(_, rest)| rest.trim_start()));
-            return Ok(
-                authorization(headers)?.or(text.map(|text| Credential { text: text.into(), user: None }))
-            );
+        CredentialLocation::Header(_) if location.is_authorization() => {
+            return authorization_of_any_scheme(headers);
         }
         CredentialLocation::Header(name) => {
             let values = headers.get_all(name.as_str()).iter();
-            only(values.map(|value| std::str::from_utf8(value.as_bytes()).ok().map(Cow::Borrowed)))?
+            single_value(values.map(|value| std::str::from_utf8(value.as_bytes()).ok().map(Cow::Borrowed)))?
         }
         // Owned, because the iterators also borrow the route's name, which has a shorter lifetime.
-        CredentialLocation::Cookie(name) => only(cookies(headers, name).map(owned))?,
-        CredentialLocation::Query(name) => only(parameters(query, name).map(owned))?,
+        CredentialLocation::Cookie(name) => single_value(cookies(headers, name).map(owned))?,
+        CredentialLocation::Query(name) => single_value(parameters(query, name).map(owned))?,
         CredentialLocation::WebsocketProtocol(name) => {
+            // The token is the subprotocol after `name`: `Sec-WebSocket-Protocol: NAME, TOKEN`.
             let tokens = offers(headers).zip(offers(headers).skip(1)).filter(|(before, _)| before == name);
-            only(tokens.map(|(_, token)| Some(Cow::Owned(token.to_owned()))))?
+            single_value(tokens.map(|(_, token)| Some(Cow::Owned(token.to_owned()))))?
         }
     };
     Ok(text.map(|text| Credential { text, user: None }))
@@ -69,7 +67,7 @@ fn owned(value: Option<Cow<'_, str>>) -> Option<Cow<'static, str>> {
 }
 
 /// The single value of a source. `None`: it has none.
-fn only<'v>(
+fn single_value<'v>(
     mut values: impl Iterator<Item = Option<Cow<'v, str>>>,
 ) -> Result<Option<Cow<'v, str>>, AuthError> {
     match (values.next(), values.next()) {
@@ -92,13 +90,18 @@ fn authorization(headers: &HeaderMap) -> Result<Option<Credential<'_>>, AuthErro
             return Err(AuthError::Malformed { reason: "more than one Authorization header" });
         }
     };
+
     // Tokens are long, and `to_str` checks one byte at a time. A header value never has control characters.
     let text = std::str::from_utf8(field.as_bytes()).ok();
-    if let Some(token) =
-        text.and_then(|text| text.strip_prefix("Bearer ")).filter(|token| is_long_token(token))
+
+    // The fast path, for a JWT with the usual spelling of the scheme.
+    if let Some(text) = text
+        && let Some(token) = text.strip_prefix("Bearer ")
+        && is_long_token(token)
     {
         return Ok(Some(Credential { text: token.into(), user: None }));
     }
+
     let text =
         text.filter(|text| text.is_ascii()).ok_or(AuthError::Malformed { reason: "not visible ASCII" })?;
     let (scheme, rest) = text.split_once(' ').unwrap_or((text, ""));
@@ -109,17 +112,37 @@ fn authorization(headers: &HeaderMap) -> Result<Option<Credential<'_>>, AuthErro
     if !scheme.eq_ignore_ascii_case("bearer") {
         return Ok(None);
     }
+
     if value.is_empty() || memchr::memchr3(b' ', b'\t', b',', value.as_bytes()).is_some() {
         return Err(AuthError::Malformed { reason: "Bearer must be followed by exactly one token" });
     }
     Ok(Some(Credential { text: value.into(), user: None }))
 }
 
+/// Like [`authorization`], but also accepts a credential after any other scheme, or without a scheme.
+fn authorization_of_any_scheme(headers: &HeaderMap) -> Result<Option<Credential<'_>>, AuthError> {
+    if let Some(credential) = authorization(headers)? {
+        return Ok(Some(credential));
+    }
+
+    let Some(value) = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()) else {
+        return Ok(None);
+    };
+    let text = match value.split_once(' ') {
+        Some((_scheme, rest)) => rest.trim_start(),
+        None => value,
+    };
+    Ok(Some(Credential { text: text.into(), user: None }))
+}
+
 /// Whether `text` has at least 32 bytes, all from `-` to the end of ASCII, as a JWT does. Whole blocks are checked in parallel.
 fn is_long_token(text: &str) -> bool {
+    // As signed numbers, non-ASCII bytes are negative, so one comparison checks both bounds.
     let is_plain = |block: &[u8; 32]| {
         block.iter().fold(true, |all, byte| all & (byte.cast_signed() > b','.cast_signed()))
     };
+
+    // The last 32 bytes cover the remainder that does not fill a block.
     text.as_bytes().last_chunk().is_some_and(is_plain) && text.as_bytes().as_chunks().0.iter().all(is_plain)
 }
 
@@ -139,8 +162,8 @@ fn offers(headers: &HeaderMap) -> impl Iterator<Item = &str> {
 }
 
 /// The index of the source from which [`find`] reads the credential.
-pub fn position(places: &[CredentialLocation], headers: &HeaderMap, query: Option<&str>) -> Option<usize> {
-    places.iter().position(|place| !matches!(at(place, headers, query), Ok(None)))
+pub fn position(locations: &[CredentialLocation], headers: &HeaderMap, query: Option<&str>) -> Option<usize> {
+    locations.iter().position(|location| !matches!(read_location(location, headers, query), Ok(None)))
 }
 
 /// A set of indexes into a route's credential locations, of which there are at most eight.
@@ -163,10 +186,14 @@ impl FromIterator<usize> for Sources {
 ///
 /// - `kept`: the sources to keep. Take the [`position`] in the request as it was received: once headers are
 ///   removed, the first credential may be one that was never verified.
-pub fn remove(places: &[CredentialLocation], kept: Sources, parts: &mut Parts) {
+pub fn remove(locations: &[CredentialLocation], kept: Sources, parts: &mut Parts) {
     let headers = &mut parts.headers;
-    for (_, place) in places.iter().enumerate().filter(|(index, _)| !kept.contains(*index)) {
-        match place {
+    for (index, location) in locations.iter().enumerate() {
+        if kept.contains(index) {
+            continue;
+        }
+
+        match location {
             CredentialLocation::Authorization => drop(headers.remove(header::AUTHORIZATION)),
             CredentialLocation::Header(name) => drop(headers.remove(name.as_str())),
             CredentialLocation::Cookie(name) => remove_cookie(headers, name),
@@ -175,16 +202,27 @@ pub fn remove(places: &[CredentialLocation], kept: Sources, parts: &mut Parts) {
                     replace_query(&mut parts.uri, &query);
                 }
             }
-            CredentialLocation::WebsocketProtocol(name) => {
-                // Keep the name: a browser requires the server to select one of its subprotocols.
-                let mut last = "";
-                let kept = offers(headers).filter(|offer| std::mem::replace(&mut last, offer) != name);
-                let kept = kept.collect::<Vec<_>>().join(", ");
-                if let Some(kept) = HeaderValue::from_str(&kept).ok().filter(|kept| !kept.is_empty()) {
-                    headers.insert(header::SEC_WEBSOCKET_PROTOCOL, kept);
-                }
-            }
+            CredentialLocation::WebsocketProtocol(name) => remove_websocket_token(headers, name),
         }
+    }
+}
+
+/// Removes the token that follows the subprotocol `name`. The name stays, because a browser requires the
+/// server to select one of its subprotocols.
+fn remove_websocket_token(headers: &mut HeaderMap, name: &str) {
+    let mut kept = Vec::new();
+    let mut previous = "";
+    for offer in offers(headers) {
+        if previous != name {
+            kept.push(offer);
+        }
+        previous = offer;
+    }
+
+    if let Ok(value) = HeaderValue::from_str(&kept.join(", "))
+        && !value.is_empty()
+    {
+        headers.insert(header::SEC_WEBSOCKET_PROTOCOL, value);
     }
 }
 

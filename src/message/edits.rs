@@ -108,26 +108,27 @@ impl HeaderEdits {
     }
 
     fn compile_with(edits: &Edits, may_set: fn(&str) -> bool) -> Result<Self, HeaderError> {
-        let name = |text: &String, is_allowed: fn(&str) -> bool| {
+        let allowed_name = |text: &String, is_allowed: fn(&str) -> bool| {
             // Parsing converts to lower case, however the configuration spells the name.
-            let name = Some(parse_name(text)?).filter(|name| is_allowed(name.as_str()));
-            name.ok_or_else(|| HeaderError::Protected { name: text.clone() })
+            let name = parse_name(text)?;
+            if !is_allowed(name.as_str()) {
+                return Err(HeaderError::Protected { name: text.clone() });
+            }
+            Ok(name)
         };
-        let pair = |(text, value): (&String, &EditValue)| {
-            let name = name(text, may_set)?;
-            Ok((
-                name,
-                ValueRule::compile(value).ok_or_else(|| HeaderError::InvalidValue { name: text.clone() })?,
-            ))
+        let compile_removal = |text| allowed_name(text, Edits::may_remove);
+        let compile_header = |(text, value): (&String, &EditValue)| {
+            let name = allowed_name(text, may_set)?;
+            match ValueRule::compile(value) {
+                Some(rule) => Ok((name, rule)),
+                None => Err(HeaderError::InvalidValue { name: text.clone() }),
+            }
         };
+
         Ok(Self {
-            remove: edits
-                .remove
-                .iter()
-                .map(|text| name(text, Edits::may_remove))
-                .collect::<Result<_, _>>()?,
-            set: edits.set.iter().map(pair).collect::<Result<_, HeaderError>>()?,
-            add: edits.add.iter().map(pair).collect::<Result<_, HeaderError>>()?,
+            remove: edits.remove.iter().map(compile_removal).collect::<Result<_, _>>()?,
+            set: edits.set.iter().map(compile_header).collect::<Result<_, _>>()?,
+            add: edits.add.iter().map(compile_header).collect::<Result<_, _>>()?,
         })
     }
 
@@ -155,8 +156,9 @@ impl HeaderEdits {
     pub fn removing<'n>(mut self, names: impl Iterator<Item = &'n String>) -> Result<Self, HeaderError> {
         let mut remove = std::mem::take(&mut self.remove).into_vec();
         for text in names {
-            for name in [Some(text.clone()), lookalike_of(text)].into_iter().flatten() {
-                remove.push(parse_name(&name)?);
+            remove.push(parse_name(text)?);
+            if let Some(lookalike) = lookalike_of(text) {
+                remove.push(parse_name(&lookalike)?);
             }
         }
         Ok(Self { remove: remove.into(), ..self })

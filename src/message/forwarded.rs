@@ -30,6 +30,7 @@ pub fn client(headers: &HeaderMap, caller: &Caller) -> IpAddr {
     if !caller.is_trusted {
         return peer;
     }
+
     if headers.contains_key(X_FORWARDED_FOR) {
         return walk(peer, caller, from_the_right(headers, &X_FORWARDED_FOR).map(address));
     }
@@ -55,6 +56,7 @@ pub fn scheme(headers: &HeaderMap, caller: &Caller) -> Scheme {
     if !caller.is_trusted {
         return caller.scheme;
     }
+
     let reported = from_the_right(headers, &X_FORWARDED_PROTO).next();
     let reported =
         reported.or_else(|| parameter(from_the_right(headers, &header::FORWARDED).next()?, "proto"));
@@ -74,8 +76,8 @@ pub fn host<'h>(headers: &'h HeaderMap, caller: &Caller) -> Option<&'h str> {
     reported.or_else(|| parameter(from_the_right(headers, &header::FORWARDED).next()?, "host"))
 }
 
-/// Writes the headers for the upstream. `asked_host`: the host as the client wrote it.
-pub fn set_headers(headers: &mut HeaderMap, caller: &Caller, asked_host: Option<HeaderValue>) {
+/// Writes the headers for the upstream. `requested_host`: the host as the client wrote it.
+pub fn set_headers(headers: &mut HeaderMap, caller: &Caller, requested_host: Option<HeaderValue>) {
     let scheme = scheme(headers, caller);
     if caller.is_trusted {
         extend(headers, caller);
@@ -84,18 +86,20 @@ pub fn set_headers(headers: &mut HeaderMap, caller: &Caller, asked_host: Option<
         headers.remove(header::FORWARDED);
     }
     headers.insert(X_FORWARDED_PROTO, HeaderValue::from_static(scheme.as_str()));
+
+    // The port and the host that a trusted proxy reports are kept.
     if !(caller.is_trusted && headers.contains_key(X_FORWARDED_PORT)) {
         headers.insert(X_FORWARDED_PORT, caller.port_field.clone());
     }
     if !(caller.is_trusted && headers.contains_key(X_FORWARDED_HOST)) {
-        match asked_host {
+        match requested_host {
             Some(host) => headers.insert(X_FORWARDED_HOST, host),
             None => headers.remove(X_FORWARDED_HOST),
         };
     }
 }
 
-/// Appends the trusted proxy to its own lists.
+/// Appends the trusted proxy's address to `X-Forwarded-For`, and to `Forwarded` if that is present.
 fn extend(headers: &mut HeaderMap, caller: &Caller) {
     let chain = header_values::value(|text| {
         for field in headers.get_all(X_FORWARDED_FOR) {
@@ -108,6 +112,7 @@ fn extend(headers: &mut HeaderMap, caller: &Caller) {
     if let Some(chain) = chain {
         headers.insert(X_FORWARDED_FOR, chain);
     }
+
     if headers.contains_key(header::FORWARDED) {
         let proto = caller.scheme.as_str();
         let element = match caller.peer.ip().to_canonical() {
@@ -138,8 +143,11 @@ fn parameter<'e>(element: &'e str, name_to_find: &str) -> Option<&'e str> {
 /// Parses an address with or without a port, and IPv6 with or without brackets.
 fn address(text: &str) -> Option<IpAddr> {
     let plain = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
-    let with_port = || text.parse::<SocketAddr>().ok().map(|address| address.ip());
-    plain.parse().ok().or_else(with_port).map(|address: IpAddr| address.to_canonical())
+    let address = match plain.parse::<IpAddr>() {
+        Ok(address) => address,
+        Err(_) => text.parse::<SocketAddr>().ok()?.ip(),
+    };
+    Some(address.to_canonical())
 }
 
 #[cfg(test)]

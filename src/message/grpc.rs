@@ -30,11 +30,14 @@ pub fn content_type(headers: &HeaderMap) -> Option<&HeaderValue> {
 /// The call's timeout. `None`: there is none, or it is invalid.
 pub fn timeout(headers: &HeaderMap) -> Option<Duration> {
     content_type(headers)?;
+
+    // Up to eight digits and a unit, such as `250m` for 250 ms.
     let text = headers.get(GRPC_TIMEOUT)?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if !(1..=8).contains(&digits.len()) || !digits.bytes().all(|b| b.is_ascii_digit()) {
         return None;
     }
+
     let count: u64 = digits.parse().ok()?;
     Some(match unit {
         "H" => Duration::from_secs(count * 3600),

@@ -65,6 +65,7 @@ fn strip_named_by_connection(headers: &mut HeaderMap) {
     if headers.get_all(header::CONNECTION).iter().all(is_plain) {
         return;
     }
+
     let named: SmallVec<[HeaderName; 4]> = headers
         .get_all(header::CONNECTION)
         .iter()
@@ -111,11 +112,14 @@ pub fn normalize_length(status: StatusCode, headers: &mut HeaderMap) -> Result<(
     if status == StatusCode::NO_CONTENT {
         headers.remove(header::CONTENT_LENGTH);
     }
+
     let mut lengths = headers.get_all(header::CONTENT_LENGTH).iter();
     let Some(first) = lengths.next() else { return Ok(()) };
     if lengths.next().is_none() && plain_length(first.as_bytes()).is_some() {
         return Ok(());
     }
+
+    // Values such as `42, 42` or `042` become `42`.
     let length = same_length(headers).ok_or("invalid or conflicting Content-Length")?;
     headers.insert(header::CONTENT_LENGTH, HeaderValue::from(length));
     Ok(())
@@ -127,7 +131,12 @@ pub fn same_length(headers: &HeaderMap) -> Option<u64> {
     for value in headers.get_all(header::CONTENT_LENGTH) {
         for item in value.to_str().ok()?.split(',') {
             let item = item.trim_matches([' ', '\t']);
-            let length = item.parse().ok().filter(|_| item.bytes().all(|b| b.is_ascii_digit()))?;
+            // `parse` alone would accept a leading `+`.
+            if !item.bytes().all(|b| b.is_ascii_digit()) {
+                return None;
+            }
+
+            let length = item.parse().ok()?;
             if *same.get_or_insert(length) != length {
                 return None;
             }
@@ -205,6 +214,8 @@ pub fn prepare(
     let host = requested_host(&parts.uri, &parts.headers);
     let is_absolute = parts.uri.authority().is_some();
     let headers = &mut parts.headers;
+
+    // Remove the headers that must not reach the upstream.
     let dropped = HeaderSet::HOP_BY_HOP
         | HeaderSet::FOR_GATEWAY
         | HeaderSet::FROM_GATEWAY
@@ -213,16 +224,20 @@ pub fn prepare(
         strip_named_by_connection(headers);
         remove(headers, |name| {
             let kind = HeaderSet::of_name(name);
-            kind.has(dropped) || kind.has(HeaderSet::LOOKALIKE) && lookalikes.drops(name)
+            kind.has(dropped) || (kind.has(HeaderSet::LOOKALIKE) && lookalikes.drops(name))
         });
     }
     if present.has(HeaderSet::TRACE_CONTEXT) {
         trace_context::drop_invalid(headers);
     }
-    // `Connection` may have named it.
-    if let Some(host) = host.as_ref().filter(|_| is_absolute || present.has(HeaderSet::HOP_BY_HOP)) {
+
+    // An absolute target may come without `Host`, and `Connection: host` has just removed the header.
+    let may_lack_host = is_absolute || present.has(HeaderSet::HOP_BY_HOP);
+    if may_lack_host && let Some(host) = &host {
         headers.entry(header::HOST).or_insert_with(|| host.clone());
     }
+
+    // For all other peers, the returned `ProxyHeaders` add the forwarding headers later.
     if caller.is_trusted {
         forwarded::set_headers(headers, caller, host.clone());
     }
@@ -233,10 +248,12 @@ pub fn prepare(
         remove_sessions(headers);
     }
     max_forwards::decrement(&parts.method, headers);
+
     if is_absolute || prefix_to_strip.is_some() {
         parts.uri = target(&parts.uri, prefix_to_strip);
     }
-    ProxyHeaders { host, version: std::mem::replace(&mut parts.version, Version::HTTP_11) }
+    let client_version = std::mem::replace(&mut parts.version, Version::HTTP_11);
+    ProxyHeaders { host, version: client_version }
 }
 
 /// Removes the gateway's session cookies, with which an upstream could impersonate the user.
@@ -255,17 +272,16 @@ fn is_session(name: &[u8]) -> bool {
 
 /// Removes any `Set-Cookie` for a session cookie from a response: only the gateway starts sessions.
 pub fn remove_forged_sessions(headers: &mut HeaderMap) {
-    if headers.get_all(header::SET_COOKIE).iter().any(|value| is_session(value.as_bytes())) {
-        let kept: Vec<HeaderValue> = headers
-            .get_all(header::SET_COOKIE)
-            .iter()
-            .filter(|it| !is_session(it.as_bytes()))
-            .cloned()
-            .collect();
-        headers.remove(header::SET_COOKIE);
-        for value in kept {
-            headers.append(header::SET_COOKIE, value);
-        }
+    let cookies = headers.get_all(header::SET_COOKIE);
+    if !cookies.iter().any(|cookie| is_session(cookie.as_bytes())) {
+        return;
+    }
+
+    let kept: Vec<HeaderValue> =
+        cookies.iter().filter(|cookie| !is_session(cookie.as_bytes())).cloned().collect();
+    headers.remove(header::SET_COOKIE);
+    for cookie in kept {
+        headers.append(header::SET_COOKIE, cookie);
     }
 }
 
@@ -282,15 +298,17 @@ fn target(uri: &Uri, prefix_to_strip: Option<&str>) -> Uri {
     let rest = match prefix_to_strip {
         Some(prefix) if prefix != "/" => {
             let path = uri.path();
-            &whole[path.len() - paths::after_prefix(prefix, path).len()..]
+            let prefix_bytes = path.len() - paths::after_prefix(prefix, path).len();
+            &whole[prefix_bytes..]
         }
         _ => whole,
     };
-    if let Some(unchanged) =
-        uri.path_and_query().filter(|_| rest.len() == whole.len() && rest.starts_with('/'))
-    {
-        return unchanged.clone().into();
+
+    let is_unchanged = rest.len() == whole.len() && rest.starts_with('/');
+    if is_unchanged && let Some(original) = uri.path_and_query() {
+        return original.clone().into();
     }
+
     let text = if rest.starts_with('/') { rest.to_owned() } else { format!("/{rest}") };
     text.parse().unwrap_or_else(|_| Uri::from_static("/"))
 }
@@ -324,9 +342,12 @@ pub fn host_of(host: &str, port: u16, secured: bool) -> Option<HeaderValue> {
 
 /// Deadline propagation: sends the remaining time to the upstream in the header `name`.
 pub fn set_deadline_header(headers: &mut HeaderMap, name: &str, left: Duration) {
+    // `grpc-timeout` allows at most eight digits.
     let ms = left.as_millis().min(99_999_999);
     let text = if name == grpc::GRPC_TIMEOUT { format!("{ms}m") } else { ms.to_string() };
-    if let Some((name, value)) = name.parse::<HeaderName>().ok().zip(HeaderValue::try_from(text).ok()) {
+    if let Ok(name) = name.parse::<HeaderName>()
+        && let Ok(value) = HeaderValue::try_from(text)
+    {
         headers.insert(name, value);
     }
 }
@@ -338,6 +359,7 @@ pub fn to_http2<B>(request: &mut Request<B>, host: &HeaderValue, secured: bool) 
     request.headers_mut().remove(header::HOST);
     request.headers_mut().remove(header::TRANSFER_ENCODING);
     *request.version_mut() = Version::HTTP_2;
+
     let mut target = std::mem::take(request.uri_mut()).into_parts();
     target.scheme = Some(if secured { Scheme::HTTPS } else { Scheme::HTTP });
     target.authority = Some(Authority::try_from(host.as_bytes()).ok()?);

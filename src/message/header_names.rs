@@ -55,11 +55,13 @@ impl Lookalikes {
     /// Whether this header is removed.
     pub fn drops(&self, name: &HeaderName) -> bool {
         let name = name.as_str();
-        lookalike_of(name).is_some_and(|meant| {
-            (name.contains('_') && !self.keeps_underscores)
-                || self.known.contains(&meant)
-                || Self::RESERVED_PREFIXES.iter().any(|prefix| meant.starts_with(prefix))
-        })
+        let Some(mistaken_for) = lookalike_of(name) else { return false };
+        if name.contains('_') && !self.keeps_underscores {
+            return true;
+        }
+
+        self.known.contains(&mistaken_for)
+            || Self::RESERVED_PREFIXES.iter().any(|prefix| mistaken_for.starts_with(prefix))
     }
 }
 

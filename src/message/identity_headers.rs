@@ -22,7 +22,7 @@ pub struct IdentityHeaders(Box<[IdentityHeader]>);
 struct IdentityHeader {
     name: HeaderName,
     /// Another name that a service may read as this one.
-    other: Option<HeaderName>,
+    lookalike: Option<HeaderName>,
     part: IdentityPart,
 }
 
@@ -32,8 +32,8 @@ impl IdentityHeaders {
     pub fn compile(configured: &BTreeMap<String, IdentityPart>) -> Result<Self, HeaderError> {
         let compile = |(text, part): (&String, &IdentityPart)| {
             let name = parse_name(text)?;
-            let other = lookalike_of(name.as_str()).and_then(|other| other.parse().ok());
-            Ok(IdentityHeader { name, other, part: part.clone() })
+            let lookalike = lookalike_of(name.as_str()).and_then(|lookalike| lookalike.parse().ok());
+            Ok(IdentityHeader { name, lookalike, part: part.clone() })
         };
         configured.iter().map(compile).collect::<Result<_, _>>().map(Self)
     }
@@ -44,9 +44,12 @@ impl IdentityHeaders {
 
     /// Replaces whatever the client has sent under these names.
     pub fn apply(&self, headers: &mut HeaderMap, identity: Option<&Identity>) {
-        for IdentityHeader { name, other, part } in &self.0 {
+        for IdentityHeader { name, lookalike, part } in &self.0 {
             headers.remove(name);
-            other.as_ref().map(|other| headers.remove(other));
+            if let Some(lookalike) = lookalike {
+                headers.remove(lookalike);
+            }
+
             let Some(values) = identity.and_then(|identity| values(part, identity)) else { continue };
             let separator = if *part == IdentityPart::Scopes { " " } else { "," };
             let value = header_values::value(|buffer| {
@@ -56,7 +59,9 @@ impl IdentityHeaders {
                 }
                 Ok(())
             });
-            value.map(|value| headers.insert(name, value));
+            if let Some(value) = value {
+                headers.insert(name, value);
+            }
         }
     }
 }
@@ -71,7 +76,7 @@ fn values<'i>(part: &IdentityPart, identity: &'i Identity) -> Option<Vec<&'i str
         IdentityPart::Scopes => identity.scopes.iter().map(|scope| &**scope).collect(),
         IdentityPart::Claim(name) => identity.claims.get(name.as_str())?.iter().map(|text| &**text).collect(),
     };
-    Some(values).filter(|values| !values.is_empty())
+    if values.is_empty() { None } else { Some(values) }
 }
 
 /// Percent-encodes a value. A leading or trailing space is escaped too, because HTTP parsers strip it.

@@ -15,12 +15,14 @@ pub fn left(method: &Method, headers: &HeaderMap) -> Result<Option<u64>, Rejecti
     if *method != Method::OPTIONS {
         return Ok(None);
     }
+
     let mut values = headers.get_all(MAX_FORWARDS).iter();
     let digits = match (values.next(), values.next()) {
         (None, _) => return Ok(None),
         (Some(value), None) => value.to_str().ok().filter(|it| it.bytes().all(|b| b.is_ascii_digit())),
         (Some(_), Some(_)) => None,
     };
+
     match digits {
         // Effectively unlimited.
         Some(digits) if digits.len() > 18 => Ok(Some(u64::MAX)),

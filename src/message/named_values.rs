@@ -54,7 +54,9 @@ pub fn remove_cookies(headers: &mut HeaderMap, is_match: impl Fn(&[u8]) -> bool)
     if !parts.any(|part| name(part).is_some_and(|name| is_match(&name))) {
         return;
     }
-    let is_other = |part: &&[u8]| {
+
+    // Rebuild each `Cookie` header from its remaining cookies. A header without any is dropped.
+    let is_kept = |part: &&[u8]| {
         let key = part.split(|byte| *byte == b'=').next().unwrap_or_default();
         !part.trim_ascii().is_empty() && !is_match(key.trim_ascii())
     };
@@ -62,8 +64,9 @@ pub fn remove_cookies(headers: &mut HeaderMap, is_match: impl Fn(&[u8]) -> bool)
     headers.remove(header::COOKIE);
     for field in fields {
         let kept: Vec<&[u8]> =
-            field.as_bytes().split(|byte| *byte == b';').filter(is_other).map(<[u8]>::trim_ascii).collect();
-        if let Some(field) = HeaderValue::from_bytes(&kept.join(&b"; "[..])).ok().filter(|_| !kept.is_empty())
+            field.as_bytes().split(|byte| *byte == b';').filter(is_kept).map(<[u8]>::trim_ascii).collect();
+        if !kept.is_empty()
+            && let Ok(field) = HeaderValue::from_bytes(&kept.join(&b"; "[..]))
         {
             headers.append(header::COOKIE, field);
         }
@@ -75,12 +78,14 @@ pub fn decode(text: &str) -> Option<Cow<'_, str>> {
     if !text.bytes().any(|byte| matches!(byte, b'%' | b'+')) {
         return Some(Cow::Borrowed(text));
     }
+
     // The library would pass an invalid escape through unchanged.
     let is_escape =
         |rest: &str| rest.as_bytes().get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit));
     if !text.split('%').skip(1).all(is_escape) {
         return None;
     }
+
     let decoded = percent_decode_str(&text.replace('+', " ")).decode_utf8().ok()?.into_owned();
     Some(Cow::Owned(decoded))
 }

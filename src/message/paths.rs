@@ -57,6 +57,7 @@ pub fn rewrite_target(
 ) -> Result<String, Rejection> {
     let mut target = rewrite(new, matched, path);
     let mut query = query.map(Cow::Borrowed);
+
     if let NewPath::Template(template) = new {
         path_normalization::read(&target)
             .map_err(|_| Rejection::Malformed { why: "the path is not valid after the route's rewrite" })?;
@@ -65,6 +66,7 @@ pub fn rewrite_target(
             query = Some(append_query(own, &query.unwrap_or_default()).into());
         }
     }
+
     if let Some(query) = query {
         target.push('?');
         target.push_str(&query);
@@ -72,8 +74,10 @@ pub fn rewrite_target(
     Ok(target)
 }
 
-/// Leaves out the client's values of the parameters in `own`. Many services read the last value, so `/pages/home?page=admin`
-/// would get past a route that protects `/pages/admin`.
+/// Appends the client's query, `sent`, to the template's query, `own`.
+///
+/// Parameters that the template sets are left out. Many services read the last value, so
+/// `/pages/home?page=admin` would get past a route that protects `/pages/admin`.
 fn append_query(mut own: String, sent: &str) -> String {
     let names: Vec<String> = own.split('&').map(parsed_name).collect();
     // `id[]` replaces `id`, and the other way round.
@@ -86,6 +90,7 @@ fn append_query(mut own: String, sent: &str) -> String {
         let name = parsed_name(parameter);
         names.iter().any(|it| is_within(&name, it) || is_within(it, &name))
     };
+
     for parameter in sent.split('&').filter(|it| !it.is_empty() && !overrides(it)) {
         own.push('&');
         // Some services also split at `;`.
@@ -137,22 +142,30 @@ pub fn encode(text: &str, out: &mut String) {
     out.extend(utf8_percent_encode(text, ESCAPES));
 }
 
-/// Whole segments that stay whole segments are copied as they were sent. All other captures come from the normalized path.
+/// Fills the placeholders of a path template with the captures from the request's `path`.
+///
+/// Whole segments that stay whole segments, as in `/users/{id}`, are copied as they were sent. All other
+/// captures, as in `/user-{id}`, come from the normalized path.
 fn fill_path(parts: &[Part], matched: &Path, path: &str) -> String {
     let as_sent = matches!(matched, Path::Template(_)).then(|| Captures::of(matched, path));
     let normalized = LazyCell::new(|| normalize(path));
     let captured = LazyCell::new(|| Captures::of(matched, &normalized));
     let starts_segment = |part: &Part| matches!(part, Part::Literal(text) if text.starts_with('/'));
+
     let mut out = String::new();
     for (index, part) in parts.iter().enumerate() {
-        match (part, &as_sent) {
-            (Part::Literal(text), _) => out.push_str(text),
-            (Part::Placeholder { name, .. }, Some(as_sent))
-                if out.ends_with('/') && parts.get(index + 1).is_none_or(starts_segment) =>
-            {
-                out.push_str(as_sent.get(name));
+        let name = match part {
+            Part::Literal(text) => {
+                out.push_str(text);
+                continue;
             }
-            (Part::Placeholder { name, .. }, _) => captures::encode(captured.get(name), IN_PATH, &mut out),
+            Part::Placeholder { name, .. } => name,
+        };
+
+        let is_whole_segment = || out.ends_with('/') && parts.get(index + 1).is_none_or(starts_segment);
+        match &as_sent {
+            Some(as_sent) if is_whole_segment() => out.push_str(as_sent.get(name)),
+            _ => captures::encode(captured.get(name), IN_PATH, &mut out),
         }
     }
     out
@@ -172,18 +185,21 @@ fn fill_query(parts: &[Part], matched: &Path, path: &str) -> String {
 }
 
 fn normalize(path: &str) -> Cow<'_, str> {
-    path_normalization::read(path).ok().flatten().map_or(path.into(), |path| path.normalized.into())
+    match path_normalization::read(path) {
+        Ok(Some(changed)) => changed.normalized.into(),
+        Ok(None) | Err(_) => path.into(),
+    }
 }
 
 /// The path that `route` forwards, after `strip_prefix` or `rewrite`.
 pub fn for_upstream(route: &Route, path: &str) -> String {
-    match route.rewrite.as_ref().and_then(|rewrite| rewrite.path.as_ref()) {
-        Some(new) => rewrite(new, &route.matches.path, path),
-        None => route
-            .prefix_to_strip()
-            .filter(|prefix| *prefix != "/")
-            .map_or(path, |prefix| after_prefix(prefix, path))
-            .to_owned(),
+    if let Some(new) = route.rewrite.as_ref().and_then(|rewrite| rewrite.path.as_ref()) {
+        return rewrite(new, &route.matches.path, path);
+    }
+
+    match route.prefix_to_strip() {
+        None | Some("/") => path.to_owned(),
+        Some(prefix) => after_prefix(prefix, path).to_owned(),
     }
 }
 

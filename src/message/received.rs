@@ -85,20 +85,25 @@ impl Received {
         if present.has(HeaderSet::LOOKALIKE) {
             check_names(&parts.headers)?;
         }
-        let host = host(&parts, check_values(&parts.headers)?)?;
+        let host_header = check_values(&parts.headers)?;
+
+        let host = host(&parts, host_header)?;
         let spelled =
             path_normalization::read(parts.uri.path()).map_err(|why| Rejection::Malformed { why })?;
-        if !parts.uri.query().is_none_or(str::is_ascii) {
+        if parts.uri.query().is_some_and(|query| !query.is_ascii()) {
             return Err(Rejection::Malformed {
                 why: "the query contains a byte that must be percent-encoded",
             });
         }
+
         let declared_bytes =
             if present.has(HeaderSet::FRAMING) { declared_length(&parts.headers)? } else { 0 };
         if present.has(HeaderSet::FOR_GATEWAY) {
             check_expectation(&parts.headers)?;
         }
         max_forwards::left(&parts.method, &parts.headers)?;
+
+        // Only an extended CONNECT (RFC 8441) has passed `check_method`.
         if parts.method == Method::CONNECT {
             if parts.headers.contains_key(header::CONTENT_LENGTH) {
                 return Err(Rejection::Malformed { why: "a CONNECT request must not have Content-Length" });
@@ -106,14 +111,18 @@ impl Received {
             // The HTTP/1.1 equivalent is a GET, and must match the same route.
             parts.method = Method::GET;
         }
+
+        // A trusted proxy's `X-Request-Id` must be read before the header is removed.
         let may_have_id = arrival.caller.is_trusted && present.has(HeaderSet::FROM_GATEWAY);
         let proxy_request_id = if may_have_id { request_id::of_proxy(&parts.headers) } else { None };
         remove_gateway_headers(&mut parts.headers, present, &arrival.caller);
+
         let address = forwarded::client(&parts.headers, &arrival.caller);
         let scheme = forwarded::scheme(&parts.headers, &arrival.caller);
         let is_preflight = parts.method == Method::OPTIONS
             && parts.headers.contains_key(header::ORIGIN)
             && parts.headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
+
         let inner = Inner {
             parts,
             present,
@@ -195,8 +204,10 @@ impl Received {
 
     /// The `Access-Control-Request-Method`, if the request is a CORS preflight.
     pub fn preflight(&self) -> Option<&str> {
-        let asked = self.0.is_preflight.then(|| self.headers().get(header::ACCESS_CONTROL_REQUEST_METHOD));
-        asked.flatten()?.to_str().ok()
+        if !self.0.is_preflight {
+            return None;
+        }
+        self.headers().get(header::ACCESS_CONTROL_REQUEST_METHOD)?.to_str().ok()
     }
 
     /// Treats the preflight as an ordinary OPTIONS request, which the upstream handles.
@@ -251,11 +262,14 @@ impl Received {
 
     /// The value of one of the gateway's cookies, if there is exactly one of this name.
     pub fn cookie(&self, name: &str) -> Option<String> {
-        let before = if self.scheme() == Scheme::Https { HOST_PREFIX } else { "" };
-        let name = format!("{before}{name}");
+        let prefix = if self.scheme() == Scheme::Https { HOST_PREFIX } else { "" };
+        let name = format!("{prefix}{name}");
+
         let mut values = named_values::cookies(self.headers(), &name);
-        let only = values.next().flatten().map(Cow::into_owned);
-        only.filter(|_| values.next().is_none())
+        match (values.next(), values.next()) {
+            (Some(value), None) => value.map(Cow::into_owned),
+            _ => None,
+        }
     }
 
     /// Whether the request is a browser navigation.
@@ -273,10 +287,10 @@ impl Received {
     /// The requested URL, in a form that is safe to redirect to after a login. Behind a trusted proxy, it has the
     /// host that the proxy reports.
     pub fn visit(&self) -> RequestedUrl {
-        let asked = self.requested_host();
+        let requested = self.requested_host();
         let reported = forwarded::host(self.headers(), &self.arrival().caller)
             .filter(|host| host_and_port(host).is_some());
-        let host = reported.or_else(|| asked.as_ref()?.to_str().ok()).unwrap_or(self.host());
+        let host = reported.or_else(|| requested.as_ref()?.to_str().ok()).unwrap_or(self.host());
         let target = paths::with_query(paths::rooted(self.sent_path()), self.query());
         RequestedUrl { origin: format!("{}://{host}", self.scheme().as_str()), target }
     }

@@ -40,12 +40,14 @@ const JWT_PREFIX: &str = "eyJ";
 /// - `credential_parameters`: the parameters from which any route reads a credential.
 pub fn redact_url(url: &str, credential_parameters: &BTreeSet<String>) -> String {
     let Some((path, query)) = url.split_once('?') else { return url.to_owned() };
+
     let redact = |parameter: &str| {
         let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
         let decoded = decode(name).unwrap_or(name.into());
         let normalized = decoded.to_ascii_lowercase().replace('-', "_");
         let is_sensitive = credential_parameters.contains(&*decoded)
             || SENSITIVE_SUFFIXES.iter().any(|suffix| normalized.ends_with(suffix));
+
         if holds_credential(&decoded) {
             "...".to_owned()
         } else if is_sensitive || holds_credential(&decode(value).unwrap_or(value.into())) {
@@ -54,6 +56,7 @@ pub fn redact_url(url: &str, credential_parameters: &BTreeSet<String>) -> String
             parameter.to_owned()
         }
     };
+
     format!("{path}?{}", query.split('&').map(redact).collect::<Vec<_>>().join("&"))
 }
 

@@ -370,7 +370,10 @@ impl Rejection {
     }
 
     pub fn status(&self) -> StatusCode {
-        self.prepared_response().map_or_else(|| self.problem_type().status(), Response::status)
+        match self.prepared_response() {
+            Some(response) => response.status(),
+            None => self.problem_type().status(),
+        }
     }
 
     /// What the client may learn about this occurrence: never an address, an internal name or a library's error text.

@@ -27,11 +27,13 @@ impl ReplayableBody {
     pub async fn buffer(body: &mut ClientBody, bytes_max: u64) -> Result<Self, BodyError> {
         let mut source = std::mem::take(body);
         let mut tee = source.take_tee();
+
         let mut buffer = Buffer::new(bytes_max);
         while let Some(frame) = source.frame().await {
             buffer.push(frame?.data_ref())?;
             tee = tee.filter(Tee::is_wanted);
         }
+
         let buffered = buffer.finish();
         if let Some(tee) = tee {
             tee.finish_with(&buffered);

@@ -40,7 +40,9 @@ impl fmt::Display for RequestId {
 /// The `X-Request-Id` that a proxy sent, unless it is repeated or does not look like an ID. Many proxies pass on the client's.
 pub(super) fn of_proxy(headers: &HeaderMap) -> Option<Box<str>> {
     let mut values = headers.get_all(X_REQUEST_ID).iter();
-    let id = values.next().filter(|_| values.next().is_none())?.to_str().ok()?;
+    let (Some(value), None) = (values.next(), values.next()) else { return None };
+
+    let id = value.to_str().ok()?;
     let is_plain = id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:=/+|@#".contains(&byte));
     (is_plain && (1..=200).contains(&id.len())).then(|| id.into())
 }

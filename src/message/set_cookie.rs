@@ -33,15 +33,23 @@ fn replacement(rules: &RewriteCookies, attribute: &[u8]) -> Option<String> {
     Some(if new.is_empty() { new } else { format!(";{name}={new}") })
 }
 
+/// Replaces the longest configured prefix of `path` that ends at a segment boundary. `None`: there is none.
 fn new_path(rules: &RewriteCookies, path: &str) -> Option<String> {
+    if !path.starts_with('/') {
+        return None;
+    }
+
     // Of the prefixes of one path, the longest sorts last.
-    rules.path.iter().rev().filter(|_| path.starts_with('/')).find_map(|(old, new)| {
-        let rest = path.strip_prefix(old.trim_end_matches('/'))?;
+    for (old, new) in rules.path.iter().rev() {
+        let Some(rest) = path.strip_prefix(old.trim_end_matches('/')) else { continue };
         if rest.is_empty() || path == old {
             return Some(new.clone());
         }
-        rest.starts_with('/').then(|| format!("{}{rest}", new.trim_end_matches('/')))
-    })
+        if rest.starts_with('/') {
+            return Some(format!("{}{rest}", new.trim_end_matches('/')));
+        }
+    }
+    None
 }
 
 #[cfg(test)]

@@ -65,11 +65,14 @@ pub fn drop_invalid(headers: &mut HeaderMap) {
     if !is_present(headers) {
         return;
     }
-    let is_traced = context(headers).is_some();
-    if !is_traced {
+    if context(headers).is_none() {
         headers.remove(TRACEPARENT);
+        headers.remove(TRACESTATE);
+        return;
     }
-    let members = state_members(headers).filter(|_| is_traced);
+
+    // An oversized `tracestate` is truncated, and an invalid one is removed.
+    let members = state_members(headers);
     if members.as_deref().is_some_and(fits) {
         return;
     }
@@ -84,25 +87,32 @@ fn is_present(headers: &HeaderMap) -> bool {
     headers.keys().any(|name| name == TRACEPARENT || name == TRACESTATE)
 }
 
+/// Parses a `traceparent`. Versions after 00 may append more parts, which are ignored.
 fn parse(text: &[u8]) -> Option<Context> {
     let (known, rest) = text.split_at_checked(PARENT_BYTES)?;
     let known = std::str::from_utf8(known).ok()?;
     let [version, trace, parent, flags] = parts(known)?;
-    let fits = match version {
+
+    let is_valid_for_version = match version {
         "00" => rest.is_empty(),
         "ff" => false,
         _ => rest.first().is_none_or(|byte| *byte == b'-'),
     };
     let hexadecimal = |part: &str| part.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-    if !fits || ![version, trace, parent, flags].into_iter().all(hexadecimal) {
+    if !is_valid_for_version || ![version, trace, parent, flags].into_iter().all(hexadecimal) {
         return None;
     }
+
     let trace = u128::from_str_radix(trace, 16).ok()?;
     let parent = u64::from_str_radix(parent, 16).ok()?;
+    if trace == 0 || parent == 0 {
+        return None;
+    }
+
     let flags = u8::from_str_radix(flags, 16).ok()?;
     let is_sampled = flags & SAMPLED != 0;
     let is_random = flags & RANDOM != 0;
-    (trace != 0 && parent != 0).then_some(Context { trace, parent, is_sampled, is_random })
+    Some(Context { trace, parent, is_sampled, is_random })
 }
 
 /// Version, trace id, parent id and flags, each with the right length.

@@ -44,17 +44,20 @@ pub fn negotiate(
     permitted: &[String],
     nonce: impl FnOnce() -> [u8; NONCE_BYTES],
 ) -> Option<Upgrade> {
+    // HTTP/2: an extended CONNECT.
     if let Some(protocol) = parts.extensions.remove::<Protocol>() {
         let is_websocket = protocol.as_str().eq_ignore_ascii_case("websocket");
         let client = Client::Stream(is_websocket.then(|| Handshake::new(nonce())));
         return Some(Upgrade { protocol: HeaderValue::from_str(protocol.as_str()).ok()?, client });
     }
+
     if permitted.is_empty() || has_body || parts.version != Version::HTTP_11 {
         return None;
     }
     if !listed(&parts.headers, &header::CONNECTION).any(|option| option.eq_ignore_ascii_case("upgrade")) {
         return None;
     }
+
     let mut offers = listed(&parts.headers, &header::UPGRADE);
     let offer = offers.find(|offer| permits(permitted, offer))?;
     Some(Upgrade { protocol: HeaderValue::from_str(offer).ok()?, client: Client::Connection })

@@ -139,9 +139,11 @@ impl UploadExecutor {
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for UploadExecutor {
     fn execute(&self, work: F) {
         let begun = self.0.begun.lock().take().filter(|begun| begun.upload.stage() != Stage::Over);
+
         let mut running = self.0.running.lock();
         // Panics were already reported.
         while running.try_join_next().is_some() {}
+
         match begun {
             Some(StartedUpload { upload, unwanted }) => running.spawn(Sending {
                 work: Box::pin(work),
@@ -171,12 +173,15 @@ impl<F: Future<Output = ()>> Future for Sending<F> {
         if Pin::new(&mut self.unwanted).poll(cx).is_ready() || self.work.as_mut().poll(cx).is_ready() {
             return Poll::Ready(());
         }
+
+        // The timeout runs only while hyper has data that the upstream may not have accepted.
         let Stage::HasData { since } = self.upload.stage() else { return Poll::Pending };
         let due = since + self.idle_timeout;
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(due)));
         if timer.deadline() != due {
             timer.as_mut().reset(due);
         }
+
         ready!(timer.as_mut().poll(cx));
         *self.upload.stage.lock() = Stage::TimedOut;
         Poll::Ready(())

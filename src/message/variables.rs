@@ -22,7 +22,8 @@ pub struct Variables {
 impl Variables {
     /// `query` is the request's query without credentials.
     pub fn of(route: &Route, received: &Received, query: Option<&str>) -> Self {
-        let kept_request_id = received.proxy_request_id().filter(|_| route.keep_request_id);
+        let kept_request_id = if route.keep_request_id { received.proxy_request_id() } else { None };
+
         let encoded = |text: &str| {
             let mut out = String::new();
             captures::encode(text, IN_VALUE, &mut out);
@@ -34,12 +35,14 @@ impl Variables {
             Some(Variable::Host) => received.host().to_owned(),
             Some(Variable::Path) => encoded(received.path()),
             Some(Variable::RequestUri) => paths::with_query(paths::rooted(received.sent_path()), query),
-            Some(Variable::RequestId) => {
-                kept_request_id.map_or_else(|| received.arrival().id.to_string(), str::to_owned)
-            }
+            Some(Variable::RequestId) => match kept_request_id {
+                Some(kept) => kept.to_owned(),
+                None => received.arrival().id.to_string(),
+            },
             Some(Variable::Route) => route.name.to_string(),
             None => encoded(Captures::of(&route.matches.path, received.path()).get(name)),
         };
+
         let mut values: Vec<(String, String)> = Vec::new();
         for name in route.headers.templates().flat_map(HeaderTemplate::names) {
             if values.iter().all(|(known, _)| known != name) {

@@ -23,6 +23,7 @@ pub(super) fn check_method(parts: &Parts) -> Result<(), Rejection> {
             why: "methods are case-sensitive; this one must be in upper case",
         });
     }
+
     match parts.method {
         Method::CONNECT if parts.extensions.get::<Protocol>().is_none() => {
             Err(Rejection::NotSupported { what: "CONNECT" })
@@ -36,14 +37,14 @@ pub(super) fn check_method(parts: &Parts) -> Result<(), Rejection> {
 
 /// Rejects names that a service may mistake for framing headers or for headers that only the gateway sets.
 pub(super) fn check_names(headers: &HeaderMap) -> Result<(), Rejection> {
-    let deceives = |name: &HeaderName| {
-        lookalike_of(name.as_str()).is_some_and(|meant| {
-            matches!(meant.as_str(), "content-length" | "transfer-encoding" | "x-request-id")
-                || meant.starts_with("x-forwarded-")
-                || meant.starts_with("quorumgate-")
+    let imitates_reserved = |name: &HeaderName| {
+        lookalike_of(name.as_str()).is_some_and(|mistaken_for| {
+            matches!(mistaken_for.as_str(), "content-length" | "transfer-encoding" | "x-request-id")
+                || mistaken_for.starts_with("x-forwarded-")
+                || mistaken_for.starts_with("quorumgate-")
         })
     };
-    if headers.keys().any(deceives) {
+    if headers.keys().any(imitates_reserved) {
         return Err(Rejection::Malformed {
             why: "a header name imitates a reserved header, with an underscore or another character for a hyphen",
         });
@@ -70,28 +71,31 @@ pub(super) fn check_values(headers: &HeaderMap) -> Result<Option<&HeaderValue>, 
 
 /// The host, from an absolute target (in HTTP/2, `:authority`), from `Host`, or from both. They must be equal: otherwise the
 /// gateway could route by one, and the service respond for the other (RFC 9112 section 3.2.2, RFC 9113 section 8.3.1).
-pub(super) fn host(parts: &Parts, field: Option<&HeaderValue>) -> Result<Box<str>, Rejection> {
-    let bad = || Rejection::Malformed { why: "the Host header or the authority is invalid" };
+pub(super) fn host(parts: &Parts, host_header: Option<&HeaderValue>) -> Result<Box<str>, Rejection> {
+    let invalid = || Rejection::Malformed { why: "the Host header or the authority is invalid" };
     let authority = parts.uri.authority();
-    let may_lack_field = matches!(parts.version, Version::HTTP_10 | Version::HTTP_2) && authority.is_some();
-    let field = match field {
-        Some(field) => Some(field.to_str().ok().and_then(host_and_port).ok_or_else(bad)?),
-        None if may_lack_field => None,
+
+    let is_header_optional =
+        matches!(parts.version, Version::HTTP_10 | Version::HTTP_2) && authority.is_some();
+    let host_header = match host_header {
+        Some(host_header) => Some(host_header.to_str().ok().and_then(host_and_port).ok_or_else(invalid)?),
+        None if is_header_optional => None,
         None => return Err(Rejection::Malformed { why: "the Host header is missing" }),
     };
+
     let Some(authority) = authority else {
-        return field.map(|(host, _)| host.into()).ok_or_else(bad);
+        return host_header.map(|(host, _)| host.into()).ok_or_else(invalid);
     };
-    let usual_port = match parts.uri.scheme_str() {
+    let default_port = match parts.uri.scheme_str() {
         None | Some("http") => 80,
         Some("https") => 443,
         Some(_) => return Err(Rejection::Malformed { why: "the scheme must be http or https" }),
     };
-    let (host, port) = host_and_port(authority.as_str()).ok_or_else(bad)?;
-    let is_same = |field: &(Cow<'_, str>, Option<u16>)| {
-        field.0 == host && field.1.unwrap_or(usual_port) == port.unwrap_or(usual_port)
-    };
-    if field.as_ref().is_some_and(|field| !is_same(field)) {
+    let (host, port) = host_and_port(authority.as_str()).ok_or_else(invalid)?;
+
+    if let Some((header_host, header_port)) = &host_header
+        && (*header_host != host || header_port.unwrap_or(default_port) != port.unwrap_or(default_port))
+    {
         return Err(Rejection::Malformed {
             why: "the request target and the Host header name different hosts",
         });
@@ -105,6 +109,7 @@ pub(super) fn host_and_port(text: &str) -> Option<(Cow<'_, str>, Option<u16>)> {
     let last = text.bytes().rposition(|byte| matches!(byte, b':' | b']'));
     let colon = last.filter(|at| text.as_bytes()[*at] == b':');
     let (host, rest) = text.split_at(colon.unwrap_or(text.len()));
+
     let port = match rest.strip_prefix(':') {
         None | Some("") => None,
         Some(digits) if digits.bytes().all(|b| b.is_ascii_digit()) => Some(digits.parse().ok()?),
@@ -115,15 +120,15 @@ pub(super) fn host_and_port(text: &str) -> Option<(Cow<'_, str>, Option<u16>)> {
 
 /// The `Content-Length`, or 0. The body's framing must be unambiguous.
 pub(super) fn declared_length(headers: &HeaderMap) -> Result<u64, Rejection> {
-    let coded = headers.get(header::TRANSFER_ENCODING);
+    let coding = headers.get(header::TRANSFER_ENCODING);
     let length = headers.get(header::CONTENT_LENGTH);
-    match (coded, length) {
+    match (coding, length) {
         (Some(_), Some(_)) => Err(Rejection::Malformed {
             why: "a request must not have both Content-Length and Transfer-Encoding",
         }),
-        (Some(coded), None) => {
-            let one = headers.get_all(header::TRANSFER_ENCODING).iter().nth(1).is_none();
-            if one && coded.as_bytes().eq_ignore_ascii_case(b"chunked") {
+        (Some(coding), None) => {
+            let is_single = headers.get_all(header::TRANSFER_ENCODING).iter().nth(1).is_none();
+            if is_single && coding.as_bytes().eq_ignore_ascii_case(b"chunked") {
                 Ok(0)
             } else {
                 Err(Rejection::NotSupported { what: "transfer codings other than chunked" })
@@ -137,8 +142,8 @@ pub(super) fn declared_length(headers: &HeaderMap) -> Result<u64, Rejection> {
 }
 
 fn one_length(headers: &HeaderMap, length: &HeaderValue) -> Option<u64> {
-    let is_one = headers.get_all(header::CONTENT_LENGTH).iter().nth(1).is_none();
-    plain_length(length.as_bytes()).filter(|_| is_one)
+    let is_repeated = headers.get_all(header::CONTENT_LENGTH).iter().nth(1).is_some();
+    if is_repeated { None } else { plain_length(length.as_bytes()) }
 }
 
 /// Parses a length of digits only, without a leading zero, which some parsers read as octal. It must fit into an `i64`.
@@ -146,14 +151,21 @@ pub fn plain_length(value: &[u8]) -> Option<u64> {
     if matches!(value, [] | [b'0', _, ..]) {
         return None;
     }
-    let append =
-        |length: i64, byte: &u8| length.checked_mul(10)?.checked_add(char::from(*byte).to_digit(10)?.into());
-    u64::try_from(value.iter().try_fold(0, append)?).ok()
+
+    let mut length: i64 = 0;
+    for byte in value {
+        let digit = char::from(*byte).to_digit(10)?;
+        length = length.checked_mul(10)?.checked_add(digit.into())?;
+    }
+    u64::try_from(length).ok()
 }
 
 /// Only `100-continue` is supported (RFC 9110 section 10.1.1). The response to it is sent once the body is needed.
 pub(super) fn check_expectation(headers: &HeaderMap) -> Result<(), Rejection> {
-    let known = |field: &HeaderValue| field.as_bytes().eq_ignore_ascii_case(b"100-continue");
-    let all = headers.get_all(header::EXPECT).iter().all(known);
-    all.then_some(()).ok_or(Rejection::ExpectationFailed)
+    for expectation in headers.get_all(header::EXPECT) {
+        if !expectation.as_bytes().eq_ignore_ascii_case(b"100-continue") {
+            return Err(Rejection::ExpectationFailed);
+        }
+    }
+    Ok(())
 }

@@ -54,11 +54,17 @@ impl AccountRejection {
         if self.reason != RejectionReason::Exhausted {
             return self;
         }
+
         for violation in &mut self.violations {
+            if violation.status.reset_s.is_none() {
+                continue;
+            }
             let charge = charges.iter().find(|charge| charge.rule.limit_id == violation.rule.limit_id);
-            let Some(charge) = charge.filter(|_| violation.status.reset_s.is_some()) else { continue };
+            let Some(charge) = charge else { continue };
+
             let credit = charge.overflow.and_then(|key| accounts.usage(key));
             violation.credit = credit.as_ref().map(AccountStatus::of_credit);
+
             let limit = accounts.usage(charge.key).and_then(|row| row.limit);
             violation.insufficient_limit = limit.filter(|limit| *limit < charge.amount && !may_change);
             if violation.insufficient_limit.is_some() {
@@ -99,6 +105,7 @@ impl fmt::Display for AccountRejection {
         if self.reason == RejectionReason::Overloaded {
             return f.write_str("Too many requests are waiting for quotas.");
         }
+
         for (index, violation) in self.violations.iter().enumerate() {
             let separator = if index == 0 { "" } else { " " };
             write!(f, "{separator}Quota \"{}\" ", violation.rule.name)?;
@@ -153,6 +160,7 @@ impl AccountViolation {
                 }
             }
         }
+
         let Some((credit, status)) = self.credit() else { return Ok(()) };
         write!(f, " Prepaid quota \"{}\" ", credit.name)?;
         self.write_remaining(f, status.remaining)
