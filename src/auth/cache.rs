@@ -138,6 +138,7 @@ impl Cache {
         if entry.since != since || *entry.token != *token {
             return None;
         }
+
         if !entry.used.load(Ordering::Relaxed) {
             entry.used.store(true, Ordering::Relaxed);
         }
@@ -147,10 +148,12 @@ impl Cache {
     pub fn usage(&self) -> Usage {
         let used = self.entries.len() as u64;
         let limit = self.entries_max as u64;
-        let top = self.top.lock().as_ref().map(|(owner, held)| ShareUsage {
-            owner: owner.to_string(),
-            used: *held,
-            limit: limit.saturating_sub(used.saturating_sub(*held)).max(limit / 2),
+
+        let top = self.top.lock().as_ref().map(|(owner, held)| {
+            // An owner may fill whatever the others leave free, and half of the cache in any case.
+            let held_by_others = used.saturating_sub(*held);
+            let share = limit.saturating_sub(held_by_others).max(limit / 2);
+            ShareUsage { owner: owner.to_string(), used: *held, limit: share }
         });
         Usage { used, limit, top }
     }
@@ -186,7 +189,11 @@ impl CacheWriter {
     }
 
     pub(super) fn insert(&mut self, entry: Entry, now: UnixMs) {
-        let Some(tail) = Tail::of(&entry.token).filter(|_| self.cache.is_enabled()) else { return };
+        if !self.cache.is_enabled() {
+            return;
+        }
+        let Some(tail) = Tail::of(&entry.token) else { return };
+
         let owner = entry.owner();
         let replaced = self.cache.entries.pin().get(&tail).map(Entry::owner);
         match replaced {
@@ -201,6 +208,7 @@ impl CacheWriter {
                 self.order.push_back(tail);
             }
         }
+
         self.holdings.add(&owner, 1);
         self.cache.entries.pin().insert(tail, entry);
         *self.cache.top.lock() = self.holdings.largest().map(|(owner, held)| (owner.clone(), held));
@@ -223,23 +231,28 @@ impl CacheWriter {
 
     /// Removes one entry to make room for one of `inserter`, verified at `revision`.
     fn evict(&mut self, inserter: &CacheOwner, revision: Revision, now: UnixMs) {
-        let is_at_share = self.holdings.held(inserter) * 2 >= self.cache.entries_max as u64;
+        let inserter_holds_half = self.holdings.held(inserter) * 2 >= self.cache.entries_max as u64;
         let entries = self.cache.entries.pin();
+
         // Readers may set `used` again behind the hand, so only the first round grants second chances.
         let mut second_chances = self.order.len();
         while let Some(tail) = self.order.pop_front() {
             let Some(entry) = entries.get(&tail) else { return };
             let owner = entry.owner();
+
             let is_live = entry.since >= revision && entry.verified.times.check(now).is_ok();
-            let is_protected = is_at_share && owner != *inserter;
-            if is_live && (is_protected || (second_chances > 0 && entry.used.swap(false, Ordering::Relaxed)))
-            {
-                second_chances = second_chances.saturating_sub(1);
-                self.order.push_back(tail);
-            } else {
+            let is_protected = inserter_holds_half && owner != *inserter;
+            // A second chance clears `used`, so the entry must be used again to survive the next round.
+            let take_second_chance = || second_chances > 0 && entry.used.swap(false, Ordering::Relaxed);
+            let stays = is_live && (is_protected || take_second_chance());
+            if !stays {
                 entries.remove(&tail);
-                return self.holdings.release(&owner, 1);
+                self.holdings.release(&owner, 1);
+                return;
             }
+
+            second_chances = second_chances.saturating_sub(1);
+            self.order.push_back(tail);
         }
     }
 }

@@ -173,7 +173,7 @@ impl Authenticator {
     /// credential is cached.
     ///
     /// - `credential`: extracts the credential from the given locations of the request.
-    /// - `looked`: the result of verifying it, if routing has already done so.
+    /// - `from_routing`: the result of verifying it, if routing has already done so.
     /// - `certificate`: the connection's client certificate.
     ///
     /// # Errors
@@ -182,7 +182,7 @@ impl Authenticator {
         &self,
         access: &AccessRule,
         credential: impl FnOnce(&[CredentialLocation]) -> Result<Credential<'r>, AuthError>,
-        looked: Option<Verification>,
+        from_routing: Option<Verification>,
         certificate: Option<&PeerCertificate>,
         now: UnixMs,
     ) -> Result<Option<Arc<Identity>>, AuthError> {
@@ -192,32 +192,42 @@ impl Authenticator {
             AccessRule::Token(rule) => rule,
         };
         let certificate = certificate.filter(|presented| now < presented.expires);
-        // The earlier result is obsolete if a revocation has arrived since.
+
         let keyring_version = self.auth.keyring.changed_at.load(Ordering::Acquire);
-        let looked = looked.filter(|looked| {
-            (looked.since, looked.keyring_version) == (rule.verifiers.since(), keyring_version)
-                && looked.places == rule.locations
-        });
-        let look =
-            || self.verify_for_routing(&rule.verifiers, &rule.locations, credential(&rule.locations), now);
-        let identity = match looked.unwrap_or_else(look).verified {
-            Err(AuthError::Missing) if rule.client_certificates => {
-                let identity =
-                    certificate.and_then(|presented| presented.identity.clone()).ok_or(AuthError::Missing)?;
-                if !self.is_still_valid(&identity, now) {
-                    return Err(AuthError::Revoked);
-                }
-                identity
-            }
-            verified => {
-                let verified = verified?;
+        let verification = match from_routing {
+            Some(earlier) if earlier.is_reusable(rule, keyring_version) => earlier,
+            _ => self.verify_for_routing(&rule.verifiers, &rule.locations, credential(&rule.locations), now),
+        };
+
+        let identity = match verification.verified {
+            Ok(verified) => {
+                // The credential may have expired since routing verified it.
                 verified.times.check(now)?;
                 verified.identity
             }
+            Err(AuthError::Missing) if rule.client_certificates => {
+                self.certificate_identity(certificate, now)?
+            }
+            Err(error) => return Err(error),
         };
+
         identity.check_binding(certificate)?;
         rule.allows(&identity)?;
         Ok(Some(identity))
+    }
+
+    /// The identity of a client that presents no credential other than its certificate.
+    fn certificate_identity(
+        &self,
+        certificate: Option<&PeerCertificate>,
+        now: UnixMs,
+    ) -> Result<Arc<Identity>, AuthError> {
+        let identity =
+            certificate.and_then(|presented| presented.identity.clone()).ok_or(AuthError::Missing)?;
+        if !self.is_still_valid(&identity, now) {
+            return Err(AuthError::Revoked);
+        }
+        Ok(identity)
     }
 
     /// Whose credential [`Self::authenticate`] has rejected with `error`, for logs and metrics. It grants nothing. `None`: the
@@ -235,13 +245,20 @@ impl Authenticator {
             Err(AuthError::Missing) if rule.client_certificates => return certificate?.identity.clone(),
             Err(_) => return None,
         };
+
+        if let Some((cached, _)) = self.auth.cache.get_uncounted(&text, rule.verifiers.since()) {
+            return Some(cached.identity);
+        }
+        if let Some(api_key) = api_key::find(&(self.auth.keyring.load)(), &text) {
+            return Some(api_key.identity);
+        }
+
         // A forged token is not verified a second time.
         let may_be_genuine = error.is_forbidden() || matches!(error, AuthError::Expired | AuthError::Revoked);
-        let cached =
-            self.auth.cache.get_uncounted(&text, rule.verifiers.since()).map(|(verified, _)| verified);
-        let verified = cached
-            .or_else(|| api_key::find(&(self.auth.keyring.load)(), &text))
-            .or_else(|| may_be_genuine.then(|| rule.verifiers.verify_at_any_time(&text, now).ok())?)?;
+        if !may_be_genuine {
+            return None;
+        }
+        let verified = rule.verifiers.verify_at_any_time(&text, now).ok()?;
         Some(verified.identity)
     }
 
@@ -265,17 +282,17 @@ impl Authenticator {
 
     /// Verifies a request's credential before its route is known.
     ///
-    /// - `places`: the locations from which it was extracted.
+    /// - `locations`: the locations from which it was extracted.
     pub fn verify_for_routing(
         &self,
         verifiers: &Verifiers,
-        places: &Arc<[CredentialLocation]>,
+        locations: &Arc<[CredentialLocation]>,
         credential: Result<Credential<'_>, AuthError>,
         now: UnixMs,
     ) -> Verification {
         let keyring_version = self.auth.keyring.changed_at.load(Ordering::Acquire);
         let verified = credential.and_then(|credential| self.verify(verifiers, &credential, now));
-        Verification { since: verifiers.since(), places: places.clone(), keyring_version, verified }
+        Verification { since: verifiers.since(), locations: locations.clone(), keyring_version, verified }
     }
 
     /// Verifies a token, without the requirements of any route.
@@ -287,6 +304,7 @@ impl Authenticator {
         self.verify(verifiers, &Credential { text: token.into(), user: None }, now).map(drop)
     }
 
+    /// Verifies a token or an API key. A cached result is reused as long as the keyring is unchanged.
     fn verify(
         &self,
         verifiers: &Verifiers,
@@ -296,50 +314,60 @@ impl Authenticator {
         let text = &*credential.text;
         let since = verifiers.since();
         let changed_at = self.auth.keyring.changed_at.load(Ordering::Acquire);
+
         let cached = self.auth.cache.get(text, since).filter(|(verified, _)| verified.is_fresh(now));
         let verified = match cached {
             Some((verified, keyring_version)) if keyring_version == changed_at => verified,
-            cached => {
-                let keyring = (self.auth.keyring.load)();
-                let verified = match cached {
-                    // The signature is still valid. Only revocation must be checked again.
-                    Some((verified, _)) if verified.identity.token.is_some() => verified,
-                    _ => match api_key::find(&keyring, text) {
-                        Some(verified) => verified,
-                        None => verifiers.verify(text, now)?,
-                    },
-                };
-                if verified.identity.token.as_ref().is_some_and(|token| keyring.revokes(token)) {
-                    return Err(AuthError::Revoked);
-                }
-                self.auth.store(text, since, &verified, keyring.changed_at());
-                verified
-            }
+            Some((outdated, _)) => self.verify_and_cache(verifiers, text, Some(outdated), now)?,
+            None => self.verify_and_cache(verifiers, text, None, now)?,
         };
         verified.times.check(now)?;
-        if verified.identity.token.is_none() {
-            let name = verified
-                .identity
-                .client
-                .as_ref()
-                .filter(|name| credential.user.as_ref().is_none_or(|user| **user == ***name));
-            self.api_key_usage.record(
-                name.ok_or(AuthError::Invalid { reason: "the API key does not belong to this user name" })?,
-                now,
-            );
+
+        let is_api_key = verified.identity.token.is_none();
+        if is_api_key {
+            let name = api_key_name(&verified.identity, credential.user.as_deref())?;
+            self.api_key_usage.record(name, now);
         } else if credential.user.is_some() {
             return Err(TOKEN_AS_PASSWORD);
         }
         Ok(verified)
     }
 
+    /// Verifies a credential against the current keyring, and caches the result.
+    ///
+    /// - `outdated`: a cached result that was checked against another version of the keyring.
+    fn verify_and_cache(
+        &self,
+        verifiers: &Verifiers,
+        text: &str,
+        outdated: Option<Verified>,
+        now: UnixMs,
+    ) -> Result<Verified, AuthError> {
+        let keyring = (self.auth.keyring.load)();
+        let verified = match outdated {
+            // A token's signature is still valid. Only revocation must be checked again.
+            Some(verified) if verified.identity.token.is_some() => verified,
+            _ => match api_key::find(&keyring, text) {
+                Some(verified) => verified,
+                None => verifiers.verify(text, now)?,
+            },
+        };
+
+        if verified.identity.token.as_ref().is_some_and(|token| keyring.revokes(token)) {
+            return Err(AuthError::Revoked);
+        }
+
+        self.auth.store(text, verifiers.since(), &verified, keyring.changed_at());
+        Ok(verified)
+    }
+
     /// Introspects a token for which verification returned [`AuthError::NeedsIntrospection`].
     ///
-    /// - `places`: the locations from which the credential was extracted.
+    /// - `locations`: the locations from which the credential was extracted.
     pub async fn introspect(
         &self,
         verifiers: &Arc<Verifiers>,
-        places: &Arc<[CredentialLocation]>,
+        locations: &Arc<[CredentialLocation]>,
         credential: Result<Credential<'_>, AuthError>,
         client: ClientAddress,
     ) -> Verification {
@@ -349,7 +377,7 @@ impl Authenticator {
             Ok(_) => Err(TOKEN_AS_PASSWORD),
             Err(rejection) => Err(rejection),
         };
-        Verification { since: verifiers.since(), places: places.clone(), keyring_version, verified }
+        Verification { since: verifiers.since(), locations: locations.clone(), keyring_version, verified }
     }
 
     /// Whether a credential has been neither revoked nor deleted since it was accepted. A token's expiry is
@@ -363,12 +391,13 @@ impl Authenticator {
                 issued,
             );
         }
-        match &identity.token {
-            Some(token) => !keyring.revokes(token),
-            None => identity.key.as_ref().is_none_or(|hash| {
-                keyring.find(hash).is_some_and(|(_, end)| end.is_none_or(|end| now < end))
-            }),
+        if let Some(token) = &identity.token {
+            return !keyring.revokes(token);
         }
+
+        let Some(key_hash) = &identity.key else { return true };
+        let Some((_, expires)) = keyring.find(key_hash) else { return false };
+        expires.is_none_or(|expires| now < expires)
     }
 
     /// Changes whenever API keys or revocations do.
@@ -407,6 +436,14 @@ impl Authenticator {
     }
 }
 
+/// The name of an API key. With Basic authentication, it must equal the `user` name.
+fn api_key_name<'i>(identity: &'i Identity, user: Option<&str>) -> Result<&'i Arc<str>, AuthError> {
+    match &identity.client {
+        Some(name) if user.is_none_or(|user| user == &**name) => Ok(name),
+        _ => Err(AuthError::Invalid { reason: "the API key does not belong to this user name" }),
+    }
+}
+
 const TOKEN_AS_PASSWORD: AuthError =
     AuthError::Malformed { reason: "Basic authentication requires an API key, not a token" };
 
@@ -416,7 +453,7 @@ pub struct Verification {
     /// The revision of the verifiers.
     since: Revision,
     /// The locations from which the credential was extracted.
-    places: Arc<[CredentialLocation]>,
+    locations: Arc<[CredentialLocation]>,
     /// The keyring's version before the verification.
     keyring_version: u64,
     verified: Result<Verified, AuthError>,
@@ -434,6 +471,15 @@ impl Verification {
     /// Whether these verifiers produced the result.
     pub fn is_from(&self, verifiers: &Verifiers) -> bool {
         self.since == verifiers.since()
+    }
+
+    /// Whether a route can use this result. It must have the same verifiers and credential locations, and
+    /// the keyring must be unchanged, because a revocation may have arrived since.
+    #[inline]
+    fn is_reusable(&self, rule: &TokenRule, keyring_version: u64) -> bool {
+        self.is_from(&rule.verifiers)
+            && self.keyring_version == keyring_version
+            && self.locations == rule.locations
     }
 
     /// Whether the token's key is unknown, and may just have been published.
@@ -454,10 +500,10 @@ impl Verification {
     /// The error, if the token could not be verified either way. With a result, the request might match
     /// another route.
     pub fn unavailable(&self) -> Option<&AuthError> {
-        self.verified
-            .as_ref()
-            .err()
-            .filter(|why| matches!(why, AuthError::Unusable { .. } | AuthError::ProviderUnavailable))
+        match &self.verified {
+            Err(error @ (AuthError::Unusable { .. } | AuthError::ProviderUnavailable)) => Some(error),
+            _ => None,
+        }
     }
 }
 
@@ -480,6 +526,7 @@ impl TokenRule {
             };
             return Err(AuthError::Invalid { reason });
         }
+
         if !self.scopes.iter().all(|scope| identity.grants(scope)) {
             return Err(AuthError::InsufficientScope {
                 needed: Arc::clone(&self.scopes),
@@ -492,16 +539,19 @@ impl TokenRule {
                 is_one_enough: true,
             });
         }
+
         let unmet =
             self.claims.iter().find(|(claim, values)| !values.iter().any(|text| identity.has(claim, text)));
         if let Some((claim, values)) = unmet {
             return Err(AuthError::WrongClaim { claim: claim.clone(), wanted: Arc::clone(values) });
         }
-        let without_tenant = self.needs_tenant && identity.tenant.is_none();
-        if without_tenant || (self.needs_client && identity.client.is_none()) {
+
+        // The route's quotas need these claims for their keys.
+        let lacks_tenant = self.needs_tenant && identity.tenant.is_none();
+        let lacks_client = self.needs_client && identity.client.is_none();
+        if lacks_tenant || lacks_client {
             let claims = identity.token.as_ref().and_then(|token| self.verifiers.claims_of(&token.issuer));
-            let claim =
-                claims.map(|(tenant, client)| Arc::clone(if without_tenant { tenant } else { client }));
+            let claim = claims.map(|(tenant, client)| Arc::clone(if lacks_tenant { tenant } else { client }));
             return Err(AuthError::MissingClaim { claim });
         }
         Ok(())

@@ -106,15 +106,17 @@ impl Freshness {
         }
     }
 
-    /// The age by the record of an earlier process, if this one fails open and has found no leader.
+    /// The view's age according to what an earlier process recorded. `None` unless this node fails open and
+    /// has found no leader.
     #[cold]
     fn inherited_age(&self, now: BootNs) -> Option<Age> {
         let outage = (self.outages)(now)?;
         let only_quotas_fail_open = outage.policy.fails_open && outage.policy.grace.is_zero();
         let may_start = outage.is_leaderless && (outage.is_within_grace() || only_quotas_fail_open);
-        // Once it serves, it must not stop while it catches up with a new leader.
-        let has_started = self.serves_inherited.fetch_or(may_start, Ordering::Relaxed) || may_start;
-        if has_started { outage.stale_for().map(Age::Stale) } else { None }
+
+        // Once the node serves, it must not stop while it catches up with a new leader.
+        let was_serving = self.serves_inherited.fetch_or(may_start, Ordering::Relaxed);
+        if was_serving || may_start { outage.stale_for().map(Age::Stale) } else { None }
     }
 
     /// Whether requests may be served from this view at all.

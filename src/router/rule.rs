@@ -147,7 +147,8 @@ impl RouteRule {
                 }
             }
         }
-        Some(query).filter(|query| !query.is_empty())
+
+        if query.is_empty() { None } else { Some(query) }
     }
 
     /// The headers that the route's decisions read: the request's, with the gateway's values in place of the client's.
@@ -165,7 +166,10 @@ impl RouteRule {
         received: &Received,
         auth: AuthResult<'_>,
     ) -> Result<Option<usize>, Rejection> {
-        let Some(choice) = &self.choice else { return Ok((!self.upstreams.is_empty()).then_some(0)) };
+        let Some(choice) = &self.choice else {
+            return Ok(if self.upstreams.is_empty() { None } else { Some(0) });
+        };
+
         let headers = self.headers_for_decisions(received, auth);
         let request = MatchInput { headers: &headers, ..MatchInput::of(received) };
         let identity = auth.identity;

@@ -4,8 +4,6 @@
 //! split at encoded slashes, or merge slashes. If such an interpretation matches another route, the request
 //! is rejected. Otherwise a client could bypass that route's checks.
 
-use std::cmp::Ordering;
-
 use config::path_normalization::NormalizedPath;
 use config::route::Accept;
 
@@ -39,31 +37,35 @@ impl<T> Table<T> {
     pub fn ambiguity<'t, 'p>(
         &'t self,
         request: &MatchInput<'_>,
-        spelled: &'p NormalizedPath,
+        path: &'p NormalizedPath,
         has_claims: &mut impl FnMut(&Entry<T>) -> bool,
     ) -> Option<Ambiguity<'t, 'p, T>> {
         let best = self.search(request, has_claims).0.best;
-        for reading in &spelled.interpretations {
-            let request = MatchInput { path: &reading.path, ..*request };
+
+        for interpretation in &path.interpretations {
+            let request = MatchInput { path: &interpretation.path, ..*request };
             let Some(other) = self.search(&request, has_claims).0.best else { continue };
-            let is_other = match best {
+            let changes_route = match best {
                 None => true,
                 Some(best) if std::ptr::eq(best.entry, other.entry) => false,
                 // Path parameters are not part of a segment, unless keeping them matches a route of higher
                 // precedence.
-                Some(best) => !reading.keeps_parameters || other.compare(&best).0 == Ordering::Less,
+                Some(best) => !interpretation.keeps_parameters || other.is_preferred_to(&best),
             };
-            if is_other {
-                return Some(Ambiguity::Another(other.entry, &reading.path));
+            if changes_route {
+                return Some(Ambiguity::Another(other.entry, &interpretation.path));
             }
         }
+
+        // No interpretation leads to another route. The route must still accept the unusual spelling.
         let entry = best?.entry;
-        let holds = [
-            (spelled.has_encoded_slashes, Accept::EncodedSlashes),
-            (spelled.has_empty_segments, Accept::EmptySegments),
-        ];
-        let refused = holds.into_iter().find(|(holds, what)| *holds && !entry.accepts(*what));
-        refused.map(|(_, what)| Ambiguity::NotAccepted(entry, what))
+        if path.has_encoded_slashes && !entry.accepts(Accept::EncodedSlashes) {
+            return Some(Ambiguity::NotAccepted(entry, Accept::EncodedSlashes));
+        }
+        if path.has_empty_segments && !entry.accepts(Accept::EmptySegments) {
+            return Some(Ambiguity::NotAccepted(entry, Accept::EmptySegments));
+        }
+        None
     }
 }
 

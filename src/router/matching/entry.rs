@@ -96,6 +96,7 @@ impl<T> Entry<T> {
         let is_literal =
             |segment: &Segment<'_>| matches!(segment, Segment::Literal(text) if !text.is_empty());
         let literals = matches.path.segments().filter(is_literal).count();
+
         let rank = Rank {
             priority: route.priority,
             kind: match &matches.path {
@@ -115,6 +116,7 @@ impl<T> Entry<T> {
             listeners: !matches.listeners.is_empty(),
             scheme: matches.scheme.is_some(),
         };
+
         Self {
             name: route.name.clone(),
             matches: matches.clone(),
@@ -171,11 +173,15 @@ impl<T> Entry<T> {
         }
     }
 
-    /// Whether the host matches. The table has found `fit` already, but has not counted the labels.
+    /// Checks `single_label_wildcards`, with which `*.example.com` matches `a.example.com` but not
+    /// `a.b.example.com`. The table has already matched the host, with the result `fit`.
     pub(crate) fn fits_labels(&self, fit: HostFit, host: &str) -> bool {
-        !self.matches.single_label_wildcards
-            || matches!(fit, HostFit::ANY | HostFit::EXACT)
-            || host.find('.') == Some(host.len() - fit.0)
+        if !self.matches.single_label_wildcards || matches!(fit, HostFit::ANY | HostFit::EXACT) {
+            return true;
+        }
+
+        let HostFit(suffix_bytes) = fit;
+        host.find('.') == Some(host.len() - suffix_bytes)
     }
 
     /// A route for GET also matches HEAD, unless it is ordered.
@@ -195,23 +201,38 @@ impl<T> Entry<T> {
     /// The first condition that does not hold, except for path, host, method and claims.
     pub(crate) fn unmet(&self, request: &MatchInput<'_>) -> Option<Unmet<'_>> {
         let Match { headers, query, cookies, sources, scheme, .. } = &self.matches;
-        let mut header = headers.iter().filter(|(name, condition)| !fits(condition, request.header(name)));
+
+        for (name, condition) in headers {
+            if !fits(condition, request.header(name)) {
+                return Some(Unmet::Header(name, condition));
+            }
+        }
+
+        // For an ordered route, only the first value of a query parameter counts.
         let values_max = if self.position.is_some() { 1 } else { usize::MAX };
-        let mut query = query
-            .iter()
-            .filter(|(name, condition)| !fits(condition, request.parameter(name).take(values_max)));
-        let mut cookie = cookies.iter().filter(|(name, condition)| !fits(condition, request.cookie(name)));
-        let source = || {
-            let address = request.address.to_canonical();
-            let fits = sources.is_empty() || sources.iter().any(|net| net.contains(&address));
-            (!fits).then_some(Unmet::Source)
-        };
-        (header.next().map(|(name, condition)| Unmet::Header(name, condition)))
-            .or_else(|| query.next().map(|(name, condition)| Unmet::Query(name, condition)))
-            .or_else(|| cookie.next().map(|(name, condition)| Unmet::Cookie(name, condition)))
-            .or_else(source)
-            .or_else(|| (!self.matches.has_listener(request.listener)).then_some(Unmet::Listener))
-            .or_else(|| scheme.is_some_and(|scheme| scheme != request.scheme).then_some(Unmet::Scheme))
+        for (name, condition) in query {
+            if !fits(condition, request.parameter(name).take(values_max)) {
+                return Some(Unmet::Query(name, condition));
+            }
+        }
+
+        for (name, condition) in cookies {
+            if !fits(condition, request.cookie(name)) {
+                return Some(Unmet::Cookie(name, condition));
+            }
+        }
+
+        let address = request.address.to_canonical();
+        if !sources.is_empty() && !sources.iter().any(|net| net.contains(&address)) {
+            return Some(Unmet::Source);
+        }
+        if !self.matches.has_listener(request.listener) {
+            return Some(Unmet::Listener);
+        }
+        if scheme.is_some_and(|scheme| scheme != request.scheme) {
+            return Some(Unmet::Scheme);
+        }
+        None
     }
 }
 
@@ -331,16 +352,24 @@ impl<'e, T> Candidate<'e, T> {
 
     /// `Less`: this route is preferred. Also returns the rule that decided.
     pub fn compare(&self, other: &Self) -> (Ordering, Preference) {
+        // Between ordered routes, only the host and the position in the configuration count.
         if let Some((own, theirs)) = self.entry.position.zip(other.entry.position) {
             return match other.host.cmp(&self.host) {
                 Ordering::Equal => (own.cmp(&theirs), Preference::Position),
                 order => (order, Preference::Host),
             };
         }
-        let decided = Self::ORDER.iter().find_map(|(preference, compare)| {
+
+        for (preference, compare) in &Self::ORDER {
             let order = compare(self, other);
-            order.is_ne().then_some((order, *preference))
-        });
-        decided.unwrap_or((Ordering::Equal, Preference::Name))
+            if order.is_ne() {
+                return (order, *preference);
+            }
+        }
+        (Ordering::Equal, Preference::Name)
+    }
+
+    pub(crate) fn is_preferred_to(&self, other: &Self) -> bool {
+        self.compare(other).0 == Ordering::Less
     }
 }

@@ -25,7 +25,6 @@
 
 mod ordered;
 
-use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use config::listener::Listener;
@@ -105,6 +104,7 @@ impl<T> Table<T> {
     ) -> Self {
         let nodes = (0..=listeners.len()).map(|_| Node::default()).collect();
         let mut table = Self { entries: Vec::new(), nodes, listeners: ListenerTree::by_name(listeners) };
+
         let mut entries: Vec<_> = routes.into_iter().map(|(route, value)| Entry::new(route, value)).collect();
         for (position, entry) in entries.iter_mut().enumerate() {
             entry.position = table.is_ordered(entry.matches()).then_some(position);
@@ -115,6 +115,8 @@ impl<T> Table<T> {
                 .then_with(|| Candidate::of_any_host(a).compare(&Candidate::of_any_host(b)).0)
         });
         table.entries = entries;
+
+        // Inserting in order of preference keeps every bucket sorted.
         for index in 0..table.entries.len() {
             for root in table.roots_of(table.entries[index].matches()) {
                 table.insert(root, index);
@@ -123,45 +125,35 @@ impl<T> Table<T> {
         table
     }
 
+    /// Adds the route at `index` of `entries` to the tree at `root`.
     fn insert(&mut self, root: usize, index: usize) {
         let Self { entries, nodes, .. } = self;
         let matches = entries[index].matches();
+
+        // Follow the route's path, and create the nodes that are missing.
         let mut at = root;
         let mut has_rest = false;
         for segment in matches.path.segments() {
-            let next = match segment {
-                Segment::Literal(text) => nodes[at].children.get(&*decoded(text)).copied(),
-                Segment::Capture(_) => nodes[at].capture,
+            let new_node = nodes.len();
+            at = match segment {
+                Segment::Literal(text) => *nodes[at].children.entry(decoded(text).into()).or_insert(new_node),
+                Segment::Capture(_) => *nodes[at].capture.get_or_insert(new_node),
                 Segment::Rest(_) => {
                     has_rest = true;
                     break;
                 }
             };
-            at = next.unwrap_or_else(|| {
-                let made = nodes.len();
+            if at == new_node {
                 nodes.push(Node::default());
-                match segment {
-                    Segment::Literal(text) => drop(nodes[at].children.insert(decoded(text).into(), made)),
-                    Segment::Capture(_) | Segment::Rest(_) => nodes[at].capture = Some(made),
-                }
-                made
-            });
+            }
         }
+
         let bucket = match &matches.path {
             Path::Template(_) if has_rest => &mut nodes[at].beyond,
             Path::Exact(_) | Path::Template(_) => &mut nodes[at].here,
             Path::Prefix(_) | Path::Regex(_) => &mut nodes[at].below,
         };
-        if matches.hosts.is_empty() {
-            bucket.any_host.push(index);
-        }
-        for host in matches.hosts.iter().collect::<BTreeSet<_>>() {
-            let (hosts, host) = match host.strip_prefix('*') {
-                Some(below) => (&mut bucket.by_wildcard, below),
-                None => (&mut bucket.by_host, host.as_str()),
-            };
-            hosts.entry(host.into()).or_default().push(index);
-        }
+        bucket.insert(&matches.hosts, index);
     }
 
     /// Finds the route for a request.
@@ -184,29 +176,32 @@ impl<T> Table<T> {
         }
     }
 
-    /// The result, and how many routes were compared.
+    /// Searches for the best matching route. Also returns how many routes were compared.
     pub(crate) fn search(
         &self,
         request: &MatchInput<'_>,
         has_claims: &mut impl FnMut(&Entry<T>) -> bool,
     ) -> (Search<'_, T>, usize) {
-        let (mut best, mut compared): (Option<Candidate<'_, T>>, usize) = (None, 0);
-        let mut lacking = None;
         let scope = self.scope(request.listener, request.host);
-        // Buckets are sorted for all other methods: a route that lists HEAD may come after one that lists
-        // GET.
-        let is_head = request.method == "HEAD" && !scope.is_ordered();
+        // A bucket lists its routes best first, so the search can stop early. HEAD is the exception: a route
+        // that lists HEAD wins over one that lists GET, but may come after it.
+        let is_best_first = request.method != "HEAD" || scope.is_ordered();
+
+        let mut best: Option<Candidate<'_, T>> = None;
+        let mut lacking = None;
+        let mut compared = 0;
         self.walk(scope.root, request.path, &mut |bucket| {
             for (host, indexes) in bucket.of_host(request.host).filter(|(fit, _)| scope.admits(*fit)) {
                 for index in indexes {
                     compared += 1;
                     let next = Candidate::new(&self.entries[*index], host, request.method);
-                    if best.is_some_and(|best| next.compare(&best).0 != Ordering::Less) {
-                        if is_head {
-                            continue;
+                    if best.is_some_and(|best| !next.is_preferred_to(&best)) {
+                        if is_best_first {
+                            break;
                         }
-                        break;
+                        continue;
                     }
+
                     if !next.entry.fits_labels(host, request.host) || !next.entry.is_match(request) {
                         continue;
                     }
@@ -214,17 +209,21 @@ impl<T> Table<T> {
                         prefer(&mut lacking, next);
                         continue;
                     }
+
                     best = Some(next);
-                    if !is_head {
+                    if is_best_first {
                         break;
                     }
                 }
             }
         });
+
         (Search { best, lacking }, compared)
     }
 
-    /// - `lacking`: the result of a search.
+    /// After a search without a match, finds the methods with which the request would have matched.
+    ///
+    /// - `lacking`: [`Search::lacking`] of that search.
     pub(crate) fn no_match<'t>(
         &'t self,
         request: &MatchInput<'_>,
@@ -235,13 +234,14 @@ impl<T> Table<T> {
         if scope.is_ordered() {
             return NoMatch { allowed: Vec::new(), lacking: None };
         }
+
+        // Collect the routes that match in everything but method and claims.
         let mut methods = BTreeSet::new();
         let mut with_claims = Vec::new();
         self.walk(scope.root, request.path, &mut |bucket| {
             for (host, indexes) in bucket.of_host(request.host) {
-                let all =
-                    indexes.iter().map(|index| Candidate::new(&self.entries[*index], host, request.method));
-                for next in all {
+                for index in indexes {
+                    let next = Candidate::new(&self.entries[*index], host, request.method);
                     if !next.entry.fits_path(request.path) || next.entry.unmet(request).is_some() {
                         continue;
                     }
@@ -253,6 +253,8 @@ impl<T> Table<T> {
                 }
             }
         });
+
+        // Checking claims may verify a token, so these routes count only if there are no others.
         let mut lacking_method = None;
         if methods.is_empty() {
             for next in with_claims {
@@ -264,6 +266,7 @@ impl<T> Table<T> {
             }
         }
         let lacking = lacking.or(lacking_method).map(|lacking| &lacking.entry.value);
+
         let mut allowed: BTreeSet<String> = methods.into_iter().cloned().collect();
         if allowed.contains("GET") {
             allowed.insert("HEAD".to_owned());
@@ -284,13 +287,18 @@ impl<T> Table<T> {
         let mut without_method = None;
         self.walk(scope.root, path, &mut |bucket| {
             for (fit, indexes) in bucket.of_host(host).filter(|(fit, _)| scope.admits(*fit)) {
-                let entries = indexes.iter().map(|index| &self.entries[*index]);
-                for entry in entries.filter(|it| it.fits_path(path) && it.fits_labels(fit, host)) {
+                for index in indexes {
+                    let entry = &self.entries[*index];
+                    if !entry.fits_path(path) || !entry.fits_labels(fit, host) {
+                        continue;
+                    }
+
                     let best = if entry.fits_method(method) { &mut with_method } else { &mut without_method };
                     prefer(best, Candidate::new(entry, fit, method));
                 }
             }
         });
+
         with_method.or(without_method).map(|best| &best.entry.value)
     }
 
@@ -315,15 +323,16 @@ impl<T> Table<T> {
             }
             level = next.into_iter().map(|at| &self.nodes[at]).collect();
         }
+
         buckets.extend(level.into_iter().flat_map(|node| [&node.here, &node.below]));
         buckets
     }
 
     /// Calls `visit` with the non-empty buckets that match the path, the longest first.
     pub(crate) fn walk<'t>(&'t self, root: usize, path: &str, visit: &mut impl FnMut(&'t Bucket)) {
-        if let Some(inner) = path.strip_prefix('/') {
-            self.descend(root, (!inner.is_empty()).then_some(inner), visit);
-        }
+        let Some(segments) = path.strip_prefix('/') else { return };
+        let rest = if segments.is_empty() { None } else { Some(segments) };
+        self.descend(root, rest, visit);
     }
 
     /// `rest` is the path after this node: `None` if it ends here, empty if it ends with a `/`.
@@ -335,11 +344,13 @@ impl<T> Table<T> {
             node.here.visit(visit);
             return node.below.visit(visit);
         };
+
         // Segments are short, so this is several times faster than `split_once`.
         let (segment, remainder) = match rest.bytes().position(|byte| byte == b'/') {
             Some(slash) => (&rest[..slash], Some(&rest[slash + 1..])),
             None => (rest, None),
         };
+
         if let Some(child) = node.children.get(segment) {
             self.descend(*child, remainder, visit);
         }
@@ -355,12 +366,25 @@ impl<T> Table<T> {
 
 /// Keeps the preferred of the two.
 fn prefer<'t, T>(best: &mut Option<Candidate<'t, T>>, next: Candidate<'t, T>) {
-    if best.is_none_or(|best| next.compare(&best).0 == Ordering::Less) {
+    if best.is_none_or(|best| next.is_preferred_to(&best)) {
         *best = Some(next);
     }
 }
 
 impl Bucket {
+    /// Lists a route once under each of its hosts.
+    fn insert(&mut self, hosts: &[String], index: usize) {
+        if hosts.is_empty() {
+            self.any_host.push(index);
+        }
+        for host in hosts.iter().collect::<BTreeSet<_>>() {
+            match host.strip_prefix('*') {
+                Some(suffix) => self.by_wildcard.entry(suffix.into()).or_default().push(index),
+                None => self.by_host.entry(host.as_str().into()).or_default().push(index),
+            }
+        }
+    }
+
     /// Most buckets along a path are empty.
     fn visit<'b>(&'b self, visit: &mut impl FnMut(&'b Self)) {
         if !(self.any_host.is_empty() && self.by_host.is_empty() && self.by_wildcard.is_empty()) {
@@ -371,13 +395,16 @@ impl Bucket {
     /// The routes for `host`, by how closely they match it.
     pub(crate) fn of_host<'s>(&'s self, host: &str) -> impl Iterator<Item = (HostFit, &'s [usize])> {
         let exact = self.by_host.get(host).map(|indexes| (HostFit::EXACT, indexes.as_slice()));
-        // There is no label before a leading dot.
+
+        // For `a.example.com`, look up `.example.com` and then `.com`. A leading dot is skipped, because a
+        // wildcard needs a label before it.
         let searched = if self.by_wildcard.is_empty() { 0 } else { host.len() };
         let dots = (1..searched).filter(|at| host.as_bytes()[*at] == b'.');
         let wildcards = dots.filter_map(|at| {
             let below = &host[at..];
             Some((HostFit::wildcard(below), self.by_wildcard.get(below)?.as_slice()))
         });
+
         exact.into_iter().chain(wildcards).chain([(HostFit::ANY, self.any_host.as_slice())])
     }
 
