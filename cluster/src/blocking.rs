@@ -1,5 +1,6 @@
 //! Runs blocking work on the blocking thread pool.
 
+use std::any::Any;
 use std::io;
 
 use tokio::sync::oneshot;
@@ -20,6 +21,15 @@ pub(crate) async fn blocking_cancellable<T: Send + 'static>(
     world: &World,
     work: impl FnOnce(&dyn Fn() -> io::Result<()>) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
+    let result = run(world, Box::new(|expected| Ok(Box::new(work(expected)?)))).await?;
+    Ok(*result.downcast().expect("`work` returns a `T`"))
+}
+
+type AnyResult = io::Result<Box<dyn Any + Send>>;
+type Work = Box<dyn FnOnce(&dyn Fn() -> io::Result<()>) -> AnyResult + Send>;
+
+/// Not generic, so that the channel is compiled once instead of once per result type.
+async fn run(world: &World, work: Work) -> AnyResult {
     let (tx, rx) = oneshot::channel();
     let run = world.domains.blocking(Box::new(move || {
         let expected = || if tx.is_closed() { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) };

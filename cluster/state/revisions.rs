@@ -296,5 +296,5 @@ impl RevisionHistory {
 
 /// Parses canonical JSON, or its stored form.
 pub(super) fn read(json: &str) -> serde_json::Result<GatewayConfiguration> {
-    serde_json::from_str(&unpack(json).map_err(serde_json::Error::io)?)
+    GatewayConfiguration::from_json_unchecked(&unpack(json).map_err(serde_json::Error::io)?)
 }

@@ -3,6 +3,7 @@
 //! The admin API shares its thread with health checks and quota decisions, and the blocking threads with the disk. Work whose cost
 //! grows with the configuration or the cluster's state therefore leaves that thread, and only a few pieces of it run at once.
 
+use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +22,8 @@ use super::rejection::AdminRejection;
 const SLOTS_PER_LANE: usize = 2;
 /// How long a request waits for a slot. The listeners' connection limits bound the number of waiting requests.
 const WAIT_MAX: Duration = Duration::from_secs(20);
+
+type AnyResult = Box<dyn Any + Send>;
 
 /// Each lane has its own slots, so that a metrics scrape never waits for a large plan.
 #[derive(Clone, Copy, Debug)]
@@ -71,6 +74,12 @@ impl Offload {
 impl Slot {
     /// Runs `work` on a blocking thread. The slot stays occupied until the work completes, even if the client disconnects.
     pub async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        let result = self.run_boxed(Box::new(move || Box::new(work()))).await;
+        *result.downcast().expect("`work` returns a `T`")
+    }
+
+    /// Not generic, so that the channel is compiled once instead of once per result type.
+    async fn run_boxed(&self, work: Box<dyn FnOnce() -> AnyResult + Send>) -> AnyResult {
         let (sender, result) = oneshot::channel();
         let permit = Arc::clone(&self.permit);
         let task = move || {

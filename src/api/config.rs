@@ -219,7 +219,7 @@ impl Payload for ConfigSource {
     }
 
     fn decode(body: &[u8]) -> Result<Self, serde_json::Error> {
-        serde_json::from_slice(body)
+        config::json::from_utf8(body)
     }
 
     fn content(_: &mut SchemaGenerator) -> Vec<(&'static str, Schema)> {

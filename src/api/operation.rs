@@ -193,7 +193,7 @@ impl<T: Serialize + DeserializeOwned + JsonSchema> Payload for T {
     }
 
     fn decode(body: &[u8]) -> Result<Self, serde_json::Error> {
-        serde_json::from_slice(body)
+        config::json::from_utf8(body)
     }
 
     fn content(generator: &mut SchemaGenerator) -> Vec<(&'static str, Schema)> {

@@ -138,7 +138,8 @@ fn print_json<T: DeserializeOwned>(
     render: impl FnOnce(&T) -> String,
 ) -> Result<(), CommandError> {
     let text = match format {
-        Format::Text => render(&serde_json::from_value(print::escaped(json))?),
+        // `from_value` would compile a second deserializer for every response type.
+        Format::Text => render(&serde_json::from_str(&print::escaped(json).to_string())?),
         Format::Json => format!("{json}\n"),
     };
     Ok(print::output(&text)?)

@@ -23,7 +23,7 @@ pub(super) fn encode(update: TenantUpdate) -> Vec<u8> {
 
 /// `None` for any other query.
 pub(super) fn decode(query: &[u8]) -> Option<TenantUpdate> {
-    serde_json::from_slice(query).ok().map(|Query::UpdateTenant(update)| update)
+    config::json::from_utf8(query).ok().map(|Query::UpdateTenant(update)| update)
 }
 
 /// Merges on this node, for a leader that cannot.

@@ -102,13 +102,19 @@ impl GatewayConfiguration {
         serde_json::to_string(self).expect("a gateway configuration is plain data")
     }
 
+    /// Parses canonical JSON without validating it. A crate that called serde directly would compile the
+    /// deserializer of every section again.
+    pub fn from_json_unchecked(json: &str) -> serde_json::Result<Self> {
+        serde_json::from_str(json)
+    }
+
     /// Parses the output of [`GatewayConfiguration::to_canonical_json`] and validates it again: a node does
     /// not rely on another node's validation. For the form that operators write, see [`parse`].
     ///
     /// # Errors
     /// The errors from [`GatewayConfiguration::check`], or a single error if the JSON is malformed.
     pub fn from_canonical_json(json: &str) -> Result<Self, Vec<Diagnostic>> {
-        let configuration: Self = serde_json::from_str(json).map_err(|error| {
+        let configuration = Self::from_json_unchecked(json).map_err(|error| {
             let expected = "the canonical JSON of a gateway configuration";
             vec![Diagnostic::error(Position::NONE, "", error.to_string(), expected)]
         })?;

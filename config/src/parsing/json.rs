@@ -22,6 +22,12 @@ pub fn object(text: &[u8]) -> Option<Map<String, Value>> {
     }
 }
 
+/// Like `serde_json::from_slice`, and not strict. serde compiles a type's deserializer once for bytes and once
+/// for strings, so the control plane reads its many large types only from strings.
+pub fn from_utf8<'j, T: Deserialize<'j>>(json: &'j [u8]) -> serde_json::Result<T> {
+    serde_json::from_str(str::from_utf8(json).map_err(serde_json::Error::custom)?)
+}
+
 /// A value without repeated members.
 struct Strict(Value);
 

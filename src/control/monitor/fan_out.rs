@@ -72,7 +72,7 @@ impl Monitor {
         let mut responses = vec![(self.node.name.to_string(), Ok(local))];
         for (node, response) in self.node.replica.query_peers(encode(query)).await {
             let body = response.map_err(FanOutError::Unreachable);
-            responses.push((node, body.and_then(|body| Ok(serde_json::from_slice(&body)?))));
+            responses.push((node, body.and_then(|body| Ok(config::json::from_utf8(&body)?))));
         }
         responses
     }
@@ -81,7 +81,7 @@ impl Monitor {
     pub fn serve_peers<'a>(&'a self, queries: &'a mut mpsc::Receiver<PeerQuery>) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             while let Some(PeerQuery { payload: question, is_from_non_voter, reply }) = queries.recv().await {
-                let response = match serde_json::from_slice(&question) {
+                let response = match config::json::from_utf8(&question) {
                     // A non-voter must not learn which files exist on a voter, or anything about a secret that replaces its own.
                     Ok(MonitorQuery::MissingSecrets(_) | MonitorQuery::SecretFingerprints(_))
                         if is_from_non_voter =>
