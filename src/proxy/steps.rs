@@ -1,8 +1,8 @@
-//! The typed results of the pipeline's steps: [`Routed`], [`PreAuthLimited`], [`Authenticated`], [`Validated`],
-//! [`Estimated`] and [`Admitted`].
+//! The typed results of the pipeline's steps: [`Routed`], [`PreAuthLimited`], [`Authenticated`],
+//! [`Validated`], [`Estimated`] and [`Admitted`].
 //!
-//! Their fields are private, and each can only be built from the previous one. A request therefore reaches an upstream
-//! through every step in order, or not at all.
+//! Their fields are private, and each can only be built from the previous one. A request therefore reaches an
+//! upstream through every step in order, or not at all.
 
 mod authentication;
 mod buffering;
@@ -109,60 +109,59 @@ impl Routed {
     /// # Errors
     /// There is no configuration, no route for the path, method or protocol, or no leader has confirmed the
     /// configuration yet.
-    pub async fn find(checks: &StepServices, mut received: Received) -> Result<Self, Rejection> {
-        let mut looked = None;
-        let mut waited_with = None;
+    pub async fn find(services: &StepServices, mut received: Received) -> Result<Self, Rejection> {
+        let mut verification = None;
+        let mut awaited_key_set = None;
+
+        // Usually one pass. If a route matches on claims, the token is verified and the search is repeated.
         let found = loop {
-            let found = checks.routes.find(&received, looked.as_ref());
-            let has_cors = matches!(&found, Ok(Found::Route(rule)) if rule.cors.is_some());
-            if received.preflight().is_some() && !has_cors && !matches!(found, Ok(Found::NeedsToken(_))) {
+            let found = services.routes.find(&received, verification.as_ref());
+            if received.preflight().is_some() && !may_have_cors_policy(&found) {
+                // Route the preflight again, as an ordinary OPTIONS request for the upstream.
                 received.forward_preflight();
                 continue;
             }
-            match found {
+            let auth = match found {
                 Ok(Found::Route(rule)) => break Ok(rule),
-                Ok(Found::NeedsToken(who)) => {
-                    let PreRoutingAuth { verifiers, places, may_introspect: may_ask } = &*who;
-                    let now = checks.world.clock.wall();
-                    let credential = credential::find(places, received.headers(), received.query());
-                    let seen = checks.tokens.verify_for_routing(verifiers, places, credential, now);
-                    let seen = if seen.needs_introspection() && !may_ask {
-                        seen.with_error(UNACCEPTED_CREDENTIAL)
-                    } else if seen.needs_introspection() {
-                        let credential = credential::find(places, received.headers(), received.query());
-                        Box::pin(checks.tokens.introspect(
-                            verifiers,
-                            places,
-                            credential,
-                            received.address().into(),
-                        ))
-                        .await
-                    } else {
-                        seen
-                    };
-                    // With refreshed keys the token may be valid and match another route. Wait only once per
-                    // key set: during a canary rollout, the active keys may never become those of this
-                    // request's revision.
-                    let known = Some(verifiers.since());
-                    if seen.has_unknown_key()
-                        && waited_with != known
-                        && Box::pin(
-                            checks.new_keys.wait_for_new_keys(verifiers.since(), received.address().into()),
-                        )
-                        .await
-                    {
-                        waited_with = known;
-                        continue;
-                    }
-                    looked = Some(seen);
-                }
                 Err(rejection) => break Err(rejection),
+                Ok(Found::NeedsToken(auth)) => auth,
+            };
+
+            let PreRoutingAuth { verifiers, places, may_introspect } = &*auth;
+            let now = services.world.clock.wall();
+            let credential = credential::find(places, received.headers(), received.query());
+            let mut token = services.tokens.verify_for_routing(verifiers, places, credential, now);
+            if token.needs_introspection() {
+                token = if *may_introspect {
+                    let credential = credential::find(places, received.headers(), received.query());
+                    let client = received.address().into();
+                    Box::pin(services.tokens.introspect(verifiers, places, credential, client)).await
+                } else {
+                    token.with_error(UNACCEPTED_CREDENTIAL)
+                };
             }
+
+            // With refreshed keys the token may be valid and match another route. Wait only once per key set:
+            // during a canary rollout, the active keys may never become those of this request's revision.
+            let key_set = verifiers.since();
+            if token.has_unknown_key() && awaited_key_set != Some(key_set) {
+                let client = received.address().into();
+                let has_new_keys = Box::pin(services.new_keys.wait_for_new_keys(key_set, client)).await;
+                if has_new_keys {
+                    awaited_key_set = Some(key_set);
+                    continue;
+                }
+            }
+            verification = Some(token);
         };
-        if !matches!(found, Err(Rejection::NoConfiguration)) && !checks.freshness.serves() {
+
+        // A stale view also takes precedence over a 404 or 405.
+        let has_configuration = !matches!(found, Err(Rejection::NoConfiguration));
+        if has_configuration && !services.freshness.serves() {
             return Err(Rejection::StaleView);
         }
         let rule = found?;
+
         if rule.edits.needs_variables {
             let variables =
                 Variables::of(&rule.route, &received, rule.query_to_show(received.query()).as_deref());
@@ -173,9 +172,10 @@ impl Routed {
                 what: "the route does not allow an upgrade to this protocol",
             });
         }
+
         Ok(Self {
             rule,
-            verification: looked.map(Box::new),
+            verification: verification.map(Box::new),
             received,
             session: None,
             llm: None,
@@ -193,21 +193,35 @@ impl Routed {
 
     /// The response to a CORS preflight, if the route has a CORS policy.
     pub fn preflight(&self) -> Option<Response<Bytes>> {
-        let cors = self.rule.cors.as_ref().filter(|_| self.received.preflight().is_some())?;
-        Some(cors.preflight(self.received.headers()))
+        let cors = self.rule.cors.as_ref()?;
+        let is_preflight = self.received.preflight().is_some();
+        if is_preflight { Some(cors.preflight(self.received.headers())) } else { None }
     }
 
     /// The index of the route's credential source that holds the verified credential. `None`: none of them
     /// was used.
     fn verified_source(&self) -> Option<usize> {
         let AccessRule::Token(rule) = &self.rule.access else { return None };
-        let place = credential::position(&rule.locations, self.received.headers(), self.received.query());
         // Beside a session, a request may carry a credential that was rejected.
-        place.filter(|_| self.session.is_none() && self.selected_sources.is_none())
+        if self.session.is_some() || self.selected_sources.is_some() {
+            return None;
+        }
+
+        credential::position(&rule.locations, self.received.headers(), self.received.query())
     }
 }
 
-/// A request that passes its IP lists, its body limit and its rate limits by address or route. A flood of invalid tokens stops here.
+/// Whether the route that was found has a CORS policy, or the route is not known yet.
+fn may_have_cors_policy(found: &Result<Found, Rejection>) -> bool {
+    match found {
+        Ok(Found::Route(rule)) => rule.cors.is_some(),
+        Ok(Found::NeedsToken(_)) => true,
+        Err(_) => false,
+    }
+}
+
+/// A request that passes its IP lists, its body limit and its rate limits by address or route. A flood of
+/// invalid tokens stops here.
 #[derive(Debug)]
 pub struct PreAuthLimited {
     routed: Routed,
@@ -215,13 +229,14 @@ pub struct PreAuthLimited {
 }
 
 impl PreAuthLimited {
-    /// Applies the limits that need no identity, and charges such quotas. `body_bytes_max` is the node's body limit.
+    /// Applies the limits that need no identity, and charges such quotas. `body_bytes_max` is the node's body
+    /// limit.
     ///
     /// # Errors
-    /// The client's address is denied, the body is too large, the API version is retired, a quota is exhausted or
-    /// undecided, or the node is overloaded.
+    /// The client's address is denied, the body is too large, the API version is retired, a quota is
+    /// exhausted or undecided, or the node is overloaded.
     pub async fn check(
-        checks: &StepServices,
+        services: &StepServices,
         mut routed: Routed,
         body_bytes_max: u64,
         receipt: &mut Receipt<'_>,
@@ -230,19 +245,21 @@ impl PreAuthLimited {
             lists.check(routed.received.address())?;
         }
         routed.received.limit_body(routed.rule.route.body_bytes_max.unwrap_or(body_bytes_max))?;
+
         let rule = &routed.rule;
         let received = &routed.received;
         if let Some(lifecycle) = &rule.lifecycle
-            && lifecycle.is_past_sunset(checks.world.clock.wall())
+            && lifecycle.is_past_sunset(services.world.clock.wall())
         {
             return Err(Rejection::VersionGone { version: lifecycle.version.clone() });
         }
+
         let phase = &rule.pre_auth_charges;
         if phase.is_empty() {
             return Ok(Self { routed, charged: None });
         }
         let charging =
-            Charging { services: checks, rule, phase, received, auth: AuthResult::default(), metered: None };
+            Charging { services, rule, phase, received, auth: AuthResult::default(), metered: None };
         let charged = charging.charge(receipt).await?;
         Ok(Self { routed, charged })
     }
@@ -280,13 +297,14 @@ fn owner_of(identity: Option<&Identity>, rule: &RouteRule) -> Owner {
     Owner::of(tenant, client, &rule.route.name)
 }
 
-/// A request that has paid or reserved all its charges. Its [`Settlement`](router::charging::settlement::Settlement) holds the reservations.
+/// A request that has paid or reserved all its charges. Its
+/// [`Settlement`](router::charging::settlement::Settlement) holds the reservations.
 #[derive(Debug)]
 pub struct Admitted {
     authenticated: Authenticated,
     charged: Option<Box<PaidCharges>>,
     /// The index of its upstream in the route. `None`: the route responds directly.
-    place: Option<usize>,
+    upstream_index: Option<usize>,
 }
 
 impl Admitted {
@@ -296,22 +314,25 @@ impl Admitted {
     /// No upstream serves the request's partition, a quota is exhausted or undecided, or the node is
     /// overloaded.
     pub async fn admit(
-        checks: &StepServices,
+        services: &StepServices,
         estimated: Estimated,
         receipt: &mut Receipt<'_>,
     ) -> Result<Self, Rejection> {
         let (mut authenticated, metered) = estimated.into_parts();
         let Routed { received, rule, .. } = &authenticated.limited.routed;
         let auth = authenticated.result();
-        let place = rule.upstream_index(received, auth)?;
-        let Some(metered) = metered else {
-            let charging =
-                Charging { services: checks, rule, phase: &rule.charges, received, auth, metered: None };
-            let charged = if rule.charges.is_empty() { None } else { charging.charge(receipt).await? };
-            return Ok(Self { authenticated, charged, place });
+        let upstream_index = rule.upstream_index(received, auth)?;
+
+        let charged = match metered {
+            Some(metered) => Box::pin(authenticated.charge_metered(services, metered, receipt)).await?,
+            None if rule.charges.is_empty() => None,
+            None => {
+                let charging =
+                    Charging { services, rule, phase: &rule.charges, received, auth, metered: None };
+                charging.charge(receipt).await?
+            }
         };
-        let charged = Box::pin(authenticated.charge_metered(checks, metered, receipt)).await?;
-        Ok(Self { authenticated, charged, place })
+        Ok(Self { authenticated, charged, upstream_index })
     }
 
     pub fn rule(&self) -> &Arc<RouteRule> {
@@ -345,14 +366,17 @@ impl Admitted {
     pub fn owner(&self) -> Owner {
         owner_of(self.authenticated.identity.as_deref(), self.rule())
     }
+
     pub fn received(&self) -> &Received {
         &self.authenticated.limited.routed.received
     }
 
     /// Identifies the caller in cache and idempotency keys.
     pub fn caller(&self) -> CallerId {
-        let forward_auth = self.rule().forward_auth.as_ref().zip(self.forward_auth_headers());
-        let result = forward_auth.map(|(rule, answer)| rule.result(answer)).unwrap_or_default();
+        let result = match (&self.rule().forward_auth, self.forward_auth_headers()) {
+            (Some(forward_auth), Some(headers)) => forward_auth.result(headers),
+            _ => Default::default(),
+        };
         CallerId::new(self.authenticated.identity.as_deref(), result, self.received().host())
     }
 
@@ -368,17 +392,17 @@ impl Admitted {
     }
 
     pub fn destination(self) -> Destination {
-        match self.place {
-            Some(place) => Destination::Upstream(UpstreamBound { admitted: self, upstream_index: place }),
+        match self.upstream_index {
+            Some(upstream_index) => Destination::Upstream(UpstreamBound { admitted: self, upstream_index }),
             None => Destination::Direct(self),
         }
     }
 
     /// The request, and for the admission stamp its charges before and after authentication.
     pub(crate) fn into_parts(self) -> (Parts, ClientBody, Arrival, [Option<Box<PaidCharges>>; 2]) {
-        let PreAuthLimited { routed, charged: spent } = self.authenticated.limited;
+        let PreAuthLimited { routed, charged: pre_auth_charged } = self.authenticated.limited;
         let (parts, body, arrival) = routed.received.into_parts();
-        (parts, body, arrival, [spent, self.charged])
+        (parts, body, arrival, [pre_auth_charged, self.charged])
     }
 }
 

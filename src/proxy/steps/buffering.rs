@@ -1,4 +1,5 @@
-//! Reads a request body into memory, for the steps that need all of it, and inspects a large one off the worker thread.
+//! Reads a request body into memory, for the steps that need all of it, and inspects a large one off the
+//! worker thread.
 
 use bytes::Bytes;
 use http_body::Body;
@@ -9,8 +10,17 @@ use message::rejection::Rejection;
 
 use super::{Authenticated, Routed, StepServices, owner_of};
 
+/// The result of reading a request body into memory.
+pub(super) enum Buffered<T> {
+    Whole(T),
+    /// The body exceeds its size limit or the caller's share of memory. The request keeps its whole body, and
+    /// can still be forwarded.
+    OverLimit(Rejection),
+}
+
 impl Authenticated {
-    /// Runs `work` within the caller's share of the CPU pool. Boxed, so that it does not enlarge the future of every request.
+    /// Runs `work` within the caller's share of the CPU pool. Boxed, so that it does not enlarge the future
+    /// of every request.
     pub(super) fn off_worker<'s, T: Send + 'static>(
         &self,
         services: &'s StepServices,
@@ -25,33 +35,33 @@ impl Authenticated {
         })
     }
 
-    /// Takes the body from the request. If it exceeds `bytes_max`, or the caller's share of `buffers` (`overloaded`), the
-    /// inner result is that rejection, and the request can still be forwarded with its whole body.
+    /// Moves the request's body into a buffer. `overloaded` is the rejection for a caller that has used up
+    /// its share of `buffers`.
     pub(super) async fn buffer_body(
         &mut self,
         bytes_max: u64,
         buffers: &BufferBudget,
         overloaded: Rejection,
-    ) -> Result<Result<BodyBuffer, Rejection>, BodyError> {
+    ) -> Result<Buffered<BodyBuffer>, BodyError> {
         let Routed { received, rule, .. } = &mut self.limited.routed;
         if received.declared_bytes() > bytes_max {
-            return Ok(Err(Rejection::BodyTooLarge { bytes_max }));
+            return Ok(Buffered::OverLimit(Rejection::BodyTooLarge { bytes_max }));
         }
+
         let mut body = received.take_body();
         let expected_bytes = body.size_hint().exact().unwrap_or(bytes_max);
         let mut buffer = buffers.buffer(owner_of(self.identity.as_deref(), rule), expected_bytes as usize);
+
         while let Some(data) = next_data(&mut body).await? {
             let is_too_large = (buffer.as_ref().len() + data.len()) as u64 > bytes_max;
             if is_too_large || buffer.push(&data).is_err() {
+                // Put back what has been read.
                 *received.body_mut() = body.preceded_by(vec![buffer.finish(Vec::new()), data]);
-                return Ok(Err(if is_too_large {
-                    Rejection::BodyTooLarge { bytes_max }
-                } else {
-                    overloaded
-                }));
+                let rejection = if is_too_large { Rejection::BodyTooLarge { bytes_max } } else { overloaded };
+                return Ok(Buffered::OverLimit(rejection));
             }
         }
-        Ok(Ok(buffer))
+        Ok(Buffered::Whole(buffer))
     }
 }
 

@@ -1,8 +1,8 @@
 //! Charges one phase of a route's quotas: token buckets and accounts together, or none of them.
 //!
-//! Accounts are reserved first, because dropping a reservation returns it, whereas a bucket's tokens are spent at once.
-//! The common case is synchronous. A request that has to wait computes its charges again in a boxed future, so the future
-//! of every other request does not have to hold them.
+//! Accounts are reserved first, because dropping a reservation returns it, whereas a bucket's tokens are
+//! spent at once. The common case is synchronous. A request that has to wait computes its charges again in a
+//! boxed future, so the future of every other request does not have to hold them.
 
 mod llm_queue;
 
@@ -11,6 +11,7 @@ use config::ids::TenantId;
 use message::received::Received;
 use message::rejection::{AccountRejection, Rejection};
 use quota::accounts::{AccountCharge, AccountError, AccountReservation};
+use quota::cost::Cost;
 use quota::{Admission, Charge, ChargeIndexes, QuotaError, QuotaRule, QuotaStatuses};
 use router::RouteRule;
 use router::charging::charges::{ChargePhase, ChargeRule};
@@ -68,7 +69,8 @@ pub(super) struct Charging<'c> {
     pub(super) metered: Option<&'c Estimate<'c>>,
 }
 
-/// The stamp, if one was requested and a token bucket was charged.
+/// The charges for the admission stamp. `Ok(None)`: the request is admitted, but needs no stamp or has
+/// charged no token bucket.
 type Charged = Result<Option<Box<PaidCharges>>, Rejection>;
 
 /// What this node lacks to decide without the leader.
@@ -78,7 +80,24 @@ enum Lacking {
     Tokens,
 }
 
+/// The result of charging a phase from what this node holds.
+enum LocalDecision {
+    /// See [`Charged`] for the value.
+    Admitted(Option<Box<PaidCharges>>),
+    /// Nothing was charged.
+    MustWait(Lacking),
+}
+
+/// The result of reserving a phase's accounts from what this node holds.
+enum AccountDecision {
+    NoAccounts,
+    Reserved(AccountReservation),
+    MustWait,
+}
+
 impl Charging<'_> {
+    /// Charges the quotas of the phase, except those from which the tenant is exempt.
+    ///
     /// # Errors
     /// A quota is exhausted or undecided, or the node is overloaded. Nothing was charged.
     pub(super) async fn charge(&self, receipt: &mut Receipt<'_>) -> Charged {
@@ -90,16 +109,19 @@ impl Charging<'_> {
         }
     }
 
+    /// The phase without the buckets from which the tenant is exempt. `None`: the whole phase applies.
     fn without_exemptions(&self) -> Option<Box<ChargePhase>> {
         let bucket_of = |key: &QuotaKey| Some(key.of(&self.key_source(self.received.headers())));
         self.services.tenants.without_exemptions(self.phase, self.tenant()?, bucket_of)
     }
 
     async fn charge_all(&self, receipt: &mut Receipt<'_>) -> Charged {
-        let paid = match self.try_charge(receipt) {
-            Ok(charged) => charged?,
-            Err(lacking) => Box::pin(self.wait(lacking, receipt)).await?,
+        let decision = self.try_charge(receipt)?;
+        let paid = match decision {
+            LocalDecision::Admitted(paid) => paid,
+            LocalDecision::MustWait(lacking) => Box::pin(self.wait_and_charge(lacking, receipt)).await?,
         };
+
         if !self.phase.shadow_buckets.is_empty() {
             Box::pin(self.charge_shadow_buckets(receipt)).await;
         }
@@ -107,51 +129,69 @@ impl Charging<'_> {
     }
 
     /// Decides from what this node holds.
-    fn try_charge(&self, receipt: &mut Receipt<'_>) -> Result<Charged, Lacking> {
+    fn try_charge(&self, receipt: &mut Receipt<'_>) -> Result<LocalDecision, Rejection> {
         let headers = self.rule.headers_for_decisions(self.received, self.auth);
         let source = self.key_source(&headers);
-        let reservation = match self.try_reserve_accounts(&source).ok_or(Lacking::Accounts)? {
-            Ok(reservation) => reservation,
-            Err(rejection) => return Ok(Err(rejection)),
+
+        let reservation = match self.try_reserve_accounts(&source)? {
+            AccountDecision::NoAccounts => None,
+            AccountDecision::Reserved(reservation) => Some(reservation),
+            AccountDecision::MustWait => return Ok(LocalDecision::MustWait(Lacking::Accounts)),
         };
         if self.phase.buckets.is_empty() {
             self.admit_accounts(reservation, receipt);
-            return Ok(Ok(None));
+            return Ok(LocalDecision::Admitted(None));
         }
+
+        // Unless the buckets admit the request, `reservation` is dropped, which returns it to the accounts.
         let charges = self.bucket_charges(&self.phase.buckets, &source);
         match self.services.quotas.try_admit(&charges) {
-            Some(Ok(ref mut admission)) => Ok(Ok(self.admit(reservation, &charges, admission, receipt))),
-            Some(Err(error)) => Ok(Err(self.bucket_rejection(error, &charges))),
-            None => Err(Lacking::Tokens),
+            Some(Ok(ref mut admission)) => {
+                let paid = self.admit(reservation, &charges, admission, receipt);
+                Ok(LocalDecision::Admitted(paid))
+            }
+            Some(Err(error)) => Err(self.bucket_rejection(error, &charges)),
+            None => Ok(LocalDecision::MustWait(Lacking::Tokens)),
         }
     }
 
-    /// Waits for the buckets without holding the accounts, or the reverse. Only a request that has to wait for both holds
-    /// its accounts while it waits for tokens.
-    async fn wait(&self, lacking: Lacking, receipt: &mut Receipt<'_>) -> Charged {
+    /// Waits for the buckets without holding the accounts, or the reverse. Only a request that has to wait
+    /// for both holds its accounts while it waits for tokens.
+    async fn wait_and_charge(&self, lacking: Lacking, receipt: &mut Receipt<'_>) -> Charged {
         let headers = self.rule.headers_for_decisions(self.received, self.auth);
         let source = self.key_source(&headers);
         let quotas = &self.services.quotas;
         let charges = self.bucket_charges(&self.phase.buckets, &source);
         let rejection = |error| self.bucket_rejection(error, &charges);
+
         if lacking == Lacking::Accounts {
             // A rate-limited request must not cost a log entry for its accounts.
             if let Some(error) = quotas.cached_rejection(&charges) {
                 return Err(rejection(error));
             }
         } else if !self.phase.accounts.is_empty() {
+            // Wait for the tokens first, but do not spend them before the accounts are reserved.
             let pending = quotas.reserve_for(self.tenant(), &charges).await.map_err(rejection)?;
-            let reserved = if pending.has_local_shares() {
-                Some(self.reserve_accounts(&source).await)
+            let reservation = if pending.has_local_shares() {
+                // Dropping `pending` would waste its tokens, so it is kept during the wait.
+                self.reserve_accounts(&source).await?
             } else {
-                self.try_reserve_accounts(&source)
+                match self.try_reserve_accounts(&source)? {
+                    AccountDecision::Reserved(reservation) => Some(reservation),
+                    AccountDecision::NoAccounts | AccountDecision::MustWait => None,
+                }
             };
-            if let Some(reservation) = reserved.transpose()?
+
+            // The commit fails if a lease has expired or a draw was used up in the meantime.
+            if let Some(reservation) = reservation
                 && let Some(admission) = &mut pending.commit()
             {
-                return Ok(self.admit(reservation, &charges, admission, receipt));
+                return Ok(self.admit(Some(reservation), &charges, admission, receipt));
             }
         }
+
+        // The request holds nothing here. It waits for its accounts, and keeps them while it waits for
+        // tokens.
         let reservation = self.reserve_accounts(&source).await?;
         if charges.is_empty() {
             self.admit_accounts(reservation, receipt);
@@ -169,19 +209,19 @@ impl Charging<'_> {
         receipt.settlement_of(self.received).add_shadow_buckets(rules, amounts(&charges), admission);
     }
 
-    /// `None`: the request must wait. `Ok(None)`: the phase has no accounts.
     #[inline]
-    fn try_reserve_accounts(
-        &self,
-        source: &KeySource<'_>,
-    ) -> Option<Result<Option<AccountReservation>, Rejection>> {
+    fn try_reserve_accounts(&self, source: &KeySource<'_>) -> Result<AccountDecision, Rejection> {
         if self.phase.accounts.is_empty() {
-            return Some(Ok(None));
+            return Ok(AccountDecision::NoAccounts);
         }
+
         let charges = self.account_charges(source);
         let label = |index: usize| self.phase.accounts[index].key.label(source);
-        let reserved = self.services.accounts.try_reserve(self.tenant(), &charges, &label)?;
-        Some(reserved.map(Some).map_err(|error| self.account_rejection(error, &charges)))
+        match self.services.accounts.try_reserve(self.tenant(), &charges, &label) {
+            Some(Ok(reservation)) => Ok(AccountDecision::Reserved(reservation)),
+            Some(Err(error)) => Err(self.account_rejection(error, &charges)),
+            None => Ok(AccountDecision::MustWait),
+        }
     }
 
     /// `None`: the phase has no accounts.
@@ -192,6 +232,7 @@ impl Charging<'_> {
         if self.phase.accounts.is_empty() {
             return Ok(None);
         }
+
         let charges = self.account_charges(source);
         let label = |index: usize| self.phase.accounts[index].key.label(source);
         let reserved = self.services.accounts.reserve(self.tenant(), &charges, &label).await;
@@ -208,25 +249,25 @@ impl Charging<'_> {
     ) -> Option<Box<PaidCharges>> {
         self.admit_accounts(reservation, receipt);
         if let Some(late) = admission.late.take() {
-            receipt.settlement_of(self.received).add_late_buckets(
-                &self.phase.buckets,
-                amounts(charges),
-                late,
-            );
+            let settlement = receipt.settlement_of(self.received);
+            settlement.add_late_buckets(&self.phase.buckets, amounts(charges), late);
         }
+
         if receipt.statuses.is_empty() {
             std::mem::swap(receipt.statuses, &mut admission.statuses);
         } else {
             receipt.statuses.append(&mut admission.statuses);
         }
-        receipt.is_stamped.then(|| {
-            Box::new(PaidCharges {
-                charges: charges.into(),
-                at: admission.at,
-                shared: admission.shared.clone(),
-                allowed: admission.allowed.clone(),
-            })
-        })
+
+        if !receipt.is_stamped {
+            return None;
+        }
+        Some(Box::new(PaidCharges {
+            charges: charges.into(),
+            at: admission.at,
+            shared: admission.shared.clone(),
+            allowed: admission.allowed.clone(),
+        }))
     }
 
     fn admit_accounts(&self, reservation: Option<AccountReservation>, receipt: &mut Receipt<'_>) {
@@ -252,12 +293,23 @@ impl Charging<'_> {
         let charge = |rule: &ChargeRule<QuotaRule>| Charge {
             quota: rule.quota.clone(),
             key: self.services.tenants.bucket(&rule.key, source),
-            // Even a free request reserves a token, because no lease is granted for none.
-            cost: u32::try_from(rule.cost.reservation(self.metered.map(|it| &it.cost)).max(1))
-                .unwrap_or(u32::MAX),
+            cost: self.tokens_to_reserve(rule),
             is_late: rule.cost.is_late(),
         };
         rules.iter().map(charge).collect()
+    }
+
+    #[inline]
+    fn tokens_to_reserve(&self, rule: &ChargeRule<QuotaRule>) -> u32 {
+        let tokens = rule.cost.reservation(self.estimated_cost());
+        // Even a free request reserves one token, because no lease is granted for zero tokens.
+        u32::try_from(tokens.max(1)).unwrap_or(u32::MAX)
+    }
+
+    /// `None`: the route has no meter.
+    #[inline]
+    fn estimated_cost(&self) -> Option<&Cost> {
+        self.metered.map(|estimate| &estimate.cost)
     }
 
     fn account_charges(&self, source: &KeySource<'_>) -> AccountCharges {
@@ -265,7 +317,7 @@ impl Charging<'_> {
             rule: rule.quota.clone(),
             key: rule.key.of(source),
             overflow: rule.key.overflow_of(source),
-            amount: rule.cost.reservation(self.metered.map(|it| &it.cost)),
+            amount: rule.cost.reservation(self.estimated_cost()),
         });
         charges.collect()
     }
@@ -274,14 +326,14 @@ impl Charging<'_> {
     fn account_rejection(&self, error: AccountError, charges: &[AccountCharge]) -> Rejection {
         let StepServices { tenants, accounts, .. } = self.services;
         let may_change = self.tenant().is_some_and(|tenant| tenants.has_scheduled_change(tenant));
-        Rejection::Account(Box::new(
-            AccountRejection::new(error, charges).explained(charges, accounts, may_change),
-        ))
+        let rejection = AccountRejection::new(error, charges).explained(charges, accounts, may_change);
+        Rejection::Account(Box::new(rejection))
     }
 
     /// A reservation that can never fit its bucket gets an error that clients do not retry.
     fn bucket_rejection(&self, error: QuotaError, charges: &[Charge]) -> Rejection {
         let QuotaError::Exceeded { violated, .. } = &error else { return error.into() };
+
         // A tenant record can set a burst below a fixed cost.
         let exceeds_burst = |charge: &Charge| {
             let mut statuses = violated.iter().map(|violation| &violation.status);
@@ -310,6 +362,7 @@ impl StepServices {
         receipt: &mut Receipt<'_>,
     ) -> Result<(), Rejection> {
         phase.named_tenants().try_for_each(|tenant| self.tenants.reject_suspended(tenant))?;
+
         let auth = AuthResult { identity: Some(identity), forward_auth: None };
         let charging = Charging { services: self, rule: &check.rule, phase, received, auth, metered: None };
         charging.charge(receipt).await.map(drop)
@@ -319,9 +372,11 @@ impl StepServices {
     pub fn reject_oversized(&self, charge: &Charge) -> Option<Rejection> {
         let reservation = u64::from(charge.cost);
         let reservation_max = self.quotas.cost_max(charge);
-        let rejection =
-            || Rejection::ReservationTooLarge { quota: charge.quota.clone(), reservation, reservation_max };
-        (1..reservation).contains(&reservation_max).then(rejection)
+        if reservation_max == 0 || reservation <= reservation_max {
+            return None;
+        }
+
+        Some(Rejection::ReservationTooLarge { quota: charge.quota.clone(), reservation, reservation_max })
     }
 }
 

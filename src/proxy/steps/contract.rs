@@ -1,4 +1,5 @@
-//! The validation step: checks a request against the OpenAPI contract of its route. Also serves the published contract.
+//! The validation step: checks a request against the OpenAPI contract of its route. Also serves the published
+//! contract.
 
 use std::sync::Arc;
 
@@ -13,19 +14,20 @@ use router::policy::contract_rule::ContractRule;
 use telemetry::operations::{Validation, Violation};
 use world::capacity::Owner;
 
-use super::buffering::next_data;
+use super::buffering::{Buffered, next_data};
 use super::{Authenticated, PreAuthLimited, Routed, StepServices};
 
 /// A body of this size that arrives in one piece needs no buffer.
 const UNBUFFERED_BYTES_MAX: u64 = 16 << 10;
-/// Larger bodies are validated off the worker thread. A schema with hundreds of branches takes some milliseconds for this size.
+/// Larger bodies are validated off the worker thread. A schema with hundreds of branches takes some
+/// milliseconds for this size.
 const INLINE_BYTES_MAX: usize = 16 << 10;
 /// A parsed value takes more memory than its text, so the body limit also bounds the number of values.
 const BYTES_PER_VALUE: u64 = 8;
 const OVERLOADED: Rejection = Rejection::Overloaded { what: "too many buffered bodies are in memory" };
 
 /// Whether a request conforms to its contract.
-type Conformance<T = ()> = Result<T, Rejection>;
+type Conformance = Result<(), Rejection>;
 
 impl PreAuthLimited {
     /// The published contract, if the request is for it. It names the origin of the request as its server.
@@ -37,14 +39,14 @@ impl PreAuthLimited {
         buffers: &BufferBudget,
     ) -> Result<Option<Box<Response<Bytes>>>, Rejection> {
         let Routed { received, rule, .. } = &self.routed;
-        let Some(served) = rule.contract.as_ref().map(|contract| &contract.served) else { return Ok(None) };
-        let publication =
-            served.publication.as_ref().filter(|publication| publication.path == received.path());
-        let Some(publication) =
-            publication.filter(|_| matches!(*received.method(), Method::GET | Method::HEAD))
-        else {
+        let Some(contract) = &rule.contract else { return Ok(None) };
+        let served = &contract.served;
+        let Some(publication) = &served.publication else { return Ok(None) };
+        if publication.path != received.path() || !matches!(*received.method(), Method::GET | Method::HEAD) {
             return Ok(None);
-        };
+        }
+
+        // The document is stored in two halves, and the list of servers goes between them.
         let servers = serde_json::json!([{"url": format!("{}{}", received.visit().origin, served.base)}]);
         let parts = [&publication.json[0], &servers.to_string(), &publication.json[1]];
         let owner = Owner::client(&Arc::from("(published contracts)"));
@@ -52,6 +54,7 @@ impl PreAuthLimited {
         for part in parts {
             buffer.push(part.as_bytes()).map_err(|_| OVERLOADED)?;
         }
+
         let mut response = Response::new(buffer.finish(Vec::new()));
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
@@ -64,10 +67,12 @@ impl PreAuthLimited {
 pub struct Validated(Authenticated);
 
 impl Validated {
-    /// Validates the request, and selects the costs of its operation. Records the operation and any violation in `validation`.
+    /// Validates the request, and selects the costs of its operation. Records the operation and any violation
+    /// in `validation`.
     ///
     /// # Errors
-    /// The body cannot be read, or the route enforces its contract and the request cannot be shown to conform.
+    /// The body cannot be read, or the route enforces its contract and the request cannot be shown to
+    /// conform.
     pub async fn check(
         services: &StepServices,
         mut request: Authenticated,
@@ -102,26 +107,28 @@ impl Authenticated {
         let name = contract.settings.name.clone();
         let validation =
             validation.insert(Box::new(Validation { contract: name, operation: None, violation: None }));
+
         let call = match contract.find(&self.limited.routed.received) {
             Ok(Some(call)) => call,
-            found => return apply_mode(contract.settings.mode, found.map(drop), validation),
+            Ok(None) => return Ok(()),
+            Err(rejection) => return apply_mode(contract.settings.mode, Err(rejection), validation),
         };
         let mut operation = call.operation;
         validation.operation = Some(Arc::clone(&operation.id));
         let mode = contract.mode(&operation.id);
+
         if !self.meets(&contract.security, operation) {
             let selected = Box::pin(self.select_credentials(services, &contract.security, operation)).await;
             // Report mode for one operation must not open it to other callers.
-            apply_mode(
-                if mode == Mode::Enforce { mode } else { contract.settings.mode },
-                selected,
-                validation,
-            )?;
+            let security_mode = if mode == Mode::Enforce { mode } else { contract.settings.mode };
+            apply_mode(security_mode, selected, validation)?;
         }
-        let mut conformance = self.check(services, &call, contract, buffers).await?;
+
+        let mut conformance = self.check_call(services, &call, contract, buffers).await?;
         if conformance.is_err() {
+            // The request may be meant for another operation with the same security requirements.
             for twin in call.twins() {
-                if self.check(services, &twin, contract, buffers).await?.is_ok() {
+                if self.check_call(services, &twin, contract, buffers).await?.is_ok() {
                     operation = twin.operation;
                     validation.operation = Some(Arc::clone(&operation.id));
                     conformance = Ok(());
@@ -129,13 +136,16 @@ impl Authenticated {
                 }
             }
         }
+
+        // An operation with its own cost, or an anonymous caller, uses a variant of the route.
         if let Some(rule) = contract.variant(&operation.id, self.identity.is_none()) {
             self.limited.routed.rule = Arc::clone(rule);
         }
         apply_mode(mode, conformance, validation)
     }
 
-    async fn check(
+    /// Validates the parameters and the body against one operation. Fails only if the body cannot be read.
+    async fn check_call(
         &mut self,
         services: &StepServices,
         call: &Call<'_>,
@@ -145,28 +155,36 @@ impl Authenticated {
         let received = &mut self.limited.routed.received;
         // The stream of an extended CONNECT is not a body.
         let mut has_body = !received.body_mut().is_empty() && received.protocol().is_none();
-        let check = match has_body.then(|| call.operation.body_check(received)) {
-            Some(Ok(check)) => check,
-            // A body of unknown length may turn out to be empty.
-            Some(Err(rejection)) if self.read_whole(0, buffers).await?.is_err() => return Ok(Err(rejection)),
-            _ => {
-                has_body = false;
-                None
+        let mut body_check = None;
+        if has_body {
+            match call.operation.body_check(received) {
+                Ok(check) => body_check = check,
+                // The operation does not accept such a body. But a body of unknown length may turn out to be
+                // empty, which reading it with a limit of 0 bytes shows.
+                Err(rejection) => match self.read_whole(0, buffers).await? {
+                    Buffered::Whole(_) => has_body = false,
+                    Buffered::OverLimit(_) => return Ok(Err(rejection)),
+                },
             }
-        };
+        }
+
         let received = &self.limited.routed.received;
         let tolerated = &contract.settings.tolerate;
-        let parameters = call.check_parameters(received, tolerated, |name| contract.is_supplied(name));
-        let Some(check) = check.filter(|_| parameters.is_ok()) else {
-            return Ok(
-                parameters.and_then(|()| if has_body { Ok(()) } else { call.check_absent_body(received) })
-            );
-        };
+        if let Err(rejection) = call.check_parameters(received, tolerated, |name| contract.is_supplied(name))
+        {
+            return Ok(Err(rejection));
+        }
+
+        if !has_body {
+            return Ok(call.check_absent_body(received));
+        }
+        let Some(check) = body_check else { return Ok(Ok(())) };
         let bytes_max = check.bytes_max(contract.settings.body_bytes_max);
         let body = match self.read_whole(bytes_max, buffers).await? {
-            Ok(body) => body,
-            Err(rejection) => return Ok(check.unbuffered(rejection)),
+            Buffered::Whole(body) => body,
+            Buffered::OverLimit(rejection) => return Ok(check.unbuffered(rejection)),
         };
+
         let values_max = (bytes_max / BYTES_PER_VALUE) as usize;
         if body.len() <= INLINE_BYTES_MAX {
             return Ok(check.run(&contract.served.compiled, &body, values_max, tolerated));
@@ -174,7 +192,10 @@ impl Authenticated {
         let compiled = Arc::clone(&contract.served.compiled);
         let tolerated = tolerated.clone();
         let validate = move || check.run(&compiled, &body, values_max, &tolerated);
-        Ok(self.off_worker(services, validate).await.unwrap_or_else(Err))
+        match self.off_worker(services, validate).await {
+            Ok(conformance) => Ok(conformance),
+            Err(overloaded) => Ok(Err(overloaded)),
+        }
     }
 
     /// Reads the body unless it is too large. Either way, the request can still be forwarded with all of it.
@@ -182,27 +203,36 @@ impl Authenticated {
         &mut self,
         bytes_max: u64,
         buffers: &BufferBudget,
-    ) -> Result<Conformance<Bytes>, BodyError> {
+    ) -> Result<Buffered<Bytes>, BodyError> {
         let received = &mut self.limited.routed.received;
         let declared_bytes = received.declared_bytes();
+
+        // A small body that arrives in one piece needs no buffer.
         if (1..=UNBUFFERED_BYTES_MAX.min(bytes_max)).contains(&declared_bytes) {
             let mut body = received.take_body();
             let first = next_data(&mut body).await?.unwrap_or_default();
             if first.len() as u64 == declared_bytes && body.is_empty() {
                 *received.body_mut() = ClientBody::from_bytes(first.clone());
-                return Ok(Ok(first));
+                return Ok(Buffered::Whole(first));
             }
             *received.body_mut() = body.preceded_by(vec![first]);
         }
-        let buffer = self.buffer_body(bytes_max, buffers, OVERLOADED).await?;
-        let whole = buffer.map(|buffer| buffer.finish(Vec::new()));
-        Ok(whole.inspect(|whole| self.limited.routed.received.replace_body(whole.clone())))
+
+        match self.buffer_body(bytes_max, buffers, OVERLOADED).await? {
+            Buffered::Whole(buffer) => {
+                let body = buffer.finish(Vec::new());
+                self.limited.routed.received.replace_body(body.clone());
+                Ok(Buffered::Whole(body))
+            }
+            Buffered::OverLimit(rejection) => Ok(Buffered::OverLimit(rejection)),
+        }
     }
 }
 
 /// Records the first violation of a request, and rejects the request if `mode` enforces.
 fn apply_mode(mode: Mode, conformance: Conformance, validation: &mut Validation) -> Result<(), Rejection> {
     let Err(rejection) = conformance else { return Ok(()) };
+
     if rejection.fault() == Fault::Client {
         validation.violation.get_or_insert_with(|| Violation {
             reason: rejection.slug(),
@@ -210,5 +240,6 @@ fn apply_mode(mode: Mode, conformance: Conformance, validation: &mut Validation)
             mode,
         });
     }
+
     if mode == Mode::Enforce { Err(rejection) } else { Ok(()) }
 }

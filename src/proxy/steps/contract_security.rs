@@ -1,4 +1,5 @@
-//! Applies the security requirements of a contract: operations without a credential, and those that need another one or several.
+//! Applies the security requirements of a contract: operations without a credential, and those that need
+//! another one or several.
 
 use std::sync::Arc;
 
@@ -8,24 +9,31 @@ use message::rejection::Rejection;
 use openapi::contract::Operation;
 use openapi::contract::security::{Presented, SecurityPolicy};
 
+use super::authentication::allows_introspection;
 use super::{Authenticated, Routed, StepServices};
 
 impl Routed {
     /// Lets a request that failed authentication call an operation that needs no credential.
     ///
     /// # Errors
-    /// `rejection`, for any other operation. Also if the credential is optional, because a client must learn that its own is invalid.
+    /// `rejection`, for any other operation. Also if the credential is optional, because a client must learn
+    /// that its own is invalid.
     pub(super) fn continue_anonymously(&mut self, rejection: Rejection) -> Result<(), Rejection> {
-        let contract = self.rule.contract.as_ref().filter(|contract| contract.settings.allow_anonymous);
-        let call = contract.and_then(|contract| contract.find(&self.received).ok()?);
-        let is_allowed = call.is_some_and(|call| match &rejection {
+        let Some(contract) = &self.rule.contract else { return Err(rejection) };
+        if !contract.settings.allow_anonymous {
+            return Err(rejection);
+        }
+        let Ok(Some(call)) = contract.find(&self.received) else { return Err(rejection) };
+
+        let is_allowed = match &rejection {
             Rejection::Auth(AuthError::Missing) => call.operation.allows_anonymous(),
             Rejection::Auth(_) => call.operation.security.iter().all(|it| it.schemes.is_empty()),
             _ => false,
-        });
+        };
         if !is_allowed {
             return Err(rejection);
         }
+
         self.session = None;
         self.selected_sources = Some(Sources::default());
         Ok(())
@@ -38,23 +46,25 @@ impl Routed {
         rule: &TokenRule,
         source: Option<usize>,
     ) -> Result<Option<Arc<Identity>>, AuthError> {
-        let places = source.map_or(&[][..], |index| &rule.locations[index..=index]);
+        let places = match source {
+            Some(index) => &rule.locations[index..=index],
+            None => &[],
+        };
         let found = credential::find(places, self.received.headers(), self.received.query());
         if source.is_some() && found.is_err() {
             return Ok(None);
         }
+
         let now = services.world.clock.wall();
         let mut verification =
             services.tokens.verify_for_routing(&rule.verifiers, &rule.locations, found.clone(), now);
-        if verification.needs_introspection()
-            && rule.verifiers.introspection_issuer().is_some_and(|it| rule.issuers.contains(it))
-        {
+        if verification.needs_introspection() && allows_introspection(rule) {
             let client = self.received.address().into();
             verification =
                 services.tokens.introspect(&rule.verifiers, &rule.locations, found.clone(), client).await;
         }
-        let caller = &self.received.arrival().caller;
-        let certificate = caller.certificate.as_ref().filter(|_| !caller.is_trusted);
+
+        let certificate = self.client_certificate();
         let identity = services.tokens.authenticate(
             &self.rule.access,
             |_| found,
@@ -76,8 +86,8 @@ impl Authenticated {
         Some(Presented { identity: self.identity.clone()?, source: self.limited.routed.verified_source() })
     }
 
-    /// Verifies the request's other credentials too. The first one that the operation uses becomes the caller's identity, so nothing is
-    /// done in the name of one credential with the rights of another.
+    /// Verifies the request's other credentials too. The first one that the operation uses becomes the
+    /// caller's identity, so nothing is done in the name of one credential with the rights of another.
     ///
     /// # Errors
     /// They meet none of the operation's requirements.
@@ -91,6 +101,8 @@ impl Authenticated {
         let (AccessRule::Token(rule), Some(first)) = (&route.access, self.first_credential()) else {
             return Ok(());
         };
+
+        // The source `None` stands for the client certificate.
         let routed = &mut self.limited.routed;
         let others = (0..rule.locations.len()).map(Some).filter(|source| *source != first.source);
         let sources: Vec<Option<usize>> = others.chain([None]).collect();
@@ -103,20 +115,30 @@ impl Authenticated {
                 Err(error) => failure = Some(error),
             }
         }
-        let used = policy
-            .check(&operation.security, &presented)
-            .map_err(|it| failure.map_or(it, Rejection::from))?;
+
+        // The indexes in `presented` of the credentials that the operation uses.
+        let used = match (policy.check(&operation.security, &presented), failure) {
+            (Ok(used), _) => used,
+            (Err(_), Some(invalid_credential)) => return Err(invalid_credential.into()),
+            (Err(unmet_requirement), None) => return Err(unmet_requirement),
+        };
         for index in &used {
             routed.reject_suspended(services, Some(&presented[*index].identity))?;
         }
-        if let Some(index) = used.iter().min().filter(|index| **index > 0) {
-            // These decisions were made for the first credential.
+
+        // If the operation does not use the first credential, the identity changes.
+        if let Some(index) = used.iter().min()
+            && *index > 0
+        {
+            // Forward auth and routing by claims have decided for the first credential, so no other one may
+            // replace it.
             if route.forward_auth.is_some() || !route.route.matches.claims.is_empty() {
                 return policy.check(&operation.security, &presented[..1]).map(drop);
             }
             self.identity = Some(Arc::clone(&presented[*index].identity));
             routed.session = None;
         }
+
         routed.selected_sources = Some(used.iter().filter_map(|index| presented[*index].source).collect());
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! The metering step: reads the request of a metered route, and computes the worst case that admission reserves.
+//! The metering step: reads the request of a metered route, and computes the worst case that admission
+//! reserves.
 
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ use percent_encoding::percent_decode_str;
 use quota::cost::Metered;
 use state::tenants::EffectiveTenant;
 
+use super::buffering::Buffered;
 use super::{Admitted, Authenticated, Routed, StepServices, Validated};
 
 /// Larger requests are inspected off the worker thread. The time is linear in their size.
@@ -74,7 +76,7 @@ pub enum LlmRequest {
 
 impl Admitted {
     pub fn is_for_llm(&self) -> bool {
-        self.authenticated.limited.routed.llm.is_some() && self.place.is_some()
+        self.authenticated.limited.routed.llm.is_some() && self.upstream_index.is_some()
     }
 
     pub fn take_llm_request(&mut self) -> Option<Box<LlmRequest>> {
@@ -97,6 +99,7 @@ impl Authenticated {
         Ok(Some(Box::new(metered)))
     }
 
+    /// Computes the worst-case cost, and stores an [`LlmRequest`] for the dispatch step.
     async fn meter_llm(
         &mut self,
         meter: &Arc<LlmMeter>,
@@ -114,30 +117,35 @@ impl Authenticated {
                 let describe = self.with_tenant(meter, services, |meter, tenant| {
                     meter.describe_models(name.as_deref(), &path, received.headers(), tenant)
                 });
-                let list = describe()?;
-                let mut response = Response::new(Bytes::from(list.to_string()));
-                response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-                response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("private, no-store"));
+                let response = model_list_response(describe()?.to_string());
                 self.limited.routed.llm = Some(Box::new(LlmRequest::ModelList(response)));
                 return Ok(llm::free());
             }
         };
+
         if !call.counts_tokens {
             llm::check_head(received.headers(), received.query())?;
         } else if llm::is_encoded(received.headers()) {
             return Err(MeterError::EncodedBody.into());
         }
-        let body = self.buffer_body(meter.settings.body_bytes_max, buffers, OVERLOADED).await??;
+        let body = match self.buffer_body(meter.settings.body_bytes_max, buffers, OVERLOADED).await? {
+            Buffered::Whole(body) => body,
+            Buffered::OverLimit(rejection) => return Err(rejection),
+        };
+
         let is_small = body.as_ref().len() <= INLINE_BYTES_MAX;
         let accept =
             self.with_tenant(meter, services, move |meter, tenant| meter.accept(&call, body, tenant));
-        let request = if is_small { accept() } else { self.off_worker(services, accept).await? }?;
+        let accepted = if is_small { accept() } else { self.off_worker(services, accept).await? };
+        let request = accepted?;
+
         let metered = request.metered();
         self.limited.routed.llm = Some(Box::new(LlmRequest::Model(request)));
         Ok(metered)
     }
 
-    /// Binds `check` to the settings that decide which models the caller may use. The result can run on another thread.
+    /// Binds `check` to the settings that decide which models the caller may use. The result can run on
+    /// another thread.
     fn with_tenant<T, F: FnOnce(&LlmMeter, EffectiveTenant<'_>) -> T>(
         &self,
         meter: &Arc<LlmMeter>,
@@ -148,10 +156,18 @@ impl Authenticated {
         let records = services.routes.tenant_records();
         let tenant = self.identity.as_ref().and_then(|identity| identity.tenant.clone());
         let key = self.identity.as_deref().and_then(|identity| services.tenants.key_settings(identity));
+
         move || {
             let tenant =
                 tenant.as_ref().map(|id| records.effective(&meter.configuration, id)).unwrap_or_default();
             check(&meter, tenant.with_key(key.as_deref()))
         }
     }
+}
+
+fn model_list_response(json: String) -> Response<Bytes> {
+    let mut response = Response::new(Bytes::from(json));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("private, no-store"));
+    response
 }

@@ -12,7 +12,8 @@ use message::rejection::Rejection;
 use crate::steps::{Routed, StepServices};
 
 impl StepServices {
-    /// Builds a session from a provider's tokens with `build`. If the provider has just rotated its keys, waits for them.
+    /// Builds a session from a provider's tokens with `build`. If the provider has just rotated its keys,
+    /// waits for them.
     ///
     /// # Errors
     /// If the ID token is invalid. The reason is logged.
@@ -28,9 +29,10 @@ impl StepServices {
             && self.new_keys.wait_for_new_keys(verifiers.since(), received.address().into()).await
         {
             let cohort = self.routes.cohort(received);
-            session =
-                build(&self.routes.common(cohort.as_ref()).ok_or(Rejection::NoConfiguration)?.verifiers);
+            let common = self.routes.common(cohort.as_ref()).ok_or(Rejection::NoConfiguration)?;
+            session = build(&common.verifiers);
         }
+
         session.map_err(|error| match error {
             AuthError::Unusable { .. } | AuthError::Login(_) => error.into(),
             error => {
@@ -57,6 +59,7 @@ impl Routed {
         let AccessRule::Token(access) = &self.rule.access else { return None };
         let rule = access.login.as_ref()?;
         let settings = self.rule.route.access.token()?;
+
         let mut logins = access.verifiers.logins();
         let login = logins.find(|it| it.id.issuer == rule.issuer && it.id.client == settings.login_client)?;
         Some(RouteLogin {
@@ -68,9 +71,9 @@ impl Routed {
     }
 
     /// Looks for a login session in the cookies, and returns whether there is one.
-    pub(super) fn find_session(&mut self, checks: &StepServices) -> bool {
+    pub(super) fn find_session(&mut self, services: &StepServices) -> bool {
         let Some(RouteLogin { login, initial_cipher, .. }) = self.login() else { return false };
-        let cipher = checks.tokens.cookie_cipher(initial_cipher);
+        let cipher = services.tokens.cookie_cipher(initial_cipher);
         self.session = Session::find(cipher, &login.id, |name| self.received.cookie(name)).map(Box::new);
         self.session.is_some()
     }
@@ -78,21 +81,22 @@ impl Routed {
     /// Renews the session at its provider, and adds the new session cookies to `cookies`.
     pub(super) async fn renew_session(
         &mut self,
-        checks: &StepServices,
+        services: &StepServices,
         cookies: &mut Vec<HeaderValue>,
     ) -> Result<(), Rejection> {
-        let Some((RouteLogin { access, login, initial_cipher, .. }, session)) =
-            self.login().zip(self.session.as_deref())
-        else {
-            return Ok(());
-        };
-        // Read before the wait: a session must not outlive a rotation by being renewed during it.
-        let cipher = checks.tokens.cookie_cipher(initial_cipher);
-        let tokens = checks.logins.renew_session(login, session, self.received.address()).await?;
+        let Some(RouteLogin { access, login, initial_cipher, .. }) = self.login() else { return Ok(()) };
+        let Some(session) = self.session.as_deref() else { return Ok(()) };
+
+        // Read the cookie key before the wait. Otherwise a session that is renewed during a key rotation
+        // would get the new key, and outlive the rotation.
+        let cipher = services.tokens.cookie_cipher(initial_cipher);
+        let tokens = services.logins.renew_session(login, session, self.received.address()).await?;
         let renew = |verifiers: &Verifiers| session.renewed(verifiers, login, &tokens);
-        let mut renewed = checks.validate_session(&access.verifiers, login, &self.received, renew).await?;
-        let new = renewed.cookies(cipher, &login.id, &self.received.visit(), checks.world.rng.as_ref())?;
-        cookies.extend(new.into_iter().filter_map(|cookie| HeaderValue::try_from(cookie).ok()));
+        let mut renewed = services.validate_session(&access.verifiers, login, &self.received, renew).await?;
+
+        let new_cookies =
+            renewed.cookies(cipher, &login.id, &self.received.visit(), services.world.rng.as_ref())?;
+        cookies.extend(new_cookies.into_iter().filter_map(|cookie| HeaderValue::try_from(cookie).ok()));
         self.session = Some(Box::new(renewed));
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! Charges requests for language models. They reserve far more than they cost, so they queue behind open reservations.
+//! Charges requests for language models. They reserve far more than they cost, so they queue behind open
+//! reservations.
 
 use std::sync::Arc;
 
@@ -41,9 +42,13 @@ impl Authenticated {
             auth: self.result(),
             metered: Some(&estimate),
         };
+
         let is_llm = rule.route.meter.as_ref().is_some_and(|meter| meter.is_llm());
-        let paid = if is_llm { charging.charge_llm(receipt).await } else { charging.charge(receipt).await }?;
+        let paid =
+            if is_llm { charging.charge_llm(receipt).await? } else { charging.charge(receipt).await? };
         receipt.settlement_of(received).set_meter(*metered);
+
+        // The request may have queued for minutes since it was authenticated.
         if is_llm {
             self.reject_if_revoked(services)?;
         }
@@ -54,20 +59,20 @@ impl Authenticated {
 impl Charging<'_> {
     /// Takes the place of [`Charging::charge`] on a route that meters an API.
     async fn charge_llm(&self, receipt: &mut Receipt<'_>) -> Charged {
+        // An endpoint without a model, such as the model list, pays no metered or per-model quota.
         if self.model().is_none() {
             let phase = self.phase.filtered(|quota, cost| !quota.is_per_model() && !cost.is_metered());
             return Charging { phase: &phase, ..*self }.charge(receipt).await;
         }
-        let phase = self.without_exemptions();
-        let charging = Charging { phase: phase.as_deref().unwrap_or(self.phase), ..*self };
+
+        let without_exemptions = self.without_exemptions();
+        let phase = without_exemptions.as_deref().unwrap_or(self.phase);
+
         // A model that costs nothing stays available when a budget of money is overdrawn.
         let is_free = self.metered.is_some_and(|estimate| estimate.cost.money == Some(0));
-        let phase = is_free.then(|| {
-            charging
-                .phase
-                .filtered(|quota, cost| !(cost.is_metered() && matches!(quota.unit, Unit::Money(_))))
-        });
-        let charging = Charging { phase: phase.as_ref().unwrap_or(charging.phase), ..charging };
+        let phase = if is_free { &without_metered_money(phase) } else { phase };
+
+        let charging = Charging { phase, ..*self };
         let paid = charging.queue(receipt).await?;
         if !charging.phase.shadow_buckets.is_empty() {
             charging.charge_shadow_buckets(receipt).await;
@@ -86,14 +91,18 @@ impl Charging<'_> {
         let quotas = &self.services.quotas;
         let charges = self.fitted_charges(&self.phase.buckets, &source);
         let rejection = |error| self.bucket_rejection(error, &charges);
+
+        // Queueing is pointless if no refund can end the rejection.
         if let Some(error) = quotas.lasting_rejection(&charges) {
             return Err(rejection(error));
         }
+
         let reservation = self.reserve_accounts(&source).await?;
         if charges.is_empty() {
             self.admit_accounts(reservation, receipt);
             return Ok(None);
         }
+
         let admission = quotas.admit_queued(self.tenant(), &charges).await.map_err(rejection)?;
         Ok(self.admit(reservation, &charges, &mut expecting_overruns(admission), receipt))
     }
@@ -103,13 +112,17 @@ impl Charging<'_> {
         let mut charges = self.bucket_charges(rules, source);
         for (rule, charge) in rules.iter().zip(&mut charges) {
             if self.model().is_some() && rule.cost.is_metered() {
-                let fitted =
-                    rule.cost.rate_reservation(charge.cost.into(), self.services.quotas.cost_max(charge));
+                let cost_max = self.services.quotas.cost_max(charge);
+                let fitted = rule.cost.rate_reservation(charge.cost.into(), cost_max);
                 charge.cost = u32::try_from(fitted).unwrap_or(u32::MAX);
             }
         }
         charges
     }
+}
+
+fn without_metered_money(phase: &ChargePhase) -> ChargePhase {
+    phase.filtered(|quota, cost| !(cost.is_metered() && matches!(quota.unit, Unit::Money(_))))
 }
 
 fn expecting_overruns(mut admission: Admission) -> Admission {
@@ -133,8 +146,11 @@ impl ModelCharges {
     /// `None` if no quota counts by model.
     pub fn of(services: &StepServices, admitted: &Admitted, model: &str, cost: Cost) -> Option<Self> {
         let rule = admitted.rule();
-        let phase =
-            Some(rule.charges.filtered(|quota, _| quota.is_per_model())).filter(|it| !it.is_empty())?;
+        let mut phase = rule.charges.filtered(|quota, _| quota.is_per_model());
+        if phase.is_empty() {
+            return None;
+        }
+
         let all = Charging {
             services,
             rule,
@@ -143,7 +159,11 @@ impl ModelCharges {
             auth: admitted.authenticated.result(),
             metered: Some(&Estimate { cost, model: Some(model) }),
         };
-        let phase = Charging { phase: &phase, ..all }.without_exemptions().map_or(phase, |phase| *phase);
+        let per_model = Charging { phase: &phase, ..all };
+        if let Some(without_exemptions) = per_model.without_exemptions() {
+            phase = *without_exemptions;
+        }
+
         let headers = admitted.headers_for_decisions();
         let source = all.key_source(&headers);
         let mut accounts = Charging { phase: &phase, ..all }.account_charges(&source);
@@ -151,6 +171,7 @@ impl ModelCharges {
         for charge in &mut accounts {
             Arc::make_mut(&mut charge.rule).wait.take_if(|wait| *wait > Quota::SHORT_WAIT_MAX);
         }
+
         Some(Self {
             tenant: all.tenant().cloned(),
             accounts,
@@ -171,12 +192,15 @@ impl ModelCharges {
         services: &StepServices,
     ) -> Result<(), Rejection> {
         let Self { phase, tenant, accounts, labels, buckets, shadow_buckets } = self;
+
         let reserved =
             services.accounts.reserve(tenant.as_ref(), &accounts, &|index| labels[index].clone()).await;
         let reservation = reserved
             .map_err(|error| Rejection::Account(Box::new(AccountRejection::new(error, &accounts))))?;
         let admission = services.quotas.admit_for(tenant.as_ref(), &buckets).await?;
         let shadow = services.quotas.admit_shadow(&shadow_buckets).await;
+
+        // Nothing can fail from here on, so the previous reservations can be released.
         settlement.refund(&phase);
         for (rule, hold) in phase.accounts.iter().zip(reservation.admit()) {
             settlement.add_account(rule, hold);
