@@ -7,8 +7,8 @@
 //! health        the gRPC health check
 //! ```
 //!
-//! Every decision is an exchange, so it appears in the metrics, the access log, traces and `explain`. No reservation outlives
-//! its call, so costs are settled at once.
+//! Every decision is an exchange, so it appears in the metrics, the access log, traces and `explain`. No
+//! reservation outlives its call, so costs are settled at once.
 
 mod check;
 pub mod envoy;
@@ -21,7 +21,7 @@ mod report;
 
 use std::sync::Arc;
 
-use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::header::{self, HeaderMap, HeaderName};
 use http::{Request, Response, StatusCode};
 use message::body::Incoming;
 use message::caller::Caller;
@@ -53,17 +53,20 @@ fn authenticate_caller(caller: &Caller, token: Option<&[u8]>) -> Result<(), Call
     if is_accepted { Ok(()) } else { Err(CallError::CallerDenied) }
 }
 
-/// The caller's token in a call whose `Authorization` is not a client's.
+/// The caller's token, from `Quorumgate-Token` or else `Authorization`. Not for forward auth, where
+/// `Authorization` belongs to the proxy's client.
 fn own_token(headers: &HeaderMap) -> Option<&[u8]> {
-    let bearer = || {
-        let (scheme, token) =
-            headers.get(header::AUTHORIZATION)?.as_bytes().split_at_checked("bearer ".len())?;
-        scheme.eq_ignore_ascii_case(b"bearer ").then_some(token)
-    };
-    headers.get(TOKEN).map(HeaderValue::as_bytes).or_else(bearer)
+    if let Some(token) = headers.get(TOKEN) {
+        return Some(token.as_bytes());
+    }
+
+    let authorization = headers.get(header::AUTHORIZATION)?.as_bytes();
+    let (scheme, token) = authorization.split_at_checked("bearer ".len())?;
+    if scheme.eq_ignore_ascii_case(b"bearer ") { Some(token) } else { None }
 }
 
-/// Bills the fixed costs of an admitted call. The outcome of the request is never known, so nothing is refunded.
+/// Bills the fixed costs of an admitted call. The outcome of the request is never known, so nothing is
+/// refunded.
 fn bill(exchange: &mut Exchange) {
     if let Some(settlement) = &mut exchange.settlement {
         settlement.on_head(Delivery::Responded { status: StatusCode::OK, headers: &HeaderMap::new() }, &[]);

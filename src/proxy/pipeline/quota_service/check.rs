@@ -9,6 +9,7 @@ use message::rejection::{CallError, Rejection};
 use quota::{Charge, QuotaStatuses};
 use router::Common;
 use router::charging::named_quotas::{Check, CheckEntry, Purpose};
+use router::charging::quota_key::QuotaKey;
 use router::charging::settlement::Delivery;
 use telemetry::exchange::Exchange;
 
@@ -21,7 +22,8 @@ use crate::steps::Receipt;
 /// The largest JSON body.
 pub(super) const MESSAGE_BYTES_MAX: usize = 16 << 10;
 
-/// The newest revision, which a call uses even during a canary rollout. Attributes the exchange to the quota service.
+/// The newest revision, which a call uses even during a canary rollout. Attributes the exchange to the quota
+/// service.
 pub(super) fn revision(gateway: &Gateway, exchange: &mut Exchange) -> Result<Arc<Common>, Rejection> {
     let common = gateway.services.routes.common(None).ok_or(Rejection::NoConfiguration)?;
     exchange.rule = Some(Arc::clone(&common.named_quotas.rule));
@@ -43,11 +45,13 @@ pub(super) async fn charge(
     if check.entries.is_empty() && check.descriptors.is_empty() {
         return Err(CallError::QuotaCount(Check::QUOTAS_MAX).into());
     }
+
     let mut receipt = Receipt { statuses, settlement: &mut exchange.settlement, is_stamped: false };
     match check.purpose {
         Purpose::Admit => admit(gateway, check, received, &mut receipt).await?,
         Purpose::Report => report::book(&gateway.services, check, received, &mut receipt)?,
     }
+
     exchange.step("quotas");
     exchange.admitted_after = Some(exchange.arrival.at.elapsed());
     gateway.recorder.admitted();
@@ -72,17 +76,22 @@ async fn admit(
     if !check.probes.is_empty() {
         Box::pin(probe(gateway, check, received, receipt)).await?;
     }
+
     let charged = gateway.services.charge(check, &check.phase, received, &check.identity, receipt).await;
-    charged.map_err(|rejection| never_admitted(gateway, &check.costly, rejection))
+    charged.map_err(|rejection| explain_oversized(gateway, &check.costly, rejection))
 }
 
+/// Rejects a cost that no token bucket can admit, unless the tenant is exempt from that bucket.
 fn reject_oversized(gateway: &Gateway, check: &Check) -> Result<(), Rejection> {
     let tenants = &gateway.services.tenants;
     check.oversized.named_tenants().try_for_each(|tenant| tenants.reject_suspended(tenant))?;
-    let limited = check.identity.tenant.as_ref().and_then(|it| {
-        tenants.without_exemptions(&check.oversized, it, router::charging::quota_key::QuotaKey::constant)
-    });
-    let Some(rule) = limited.as_deref().unwrap_or(&check.oversized).buckets.first() else { return Ok(()) };
+
+    let tenant = check.identity.tenant.as_ref();
+    let without_exemptions =
+        tenant.and_then(|tenant| tenants.without_exemptions(&check.oversized, tenant, QuotaKey::constant));
+    let oversized = without_exemptions.as_deref().unwrap_or(&check.oversized);
+    let Some(rule) = oversized.buckets.first() else { return Ok(()) };
+
     let reservation = rule.cost.reservation(None);
     Err(Rejection::ReservationTooLarge {
         quota: rule.quota.clone(),
@@ -91,7 +100,8 @@ fn reject_oversized(gateway: &Gateway, check: &Check) -> Result<(), Rejection> {
     })
 }
 
-/// Verifies that the quotas with a cost of 0 have something left.
+/// Verifies that the quotas with a cost of 0 have something left: reserves the smallest amount of each, and
+/// refunds it at once.
 async fn probe(
     gateway: &Gateway,
     check: &Check,
@@ -103,6 +113,7 @@ async fn probe(
     if let Some(settlement) = receipt.settlement {
         settlement.on_head(Delivery::NotSent, &[]);
     }
+
     // A bucket from which the tenant is exempt has no status.
     let mut statuses = std::mem::take(receipt.statuses);
     for charge in &check.probed {
@@ -110,19 +121,26 @@ async fn probe(
             services.quotas.check_headroom(check.identity.tenant.as_ref(), charge).await?;
         }
     }
-    // A new estimate could miss the refunded token on its way to the leader.
-    statuses.iter_mut().for_each(|status| status.left += 1);
+
+    // Add the refunded token to the statuses. A new estimate could miss it on its way to the leader.
+    for status in &mut statuses {
+        status.left += 1;
+    }
     *receipt.statuses = statuses;
     Ok(())
 }
 
 /// Replaces the rejection of a cost that exceeds its bucket with an error that callers do not retry.
-fn never_admitted(gateway: &Gateway, costly: &[Charge], rejection: Rejection) -> Rejection {
+fn explain_oversized(gateway: &Gateway, costly: &[Charge], rejection: Rejection) -> Rejection {
     let Rejection::OverQuota { violated, .. } = &rejection else { return rejection };
-    let is_violated =
-        |charge: &&Charge| violated.iter().any(|it| it.status.quota.limit_id == charge.key.limit);
-    let mut costly = costly.iter().filter(is_violated);
-    costly.find_map(|charge| gateway.services.reject_oversized(charge)).unwrap_or(rejection)
+
+    for charge in costly {
+        let is_violated = violated.iter().any(|it| it.status.quota.limit_id == charge.key.limit);
+        if is_violated && let Some(oversized) = gateway.services.reject_oversized(charge) {
+            return oversized;
+        }
+    }
+    rejection
 }
 
 /// The state of the quotas that have admitted or rejected a call.
@@ -138,8 +156,8 @@ pub(super) fn limits<'q>(
     limits
 }
 
-/// The name and figures of an entry's quota, or of the credit that pays instead. `None` also if the call has several keys of the quota,
-/// because `limits` knows only names.
+/// The name and figures of an entry's quota, or of the credit that pays instead. `None` also if the call has
+/// several keys of the quota, because `limits` knows only names.
 pub(super) fn state_of<'q>(
     check: &Check,
     entry: &CheckEntry,
@@ -149,6 +167,7 @@ pub(super) fn state_of<'q>(
     if check.entries.iter().filter(|other| other.quota == entry.quota).count() > 1 {
         return None;
     }
+
     limits.state_of(&entry.quota).or_else(|| limits.state_of(paying_credit(entry, exchange)?))
 }
 
@@ -156,5 +175,7 @@ pub(super) fn state_of<'q>(
 pub(super) fn paying_credit<'c>(entry: &'c CheckEntry, exchange: &Exchange) -> Option<&'c QuotaName> {
     let settlement = exchange.settlement.as_ref()?;
     let has_paid = |quota: &QuotaName| settlement.settled().any(|settled| settled.quota == quota);
-    entry.credit.as_ref().filter(|credit| has_paid(credit) && !has_paid(&entry.quota))
+
+    let credit = entry.credit.as_ref()?;
+    if has_paid(credit) && !has_paid(&entry.quota) { Some(credit) } else { None }
 }

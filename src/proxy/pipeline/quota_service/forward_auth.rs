@@ -1,4 +1,5 @@
-//! Forward auth for other proxies: rebuilds their client's request, and runs it through the pipeline up to its admission.
+//! Forward auth for other proxies: rebuilds their client's request, and runs it through the pipeline up to
+//! its admission.
 //!
 //! A proxy forwards the request on any 2xx response, so no rejection may have such a status.
 
@@ -41,7 +42,8 @@ const PROBLEM: HeaderName = HeaderName::from_static("quorumgate-problem");
 /// nginx reads a response head into 4 KiB.
 const PROBLEM_BYTES_MAX: usize = 1 << 10;
 
-/// How a proxy describes the request. The path selects it, because a client could add the other convention's headers.
+/// How a proxy describes the request. The path selects it, because a client could add the other convention's
+/// headers.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Convention {
     /// Traefik, Caddy and nginx: in `X-Forwarded-Method`, `-Host` and `-Uri`.
@@ -54,16 +56,18 @@ impl Convention {
     pub(super) fn of(path: &str) -> Option<Self> {
         match path {
             FORWARD_AUTH_PATH => Some(Self::Headers),
-            _ => path.starts_with(EXT_AUTHZ_PREFIX).then_some(Self::Prefix),
+            _ if path.starts_with(EXT_AUTHZ_PREFIX) => Some(Self::Prefix),
+            _ => None,
         }
     }
 
     /// Turns the head of the call into that of the client's request.
     fn restore(self, parts: &mut Parts) -> Result<(), CallError> {
-        // Without it, IP lists and quotas would see the proxy's address.
+        // Without `X-Forwarded-For`, IP lists and quotas would see the proxy's address.
         if !parts.headers.contains_key(FOR) {
             return Err(CallError::ForwardedHeader(FOR));
         }
+
         let host = match self {
             Self::Headers => {
                 let host = forwarded(&parts.headers, HOST, |value| Some(value.clone()))?;
@@ -83,6 +87,7 @@ impl Convention {
             }
         };
         parts.headers.insert(header::HOST, host);
+
         // Proxies pass the first three on from the client, and the others describe the body of the call.
         let real_ip = HeaderName::from_static("x-real-ip");
         for name in [HOST, real_ip, header::FORWARDED, header::CONTENT_LENGTH, header::TRANSFER_ENCODING] {
@@ -92,19 +97,26 @@ impl Convention {
     }
 }
 
+/// Parses a header that must occur exactly once.
 fn forwarded<T>(
     headers: &HeaderMap,
     name: HeaderName,
     parse: impl FnOnce(&HeaderValue) -> Option<T>,
 ) -> Result<T, CallError> {
     let mut values = headers.get_all(&name).iter();
-    let only = values.next().filter(|_| values.next().is_none());
-    only.and_then(parse).ok_or(CallError::ForwardedHeader(name))
+    let (Some(value), None) = (values.next(), values.next()) else {
+        return Err(CallError::ForwardedHeader(name));
+    };
+    parse(value).ok_or(CallError::ForwardedHeader(name))
 }
 
-/// The parser would drop a fragment, which the proxy may forward as a part of the path.
+/// Parses a request target of the form `/path?query`.
 fn origin_form(target: &[u8]) -> Option<Uri> {
-    Uri::try_from(target).ok().filter(|_| target.starts_with(b"/") && !target.contains(&b'#'))
+    // The parser would drop a fragment, which the proxy may forward as a part of the path.
+    if !target.starts_with(b"/") || target.contains(&b'#') {
+        return None;
+    }
+    Uri::try_from(target).ok()
 }
 
 pub(super) async fn handle(
@@ -123,13 +135,20 @@ pub(super) async fn handle(
             restored?;
             Received::check_classified(present, parts, body, arrival)
         });
-    // Even for a gRPC request, whose errors would have status 200.
+
+    // Never a gRPC error, even for a gRPC request: the proxy would take its status 200 for an approval.
     let mut context = ResponseContext { quotas: QuotaStatuses::new(), grpc: None };
     let outcome = decide(gateway, received, &mut exchange, &mut context.quotas).await;
+
+    // The response to a client's HEAD request has no body. If the proxy has called with another method, it
+    // would wait for the body that `Content-Length` announces.
     let lacks_body = exchange.method == Method::HEAD && !is_head_call;
-    let problem =
-        outcome.as_ref().err().filter(|_| is_head_call && matches!(convention, Convention::Headers));
-    let problem = problem.and_then(|rejection| problem_header(&exchange, rejection));
+    let needs_problem_header = is_head_call && matches!(convention, Convention::Headers);
+    let problem = match &outcome {
+        Err(rejection) if needs_problem_header => problem_header(&exchange, rejection),
+        _ => None,
+    };
+
     let mut response =
         respond(gateway, exchange, &mut context, outcome.map(Box::new).map(Dispatched::Direct));
     if lacks_body {
@@ -147,6 +166,7 @@ fn problem_header(exchange: &Exchange, rejection: &Rejection) -> Option<HeaderVa
     if custom.is_some() || rejection.prepared_response().is_some() {
         return None;
     }
+
     let document = problem::http_response(exchange.arrival.id, rejection, ErrorFormat::Problem).into_body();
     HeaderValue::from_maybe_shared(document).ok().filter(|value| value.len() <= PROBLEM_BYTES_MAX)
 }
@@ -165,16 +185,20 @@ async fn decide(
         Break(response) => return Ok(*response),
     };
     check_route(routed.rule())?;
+
     let limited = limit(gateway, routed, exchange, quotas).await?;
     let authenticated = authenticate(gateway, limited, exchange).await?;
     let estimated = inspect(gateway, authenticated, exchange).await?;
     let admitted = admit(gateway, estimated, exchange, quotas).await?;
+
+    // The proxy passes a direct response on to its client only if the status is not 2xx.
     if admitted.rule().direct.is_some() {
         let response = direct::respond_directly(admitted.rule(), admitted.received())?;
         if !response.status().is_success() {
             return Ok(response);
         }
     }
+
     bill(exchange);
     Ok(approval(&admitted))
 }
@@ -190,16 +214,21 @@ fn check_route(rule: &RouteRule) -> Result<(), CallError> {
     if rule.usage.is_some() {
         return Err(CallError::NeedsProxying("`usage`"));
     }
-    rule.charges.needing_completion().map_or(Ok(()), |quota| Err(CallError::NeedsCompletion(quota.clone())))
+    if let Some(quota) = rule.charges.needing_completion() {
+        return Err(CallError::NeedsCompletion(quota.clone()));
+    }
+    Ok(())
 }
 
-/// Has the headers that the gateway would add for an upstream.
+/// The response to an admitted request, with the headers that the gateway would add for an upstream.
 fn approval(admitted: &Admitted) -> Response<Bytes> {
     let rule = admitted.rule();
     let mut response = Response::new(Bytes::new());
     let headers = response.headers_mut();
     rule.identity_headers.apply(headers, admitted.identity().map(AsRef::as_ref));
-    if let Some((forward_auth, result)) = rule.forward_auth.as_ref().zip(admitted.forward_auth_headers()) {
+    if let Some(forward_auth) = &rule.forward_auth
+        && let Some(result) = admitted.forward_auth_headers()
+    {
         forward_auth.apply(headers, result);
     }
     head::add_flags(headers, admitted.flags());

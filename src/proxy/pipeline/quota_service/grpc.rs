@@ -1,5 +1,5 @@
-//! Unary gRPC calls, served directly on their HTTP/2 stream. Their messages are small and complete in memory, so they need none
-//! of the streaming machinery of a proxied request, and no timer unless they have to wait.
+//! Unary gRPC calls, served directly on their HTTP/2 stream. Their messages are small and complete in memory,
+//! so they need none of the streaming machinery of a proxied request, and no timer unless they have to wait.
 
 use std::future::poll_fn;
 use std::sync::LazyLock;
@@ -21,7 +21,8 @@ use super::invalid;
 pub(super) const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 /// The compression flag and the length of a gRPC message.
 const PREFIX_BYTES: usize = 5;
-/// Descriptors can repeat the 60 KiB of headers that Envoy accepts. An error would let such a request pass without a limit.
+/// Descriptors can repeat the 60 KiB of headers that Envoy accepts. An error would let such a request pass
+/// without a limit.
 const MESSAGE_BYTES_MAX: usize = 512 << 10;
 const USUAL_RESPONSE_BYTES: usize = 512;
 
@@ -32,11 +33,17 @@ static TRAILERS: LazyLock<HeaderMap> =
 /// Reads the request body, which has usually arrived with its head.
 pub(super) async fn read(stream: &mut RecvStream, wait_max: Duration) -> Result<Bytes, Rejection> {
     let mut body = Bytes::new();
+
+    // Poll once without a timer.
     if let Poll::Ready(read) = poll_fn(|cx| Poll::Ready(poll_read(stream, &mut body, cx))).await {
         return read.map(|()| body);
     }
+
     let read = Box::pin(timeout(wait_max, poll_fn(|cx| poll_read(stream, &mut body, cx)))).await;
-    read.map_err(|_| Rejection::BodyTooSlow)?.map(|()| body)
+    match read {
+        Ok(read) => read.map(|()| body),
+        Err(_elapsed) => Err(Rejection::BodyTooSlow),
+    }
 }
 
 fn poll_read(stream: &mut RecvStream, body: &mut Bytes, cx: &mut Context<'_>) -> Poll<Result<(), Rejection>> {
@@ -47,6 +54,7 @@ fn poll_read(stream: &mut RecvStream, body: &mut Bytes, cx: &mut Context<'_>) ->
         if body.len() + data.len() > PREFIX_BYTES + MESSAGE_BYTES_MAX {
             return Poll::Ready(Err(Rejection::BodyTooLarge { bytes_max: MESSAGE_BYTES_MAX as u64 }));
         }
+
         if body.is_empty() {
             *body = data;
         } else if !data.is_empty() {
@@ -59,7 +67,9 @@ fn poll_read(stream: &mut RecvStream, body: &mut Bytes, cx: &mut Context<'_>) ->
 }
 
 pub(super) fn decode<M: Message + Default>(mut body: Bytes) -> Result<M, Rejection> {
-    match (body.try_get_u8(), body.try_get_u32()) {
+    let compression_flag = body.try_get_u8();
+    let length = body.try_get_u32();
+    match (compression_flag, length) {
         (Ok(0), Ok(length)) if length as usize == body.len() => {
             Ok(M::decode(body).map_err(CallError::Protobuf)?)
         }
@@ -67,7 +77,8 @@ pub(super) fn decode<M: Message + Default>(mut body: Bytes) -> Result<M, Rejecti
     }
 }
 
-/// Returns the length of the body. h2 buffers it if the caller's window is closed, which the limit on streams bounds.
+/// Sends a response, and returns the length of its body. If the caller's flow-control window is closed, h2
+/// buffers the body. The limit on streams bounds that memory.
 pub(super) fn send(stream: &mut SendResponse<Bytes>, response: &impl Message) -> Result<u64, h2::Error> {
     let mut body = Vec::with_capacity(USUAL_RESPONSE_BYTES);
     body.resize(PREFIX_BYTES, 0);

@@ -1,4 +1,5 @@
-//! The gRPC health check, `grpc.health.v1.Health/Check`. Like `/readyz`, it needs no token and does not count as a request.
+//! The gRPC health check, `grpc.health.v1.Health/Check`. Like `/readyz`, it needs no token and does not count
+//! as a request.
 
 use std::sync::Arc;
 
@@ -60,11 +61,13 @@ async fn check(
     if request.uri().path().strip_prefix(PREFIX) != Some("Check") {
         return Err(GrpcCode::Unimplemented as u16);
     }
+
     let HealthCheckRequest { service } =
         message.and_then(grpc::decode).map_err(|rejection| rejection.problem_type().grpc_code() as u16)?;
     if !SERVICES.contains(&service.as_str()) {
         return Err(GRPC_NOT_FOUND);
     }
+
     let services = &gateway.services;
     let serves = !is_stopping && services.freshness.serves() && services.routes.common(None).is_some();
     Ok(HealthCheckResponse { status: if serves { SERVING } else { NOT_SERVING } })

@@ -1,5 +1,5 @@
-//! `Idempotency-Key` on a JSON call: the cluster records the key before the charge and the response after it, so a repeat on any
-//! node charges nothing.
+//! `Idempotency-Key` on a JSON call: the cluster records the key before the charge and the response after it,
+//! so a repeat on any node charges nothing.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
@@ -47,6 +47,7 @@ impl Claim {
         let route = check.rule.route.name.clone();
         let tenant = check.identity.tenant.as_ref();
         let owner = Owner::of(tenant, check.identity.client.as_ref(), &route);
+
         let purpose = match check.purpose {
             Purpose::Admit => "quota check",
             Purpose::Report => "quota report",
@@ -54,6 +55,7 @@ impl Claim {
         let tenant = tenant.map_or("", |tenant| tenant.as_str());
         let key =
             IdempotencyKey(hash(&[purpose.as_bytes(), tenant.as_bytes(), &unquoted(client_key.as_bytes())]));
+
         let mut attempt = [0; 16];
         services.world.rng.fill(&mut attempt);
         let attempt = u128::from_le_bytes(attempt);
@@ -65,11 +67,14 @@ impl Claim {
             keep_ns: KEEP_FOR.as_nanos() as u64,
             origin: Origin { route, owner: owner.clone() },
         };
-        // Before the proposal, which may be committed even if it fails or is cancelled.
+
+        // A proposal may be committed even if it fails or is cancelled. The claim is created first, so that
+        // its drop releases the key in those cases.
         let mut claim = Self { store: Some(Arc::clone(&services.idempotency)), owner, key, attempt };
         match services.idempotency.propose(&claim.owner, begin).await {
             Ok(IdempotencyStatus::Claimed) => Ok(Continue(claim)),
             Ok(status) => {
+                // This attempt has not claimed the key, so it has nothing to release.
                 claim.store = None;
                 instead_of_sending(status).map(Break)
             }
@@ -85,6 +90,7 @@ impl Claim {
             Some(response) => IdempotencyChange::Complete { key, attempt, answer: stored(response) },
             None => IdempotencyChange::Release { key, attempt },
         };
+
         // The task continues if the caller disconnects. After a failure, repeats get 409 and charge nothing.
         if let Ok(Err(why)) = tokio::spawn(store.propose(&self.owner, change)).await {
             tracing::debug!(%why, "could not store the result of a call with an Idempotency-Key");

@@ -1,4 +1,5 @@
-//! `POST /v1/check` and `POST /v1/report`, in JSON. A denial is the problem document that a route would return.
+//! `POST /v1/check` and `POST /v1/report`, in JSON. A denial is the problem document that a route would
+//! return.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow::{Break, Continue};
@@ -15,7 +16,7 @@ use message::caller::Caller;
 use message::received::Received;
 use message::rejection::{CallError, Rejection};
 use quota::QuotaStatuses;
-use router::charging::named_quotas::{Check, Purpose};
+use router::charging::named_quotas::{Check, NamedQuotas, Purpose};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
 use telemetry::exchange::Exchange;
@@ -101,7 +102,9 @@ pub(super) async fn handle(
             authenticate_caller(caller, own_token(&parts.headers))?;
             Received::check_classified(present, parts, body, arrival)
         });
-    // Never a gRPC error: a proxy that sends forward auth to the wrong path would take its status 200 for an approval.
+
+    // Never a gRPC error: a proxy that sends forward auth to the wrong path would take its status 200 for an
+    // approval.
     let mut context = ResponseContext { quotas: QuotaStatuses::new(), grpc: None };
     let outcome = decide(gateway, received, &mut exchange, &mut context.quotas).await;
     respond(gateway, exchange, &mut context, outcome.map(Box::new).map(Dispatched::Direct))
@@ -113,34 +116,51 @@ async fn decide(
     exchange: &mut Exchange,
     statuses: &mut QuotaStatuses,
 ) -> Result<Response<Bytes>, Rejection> {
+    // This comes first, so that a rejected call is attributed to the quota service too.
     let revision = check::revision(gateway, exchange);
     let mut received = received?;
     let revision = revision?;
+
     let (purpose, request) = read(&mut received).await?;
     let mut check = Check::new(&revision.named_quotas, purpose, gateway.services.quotas.key_scheme());
-    let built = request.quotas.iter().try_for_each(|quota| {
-        let key: Vec<_> = quota.key.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-        let cost = match (&quota.cost, purpose) {
-            (Some(cost), _) => cost.get().trim_matches('"'),
-            (None, Purpose::Admit) => "1",
-            (None, Purpose::Report) => return Err(invalid("Each quota of a report needs a cost.")),
-        };
-        check.add(&revision.named_quotas, &quota.name, &key, cost)
-    });
+    let built = add_quotas(&mut check, &revision.named_quotas, &request);
+
+    // An invalid or free call charges nothing, so its `Idempotency-Key` is not recorded.
     let mut claim = None;
-    if let Some(key) = client_key(received.headers())?.filter(|_| built.is_ok() && !check.is_free()) {
+    if let Some(key) = client_key(received.headers())?
+        && built.is_ok()
+        && !check.is_free()
+    {
         check::attribute(gateway, &check, exchange);
         match Box::pin(Claim::acquire(&gateway.services, &check, key, &to_json(&request)?)).await? {
             Continue(acquired) => claim = Some(acquired),
             Break(replayed) => return Ok(replayed),
         }
     }
+
     let charged = check::charge(gateway, &check, built, &received, exchange, statuses).await;
     let response = charged.and_then(|()| approval(&request, &check, exchange, statuses));
     if let Some(claim) = claim {
         Box::pin(claim.finish(response.as_ref().ok())).await;
     }
     response
+}
+
+fn add_quotas(
+    check: &mut Check,
+    named_quotas: &NamedQuotas,
+    request: &CheckRequest,
+) -> Result<(), Rejection> {
+    for quota in &request.quotas {
+        let key: Vec<_> = quota.key.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+        let cost = match (&quota.cost, check.purpose) {
+            (Some(cost), _) => cost.get().trim_matches('"'),
+            (None, Purpose::Admit) => "1",
+            (None, Purpose::Report) => return Err(invalid("Each quota of a report needs a cost.")),
+        };
+        check.add(named_quotas, &quota.name, &key, cost)?;
+    }
+    Ok(())
 }
 
 fn to_json(value: &impl Serialize) -> Result<Vec<u8>, Rejection> {
@@ -168,6 +188,7 @@ fn approval(
         request_id: exchange.arrival.id.to_string(),
         quotas: quotas.collect(),
     };
+
     let mut response = Response::new(to_json(&body)?.into());
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(JSON));
     Ok(response)
@@ -183,12 +204,14 @@ async fn read(received: &mut Received) -> Result<(Purpose, CheckRequest), Reject
     if method != Method::POST {
         return Err(Rejection::MethodNotAllowed { method, allowed: vec![Method::POST.to_string()] });
     }
+
     // A web page cannot send this type to a listener on loopback without a preflight.
     let content_type = received.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let media_type = content_type.and_then(|value| value.split(';').next()).unwrap_or_default();
     if !media_type.trim().eq_ignore_ascii_case(JSON) {
         return Err(invalid("Content-Type must be application/json."));
     }
+
     received.limit_body(MESSAGE_BYTES_MAX as u64)?;
     let body = received.take_body().collect().await?.to_bytes();
     Ok((purpose, serde_json::from_slice(&body).map_err(CallError::Json)?))
@@ -201,13 +224,15 @@ impl From<LimitState> for QuotaState {
             Unit::Money(_) => Number(unit.unscale(amount.saturating_mul(1_000))),
             Unit::Requests | Unit::Tokens => Number(Decimal::whole(amount)),
         };
+        let if_bounded = |amount| if state.is_bounded() { Some(number(amount)) } else { None };
+
         let included = included
             .map(|it| IncludedState { included: number(it.limit), included_remaining: number(it.remaining) });
         Self {
             unit: unit.to_string(),
-            limit: state.is_bounded().then(|| number(limit)),
+            limit: if_bounded(limit),
             window_s,
-            remaining: state.is_bounded().then(|| number(remaining)),
+            remaining: if_bounded(remaining),
             reset_s,
             included,
         }

@@ -1,4 +1,5 @@
-//! Books costs that are reported after the work. They have been incurred, so neither a limit nor a suspension denies them.
+//! Books costs that are reported after the work. They have been incurred, so neither a limit nor a suspension
+//! denies them.
 
 use std::slice;
 
@@ -28,7 +29,8 @@ pub(super) fn book(
     if !check.reported.is_empty() && !services.accounts.accepts_reported_costs() {
         return Err(CallError::OldProtocol.into());
     }
-    // The keys are constant.
+
+    // The call has named its keys, so they do not depend on this source.
     let source = KeySource {
         headers: received.headers(),
         address: received.address(),
@@ -36,30 +38,44 @@ pub(super) fn book(
         scheme: KeyScheme::Plain,
         model: None,
     };
+
+    // Only opening an account can fail, so all accounts are opened before anything is booked.
     let mut payers = Vec::new();
     for rules in &check.reported {
         payers.extend(open_payer(services, rules, &source)?);
     }
+
     let settlement = receipt.settlement.insert(Settlement::new(received.arrival().id));
     for (rule, reservation) in payers {
-        reservation.admit().into_iter().for_each(|hold| settlement.add_reported(rule, hold));
+        for hold in reservation.admit() {
+            settlement.add_reported(rule, hold);
+        }
     }
+
+    book_buckets(services, check, &source, receipt);
+    Ok(())
+}
+
+/// Books the costs in the token buckets from which the tenant is not exempt.
+fn book_buckets(services: &StepServices, check: &Check, source: &KeySource<'_>, receipt: &mut Receipt<'_>) {
     let tenant = check.identity.tenant.as_ref();
     let without_exemptions = tenant
         .and_then(|tenant| services.tenants.without_exemptions(&check.phase, tenant, QuotaKey::constant));
     let phase = without_exemptions.as_deref().unwrap_or(&check.phase);
+
     for rule in phase.buckets.iter().chain(&phase.shadow_buckets) {
         let cost = u32::try_from(rule.cost.reservation(None)).unwrap_or(u32::MAX);
         let charge = Charge {
             quota: rule.quota.clone(),
-            key: services.tenants.bucket(&rule.key, &source),
+            key: services.tenants.bucket(&rule.key, source),
             cost,
             is_late: false,
         };
         let status = services.quotas.report(rule.key.named_tenant(), &charge);
-        receipt.statuses.extend((rule.key.quota().mode == Mode::Enforce).then_some(status));
+        if rule.key.quota().mode == Mode::Enforce {
+            receipt.statuses.push(status);
+        }
     }
-    Ok(())
 }
 
 /// Opens the first account that the cost fits, or else the first that has anything left, or else the first.
@@ -82,10 +98,14 @@ fn open_payer<'r>(
             .accounts
             .open(rule.key.named_tenant(), &charge, &|_| rule.key.label(source))
             .map_err(rejection)?;
+
         if left >= charge.amount {
             return Ok(Some((rule, reservation)));
         }
         too_small.push((left, (rule, reservation)));
     }
-    Ok(too_small.into_iter().min_by_key(|(left, _)| *left == 0).map(|(_, payer)| payer))
+
+    // `false` sorts before `true`, and the first of several minimums wins.
+    let best = too_small.into_iter().min_by_key(|(left, _)| *left == 0);
+    Ok(best.map(|(_, payer)| payer))
 }

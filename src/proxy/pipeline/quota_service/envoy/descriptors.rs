@@ -27,6 +27,7 @@ impl Call {
         if let Some(check) = quotas.cache.get(&message, scheme) {
             return Ok(Self { check, built: Ok(()) });
         }
+
         let request: RateLimitRequest = grpc::decode(message.clone())?;
         let mut check = Check::new(quotas, purpose(&request), scheme);
         let built = match quotas.domains.get(&request.domain) {
@@ -36,6 +37,7 @@ impl Call {
             }
         };
         let check = Arc::new(check);
+
         // The costs of reports vary, so they would only evict other messages.
         if built.is_ok() && check.purpose == Purpose::Admit {
             quotas.cache.insert(&message, &check);
@@ -52,7 +54,11 @@ fn is_report(descriptor: &Descriptor) -> bool {
     descriptor.entries.iter().any(|entry| entry.key == MODE && entry.value == REPORT)
 }
 
-/// `generic_key`, `remote_address` and `masked_remote_address` are the keys that Envoy's actions of these names produce.
+/// Adds a descriptor that names its quota, such as `[quota: hourly, tenant: acme, cost: 2]`. The entries
+/// other than the quota, the cost and the mode form the key.
+///
+/// `generic_key`, `remote_address` and `masked_remote_address` are the keys that Envoy's actions of these
+/// names produce.
 fn add(
     quotas: &NamedQuotas,
     check: &mut Check,
@@ -66,6 +72,7 @@ fn add(
             "Add `mode: report` to every descriptor with apply_on_stream_done, and to no other.",
         ));
     }
+
     let mut quota = None;
     let mut cost = None;
     let mut has_mode = false;
@@ -84,6 +91,7 @@ fn add(
     let quota = quota.ok_or_else(|| {
         invalid("The domain is not in `descriptors`, so each descriptor needs an entry `quota`.")
     })?;
+
     let hits = hits(descriptor, hits_addend);
     check.descriptors.push(Some(check.entries.len()));
     check.may_be_report |= !has_mode && (hits > 1 || cost.is_some());
@@ -102,6 +110,7 @@ pub(super) fn validate(descriptor: &Descriptor) -> Result<(), Rejection> {
     Ok(())
 }
 
+/// The descriptor's own `hits_addend`, or else the request's, for which 0 means 1.
 pub(super) fn hits(descriptor: &Descriptor, hits_addend: u32) -> u64 {
     descriptor.hits_addend.unwrap_or(hits_addend.max(1).into())
 }

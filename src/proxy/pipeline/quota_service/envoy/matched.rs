@@ -33,18 +33,22 @@ impl<'a> MatchedDescriptor<'a> {
     fn new(tree: &'a DescriptorTree, descriptor: &'a Descriptor) -> Self {
         let find =
             |entries: &'a [Entry]| tree.find(entries.iter().map(|it| (it.key.as_str(), it.value.as_str())));
-        match (find(&descriptor.entries), descriptor.entries.split_last()) {
-            (None, Some((last, rest)))
-                if last.key == MODE && matches!(last.value.as_str(), "check" | REPORT) =>
-            {
-                Self { descriptor, rule: find(rest), mode: Some(&last.value) }
-            }
-            (rule, _) => Self { descriptor, rule, mode: None },
+
+        let rule = find(&descriptor.entries);
+        if rule.is_none()
+            && let Some((last, rest)) = descriptor.entries.split_last()
+            && last.key == MODE
+            && matches!(last.value.as_str(), "check" | REPORT)
+        {
+            return Self { descriptor, rule: find(rest), mode: Some(&last.value) };
         }
+        Self { descriptor, rule, mode: None }
     }
 
+    /// `None`: no rule matches, or the rule has no quota.
     fn charge(&self, hits_addend: u32) -> Option<MatchedCharge<'a>> {
         let rule = self.rule?;
+
         let mut key = Vec::new();
         for (matched, entry) in rule.entries.iter().zip(&self.descriptor.entries) {
             let Some(part) = &matched.counts_as else { continue };
@@ -56,6 +60,7 @@ impl<'a> MatchedDescriptor<'a> {
             key.push((name_of(part), value));
         }
         key.sort_unstable();
+
         Some(MatchedCharge { quota: rule.quota.as_ref()?, key, hits: hits(self.descriptor, hits_addend) })
     }
 }
@@ -68,9 +73,12 @@ pub(super) fn add_all(
     check: &mut Check,
 ) -> Result<(), Rejection> {
     let all: Vec<_> = request.descriptors.iter().map(|it| MatchedDescriptor::new(tree, it)).collect();
-    // In a mixed call, the entry may come from a client's header, and must not lift the other limits.
+
+    // If only some descriptors have `mode: report`, that entry may come from a client's header, and must not
+    // lift the other limits.
     let is_report = all.iter().all(|matched| matched.mode == Some(REPORT));
     check.purpose = if is_report { Purpose::Report } else { Purpose::Admit };
+
     let replaced: BTreeSet<_> = all.iter().filter_map(|it| it.rule).flat_map(|rule| &rule.replaces).collect();
     let mut charges = Vec::<MatchedCharge<'_>>::new();
     for matched in &all {
@@ -81,6 +89,7 @@ pub(super) fn add_all(
             continue;
         };
         check.may_be_report |= matched.mode.is_none() && charge.hits > 1;
+
         let same = charges.iter().position(|other| other.quota == charge.quota && other.key == charge.key);
         check.descriptors.push(Some(same.unwrap_or(charges.len())));
         match same {
@@ -91,8 +100,10 @@ pub(super) fn add_all(
             None => charges.push(charge),
         }
     }
-    charges.iter().try_for_each(|charge| {
+
+    for charge in &charges {
         let key: Vec<_> = charge.key.iter().map(|(name, value)| (&**name, *value)).collect();
-        check.add(quotas, charge.quota.as_str(), &key, itoa::Buffer::new().format(charge.hits))
-    })
+        check.add(quotas, charge.quota.as_str(), &key, itoa::Buffer::new().format(charge.hits))?;
+    }
+    Ok(())
 }

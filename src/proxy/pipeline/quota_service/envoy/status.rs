@@ -14,10 +14,15 @@ pub(super) fn status(code: Code, state: Option<(&QuotaName, LimitState)>) -> Des
         let limit_remaining = if matches!(code, Code::Ok) { u32::MAX } else { 0 };
         return DescriptorStatus { code: code as i32, limit_remaining, ..DescriptorStatus::default() };
     };
+
     // Money is in whole units, as in `hits_addend`.
     let divisor = if state.unit.is_money() { 1_000_000 } else { 1 };
     let hits = |amount: u64| u32::try_from(amount / divisor).unwrap_or(u32::MAX);
-    let (count, unit) = state.window_s.map_or((1, TimeUnit::Unknown), in_time_units);
+    let (count, unit) = match state.window_s {
+        Some(window_s) => in_time_units(window_s),
+        None => (1, TimeUnit::Unknown),
+    };
+
     DescriptorStatus {
         code: code as i32,
         current_limit: Some(RateLimit {
@@ -33,7 +38,7 @@ pub(super) fn status(code: Code, state: Option<(&QuotaName, LimitState)>) -> Des
     }
 }
 
-/// A window as a multiple of the longest unit that divides it.
+/// A window as a multiple of the longest unit that divides it: 7,200 s are 2 hours.
 pub(super) fn in_time_units(window_s: u64) -> (u64, TimeUnit) {
     // Daylight saving time changes the length of a calendar period by an hour.
     let lasts_days = |min: u64, max: u64| (min * DAY_S - HOUR_S..=max * DAY_S + HOUR_S).contains(&window_s);
@@ -43,10 +48,16 @@ pub(super) fn in_time_units(window_s: u64) -> (u64, TimeUnit) {
         (28, 31, TimeUnit::Month),
         (365, 366, TimeUnit::Year),
     ];
-    if let Some((.., unit)) = calendar.into_iter().find(|(min, max, _)| lasts_days(*min, *max)) {
-        return (1, unit);
+    for (days_min, days_max, unit) in calendar {
+        if lasts_days(days_min, days_max) {
+            return (1, unit);
+        }
     }
-    let units = [(DAY_S, TimeUnit::Day), (HOUR_S, TimeUnit::Hour), (60, TimeUnit::Minute)];
-    let divisor = units.into_iter().find(|(unit_s, _)| window_s.is_multiple_of(*unit_s));
-    divisor.map_or((window_s, TimeUnit::Second), |(unit_s, unit)| (window_s / unit_s, unit))
+
+    for (unit_s, unit) in [(DAY_S, TimeUnit::Day), (HOUR_S, TimeUnit::Hour), (60, TimeUnit::Minute)] {
+        if window_s.is_multiple_of(unit_s) {
+            return (window_s / unit_s, unit);
+        }
+    }
+    (window_s, TimeUnit::Second)
 }
