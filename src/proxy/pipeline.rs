@@ -5,8 +5,8 @@
 //!        route     limit       authenticate        validate       meter        admit      dispatch
 //! ```
 //!
-//! Each step consumes the typed result of the previous one (see [`crate::steps`]) or rejects the request. A feature
-//! is a step or lives inside one. See docs/internals/request-lifecycle.md.
+//! Each step consumes the typed result of the previous one (see [`crate::steps`]) or rejects the request. A
+//! feature is a step or lives inside one. See docs/internals/request-lifecycle.md.
 
 mod acme_challenge;
 mod admission;
@@ -91,8 +91,8 @@ pub enum Dispatched {
 
 /// Runs a request through the steps up to its admission, or breaks with the gateway's own response.
 ///
-/// The steps record what happens in `exchange`, and the state of the charged quotas in `quotas`, which becomes the
-/// `RateLimit` headers.
+/// The steps record what happens in `exchange`, and the state of the charged quotas in `quotas`, which
+/// becomes the `RateLimit` headers.
 ///
 /// # Errors
 /// The rejection of the first step that fails.
@@ -106,10 +106,12 @@ async fn pipeline(
         Continue(routed) => routed,
         Break(response) => return Ok(Break(response)),
     };
+
     let limited = limit(gateway, routed, exchange, quotas).await?;
     if let Some(document) = limited.published_contract(&gateway.metered_bodies)? {
         return Ok(Break(document));
     }
+
     let authenticated = authenticate(gateway, limited, exchange).await?;
     let estimated = match Estimated::without_inspection(authenticated) {
         Ok(estimated) => estimated,
@@ -121,7 +123,7 @@ async fn pipeline(
 
 /// Produces the response to a request. Never fails: an error becomes a response too.
 ///
-/// `interim` receives the upstream's 1xx responses, and is `None` if the client cannot.
+/// `interim` receives the upstream's 1xx responses, and is `None` if the client cannot receive them.
 pub async fn handle(
     gateway: &Arc<Gateway>,
     begun: PendingRequest,
@@ -129,10 +131,12 @@ pub async fn handle(
 ) -> Response<ResponseBody> {
     let PendingRequest { received, mut exchange, grpc } = begun;
     let mut context = ResponseContext { quotas: QuotaStatuses::new(), grpc };
+
     let admission = match received {
         Ok(received) => pipeline(gateway, received, &mut exchange, &mut context.quotas).await,
         Err(rejection) => Err(rejection),
     };
+
     let outcome = match admission {
         Ok(Continue(admitted)) => {
             if let Some(supervision) = Supervision::of(&admitted, &exchange) {
@@ -143,6 +147,7 @@ pub async fn handle(
         Ok(Break(response)) => Ok(Dispatched::Direct(response)),
         Err(rejection) => Err(rejection),
     };
+
     respond(gateway, exchange, &mut context, outcome)
 }
 

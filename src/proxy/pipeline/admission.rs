@@ -1,4 +1,5 @@
-//! The steps that decide whether a routed request may proceed: rate limits, authentication, validation and quotas.
+//! The steps that decide whether a routed request may proceed: rate limits, authentication, validation and
+//! quotas.
 
 use std::sync::Arc;
 
@@ -28,7 +29,8 @@ pub(super) async fn limit(
     Ok(limited)
 }
 
-/// Verifies the credential and calls forward auth. A browser without a valid session is redirected to its login.
+/// Verifies the credential and calls forward auth. A browser without a valid session is redirected to its
+/// login.
 pub(super) async fn authenticate(
     gateway: &Gateway,
     limited: PreAuthLimited,
@@ -38,6 +40,7 @@ pub(super) async fn authenticate(
         Ok(authenticated) => authenticated,
         Err(pending) => return Box::pin(complete_authentication(gateway, pending, exchange)).await,
     };
+
     exchange.identity =
         authenticated.identity().map(|identity| for_monitoring(gateway, Arc::clone(identity)));
     exchange.step("authenticate");
@@ -54,10 +57,13 @@ async fn complete_authentication(
     let result = pending.complete(&gateway.services, &mut exchange.cookies, &mut holder).await;
     exchange.is_identity_rejected = result.is_err();
     exchange.identity = holder.map(|identity| for_monitoring(gateway, identity));
-    let authenticated = result.map_err(|rejection| match login {
-        Some(login) => login.replace(rejection, &gateway.services),
-        None => rejection,
-    })?;
+
+    let authenticated = match (result, login) {
+        (Ok(authenticated), _) => authenticated,
+        (Err(rejection), Some(login)) => return Err(login.replace(rejection, &gateway.services)),
+        (Err(rejection), None) => return Err(rejection),
+    };
+
     exchange.step("authenticate");
     if let Some(forward_auth) = authenticated.forward_auth_headers() {
         exchange.cookies.extend(forward_auth.get_all(header::SET_COOKIE).iter().cloned());
@@ -65,12 +71,12 @@ async fn complete_authentication(
     Ok(authenticated)
 }
 
-/// Monitoring reports go to the other nodes, which before protocol 4 cannot decode an extended tenant ID. Quota keys get their
-/// origin with the same protocol.
+/// The identity to record in the exchange. Monitoring reports go to the other nodes, which cannot decode an
+/// extended tenant ID before protocol 4, so such a tenant is left out until then.
 pub(super) fn for_monitoring(gateway: &Gateway, identity: Arc<Identity>) -> Arc<Identity> {
-    if !gateway.services.quotas.key_scheme().has_origins()
-        && identity.tenant.as_ref().is_some_and(TenantId::is_extended)
-    {
+    // Quota keys have origins from protocol 4 on.
+    let supports_extended_ids = gateway.services.quotas.key_scheme().has_origins();
+    if !supports_extended_ids && identity.tenant.as_ref().is_some_and(TenantId::is_extended) {
         return Arc::new(Identity { tenant: None, ..Identity::clone(&identity) });
     }
     identity
@@ -90,6 +96,7 @@ pub(super) async fn inspect(
             validated.identity().map(|identity| for_monitoring(gateway, Arc::clone(identity)));
         exchange.step("validate");
     }
+
     let estimated = Estimated::meter(&gateway.services, validated, &gateway.metered_bodies).await?;
     if estimated.is_metered() {
         exchange.step("meter");
@@ -107,13 +114,16 @@ pub(super) async fn admit(
     let mut receipt = receipt(gateway, exchange, quotas);
     let admitted = Admitted::admit(&gateway.services, estimated, &mut receipt).await?;
     exchange.step("quotas");
+
     // A request that waited for a JWKS refresh may have been routed again, by a newer revision.
     if !exchange.rule.as_ref().is_some_and(|rule| Arc::ptr_eq(rule, admitted.rule())) {
         exchange.rule = Some(admitted.rule().clone());
     }
+
     exchange.admitted_after = Some(exchange.arrival.at.elapsed());
     // Counted now, not when the response ends, so that a long response does not hide its admission.
     gateway.recorder.admitted();
+
     let rule = admitted.rule();
     if let Some(lifecycle) = &rule.lifecycle {
         let now = gateway.services.world.clock.wall();

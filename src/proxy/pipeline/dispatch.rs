@@ -26,26 +26,24 @@ pub(super) async fn dispatch(
     if let Some(settings) = &admitted.rule().responses.compression {
         exchange.accepted_coding = AcceptedCoding::of(settings, admitted.received().headers());
     }
+
     if admitted.is_for_llm() {
         let result = Box::pin(llm_fallback::dispatch(gateway, admitted, exchange)).await;
         return result.map_err(|rejection| fall_back(exchange, rejection));
     }
+
     // The block drops its locals before the wait for the response, which keeps them out of this future.
     let (mut outgoing, idempotent, stale) = {
-        let options =
-            max_forwards::is_exhausted(admitted.received()).then(|| direct::options(admitted.rule()));
+        // The gateway itself responds to OPTIONS with `Max-Forwards: 0`.
+        let is_last_hop = max_forwards::is_exhausted(admitted.received());
+        let options = if is_last_hop { Some(direct::options(admitted.rule())) } else { None };
         let bound = match (admitted.destination(), options) {
-            (Destination::Direct(admitted), _) => {
-                let response = match &admitted.rule().usage {
-                    Some(usage) => super::usage::respond(&gateway.services, usage, &admitted),
-                    None => direct::respond_directly(admitted.rule(), admitted.received()),
-                };
-                return response.map(Box::new).map(Dispatched::Direct);
-            }
+            (Destination::Direct(admitted), _) => return respond_directly(gateway, &admitted),
             (Destination::Upstream(_), Some(options)) => return Ok(Dispatched::Direct(Box::new(options))),
             (Destination::Upstream(bound), None) => bound,
         };
         exchange.upstream_index = Some(bound.upstream_index());
+
         let world = &gateway.services.world;
         let idempotent = IdempotentRequest::of(bound.admitted())?;
         let audience = Audience::of(&bound);
@@ -54,6 +52,7 @@ pub(super) async fn dispatch(
             .and_then(|audience| gateway.stale_cache.access(&outgoing, audience, || world.clock.boot()));
         (outgoing, idempotent, stale)
     };
+
     let result = match idempotent {
         None => {
             gateway.mirrors.copy(&mut outgoing);
@@ -69,17 +68,31 @@ pub(super) async fn dispatch(
                 idempotent.forward(&gateway.pool, &gateway.services, outgoing, &mut exchange.attempts);
             Box::pin(forward).await.map(|response| match response {
                 IdempotentResponse::First(response) => {
-                    stale.into_iter().for_each(|stale| stale.invalidate_by(&response));
+                    if let Some(stale) = stale {
+                        stale.invalidate_by(&response);
+                    }
                     Dispatched::Recorded(Box::new(response))
                 }
                 IdempotentResponse::Replayed(response) => {
-                    stale.into_iter().for_each(|stale| stale.invalidate_by(&response));
+                    if let Some(stale) = stale {
+                        stale.invalidate_by(&response);
+                    }
                     Dispatched::Direct(Box::new(response))
                 }
             })
         }
     };
+
     result.map_err(|rejection| fall_back(exchange, rejection))
+}
+
+/// The response of a route without an upstream.
+fn respond_directly(gateway: &Gateway, admitted: &Admitted) -> Result<Dispatched, Rejection> {
+    let response = match &admitted.rule().usage {
+        Some(usage) => super::usage::respond(&gateway.services, usage, admitted)?,
+        None => direct::respond_directly(admitted.rule(), admitted.received())?,
+    };
+    Ok(Dispatched::Direct(Box::new(response)))
 }
 
 /// Replaces an upstream failure with the route's `fallback` response, if it has one.

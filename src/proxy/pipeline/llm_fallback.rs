@@ -1,7 +1,8 @@
 //! Dispatches a request for a language model: to the model's upstream, and after a failure to its fallbacks.
 //!
-//! Providers report some errors inside a 200 response, so the head of a stream is held back until its first content, as long
-//! as a fallback is left. A response that is not streamed is read to its end, because its cost goes into a header.
+//! Providers report some errors inside a 200 response, so the head of a stream is held back until its first
+//! content, as long as a fallback is left. A response that is not streamed is read to its end, because its
+//! cost goes into a header.
 
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use llm::{Candidate, ModelRequest, Progress, Quote, ResponseProbe};
 use message::rejection::{Fault, Rejection};
 use quota::cost::{Cost, ResponseMeter};
+use router::charging::settlement::Settlement;
 use telemetry::exchange::Exchange;
 use telemetry::model_calls::ModelAttempts;
 use tokio::time::Instant;
@@ -38,76 +40,88 @@ struct Step {
     candidate: Candidate,
     upstream_index: usize,
     hash_key: Option<u64>,
+    /// `None`: the request has no fallback, or no quota counts by model.
     charges: Option<ModelCharges>,
 }
 
+/// Tries the candidates in order, and returns the first outcome that calls for no fallback, or else the last
+/// one.
 pub(super) async fn dispatch(
     gateway: &Gateway,
     mut admitted: Admitted,
     exchange: &mut Exchange,
 ) -> Result<Dispatched, Rejection> {
-    let (Some(request), Destination::Upstream(bound)) = (admitted.take_llm_request(), admitted.destination())
-    else {
-        return Err(NO_MODEL);
-    };
+    let Some(request) = admitted.take_llm_request() else { return Err(NO_MODEL) };
+    let Destination::Upstream(bound) = admitted.destination() else { return Err(NO_MODEL) };
     let ModelRequest { api, is_stream, has_provider_id, body, candidates } = match *request {
         LlmRequest::ModelList(response) => return Ok(Dispatched::Direct(Box::new(response))),
         LlmRequest::Model(request) => request,
     };
+
     let mut steps =
         plan(gateway, bound.admitted(), bound.upstream_index(), candidates, has_provider_id)?.into_iter();
     let reader = ResponseReader { gateway, api, is_stream, owner: bound.admitted().owner() };
     let template = Outgoing::new(&gateway.services.world, gateway.stamp_admissions, bound, None)?;
+
     let begun = Instant::now();
+    // The unedited body. Once an attempt has consumed it, no fallback is possible.
     let mut original = Some(body);
     let mut outcome = Err(NO_MODEL);
-    while let Some((step, body)) = steps.next().zip(original.take()) {
+    while let Some(step) = steps.next()
+        && let Some(body) = original.take()
+    {
         let Step { candidate, upstream_index, hash_key, charges } = step;
-        if let Some((charges, settlement)) = charges.zip(exchange.settlement.as_deref_mut())
-            && settlement.metered().and_then(|(model, _)| model) != candidate.model.as_ref()
+
+        // Move the per-model reservations to this candidate, or skip it if a quota rejects its model.
+        if let Some(charges) = charges
+            && let Some(settlement) = exchange.settlement.as_deref_mut()
+            && !is_billed_model(settlement, &candidate)
             && Box::pin(charges.replace_in(settlement, &gateway.services)).await.is_err()
         {
             original = Some(body);
             continue;
         }
-        let Candidate { model, provider_model, path, quote: Quote { reservation, edits, meter }, .. } =
-            candidate;
+
         // Closes the previous response, which may hold the connection that this attempt needs.
         drop(outcome);
+
+        let Candidate { model, provider_model, path, quote, .. } = candidate;
+        let Quote { reservation, edits, meter } = quote;
+        let has_fallback = steps.len() > 0;
         // Without memory for a copy, the request is sent without fallbacks.
-        let body = match (steps.len() > 0).then(|| body.edited_copy(edits.clone())) {
-            Some(Ok(copy)) => {
-                original = Some(body);
-                copy
-            }
-            _ => body.finish(edits),
+        let body = if has_fallback && let Ok(copy) = body.edited_copy(edits.clone()) {
+            original = Some(body);
+            copy
+        } else {
+            body.finish(edits)
         };
+
         exchange.upstream_index = Some(upstream_index);
         if let Some(settlement) = &mut exchange.settlement {
             settlement.set_model(model.clone(), reservation);
         }
         let attempts = exchange.model_attempts.get_or_insert_with(|| ModelAttempts::new(api));
         let record = attempts.begin(model.as_deref(), provider_model, exchange.attempts.count);
+
         let outgoing = template.for_model(api, upstream_index, hash_key, path, body)?;
         let endpoints = gateway.pool.endpoints(outgoing.upstream(), Traffic::Requests);
         let sent_at = Instant::now();
         outcome = match upstream::forward(&gateway.pool, outgoing, &mut exchange.attempts).await {
             Ok(reply) => {
-                let headers = reply.response.headers();
-                record.provider_request_id = provider_headers::request_id(headers);
-                if reply.response.status() == StatusCode::TOO_MANY_REQUESTS
-                    && let Some(model) = &model
-                    && let Some(delay) = retry_after(headers, gateway.services.world.clock.wall())
+                record.provider_request_id = provider_headers::request_id(reply.response.headers());
+                if let Some(model) = &model
+                    && let Some(delay) = requested_cooldown(gateway, &reply)
                 {
                     endpoints.cooldowns.start(model, gateway.pool.now(), delay);
                 }
-                let mut response =
-                    response::reply(exchange.arrival.id, with_model_headers(reply, model.as_deref()));
+
+                let reply = with_model_headers(reply, model.as_deref());
+                let mut response = response::reply(exchange.arrival.id, reply);
                 record.error = reader.read(&mut response, meter, original.is_some()).await;
                 Ok(Dispatched::Metered(Box::new(response)))
             }
             Err(rejection) => {
-                record.error = (rejection.fault() != Fault::Client).then(|| rejection.slug());
+                record.error = fallback_reason(&rejection);
                 if is_stream
                     && matches!(rejection, Rejection::UpstreamBroken { .. })
                     && let Some(settlement) = &mut exchange.settlement
@@ -118,6 +132,7 @@ pub(super) async fn dispatch(
                 Err(rejection)
             }
         };
+
         record.duration = sent_at.elapsed();
         exchange.attempts.waited = Some(begun.elapsed());
         if record.error.is_none() || template.is_past_deadline() {
@@ -125,6 +140,24 @@ pub(super) async fn dispatch(
         }
     }
     outcome
+}
+
+fn is_billed_model(settlement: &Settlement, candidate: &Candidate) -> bool {
+    let billed_model = settlement.metered().and_then(|(model, _)| model);
+    billed_model == candidate.model.as_ref()
+}
+
+/// The delay that a provider requests in a 429 response.
+fn requested_cooldown(gateway: &Gateway, reply: &Reply) -> Option<Duration> {
+    if reply.response.status() != StatusCode::TOO_MANY_REQUESTS {
+        return None;
+    }
+    retry_after(reply.response.headers(), gateway.services.world.clock.wall())
+}
+
+/// `None`: the client has caused the failure, so no fallback is tried.
+fn fallback_reason(rejection: &Rejection) -> Option<&'static str> {
+    if rejection.fault() == Fault::Client { None } else { Some(rejection.slug()) }
 }
 
 /// Finds the upstream of each candidate, and moves the candidates in a cooldown to the end.
@@ -138,11 +171,15 @@ fn plan(
     let upstreams = &admitted.rule().upstreams;
     let mut steps = Vec::<Step>::with_capacity(candidates.len());
     let has_fallback = candidates.len() > 1;
+
     for candidate in candidates {
-        let model = candidate.model.as_deref().filter(|_| has_fallback);
-        let charges = model.and_then(|model| {
-            ModelCharges::of(&gateway.services, admitted, model, candidate.quote.reservation)
-        });
+        let charges = match &candidate.model {
+            Some(model) if has_fallback => {
+                ModelCharges::of(&gateway.services, admitted, model, candidate.quote.reservation)
+            }
+            _ => None,
+        };
+
         let upstream_index = match &candidate.upstream {
             Some(name) => upstreams.iter().position(|upstream| upstream.name == *name),
             None => Some(default_index),
@@ -152,6 +189,7 @@ fn plan(
         if needs_same_upstream && steps.first().is_some_and(|first| first.upstream_index != upstream_index) {
             continue;
         }
+
         steps.push(Step {
             candidate,
             charges,
@@ -159,6 +197,7 @@ fn plan(
             hash_key: Outgoing::hash_key(admitted, &upstreams[upstream_index]),
         });
     }
+
     let now = gateway.pool.now();
     steps.sort_by_cached_key(|step| {
         let endpoints = gateway.pool.endpoints(&upstreams[step.upstream_index], Traffic::Requests);
@@ -167,7 +206,8 @@ fn plan(
     Ok(steps)
 }
 
-/// A stream that breaks before its head loses no more than one that breaks just after it. `None`: the reservation.
+/// The most that is booked as lost for a stream that breaks before its head: the same as for a stream that
+/// breaks just after its head. `None`: the whole reservation.
 fn loss_of_empty_stream(mut meter: Box<dyn ResponseMeter>) -> Option<Cost> {
     let mut headers =
         HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"))]);
@@ -186,6 +226,13 @@ fn with_model_headers(mut reply: Reply, model: Option<&str>) -> Reply {
     reply
 }
 
+fn add_cost_header(headers: &mut HeaderMap, cost: &Cost) {
+    let Some(money) = cost.money else { return };
+    if let Ok(value) = HeaderValue::try_from(Decimal::from_billionths(money).to_string()) {
+        headers.insert(COST, value);
+    }
+}
+
 /// Reads the start of each candidate's response.
 struct ResponseReader<'g> {
     gateway: &'g Gateway,
@@ -195,7 +242,8 @@ struct ResponseReader<'g> {
 }
 
 impl ResponseReader<'_> {
-    /// Attaches `meter`, and reads as far as the head depends on the body. Returns the error that calls for a fallback.
+    /// Attaches `meter`, and reads the body until it is clear whether to fall back and what the cost header
+    /// is. Returns the error that calls for a fallback, if any.
     async fn read(
         &self,
         response: &mut Response<ResponseBody>,
@@ -203,14 +251,18 @@ impl ResponseReader<'_> {
         has_fallback: bool,
     ) -> Option<&'static str> {
         ResponseBody::read_cost(response, Some(meter));
+
         let is_stream = self.is_stream || streaming::has_stream_type(response.headers());
         match response.status().as_u16() {
             429 => return Some("429"),
             500.. => return Some("5xx"),
             200..300 if has_fallback || !is_stream => {}
+            // Any other status, and a stream without a fallback, are forwarded at once.
             _ => return None,
         }
-        let mut probe = has_fallback.then(|| ResponseProbe::new(self.api, response.headers()));
+
+        let mut probe =
+            if has_fallback { Some(ResponseProbe::new(self.api, response.headers())) } else { None };
         let mut progress = Progress::Pending;
         let mut held_bytes = 0;
         let is_enough = |data: &[u8]| {
@@ -220,15 +272,19 @@ impl ResponseReader<'_> {
             held_bytes += data.len();
             held_bytes >= HELD_BYTES_MAX || (is_stream && progress != Progress::Pending)
         };
+
         let buffer = self.gateway.metered_bodies.buffer(self.owner.clone(), HELD_BYTES_MAX);
-        let deadline = Instant::now() + if is_stream { STREAM_HOLD_MAX } else { RESPONSE_HOLD_MAX };
-        let end = response.body_mut().read_ahead(buffer, deadline, is_enough).await;
-        if let Some(Ok(measurement)) = &end
-            && let Some(cost) = measurement.cost.money.filter(|_| measurement.is_complete && !is_stream)
-            && let Ok(cost) = HeaderValue::try_from(Decimal::from_billionths(cost).to_string())
+        let hold_max = if is_stream { STREAM_HOLD_MAX } else { RESPONSE_HOLD_MAX };
+        // `None` if the body has not ended yet.
+        let end = response.body_mut().read_ahead(buffer, Instant::now() + hold_max, is_enough).await;
+
+        if !is_stream
+            && let Some(Ok(measurement)) = &end
+            && measurement.is_complete
         {
-            response.headers_mut().insert(COST, cost);
+            add_cost_header(response.headers_mut(), &measurement.cost);
         }
+
         match (progress, end) {
             (Progress::Failed, _) => Some("error-event"),
             (Progress::Pending, Some(Err(_))) => Some("incomplete"),

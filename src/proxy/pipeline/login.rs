@@ -27,67 +27,81 @@ pub fn may_be_endpoint(received: &Received) -> bool {
 
 /// Handles the callback or logout endpoint. `None`: the request is for neither, and is routed as usual.
 pub async fn handle_endpoint(
-    checks: &StepServices,
+    services: &StepServices,
     received: &Received,
-    tried: Option<&Cohort>,
-) -> Option<Result<Response<Bytes>, Rejection>> {
-    let common = checks.routes.common(tried)?;
-    common.verifiers.logins().next()?;
-    if received.path() == login::LOGOUT_PATH {
-        return Some(Ok(log_out(&common, checks.tokens.cookie_cipher(common.seal), received)));
+    cohort: Option<&Cohort>,
+) -> Result<Option<Response<Bytes>>, Rejection> {
+    let Some(common) = services.routes.common(cohort) else { return Ok(None) };
+    let has_logins = common.verifiers.logins().next().is_some();
+    if !has_logins {
+        return Ok(None);
     }
-    let name = received.path().strip_prefix(login::CALLBACK_PATH)?;
-    Some(callback(checks, &common, received, name).await)
+
+    if received.path() == login::LOGOUT_PATH {
+        let cipher = services.tokens.cookie_cipher(common.seal);
+        return Ok(Some(log_out(&common, cipher, received)));
+    }
+    match received.path().strip_prefix(login::CALLBACK_PATH) {
+        Some(name) => callback(services, &common, received, name).await.map(Some),
+        None => Ok(None),
+    }
 }
 
 /// Exchanges the authorization code for tokens, and starts the session.
 ///
 /// - `name`: the login, as the redirect URI names it.
 async fn callback(
-    checks: &StepServices,
+    services: &StepServices,
     common: &Common,
     received: &Received,
     name: &str,
 ) -> Result<Response<Bytes>, Rejection> {
     let parameter = |name| parameters(received.query(), name).next().flatten();
-    let cipher = checks.tokens.cookie_cipher(common.seal);
+    let cipher = services.tokens.cookie_cipher(common.seal);
     let unknown = || Rejection::Malformed {
         why: "the login attempt has expired or was not started here; reload the page to log in again",
     };
     let login = common.verifiers.logins().find(|login| login.id.to_string() == name).ok_or_else(unknown)?;
+
     let cookie = |name: &str| received.cookie(name);
-    let now = checks.world.clock.wall();
+    let now = services.world.clock.wall();
     let Some(pending) = parameter("state").and_then(|state| login.pending(cipher, &state, cookie, now))
     else {
-        // The Back button repeats the callback of a finished login. Its code is ignored, and the session stays as it is.
+        // The Back button repeats the callback of a finished login. Its code is ignored, and the session
+        // stays as it is.
         Session::find(cipher, &login.id, cookie).ok_or_else(unknown)?;
         return Ok(redirect(StatusCode::SEE_OTHER, "/", Vec::new()));
     };
+
     let visit = received.visit();
-    let sent = cookie_headers(received);
+    let sent_cookies = cookie_headers(received);
     let Some(code) = parameter("code").filter(|code| !code.is_empty()) else {
-        let code = parameter("error").unwrap_or_default();
+        let error_code = parameter("error").unwrap_or_default();
         let description = parameter("error_description").unwrap_or_default();
-        // Keycloak's signal that the user has logged in from another tab, and that this one should start again.
-        if code == "temporarily_unavailable" && description == "authentication_expired" {
-            return Ok(redirect(
-                StatusCode::SEE_OTHER,
-                &pending.target,
-                pending.finish(Vec::new(), &visit, &sent),
-            ));
+        // Keycloak's signal that the user has logged in from another tab, and that this one should start
+        // again.
+        if error_code == "temporarily_unavailable" && description == "authentication_expired" {
+            let cookies = pending.finish(Vec::new(), &visit, &sent_cookies);
+            return Ok(redirect(StatusCode::SEE_OTHER, &pending.target, cookies));
         }
-        let error = LoginError::of_callback(&code);
-        let description: String =
-            format!("{code} {description}").chars().take(DESCRIPTION_CHARS_MAX).collect();
-        tracing::info!(login = %login.id, ?description, "{error}");
-        return Err(error.into());
+        return Err(provider_error(login, &error_code, &description));
     };
+
     let form = pending.code_exchange_form(login, &visit, &code);
-    let tokens = checks.logins.exchange_code(login, form, &code, received.address().into()).await?;
+    let tokens = services.logins.exchange_code(login, form, &code, received.address().into()).await?;
     let begin = |verifiers: &Verifiers| Session::begin(verifiers, login, &tokens, &pending.nonce());
-    let mut session = checks.validate_session(&common.verifiers, login, received, begin).await?;
-    let cookies = session.cookies(cipher, &login.id, &visit, checks.world.rng.as_ref())?;
-    Ok(redirect(StatusCode::SEE_OTHER, &pending.target, pending.finish(cookies, &visit, &sent)))
+    let mut session = services.validate_session(&common.verifiers, login, received, begin).await?;
+
+    let cookies = session.cookies(cipher, &login.id, &visit, services.world.rng.as_ref())?;
+    Ok(redirect(StatusCode::SEE_OTHER, &pending.target, pending.finish(cookies, &visit, &sent_cookies)))
+}
+
+/// Logs the error that a provider has sent to the callback, and returns its rejection.
+fn provider_error(login: &Login, code: &str, description: &str) -> Rejection {
+    let error = LoginError::of_callback(code);
+    let description: String = format!("{code} {description}").chars().take(DESCRIPTION_CHARS_MAX).collect();
+    tracing::info!(login = %login.id, ?description, "{error}");
+    error.into()
 }
 
 fn cookie_headers(received: &Received) -> Vec<HeaderValue> {
@@ -95,12 +109,14 @@ fn cookie_headers(received: &Received) -> Vec<HeaderValue> {
 }
 
 /// Clears the browser's sessions, and redirects to the provider's logout endpoint if it has one.
-fn log_out(common: &Common, seal: CookieCipher, received: &Received) -> Response<Bytes> {
+fn log_out(common: &Common, cipher: CookieCipher, received: &Received) -> Response<Bytes> {
     let visit = received.visit();
     let logins: Vec<&Arc<Login>> = common.verifiers.logins().collect();
-    let session = |login: &Login| Session::find(seal, &login.id, |name| received.cookie(name));
+    let session = |login: &Login| Session::find(cipher, &login.id, |name| received.cookie(name));
     let provider_logout = logins.iter().find_map(|login| login.logout_url(&session(login)?, &visit));
-    // With many clients, deleting the cookies of all would exceed the header limits of proxies.
+
+    // The cookies of a named client are deleted only if it has a session. With many clients, deleting them
+    // all would exceed the header limits of proxies.
     let ended = logins.iter().filter(|login| login.id.client.is_none() || session(login).is_some());
     let cookies = ended.flat_map(|login| Session::delete_cookies(&login.id, &visit)).collect();
     redirect(StatusCode::SEE_OTHER, provider_logout.as_deref().unwrap_or("/"), cookies)
@@ -109,7 +125,7 @@ fn log_out(common: &Common, seal: CookieCipher, received: &Received) -> Response
 /// What is needed to redirect a browser navigation to its route's login.
 pub struct LoginRedirect {
     login: Arc<Login>,
-    seal: CookieCipher,
+    initial_cipher: CookieCipher,
     visit: RequestedUrl,
     /// The request's `Cookie` headers.
     cookies: Vec<HeaderValue>,
@@ -118,23 +134,29 @@ pub struct LoginRedirect {
 impl LoginRedirect {
     /// `None`: the route has no login, or the request is not a navigation.
     pub fn of(routed: &Routed) -> Option<Box<Self>> {
-        let route = routed.login().filter(|_| routed.received().is_navigation())?;
+        let route = routed.login()?;
+        if !routed.received().is_navigation() {
+            return None;
+        }
+
         let login = Arc::clone(route.login);
         Some(Box::new(Self {
             login,
-            seal: route.initial_cipher,
+            initial_cipher: route.initial_cipher,
             visit: routed.received().visit(),
             cookies: cookie_headers(routed.received()),
         }))
     }
 
     /// Replaces a rejection for a missing or invalid credential with the redirect.
-    pub fn replace(&self, rejection: Rejection, checks: &StepServices) -> Rejection {
-        if !matches!(&rejection, Rejection::Auth(rejection) if !rejection.is_forbidden()) {
+    pub fn replace(&self, rejection: Rejection, services: &StepServices) -> Rejection {
+        let is_unauthenticated = matches!(&rejection, Rejection::Auth(error) if !error.is_forbidden());
+        if !is_unauthenticated {
             return rejection;
         }
-        let cipher = checks.tokens.cookie_cipher(self.seal);
-        let (address, cookies) = self.login.begin(cipher, &self.visit, &self.cookies, &checks.world);
+
+        let cipher = services.tokens.cookie_cipher(self.initial_cipher);
+        let (address, cookies) = self.login.begin(cipher, &self.visit, &self.cookies, &services.world);
         Rejection::LoginRequired { answer: Box::new(redirect(StatusCode::FOUND, &address, cookies)) }
     }
 }
@@ -142,6 +164,7 @@ impl LoginRedirect {
 fn redirect(status: StatusCode, address: &str, cookies: Vec<String>) -> Response<Bytes> {
     let mut response = Response::new(Bytes::new());
     *response.status_mut() = status;
+
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     if let Ok(address) = HeaderValue::try_from(address) {

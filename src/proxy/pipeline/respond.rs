@@ -1,5 +1,5 @@
-//! After the pipeline: builds the client's response, compresses it, and adds the rate limit headers, the route's headers,
-//! cookies, CORS and deprecation headers.
+//! After the pipeline: builds the client's response, compresses it, and adds the rate limit headers, the
+//! route's headers, cookies, CORS and deprecation headers.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, header};
@@ -45,16 +45,21 @@ pub(super) fn respond(
             (response, Some(rejection))
         }
     };
+
     if exchange.settlement.is_some() {
         settle(gateway, &mut exchange, &mut response, rejection.as_ref());
     }
+
     if let Some(rule) = &exchange.rule {
         let now = || gateway.services.world.clock.wall();
         let mut limits = rate_limit::Limits::default();
         limits.add_all(rule, &context.quotas, exchange.settlement.as_deref(), rejection.as_ref());
         limits.write(response.headers_mut(), rule.responses.rate_limit_headers, now);
+
         edit_headers(&rule.edits, exchange.variables.as_deref(), rejection.as_ref(), response.headers_mut());
-        // Rejections stay cheap. A stale or fallback response stands in for the upstream's.
+
+        // Rejections are not compressed, so that they stay cheap. A stale or fallback response is, because it
+        // replaces the upstream's response.
         if let Some(settings) = &rule.responses.compression
             && matches!(rejection, None | Some(Rejection::Fallback { .. }))
         {
@@ -63,14 +68,18 @@ pub(super) fn respond(
     } else if !response.status().is_success()
         && let Some(common) = gateway.services.routes.common(exchange.cohort.as_ref())
     {
-        // Errors and login redirects. The quota service's decisions need no security headers.
+        // Without a route, only errors and login redirects get the default headers. The quota service's
+        // decisions need no security headers.
         common.response_edits.apply(response.headers_mut(), None);
     }
+
     set_cookies(response.headers_mut(), &mut exchange.cookies);
     super::cors::add_headers(gateway, &exchange, rejection.as_ref(), response.headers_mut());
     if let Some(lifecycle) = exchange.rule.as_ref().and_then(|rule| rule.lifecycle.as_ref()) {
         lifecycle.mark(response.headers_mut());
     }
+
+    // A rejected gRPC call is sent with status 200, but recorded with the status of its rejection.
     exchange.status = rejection.as_ref().map_or(response.status(), Rejection::status).as_u16();
     exchange.head_after = exchange.arrival.at.elapsed();
     exchange.rejection = rejection;
@@ -84,37 +93,49 @@ fn edit_headers(
     rejection: Option<&Rejection>,
     headers: &mut HeaderMap,
 ) {
-    if rejection.is_none_or(stale_cache::is_served_stale) {
+    let is_regular_response = rejection.is_none_or(stale_cache::is_served_stale);
+    if is_regular_response {
         edits.apply_to_response(headers, variables);
     } else {
         edits.rejection.apply(headers, variables);
     }
+
     if let Some(id) = variables.and_then(|variables| variables.kept_request_id.clone()) {
         headers.insert(X_REQUEST_ID, id);
     }
 }
 
-/// The response to a rejected HTTP request, with the custom body of its route, or the top-level one if no route matched.
+/// The response to a rejected HTTP request, with the custom body of its route, or the top-level one if no
+/// route matched.
 fn rejected(gateway: &Gateway, exchange: &Exchange, rejection: &Rejection) -> Response<Bytes> {
     let common =
         if exchange.rule.is_none() { gateway.services.routes.common(exchange.cohort.as_ref()) } else { None };
-    let rules = exchange.rule.as_ref().map(|rule| &rule.responses);
-    let rules = rules.or(common.as_ref().map(|common| &common.responses));
-    let custom = rules.and_then(|rules| rules.error_body(rejection.problem_type()));
+    let custom_body = match (&exchange.rule, &common) {
+        (Some(rule), _) => rule.responses.error_body(rejection.problem_type()),
+        (None, Some(common)) => common.responses.error_body(rejection.problem_type()),
+        (None, None) => None,
+    };
+
     let is_metered = exchange.rule.as_ref().is_some_and(|rule| rule.route.meter.is_some());
-    let standard = if is_metered { ErrorFormat::ProblemWithErrorObject } else { ErrorFormat::Problem };
-    problem::http_response(exchange.arrival.id, rejection, custom.map_or(standard, ErrorFormat::Custom))
+    let format = match custom_body {
+        Some(body) => ErrorFormat::Custom(body),
+        None if is_metered => ErrorFormat::ProblemWithErrorObject,
+        None => ErrorFormat::Problem,
+    };
+    problem::http_response(exchange.arrival.id, rejection, format)
 }
 
 fn set_cookies(headers: &mut HeaderMap, cookies: &mut Vec<HeaderValue>) {
     if cookies.is_empty() {
         return;
     }
+
     // The cookies belong to this client, so no cache may store the response, whatever the upstream allowed.
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("private, no-store"));
     for name in ["expires", "surrogate-control", "cdn-cache-control"] {
         headers.remove(name);
     }
+
     for cookie in cookies.drain(..) {
         headers.append(header::SET_COOKIE, cookie);
     }

@@ -1,5 +1,5 @@
-//! The routing step. It also responds to the requests that no route handles: ACME challenges, the gateway's login endpoints and
-//! CORS preflights.
+//! The routing step. It also responds to the requests that no route handles: ACME challenges, the gateway's
+//! login endpoints and CORS preflights.
 
 use std::net::IpAddr;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -24,51 +24,61 @@ pub(super) async fn route(
     if let Some(target) = &mut exchange.target {
         target.address = Some(address);
     }
+
     if let Some(response) = acme_challenge::response(&gateway.services, &received) {
         return Ok(Break(response));
     }
     if login::may_be_endpoint(&received) {
         check_address(gateway, exchange, address)?;
-        let page =
-            Box::pin(login::handle_endpoint(&gateway.services, &received, exchange.cohort.as_ref())).await;
-        if let Some(page) = page {
-            return page.map(|page| Break(Box::new(page)));
+        let cohort = exchange.cohort.as_ref();
+        let response = Box::pin(login::handle_endpoint(&gateway.services, &received, cohort)).await?;
+        if let Some(response) = response {
+            return Ok(Break(Box::new(response)));
         }
     }
+
+    // Routing consumes the request, so keep what the response to a request without a route needs.
     let declared_bytes = received.declared_bytes();
-    let preflight = received.preflight().is_some().then(|| Box::new(received.headers().clone()));
+    let preflight_headers =
+        if received.preflight().is_some() { Some(Box::new(received.headers().clone())) } else { None };
+
     let routed = match Routed::find(&gateway.services, received).await {
+        Ok(routed) => routed,
         Err(rejection @ (Rejection::NoRoute { .. } | Rejection::MethodNotAllowed { .. })) => {
-            let response = preflight.and_then(|headers| unrouted_preflight(gateway, exchange, &headers));
-            if let Some(response) = response {
+            if let Some(headers) = preflight_headers
+                && let Some(response) = unrouted_preflight(gateway, exchange, &headers)
+            {
                 return Ok(Break(Box::new(response)));
             }
+
+            // The top-level IP lists and the node's body limit take precedence over the 404 or 405.
             check_address(gateway, exchange, address)?;
             let bytes_max = gateway.limits.body_bytes_max;
-            return Err(if declared_bytes > bytes_max {
-                Rejection::BodyTooLarge { bytes_max }
-            } else {
-                rejection
-            });
+            if declared_bytes > bytes_max {
+                return Err(Rejection::BodyTooLarge { bytes_max });
+            }
+            return Err(rejection);
         }
-        found => found?,
+        Err(rejection) => return Err(rejection),
     };
+
     exchange.rule = Some(routed.rule().clone());
     exchange.variables = routed.received().variables().cloned();
-    Ok(match routed.preflight() {
-        Some(response) => Break(Box::new(response)),
-        None => Continue(routed),
-    })
+    match routed.preflight() {
+        Some(response) => Ok(Break(Box::new(response))),
+        None => Ok(Continue(routed)),
+    }
 }
 
 /// Applies the top-level IP lists to a request without a route.
 fn check_address(gateway: &Gateway, exchange: &Exchange, address: IpAddr) -> Result<(), Rejection> {
-    let common = gateway.services.routes.common(exchange.cohort.as_ref());
-    let lists = common.as_ref().and_then(|common| common.ip_restriction.as_ref());
-    lists.map_or(Ok(()), |lists| lists.check(address))
+    let Some(common) = gateway.services.routes.common(exchange.cohort.as_ref()) else { return Ok(()) };
+    let Some(lists) = &common.ip_restriction else { return Ok(()) };
+    lists.check(address)
 }
 
-/// Applies the top-level CORS policy to a preflight without a route, so that the web page can read the 404 or 405.
+/// Applies the top-level CORS policy to a preflight without a route, so that the web page can read the 404 or
+/// 405.
 fn unrouted_preflight(
     gateway: &Gateway,
     exchange: &Exchange,

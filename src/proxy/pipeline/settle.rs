@@ -3,13 +3,15 @@
 use config::cost::OnDisconnect;
 use http::{Method, Response};
 use message::rejection::{Fault, Rejection};
-use router::charging::settlement::Delivery;
+use router::RouteRule;
+use router::charging::settlement::{Delivery, Settlement};
 use telemetry::exchange::Exchange;
 
 use super::Gateway;
 use crate::response::ResponseBody;
 
-/// Runs before the route's header edits and compression, so the cost is read from the response as the upstream sent it.
+/// Runs before the route's header edits and compression, so the cost is read from the response as the
+/// upstream sent it.
 pub(super) fn settle(
     gateway: &Gateway,
     exchange: &mut Exchange,
@@ -18,11 +20,12 @@ pub(super) fn settle(
 ) {
     let was_sent = exchange.was_sent();
     let (Some(settlement), Some(rule)) = (&mut exchange.settlement, &exchange.rule) else { return };
+
     let is_local = response.body().is_local();
     let delivery = match rejection {
         Some(_) if !was_sent => Delivery::NotSent,
         Some(rejection) if rejection.fault() == Fault::Client => Delivery::Incomplete,
-        // Not the status of a stale or fallback response.
+        // The status of the failure counts, not that of a stale or fallback response that replaces it.
         Some(rejection) => Delivery::Failed(rejection.problem_type().status()),
         // A replay for an `Idempotency-Key`, or the response to `Max-Forwards: 0`.
         None if is_local && !rule.upstreams.is_empty() => Delivery::NotSent,
@@ -32,21 +35,35 @@ pub(super) fn settle(
     if matches!(exchange.method, Method::HEAD | Method::OPTIONS) {
         settlement.expect_no_cost();
     }
-    if is_local || response.body().is_tunnel() {
-        return;
+
+    if !is_local && !response.body().is_tunnel() {
+        prepare_body(gateway, settlement, rule, response);
     }
+}
+
+/// Makes an upstream's body read the late cost, stop when its concurrency slot expires, and continue after a
+/// disconnect, as far as the settlement needs it.
+fn prepare_body(
+    gateway: &Gateway,
+    settlement: &mut Settlement,
+    rule: &RouteRule,
+    response: &mut Response<ResponseBody>,
+) {
     // The recording of an idempotent request continues without its client in any case.
     let is_recorded = response.body().is_recorded();
-    let mut outlives_client =
-        settlement.has_pending_cost() && (is_recorded || rule.route.on_disconnect == OnDisconnect::Finish);
+    let may_finish = is_recorded || rule.route.on_disconnect == OnDisconnect::Finish;
+    let mut outlives_client = may_finish && settlement.has_pending_cost();
+
     if let Some(expiry) = settlement.slot_expiry() {
         response.body_mut().bind_to_slot(expiry);
         outlives_client |= is_recorded;
     }
+
     let meter = settlement.take_meter();
     if !response.body().reads_cost() && (meter.is_some() || settlement.has_pending_cost()) {
         ResponseBody::read_cost(response, meter);
     }
+
     if outlives_client {
         response.body_mut().detach_on_disconnect(&gateway.detached);
     }

@@ -1,7 +1,8 @@
 //! Dispatches the requests whose upstream call does not simply end with their client.
 //!
-//! A request with a late cost continues after a disconnect, until the cost is known. A request with a concurrency slot is
-//! cancelled when the node loses the slot. The response body takes over both duties once the head has arrived.
+//! A request with a late cost continues after a disconnect, until the cost is known. A request with a
+//! concurrency slot is cancelled when the node loses the slot. The response body takes over both duties once
+//! the head has arrived.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -29,14 +30,21 @@ pub(super) struct Supervision {
 }
 
 impl Supervision {
-    /// `None`: the request needs none.
+    /// `None`: the request needs no supervision.
     pub(super) fn of(admitted: &Admitted, exchange: &Exchange) -> Option<Self> {
         let settlement = exchange.settlement.as_deref()?;
-        // An idempotent request is never cancelled, so its slot stays taken, and only its outcome shows whether it was a replay.
-        let outlives_client = matches!(IdempotentRequest::of(admitted), Ok(Some(_)))
-            || (admitted.rule().route.on_disconnect == OnDisconnect::Finish && settlement.has_pending_cost());
+
+        // An idempotent request is never cancelled, so its slot stays taken, and only its outcome shows
+        // whether it was a replay.
+        let is_idempotent = matches!(IdempotentRequest::of(admitted), Ok(Some(_)));
+        let finishes_after_disconnect = admitted.rule().route.on_disconnect == OnDisconnect::Finish;
+        let outlives_client = is_idempotent || (finishes_after_disconnect && settlement.has_pending_cost());
+
         let slot_expiry = settlement.slot_expiry();
-        (outlives_client || slot_expiry.is_some()).then_some(Self { outlives_client, slot_expiry })
+        if !outlives_client && slot_expiry.is_none() {
+            return None;
+        }
+        Some(Self { outlives_client, slot_expiry })
     }
 
     /// Dispatches the request and builds its response.
@@ -49,7 +57,8 @@ impl Supervision {
         interim: Option<Arc<Interim>>,
     ) -> SupervisedRequest<'_> {
         let Self { outlives_client, slot_expiry } = self;
-        let owner = outlives_client.then(|| admitted.owner());
+        let owner = if outlives_client { Some(admitted.owner()) } else { None };
+
         let shared = Arc::clone(gateway);
         let request = Box::pin(async move {
             let gateway = &*shared;
@@ -60,6 +69,7 @@ impl Supervision {
             };
             respond(gateway, exchange, &mut context, outcome)
         });
+
         SupervisedRequest { request: Some(request), owner, detached: &gateway.detached }
     }
 }

@@ -41,6 +41,7 @@ pub(super) fn respond(
         let allowed = vec!["GET".to_owned(), "HEAD".to_owned()];
         return Err(Rejection::MethodNotAllowed { method: received.method().clone(), allowed });
     }
+
     let caller = KeySource {
         headers: received.headers(),
         address: received.address(),
@@ -49,9 +50,11 @@ pub(super) fn respond(
         model: None,
     };
     let periods = PeriodFilter::of_query(received.query())?;
-    let body = serde_json::to_vec(&OwnUsage::read(services, rule, &caller, &periods));
-    let mut response =
-        Response::new(body.map_err(|_| Rejection::Internal { why: "usage could not be serialized" })?.into());
+    let usage = OwnUsage::read(services, rule, &caller, &periods);
+
+    let body = serde_json::to_vec(&usage)
+        .map_err(|_| Rejection::Internal { why: "usage could not be serialized" })?;
+    let mut response = Response::new(body.into());
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(response)
@@ -64,22 +67,30 @@ impl OwnUsage {
         caller: &KeySource<'_>,
         periods: &PeriodFilter,
     ) -> Self {
-        let replica = (*periods != PeriodFilter::Current).then(|| services.accounts.replica());
+        let needs_past = *periods != PeriodFilter::Current;
+        let replica = if needs_past { Some(services.accounts.replica()) } else { None };
+
         let mut rows = Vec::new();
         let mut past = Vec::new();
         for UsageKey { key, has_route, model } in rule.keys(caller) {
             let caller = &KeySource { model: model.as_ref().map(ModelName::as_str), ..*caller };
             let Some(current) = services.accounts.usage(key.of(caller)) else { continue };
-            let stored = replica.iter().flat_map(|replica| replica.usage_of_key(current.id.key));
-            let selected = stored.filter(|row| row.id != current.id && periods.selects(row, &current));
-            past.extend(selected.take(PAST_ROWS_MAX + 1 - past.len()));
-            let applies =
-                (*has_route && model.is_none()) || [current.used, current.overage, current.granted] != [0; 3];
-            if applies && periods.selects(&current, &current) {
+
+            if let Some(replica) = &replica {
+                let stored = replica.usage_of_key(current.id.key);
+                let selected = stored.filter(|row| row.id != current.id && periods.selects(row, &current));
+                // One row beyond the maximum shows that the list is truncated.
+                past.extend(selected.take(PAST_ROWS_MAX + 1 - past.len()));
+            }
+
+            let is_always_listed = *has_route && model.is_none();
+            let has_activity = current.used != 0 || current.overage != 0 || current.granted != 0;
+            if (is_always_listed || has_activity) && periods.selects(&current, &current) {
                 // An account that has not been used yet has no label.
                 rows.push(accounts::UsageRow { label: key.label(caller), ..current });
             }
         }
+
         past.sort_by_key(|row| std::cmp::Reverse(row.bounds.start()));
         let tenant = caller.identity.and_then(|identity| identity.tenant.as_ref());
         Self {
