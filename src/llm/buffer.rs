@@ -69,6 +69,7 @@ impl BodyBuffer {
     pub fn push(&mut self, data: &[u8]) -> Result<(), BudgetExhausted> {
         let needed = self.bytes.len() + data.len() + EDIT_BYTES;
         if needed > self.charged {
+            // Double the capacity, but not beyond the expected length of the body.
             let capacity = (2 * self.charged).min(self.expected_bytes + EDIT_BYTES).max(needed);
             self.budget.charge(&self.owner, (capacity - self.charged) as u64)?;
             self.charged = capacity;

@@ -51,27 +51,42 @@ pub struct Call {
 
 impl Call {
     fn of(api: Api, path: &str) -> Option<Self> {
-        let (base, model, counts_tokens) = if api == Api::Gemini {
-            let (base, call) = path.rsplit_once("/models/").filter(|(_, call)| !call.contains('/'))?;
-            match call.rsplit_once(':')? {
-                (model, "generateContent" | "streamGenerateContent") => (base, Some(model), false),
-                (model, "countTokens") => (base, Some(model), true),
-                _ => return None,
-            }
-        } else {
-            let (base, rest) = path.rsplit_once(inference_path(api))?;
-            let counts_tokens = match (api, rest) {
-                (Api::Anthropic, "/count_tokens") | (Api::OpenaiResponses, "/input_tokens") => true,
-                _ if rest.is_empty() || is_compaction(api, path) => false,
-                _ => return None,
-            };
-            (base, deployment(base), counts_tokens)
+        if api == Api::Gemini {
+            return Self::of_gemini(path);
+        }
+
+        let (base, rest) = path.rsplit_once(inference_path(api))?;
+        let counts_tokens = match (api, rest) {
+            (Api::Anthropic, "/count_tokens") | (Api::OpenaiResponses, "/input_tokens") => true,
+            _ if rest.is_empty() || is_compaction(api, path) => false,
+            _ => return None,
         };
+        Some(Self::new(api, path, base, deployment(base), counts_tokens))
+    }
+
+    /// Parses `BASE/models/MODEL:METHOD`.
+    fn of_gemini(path: &str) -> Option<Self> {
+        let (base, call) = path.rsplit_once("/models/")?;
+        if call.contains('/') {
+            return None;
+        }
+
+        let (model, method) = call.rsplit_once(':')?;
+        let counts_tokens = match method {
+            "generateContent" | "streamGenerateContent" => false,
+            "countTokens" => true,
+            _ => return None,
+        };
+        Some(Self::new(Api::Gemini, path, base, Some(model), counts_tokens))
+    }
+
+    /// `base` and `model` must be slices of `path`.
+    fn new(api: Api, path: &str, base: &str, model: Option<&str>, counts_tokens: bool) -> Self {
         let model = model.map(|model| {
             let start = model.as_ptr().addr() - path.as_ptr().addr();
             start..start + model.len()
         });
-        Some(Self { api, counts_tokens, path: path.to_owned(), base_bytes: base.len(), model })
+        Self { api, counts_tokens, path: path.to_owned(), base_bytes: base.len(), model }
     }
 
     /// Lets the body name the model if the path has the `deployment` that the operator has chosen for the route.
@@ -95,11 +110,14 @@ impl Call {
     /// The path that a model's upstream receives.
     pub(super) fn path_for(&self, provider_model: &str, base_path: Option<&str>) -> String {
         let mut path = self.path.clone();
-        if let Some(range) =
-            self.model.clone().filter(|range| base_path.is_none() || range.start > self.base_bytes)
-        {
-            path.replace_range(range, provider_model);
+        if let Some(range) = self.model.clone() {
+            // An Azure deployment is a part of the base.
+            let is_replaced_with_base = base_path.is_some() && range.start <= self.base_bytes;
+            if !is_replaced_with_base {
+                path.replace_range(range, provider_model);
+            }
         }
+
         if let Some(base_path) = base_path {
             path.replace_range(..self.base_bytes, base_path.trim_end_matches('/'));
         }
@@ -122,6 +140,7 @@ pub fn classify<'p>(apis: &[Api], method: &Method, path: &'p str) -> Result<Endp
         Method::POST => apis.iter().find_map(|api| Call::of(*api, path)).map(Endpoint::Model),
         _ => None,
     };
+
     endpoint.ok_or_else(|| {
         let paths: Vec<&str> = apis.iter().copied().map(inference_path).collect();
         MeterError::UnmeteredEndpoint { metered: paths.join(", ...").into() }

@@ -14,6 +14,7 @@ pub fn entries<R: DeserializeOwned + Copy>(api: Api, place: &str) -> Vec<(&'stat
     let mut entries = Vec::new();
     let mut is_selected = false;
     for line in TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        // A section starts with `[PLACE API API …]`, and has lines of the form `RULE: FIELD FIELD …`.
         if line.starts_with('[') {
             let mut words = line.trim_matches(['[', ']']).split(' ');
             is_selected = words.next() == Some(place) && words.any(|word| word == api.as_str());

@@ -23,6 +23,7 @@ pub fn check_head(headers: &HeaderMap, query: Option<&str>) -> Result<(), MeterE
     if let Some(name) = HEADERS.into_iter().find(|name| headers.contains_key(*name)) {
         return Err(MeterError::unsupported(name));
     }
+
     for parameter in query.unwrap_or_default().split(['&', ';']) {
         let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
         // Google accepts its system parameters with and without `$`.

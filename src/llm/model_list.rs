@@ -23,22 +23,21 @@ impl LlmMeter {
         tenant: EffectiveTenant<'_>,
     ) -> Result<Value, MeterError> {
         let api = self.api_of_client(path, headers);
-        let apis = self
-            .settings
-            .api
-            .iter()
-            .copied()
-            .filter(|other| *other == api || (other.is_openai() && api.is_openai()));
-        let apis: Vec<Api> = apis.collect();
+        let shares_model_list = |other: &Api| *other == api || (other.is_openai() && api.is_openai());
+        let apis: Vec<Api> = self.settings.api.iter().copied().filter(shares_model_list).collect();
+
         if let Some(name) = name {
             return Ok(describe(api, name, self.find(name, &apis, tenant)?.model));
         }
+
         let is_listed = |model: &&Model| {
             !model.name.is_pattern() && self.check(&ModelMatch::of(model), &apis, tenant).is_ok()
         };
         let models: Vec<&Model> = self.configuration.models.iter().filter(is_listed).collect();
         let data: Vec<Value> = models.iter().map(|model| describe(api, model.name.as_str(), model)).collect();
-        let [first, last] = [models.first(), models.last()].map(|model| model.map(|model| &model.name));
+        let first = models.first().map(|model| &model.name);
+        let last = models.last().map(|model| &model.name);
+
         Ok(match api {
             Api::Anthropic => json!({"data": data, "has_more": false, "first_id": first, "last_id": last}),
             Api::Gemini => json!({"models": data}),
@@ -50,6 +49,7 @@ impl LlmMeter {
 
     /// All APIs have the same path for their list, so the headers of their SDKs decide.
     fn api_of_client(&self, path: &str, headers: &HeaderMap) -> Api {
+        // The lowest rank wins: an API whose SDK is recognized, then OpenAI, then any other.
         let rank = |api: &Api| match api {
             Api::Anthropic if headers.contains_key("anthropic-version") => 0,
             Api::Gemini

@@ -50,24 +50,33 @@ impl TokenKind {
         price.map(Decimal::to_billionths)
     }
 
+    /// The configured price, or else a default that is derived from a related kind.
     fn standard(self, prices: &Prices) -> u128 {
+        if let Some(price) = self.configured(prices) {
+            return price;
+        }
+
         let of = |kind: Self| kind.standard(prices);
-        self.configured(prices).unwrap_or_else(|| match self {
+        match self {
             Self::Input | Self::Output => 0,
             Self::CacheRead | Self::CacheWrite | Self::AudioInput | Self::ImageInput => of(Self::Input),
             Self::CachedAudio => scale(of(Self::CacheRead), of(Self::AudioInput), of(Self::Input)),
             Self::CacheWrite1h => (2 * of(Self::Input)).max(of(Self::CacheWrite)),
             Self::CacheWrite12h => of(Self::CacheWrite),
             Self::AudioOutput | Self::ImageOutput => of(Self::Output),
-        })
+        }
     }
 
+    /// The price under an override. A price that the override omits follows that of text: if the override
+    /// doubles the price of input, it also doubles that of cache reads.
     fn overridden(self, standard: &Prices, entry: Option<&PriceOverride>) -> u128 {
         let Some(PriceOverride { per_million, .. }) = entry else { return self.standard(standard) };
+        if let Some(price) = self.configured(per_million) {
+            return price;
+        }
+
         let text = if self.is_output() { Self::Output } else { Self::Input };
-        self.configured(per_million).unwrap_or_else(|| {
-            scale(self.standard(standard), text.standard(per_million), text.standard(standard))
-        })
+        scale(self.standard(standard), text.standard(per_million), text.standard(standard))
     }
 }
 
@@ -144,7 +153,7 @@ impl PriceList {
     }
 
     pub fn has_tier(&self, tier: &str) -> bool {
-        self.entry(Some(tier), 0).is_some()
+        self.find_override(Some(tier), 0).is_some()
     }
 
     pub fn has_region(&self, region: &str) -> bool {
@@ -180,29 +189,43 @@ impl PriceList {
     /// The price of a million tokens, in billionths.
     pub fn rate(&self, kind: TokenKind, conditions: Conditions<'_>) -> u128 {
         let Some(standard) = &self.standard else { return 0 };
-        let by_length = |tokens| kind.overridden(standard, self.entry(None, tokens));
-        let mut rate = by_length(conditions.prompt_tokens);
-        if let Some(entry) = conditions.tier.and_then(|tier| self.entry(Some(tier), conditions.prompt_tokens))
+        let standard_tier_rate = |tokens| kind.overridden(standard, self.find_override(None, tokens));
+        let mut rate = standard_tier_rate(conditions.prompt_tokens);
+
+        if let Some(tier) = conditions.tier
+            && let Some(entry) = self.find_override(Some(tier), conditions.prompt_tokens)
         {
-            // A tier without prices for such a long prompt gets the surcharge of the standard tier.
-            rate =
-                scale(kind.overridden(standard, Some(entry)), rate, by_length(entry.above_input_tokens + 1));
+            // A tier without prices for such a long prompt gets the surcharge of the standard tier. If the
+            // standard rate has doubled since the length at which `entry` starts, the tier's rate doubles.
+            let tier_rate = kind.overridden(standard, Some(entry));
+            let rate_at_entry_start = standard_tier_rate(entry.above_input_tokens + 1);
+            rate = scale(tier_rate, rate, rate_at_entry_start);
         }
-        let factor = conditions.region.and_then(|region| self.regions.get(region));
-        factor.map_or(rate, |factor| scale(rate, factor.to_billionths(), BILLION))
+
+        if let Some(region) = conditions.region
+            && let Some(factor) = self.regions.get(region)
+        {
+            rate = scale(rate, factor.to_billionths(), BILLION);
+        }
+        rate
     }
 
     /// The highest rate of any of `kinds`. The prompt may be shorter, and the provider may use the standard tier instead.
     pub fn rate_max(&self, kinds: impl IntoIterator<Item = TokenKind>, conditions: Conditions<'_>) -> u128 {
-        let of_kind = |kind| {
-            let thresholds = self.overrides.iter().map(|entry| entry.above_input_tokens + 1);
-            let lengths = thresholds.filter(move |tokens| *tokens <= conditions.prompt_tokens).chain([0]);
-            lengths.flat_map(move |prompt_tokens| {
-                [None, conditions.tier]
-                    .map(|tier| self.rate(kind, Conditions { tier, prompt_tokens, ..conditions }))
-            })
-        };
-        kinds.into_iter().flat_map(of_kind).max().unwrap_or(0)
+        // A rate changes only where an override starts, so these prompt lengths cover all rates.
+        let thresholds = self.overrides.iter().map(|entry| entry.above_input_tokens + 1);
+        let lengths = thresholds.filter(|tokens| *tokens <= conditions.prompt_tokens).chain([0]);
+
+        let mut highest = 0;
+        for kind in kinds {
+            for prompt_tokens in lengths.clone() {
+                for tier in [None, conditions.tier] {
+                    let rate = self.rate(kind, Conditions { tier, prompt_tokens, ..conditions });
+                    highest = highest.max(rate);
+                }
+            }
+        }
+        highest
     }
 
     pub fn cost(&self, total: Subtotal) -> Cost {
@@ -210,7 +233,8 @@ impl PriceList {
         Cost { tokens: Some(total.tokens), money: (!self.is_empty()).then_some(money) }
     }
 
-    fn entry(&self, tier: Option<&str>, prompt_tokens: u64) -> Option<&PriceOverride> {
+    /// The tier's override with the highest threshold that the prompt exceeds.
+    fn find_override(&self, tier: Option<&str>, prompt_tokens: u64) -> Option<&PriceOverride> {
         let of_tier = self.overrides.iter().filter(|entry| entry.tier.as_deref() == tier);
         of_tier
             .filter(|it| it.above_input_tokens < prompt_tokens.max(1))

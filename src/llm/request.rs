@@ -68,29 +68,44 @@ impl Request {
             tool_calls_max: None,
             features: inspect::features(api, &root, settings.unknown_fields)?,
         };
-        match api {
+
+        request.read_api_options(&root)?;
+        Ok(request)
+    }
+
+    /// Reads the top-level options that differ between the APIs.
+    fn read_api_options(&mut self, root: &Object<'_>) -> Result<(), MeterError> {
+        match self.api {
             Api::OpenaiChat => {
-                request.tier = variant(&root, &["service_tier"])?;
-                if request.is_stream {
-                    let usage = root.member_of(&["stream_options"], &["include_usage"], "a boolean")?;
-                    request.usage_edit = (usage.value != Some(true)).then(|| usage.set(true));
+                self.tier = variant(root, &["service_tier"])?;
+
+                // A chat stream reports its usage only on request.
+                if self.is_stream {
+                    let include_usage =
+                        root.member_of(&["stream_options"], &["include_usage"], "a boolean")?;
+                    if include_usage.value != Some(true) {
+                        self.usage_edit = Some(include_usage.set(true));
+                    }
                 }
             }
             Api::OpenaiResponses => {
-                request.tier = variant(&root, &["service_tier"])?;
-                request.tool_calls_max = root.get(&["max_tool_calls"], "a positive integer")?;
+                self.tier = variant(root, &["service_tier"])?;
+                self.tool_calls_max = root.get(&["max_tool_calls"], "a positive integer")?;
             }
             Api::OpenaiEmbeddings => {
-                let list = root.raw(&["input"])?.filter(|input| input.starts_with('['));
-                request.inputs = list.map_or(1, |list| json::children(list).count().max(1) as u64);
+                if let Some(input) = root.raw(&["input"])?
+                    && input.starts_with('[')
+                {
+                    self.inputs = json::children(input).count().max(1) as u64;
+                }
             }
             Api::Anthropic => {
-                request.tier = variant(&root, &["speed"])?;
-                request.region = variant(&root, &["inference_geo"])?;
+                self.tier = variant(root, &["speed"])?;
+                self.region = variant(root, &["inference_geo"])?;
             }
-            Api::Gemini => request.tier = variant(&root, &["serviceTier", "service_tier"])?,
+            Api::Gemini => self.tier = variant(root, &["serviceTier", "service_tier"])?,
         }
-        Ok(request)
+        Ok(())
     }
 
     /// # Errors
@@ -117,7 +132,8 @@ impl Request {
     fn rename(&self, Target { model, provider_model }: Target<'_>) -> Option<Edit> {
         match self.api {
             Api::Gemini => self.model.replace(&format!("models/{provider_model}")),
-            // The base path replaces the Azure deployment that has named the model.
+            // Only an Azure deployment in the path has named the model. `base_path` replaces that part of
+            // the path, so the body must name the model instead.
             _ if model.base_path.is_some() && self.model.value.is_none() && self.has_members => {
                 Some(self.model.set(serde_json::Value::from(provider_model)))
             }

@@ -149,6 +149,8 @@ impl ResponseMeter for ResponseScanner {
     fn on_head(&mut self, status: StatusCode, headers: &mut HeaderMap) {
         self.is_success = status.is_success();
         self.framing = Framing::of(headers);
+
+        // Removing the usage event shortens the body.
         if matches!(self.framing, Framing::Events(_)) && self.filter.is_some() {
             headers.remove(header::CONTENT_LENGTH);
         }
@@ -159,12 +161,16 @@ impl ResponseMeter for ResponseScanner {
         let framer = match framing {
             Framing::Events(framer) => framer,
             Framing::Json => {
-                *first_byte = first_byte.or_else(|| data.trim_ascii_start().first().copied());
+                if first_byte.is_none() {
+                    *first_byte = data.trim_ascii_start().first().copied();
+                }
                 json.feed(&data, |captures| report.add(captures));
                 return data;
             }
             Framing::Unreadable => return data,
         };
+
+        // A chunk may hold several events, and may start or end in the middle of one.
         let mut output = Output { chunk: &data, prefix: 0, copy: None };
         let mut at = 0;
         while at < data.len() {
@@ -178,6 +184,8 @@ impl ResponseMeter for ResponseScanner {
             }
             at += length;
         }
+
+        // Without a filter, the whole chunk is forwarded.
         match output {
             Output { copy: Some(copy), .. } => copy.into(),
             Output { prefix, .. } if filter.is_some() && prefix < data.len() => data.slice(..prefix),
@@ -198,9 +206,12 @@ impl ResponseMeter for ResponseScanner {
         let is_stream = matches!(self.framing, Framing::Events(_)) || self.first_byte == Some(b'[');
         match &self.report {
             Report::Tokens { api, usage, billing } => {
-                let measurement = billing.measure(*api, usage, is_stream, self.body);
-                // For an error status, `refund_on` decides.
-                Measurement { lost_max: measurement.lost_max.filter(|_| self.is_success), ..measurement }
+                let mut measurement = billing.measure(*api, usage, is_stream, self.body);
+                if !self.is_success {
+                    // For an error status, `refund_on` decides whether the reservation is lost.
+                    measurement.lost_max = None;
+                }
+                measurement
             }
             Report::Amount { cost, is_malformed } => Measurement {
                 cost: cost.unwrap_or_else(|| cost_of_amount(0)),
@@ -220,17 +231,23 @@ impl UsageEventFilter {
         captures: &Captures,
         output: &mut Output<'_>,
     ) {
+        // This line feed belongs to the previous event, and is removed with it.
         if boundary == Boundary::TrailingLineFeed {
             if !self.has_removed_last_event {
                 output.forward(piece);
             }
             return;
         }
+
+        // Hold back an unfinished event for as long as it could be the usage event.
         self.event_bytes = self.event_bytes.saturating_add(piece.len());
         let is_removable = self.event_bytes <= HELD_BYTES_MAX && !fields::has_choice(captures);
         if is_removable && boundary == Boundary::None {
-            return self.held.extend_from_slice(&output.chunk[piece]);
+            self.held.extend_from_slice(&output.chunk[piece]);
+            return;
         }
+
+        // The event is complete, or cannot be the usage event.
         let held = std::mem::take(&mut self.held);
         self.has_removed_last_event = is_removable && fields::is_usage_chunk(captures);
         if !self.has_removed_last_event {
@@ -246,7 +263,9 @@ impl UsageEventFilter {
 /// The bytes to forward for one chunk. They are copied only if they are not a prefix of the chunk.
 struct Output<'c> {
     chunk: &'c [u8],
+    /// The length of the forwarded prefix of `chunk`.
     prefix: usize,
+    /// If set, it replaces the prefix.
     copy: Option<Vec<u8>>,
 }
 

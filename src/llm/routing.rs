@@ -64,6 +64,16 @@ impl ModelRequest {
     }
 }
 
+/// The fields that name the model in a request to count tokens.
+#[derive(Deserialize)]
+struct TokenCountBody<'b> {
+    #[serde(borrow)]
+    model: Option<&'b RawValue>,
+    /// Gemini's, which repeats the model of the path.
+    #[serde(borrow, alias = "generateContentRequest")]
+    generate_content_request: Option<Box<TokenCountBody<'b>>>,
+}
+
 impl LlmMeter {
     /// Finds the candidates of a request. A fallback that the tenant may not call, or that cannot serve the request, is left out.
     ///
@@ -80,28 +90,37 @@ impl LlmMeter {
             let candidates = vec![self.token_counter(call, body.as_ref(), tenant)?];
             return Ok(ModelRequest { api, is_stream: false, has_provider_id: false, body, candidates });
         }
+
         let request = Request::inspect(api, &call.path, body.as_ref(), &self.settings)?;
-        let requested = self.find(call.model().map_or_else(|| request.model(), Ok)?, &[api], tenant)?;
+        let name = match call.model() {
+            Some(name_in_path) => name_in_path,
+            None => request.model()?,
+        };
+        let requested = self.find(name, &[api], tenant)?;
+
         let advisor = request.advisor().map(|name| self.find(name, &[api], tenant)).transpose()?;
         let advisor = advisor.map(|found| (found.model, found.provider_model()));
         let advisor = advisor.as_ref().map(|(model, provider_model)| Target { model, provider_model });
+
         let candidate = |found: &ModelMatch<'_>| {
             let provider_model = found.provider_model();
+            let target = Target { model: found.model, provider_model: &provider_model };
             Ok::<_, MeterError>(Candidate {
-                quote: request
-                    .quote(Target { model: found.model, provider_model: &provider_model }, advisor)?,
+                quote: request.quote(target, advisor)?,
                 model: Some(found.model.name.as_str().into()),
                 upstream: found.model.upstream.clone(),
                 path: call.path_for(&provider_model, found.model.base_path.as_deref()),
                 provider_model: Some(provider_model),
             })
         };
+
         let mut candidates = vec![candidate(&requested)?];
         for fallback in requested.fallbacks(&self.configuration.models) {
             if fallback != requested && self.check(&fallback, &[api], tenant).is_ok() {
                 candidates.extend(candidate(&fallback).ok());
             }
         }
+
         Ok(ModelRequest {
             api,
             is_stream: request.is_stream() || call.is_stream(),
@@ -118,19 +137,13 @@ impl LlmMeter {
         body: &[u8],
         tenant: EffectiveTenant<'_>,
     ) -> Result<Candidate, MeterError> {
-        #[derive(Deserialize)]
-        struct Fields<'b> {
-            #[serde(borrow)]
-            model: Option<&'b RawValue>,
-            /// Gemini's, which repeats the model of the path.
-            #[serde(borrow, alias = "generateContentRequest")]
-            generate_content_request: Option<Box<Fields<'b>>>,
-        }
-        let Fields { model: field, generate_content_request } = serde_json::from_slice(body)
+        let TokenCountBody { model: field, generate_content_request } = serde_json::from_slice(body)
             .map_err(|error| MeterError::InvalidJson { line: error.line(), column: error.column() })?;
         let name = field.map(|field| serde_json::from_str::<String>(field.get())).transpose();
         let name =
             name.map_err(|_| MeterError::InvalidField { field: "model", expected: "the name of a model" })?;
+
+        // Counting is free. A request that names no model goes to the route's upstream as it is.
         let Metered { reservation, meter, .. } = free();
         let quote = Quote { reservation, edits: Vec::new(), meter };
         let mut candidate =
@@ -138,15 +151,16 @@ impl LlmMeter {
         let Some(name) = call.model().or(name.as_deref()) else { return Ok(candidate) };
         let found = self.find(name, &[call.api], tenant)?;
         let provider_model = found.provider_model();
+
+        // Wherever the body names the model, replace that with the provider's name.
         let prefix = if call.api == Api::Gemini { "models/" } else { "" };
         let nested = generate_content_request.and_then(|request| request.model);
         for field in field.into_iter().chain(nested).map(RawValue::get) {
             let start = field.as_ptr().addr() - body.as_ptr().addr();
-            candidate
-                .quote
-                .edits
-                .push(Edit::replace(start..start + field.len(), format!("\"{prefix}{provider_model}\"")));
+            let edit = Edit::replace(start..start + field.len(), format!("\"{prefix}{provider_model}\""));
+            candidate.quote.edits.push(edit);
         }
+
         candidate.upstream = found.model.upstream.clone();
         candidate.path = call.path_for(&provider_model, found.model.base_path.as_deref());
         candidate.provider_model = Some(provider_model);
@@ -160,14 +174,21 @@ impl LlmMeter {
         apis: &[Api],
         tenant: EffectiveTenant<'_>,
     ) -> Result<ModelMatch<'_>, MeterError> {
-        // What a pattern matches is copied into the upstream's path and body.
-        let valid = ModelName::parse(name).ok().filter(|name| !name.is_pattern());
-        let found = valid.and_then(|_| ModelMatch::find(&self.configuration.models, name));
-        let found = found.ok_or_else(|| MeterError::UnknownModel { model: excerpt(name) })?;
+        let unknown = || MeterError::UnknownModel { model: excerpt(name) };
+
+        // The name must be validated, because what a pattern matches is copied into the upstream's path and
+        // body.
+        let is_valid = ModelName::parse(name).is_ok_and(|name| !name.is_pattern());
+        if !is_valid {
+            return Err(unknown());
+        }
+
+        let found = ModelMatch::find(&self.configuration.models, name).ok_or_else(unknown)?;
         self.check(&found, apis, tenant)?;
         Ok(found)
     }
 
+    /// Checks that the route serves the model through one of `apis`, and that the tenant may call it.
     pub(super) fn check(
         &self,
         found: &ModelMatch<'_>,
@@ -177,6 +198,7 @@ impl LlmMeter {
         let model = || excerpt(&found.name());
         let mut served = self.settings.apis_of(found.model).peekable();
         let Some(&api) = served.peek() else { return Err(MeterError::UnknownModel { model: model() }) };
+
         if !tenant.allows_model(&found.model.name) {
             return Err(MeterError::ModelNotAllowed { model: model() });
         }

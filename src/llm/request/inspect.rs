@@ -80,6 +80,7 @@ impl Inspector {
     fn object(&mut self, object: &Object<'_>, place: Place) -> Result<(), MeterError> {
         let is_image = place == Place::Content && self.is_image(object);
         self.found.images += u64::from(is_image);
+
         for (key, value) in object.members.iter().filter(|(_, value)| !is_unset(value)) {
             let field = Field { object, place, key, value };
             self.found.has_provider_id |= key == "file_id";
@@ -108,12 +109,14 @@ impl Inspector {
         if self.depth == DEPTH_MAX {
             return Err(MeterError::TooDeep { depth_max: DEPTH_MAX });
         }
+
         self.depth += 1;
         if let Some(object) = field.object.nested(field.value) {
             self.object(&object, place)?;
         } else if field.value.starts_with('[') {
-            json::children(field.value)
-                .try_for_each(|value| self.descend(Field { value, ..field }, place))?;
+            for value in json::children(field.value) {
+                self.descend(Field { value, ..field }, place)?;
+            }
         } else if place == Place::Content && field.value.starts_with('"') {
             self.found.characters += json::visible_characters(field.value);
         }
@@ -121,9 +124,11 @@ impl Inspector {
         Ok(())
     }
 
+    /// Records what one field means for the cost, and inspects its children if the rule requires that.
     fn apply(&mut self, rule: Rule, field: Field<'_, '_>) -> Result<(), MeterError> {
         let Field { object, place, key, value } = field;
         let found = &mut self.found;
+
         match rule {
             Rule::Opaque | Rule::Image => {}
             Rule::Payload if value.starts_with('"') => found.file_bytes += value.len() as u64,
@@ -133,9 +138,13 @@ impl Inspector {
             Rule::Tools => self.descend(field, Place::Tool)?,
             Rule::Rejected => return Err(MeterError::unsupported(key)),
             Rule::Choice | Rule::PriceChoice if value.starts_with('[') => {
-                json::children(value).try_for_each(|value| self.choice(rule, Field { value, ..field }))?;
+                for value in json::children(value) {
+                    self.choice(rule, Field { value, ..field })?;
+                }
             }
             Rule::Choice | Rule::PriceChoice => self.choice(rule, field)?,
+
+            // Media, and input that the body only refers to. A `data:` URL is part of the body.
             Rule::Link if value.starts_with("\"data:") => {}
             Rule::Link => found.has_stored_input = true,
             Rule::Id if !is_reference(object) => {}
@@ -148,14 +157,17 @@ impl Inspector {
                 "audio" | "video" => found.token_kinds.extend([TokenKind::AudioInput]),
                 _ => self.apply(Rule::Document, field)?,
             },
-            // Providers also render its pages.
+            // Providers also render a document's pages as images.
             Rule::Document => {
                 found.images += 1;
                 found.file_bytes += value.len() as u64;
             }
+
             Rule::Shortened => found.may_be_shortened = true,
             Rule::Compaction => found.may_be_compacted = true,
             Rule::Prediction => found.prediction_bytes += value.len() as u64,
+
+            // Tools.
             Rule::Builtin => found.builtin_tokens += BUILTIN_TOOL_TOKENS,
             Rule::Advisor => self.advisor(object)?,
             Rule::Hosted => found.has_hosted_tool |= object.raw(&["execution"])? != Some("\"client\""),
@@ -164,6 +176,8 @@ impl Inspector {
             Rule::Maps => self.tool(ServerTool::Maps, object)?,
             Rule::CodeExecution => self.tool(ServerTool::CodeExecution, object)?,
             Rule::ImageGeneration => self.tool(ServerTool::ImageGeneration, object)?,
+
+            // Tokens with a price of their own.
             Rule::CacheOneHour => found.token_kinds.extend([TokenKind::CacheWrite1h]),
             Rule::CacheTwelveHours => found.token_kinds.extend([TokenKind::CacheWrite12h]),
             Rule::AudioOutput => found.token_kinds.extend([TokenKind::AudioOutput]),
@@ -176,9 +190,11 @@ impl Inspector {
         Ok(())
     }
 
+    /// Applies the rule of a field's value, such as `type: web_search`.
     fn choice(&mut self, rule: Rule, field: Field<'_, '_>) -> Result<(), MeterError> {
         let value = json::string(field.value).unwrap_or(field.value.into());
         let name = || format!("{}: {}", field.key, excerpt(&value));
+
         match rules::of_value(self.api, field.place, field.key, &value) {
             Some(Rule::Plain) => Ok(()),
             None if rule == Rule::Choice => self.unknown(&name(), field.place == Place::Tool),
@@ -187,6 +203,7 @@ impl Inspector {
         }
     }
 
+    /// Handles a field or value without a rule. An unknown tool is assumed to run at the provider.
     fn unknown(&mut self, name: &str, is_tool: bool) -> Result<(), MeterError> {
         self.found.has_hosted_tool |= is_tool;
         match self.unknown_fields {
@@ -198,7 +215,7 @@ impl Inspector {
     fn tool(&mut self, tool: ServerTool, definition: &Object<'_>) -> Result<(), MeterError> {
         self.found.has_hosted_tool = true;
         let calls_max = definition.get(&["max_uses"], "a positive integer")?;
-        self.found.tools.insert(tool, calls_max.filter(|_| self.api == Api::Anthropic));
+        self.found.tools.insert(tool, if self.api == Api::Anthropic { calls_max } else { None });
         Ok(())
     }
 
@@ -208,6 +225,7 @@ impl Inspector {
             output_max: definition.get(&["max_tokens"], "a positive integer")?,
             calls_max: definition.get(&["max_uses"], "a positive integer")?,
         };
+
         match self.found.advisor.replace(advisor) {
             Some(_) => {
                 Err(MeterError::InvalidField { field: "tools", expected: "a list with at most one advisor" })

@@ -24,6 +24,8 @@ impl Edit {
     /// Applies edits whose ranges do not overlap.
     pub fn apply_all(mut edits: Vec<Self>, body: &mut Vec<u8>) {
         edits.sort_by_key(|edit| edit.range.start);
+
+        // Editing from the end keeps the earlier ranges valid.
         for Self { range, text } in edits.into_iter().rev() {
             body.splice(range, text.into_bytes());
         }
@@ -54,7 +56,11 @@ impl<T> Member<T> {
 impl Member<String> {
     /// The edit that replaces the string, if there is one and it differs.
     pub fn replace(&self, new: &str) -> Option<Edit> {
-        self.value.as_ref().filter(|old| *old != new).map(|_| self.set(serde_json::Value::from(new)))
+        let old = self.value.as_ref()?;
+        if old == new {
+            return None;
+        }
+        Some(self.set(serde_json::Value::from(new)))
     }
 }
 
@@ -79,12 +85,20 @@ impl<'b> Object<'b> {
     }
 
     fn parse(body: &'b str, text: &'b str) -> Option<Self> {
-        let mut children = text.starts_with('{').then(|| json::children(text))?;
+        if !text.starts_with('{') {
+            return None;
+        }
+
+        // The children of an object alternate between keys and values.
+        let mut children = json::children(text);
         let members = std::iter::from_fn(|| Some((json::string(children.next()?)?, children.next()?)));
         Some(Self { body, text, members: members.collect() })
     }
 
     /// The JSON text of a member, which may be `null`.
+    ///
+    /// A repeated key, or one in another case, is an error: the provider could read another value than the
+    /// meter.
     pub fn raw(&self, names: Spellings) -> Result<Option<&'b str>, MeterError> {
         let mut found = None;
         for (key, value) in &self.members {
@@ -112,8 +126,10 @@ impl<'b> Object<'b> {
     /// A member that is an object. `None`: it is absent or `null`.
     pub fn child(&self, names: Spellings) -> Result<Option<Self>, MeterError> {
         let invalid = MeterError::InvalidField { field: names[0], expected: "an object" };
-        let text = self.raw(names)?.filter(|text| *text != "null");
-        text.map(|text| self.nested(text).ok_or(invalid)).transpose()
+        match self.raw(names)? {
+            None | Some("null") => Ok(None),
+            Some(text) => self.nested(text).map(Some).ok_or(invalid),
+        }
     }
 
     /// Like [`Object::get`], for a member that may be edited.
@@ -127,6 +143,8 @@ impl<'b> Object<'b> {
             let start = self.offset_of(old);
             return Ok(Member { value, range: start..start + old.len(), before: String::new(), after: "" });
         }
+
+        // The member is absent, so an edit appends it to the object.
         let closing_brace = self.offset_of(self.text) + self.text.len() - 1;
         let comma = if self.members.is_empty() { "" } else { "," };
         let before = format!("{comma}\"{}\":", names[0]);
@@ -143,6 +161,8 @@ impl<'b> Object<'b> {
         if let Some(parent) = self.child(parent)? {
             return parent.member(names, expected);
         }
+
+        // An edit sets the parent to `{"name":value}`.
         let absent = self.member(parent, expected)?;
         Ok(Member { before: format!("{}{{\"{}\":", absent.before, names[0]), after: "}", ..absent })
     }

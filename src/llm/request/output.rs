@@ -37,6 +37,7 @@ impl OutputFields {
     pub fn read(api: Api, root: &Object<'_>, is_compaction: bool) -> Result<Self, MeterError> {
         let mut fields = Self { api, maximum: None, legacy_maximum: None, thinking_budget: None, choices: 1 };
         let maximum = |names: Spellings| positive(root.member(names, POSITIVE)?, names);
+
         match api {
             Api::OpenaiChat => {
                 fields.maximum = Some(maximum(&["max_completion_tokens"])?);
@@ -54,6 +55,7 @@ impl OutputFields {
             Api::Gemini => {
                 let names = &["maxOutputTokens", "max_output_tokens"];
                 fields.maximum = Some(positive(root.member_of(GENERATION_CONFIG, names, POSITIVE)?, names)?);
+
                 if let Some(config) = root.child(GENERATION_CONFIG)? {
                     fields.choices = choices(&config, &["candidateCount", "candidate_count"])?;
                     let thinking = &["thinkingConfig", "thinking_config"];
@@ -68,16 +70,29 @@ impl OutputFields {
     /// Lowers or adds the maximum, and returns the most output tokens of all choices.
     pub fn limit(&self, model: &Model, input: InputBound, edits: &mut Vec<Edit>) -> Result<u64, MeterError> {
         let Some(maximum) = &self.maximum else { return Ok(model.max_output_tokens * self.choices) };
+
         let legacy = self.legacy_maximum.as_ref();
         let requested = maximum.value.max(legacy.and_then(|member| member.value));
-        let limit = requested.unwrap_or_else(|| self.room(model, input)).min(model.max_output_tokens);
-        let too_high = legacy.into_iter().chain([maximum]).filter(|member| member.value > Some(limit));
-        edits.extend(too_high.map(|member| member.set(limit)));
-        match legacy.filter(|_| model.max_tokens_field == MaxTokensField::MaxTokens) {
-            Some(legacy) if legacy.value.is_none() => edits.push(legacy.set(limit)),
-            None if requested.is_none() => edits.push(maximum.set(limit)),
-            _ => {}
+        let limit = requested.unwrap_or_else(|| self.output_room(model, input)).min(model.max_output_tokens);
+
+        // Lower each maximum that the client has set too high.
+        for member in legacy.into_iter().chain([maximum]) {
+            if member.value > Some(limit) {
+                edits.push(member.set(limit));
+            }
         }
+
+        // Add a maximum if the request has none that the model's server reads.
+        if model.max_tokens_field == MaxTokensField::MaxTokens
+            && let Some(legacy) = legacy
+        {
+            if legacy.value.is_none() {
+                edits.push(legacy.set(limit));
+            }
+        } else if requested.is_none() {
+            edits.push(maximum.set(limit));
+        }
+
         if requested != Some(limit) {
             edits.extend(self.fit_thinking_budget(limit)?);
         }
@@ -85,27 +100,38 @@ impl OutputFields {
     }
 
     /// The output that fits beside the prompt. Servers such as vLLM reject a maximum that does not.
-    fn room(&self, model: &Model, input: InputBound) -> u64 {
+    fn output_room(&self, model: &Model, input: InputBound) -> u64 {
         if self.api == Api::Gemini {
             return model.max_output_tokens;
         }
+
         let window = model.max_input_tokens;
-        let certain = window.saturating_sub(input.total);
-        // Text typically has four bytes per token. The other half is the margin for denser text.
-        let likely = window.saturating_sub(input.total.saturating_sub(input.files) / 4) / 2;
-        certain.max(likely).max(window / 32).max(ADDED_TOKENS_MIN)
+        let certain_room = window.saturating_sub(input.total);
+
+        // Text typically has four bytes per token. Half of the room is kept as a margin for denser text.
+        let likely_prompt = input.total.saturating_sub(input.files) / 4;
+        let likely_room = window.saturating_sub(likely_prompt) / 2;
+
+        let minimum = (window / 32).max(ADDED_TOKENS_MIN);
+        certain_room.max(likely_room).max(minimum)
     }
 
     /// Thinking counts as output, so its budget must leave room for the response.
     fn fit_thinking_budget(&self, limit: u64) -> Result<Option<Edit>, MeterError> {
-        let too_high =
-            self.thinking_budget.as_ref().filter(|budget| budget.value >= i64::try_from(limit).ok());
-        let Some(budget) = too_high else { return Ok(None) };
-        match self.api {
-            _ if limit > THINKING_TOKENS_MIN => Ok(Some(budget.set((limit / 2).max(THINKING_TOKENS_MIN)))),
-            Api::Anthropic => Err(MeterError::NoRoomToThink { output_max: limit }),
-            _ => Ok(None),
+        let Some(budget) = &self.thinking_budget else { return Ok(None) };
+        let leaves_room = budget.value < i64::try_from(limit).ok();
+        if leaves_room {
+            return Ok(None);
         }
+
+        if limit > THINKING_TOKENS_MIN {
+            let lowered = (limit / 2).max(THINKING_TOKENS_MIN);
+            return Ok(Some(budget.set(lowered)));
+        }
+        if self.api == Api::Anthropic {
+            return Err(MeterError::NoRoomToThink { output_max: limit });
+        }
+        Ok(None)
     }
 }
 

@@ -32,6 +32,12 @@ pub struct Quote {
     pub meter: Box<dyn ResponseMeter>,
 }
 
+/// The highest prices of a million tokens, in billionths.
+struct Rates {
+    input: u128,
+    output: u128,
+}
+
 impl Request {
     /// `advisor` is the model that [`Request::advisor`] names.
     ///
@@ -48,26 +54,28 @@ impl Request {
 
         let mut edits = Vec::from_iter(self.rename(target));
         let bound = InputBound {
-            total: self.carried_input(model),
+            total: self.input_in_body(model),
             files: features.file_bytes / self.bytes_per_token,
         };
         let output_max = self.output.limit(model, bound, &mut edits)? + features.prediction_bytes;
         edits.extend(self.usage_edit.clone());
 
-        let (input_rate, output_rate) = self.rates_max(&prices, conditions);
-        // A quarter of the context window would be far less than a long prompt typically has.
-        let input = estimate.share(prompt_tokens.max(self.carried_input(model))).min(prompt_tokens);
+        // A tight estimate is a quarter of the worst case. It is taken before the context window caps the
+        // input, because a quarter of the window would be far less than a long prompt typically has.
+        let uncapped_input = prompt_tokens.max(self.input_in_body(model));
+        let input = estimate.share(uncapped_input).min(prompt_tokens);
         let output = estimate.output_tokens(output_max);
-        let runs = 1 + u64::from(features.may_be_compacted);
-        let mut total = Subtotal::of(runs * input, input_rate) + Subtotal::of(runs * output, output_rate);
-        for (&tool, calls_max) in &features.tools {
-            let calls = calls_max.or(self.tool_calls_max).unwrap_or(TOOL_CALLS);
-            let calls = if self.is_billed_once(tool) { 1 } else { estimate.share(calls.into()) };
-            total = total + prices.tool_calls(tool, calls).unwrap_or_default();
-        }
-        total = total + self.quote_advisor(advisor, prompt_tokens + output_max, &mut edits)?;
 
+        // Compaction runs the model one more time.
+        let runs = if features.may_be_compacted { 2 } else { 1 };
+        let rates = self.rates_max(&prices, conditions);
+        let total = Subtotal::of(runs * input, rates.input)
+            + Subtotal::of(runs * output, rates.output)
+            + self.quote_tools(&prices)
+            + self.quote_advisor(advisor, prompt_tokens + output_max, &mut edits)?;
         let reservation = prices.cost(total);
+
+        let tools_billed_once = features.tools.keys().copied().filter(|tool| self.is_billed_once(*tool));
         let billing = Billing {
             model: model.name.clone(),
             estimate: *estimate,
@@ -75,16 +83,11 @@ impl Request {
             advisor_prices: advisor.map(|advisor| Box::new(PriceList::of(advisor.model))),
             tier: conditions.tier.map(str::to_owned),
             region: self.region.clone(),
-            tools_billed_once: features
-                .tools
-                .keys()
-                .copied()
-                .filter(|tool| self.is_billed_once(*tool))
-                .collect(),
+            tools_billed_once: tools_billed_once.collect(),
             token_kinds: features.token_kinds.clone(),
             may_run_repeatedly: features.has_hosted_tool || features.may_be_compacted,
             reserved_input: input,
-            input_rate,
+            input_rate: rates.input,
             window: model.max_input_tokens * self.inputs,
             output_max,
         };
@@ -93,23 +96,31 @@ impl Request {
     }
 
     /// The most tokens of what the body itself contains.
-    fn carried_input(&self, model: &Model) -> u64 {
+    fn input_in_body(&self, model: &Model) -> u64 {
         let text = (self.bytes - self.features.image_bytes).div_ceil(self.bytes_per_token);
         text + self.features.images * model.max_image_tokens
             + self.features.builtin_tokens
             + INPUT_OVERHEAD_TOKENS
     }
 
+    /// The most tokens that the prompt can have. Fails if the prompt cannot fit in the context window.
     fn input_max(&self, model: &Model) -> Result<u64, MeterError> {
         let features = &self.features;
         let window = model.max_input_tokens * self.inputs;
-        let least = features.characters / CHARACTERS_PER_TOKEN_MAX;
-        if least > window && !features.may_be_shortened && !features.may_be_compacted {
-            return Err(MeterError::PromptTooLong { tokens: least, tokens_max: window });
+
+        let tokens_min = features.characters / CHARACTERS_PER_TOKEN_MAX;
+        if tokens_min > window {
+            if features.may_be_shortened || features.may_be_compacted {
+                return Ok(tokens_min);
+            }
+            return Err(MeterError::PromptTooLong { tokens: tokens_min, tokens_max: window });
         }
-        let is_unbounded = features.has_stored_input || features.has_hosted_tool;
-        let most = if is_unbounded { window } else { self.carried_input(model).min(window) };
-        Ok(if least > window { least } else { most })
+
+        // The provider adds input that the body does not show, so only the window bounds it.
+        if features.has_stored_input || features.has_hosted_tool {
+            return Ok(window);
+        }
+        Ok(self.input_in_body(model).min(window))
     }
 
     fn tier(&self, prices: &PriceList) -> Option<&str> {
@@ -120,40 +131,71 @@ impl Request {
         }
     }
 
+    /// Checks that the model has a price for everything that the request uses.
     fn check_prices(
         &self,
         model: &Model,
         prices: &PriceList,
         conditions: Conditions<'_>,
     ) -> Result<(), MeterError> {
-        let tier = conditions.tier.filter(|tier| !prices.has_tier(tier));
-        let region = conditions.region.filter(|region| !prices.has_region(region));
-        let tokens = self.features.token_kinds.iter().find_map(|kind| prices.missing_price(*kind));
-        let tool = self.features.tools.keys().find_map(|tool| prices.tool_calls(*tool, 0).err());
-        let missing = [
-            ("price_overrides", tier),
-            ("region_factors", region),
-            ("per_million", tokens),
-            ("per_tool_call", tool),
-        ];
-        match missing.into_iter().find_map(|(key, feature)| Some((key, feature?))) {
-            Some((key, feature)) if !prices.is_empty() => Err(MeterError::unpriced(model, key, feature)),
-            _ => Ok(()),
+        // A model without any prices only counts tokens.
+        if prices.is_empty() {
+            return Ok(());
         }
+
+        if let Some(tier) = conditions.tier
+            && !prices.has_tier(tier)
+        {
+            return Err(MeterError::unpriced(model, "price_overrides", tier));
+        }
+        if let Some(region) = conditions.region
+            && !prices.has_region(region)
+        {
+            return Err(MeterError::unpriced(model, "region_factors", region));
+        }
+
+        for &kind in &self.features.token_kinds {
+            if let Some(name) = prices.missing_price(kind) {
+                return Err(MeterError::unpriced(model, "per_million", name));
+            }
+        }
+        for &tool in self.features.tools.keys() {
+            if let Err(name) = prices.tool_calls(tool, 0) {
+                return Err(MeterError::unpriced(model, "per_tool_call", name));
+            }
+        }
+        Ok(())
     }
 
-    /// The highest rates of input and of output.
-    fn rates_max(&self, prices: &PriceList, conditions: Conditions<'_>) -> (u128, u128) {
+    /// The highest rates among the kinds of tokens that the request may use.
+    fn rates_max(&self, prices: &PriceList, conditions: Conditions<'_>) -> Rates {
         use TokenKind::{AudioInput, CacheRead, CacheWrite, ImageInput, ImageOutput, Input, Output};
         let features = &self.features;
+        let may_have_images = features.has_stored_input || features.images > 0;
+        let may_have_audio = features.has_stored_input;
+
         // An image model generates images without being told to.
         let kinds = [Input, CacheRead, CacheWrite, Output, ImageOutput]
             .into_iter()
             .chain(features.token_kinds.iter().copied())
-            .chain((features.has_stored_input || features.images > 0).then_some(ImageInput))
-            .chain(features.has_stored_input.then_some(AudioInput));
-        let input = prices.rate_max(kinds.clone().filter(|kind| !kind.is_output()), conditions);
-        (input, prices.rate_max(kinds.filter(|kind| kind.is_output()), conditions))
+            .chain(may_have_images.then_some(ImageInput))
+            .chain(may_have_audio.then_some(AudioInput));
+
+        Rates {
+            input: prices.rate_max(kinds.clone().filter(|kind| !kind.is_output()), conditions),
+            output: prices.rate_max(kinds.filter(|kind| kind.is_output()), conditions),
+        }
+    }
+
+    /// The reservation for the tools that have a price per call.
+    fn quote_tools(&self, prices: &PriceList) -> Subtotal {
+        let mut total = Subtotal::default();
+        for (&tool, max_uses) in &self.features.tools {
+            let calls_max = max_uses.or(self.tool_calls_max).unwrap_or(TOOL_CALLS);
+            let calls = if self.is_billed_once(tool) { 1 } else { self.estimate.share(calls_max.into()) };
+            total = total + prices.tool_calls(tool, calls).unwrap_or_default();
+        }
+        total
     }
 
     /// Whether the response has no count of the tool's billed calls.
@@ -171,18 +213,24 @@ impl Request {
         let Some(advisor) = &self.features.advisor else { return Ok(Subtotal::default()) };
         let unknown = || MeterError::UnknownModel { model: excerpt(self.advisor().unwrap_or_default()) };
         let Target { model, provider_model } = target.ok_or_else(unknown)?;
+
         let prices = PriceList::of(model);
         let region = self.region.as_deref();
-        if let Some(region) = region.filter(|region| !prices.is_empty() && !prices.has_region(region)) {
+        if let Some(region) = region
+            && !prices.is_empty()
+            && !prices.has_region(region)
+        {
             return Err(MeterError::unpriced(model, "region_factors", region));
         }
         edits.extend(advisor.model.replace(provider_model));
+
         let prompt_tokens = conversation_tokens.min(model.max_input_tokens);
-        let output = advisor.output_max.unwrap_or(model.max_output_tokens).min(Model::TOKENS_MAX);
-        let (input_rate, output_rate) =
-            self.rates_max(&prices, Conditions { tier: None, region, prompt_tokens });
+        let output_max = advisor.output_max.unwrap_or(model.max_output_tokens).min(Model::TOKENS_MAX);
         let calls = u64::from(advisor.calls_max.unwrap_or(1));
-        Ok(Subtotal::of(self.estimate.share(calls * prompt_tokens), input_rate)
-            + Subtotal::of(self.estimate.output_tokens(calls * output), output_rate))
+        let input = self.estimate.share(calls * prompt_tokens);
+        let output = self.estimate.output_tokens(calls * output_max);
+
+        let rates = self.rates_max(&prices, Conditions { tier: None, region, prompt_tokens });
+        Ok(Subtotal::of(input, rates.input) + Subtotal::of(output, rates.output))
     }
 }

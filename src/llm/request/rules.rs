@@ -10,7 +10,7 @@ use serde::Deserialize;
 use super::object::fold_case;
 use crate::fields;
 
-/// No longer key or value is in the table.
+/// Every key and value in the table fits in this many bytes.
 const NAME_BYTES_MAX: usize = 128;
 
 /// The part of a request that a field belongs to, at any depth.
@@ -98,7 +98,11 @@ static RULES: LazyLock<[[Rules; PLACES.len()]; Api::WORDS.len()]> = LazyLock::ne
 
 /// `None`: the key is unknown.
 pub fn of_key(api: Api, place: Place, key: &str) -> Option<Rule> {
-    let key = (key.len() <= NAME_BYTES_MAX).then(|| normalize(api, key))?;
+    if key.len() > NAME_BYTES_MAX {
+        return None;
+    }
+
+    let key = normalize(api, key);
     RULES[api as usize][place as usize].get(&*key).copied()
 }
 

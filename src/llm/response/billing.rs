@@ -31,6 +31,13 @@ pub enum BodyState {
     Broken,
 }
 
+/// What a request or a response can name to select other prices than the standard ones.
+#[derive(Clone, Copy)]
+enum PriceVariant {
+    Tier,
+    Region,
+}
+
 /// What the bill needs to know about the request.
 #[derive(Debug)]
 pub struct Billing {
@@ -59,29 +66,23 @@ impl Billing {
         let main = &self.with_assumed_details(api, usage);
         let conditions = self.conditions(api, usage);
         let advisor_prices = self.advisor_prices.as_deref().unwrap_or(&self.prices);
-        let mut total = self.price(&self.prices, main, conditions)
+        let tokens = self.price(&self.prices, main, conditions)
             + self.price(&self.prices, extra, conditions)
             + self.price(advisor_prices, advisor, Conditions { tier: None, ..conditions });
 
         let is_complete = usage.is_final(api, is_stream, body == BodyState::Complete);
         let has_run = usage.has_content || (is_complete && !usage.has_failed);
-        let once = self.tools_billed_once.iter().map(|tool| (*tool, u64::from(has_run)));
-        let counted = COUNTED_TOOLS.map(|(tool, count)| (tool, main.get(count)));
-        for (tool, calls) in once.chain(counted).filter(|(_, calls)| *calls > 0) {
-            match self.prices.tool_calls(tool, calls) {
-                Ok(price) => total = total + price,
-                Err(name) => self.warn_unpriced("per_tool_call", name),
-            }
-        }
-        self.check_limits(main);
+        let total = tokens + self.price_tools(main, has_run);
+        self.warn_of_exceeded_limits(main);
 
         let is_cut = is_stream && body != BodyState::Open && !usage.has_finished();
-        let unknown = if is_complete { None } else { self.unknown(usage, is_cut, conditions) };
+        let unreported = if is_complete { None } else { self.unreported_max(usage, is_cut, conditions) };
+
         let sum = |count: fn(&Counts) -> u64| count(main) + count(extra) + count(advisor);
         Measurement {
             cost: self.prices.cost(total),
             is_complete,
-            lost_max: unknown.map(|unknown| self.prices.cost(unknown)),
+            lost_max: unreported.map(|subtotal| self.prices.cost(subtotal)),
             input_tokens: sum(Counts::input),
             cached_tokens: sum(Counts::cached),
             output_tokens: sum(Counts::output),
@@ -107,60 +108,108 @@ impl Billing {
         counts
     }
 
+    /// The tier and the region to bill. The caller fills in the length of the prompt.
     fn conditions<'c>(&'c self, api: Api, usage: &'c ReportedUsage) -> Conditions<'c> {
-        let select = |reported: &'c Option<String>,
-                      requested: Option<&'c str>,
-                      key,
-                      is_priced: fn(&PriceList, &str) -> bool| {
-            match reported.as_deref() {
-                Some(name) if STANDARD_NAMES.contains(&name) => None,
-                Some(name) if is_priced(&self.prices, name) => Some(name),
-                Some(name) if requested.is_none() => {
-                    self.warn_unpriced(key, name);
-                    None
-                }
-                _ => requested,
-            }
+        let tier = if api == Api::Anthropic {
+            // A request selects Anthropic's tier with `speed`, and the response may also name a service tier.
+            let speed = self.select(PriceVariant::Tier, usage.speed.as_deref(), self.tier.as_deref());
+            speed.or_else(|| self.select(PriceVariant::Tier, usage.tier.as_deref(), None))
+        } else {
+            self.select(PriceVariant::Tier, usage.tier.as_deref(), self.tier.as_deref())
         };
-        let tier = |reported, requested| select(reported, requested, "price_overrides", PriceList::has_tier);
-        let tier = match api {
-            Api::Anthropic => tier(&usage.speed, self.tier.as_deref()).or_else(|| tier(&usage.tier, None)),
-            _ => tier(&usage.tier, self.tier.as_deref()),
-        };
-        let region = select(&usage.region, self.region.as_deref(), "region_factors", PriceList::has_region);
+
+        let region = self.select(PriceVariant::Region, usage.region.as_deref(), self.region.as_deref());
         Conditions { tier, region, prompt_tokens: 0 }
+    }
+
+    /// The reported tier or region if it has a price, or else the requested one. `None`: the standard one.
+    fn select<'c>(
+        &self,
+        variant: PriceVariant,
+        reported: Option<&'c str>,
+        requested: Option<&'c str>,
+    ) -> Option<&'c str> {
+        let Some(name) = reported else { return requested };
+        if STANDARD_NAMES.contains(&name) {
+            return None;
+        }
+
+        let (is_priced, setting) = match variant {
+            PriceVariant::Tier => (self.prices.has_tier(name), "price_overrides"),
+            PriceVariant::Region => (self.prices.has_region(name), "region_factors"),
+        };
+        if is_priced {
+            return Some(name);
+        }
+
+        if requested.is_none() {
+            self.warn_unpriced(setting, name);
+        }
+        requested
+    }
+
+    /// The price of the tool calls. A tool whose calls are not reported costs one call if the model has run.
+    fn price_tools(&self, counts: &Counts, has_run: bool) -> Subtotal {
+        let once = self.tools_billed_once.iter().map(|tool| (*tool, u64::from(has_run)));
+        let counted = COUNTED_TOOLS.map(|(tool, count)| (tool, counts.get(count)));
+
+        let mut total = Subtotal::default();
+        for (tool, calls) in once.chain(counted).filter(|(_, calls)| *calls > 0) {
+            match self.prices.tool_calls(tool, calls) {
+                Ok(price) => total = total + price,
+                Err(name) => self.warn_unpriced("per_tool_call", name),
+            }
+        }
+        total
     }
 
     fn price(&self, prices: &PriceList, counts: &Counts, conditions: Conditions<'_>) -> Subtotal {
         let conditions =
             Conditions { prompt_tokens: counts.longest_prompt.unwrap_or(counts.input()), ..conditions };
-        counts.by_kind().fold(Subtotal::default(), |total, (kind, tokens)| {
+
+        let mut total = Subtotal::default();
+        for (kind, tokens) in counts.by_kind() {
             if let Some(name) = prices.missing_price(kind) {
                 self.warn_unpriced("per_million", name);
             }
-            total + Subtotal::of(tokens, prices.rate(kind, conditions))
-        })
+            total = total + Subtotal::of(tokens, prices.rate(kind, conditions));
+        }
+        total
     }
 
     /// What the provider may charge beyond the reported usage. `None`: the rest of the reservation.
     ///
     /// `is_cut`: the upstream has stopped a stream before the model finished.
-    fn unknown(&self, usage: &ReportedUsage, is_cut: bool, conditions: Conditions<'_>) -> Option<Subtotal> {
+    fn unreported_max(
+        &self,
+        usage: &ReportedUsage,
+        is_cut: bool,
+        conditions: Conditions<'_>,
+    ) -> Option<Subtotal> {
+        // An error before any content adds no cost.
         if usage.has_failed && !usage.has_content {
             return Some(Subtotal::default());
         }
+        if usage.is_malformed() {
+            return None;
+        }
+
         let main = &usage.parts.main;
         let is_tight = self.estimate == Estimate::Tight;
         let has_stopped = usage.has_failed || (is_tight && is_cut);
         let knows_input = main.input() > 0;
-        // Codex offers web search in every turn, and the model rarely calls it.
-        let has_run_once = has_stopped && usage.are_blocks_plain == Some(true);
-        if usage.is_malformed()
-            || (self.may_run_repeatedly && usage.has_content && !has_run_once)
-            || !(knows_input || has_stopped)
-        {
+        if !knows_input && !has_stopped {
             return None;
         }
+
+        // Further runs of the model have an unknown input. Offering a hosted tool does not imply such runs:
+        // Codex offers web search in every turn, and the model rarely calls it.
+        let has_run_only_once = has_stopped && usage.are_blocks_plain == Some(true);
+        if self.may_run_repeatedly && usage.has_content && !has_run_only_once {
+            return None;
+        }
+
+        // Reported input is already billed. A tight estimate prices unreported input as cached.
         let prompt_tokens = if knows_input { main.input() } else { self.reserved_input };
         let conditions = Conditions { prompt_tokens, ..conditions };
         let input = if knows_input {
@@ -170,18 +219,25 @@ impl Billing {
         } else {
             Subtotal::of(prompt_tokens, self.input_rate)
         };
+
+        // A model that has stopped has generated at most one token per byte of its text. Any other may
+        // continue up to its maximum.
         let left = self.output_max.saturating_sub(main.output());
         let output = if has_stopped { left.min(usage.uncounted_bytes) } else { left };
         let kinds = self.token_kinds.iter().copied().filter(|kind| kind.is_output());
         let rate = self.prices.rate_max(kinds.chain([TokenKind::Output, TokenKind::ImageOutput]), conditions);
+
         Some(input + Subtotal::of(output, rate))
     }
 
-    fn check_limits(&self, counts: &Counts) {
+    fn warn_of_exceeded_limits(&self, counts: &Counts) {
         let model = self.model.as_str();
+
+        // The limits apply to each run of the model, but the counts are sums over all runs.
         if self.may_run_repeatedly {
             return;
         }
+
         if counts.output() > self.output_max && is_warning_due() {
             tracing::warn!(
                 model,

@@ -62,6 +62,9 @@ impl Counts {
         let get = |count| self.get(count);
         let cached_audio = get(Count::CachedAudio).min(get(Count::CacheRead));
         let long_writes = get(Count::CacheOneHour) + get(Count::CacheTwelveHours);
+
+        // Each kind takes its tokens from what the earlier kinds have left. Plain input and output come last,
+        // and take the rest.
         let parts = [
             (TokenKind::CachedAudio, cached_audio),
             (TokenKind::CacheRead, get(Count::CacheRead) - cached_audio),
@@ -75,6 +78,7 @@ impl Counts {
             (TokenKind::ImageOutput, get(Count::ImageOutput)),
             (TokenKind::Output, u64::MAX),
         ];
+
         let mut input = self.input();
         let mut output = self.output();
         parts.into_iter().filter_map(move |(kind, reported)| {

@@ -96,6 +96,7 @@ impl Fields {
             Api::Anthropic => Some(("response", "/message")),
             _ => None,
         };
+
         let mut pointers = Vec::new();
         let mut meanings = Vec::new();
         for (place, prefix) in [("response", ""), ("event", "")].into_iter().chain(wrapped) {
@@ -106,6 +107,7 @@ impl Fields {
                 }
             }
         }
+
         Self { paths: Arc::new(Paths::new(pointers.iter().map(String::as_str)).with_wildcards()), meanings }
     }
 

@@ -22,10 +22,28 @@ enum Line {
     OtherField,
 }
 
+impl Line {
+    /// The state of a line that has `byte` after the first `matched` bytes of [`DATA_FIELD`].
+    fn after_name_byte(matched: usize, byte: u8, on_data: &mut impl FnMut(&[u8])) -> Self {
+        match byte {
+            b':' if matched == 0 => Self::Comment,
+            // Gemini sends an error as indented JSON, without a field name.
+            b'{' | b'}' | b' ' if matched == 0 => {
+                on_data(&[byte]);
+                Self::Data
+            }
+            _ if byte != DATA_FIELD[matched] => Self::OtherField,
+            _ if matched + 1 == DATA_FIELD.len() => Self::Data,
+            _ => Self::Start(matched + 1),
+        }
+    }
+}
+
 /// Finds the data and the end of each event.
 #[derive(Debug)]
 pub struct EventFramer {
     line: Line,
+    /// Whether an event has begun and not yet ended.
     has_fields: bool,
     is_after_cr: bool,
 }
@@ -42,7 +60,8 @@ impl EventFramer {
     pub fn advance(&mut self, bytes: &[u8], mut on_data: impl FnMut(&[u8])) -> (usize, Boundary) {
         let mut at = 0;
         while let Some(&byte) = bytes.get(at) {
-            if std::mem::take(&mut self.is_after_cr) && byte == b'\n' {
+            let completes_crlf = std::mem::take(&mut self.is_after_cr) && byte == b'\n';
+            if completes_crlf {
                 at += 1;
                 if !self.has_fields {
                     return (at, Boundary::TrailingLineFeed);
@@ -50,28 +69,15 @@ impl EventFramer {
             } else if matches!(byte, b'\n' | b'\r') {
                 at += 1;
                 self.is_after_cr = byte == b'\r';
-                match std::mem::replace(&mut self.line, Line::Start(0)) {
-                    Line::Start(0) => self.has_fields = false,
-                    Line::Comment => {}
-                    Line::Start(_) | Line::Data | Line::OtherField => self.has_fields = true,
-                }
+                self.end_line();
                 if !self.has_fields {
                     return (at, Boundary::EventEnd);
                 }
             } else if let Line::Start(matched) = self.line {
                 at += 1;
-                self.line = match byte {
-                    b':' if matched == 0 => Line::Comment,
-                    // Gemini sends an error as indented JSON, without a field name.
-                    b'{' | b'}' | b' ' if matched == 0 => {
-                        on_data(&[byte]);
-                        Line::Data
-                    }
-                    _ if byte != DATA_FIELD[matched] => Line::OtherField,
-                    _ if matched + 1 == DATA_FIELD.len() => Line::Data,
-                    _ => Line::Start(matched + 1),
-                };
+                self.line = Line::after_name_byte(matched, byte, &mut on_data);
             } else {
+                // The kind of the line is known, so its rest is consumed at once.
                 let rest = &bytes[at..];
                 let length = memchr::memchr2(b'\n', b'\r', rest).unwrap_or(rest.len());
                 if self.line == Line::Data {
@@ -80,6 +86,16 @@ impl EventFramer {
                 at += length;
             }
         }
+
         (at, Boundary::None)
+    }
+
+    fn end_line(&mut self) {
+        match std::mem::replace(&mut self.line, Line::Start(0)) {
+            // An empty line ends the event.
+            Line::Start(0) => self.has_fields = false,
+            Line::Comment => {}
+            Line::Start(_) | Line::Data | Line::OtherField => self.has_fields = true,
+        }
     }
 }

@@ -77,12 +77,11 @@ impl ReportedUsage {
         let fields = Fields::of(api);
         let mut counts = Counts::default();
         let mut is_error = false;
+
         for (path, text) in captures.values() {
             match fields.meaning(path) {
                 Field::Count(count) => {
-                    // A larger count is malformed. It would otherwise be billed in full.
-                    let value =
-                        decimal::amount(text, Unit::Tokens).ok().and_then(|it| u32::try_from(it).ok());
+                    let value = parse_count(text);
                     counts[count] = counts[count].max(value.unwrap_or(0));
                     if !captures.is_element() {
                         self.is_valid[count as usize] = Some(value.is_some());
@@ -96,31 +95,34 @@ impl ReportedUsage {
                     *self.are_blocks_plain.get_or_insert(true) &= PLAIN_BLOCKS.contains(&unquoted(text));
                 }
                 Field::Content => self.add_content(0),
-                Field::Text if text != b"\"\"" => self.add_content(captures.length(path).saturating_sub(2)),
+                Field::Text if text != b"\"\"" => {
+                    let unquoted_bytes = captures.length(path).saturating_sub(2);
+                    self.add_content(unquoted_bytes);
+                }
                 Field::FinishReason => self.has_finish_reason |= text != b"\"\"",
                 Field::Error => is_error |= !matches!(text, b"false" | b"\"\""),
                 Field::EventType => {
                     let name = unquoted(text);
                     is_error |= matches!(name, "error" | "response.failed");
-                    self.has_last_event |= matches!(
-                        name,
-                        "DONE"
-                            | "message_stop"
-                            | "response.completed"
-                            | "response.incomplete"
-                            | "response.failed"
-                    );
+                    self.has_last_event |= is_last_event(name);
                 }
                 _ => {}
             }
         }
+
         if captures.is_element() {
-            return self.add_element(fields, captures, counts);
+            self.add_element(fields, captures, counts);
+            return;
         }
         self.add_totals(api, counts);
+
         self.has_failed |= is_error;
-        if self.progress == Progress::Pending && (is_error || self.has_finished()) {
-            self.progress = if is_error { Progress::Failed } else { Progress::Content };
+        if self.progress == Progress::Pending {
+            if is_error {
+                self.progress = Progress::Failed;
+            } else if self.has_finished() {
+                self.progress = Progress::Content;
+            }
         }
     }
 
@@ -133,9 +135,12 @@ impl ReportedUsage {
         }
     }
 
+    /// Adds one array element to the sums of the current event.
     fn add_element(&mut self, fields: &Fields, captures: &Captures, mut counts: Counts) {
         let word = |field| fields.word(captures, field);
         let Parts { main, extra, advisor } = &mut self.elements;
+
+        // Anthropic lists each run of a model as an iteration, whose input count leaves out cached input.
         if let Some(iteration) = word(Field::IterationType) {
             counts.increase(Count::Input, counts.cache_reads_and_writes());
             counts.longest_prompt = Some(counts.input());
@@ -144,8 +149,10 @@ impl ReportedUsage {
                 "advisor_message" => advisor,
                 _ => extra,
             };
-            return part.merge(&counts, u32::saturating_add);
+            part.merge(&counts, u32::saturating_add);
+            return;
         }
+
         // A client can make Gemini send its enums as numbers.
         match word(Field::Modality).or(word(Field::ItemType)) {
             Some("AUDIO" | "4") => {
@@ -168,29 +175,34 @@ impl ReportedUsage {
         }
     }
 
+    /// Merges an event's own counts, and the sums over its array elements, into those of the response.
     fn add_totals(&mut self, api: Api, mut counts: Counts) {
         // Some compatible servers include cached input only in the total, where it would be taken for reasoning.
         let cached = counts.cache_reads_and_writes();
-        let rest = counts.input() + counts.get(Count::Output);
-        if api == Api::OpenaiChat
-            && counts.get(Count::Total) == rest + u64::from(cached)
-            && counts[Count::Reasoning] != cached
-        {
+        let input_and_output = counts.input() + counts.get(Count::Output);
+        let is_cache_only_in_total = api == Api::OpenaiChat
+            && counts.get(Count::Total) == input_and_output + u64::from(cached)
+            && counts[Count::Reasoning] != cached;
+        if is_cache_only_in_total {
             counts.increase(Count::Input, cached);
         }
+
         let Parts { main, extra, advisor } = &mut self.parts;
         if counts.output() > main.output() {
             self.uncounted_bytes = 0;
         }
         main.merge(&counts, u32::max);
+
         if api == Api::Anthropic {
-            // The sum never falls, but a later event may report part of the input as cached.
+            // Anthropic's input count leaves out cached input. It can fall when a later event reports part
+            // of the input as cached, so the highest sum of both applies.
             if counts[Count::Input] > 0 {
                 self.uncached_input = counts[Count::Input];
             }
             let input = self.uncached_input.saturating_add(main.cache_reads_and_writes());
             main[Count::Input] = main[Count::Input].max(input);
         }
+
         let elements = std::mem::take(&mut self.elements);
         main.merge(&elements.main, u32::max);
         extra.merge(&elements.extra, u32::max);
@@ -221,18 +233,31 @@ impl ReportedUsage {
             Api::Gemini => self.has(Count::Output) || self.has(Count::Total) || !self.has_content,
             _ => self.has(Count::Output),
         };
+
         let is_finished = match api {
             _ if !is_stream => true,
             Api::OpenaiChat | Api::OpenaiEmbeddings => has_ended || self.has_last_event,
             Api::OpenaiResponses => self.has_last_event,
             Api::Anthropic | Api::Gemini => self.has_finish_reason && (has_ended || self.has_last_event),
         };
+
         // A server that does not count may still fill in the usage, with zeros.
         let Parts { main, extra, advisor } = &self.parts;
         let is_placeholder =
             self.has_content && [main, extra, advisor].iter().all(|part| part.input() + part.output() == 0);
+
         self.has(Count::Input) && has_output && !is_placeholder && !self.is_malformed() && is_finished
     }
+}
+
+/// `None`: the count is malformed. That includes one beyond `u32`, which would otherwise be billed in full.
+fn parse_count(text: &[u8]) -> Option<u32> {
+    let tokens = decimal::amount(text, Unit::Tokens).ok()?;
+    u32::try_from(tokens).ok()
+}
+
+fn is_last_event(name: &str) -> bool {
+    matches!(name, "DONE" | "message_stop" | "response.completed" | "response.incomplete" | "response.failed")
 }
 
 /// Records a tier or a region, unless the provider has not chosen one yet. Vertex AI calls `flex` `ON_DEMAND_FLEX`.
