@@ -47,10 +47,15 @@ impl ChargePhase {
 
     /// The phase without the token buckets that `is_exempt` selects. `None` if it selects none.
     pub(crate) fn without_buckets(&self, is_exempt: impl Fn(&QuotaKey) -> bool) -> Option<Self> {
+        let has_exemption = self.buckets.iter().chain(&self.shadow_buckets).any(|rule| is_exempt(&rule.key));
+        if !has_exemption {
+            return None;
+        }
+
         let kept = |rules: &[ChargeRule<QuotaRule>]| {
             rules.iter().filter(|rule| !is_exempt(&rule.key)).cloned().collect()
         };
-        self.buckets.iter().chain(&self.shadow_buckets).any(|rule| is_exempt(&rule.key)).then(|| Self {
+        Some(Self {
             buckets: kept(&self.buckets),
             shadow_buckets: kept(&self.shadow_buckets),
             accounts: self.accounts.clone(),
@@ -128,6 +133,7 @@ impl CostRule {
     pub(crate) fn compile(quota: &Quota, cost: &Cost) -> Result<Self, RouteError> {
         let invalid = || RouteError::Cost { quota: quota.name.clone() };
         let scale = |amount| quota.unit.scale(amount).map_err(|_| invalid());
+
         let source = match cost {
             _ if quota.kind() == QuotaKind::Concurrency => CostSource::Slot,
             Cost::Fixed(cost) => CostSource::Fixed(scale(*cost)?),
@@ -138,12 +144,14 @@ impl CostRule {
             }
             Cost::Metered => CostSource::Meter,
         };
+
         if let CostSource::Fixed(cost) = source
             && quota.kind() == QuotaKind::Rate
             && !(1..=Limit::COST_MAX).contains(&cost)
         {
             return Err(invalid());
         }
+
         Ok(Self {
             quota: quota.name.clone(),
             unit: quota.unit,
@@ -163,8 +171,11 @@ impl CostRule {
 
     /// What a request for a language model reserves in a rate limit that can hold `burst` tokens.
     ///
-    /// The estimate of a prompt that fits can exceed the burst, and a busy bucket is never full. What the request uses beyond its
-    /// reservation delays later requests.
+    /// With a burst of 100,000, an estimate of 10,000 is reserved in full, one of 80,000 is lowered to a
+    /// quarter of the burst, and one of 400,000 reserves the minimum, which is an eighth of the estimate.
+    ///
+    /// Reserving the whole estimate would reject prompts that fit: the estimate can exceed the burst, and a
+    /// busy bucket is never full. What the request uses beyond its reservation delays later requests.
     pub fn rate_reservation(&self, estimate: u64, burst: u64) -> u64 {
         let least = estimate.div_ceil(Limit::ESTIMATE_DIVISOR);
         if self.excludes_cached { least } else { (burst / 4).clamp(least, estimate) }

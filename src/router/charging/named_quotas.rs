@@ -69,13 +69,14 @@ impl NamedQuotas {
         let document = &*source.document;
         let mut charged_by = BTreeMap::<&QuotaName, Vec<&RouteRule>>::new();
         for rule in routes {
-            rule.route
-                .charges
-                .iter()
-                .for_each(|charge| charged_by.entry(&charge.quota).or_default().push(rule));
+            for charge in &rule.route.charges {
+                charged_by.entry(&charge.quota).or_default().push(rule);
+            }
         }
+
         let mut rule = RouteRule::closed(pseudo_route(), source.revision);
         rule.responses.rate_limit_headers = document.rate_limit_headers.unwrap_or_default();
+
         let mut quotas = BTreeMap::new();
         for quota in &document.quotas {
             let routes = charged_by.remove(&quota.name).unwrap_or_default();
@@ -84,7 +85,8 @@ impl NamedQuotas {
                 None => Counter::Account(Arc::new(AccountRule::with_overflow(quota, document))),
             };
             let named = NamedQuota::compile(source, quota, counter, &routes, &rule.route.name);
-            // `RouteRule::unit_of` finds the units for the `RateLimit` headers there.
+
+            // For the `RateLimit` headers, `RouteRule::unit_of` looks up a unit among the route's charges.
             if let Counter::Bucket(bucket) = &named.counter
                 && quota.unit != Unit::Requests
             {
@@ -95,10 +97,13 @@ impl NamedQuotas {
                     key: named.key.clone(),
                 });
             }
+
+            // A quota's current name takes precedence over another quota's previous name.
             let named = Arc::new(named);
             quotas.entry(quota.original_name().as_str().into()).or_insert_with(|| Arc::clone(&named));
             quotas.insert(quota.name.as_str().into(), named);
         }
+
         Self {
             rule: Arc::new(rule),
             cache: CheckCache::default(),
@@ -128,12 +133,17 @@ impl NamedQuota {
         routes: &[&RouteRule],
         name: &RouteName,
     ) -> Self {
-        let overflow = quota.overflow.as_ref().filter(|_| quota.mode == Mode::Enforce);
-        let credit = overflow.and_then(|name| source.document.quota(name.as_str()));
-        let credit = credit.filter(|credit| credit.overflow.is_none()).map(|credit| {
+        let credit = if quota.mode == Mode::Enforce
+            && let Some(overflow) = &quota.overflow
+            && let Some(credit) = source.document.quota(overflow.as_str())
+            && credit.overflow.is_none()
+        {
             let counter = Counter::Account(Arc::new(AccountRule::compile(credit)));
-            Box::new(Self::compile(source, credit, counter, routes, name))
-        });
+            Some(Box::new(Self::compile(source, credit, counter, routes, name)))
+        } else {
+            None
+        };
+
         let quota = Arc::new(quota.clone());
         let is_authenticated = routes.iter().any(|rule| rule.decision_headers.needs_authentication(&quota));
         let routes = routes.iter().map(|rule| &rule.route);
@@ -141,6 +151,7 @@ impl NamedQuota {
             KeyResolver::new(&source.document, source.secret, Arc::clone(&quota), routes, is_authenticated);
         let key = QuotaKey::new(Arc::clone(&quota), name.clone(), source.secret, is_authenticated)
             .with_overflow(&source.document);
+
         Self { quota, counter, resolver, key, credit }
     }
 

@@ -56,6 +56,8 @@ impl QuotaKey {
         let limit = limit_id(&quota);
         let route_only = KeyValues { route: Some(route.as_str()), ..KeyValues::default() };
         let anonymous = key_in(limit, &secret, &quota, &route_only, KeyScheme::NEWEST);
+
+        // The fewer inputs a key has, the less often `of` must hash it.
         let inputs = if quota.key.iter().any(KeyPart::is_client_controlled) || quota.is_per_model() {
             KeyInputs::Request
         } else if quota.is_pre_auth() {
@@ -63,6 +65,7 @@ impl QuotaKey {
         } else {
             KeyInputs::Identity { expression: anonymous.value }
         };
+
         Self {
             quota,
             route,
@@ -135,6 +138,8 @@ impl QuotaKey {
         match (self.inputs, request.identity) {
             (KeyInputs::Constant(key), _) => key,
             (KeyInputs::Identity { expression }, Some(identity)) => {
+                // The key differs between the schemes with and without origins, so each has its own cache
+                // entry.
                 let expression = expression ^ u64::from(request.scheme.has_origins());
                 identity.quota_keys.get_or_compute(expression, || self.compute(request))
             }
@@ -158,30 +163,35 @@ impl QuotaKey {
         if let Some(label) = &self.label {
             return label.clone();
         }
+
         let identity = request.identity;
         let key = &self.quota.key;
         let address = request.address.to_string();
-        let others = key.iter().filter_map(|part| match part {
-            KeyPart::Address => Some(Some(address.as_str())),
-            KeyPart::Claim(name) => Some(identity.and_then(|identity| identity.only(name))),
-            KeyPart::Header(_) => Some(None),
-            KeyPart::Model => Some(request.model),
-            KeyPart::Tenant | KeyPart::Client | KeyPart::Route => None,
-        });
-        let others: Vec<Option<&str>> = others.collect();
-        let origin =
-            identity.filter(|_| key.iter().any(is_per_origin)).map(|identity| match origin(identity) {
-                ClientOrigin::Issuer(name) => format!("issuer:{name}"),
-                ClientOrigin::ApiKey => "api-key".to_owned(),
-                ClientOrigin::Certificate => "certificate".to_owned(),
-            });
+
+        // These values are identified by their position, so a missing one keeps its place.
+        let mut others = Vec::new();
+        for part in key {
+            match part {
+                KeyPart::Address => others.push(Some(address.as_str())),
+                KeyPart::Claim(name) => others.push(identity.and_then(|identity| identity.only(name))),
+                KeyPart::Header(_) => others.push(None),
+                KeyPart::Model => others.push(request.model),
+                KeyPart::Tenant | KeyPart::Client | KeyPart::Route => {}
+            }
+        }
+
+        let origin = match identity {
+            Some(identity) if key.iter().any(is_per_origin) => Some(origin_label(identity)),
+            _ => None,
+        };
         let tenant = identity.and_then(|identity| identity.tenant.as_ref()).map(TenantId::as_str);
         let client = identity.and_then(|identity| identity.client.as_deref());
+
         Label::new(LabelParts {
-            tenant: tenant.filter(|_| key.contains(&KeyPart::Tenant)),
-            client: client.filter(|_| key.contains(&KeyPart::Client)),
+            tenant: if key.contains(&KeyPart::Tenant) { tenant } else { None },
+            client: if key.contains(&KeyPart::Client) { client } else { None },
             origin: origin.as_deref(),
-            route: key.contains(&KeyPart::Route).then(|| self.route.as_str()),
+            route: if key.contains(&KeyPart::Route) { Some(self.route.as_str()) } else { None },
             others: &others,
         })
     }
@@ -189,19 +199,17 @@ impl QuotaKey {
     /// Allocates only for headers that are not UTF-8.
     fn compute(&self, request: &KeySource<'_>) -> Key {
         let identity = request.identity;
-        let others = self.quota.key.iter().filter_map(|part| match part {
-            KeyPart::Claim(name) => {
-                Some(identity.and_then(|identity| identity.only(name)).map(Cow::Borrowed))
-            }
-            KeyPart::Header(name) => {
-                let mut values = request.headers.get_all(name.as_str()).iter();
-                let only = values.next().filter(|_| values.next().is_none());
-                Some(only.map(|value| String::from_utf8_lossy(value.as_bytes())))
-            }
-            KeyPart::Model => Some(request.model.map(Cow::Borrowed)),
-            _ => None,
-        });
-        let others: SmallVec<[Option<Cow<'_, str>>; 2]> = others.collect();
+        let mut others = SmallVec::<[Option<Cow<'_, str>>; 2]>::new();
+        for part in &self.quota.key {
+            let value = match part {
+                KeyPart::Claim(name) => identity.and_then(|identity| identity.only(name)).map(Cow::Borrowed),
+                KeyPart::Header(name) => single_header_value(request.headers, name.as_str()),
+                KeyPart::Model => request.model.map(Cow::Borrowed),
+                KeyPart::Tenant | KeyPart::Client | KeyPart::Route | KeyPart::Address => continue,
+            };
+            others.push(value);
+        }
+
         let values = KeyValues {
             tenant: identity.and_then(|identity| identity.tenant.as_ref()).map(TenantId::as_str),
             client: identity.and_then(|identity| identity.client.as_deref()),
@@ -214,9 +222,12 @@ impl QuotaKey {
         } else {
             key_in(self.limit, &self.secret, &self.quota, &values, request.scheme)
         };
-        identity
-            .filter(|_| request.scheme.has_origins())
-            .map_or(key, |identity| origin(identity).qualify(key, &self.quota))
+
+        // The origin separates clients that have the same name, such as an API key and a token's subject.
+        match identity {
+            Some(identity) if request.scheme.has_origins() => origin(identity).qualify(key, &self.quota),
+            _ => key,
+        }
     }
 }
 
@@ -240,4 +251,22 @@ fn origin(identity: &Identity) -> ClientOrigin<'_> {
         (None, Some(_)) => ClientOrigin::ApiKey,
         (None, None) => ClientOrigin::Certificate,
     }
+}
+
+fn origin_label(identity: &Identity) -> String {
+    match origin(identity) {
+        ClientOrigin::Issuer(name) => format!("issuer:{name}"),
+        ClientOrigin::ApiKey => "api-key".to_owned(),
+        ClientOrigin::Certificate => "certificate".to_owned(),
+    }
+}
+
+/// `None` if the header is missing or repeated.
+fn single_header_value<'h>(headers: &'h HeaderMap, name: &str) -> Option<Cow<'h, str>> {
+    let mut values = headers.get_all(name).iter();
+    let value = values.next()?;
+    if values.next().is_some() {
+        return None;
+    }
+    Some(String::from_utf8_lossy(value.as_bytes()))
 }

@@ -130,6 +130,7 @@ impl Settlement {
         if hold.is_overage() {
             self.shadow_rejections.push(rule.cost.quota.clone());
         }
+
         self.accounts.push(AccountLine {
             line: Line { cost: Arc::clone(&rule.cost), reserved: hold.amount(), bill: None },
             rule: Arc::clone(hold.rule()),
@@ -163,12 +164,16 @@ impl Settlement {
     /// Refunds what the request has reserved in the quotas of `phase`, which are about to be charged for another model.
     pub fn refund(&mut self, phase: &ChargePhase) {
         self.accounts.retain(|account| {
-            let is_refunded = phase.has(&account.line.cost.quota);
-            if let Some(hold) = account.hold.take_if(|_| is_refunded) {
+            if !phase.has(&account.line.cost.quota) {
+                return true;
+            }
+            if let Some(hold) = account.hold.take() {
                 hold.settle(0, 0, None);
             }
-            !is_refunded
+            false
         });
+
+        // The buckets of a group are settled together, so their refund is only recorded here.
         let lines = self.buckets.iter_mut().flat_map(|group| &mut group.lines);
         for line in lines.filter(|line| line.is_pending() && phase.has(&line.cost.quota)) {
             line.bill = Some(Bill::REFUND);
@@ -202,6 +207,8 @@ impl Settlement {
         self.is_cancelled = !matches!(delivery, Delivery::NotSent | Delivery::Responded { .. });
         self.has_refunds = !refunded.is_empty();
         self.settle(Stage::Head { delivery, refunded });
+
+        // A redirect or a client error may come without a cost, and is then free.
         if let Delivery::Responded { status, headers } = delivery
             && self.has_pending_cost()
             && is_cost_optional(grpc::equivalent_status(headers).unwrap_or(status), self.metered.is_some())
@@ -225,10 +232,13 @@ impl Settlement {
         if let (Some(metered), Some(measurement)) = (&mut self.metered, &measurement) {
             metered.measurement = measurement.clone();
         }
+
+        // A gRPC call can report its status as late as the trailers.
         let status = trailers.and_then(grpc::equivalent_status);
         if status.is_some_and(|status| is_cost_optional(status, self.metered.is_some())) {
             self.expect_no_cost();
         }
+
         let is_cost_optional = self.is_cost_optional;
         self.settle(Stage::End(Evidence { trailers, measurement: measurement.as_ref(), is_cost_optional }));
     }
@@ -248,20 +258,26 @@ impl Settlement {
         self.is_cancelled = true;
     }
 
+    /// Computes the bills that are known at `stage`, and books them.
     fn settle(&mut self, stage: Stage<'_>) {
         let model = self.metered.as_ref().and_then(|metered| metered.model.as_deref());
         let worst_case = self.metered.as_ref().map(|metered| &metered.worst_case);
+
         for account in &mut self.accounts {
             account.line.decide(self.request, stage, worst_case);
             account.settle(model);
         }
+
         for group in &mut self.buckets {
-            let late = group.lines.iter_mut().filter(|line| line.cost.is_late());
-            late.for_each(|line| line.decide(self.request, stage, worst_case));
-            // A shadow quota may still be waiting for its decision.
-            if matches!(group.guard, Some(BucketGuard::Enforced(_)))
-                && !group.lines.iter().any(Line::is_pending)
-            {
+            for line in &mut group.lines {
+                if line.cost.is_late() {
+                    line.decide(self.request, stage, worst_case);
+                }
+            }
+
+            // A shadow quota may still be waiting for its decision, so only `finish` settles it.
+            let is_enforced = matches!(group.guard, Some(BucketGuard::Enforced(_)));
+            if is_enforced && !group.lines.iter().any(Line::is_pending) {
                 group.settle(&mut self.shadow_rejections);
             }
         }
@@ -323,11 +339,13 @@ impl Settlement {
     }
 }
 
+/// Delays the release of a cancelled request's concurrency slots by [`SLOT_RELEASE_DELAY`].
 impl Drop for Settlement {
     fn drop(&mut self) {
         if !self.is_cancelled {
             return;
         }
+
         let slots = self.accounts.iter_mut().filter(|account| account.line.is_slot());
         let slots: Vec<AccountHold> = slots.filter_map(|account| account.hold.take()).collect();
         if !slots.is_empty()
@@ -350,6 +368,7 @@ impl AccountLine {
             // Nothing was reserved, so the account loses nothing.
             bill.lost = 0;
         }
+
         let bill = *bill;
         self.status = self.status_after(bill, &hold);
         hold.settle(bill.used, bill.lost, model);
@@ -360,23 +379,37 @@ impl AccountLine {
         let reserved = self.line.reserved;
         let mut status = self.status;
         status.remaining = status.remaining.saturating_add(reserved).saturating_sub(bill.spent());
-        if let Some(included) = status.included.as_mut().filter(|_| bill.used != reserved) {
-            let before = match included.remaining {
-                // The reservation may have exceeded what was left.
+
+        // A soft limit also shows what is left of its included amount.
+        if bill.used != reserved
+            && let Some(included) = &mut status.included
+        {
+            let before_request = match included.remaining {
+                // The reservation may have exceeded what was left, so adding it back could give too much.
                 0 => hold.billed().map_or(0, |billed| included.limit.saturating_sub(billed)),
                 remaining => remaining.saturating_add(reserved),
             };
-            included.remaining = before.saturating_sub(bill.used);
+            included.remaining = before_request.saturating_sub(bill.used);
         }
         status
     }
 
-    /// The quota that has paid, or its credit if that pays from now on. Clients stop sending when they see that nothing remains.
+    /// The quota and the status that the `RateLimit` headers show.
     fn advertised(&self, expects_refund: bool) -> (&AccountRule, AccountStatus) {
-        let refunded = self.hold.as_ref().filter(|_| expects_refund && self.line.is_pending());
-        let status = refunded.map_or(self.status, |hold| self.status_after(Bill::REFUND, hold));
-        let credit = self.credit.as_deref().filter(|credit| credit.remaining > 0 && status.remaining == 0);
-        self.rule.overflow.as_deref().zip(credit.copied()).unwrap_or((&self.rule, status))
+        let status = match &self.hold {
+            Some(hold) if expects_refund && self.line.is_pending() => self.status_after(Bill::REFUND, hold),
+            _ => self.status,
+        };
+
+        // Clients stop sending when they see that nothing remains, so show the credit that pays from now on.
+        if let Some(credit_status) = self.credit.as_deref()
+            && credit_status.remaining > 0
+            && status.remaining == 0
+            && let Some(credit_rule) = self.rule.overflow.as_deref()
+        {
+            return (credit_rule, *credit_status);
+        }
+        (&self.rule, status)
     }
 }
 
@@ -394,16 +427,25 @@ impl Line {
         self.bill.is_none() && self.cost.is_late()
     }
 
+    /// Sets the bill if the cost is known at `stage`. The first bill is final.
     fn decide(&mut self, request: RequestId, stage: Stage<'_>, worst_case: Option<&Cost>) {
         if self.bill.is_some() {
             return;
         }
-        let reserved =
-            worst_case.map_or(self.reserved, |cost| self.reserved.min(self.cost.reservation(Some(cost))));
-        self.bill = Bill::of(&self.cost, reserved, stage).unwrap_or_else(|invalid| {
-            invalid.log(request, &self.cost.quota);
-            Some(Bill::unknown(self.reserved, SettlementOutcome::CostInvalid))
-        });
+
+        // Admission reserved for the costliest model. Only the serving model's worst case can be lost.
+        let reserved = match worst_case {
+            Some(cost) => self.reserved.min(self.cost.reservation(Some(cost))),
+            None => self.reserved,
+        };
+
+        self.bill = match Bill::of(&self.cost, reserved, stage) {
+            Ok(bill) => bill,
+            Err(invalid) => {
+                invalid.log(request, &self.cost.quota);
+                Some(Bill::unknown(self.reserved, SettlementOutcome::CostInvalid))
+            }
+        };
     }
 }
 
@@ -420,6 +462,7 @@ impl BucketGroup {
     fn settle(&mut self, shadow_rejections: &mut Vec<QuotaName>) {
         let lines = &self.lines;
         let spent = |index: usize| lines[index].bill.map(Bill::spent);
+
         match self.guard.take() {
             Some(BucketGuard::Enforced(late)) => late.settle(spent),
             Some(BucketGuard::Shadow(shadow)) => {

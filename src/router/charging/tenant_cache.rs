@@ -56,8 +56,10 @@ impl TenantCache {
     /// # Errors
     /// [`Rejection::TenantSuspended`].
     pub fn reject_suspended(&self, tenant: &TenantId) -> Result<(), Rejection> {
-        self.suspension(tenant)
-            .map_or(Ok(()), |Suspension { reason }| Err(Rejection::TenantSuspended { reason }))
+        match self.suspension(tenant) {
+            Some(Suspension { reason }) => Err(Rejection::TenantSuspended { reason }),
+            None => Ok(()),
+        }
     }
 
     pub fn has_scheduled_change(&self, tenant: &TenantId) -> bool {
@@ -78,6 +80,8 @@ impl TenantCache {
         if !key.quota().is_per_client() || request.identity.is_some_and(|it| it.token.is_some()) {
             return bucket;
         }
+
+        // An API key with its own limit has a separate bucket.
         self.current().limits.own_bucket(bucket).unwrap_or(bucket)
     }
 
@@ -94,13 +98,16 @@ impl TenantCache {
             return None;
         }
         let configuration = cached.configuration.as_ref()?;
-        let phase = phase.without_buckets(|key| {
+
+        let has_own_limit = |key: &QuotaKey| {
+            key.quota().is_per_client()
+                && bucket_of(key).is_some_and(|bucket| cached.limits.own_bucket(bucket).is_some())
+        };
+        let is_exempt = |key: &QuotaKey| {
             let tenant = key.named_tenant().unwrap_or(tenant);
-            cached.records.effective(configuration, tenant).is_exempt_from(key.quota())
-                && !(key.quota().is_per_client()
-                    && bucket_of(key).and_then(|it| cached.limits.own_bucket(it)).is_some())
-        });
-        phase.map(Box::new)
+            cached.records.effective(configuration, tenant).is_exempt_from(key.quota()) && !has_own_limit(key)
+        };
+        phase.without_buckets(is_exempt).map(Box::new)
     }
 
     fn current(&self) -> MutexGuard<'_, Cached> {
@@ -119,6 +126,8 @@ impl Cached {
         self.records = Arc::clone(&view.tenants);
         self.keyring = Arc::clone(&view.keyring);
         self.limits = Arc::clone(&view.amounts);
+
+        // Finding exemptions visits every plan and tenant, so it is done only for a new configuration.
         if self.configuration.as_ref().map(Arc::as_ptr) != view.configuration.as_ref().map(Arc::as_ptr) {
             self.configuration = view.configuration.clone();
             self.has_exemptions = view.configuration.as_deref().is_some_and(has_exemptions);

@@ -25,7 +25,8 @@ pub struct UsageRule {
 
 pub struct UsageKey {
     pub key: QuotaKey,
-    /// If not, only the quota service can charge it, and it may not apply to the caller.
+    /// Whether a route charges the quota. If none does, only the quota service can charge it, and it may not
+    /// apply to the caller.
     pub has_route: bool,
     /// Set if the quota counts by model. The caller sees only the models that it has used.
     pub model: Option<ModelName>,
@@ -33,37 +34,9 @@ pub struct UsageKey {
 
 impl UsageRule {
     pub(crate) fn compile(document: &GatewayConfiguration, secret: SecretKey) -> Self {
-        let is_shown = |quota: &&Quota| {
-            quota.records_usage()
-                && quota.mode == Mode::Enforce
-                && quota.key.iter().any(KeyPart::is_authenticated)
-        };
         let mut keys = Vec::new();
-        for quota in document.quotas.iter().filter(is_shown) {
-            let overflowing = document.quotas.iter().filter(|it| it.overflow.as_ref() == Some(&quota.name));
-            let names: Vec<_> = overflowing.chain([quota]).map(|it| &it.name).collect();
-            let routes = document.routes.iter();
-            let mut routes =
-                routes.filter(|route| route.charges.iter().any(|charge| names.contains(&&charge.quota)));
-            let shared = Arc::new(quota.clone());
-            let models: Vec<_> = match quota.is_per_model() {
-                true => document.models.iter().map(|model| Some(&model.name)).collect(),
-                false => vec![None],
-            };
-            let mut add = |route: &Route, has_route| {
-                let key = QuotaKey::new(Arc::clone(&shared), route.name.clone(), secret, false);
-                keys.extend(models.iter().map(|model| UsageKey {
-                    key: key.clone(),
-                    has_route,
-                    model: model.cloned(),
-                }));
-            };
-            if quota.key.contains(&KeyPart::Route) {
-                routes.for_each(|route| add(route, true));
-            } else if let Some(any) = document.routes.first() {
-                // The route's name is not a part of this key.
-                add(any, routes.next().is_some());
-            }
+        for quota in document.quotas.iter().filter(|quota| is_shown_to_callers(quota)) {
+            keys.extend(usage_keys(document, quota, secret));
         }
         Self { keys: keys.into() }
     }
@@ -72,6 +45,46 @@ impl UsageRule {
     pub fn keys<'r>(&'r self, caller: &'r KeySource<'_>) -> impl Iterator<Item = &'r UsageKey> {
         self.keys.iter().filter(|usage| usage.key.is_complete(caller))
     }
+}
+
+fn is_shown_to_callers(quota: &Quota) -> bool {
+    quota.records_usage() && quota.mode == Mode::Enforce && quota.key.iter().any(KeyPart::is_authenticated)
+}
+
+/// One key for each combination of the routes and models that `quota` counts by.
+fn usage_keys(document: &GatewayConfiguration, quota: &Quota, secret: SecretKey) -> Vec<UsageKey> {
+    let mut routes = charging_routes(document, quota);
+    let has_route = !routes.is_empty();
+    if !quota.key.contains(&KeyPart::Route) {
+        // The route's name is not a part of this key, so any one route will do.
+        routes = Vec::from_iter(document.routes.first());
+    }
+
+    let models = if quota.is_per_model() {
+        document.models.iter().map(|model| Some(&model.name)).collect()
+    } else {
+        vec![None]
+    };
+
+    let quota = Arc::new(quota.clone());
+    let mut keys = Vec::new();
+    for route in routes {
+        let key = QuotaKey::new(Arc::clone(&quota), route.name.clone(), secret, false);
+        for model in &models {
+            keys.push(UsageKey { key: key.clone(), has_route, model: model.cloned() });
+        }
+    }
+    keys
+}
+
+/// The routes that charge `quota`, directly or as the `overflow` of another quota.
+fn charging_routes<'d>(document: &'d GatewayConfiguration, quota: &Quota) -> Vec<&'d Route> {
+    let overflowing = document.quotas.iter().filter(|other| other.overflow.as_ref() == Some(&quota.name));
+    let mut names: Vec<_> = overflowing.map(|other| &other.name).collect();
+    names.push(&quota.name);
+
+    let charges_quota = |route: &&Route| route.charges.iter().any(|charge| names.contains(&&charge.quota));
+    document.routes.iter().filter(charges_quota).collect()
 }
 
 /// The value of the query parameter `period`.
@@ -90,7 +103,10 @@ impl PeriodFilter {
     pub fn of_query(query: Option<&str>) -> Result<Self, Rejection> {
         let mut values = parameters(query, "period");
         let Some(value) = values.next() else { return Ok(Self::Current) };
-        match value.as_deref().filter(|_| values.next().is_none()) {
+        let is_repeated = values.next().is_some();
+        let only_value = if is_repeated { None } else { value.as_deref() };
+
+        match only_value {
             Some("current") => Ok(Self::Current),
             Some("previous") => Ok(Self::Previous),
             Some("all") => Ok(Self::All),
@@ -114,7 +130,11 @@ impl PeriodFilter {
 
 /// Whether `name` is a year, a month, a date, a time or `never`.
 fn is_period_name(name: &str) -> bool {
-    name == "never"
-        || ["-01-01", "-01", ""].iter().any(|rest| BillingAnchor::parse(&format!("{name}{rest}")).is_ok())
-            && !name.contains(['/', '.'])
+    if name == "never" {
+        return true;
+    }
+
+    // A year or a month is completed to its first date, so that the parser of anchors can validate it.
+    let is_date_with = |suffix| BillingAnchor::parse(&format!("{name}{suffix}")).is_ok();
+    ["-01-01", "-01", ""].into_iter().any(is_date_with) && !name.contains(['/', '.'])
 }

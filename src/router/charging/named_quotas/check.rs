@@ -101,12 +101,20 @@ impl Check {
         if self.entries.len() == Self::QUOTAS_MAX {
             return Err(CallError::QuotaCount(Self::QUOTAS_MAX).into());
         }
+
         let named = all.quotas.get(name).ok_or_else(|| CallError::UnknownQuota(name.to_owned()))?;
         let name = &named.quota.name;
         let resolved = self.resolve(named, key)?;
+
+        // The call is attributed to the first tenant and the first client that it names.
         let identity = Arc::make_mut(&mut self.identity);
-        identity.tenant = identity.tenant.take().or_else(|| resolved.tenant.clone());
-        identity.client = identity.client.take().or_else(|| resolved.client.map(Arc::from));
+        if identity.tenant.is_none() {
+            identity.tenant = resolved.tenant.clone();
+        }
+        if identity.client.is_none() {
+            identity.client = resolved.client.map(Arc::from);
+        }
+
         if self.entries.iter().any(|entry| entry.key == resolved.key) {
             return Err(CallError::RepeatedQuota(name.clone()).into());
         }
@@ -123,14 +131,7 @@ impl Check {
                 Err(CallError::NeedsCompletion(name.clone()).into())
             }
             Counter::Account(_) if self.purpose == Purpose::Report => self.add_reported(named, key, amount),
-            Counter::Account(account) => {
-                let credit = named.credit.as_deref().map(|credit| self.resolve(credit, key)).transpose()?;
-                let mut rule = named.charge_rule(account, resolved, CostSource::Fixed(amount.max(1)));
-                rule.key = rule.key.with_constant_overflow(credit.map(|credit| credit.key));
-                let phase = if amount == 0 { &mut self.probes } else { &mut self.phase };
-                phase.accounts.push(rule);
-                Ok(())
-            }
+            Counter::Account(account) => self.add_account(named, account, key, resolved, amount),
             Counter::Bucket(bucket) => {
                 self.add_bucket(named, bucket, resolved, amount);
                 Ok(())
@@ -143,6 +144,29 @@ impl Check {
         resolved.map_err(|error| CallError::Key { quota: named.quota.name.clone(), error })
     }
 
+    fn add_account(
+        &mut self,
+        named: &NamedQuota,
+        account: &Arc<AccountRule>,
+        key: &[KeyEntry<'_>],
+        resolved: NamedKey<'_>,
+        amount: u64,
+    ) -> Result<(), Rejection> {
+        let credit_key = match &named.credit {
+            Some(credit) => Some(self.resolve(credit, key)?.key),
+            None => None,
+        };
+
+        // A cost of 0 is a probe, which reserves the smallest amount to find out whether anything is left.
+        let mut rule = named.charge_rule(account, resolved, CostSource::Fixed(amount.max(1)));
+        rule.key = rule.key.with_constant_overflow(credit_key);
+
+        let phase = if amount == 0 { &mut self.probes } else { &mut self.phase };
+        phase.accounts.push(rule);
+        Ok(())
+    }
+
+    /// Adds a reported cost to a calendar quota and its `overflow` credit.
     fn add_reported(
         &mut self,
         named: &NamedQuota,
@@ -152,11 +176,8 @@ impl Check {
         let mut accounts = Vec::new();
         for named in std::iter::once(named).chain(named.credit.as_deref()) {
             if let Counter::Account(account) = &named.counter {
-                accounts.push(named.charge_rule(
-                    account,
-                    self.resolve(named, key)?,
-                    CostSource::Fixed(amount),
-                ));
+                let resolved = self.resolve(named, key)?;
+                accounts.push(named.charge_rule(account, resolved, CostSource::Fixed(amount)));
             }
         }
         self.reported.push(accounts);
@@ -174,16 +195,22 @@ impl Check {
         let is_enforced = mode == Mode::Enforce;
         let cost = u32::try_from(amount).unwrap_or(u32::MAX);
         let charge = Charge { quota: Arc::clone(bucket), key: resolved.key, cost, is_late: false };
+
         if self.purpose == Purpose::Report {
             self.phase.add_bucket(mode, named.charge_rule(bucket, resolved, CostSource::Fixed(amount)));
         } else if amount == 0 {
-            self.probed.extend(is_enforced.then_some(charge));
-            // Only a late cost can be refunded. Without a meter it reserves one token.
+            if is_enforced {
+                self.probed.push(charge);
+            }
+            // A probe must be refunded, which only a late cost can be. A metered cost is late, and reserves
+            // one token if there is no meter.
             self.probes.add_bucket(mode, named.charge_rule(bucket, resolved, CostSource::Meter));
         } else if is_enforced && amount > Limit::COST_MAX {
             self.oversized.add_bucket(mode, named.charge_rule(bucket, resolved, CostSource::Fixed(amount)));
         } else {
-            self.costly.extend((is_enforced && amount > 1).then_some(charge));
+            if is_enforced && amount > 1 {
+                self.costly.push(charge);
+            }
             let cost = CostSource::Fixed(amount.min(Limit::COST_MAX));
             self.phase.add_bucket(mode, named.charge_rule(bucket, resolved, cost));
         }

@@ -26,8 +26,11 @@ impl DescriptorTree {
     pub(super) fn by_domain(rules: &[DescriptorRule]) -> BTreeMap<String, Self> {
         let mut domains = BTreeMap::<String, Self>::new();
         for rule in rules {
-            let root = domains.entry(rule.domain.clone()).or_default();
-            rule.entries.iter().fold(root, |tree, entry| tree.insert(entry)).rule = Some(rule.clone());
+            let mut tree = domains.entry(rule.domain.clone()).or_default();
+            for entry in &rule.entries {
+                tree = tree.insert(entry);
+            }
+            tree.rule = Some(rule.clone());
         }
         domains
     }
@@ -58,8 +61,15 @@ fn matches(pattern: &str, value: &str) -> bool {
     let mut parts = pattern.split('*');
     let prefix = parts.next().unwrap_or_default();
     let suffix = parts.next_back().unwrap_or_default();
-    let middle = value.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix));
-    middle.and_then(|middle| parts.try_fold(middle, |rest, part| Some(rest.split_once(part)?.1))).is_some()
+    let Some(after_prefix) = value.strip_prefix(prefix) else { return false };
+    let Some(mut rest) = after_prefix.strip_suffix(suffix) else { return false };
+
+    // The parts between two wildcards must occur in order.
+    for part in parts {
+        let Some((_, after_part)) = rest.split_once(part) else { return false };
+        rest = after_part;
+    }
+    true
 }
 
 #[cfg(test)]

@@ -90,41 +90,81 @@ impl Bill {
 
     /// `None`: the cost is not known at this stage, or is a concurrency slot.
     pub(super) fn of(cost: &CostRule, reserved: u64, stage: Stage<'_>) -> Result<Option<Self>, InvalidCost> {
+        match stage {
+            Stage::Head { delivery, refunded } => Self::at_head(cost, reserved, delivery, refunded),
+            Stage::End(evidence) => Self::at_end(cost, reserved, evidence),
+        }
+    }
+
+    /// The bill when the response head arrives, or the request fails without one.
+    fn at_head(
+        cost: &CostRule,
+        reserved: u64,
+        delivery: Delivery<'_>,
+        refunded: &[StatusPattern],
+    ) -> Result<Option<Self>, InvalidCost> {
+        if matches!(cost.source, CostSource::Slot) {
+            return Ok(None);
+        }
+        if is_refunded(cost, delivery, refunded) {
+            return Ok(Some(Self::REFUND));
+        }
+
         let missing = Self::unknown(reserved, SettlementOutcome::CostMissing);
-        let bill = match (&cost.source, stage) {
-            (CostSource::Slot, _) => return Ok(None),
-            (_, Stage::Head { delivery, refunded }) if is_refunded(cost, delivery, refunded) => Self::REFUND,
-            (_, Stage::Head { delivery: Delivery::Incomplete, .. }) => missing,
-            (CostSource::Fixed(_), _) => Self::charged(reserved),
-            (
-                CostSource::Header { name, .. },
-                Stage::Head { delivery: Delivery::Responded { headers, .. }, .. },
-            ) => {
-                return Ok(reported(headers, name, cost.unit)?.map(Self::charged));
+        let bill = match (&cost.source, delivery) {
+            (_, Delivery::Incomplete) => Some(missing),
+            (CostSource::Fixed(_), _) => Some(Self::charged(reserved)),
+            // Without the header, the cost may still come in a trailer.
+            (CostSource::Header { name, .. }, Delivery::Responded { headers, .. }) => {
+                reported(headers, name, cost.unit)?.map(Self::charged)
             }
-            (CostSource::Meter, Stage::Head { delivery: Delivery::Responded { .. }, .. }) => return Ok(None),
-            (_, Stage::Head { .. }) => missing,
-            (CostSource::Header { name, .. }, Stage::End(Evidence { trailers: Some(trailers), .. })) => {
-                reported(trailers, name, cost.unit)?.map_or(missing, Self::charged)
-            }
-            (CostSource::Meter, Stage::End(Evidence { measurement: Some(measurement), .. })) => {
-                match cost.measured(measurement).map(|used| used.min(Unit::SCALED_MAX)) {
-                    Some(used) if measurement.is_complete => Self::charged(used),
-                    Some(used) => {
-                        let lost_max = measurement.lost_max.and_then(|lost| lost.in_unit(cost.unit));
-                        Self {
-                            used,
-                            lost: reserved.saturating_sub(used).min(lost_max.unwrap_or(reserved)),
-                            ..missing
-                        }
-                    }
-                    None => missing,
-                }
-            }
-            (_, Stage::End(_)) => missing,
+            // The meter has yet to read the body.
+            (CostSource::Meter, Delivery::Responded { .. }) => None,
+            // There is no response that could report the late cost.
+            _ => Some(missing),
         };
-        let is_free = bill == missing && matches!(stage, Stage::End(Evidence { is_cost_optional: true, .. }));
-        Ok(Some(if is_free { Self::REFUND } else { bill }))
+        Ok(bill)
+    }
+
+    /// The bill at the end of the response body, which is the last chance to report a cost.
+    fn at_end(cost: &CostRule, reserved: u64, evidence: Evidence<'_>) -> Result<Option<Self>, InvalidCost> {
+        let missing = Self::unknown(reserved, SettlementOutcome::CostMissing);
+        let bill = match &cost.source {
+            CostSource::Slot => return Ok(None),
+            CostSource::Fixed(_) => Self::charged(reserved),
+            CostSource::Header { name, .. } => match evidence.trailers {
+                Some(trailers) => reported(trailers, name, cost.unit)?.map_or(missing, Self::charged),
+                None => missing,
+            },
+            CostSource::Meter => match evidence.measurement {
+                Some(measurement) => Self::measured(cost, reserved, measurement),
+                None => missing,
+            },
+        };
+
+        if bill == missing && evidence.is_cost_optional {
+            return Ok(Some(Self::REFUND));
+        }
+        Ok(Some(bill))
+    }
+
+    /// Bills what the meter has measured. If 100 tokens were reserved and the stream breaks after reporting
+    /// 30, then 30 are used and up to 70 are lost.
+    fn measured(cost: &CostRule, reserved: u64, measurement: &Measurement) -> Self {
+        let Some(used) = cost.measured(measurement) else {
+            return Self::unknown(reserved, SettlementOutcome::CostMissing);
+        };
+        let used = used.min(Unit::SCALED_MAX);
+        if measurement.is_complete {
+            return Self::charged(used);
+        }
+
+        let unused = reserved.saturating_sub(used);
+        let lost = match measurement.lost_max.and_then(|lost| lost.in_unit(cost.unit)) {
+            Some(lost_max) => unused.min(lost_max),
+            None => unused,
+        };
+        Self { used, lost, outcome: SettlementOutcome::CostMissing }
     }
 }
 
@@ -136,6 +176,7 @@ pub(super) fn is_cost_optional(status: StatusCode, is_metered: bool) -> bool {
     status.is_redirection() || (status.is_client_error() && status != CANCELLED && !is_metered)
 }
 
+/// Whether the request is free, because it was never sent or its status matches the route's `refund_on`.
 fn is_refunded(cost: &CostRule, delivery: Delivery<'_>, refunded: &[StatusPattern]) -> bool {
     let status = match delivery {
         Delivery::NotSent => return true,
@@ -152,12 +193,14 @@ fn is_refunded(cost: &CostRule, delivery: Delivery<'_>, refunded: &[StatusPatter
 fn reported(fields: &HeaderMap, name: &HeaderName, unit: Unit) -> Result<Option<u64>, InvalidCost> {
     let mut values = fields.get_all(name).iter();
     let Some(value) = values.next() else { return Ok(None) };
+
     let text = String::from_utf8_lossy(value.as_bytes());
     let invalid = |reason| InvalidCost {
         header: name.clone(),
         value: text.chars().take(LOGGED_CHARS_MAX).collect(),
         reason,
     };
+
     if values.any(|other| other != value) {
         return Err(invalid(InvalidReason::Conflicting));
     }
@@ -185,6 +228,7 @@ impl InvalidCost {
         thread_local! {
             static LOGGED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
         }
+
         let now = Instant::now();
         if LOGGED_AT.get().is_none_or(|logged_at| now - logged_at >= LOG_INTERVAL) {
             LOGGED_AT.set(Some(now));

@@ -9,7 +9,7 @@ impl Settlement {
     /// The next [`Settlement::on_head`] books the rule's fixed cost, whatever `hold` has reserved.
     pub fn add_reported(&mut self, rule: &ChargeRule<AccountRule>, hold: AccountHold) {
         self.add_account(rule, hold);
-        // No mode would have rejected a report.
+        // Even an enforced quota accepts every report, so a shadow quota records no rejection.
         self.shadow_rejections.clear();
         if let Some(account) = self.accounts.last_mut() {
             let used = rule.cost.reservation(None);
