@@ -112,18 +112,22 @@ pub async fn void(
     const IF_UNKNOWN: &str = "It is safe to repeat the request.";
     let (accounts, _) = latest_accounts(&admin).await;
     let quota = prepare_void(&admin.replica.view(), &accounts, &QuotaName::parse(&quota)?, &id)?;
+
     wait_for_leases(&admin, quota, &id).await;
     let response = admin.replica.void_grant(quota, id.as_str().into()).await;
     let response = response.map_err(|error| AdminRejection::proposal(&error, IF_UNKNOWN))?;
     let voided = response.result.map_err(QuotaError::from)?;
 
     let (accounts, _) = latest_accounts(&admin).await;
-    let rows =
-        accounts.grant(quota, &id).filter(|it| it.voided.is_some()).zip(accounts.usage_of(voided.account));
-    let (grant, usage) = rows.ok_or_else(|| match accounts.has_ended(voided.account) {
-        true => QuotaError::from(AdjustError::Expired).into(),
-        false => AdminRejection::new(StatusCode::GATEWAY_TIMEOUT, IF_UNKNOWN),
-    })?;
+    let grant = accounts.grant(quota, &id).filter(|grant| grant.voided.is_some());
+    let Some((grant, usage)) = grant.zip(accounts.usage_of(voided.account)) else {
+        if accounts.has_ended(voided.account) {
+            return Err(QuotaError::from(AdjustError::Expired).into());
+        }
+        // The void is committed, but this node's accounts do not show it yet.
+        return Err(AdminRejection::new(StatusCode::GATEWAY_TIMEOUT, IF_UNKNOWN));
+    };
+
     let amount = |scaled| grant.quota.unit.unscale(scaled).to_string();
     Ok(Json(GrantVoided {
         id,
@@ -137,12 +141,15 @@ pub async fn void(
     }))
 }
 
-/// A void leaves what nodes have leased, and they return the leases of finished requests only with their next report.
+/// Waits briefly until no node has a lease on the grant's account. A void cannot revoke leased amounts, and
+/// nodes return the leases of finished requests only with their next report.
 async fn wait_for_leases(admin: &AdminState, quota: LimitId, id: &str) {
     let is_leased = |accounts: &Accounts| {
-        let grant = accounts.grant(quota, id).filter(|grant| grant.voided.is_none() && grant.left > 0);
-        grant.and_then(|grant| accounts.usage_of(grant.account)).is_some_and(|row| row.reserved > 0)
+        let Some(grant) = accounts.grant(quota, id) else { return false };
+        let is_voidable = grant.voided.is_none() && grant.left > 0;
+        is_voidable && accounts.usage_of(grant.account).is_some_and(|row| row.reserved > 0)
     };
+
     let mut accounts = admin.replica.accounts();
     // A busy key always has leases. The response then says what it keeps.
     let _ = tokio::time::timeout(LEASE_WAIT, accounts.wait_for(|accounts| !is_leased(accounts))).await;
@@ -162,6 +169,7 @@ pub(super) fn calendar_quotas(
 ) -> Result<BTreeMap<LimitId, Arc<Quota>>, QuotaError> {
     let quotas = accounts.quotas().filter(|(_, quota)| quota.records_usage());
     let mut quotas: BTreeMap<_, _> = quotas.map(|(id, quota)| (id, Arc::clone(quota))).collect();
+
     if let Some(name) = name {
         let configured = configured_quota(view, name).map(limit_id);
         quotas.retain(|id, quota| quota.name == *name || Some(*id) == configured);
@@ -184,6 +192,8 @@ fn prepare_void(view: &View, accounts: &Accounts, name: &QuotaName, id: &str) ->
     if !view.protocol.supports(Feature::Billing) {
         return Err(QuotaError::OldProtocol);
     }
+
+    // Prefer the quota that has the grant, and then the configured one.
     let configured = configured_quota(view, name).map(limit_id);
     let quota = quotas.max_by_key(|quota| (accounts.grant(*quota, id).is_some(), Some(*quota) == configured));
     Ok(quota.ok_or(AdjustError::UnknownQuota)?)
@@ -203,6 +213,7 @@ fn prepare(
     let Some((quota, secret)) = quota.zip(view.secret.as_deref()) else {
         return Err(QuotaError::Unknown(name));
     };
+
     match quota.kind() {
         QuotaKind::Rate => return Err(QuotaError::NoPeriod { quota: name, kind: "rate limit" }),
         QuotaKind::Concurrency => {
@@ -210,20 +221,26 @@ fn prepare(
         }
         QuotaKind::Calendar(_) => {}
     }
+
     check_id(id)?;
-    let kind = match amount.map(|amount| (amount, amount::parse(quota.unit, amount))) {
+    let kind = match amount {
+        Some(amount) => AdjustmentKind::Grant(grant_amount(quota.unit, amount)?),
         None => AdjustmentKind::Reset,
-        Some((_, Ok(0))) => return Err(QuotaError::Zero),
-        Some((_, Ok(scaled))) => AdjustmentKind::Grant(scaled),
-        Some((amount, Err(cause))) => {
-            return Err(QuotaError::Amount { amount: amount.to_owned(), unit: quota.unit, cause });
-        }
     };
     let (key, label) = key::resolve(&configuration, secret, quota, key)?;
     Ok(Adjustment { id: id.into(), key, label, kind })
 }
 
-/// A key with usage in its current period needs no search.
+fn grant_amount(unit: Unit, text: &str) -> Result<u64, QuotaError> {
+    match amount::parse(unit, text) {
+        Ok(0) => Err(QuotaError::Zero),
+        Ok(scaled) => Ok(scaled),
+        Err(cause) => Err(QuotaError::Amount { amount: text.to_owned(), unit, cause }),
+    }
+}
+
+/// A warning if the tenant or client may be misspelled. A key with requests in its current period is known to
+/// exist, which saves the search through all API keys and accounts.
 async fn check_recipient(
     admin: &AdminState,
     adjustment: &Adjustment,
@@ -232,6 +249,7 @@ async fn check_recipient(
     if accounts.current_usage(adjustment.key).is_some_and(|row| has_requests(&row)) {
         return Ok(None);
     }
+
     let view = admin.replica.view();
     let adjustment = adjustment.clone();
     admin
@@ -240,24 +258,33 @@ async fn check_recipient(
         .await
 }
 
+/// Proposes a grant or a reset, and responds with the key's new usage.
 async fn commit(admin: &AdminState, adjustment: Adjustment) -> Result<Json<QuotaAdjusted>, AdminRejection> {
     let Adjustment { id, key, label, .. } = adjustment.clone();
     let mut warnings = Vec::from_iter(check_recipient(admin, &adjustment).await?);
+
     let if_unknown = format!("It is safe to repeat the request with the ID {id}.");
     let before = admin.monitor.accounts().current_usage(key);
     let response = admin.replica.adjust_account(adjustment).await;
     let response = response.map_err(|error| AdminRejection::proposal(&error, &if_unknown))?;
     let adjusted = response.result.map_err(QuotaError::from)?;
+
     let accounts = admin.monitor.accounts();
     // The quota was known a moment ago, and is kept for as long as its accounts.
     let row = accounts.current_usage(key).map(|row| accounts::UsageRow { label, ..row });
     let row = row.ok_or_else(|| AdminRejection::new(StatusCode::GATEWAY_TIMEOUT, &if_unknown))?;
+
     warnings.extend(warnings::used_id(&accounts, adjusted.account, &id));
-    if let Some(grant) = accounts.grant(key.limit, &id).filter(|_| !adjusted.is_repeat) {
-        warnings.extend(before.iter().flat_map(|before| warnings::spent_at_once(&grant, before)));
+    if !adjusted.is_repeat
+        && let Some(grant) = accounts.grant(key.limit, &id)
+    {
+        if let Some(before) = &before {
+            warnings.extend(warnings::spent_at_once(&grant, before));
+        }
         warnings.extend(warnings::revived_credit(&grant));
     }
     warnings.extend(warnings::no_effect(&admin.replica.view(), &row));
+
     Ok(Json(QuotaAdjusted {
         id: id.to_string(),
         repeated: adjusted.is_repeat,

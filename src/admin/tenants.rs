@@ -25,6 +25,7 @@ use axum::extract::{Path, Query, State};
 use config::ids::TenantId;
 use config::protocol::{Feature, ProtocolVersion};
 use state::tenants::{Suspension, TenantWrite, TenantsChange};
+use state::view::View;
 
 use self::context::TenantContext;
 use self::error::TenantError;
@@ -73,13 +74,15 @@ pub async fn update(
     let is_scheduled = query.at.is_some();
     let (write, mut response) =
         offload(&admin, move |context| prepare::update(context, &tenant, patch, query)).await?;
-    // An immediate change is the usual way to add a tenant.
+
+    // Only a scheduled change warns of an unknown ID: an immediate one is the usual way to add a tenant.
     if is_scheduled {
         response.warnings.extend(unknown_tenant(&admin, id).await?);
     }
+
     if !is_dry_run {
         response.unconfirmed = commit(&admin, write).await?;
-        response.set = usize::from(!is_scheduled);
+        response.set = if is_scheduled { 0 } else { 1 };
     }
     Ok(Json(response))
 }
@@ -93,6 +96,7 @@ pub async fn delete(
     let id = TenantId::parse(&tenant)?;
     let write = TenantWrite::Change(TenantsChange::Remove(vec![id.clone()]));
     let report = offload(&admin, move |context| Ok(prepare::remove(context, &id))).await?;
+
     // The deletion is proposed regardless, because this node's view may lag.
     let unconfirmed = if query.dry_run { Vec::new() } else { commit(&admin, write).await? };
     Ok(Json(TenantDeleted { tenant, warnings: report?.warnings, unconfirmed }))
@@ -104,6 +108,8 @@ pub async fn suspend(
     JsonBody(request): JsonBody<TenantSuspension>,
 ) -> Result<Json<TenantStatusChanged>, AdminRejection> {
     let id = TenantId::parse(&tenant)?;
+
+    // Omitting the reason keeps the current one, and an empty reason clears it.
     let reason = match request.reason.as_deref().map(str::trim) {
         None => admin.replica.view().tenants.suspension(&id).and_then(|current| current.reason.clone()),
         Some("") => None,
@@ -112,6 +118,7 @@ pub async fn suspend(
         }
         Some(reason) => Some(reason.into()),
     };
+
     let warnings = Vec::from_iter(unknown_tenant(&admin, id.clone()).await?);
     let unconfirmed =
         commit(&admin, TenantWrite::Change(TenantsChange::Suspend(id, Suspension { reason }))).await?;
@@ -140,6 +147,7 @@ pub async fn unschedule(
 ) -> Result<Json<TenantStatusChanged>, AdminRejection> {
     let id = TenantId::parse(&tenant)?;
     let before = admin.replica.view().tenants.clone();
+
     // The cancellation is proposed regardless, because this node's view may lag.
     let unconfirmed = commit(&admin, TenantWrite::Change(TenantsChange::Unschedule(id.clone()))).await?;
     if before.scheduled(&id).is_none() {
@@ -180,6 +188,7 @@ async fn commit(admin: &AdminState, write: TenantWrite) -> Result<Vec<String>, A
     Ok(applied.map_err(|error| AdminRejection::proposal(&error, if_unknown))?.unconfirmed)
 }
 
+/// Proposes the parts of an import one by one. If a part fails, the earlier parts stay applied.
 async fn commit_import(
     admin: &AdminState,
     PreparedImport { changes, report }: PreparedImport,
@@ -188,20 +197,14 @@ async fn commit_import(
     if is_dry_run {
         return Ok(Json(report));
     }
+
     let mut set = 0;
     let mut unconfirmed = BTreeSet::new();
-    for mut change in changes {
+    for change in changes {
         let count = change.ids().len();
         let view = admin.replica.view();
-        // Older protocols log only whole records. Merging each entry just before it is proposed keeps the race short.
-        if let TenantsChange::Merge(updates) = &change
-            && !view.protocol.supports(Feature::Billing)
-        {
-            let document = view.configuration.clone().unwrap_or_default();
-            change = TenantsChange::set(
-                updates.iter().map(|update| update.merge(&view.tenants, &document)).collect(),
-            );
-        }
+        let change = for_cluster_protocol(change, &view);
+
         let applied = admin.replica.change_tenants(change).await.map_err(|error| {
             let mut rejection = AdminRejection::proposal(&error, "It is safe to repeat the request.");
             // A repeated request would no longer report what these tenants have lost.
@@ -214,5 +217,18 @@ async fn commit_import(
         unconfirmed.extend(applied.unconfirmed);
         set += count;
     }
+
     Ok(Json(TenantsSet { set, unconfirmed: unconfirmed.into_iter().collect(), ..report }))
+}
+
+/// Turns a merge into whole records if the cluster's protocol cannot log it. Such records overwrite
+/// concurrent changes, so call this just before the proposal.
+fn for_cluster_protocol(change: TenantsChange, view: &View) -> TenantsChange {
+    let TenantsChange::Merge(updates) = &change else { return change };
+    if view.protocol.supports(Feature::Billing) {
+        return change;
+    }
+
+    let document = view.configuration.clone().unwrap_or_default();
+    TenantsChange::set(updates.iter().map(|update| update.merge(&view.tenants, &document)).collect())
 }

@@ -36,6 +36,8 @@ pub async fn list(
     let (accounts, quorum) = latest_accounts(&admin).await;
     let view = admin.replica.view();
     let request = PageRequest::new(&view, &accounts, &query)?;
+
+    // Only the first page of the current period lists what shadow quotas would have rejected.
     let mut shadow = Vec::new();
     let has_shadow =
         view.configuration.iter().flat_map(|it| &it.quotas).any(|quota| quota.mode == Mode::Shadow);
@@ -46,15 +48,19 @@ pub async fn list(
                 || request.selection.quotas.values().any(|quota| quota.name.as_str() == it.quota)
         });
     }
+
     let page = move || Ok(Json(UsageList { shadow, ..request.page(&view, &accounts, quorum) }));
     admin.offload.run(Lane::Reports, page).await
 }
 
 /// The accounts, and whether a majority has confirmed that they are up to date.
 pub(super) async fn latest_accounts(admin: &AdminState) -> (Arc<Accounts>, bool) {
-    let confirmed = if admin.quorum().is_held() { admin.replica.accounts_confirmed().await } else { None };
-    let quorum = confirmed.is_some();
-    (confirmed.unwrap_or_else(|| admin.monitor.accounts()), quorum)
+    if admin.quorum().is_held()
+        && let Some(confirmed) = admin.replica.accounts_confirmed().await
+    {
+        return (confirmed, true);
+    }
+    (admin.monitor.accounts(), false)
 }
 
 pub async fn history(
@@ -84,49 +90,73 @@ impl PageRequest {
         let periods = query.period.as_deref().map_or(Ok(Periods::Current), str::parse);
         let cursor: Option<Cursor> =
             query.after.as_deref().map(str::parse).transpose().map_err(AdminRejection::bad_request)?;
+
         let is_sorted = query.sort.is_some();
         if is_sorted && (query.quota.is_none() || cursor.is_some()) {
             return Err(AdminRejection::bad_request(BadQuery::Sort));
         }
+
         let selection = Selection {
             tenant: query.tenant.clone(),
             periods: periods.map_err(AdminRejection::bad_request)?,
             quotas: calendar_quotas(view, accounts, query.quota.as_ref())?,
             now: cursor.map(|cursor| cursor.now).or(accounts.calendar()).unwrap_or(0),
         };
-        let fixed_window = query
-            .quota
-            .clone()
-            .filter(|name| configured_quota(view, name).is_some_and(Quota::is_fixed_window));
+        let fixed_window = match &query.quota {
+            Some(name) if configured_quota(view, name).is_some_and(Quota::is_fixed_window) => {
+                Some(name.clone())
+            }
+            _ => None,
+        };
+
         Ok(Self { selection, cursor, size: query.limit.unwrap_or_default().get(), is_sorted, fixed_window })
     }
 
     fn page(&self, view: &View, accounts: &Accounts, quorum: bool) -> UsageList {
         let selection = &self.selection;
+
+        // One extra row shows whether there are more.
         let rows = selection.rows(view, accounts, self.cursor.map(|cursor| cursor.last));
         let mut rows =
             if self.is_sorted { highest(rows, self.size + 1) } else { rows.take(self.size + 1).collect() };
         let is_more = rows.len() > self.size;
         rows.truncate(self.size);
 
-        let mut warnings = completeness::warnings(selection, view, accounts, self.cursor.is_none());
+        // `complete` covers the earlier pages too, so the cursor carries their result.
+        let warnings = self.warnings(view, accounts, quorum);
+        let can_be_complete = selection.periods.can_be_complete();
+        let is_truncated = self.is_sorted && is_more;
+        let follows_incomplete_page = self.cursor.is_some_and(|cursor| cursor.is_incomplete);
+        let complete = can_be_complete
+            && warnings.is_empty()
+            && !is_truncated
+            && !follows_incomplete_page
+            && rows.iter().all(|row| row.is_final && !row.has_gap);
+
+        // A sorted result has only one page.
+        let next = match rows.last() {
+            Some(last) if is_more && !self.is_sorted => {
+                let is_incomplete = can_be_complete && !complete;
+                Some(Cursor { last: last.id, now: selection.now, is_incomplete }.to_string())
+            }
+            _ => None,
+        };
+
+        let usage = rows.iter().map(|row| public_row(view, accounts, row)).collect();
+        UsageList { usage, next, quorum, complete, warnings, shadow: Vec::new() }
+    }
+
+    fn warnings(&self, view: &View, accounts: &Accounts, quorum: bool) -> Vec<String> {
+        let is_first_page = self.cursor.is_none();
+        let mut warnings = completeness::warnings(&self.selection, view, accounts, is_first_page);
+
         if let Some(name) = &self.fixed_window {
             warnings.push(format!("Quota {name} counts by an address or a header, so it records no usage."));
         }
         if !quorum {
             warnings.push("The node has no quorum, so rows may be missing or out of date.".to_owned());
         }
-        let can_be_complete = selection.periods.can_be_complete();
-        let complete = can_be_complete
-            && warnings.is_empty()
-            && !(self.is_sorted && is_more)
-            && self.cursor.is_none_or(|cursor| !cursor.is_incomplete)
-            && rows.iter().all(|row| row.is_final && !row.has_gap);
-        let last = rows.last().filter(|_| is_more && !self.is_sorted);
-        let is_incomplete = can_be_complete && !complete;
-        let next = last.map(|row| Cursor { last: row.id, now: selection.now, is_incomplete }.to_string());
-        let usage = rows.iter().map(|row| public_row(view, accounts, row)).collect();
-        UsageList { usage, next, quorum, complete, warnings, shadow: Vec::new() }
+        warnings
     }
 }
 
@@ -170,17 +200,23 @@ impl Selection {
         // The tenant's current accounts come first, whether or not they exist yet.
         let mut current = current_accounts(view, accounts, hash);
         current.retain(|id| is_selected(*id));
+
         let position = after.and_then(|after| current.iter().position(|id| *id == after));
-        let (skipped, after) = match position {
+        let (skipped, stored_after) = match position {
+            // The previous page ended among the current accounts.
             Some(position) => (position + 1, None),
+            // The previous page ended among the stored rows, which follow them.
             None if after.is_some() => (current.len(), after),
             None => (0, None),
         };
+
         let labeled = |row| accounts::UsageRow { label: Label::of_tenant(tenant.as_str()), ..row };
-        let first =
-            current.clone().into_iter().skip(skipped).filter_map(|id| accounts.usage_of(id)).map(labeled);
-        let stored = accounts.usage_of_tenant(hash, after);
-        Box::new(first.chain(stored.filter(move |row| is_selected(row.id) && !current.contains(&row.id))))
+        let current_ids = current.clone().into_iter().skip(skipped);
+        let current_rows = current_ids.filter_map(|id| accounts.usage_of(id)).map(labeled);
+
+        let stored_rows = accounts.usage_of_tenant(hash, stored_after);
+        let other_rows = stored_rows.filter(move |row| is_selected(row.id) && !current.contains(&row.id));
+        Box::new(current_rows.chain(other_rows))
     }
 
     fn includes(&self, accounts: &Accounts, id: AccountId) -> bool {

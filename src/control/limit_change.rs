@@ -30,47 +30,84 @@ impl ScaledLimit {
 
     /// What would be left of the account's grants and resets. The limit is spent first.
     fn unspent_grants(self, row: &UsageRow) -> u64 {
-        let billed = row.used.saturating_add(row.overage);
+        let billed = billed(row);
         let lost = if row.quota.on_crash == OnCrash::Forgive { 0 } else { row.lost };
+
+        // Lost amounts count against the bound, but not against the included amount.
+        let above_included = billed.saturating_sub(self.included);
         let above_bound = billed.saturating_add(lost).saturating_sub(self.bound);
-        row.granted.saturating_sub(billed.saturating_sub(self.included).max(above_bound))
+        row.granted.saturating_sub(above_included.max(above_bound))
+    }
+
+    /// What the account could still use, including its grants.
+    fn remaining(self, row: &UsageRow) -> u64 {
+        self.bound.saturating_add(row.granted).saturating_sub(billed(row))
     }
 }
 
 /// The effects on usage and overage, each with its figures. `mode` is the quota's mode after the change.
 pub fn on_account(row: &UsageRow, limit: Amount, mode: Mode) -> Vec<(Kind, String)> {
     let [old, new] = ScaledLimit::old_and_new(row, limit);
-    let unit = row.quota.unit;
-    let is_prepaid = row.quota.period == Some(PeriodKind::Never);
-    let billed = row.used.saturating_add(row.overage);
-    let left = new.bound.saturating_add(row.granted).saturating_sub(billed);
 
     let mut effects = Vec::new();
     if mode != Mode::Shadow {
-        let kind = if is_prepaid { Kind::CreditReduced } else { Kind::BelowUsage };
-        let reaches_usage = |amount: u64| billed > 0 && amount <= billed;
-        let has_balance = is_prepaid && (billed > 0 || row.granted > 0);
-        let used = unit.unscale(billed);
-        if new.bound < old.bound && (reaches_usage(new.bound) || has_balance) {
-            effects.push((
-                kind,
-                format!("{used} used of {}, {} left", unit.unscale(new.bound), unit.unscale(left)),
-            ));
-        } else if new.included < old.included && reaches_usage(new.included) {
-            let included = unit.unscale(new.included);
-            effects
-                .push((kind, format!("{used} used of {included} included, so further usage can be overage")));
-        }
-        if new.bound == 0 && old.bound > 0 && left > 0 {
-            effects.push((Kind::NotBlocked, format!("{} left from grants", unit.unscale(left))));
-        }
+        effects.extend(lowered_limit(row, old, new));
+        effects.extend(not_blocked(row, old, new));
     }
-    let uncovered = billed.saturating_sub(new.included.saturating_add(row.granted));
-    if new.included > old.included && uncovered < row.overage && !row.is_dry_run {
-        let kind = if is_prepaid { Kind::PrepaidOverageReduced } else { Kind::OverageReduced };
-        effects.push((kind, format!("was {}", unit.unscale(row.overage))));
-    }
+    effects.extend(reduced_overage(row, old, new));
     effects
+}
+
+/// Reports a lower limit that the usage has already reached, or that reduces a prepaid balance.
+fn lowered_limit(row: &UsageRow, old: ScaledLimit, new: ScaledLimit) -> Option<(Kind, String)> {
+    let kind = if is_prepaid(row) { Kind::CreditReduced } else { Kind::BelowUsage };
+    let unit = row.quota.unit;
+    let billed = billed(row);
+    let used = unit.unscale(billed);
+    let is_used_up = |amount: u64| billed > 0 && amount <= billed;
+
+    let has_balance = is_prepaid(row) && (billed > 0 || row.granted > 0);
+    if new.bound < old.bound && (is_used_up(new.bound) || has_balance) {
+        let bound = unit.unscale(new.bound);
+        let left = unit.unscale(new.remaining(row));
+        return Some((kind, format!("{used} used of {bound}, {left} left")));
+    }
+
+    if new.included < old.included && is_used_up(new.included) {
+        let included = unit.unscale(new.included);
+        return Some((kind, format!("{used} used of {included} included, so further usage can be overage")));
+    }
+    None
+}
+
+/// Reports a new limit of 0 that does not block the key, because it has grants left.
+fn not_blocked(row: &UsageRow, old: ScaledLimit, new: ScaledLimit) -> Option<(Kind, String)> {
+    let falls_to_zero = new.bound == 0 && old.bound > 0;
+    let left = new.remaining(row);
+    if !falls_to_zero || left == 0 {
+        return None;
+    }
+    Some((Kind::NotBlocked, format!("{} left from grants", row.quota.unit.unscale(left))))
+}
+
+/// Reports a higher included amount that covers usage which has so far been overage.
+fn reduced_overage(row: &UsageRow, old: ScaledLimit, new: ScaledLimit) -> Option<(Kind, String)> {
+    let uncovered = billed(row).saturating_sub(new.included.saturating_add(row.granted));
+    let is_reduced = new.included > old.included && uncovered < row.overage;
+    if !is_reduced || row.is_dry_run {
+        return None;
+    }
+
+    let kind = if is_prepaid(row) { Kind::PrepaidOverageReduced } else { Kind::OverageReduced };
+    Some((kind, format!("was {}", row.quota.unit.unscale(row.overage))))
+}
+
+fn billed(row: &UsageRow) -> u64 {
+    row.used.saturating_add(row.overage)
+}
+
+fn is_prepaid(row: &UsageRow) -> bool {
+    row.quota.period == Some(PeriodKind::Never)
 }
 
 /// Finds the unspent grants that would pay for earlier usage under a lower limit.
@@ -85,13 +122,16 @@ impl<'a> GrantCheck<'a> {
         Self { accounts, resets: OnceCell::new() }
     }
 
-    /// In the ledger's unit.
+    /// How much of the account's unspent grants `limit` would consume, in the ledger's unit. Resets do not
+    /// count. If a key has used 80 and has a grant of 50, lowering its limit from 100 to 60 consumes 20.
     pub fn consumed(&self, row: &UsageRow, limit: Amount) -> u64 {
         let [before, after] = ScaledLimit::old_and_new(row, limit).map(|limit| limit.unspent_grants(row));
         if after >= before {
             return 0;
         }
-        let topped_up = row.granted.saturating_sub(self.resets().get(&row.id).copied().unwrap_or(0));
+
+        let from_resets = self.resets().get(&row.id).copied().unwrap_or(0);
+        let topped_up = row.granted.saturating_sub(from_resets);
         before.min(topped_up).saturating_sub(after)
     }
 

@@ -6,12 +6,17 @@ use config::amount::{BadAmount, Unit};
 const NOISE_MAX: f64 = 1e-13;
 
 pub fn parse(unit: Unit, text: &str) -> Result<u64, BadAmount> {
-    let without_noise = || {
-        let scaled = unit.parse_rounded(text).ok()?;
-        let rounded = unit.unscale(scaled).to_billionths() as f64 / 1e9;
-        ((text.parse::<f64>().ok()? - rounded).abs() <= rounded * NOISE_MAX).then_some(scaled)
-    };
-    unit.parse_scaled(text).or_else(|error| without_noise().ok_or(error))
+    unit.parse_scaled(text).or_else(|error| without_float_noise(unit, text).ok_or(error))
+}
+
+/// Reads 0.30000000000000004 as 0.3. `None` if rounding would change the amount by more than such noise.
+fn without_float_noise(unit: Unit, text: &str) -> Option<u64> {
+    let scaled = unit.parse_rounded(text).ok()?;
+    let rounded = unit.unscale(scaled).to_billionths() as f64 / 1e9;
+    let given = text.parse::<f64>().ok()?;
+
+    let is_noise = (given - rounded).abs() <= rounded * NOISE_MAX;
+    is_noise.then_some(scaled)
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use config::gateway::GatewayConfiguration;
 use config::ids::QuotaName;
 use config::quota::{KeyPart, Quota};
+use config::route::Route;
 use state::accounts::Label;
 use state::ids::Key;
 use state::secret::SecretKey;
@@ -24,26 +25,24 @@ pub fn resolve(
     if quota.key.iter().any(KeyPart::is_client_controlled) {
         return Err(KeyError::Unsupported);
     }
-    let overflows_into_it = |name: &QuotaName| {
-        configuration.quotas.iter().any(|it| it.name == *name && it.overflow.as_ref() == Some(&quota.name))
-    };
-    let routes = || {
-        configuration.routes.iter().filter(|route| {
-            route.charges.iter().any(|charge| charge.quota == quota.name || overflows_into_it(&charge.quota))
-        })
-    };
-    if let Some(route) = given.route.as_deref().filter(|_| quota.key.contains(&KeyPart::Route))
-        && routes().next().is_some()
-        && routes().all(|it| it.name.as_str() != route)
-    {
-        return Err(KeyError::Route(route.to_owned()));
+
+    let routes = charging_routes(configuration, quota);
+    if !routes.is_empty() {
+        if quota.key.contains(&KeyPart::Route)
+            && let Some(name) = given.route.as_deref()
+            && routes.iter().all(|route| route.name.as_str() != name)
+        {
+            return Err(KeyError::Route(name.to_owned()));
+        }
+        if quota.is_per_model()
+            && let Some(name) = given.model.as_deref()
+            && configuration.models.iter().all(|model| model.name.as_str() != name)
+        {
+            return Err(KeyError::Model(name.to_owned()));
+        }
     }
-    if let Some(model) = given.model.as_deref().filter(|_| quota.is_per_model())
-        && routes().next().is_some()
-        && configuration.models.iter().all(|it| it.name.as_str() != model)
-    {
-        return Err(KeyError::Model(model.to_owned()));
-    }
+
+    // The resolver takes pairs of a name and a value, as in a call to the quota service.
     let named = [
         ("model", &given.model),
         ("tenant", &given.tenant),
@@ -55,10 +54,27 @@ pub fn resolve(
     let named = named.into_iter().filter_map(|(name, value)| Some((name, value.as_deref()?)));
     let entries: Vec<_> =
         named.chain(claims.iter().map(|(name, value)| (name.as_str(), value.as_str()))).collect();
-    let resolver =
-        KeyResolver::new(configuration, SecretKey::new(*secret), Arc::new(quota.clone()), routes(), false);
+
+    let resolver = KeyResolver::new(
+        configuration,
+        SecretKey::new(*secret),
+        Arc::new(quota.clone()),
+        routes.into_iter(),
+        false,
+    );
     let resolved = resolver.resolve(&entries, KeyScheme::NEWEST)?;
     Ok((resolved.key, resolved.label.unwrap_or_default()))
+}
+
+/// The routes that charge `quota`, directly or as the `overflow` of another quota.
+fn charging_routes<'c>(configuration: &'c GatewayConfiguration, quota: &Quota) -> Vec<&'c Route> {
+    let overflows_into_quota = |name: &QuotaName| {
+        configuration.quotas.iter().any(|it| it.name == *name && it.overflow.as_ref() == Some(&quota.name))
+    };
+    let charges_quota = |route: &&Route| {
+        route.charges.iter().any(|charge| charge.quota == quota.name || overflows_into_quota(&charge.quota))
+    };
+    configuration.routes.iter().filter(charges_quota).collect()
 }
 
 #[cfg(test)]

@@ -23,16 +23,24 @@ pub async fn list(
     let (accounts, quorum) = latest_accounts(&admin).await;
     let view = admin.replica.view();
     let quotas = calendar_quotas(&view, &accounts, query.quota.as_ref())?;
+
     let page = move || {
         let size = query.limit.unwrap_or_default().get();
         let tenant = query.tenant.as_ref().map(|tenant| hash_of(&view, tenant));
         let is_wanted =
             |key: Key| quotas.contains_key(&key.limit) && tenant.is_none_or(|it| it == key.tenant);
+
+        // One extra row shows whether there is another page.
         let rows: Vec<_> = accounts.grants(after, is_wanted).take(size + 1).collect();
-        let next = (rows.len() > size).then(|| format_cursor(rows[size - 1].cursor));
+        let next = if rows.len() > size { Some(format_cursor(rows[size - 1].cursor)) } else { None };
         let grants = rows.iter().take(size).map(|row| Grant::new(row, &accounts)).collect();
-        let named = query.tenant.filter(|_| after.is_none());
-        let warnings = Vec::from_iter(named.and_then(|tenant| unknown_tenant(&view, &accounts, &tenant)));
+
+        let mut warnings = Vec::new();
+        if after.is_none()
+            && let Some(tenant) = &query.tenant
+        {
+            warnings.extend(unknown_tenant(&view, &accounts, tenant));
+        }
         Ok(Json(GrantList { grants, next, quorum, warnings }))
     };
     admin.offload.run(Lane::Reports, page).await
@@ -43,7 +51,8 @@ fn format_cursor(AdjustmentId([high, low]): AdjustmentId) -> String {
 }
 
 fn parse_cursor(text: &str) -> Result<AdjustmentId, AdminRejection> {
-    let number = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32);
-    let cursor = number.map(|number| AdjustmentId([(number >> 64) as u64, number as u64]));
-    cursor.ok_or_else(|| AdminRejection::bad_request("`after` must be the `next` of the previous page."))
+    match u128::from_str_radix(text, 16) {
+        Ok(number) if text.len() == 32 => Ok(AdjustmentId([(number >> 64) as u64, number as u64])),
+        _ => Err(AdminRejection::bad_request("`after` must be the `next` of the previous page.")),
+    }
 }

@@ -12,7 +12,7 @@ fn tenant_of(label: &Label) -> Option<TenantId> {
     TenantId::parse(label.tenant()?).ok()
 }
 
-/// It may visit all API keys and accounts.
+/// Warns of a tenant or client that may be misspelled. The search may visit all API keys and accounts.
 pub fn unknown_recipient(view: &View, accounts: &Accounts, adjustment: &Adjustment) -> Option<String> {
     let tenant = tenant_of(&adjustment.label).and_then(|tenant| unknown_tenant(view, accounts, &tenant));
     let mut warning = tenant.or_else(|| unknown_client(view, accounts, &adjustment.label))?;
@@ -40,10 +40,12 @@ pub fn no_effect(view: &View, row: &UsageRow) -> Option<String> {
             "Tenant {tenant} is suspended, so its requests are rejected until you run `quorumgate tenant resume`."
         ));
     }
+
     let is_unlimited = row.limit.is_none() && row.included.is_none();
-    is_unlimited.then(|| {
-        "The key's limit is `unlimited`, so this changes neither what it can use nor its bill.".to_owned()
-    })
+    if !is_unlimited {
+        return None;
+    }
+    Some("The key's limit is `unlimited`, so this changes neither what it can use nor its bill.".to_owned())
 }
 
 /// The key had used more than its limit and grants: as overage, by an overrun, or under an earlier, higher limit.
@@ -53,6 +55,7 @@ pub fn spent_at_once(grant: &GrantRow, before: &UsageRow) -> Option<String> {
     if excess == 0 || grant.is_reset {
         return None;
     }
+
     let unit = grant.quota.unit;
     let advice = match excess.saturating_sub(before.overage) {
         0 => "That reduces the overage. If the grant was a mistake, invoice that amount by hand.".to_owned(),
@@ -70,20 +73,29 @@ pub fn spent_at_once(grant: &GrantRow, before: &UsageRow) -> Option<String> {
 }
 
 pub fn revived_credit(reset: &GrantRow) -> Option<String> {
+    let is_prepaid = reset.bounds.end().is_none();
+    if !reset.is_reset || reset.amount == 0 || !is_prepaid {
+        return None;
+    }
+
     let unit = reset.quota.unit;
-    (reset.is_reset && reset.amount > 0 && reset.bounds.end().is_none()).then(|| {
-        format!(
-            "The reset has given back {} {unit} of prepaid credit that was spent, and cannot be voided. To refund a part, use a grant.",
-            unit.unscale(reset.amount)
-        )
-    })
+    Some(format!(
+        "The reset has given back {} {unit} of prepaid credit that was spent, and cannot be voided. To refund a part, use a grant.",
+        unit.unscale(reset.amount)
+    ))
 }
 
 pub fn kept_after_void(grant: &GrantRow) -> Option<String> {
+    if grant.left == 0 {
+        return None;
+    }
+
     let unit = grant.quota.unit;
     let left = unit.unscale(grant.left);
-    (grant.left > 0).then(|| format!("The key keeps {left} {unit} of the grant, which nodes had reserved for its requests. Repeating the void does not take \
-             that back. To keep a tenant from spending it, run `quorumgate tenant suspend`."))
+    Some(format!(
+        "The key keeps {left} {unit} of the grant, which nodes had reserved for its requests. Repeating the void does not take \
+             that back. To keep a tenant from spending it, run `quorumgate tenant suspend`."
+    ))
 }
 
 #[cfg(test)]

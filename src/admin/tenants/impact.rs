@@ -38,22 +38,30 @@ pub(super) fn report(context: &TenantContext, records: &[TenantRecord], write: W
         found: BTreeMap::new(),
         composite: BTreeMap::new(),
     };
+
     let mut changed = 0;
     for after in records {
         let before = context.settings(&after.id);
-        analysis.check_status(after);
-        if before != *after {
-            changed += 1;
-            analysis.check_removed_settings(&before, after);
-            for quota in context.quotas() {
-                analysis.check_anchor(quota, &before, after);
-                analysis.check_plan(quota, &before, after);
-                analysis.check_limit(quota, &before, after);
-            }
+        analysis.check_schedule(after);
+        analysis.check_suspension(&after.id);
+        if before == *after {
+            continue;
+        }
+
+        changed += 1;
+        analysis.check_removed_settings(&before, after);
+        for quota in context.quotas() {
+            analysis.check_anchor(quota, &before, after);
+            analysis.check_plan(quota, &before, after);
+            analysis.check_limit(quota, &before, after);
         }
     }
-    context.quotas().for_each(|quota| analysis.check_bursts(quota, records));
+
+    for quota in context.quotas() {
+        analysis.check_bursts(quota, records);
+    }
     analysis.check_composite_keys();
+
     let impacts = analysis.finish();
     TenantsSet {
         changed,
@@ -88,41 +96,41 @@ impl<'a> Analysis<'a> {
         }
     }
 
-    fn check_status(&mut self, after: &'a TenantRecord) {
+    /// An immediate write leaves the tenant's scheduled change pending. Any other write cancels it.
+    fn check_schedule(&mut self, after: &'a TenantRecord) {
         let id = &after.id;
-        let tenants = &self.context.view.tenants;
-        if let Some(change) = tenants.scheduled(id) {
-            let kind = if self.write == WriteKind::Immediate {
-                Kind::SchedulePending
-            } else {
-                Kind::ScheduleCancelled
-            };
-            let mut described = self.context.describe(change);
-            // A pending change follows the end of its period to a new anchor.
-            if kind == Kind::SchedulePending
-                && after.billing_anchor != self.context.settings(id).billing_anchor
-                && let Some(quota) =
-                    described.period_of.as_ref().and_then(|name| self.context.document.quota(name))
-                && let Some(period) = self.minute().and_then(|now| quota.period_at(now, after.billing_anchor))
-            {
-                described.at = timestamp(period.end);
-            }
-            self.add(kind, id, described.to_string());
+        let Some(change) = self.context.view.tenants.scheduled(id) else { return };
+        let mut described = self.context.describe(change);
+        if self.write != WriteKind::Immediate {
+            self.add(Kind::ScheduleCancelled, id, described.to_string());
+            return;
         }
-        if let Some(suspension) = tenants.suspension(id) {
-            self.add(
-                Kind::StillSuspended,
-                id,
-                suspension.reason.as_deref().unwrap_or("no reason given").to_owned(),
-            );
+
+        // A new anchor moves the end of the period, and with it a change that is scheduled for that end.
+        if after.billing_anchor != self.context.settings(id).billing_anchor
+            && let Some(name) = &described.period_of
+            && let Some(quota) = self.context.document.quota(name)
+            && let Some(now) = self.minute()
+            && let Some(period) = quota.period_at(now, after.billing_anchor)
+        {
+            described.at = timestamp(period.end);
         }
+        self.add(Kind::SchedulePending, id, described.to_string());
+    }
+
+    fn check_suspension(&mut self, id: &'a TenantId) {
+        let Some(suspension) = self.context.view.tenants.suspension(id) else { return };
+        let reason = suspension.reason.as_deref().unwrap_or("no reason given");
+        self.add(Kind::StillSuspended, id, reason.to_owned());
     }
 
     fn check_removed_settings(&mut self, before: &TenantRecord, after: &'a TenantRecord) {
         /// A value that the request replaces is not lost, but one that the configuration's entry replaces is.
         fn lost<T: PartialEq>(write: WriteKind, old: Option<T>, new: Option<T>) -> Option<T> {
-            old.filter(|old| new.is_none_or(|new| write == WriteKind::Removal && new != *old))
+            let is_lost = new.is_none() || (write == WriteKind::Removal && new != old);
+            if is_lost { old } else { None }
         }
+
         if let Some(plan) = lost(self.write, before.plan.as_ref(), after.plan.as_ref()) {
             self.add(Kind::PlanRemoved, &after.id, format!("was {plan}"));
         }
@@ -136,6 +144,7 @@ impl<'a> Analysis<'a> {
         }
     }
 
+    /// Reports a period that a new billing anchor moves or restarts.
     fn check_anchor(&mut self, quota: &Quota, before: &TenantRecord, after: &'a TenantRecord) {
         let Some((kind, minute)) = quota.period.zip(self.minute()) else { return };
         let cycle = |record: &TenantRecord| {
@@ -144,12 +153,14 @@ impl<'a> Analysis<'a> {
         if cycle(before) == cycle(after) {
             return;
         }
+
         let end = |record: &TenantRecord| kind.at(minute, &quota.time_zone, record.billing_anchor).end;
-        let old_end = self
-            .context
-            .period_end(&after.id, quota)
-            .filter(|end| *end > minute)
-            .unwrap_or_else(|| end(before));
+        let old_end = match self.context.period_end(&after.id, quota) {
+            Some(current_end) if current_end > minute => current_end,
+            // A scheduled change may fall in a later period than the current one.
+            _ => end(before),
+        };
+
         let detail = format!("{} ends at {}", quota.name, timestamp(end(after)));
         if !self.context.view.protocol.supports(Feature::Billing) {
             self.add(Kind::PeriodRestarted, &after.id, detail);
@@ -158,6 +169,7 @@ impl<'a> Analysis<'a> {
         }
     }
 
+    /// Reports a new plan's limit that has no effect, because the tenant keeps a limit of its own.
     fn check_plan(&mut self, quota: &Quota, before: &TenantRecord, after: &'a TenantRecord) {
         let of_plan = self.context.plan_limit(after, quota);
         let effective = self.context.limit(after, quota);
@@ -171,16 +183,22 @@ impl<'a> Analysis<'a> {
         }
     }
 
+    /// Reports the effects of a new amount on usage and credit, and a limit of 0 that does not block.
     fn check_limit(&mut self, quota: &Quota, before: &TenantRecord, after: &'a TenantRecord) {
         let context = self.context;
-        let limits = context.limit(before, quota).amount().zip(context.limit(after, quota).amount());
-        let Some((old, new)) = limits.filter(|(old, new)| old != new) else { return };
+        let Some(old) = context.limit(before, quota).amount() else { return };
+        let Some(new) = context.limit(after, quota).amount() else { return };
+        if old == new {
+            return;
+        }
+
         let id = &after.id;
         let is_zero = new.finite() == Some(Decimal::ZERO);
         let is_enforced = quota.mode != Mode::Shadow;
         if is_zero && !is_enforced {
             self.add(Kind::NotBlocked, id, format!("{} is in shadow mode", quota.name));
         }
+
         let Some(period) = quota.period else { return };
         let is_lowered = new.finite().is_some_and(|new| old.finite().is_none_or(|old| new < old));
         if period == PeriodKind::Never && is_lowered && is_enforced {
@@ -196,6 +214,8 @@ impl<'a> Analysis<'a> {
         {
             self.add(Kind::NotBlocked, id, format!("{} overflows to any balance in {credit}", quota.name));
         }
+
+        // With a composite key, the tenant can have many accounts. `check_composite_keys` finds them.
         let key = context.key(id, quota);
         if quota.key != [KeyPart::Tenant] {
             self.composite.insert((key.limit, key.tenant), (id, new));
@@ -204,20 +224,23 @@ impl<'a> Analysis<'a> {
         }
     }
 
+    /// Reports a tenant's burst that is too small for the costliest route.
+    ///
     /// The configuration's own limits were compared with the costs of its routes when it was applied.
     fn check_bursts(&mut self, quota: &Quota, records: &'a [TenantRecord]) {
         if quota.kind() != QuotaKind::Rate || quota.mode == Mode::Shadow {
             return;
         }
+
         let costs = self.context.document.routes.iter().filter_map(|route| {
             let charge = route.charges.iter().find(|charge| charge.quota == quota.name)?;
             Some((charge.cost.reservation()?.to_whole()?, &route.name))
         });
         let Some((cost, route)) = costs.max() else { return };
+
         for record in records {
-            if let Some(limit) =
-                record.limit(&quota.name).and_then(LimitValue::rate).filter(|limit| limit.burst < cost)
-            {
+            let Some(limit) = record.limit(&quota.name).and_then(LimitValue::rate) else { continue };
+            if limit.burst < cost {
                 let detail =
                     format!("{} has a burst of {}, and route {route} costs {cost}", quota.name, limit.burst);
                 self.add(Kind::BelowCost, &record.id, detail);
@@ -231,6 +254,7 @@ impl<'a> Analysis<'a> {
         if limits.is_empty() {
             return;
         }
+
         let owner = |id: AccountId| (id.key.limit, id.key.tenant);
         for row in self.context.accounts.usage_where(None, |id| limits.contains_key(&owner(id))) {
             let (id, limit) = limits[&owner(row.id)];
@@ -239,19 +263,20 @@ impl<'a> Analysis<'a> {
     }
 
     fn check_account(&mut self, id: &'a TenantId, row: &UsageRow, limit: Amount) {
-        if self.minute().is_some_and(|minute| !row.bounds.has_ended_by(minute)) {
-            let consumed = self.grants.consumed(row, limit);
-            if consumed > 0 {
-                let unit = row.quota.unit;
-                self.add(
-                    Kind::GrantsConsumed,
-                    id,
-                    format!("{}: {} {unit}", row.quota.name, unit.unscale(consumed)),
-                );
-            }
-            for (kind, detail) in on_account(row, limit, row.quota.mode) {
-                self.add(kind, id, format!("{}: {detail}", row.quota.name));
-            }
+        let Some(minute) = self.minute() else { return };
+        if row.bounds.has_ended_by(minute) {
+            return;
+        }
+
+        let consumed = self.grants.consumed(row, limit);
+        if consumed > 0 {
+            let unit = row.quota.unit;
+            let detail = format!("{}: {} {unit}", row.quota.name, unit.unscale(consumed));
+            self.add(Kind::GrantsConsumed, id, detail);
+        }
+
+        for (kind, detail) in on_account(row, limit, row.quota.mode) {
+            self.add(kind, id, format!("{}: {detail}", row.quota.name));
         }
     }
 

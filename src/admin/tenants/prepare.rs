@@ -6,7 +6,7 @@ use std::sync::Arc;
 use api::tenants::{ChangeTime, TenantPatch, TenantPatches, TenantUpdateQuery, TenantsSet};
 use config::ids::{QuotaName, TenantId};
 use config::protocol::{Feature, ProtocolVersion};
-use config::quota::Tenant;
+use config::quota::{Quota, Tenant};
 use control::revisions;
 use state::key::limit_id;
 use state::tenants::{TenantRecord, TenantUpdate, TenantWrite, Tenants, TenantsChange, TenantsError};
@@ -39,6 +39,8 @@ pub(super) fn merge(context: &TenantContext, patches: &TenantPatches) -> Result<
     let mut updates = parse_patches(context, patches)?;
     let records = updates.values().map(|update| update.merge(&context.view.tenants, &context.document));
     let mut import = import(context, records.collect())?;
+
+    // The merged records serve to validate and split the import. The log gets only the updates.
     for change in &mut import.changes {
         *change =
             TenantsChange::Merge(change.ids().into_iter().filter_map(|id| updates.remove(id)).collect());
@@ -63,20 +65,24 @@ pub(super) fn update(
     if query.period_of.is_some() && at != Some(ChangeTime::PeriodEnd) {
         return Err(TenantError::UnusedPeriod);
     }
+
     let id = TenantId::parse(tenant)?;
     let update = parse_patches(context, &TenantPatches::of_one(tenant, patch))?.remove(&id);
     let update = update.ok_or_else(|| TenantError::EmptyPatch(id.clone()))?;
+
     // For a real change, the leader compares the versions.
     let version = context.view.tenants.version(&context.document, &id);
     if query.dry_run && query.expected.as_ref().is_some_and(|expected| *expected != version) {
         return Err(TenantsError::Stale(id).into());
     }
+
     let update = TenantUpdate { expected: query.expected, ..update };
     let records = [update.merge(&context.view.tenants, &context.document)];
     check(context, &records)?;
     let Some(at) = at else {
         return Ok((TenantWrite::Update(update), impact::report(context, &records, WriteKind::Immediate)));
     };
+
     let (change, warning) = schedule::resolve(context, update, at, query.period_of.as_ref())?;
     let mut report = impact::report(context, &records, WriteKind::Scheduled(change.at));
     report.warnings.extend(warning);
@@ -105,18 +111,16 @@ fn parse_patches(
     context: &TenantContext,
     patches: &TenantPatches,
 ) -> Result<BTreeMap<TenantId, TenantUpdate>, TenantError> {
-    let to_update = |tenant: Tenant| {
+    let mut updates = BTreeMap::new();
+    for tenant in parse(context, &patches.to_import().0)? {
         let id = tenant.id.clone();
-        let patch = patches.tenants.get(id.as_str()).filter(|patch| **patch != TenantPatch::default());
-        let patch = patch.ok_or_else(|| TenantError::EmptyPatch(id.clone()))?;
-        let mut removed_limits = Vec::new();
-        for (name, _) in patch.limits.iter().filter(|(_, limit)| limit.is_null()) {
-            let quota = QuotaName::parse(name)?;
-            if context.document.quota(name).is_none() && context.settings(&id).limit(&quota).is_none() {
-                return Err(TenantError::UnknownQuota(quota));
-            }
-            removed_limits.push(quota);
-        }
+        let patch = match patches.tenants.get(id.as_str()) {
+            Some(patch) if *patch != TenantPatch::default() => patch,
+            _ => return Err(TenantError::EmptyPatch(id)),
+        };
+
+        // `tenant` has the values to set. Only the patch shows the settings that a `null` removes.
+        let removed_limits = removed_limits(context, &id, patch)?;
         let update = TenantUpdate {
             set: tenant.into(),
             removes_plan: patch.plan == Some(None),
@@ -124,21 +128,43 @@ fn parse_patches(
             removed_limits,
             expected: None,
         };
-        Ok((id, update))
-    };
-    parse(context, &patches.to_import().0)?.into_iter().map(to_update).collect()
+        updates.insert(id, update);
+    }
+    Ok(updates)
 }
 
+/// The quotas whose limit the patch sets to `null`.
+fn removed_limits(
+    context: &TenantContext,
+    id: &TenantId,
+    patch: &TenantPatch,
+) -> Result<Vec<QuotaName>, TenantError> {
+    let mut removed = Vec::new();
+    for (name, _) in patch.limits.iter().filter(|(_, limit)| limit.is_null()) {
+        let quota = QuotaName::parse(name)?;
+
+        // A record can still have a limit for a quota that is no longer configured.
+        let is_known = context.document.quota(name).is_some() || context.settings(id).limit(&quota).is_some();
+        if !is_known {
+            return Err(TenantError::UnknownQuota(quota));
+        }
+        removed.push(quota);
+    }
+    Ok(removed)
+}
+
+/// Rejects settings that the cluster's protocol does not support.
+///
 /// The replica checks each log entry, which is too late for a dry run or for an import with several entries. It also cannot tell
 /// that `unlimited` is meant for a rate limit.
 fn check_protocol(context: &TenantContext, tenant: &Tenant) -> Result<(), TenantError> {
     if context.view.protocol.supports(Feature::Billing) {
         return Ok(());
     }
-    if context
-        .quotas()
-        .any(|quota| tenant.limits.get(&quota.name).is_some_and(|limit| quota.is_lifted_by(*limit)))
-    {
+
+    let is_lifted =
+        |quota: &Quota| tenant.limits.get(&quota.name).is_some_and(|limit| quota.is_lifted_by(*limit));
+    if context.quotas().any(is_lifted) {
         return Err(TenantError::OldProtocol("Unlimited rate limits"));
     }
     if TenantRecord::from(tenant.clone()).needs_billing() {
@@ -154,21 +180,32 @@ fn check(context: &TenantContext, records: &[TenantRecord]) -> Result<(), Tenant
     if new > 0 && view.tenants.count() + new > Tenants::RECORDS_MAX {
         return Err(TenantsError::Full.into());
     }
+
+    check_rollback(context, records)
+}
+
+/// Rejects records that use a plan or a quota that only the revision on trial has.
+fn check_rollback(context: &TenantContext, records: &[TenantRecord]) -> Result<(), TenantError> {
+    let view = &context.view;
     let Some(trial) = view.trial else { return Ok(()) };
     let error = || TenantError::DependsOnTrial(trial.since.0);
     let previous = revisions::find(view, Some(trial.back_to.0)).and_then(revisions::parse);
     let previous = previous.map_err(|_| error())?.document;
+
     if records.iter().filter_map(|record| record.plan.as_ref()).any(|plan| previous.plan(plan).is_none()) {
         return Err(error());
     }
+
     for quota in context.quotas() {
         // Limits follow the rollback of a rename.
         let renamed = previous.quotas.iter().find(|old| limit_id(old) == limit_id(quota));
         let old = renamed.or_else(|| previous.quota(quota.name.as_str()));
-        let mut limits = records.iter().filter_map(|record| record.limit(&quota.name));
-        if limits.any(|limit| can_override(quota, limit) && !old.is_some_and(|old| can_override(old, limit)))
-        {
-            return Err(error());
+
+        for limit in records.iter().filter_map(|record| record.limit(&quota.name)) {
+            let applies_after_rollback = old.is_some_and(|old| can_override(old, limit));
+            if can_override(quota, limit) && !applies_after_rollback {
+                return Err(error());
+            }
         }
     }
     Ok(())

@@ -1,5 +1,6 @@
 //! Lists tenants, and shows one.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::tenants::{TenantDetails, TenantList, TenantQuery, TenantStatus, TenantSuspension};
@@ -28,6 +29,7 @@ pub async fn get(
     let settings = context.settings(&id);
     let effective =
         context.quotas().map(|quota| (quota.name.to_string(), context.limit(&settings, quota).into()));
+
     Ok(Json(TenantDetails {
         tenant,
         version: context.view.tenants.version(&context.document, &id),
@@ -40,32 +42,48 @@ pub async fn get(
 }
 
 pub(super) fn page(context: &TenantContext, query: &TenantQuery) -> TenantList {
+    let mut ids = matching_ids(context, query);
+    let page_size = query.limit.unwrap_or_default().get();
+    let is_more = ids.len() > page_size;
+    if is_more {
+        // This keeps the lowest IDs without sorting all of them.
+        ids.select_nth_unstable(page_size);
+        ids.truncate(page_size);
+    }
+
+    let tenants = &context.view.tenants;
+    let mut records = BTreeMap::new();
+    let mut statuses = BTreeMap::new();
+    for id in ids {
+        if let Some(record) = tenants.get(id) {
+            records.insert(id.to_string(), record.as_ref().into());
+        }
+        if query.statuses {
+            let status = status(context, id);
+            if status != TenantStatus::default() {
+                statuses.insert(id.to_string(), status);
+            }
+        }
+    }
+
+    TenantList { tenants: records, count: tenants.count(), is_more, statuses }
+}
+
+/// The tenants that match the query and follow its cursor, unsorted.
+fn matching_ids<'c>(context: &'c TenantContext, query: &TenantQuery) -> Vec<&'c TenantId> {
     let tenants = &context.view.tenants;
     let recorded = tenants.all().map(|record| (&record.id, record.plan.as_ref()));
+
+    // A tenant can be suspended, or have a scheduled change, without having a record.
     let unrecorded = tenants.statuses().filter(|(id, _)| query.statuses && tenants.get(id).is_none());
     let unrecorded =
         unrecorded.map(|(id, _)| (id, context.document.tenant(id).and_then(|entry| entry.plan.as_ref())));
+
     let matching = recorded.chain(unrecorded).filter(|(id, plan)| {
         query.plan.as_ref().is_none_or(|wanted| *plan == Some(wanted))
             && query.after.as_ref().is_none_or(|after| *id > after)
     });
-    let mut ids: Vec<&TenantId> = matching.map(|(id, _)| id).collect();
-    let page_size = query.limit.unwrap_or_default().get();
-    let is_more = ids.len() > page_size;
-    if is_more {
-        ids.select_nth_unstable(page_size);
-        ids.truncate(page_size);
-    }
-    let statuses = ids.iter().filter(|_| query.statuses).map(|id| (id.to_string(), status(context, id)));
-    TenantList {
-        tenants: ids
-            .iter()
-            .filter_map(|id| Some((id.to_string(), tenants.get(id)?.as_ref().into())))
-            .collect(),
-        count: tenants.count(),
-        is_more,
-        statuses: statuses.filter(|(_, status)| *status != TenantStatus::default()).collect(),
-    }
+    matching.map(|(id, _)| id).collect()
 }
 
 pub(super) fn status(context: &TenantContext, id: &TenantId) -> TenantStatus {

@@ -42,10 +42,13 @@ pub fn check_plans(view: &View, document: &GatewayConfiguration) -> Result<(), P
     if let Some((plan, tenants)) = missing_plan(view.tenants.all().map(AsRef::as_ref), document) {
         return Err(PlanInUse::Records { plan, tenants });
     }
+
     let scheduled =
         view.tenants.statuses().filter_map(|(_, status)| Some(&status.scheduled.as_ref()?.update.set));
-    missing_plan(scheduled, document)
-        .map_or(Ok(()), |(plan, tenants)| Err(PlanInUse::Scheduled { plan, tenants }))
+    if let Some((plan, tenants)) = missing_plan(scheduled, document) {
+        return Err(PlanInUse::Scheduled { plan, tenants });
+    }
+    Ok(())
 }
 
 /// The first plan that `document` lacks, and the number of records with that plan.

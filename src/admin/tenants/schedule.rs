@@ -29,6 +29,7 @@ pub(super) fn resolve(
         return Err(TenantError::NoCalendar);
     }
     let now = context.accounts.calendar().ok_or(TenantError::CalendarPending)?;
+
     match at {
         ChangeTime::At(at) if at <= now => Err(TenantError::NotInFuture { now: timestamp(now) }),
         ChangeTime::At(at) => Ok((ScheduledChange { at, period_of: None, update }, None)),
@@ -48,6 +49,7 @@ fn at_period_end(
         Some(name) => TenantError::NoPeriodIn(name),
         None => TenantError::NoPeriod,
     })?;
+
     let alternative = ends.iter().find(|(other, end)| has_billing_period(other) && *end != at);
     let warning = alternative.map(|(Quota { name: other, .. }, end)| {
         format!(
@@ -57,6 +59,7 @@ fn at_period_end(
             timestamp(*end)
         )
     });
+
     Ok((ScheduledChange { at, period_of: Some(limit_id(quota)), update }, warning))
 }
 
@@ -66,12 +69,16 @@ fn period_ends<'a>(context: &'a TenantContext, update: &TenantUpdate) -> Vec<(&'
     let after = update.merge(&context.view.tenants, &context.document);
     let mut ends: Vec<_> =
         context.quotas().filter_map(|quota| Some((quota, context.period_end(&before.id, quota)?))).collect();
+
     ends.sort_by_key(|(quota, _)| {
         let limit = context.limit(&before, quota);
         // An annual plan may lift the monthly quota, and a monthly plan the yearly one.
         let is_replaced = limit != Amount::Unlimited.into() && limit != context.limit(&after, quota);
         let is_month = quota.period == Some(PeriodKind::Month);
-        Reverse((has_billing_period(quota) && is_replaced, is_month, quota.period, is_replaced))
+        let is_replaced_billing_quota = has_billing_period(quota) && is_replaced;
+
+        // The criteria, most important first.
+        Reverse((is_replaced_billing_quota, is_month, quota.period, is_replaced))
     });
     ends
 }

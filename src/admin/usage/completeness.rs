@@ -27,22 +27,29 @@ pub(super) fn warnings(
     let mut review = Review { selection, accounts, found: Obstacles::default() };
     let visits_all = is_first_page && !matches!(selection.periods, Periods::Current | Periods::Never);
     let tenant = selection.tenant.as_ref().map(|tenant| hash_of(view, tenant));
+
     for (&limit, quota) in &selection.quotas {
         let has_tenants = quota.key.contains(&KeyPart::Tenant);
         if has_tenants || tenant.is_none() {
             review.check_calendar(quota, limit, tenant.unwrap_or(0));
         }
-        if visits_all && has_tenants && tenant.is_none() && quota.period.is_some_and(PeriodKind::uses_anchor)
-        {
-            anchored_tenants(view).for_each(|tenant| review.check_calendar(quota, limit, tenant));
+
+        // A tenant with a billing anchor has periods of its own.
+        let has_anchored_periods = has_tenants && quota.period.is_some_and(PeriodKind::uses_anchor);
+        if visits_all && tenant.is_none() && has_anchored_periods {
+            for tenant in anchored_tenants(view) {
+                review.check_calendar(quota, limit, tenant);
+            }
         }
     }
     if visits_all {
         review.check_rows(view);
     }
 
-    let named = selection.tenant.as_ref().filter(|_| is_first_page);
-    let mut warnings = Vec::from_iter(named.and_then(|tenant| unknown_tenant(view, accounts, tenant)));
+    let mut warnings = Vec::new();
+    if is_first_page && let Some(tenant) = &selection.tenant {
+        warnings.extend(unknown_tenant(view, accounts, tenant));
+    }
     if is_first_page && selection.periods.can_be_complete() && !review.found.has_period {
         warnings.push("No selected quota has such a period. A period is named after its first date, and `all` lists those that are kept.".to_owned());
     }
@@ -86,9 +93,11 @@ impl Review<'_> {
     fn check_calendar(&mut self, quota: &Quota, limit: LimitId, tenant: u64) {
         let Self { selection, accounts, .. } = *self;
         let key = Key { limit, tenant, value: tenant };
-        let Some((kind, bounds)) = quota.period.zip(accounts.bounds_at(key, selection.now)) else { return };
+        let Some(kind) = quota.period else { return };
+        let Some(bounds) = accounts.bounds_at(key, selection.now) else { return };
         let current = bounds.to_period(kind);
         let until_current = |start| PeriodId::from(Period { start, end: current.start, ..current });
+
         match (&selection.periods, kind) {
             (Periods::Current, _) | (Periods::All | Periods::Never, PeriodKind::Never) => {
                 self.check_period(limit, bounds)
@@ -99,11 +108,16 @@ impl Review<'_> {
                 self.check_period(limit, until_current(accounts.expired_until(limit).unwrap_or(0)));
             }
             (Periods::Previous, _) => {
-                // A new tenant's first period has another start than its ID, and nothing before it.
-                let scheduled = accounts.period_of(key, 0).filter(|it| it.start() == current.start);
-                if scheduled.is_some_and(|it| it.has_ended_by(selection.now)) {
+                // A period that is still current after its scheduled end was extended by a new anchor. The
+                // exception is a new tenant's first period, which has another start than its ID.
+                let is_extended = accounts.period_of(key, 0).is_some_and(|scheduled| {
+                    scheduled.start() == current.start && scheduled.has_ended_by(selection.now)
+                });
+                if is_extended {
                     self.found.has_period = true;
-                    self.found.extended.extend(selection.tenant.as_ref().map(|_| limit));
+                    if selection.tenant.is_some() {
+                        self.found.extended.insert(limit);
+                    }
                 } else if let Some(previous) = accounts.bounds_at(key, current.start.saturating_sub(1)) {
                     self.check_period(limit, until_current(previous.start()));
                 }
@@ -112,41 +126,52 @@ impl Review<'_> {
         }
     }
 
+    /// Checks the periods whose [`Period::id`] is in `names`.
     fn check_named(&mut self, quota: &Quota, key: Key, current: Period, names: &Range<u32>) {
         let precision = if current.kind.uses_time_zone() { PeriodKind::Day } else { current.kind };
-        if names.contains(&current.id) || precision.at(current.end, &quota.time_zone, None).id < names.end {
+        let next = precision.at(current.end, &quota.time_zone, None);
+        let selects_future_period = next.id < names.end;
+        if names.contains(&current.id) || selects_future_period {
             self.found.has_period = true;
             self.found.unfinished.insert(key.limit);
         }
-        // A period starts within a day of its name.
+
+        // Visit the past periods. In any time zone, a period starts within a day of the date in its name.
         let mut minute = names.start.saturating_sub(DAY);
-        while minute < current.start.min(names.end.saturating_add(DAY))
+        let search_end = current.start.min(names.end.saturating_add(DAY));
+        while minute < search_end
             && let Some(bounds) = self.accounts.bounds_at(key, minute)
         {
             let period = bounds.to_period(current.kind);
             if names.contains(&period.id) {
-                // The time zone may have changed since.
+                // After a change of the time zone, the computed period could overlap the current one.
                 self.check_period(key.limit, Period { end: period.end.min(current.start), ..period }.into());
             }
             minute = period.end.max(minute + 1);
         }
     }
 
+    /// Records whether a selected period overlaps a gap, is unfinished, or has expired.
     fn check_period(&mut self, quota: LimitId, bounds: PeriodId) {
         let found = &mut self.found;
         found.has_period = true;
+
         let gap = self.accounts.gaps().iter().find(|gap| gap.overlaps(bounds));
         found.gap_from = found.gap_from.or(gap.map(|gap| gap.from));
-        let end = bounds.end().filter(|end| *end <= self.selection.now);
-        found.last_end = found.last_end.max(end.unwrap_or(0));
+
+        let past_end = bounds.end().filter(|end| *end <= self.selection.now);
+        found.last_end = found.last_end.max(past_end.unwrap_or(0));
+
         if !self.selection.periods.can_be_complete() {
             return;
         }
-        let Some(end) = end else {
+        let Some(end) = past_end else {
             found.unfinished.insert(quota);
             return;
         };
-        if let Some(until) = self.accounts.expired_until(quota).filter(|until| end <= *until) {
+        if let Some(until) = self.accounts.expired_until(quota)
+            && end <= until
+        {
             found.expired.insert(quota, until);
         }
     }
@@ -154,8 +179,11 @@ impl Review<'_> {
     fn check_rows(&mut self, view: &View) {
         for row in self.selection.rows(view, self.accounts, None) {
             self.check_period(row.id.key.limit, row.bounds);
+
+            // Once every node has reported a period, only open requests keep a row from becoming final.
             if !row.is_final && row.bounds.has_ended_by(self.accounts.settled_until()) {
-                self.found.with_requests.get_or_insert_with(|| ((&row).into(), 0)).1 += 1;
+                let (_, count) = self.found.with_requests.get_or_insert_with(|| ((&row).into(), 0));
+                *count += 1;
             }
         }
     }
@@ -164,6 +192,7 @@ impl Review<'_> {
         let found = &self.found;
         let name = |quota: &LimitId| &self.selection.quotas[quota].name;
         let mut warnings = Vec::new();
+
         for quota in found.unfinished.iter().map(name) {
             warnings.push(format!("A selected period of quota {quota} has not ended yet. Export it later, or select `previous` or another quota."));
         }
@@ -174,6 +203,7 @@ impl Review<'_> {
             warnings.push(format!("A new billing anchor has extended the tenant's period of quota {quota}, so `previous` no longer selects the \
                  period before it. Select that period by name."));
         }
+
         if found.last_end > self.accounts.settled_until() {
             let behind = self.accounts.settled_by_node().filter(|(_, until)| *until < found.last_end);
             let members = behind.filter_map(|(node, _)| view.members.iter().find(|it| it.raft_id == node));
@@ -181,10 +211,12 @@ impl Review<'_> {
             warnings.push(format!("Rows may be missing or too low, because these nodes have not reported a period that is over: {nodes}. Retry \
                  in a few seconds. If a node is down, start it or remove it from the cluster."));
         }
+
         if let Some((UsageRow { quota, key, period, .. }, count)) = &found.with_requests {
             warnings.push(format!("Requests in progress keep {count} of the rows from becoming final, such as that of {key} in quota {quota}, \
                  period {period}. Retry when they have completed."));
         }
+
         if let Some(from) = found.gap_from.map(time_of) {
             warnings.push(format!("The cluster was restored or recovered, so usage after {from} may be missing, even whole rows. Compare the \
                  bill with the access logs."));

@@ -58,9 +58,16 @@ fn names_within(name: &str) -> Option<Range<u32>> {
         10 => (PeriodKind::Day, format!("{name}T00:00Z")),
         _ => (PeriodKind::Minute, name.to_owned()),
     };
+
     let time = first.parse::<jiff::Timestamp>().ok()?;
-    let period = kind.at(Minute::try_from(time.as_second() / 60).ok()?, &TimeZone::default(), None);
-    period.to_string().starts_with(name).then_some(period.start..period.end)
+    let minute = Minute::try_from(time.as_second() / 60).ok()?;
+    let period = kind.at(minute, &TimeZone::default(), None);
+
+    // The timestamp parser also accepts other spellings, such as a space in place of the `T`.
+    if !period.to_string().starts_with(name) {
+        return None;
+    }
+    Some(period.start..period.end)
 }
 
 impl Periods {
@@ -83,11 +90,20 @@ impl Periods {
         match self {
             Self::Current => period.contains(now),
             Self::Previous => {
+                let Some(age) = now.checked_sub(period.end) else { return false };
+
+                // No regular successor is this long, so older periods need no calendar arithmetic.
                 let length_max = if period.kind == PeriodKind::Year { 368 * DAY } else { 33 * DAY };
-                now.checked_sub(period.end).is_some_and(|age| age < length_max) && {
-                    let scheduled_end = period.kind.uses_anchor().then(scheduled_end).flatten();
-                    now < scheduled_end.unwrap_or_else(|| end_of_next(period, zone))
+                if age >= length_max {
+                    return false;
                 }
+
+                if period.kind.uses_anchor()
+                    && let Some(end) = scheduled_end()
+                {
+                    return now < end;
+                }
+                now < end_of_next(period, zone)
             }
             Self::All => true,
             Self::Never => period.kind == PeriodKind::Never,
@@ -100,8 +116,13 @@ impl Periods {
 /// periods have no such successor, as after a change of the anchor before protocol 6.
 pub fn scheduled_end_of_next(accounts: &Accounts, id: AccountId) -> Option<Minute> {
     let end = accounts.bounds(id).end()?;
-    let mut later = (0..SUCCESSORS_MAX).map_while(|back| accounts.period_of(id.key, back));
-    later.find(|period| period.start() <= end).filter(|period| period.start() == end)?.end()
+
+    let mut newest_first = (0..SUCCESSORS_MAX).map_while(|back| accounts.period_of(id.key, back));
+    let successor = newest_first.find(|period| period.start() <= end)?;
+    if successor.start() != end {
+        return None;
+    }
+    successor.end()
 }
 
 /// The end of the period that follows `period`, under the billing anchor that its dates imply.
@@ -109,9 +130,12 @@ fn end_of_next(period: Period, zone: &TimeZone) -> Minute {
     if !period.kind.uses_time_zone() {
         return period.kind.at(period.end, zone, None).end;
     }
+
     // Noon is on the right date even if the quota's time zone has changed.
     let noon = period.end.saturating_add(HALF_A_DAY);
-    // One of two consecutive months has 31 days, so one of these dates has the anchor's day.
+
+    // A short month moves an anchor on the 31st to an earlier day. One of two consecutive months has 31 days,
+    // so the period's start or its end has the anchor's real day.
     let dates = [period, PeriodKind::Day.at(noon, zone, None)];
     let anchors = dates.iter().filter_map(|date| BillingAnchor::parse(&date.to_string()).ok());
     period.kind.at(noon, zone, anchors.max_by_key(|anchor| anchor.day())).end

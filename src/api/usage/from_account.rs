@@ -25,20 +25,23 @@ impl From<&accounts::UsageRow> for UsageRow {
             until: time_of(earlier.until),
             billed: amount(earlier.billed),
         });
+
+        // A final row must not follow later changes of the quota's mode.
+        let shadow =
+            if row.overage > 0 { row.is_dry_run } else { !row.is_final && quota.mode == Mode::Shadow };
+
+        // Prepaid credit has one endless period, which is shown without a start.
         let end = row.bounds.end();
+        let start = if end.is_some() { Some(row.bounds.start()) } else { None };
+
         Self {
             id: row.id.row_id(),
             quota: quota.name.to_string(),
             key: key(quota, &row.label),
             unit: quota.unit.to_string(),
-            // A final row must not follow later changes of the mode.
-            shadow: if row.overage > 0 {
-                row.is_dry_run
-            } else {
-                !row.is_final && quota.mode == Mode::Shadow
-            },
+            shadow,
             period: row.period().map(|period| period.to_string()).unwrap_or_default(),
-            period_start: end.map(|_| time_of(row.bounds.start())),
+            period_start: start.map(time_of),
             period_end: end.map(time_of),
             plan: row.plan.as_ref().map(ToString::to_string),
             limit: bound(row.limit),
@@ -79,12 +82,14 @@ impl Grant {
 }
 
 fn key(quota: &Quota, label: &Label) -> UsageKey {
+    // A label stores the values of these parts without names, in the order of the quota's key.
     let others =
         quota.key.iter().filter(|part| !matches!(part, KeyPart::Tenant | KeyPart::Client | KeyPart::Route));
     let claims = others.enumerate().filter_map(|(position, part)| match part {
         KeyPart::Claim(name) => Some((name.clone(), label.other(position)?.to_owned())),
         _ => None,
     });
+
     UsageKey {
         tenant: label.tenant().map(str::to_owned),
         client: label.client().map(str::to_owned),

@@ -47,12 +47,17 @@ impl PendingWebhooks {
     fn next(&self, accounts: &Accounts, now: BootNs) -> Self {
         let mut next = Self::default();
         let mut room = TIMED_MAX - self.due_since.len();
+
         for notice in accounts.pending_notices(None).filter(|notice| !notice.events.is_empty()) {
             let row = &notice.row;
             let has_expired =
                 accounts.expired_until(row.id.key.limit).is_some_and(|it| row.bounds.has_ended_by(it));
             next.events += notice.events.len() as u64;
-            next.expiring += u64::from(has_expired && notice.events.contains(&UsageEvent::Final));
+            if has_expired && notice.events.contains(&UsageEvent::Final) {
+                next.expiring += 1;
+            }
+
+            // Events that were already due keep their start time. New ones are timed while there is room.
             let key = (row.id, notice.round);
             if let Some(&since) = self.due_since.get(&key) {
                 next.due_since.insert(key, since);
@@ -69,6 +74,7 @@ impl PendingWebhooks {
         if self.longest_wait < DELAY_MAX {
             return None;
         }
+
         let summary = format!(
             "Usage webhooks have been undelivered for over {}: {} pending",
             show_duration(DELAY_MAX),
@@ -77,6 +83,7 @@ impl PendingWebhooks {
         let mut alert = Alert::new(AlertRule::UsageWebhooks, "", Severity::Warning, &summary).with_detail(
             "Check that every node has a `usage_webhook`. The leader's log has the receiver's response",
         );
+
         if self.expiring > 0 {
             alert.severity = Severity::Critical;
             alert.details.push(format!("Unannounced final rows that will be deleted: {}. Export them with `quorumgate usage --period all`, or raise \
@@ -91,6 +98,9 @@ impl BillingBacklog {
     pub fn next(&self, view: &View, accounts: &Accounts, now: BootNs) -> Self {
         let minute = accounts.calendar().unwrap_or(0);
         let since = |end: Minute| Some(Duration::from_secs(u64::from(minute.checked_sub(end)?) * 60));
+
+        // A row of a past period waits for a node's report or, once all nodes have reported, for its key's
+        // open requests.
         let mut unsettled_ends = BTreeSet::new();
         let mut oldest = BTreeMap::new();
         for row in accounts.usage_where(None, |id| accounts.has_ended(id) && !accounts.is_final(id)) {
@@ -104,14 +114,13 @@ impl BillingBacklog {
                 }
             }
         }
+
         let nodes = accounts.settled_by_node().filter_map(|(node, until)| {
-            // The node may be the only one that knows of a period's usage, so periods without rows count too.
-            let billed = accounts.active_quotas().filter(|(_, quota)| quota.records_usage());
-            let keys = billed.map(|(limit, _)| Key { limit, tenant: 0, value: 0 });
-            let ends = keys.filter_map(|key| accounts.bounds_at(key, until)?.end());
-            let end = ends.chain(unsettled_ends.range(until + 1..).next().copied()).min()?;
-            Some((view.members.iter().find(|it| it.raft_id == node)?.name.clone(), since(end)?))
+            let end = first_unreported_end(accounts, until, &unsettled_ends)?;
+            let member = view.members.iter().find(|member| member.raft_id == node)?;
+            Some((member.name.clone(), since(end)?))
         });
+
         Self {
             nodes: nodes.collect(),
             keys: oldest.iter().filter_map(|((end, _), row)| Some((row.into(), since(*end)?))).collect(),
@@ -149,9 +158,25 @@ impl BillingBacklog {
                 .details
                 .push(format!("{key}: period {period} of quota {quota} ended {} ago", show_duration(*delay)));
         }
+        if alert.details.is_empty() {
+            return None;
+        }
+
         let advice = "Wait for the requests, or restart the nodes that `quorumgate usage --period all` names";
-        (!alert.details.is_empty()).then(|| alert.with_detail(advice))
+        Some(alert.with_detail(advice))
     }
+}
+
+/// The end of the first period that a node has not reported, if it has reported those that end by `until`.
+/// `row_ends` has the ends of the rows that wait for any node.
+fn first_unreported_end(accounts: &Accounts, until: Minute, row_ends: &BTreeSet<Minute>) -> Option<Minute> {
+    // The node may be the only one that knows of a period's usage, so periods without rows count too.
+    let billed = accounts.active_quotas().filter(|(_, quota)| quota.records_usage());
+    let keys = billed.map(|(limit, _)| Key { limit, tenant: 0, value: 0 });
+    let calendar_ends = keys.filter_map(|key| accounts.bounds_at(key, until)?.end());
+
+    let first_row_end = row_ends.range(until + 1..).next().copied();
+    calendar_ends.chain(first_row_end).min()
 }
 
 #[cfg(test)]

@@ -34,6 +34,22 @@ const BATCH_PER_TENANT_MAX: usize = 2;
 /// Due accounts that are considered for one batch.
 const CANDIDATES_MAX: usize = 256;
 
+/// The rows whose events a walk sends.
+#[derive(Clone, Copy)]
+enum Rows {
+    Open,
+    Final,
+}
+
+impl Rows {
+    fn includes(self, notice: &Notice) -> bool {
+        match self {
+            Self::Open => !notice.row.is_final,
+            Self::Final => notice.row.is_final,
+        }
+    }
+}
+
 pub struct UsageNotifier {
     monitor: Arc<Monitor>,
     webhook: Option<Webhook>,
@@ -51,7 +67,7 @@ impl UsageNotifier {
     pub fn run(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if let Some(webhook) = &self.webhook {
-                join(self.walk(webhook, false), self.walk(webhook, true)).await;
+                join(self.walk(webhook, Rows::Open), self.walk(webhook, Rows::Final)).await;
             } else {
                 self.wait_until_due().await;
                 warn!("a usage event is due, but this node has no `usage_webhook`");
@@ -69,44 +85,47 @@ impl UsageNotifier {
     }
 
     /// Sends the events either of the final rows or of the others. Never returns.
-    async fn walk(&self, webhook: &Webhook, is_final: bool) {
+    async fn walk(&self, webhook: &Webhook, rows: Rows) {
         let clock = &*self.caller.world.clock;
         let mut cursor = None;
         loop {
             self.wait_until_due().await;
             webhook.wait_for_retry_after(clock).await;
-            let pause = self.send_batch(webhook, is_final, &mut cursor).await;
+            let pause = self.send_batch(webhook, rows, &mut cursor).await;
             clock.sleep(pause).await;
         }
     }
 
     /// Returns the pause before the next batch.
-    async fn send_batch(
-        &self,
-        webhook: &Webhook,
-        is_final: bool,
-        cursor: &mut Option<AccountId>,
-    ) -> Duration {
+    async fn send_batch(&self, webhook: &Webhook, rows: Rows, cursor: &mut Option<AccountId>) -> Duration {
         let replica = &self.monitor.node.replica;
         let after = *cursor;
         let pick = |accounts: Arc<Accounts>, cursor: &mut Option<AccountId>| {
             next_batch(
                 accounts.pending_notices(after),
-                |it| it.row.id,
-                |it| it.row.is_final == is_final,
+                |notice| notice.row.id,
+                |notice| rows.includes(notice),
                 cursor,
             )
         };
+
+        // Check the local accounts first, because confirming them involves a majority of the nodes.
         if pick(self.monitor.accounts(), cursor).is_empty() {
             return if cursor.is_some() { SKIP_INTERVAL } else { POLL_INTERVAL };
         }
+
         // A deposed leader must not send, and a new one must see its predecessor's marks.
-        let confirmed = replica.accounts_confirmed().await.filter(|_| replica.view().is_leader);
-        // A slow receiver must not keep an old version of all accounts in memory.
-        let Some(batch) = confirmed.map(|accounts| pick(accounts, cursor)) else { return RETRY_INTERVAL };
+        let Some(confirmed) = replica.accounts_confirmed().await else { return RETRY_INTERVAL };
+        if !replica.view().is_leader {
+            return RETRY_INTERVAL;
+        }
+
+        // `pick` drops the accounts, so that a slow receiver does not keep an old version of them in memory.
+        let batch = pick(confirmed, cursor);
         if batch.is_empty() {
             return SKIP_INTERVAL;
         }
+
         let marks = join_all(batch.iter().map(|notice| self.send(webhook, notice))).await;
         let marks: Vec<_> = marks.into_iter().flatten().collect();
         let has_progress = !marks.is_empty() && replica.mark_delivered(marks).await.is_ok();
@@ -129,6 +148,7 @@ impl UsageNotifier {
                 data: UsageWebhookData { threshold, usage: (&notice.row).into() },
             };
             let body = serde_json::to_string(&message).expect("events serialize to JSON");
+
             let delivery = outcome(event, webhook.post(&self.caller, id, body).await);
             self.monitor.usage_webhooks.lock()[delivery as usize] += 1;
             if delivery == Delivery::Failed {
@@ -159,14 +179,16 @@ fn next_batch<T>(
         }
         let id = id(&candidate);
         *cursor = Some(id);
+
         // A key without a tenant is its own owner.
-        let count =
-            by_tenant.entry(if id.key.tenant == 0 { id.key.value } else { id.key.tenant }).or_default();
+        let owner = if id.key.tenant == 0 { id.key.value } else { id.key.tenant };
+        let count = by_tenant.entry(owner).or_default();
         if *count < BATCH_PER_TENANT_MAX && is_wanted(&candidate) {
             *count += 1;
             batch.push(candidate);
         }
     }
+
     *cursor = None;
     batch
 }
@@ -183,6 +205,7 @@ fn event_id(Notice { row, round, .. }: &Notice, event: UsageEvent) -> u128 {
         UsageEvent::Exhausted => format!("exhausted round {round}"),
         UsageEvent::Final => format!("final round {round}"),
     };
+
     let hash = digest::digest(&digest::SHA256, format!("{} {name}", row.id).as_bytes());
     u128::from_be_bytes(*hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
 }
