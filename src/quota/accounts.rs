@@ -1,8 +1,9 @@
-//! Calendar quotas and concurrency limits on this node: the handle through which requests reserve from accounts.
+//! Calendar quotas and concurrency limits on this node: the handle through which requests reserve from
+//! accounts.
 //!
-//! The logic is in [`state::holder`], behind one lock. A request that this node's leases or draws cover takes that lock
-//! once to reserve, and once per charge to settle. It sends no message. The actor (`driver`) only runs timers and sends reports,
-//! and keeps no state of its own, so its restart loses nothing.
+//! The logic is in [`state::holder`], behind one lock. A request that this node's leases or draws cover takes
+//! that lock once to reserve, and once per charge to settle. It sends no message. The actor (`driver`) only
+//! runs timers and sends reports, and keeps no state of its own, so its restart loses nothing.
 
 mod driver;
 mod hold;
@@ -144,13 +145,18 @@ impl State {
                 Some(sender) => sender.send(verdict).err(),
                 None => Some(verdict),
             };
-            undelivered.into_iter().for_each(|verdict| self.release(verdict));
+            if let Some(verdict) = undelivered {
+                self.release(verdict);
+            }
         }
     }
 
     /// Returns the tickets of a request that is no longer there.
     fn release(&mut self, verdict: Decision) {
-        verdict.into_iter().flatten().for_each(|ticket| self.holder.settle(ticket, None));
+        let Ok(tickets) = verdict else { return };
+        for ticket in tickets {
+            self.holder.settle(ticket, None);
+        }
     }
 }
 
@@ -158,25 +164,31 @@ impl Shared {
     /// Runs `change` under the lock, then serves the requests and wakes the tasks that it has affected.
     fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();
-        if std::mem::replace(&mut state.is_changing, true) {
+        let was_interrupted_by_panic = std::mem::replace(&mut state.is_changing, true);
+        if was_interrupted_by_panic {
             state.holder.restart();
         }
+
         let result = change(&mut state);
         state.deliver_verdicts();
         while state.holder.has_waiters_to_serve() {
             state.holder.serve(self.clock.boot());
             state.deliver_verdicts();
         }
+
         if state.published_slot_epoch != state.holder.slot_epoch() {
             state.published_slot_epoch = state.holder.slot_epoch();
             self.slot_epoch.send_replace(state.published_slot_epoch);
         }
         state.is_changing = false;
+
+        // Requests share the lock, so old accounts are freed and tasks are woken after its release.
         let needs_poll = state.holder.needs_poll();
         let has_journal_changes = state.holder.has_journal_changes();
         let retired = state.retired.take();
         drop(state);
         drop(retired);
+
         if needs_poll {
             self.wake.notify_one();
         }
@@ -219,6 +231,13 @@ fn holder_charges(charges: &[AccountCharge]) -> SmallVec<[Charge; 4]> {
     charges.iter().map(AccountCharge::for_holder).collect()
 }
 
+/// How long a request waits for its verdict if the actor does not time it out.
+fn verdict_timeout(charges: &[AccountCharge]) -> Duration {
+    let configured = charges.iter().filter_map(|charge| charge.rule.wait);
+    let queue_wait = configured.filter(|wait| *wait > Quota::SHORT_WAIT_MAX).max().unwrap_or_default();
+    queue_wait + Quota::SHORT_WAIT_MAX + ACTOR_LATE_MAX
+}
+
 fn undecided(charges: &[AccountCharge]) -> AccountError {
     let unknown =
         charges.iter().map(|charge| (Arc::clone(&charge.rule), AccountStatus::new(Status::UNKNOWN, 0)));
@@ -240,6 +259,7 @@ impl AccountManager {
         world.rng.fill(&mut nonce);
         let mut accounts = ledger.accounts();
         accounts.mark_changed();
+
         let state = State {
             holder: Holder::new(u128::from_le_bytes(nonce), bounds),
             accounts,
@@ -251,6 +271,7 @@ impl AccountManager {
             reports_sent: 0,
             waits: BTreeMap::new(),
         };
+
         let shared = Shared {
             clock: Arc::clone(&world.clock),
             ledger,
@@ -264,11 +285,13 @@ impl AccountManager {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Reserves all charges or none, if that needs no lease that this node lacks. `None` if the request must wait.
+    /// Reserves all charges or none, if that needs no lease that this node lacks. `None` if the request must
+    /// wait.
     ///
-    /// - `tenant`: whose share of this node's keys and waiting requests it counts against.
+    /// - `tenant`: whose bound on this node's keys and waiting requests it counts against.
     /// - `charges`: their keys must be distinct.
-    /// - `label`: names the key of the charge at an index. It is called under the lock, and only for a new account.
+    /// - `label`: names the key of the charge at an index. It is called under the lock, and only for a new
+    ///   account.
     pub fn try_reserve(
         &self,
         tenant: Option<&TenantId>,
@@ -318,14 +341,13 @@ impl AccountManager {
             id
         });
         let mut waiting = Waiting { shared, id, verdict };
-        let queued =
-            charges.iter().filter_map(|charge| charge.rule.wait).filter(|wait| *wait > Quota::SHORT_WAIT_MAX);
-        let wait = queued.max().unwrap_or_default() + Quota::SHORT_WAIT_MAX;
-        let Ok(Ok(verdict)) = timeout(wait + ACTOR_LATE_MAX, &mut waiting.verdict).await else {
+
+        let Ok(Ok(verdict)) = timeout(verdict_timeout(charges), &mut waiting.verdict).await else {
             return Err(undecided(charges));
         };
         drop(timer);
 
+        // A request that spends a local share may have to wait until the disk has recorded that.
         let needs_write = verdict.iter().flatten().any(|ticket| ticket.needs_journal_write());
         let unix_s = shared.state.lock().unix_s(shared.clock.boot());
         let reservation = self.conclude(charges, verdict, unix_s)?;
@@ -335,6 +357,7 @@ impl AccountManager {
         Ok(reservation)
     }
 
+    /// Turns the holder's decision into a reservation guard or an error.
     fn conclude(
         &self,
         charges: &[AccountCharge],
@@ -343,18 +366,18 @@ impl AccountManager {
     ) -> Result<AccountReservation, AccountError> {
         match verdict {
             Ok(tickets) => Ok(AccountReservation::new(&self.shared, charges, tickets, unix_s)),
-            Err(denied) => {
-                let violated = denied.charges.into_iter();
+            Err(rejection) => {
+                let violated = rejection.charges.into_iter();
                 let violated = violated.map(|(index, status)| {
                     (Arc::clone(charges[index].rule_of(status)), AccountStatus::new(status, unix_s))
                 });
-                Err(AccountError::new(denied.reason, violated.collect()))
+                Err(AccountError::new(rejection.reason, violated.collect()))
             }
         }
     }
 
-    /// The current usage of a key in this node's replica, with what this node has not reported yet. `None` if its quota or
-    /// the calendar is unknown.
+    /// The current usage of a key in this node's replica, with what this node has not reported yet. `None` if
+    /// its quota or the calendar is unknown.
     pub fn usage(&self, key: Key) -> Option<UsageRow> {
         self.shared.update(|state| {
             state.follow_replica(&*self.shared.ledger, self.shared.clock.boot());
@@ -374,6 +397,7 @@ impl AccountManager {
         let quotas = state.holder.accounts().active_quotas();
         let quotas =
             quotas.map(|(id, quota)| (quota.name.clone(), counters.get(&id).copied().unwrap_or_default()));
+
         AccountStats {
             keys: state.holder.key_usage().used,
             waiting: state.holder.waiter_usage().used,
@@ -403,8 +427,8 @@ impl AccountManager {
         self.shared.update(|state| state.holder.inherit(reports));
     }
 
-    /// Reports all usage, returns all leases and deregisters, so that this process does not count as crashed. No request is
-    /// admitted from now on. It has no timeout.
+    /// Reports all usage, returns all leases and deregisters, so that this process does not count as crashed.
+    /// No request is admitted from now on. It has no timeout.
     pub async fn drain(&self) {
         let is_drained = self.shared.update(|state| {
             state.holder.drain();

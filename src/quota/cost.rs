@@ -1,7 +1,7 @@
 //! Costs that are measured from the request and the response, such as the tokens of a language model.
 //!
-//! A meter states the worst case before admission, and reads the real cost while the response passes. The pipeline
-//! reserves the first and settles the second, without knowing the API's format.
+//! A meter states the worst case before admission, and reads the real cost while the response passes. The
+//! pipeline reserves the first and settles the second, without knowing the API's format.
 
 use std::fmt;
 use std::sync::Arc;
@@ -43,7 +43,8 @@ pub struct Measurement {
     pub output_tokens: u64,
 }
 
-/// Reads the usage from an upstream's response, before compression. It is not called for the gateway's own responses.
+/// Reads the usage from an upstream's response, before compression. It is not called for the gateway's own
+/// responses.
 pub trait ResponseMeter: Send + Sync {
     /// Called once, before any data. A meter that may change the body's length must remove `Content-Length`.
     fn on_head(&mut self, status: StatusCode, headers: &mut HeaderMap);

@@ -14,7 +14,7 @@ pub struct Counts {
     admitted: AtomicU64,
     rejected: AtomicU64,
     undecided: AtomicU64,
-    shared: AtomicU64,
+    paid_by_local_share: AtomicU64,
     keys_full: AtomicU64,
     shadow_rejected: AtomicU64,
     shadow_undecided: AtomicU64,
@@ -25,36 +25,43 @@ impl Counts {
     pub fn admitted(&self) {
         self.admitted.fetch_add(1, Relaxed);
     }
+
     pub fn rejected(&self) {
         self.rejected.fetch_add(1, Relaxed);
     }
+
     pub fn undecided(&self) {
         self.undecided.fetch_add(1, Relaxed);
     }
-    /// A request was paid from the local share.
-    pub fn shared(&self) {
-        self.shared.fetch_add(1, Relaxed);
+
+    pub fn paid_by_local_share(&self) {
+        self.paid_by_local_share.fetch_add(1, Relaxed);
     }
+
     /// A request was rejected because there is no room for its key.
     pub fn keys_full(&self) {
         self.keys_full.fetch_add(1, Relaxed);
     }
+
     pub fn shadow_rejected(&self) {
         self.shadow_rejected.fetch_add(1, Relaxed);
     }
+
     pub fn shadow_undecided(&self) {
         self.shadow_undecided.fetch_add(1, Relaxed);
     }
+
     /// A request that lacked tokens of this quota has stopped waiting for the cluster, whatever the outcome.
     pub fn waited(&self, duration: Duration) {
         self.waits.lock().record(duration);
     }
+
     pub fn read(&self) -> QuotaStats {
         QuotaStats {
             admitted: self.admitted.load(Relaxed),
             rejected: self.rejected.load(Relaxed),
             undecided: self.undecided.load(Relaxed),
-            shared: self.shared.load(Relaxed),
+            shared: self.paid_by_local_share.load(Relaxed),
             keys_full: self.keys_full.load(Relaxed),
             shadow_rejected: self.shadow_rejected.load(Relaxed),
             shadow_undecided: self.shadow_undecided.load(Relaxed),

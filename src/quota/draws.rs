@@ -1,8 +1,8 @@
 //! This node's draws: tokens that it has spent without a lease, and that its replica has not booked yet
 //! (docs/internals/quota-algorithm.md).
 //!
-//! The replica and the unbooked draws change together, under the lock of [`SharedDraws`]. A request reads the clock under that lock
-//! too, so no report has a draw that is admitted after the report was closed.
+//! The replica and the unbooked draws change together, under the lock of [`SharedDraws`]. A request reads the
+//! clock under that lock too, so no report has a draw that is admitted after the report was closed.
 
 #[cfg(test)]
 pub mod test_ledger;
@@ -124,19 +124,17 @@ impl Draws {
         self.check(key, cost, now).is_some()
     }
 
-    /// Request: spends all of these costs or none. The keys must be distinct, and `now` is the instant of the admission.
+    /// Request: spends all of these costs or none. The keys must be distinct, and `now` is the instant of the
+    /// admission.
     pub fn take_each(&mut self, draws: &[Draw], now: BootNs) -> Option<SmallVec<[Drawn; 3]>> {
         let mut checked: SmallVec<[_; 3]> = SmallVec::new();
         for draw in draws {
             checked.push(self.check(draw.key, draw.cost, now)?);
         }
-        Some(
-            draws
-                .iter()
-                .zip(&checked)
-                .map(|(draw, (bucket, size))| self.take(draw, bucket, *size, now))
-                .collect(),
-        )
+
+        let drawn =
+            draws.iter().zip(&checked).map(|(draw, (bucket, size))| self.take(draw, bucket, *size, now));
+        Some(drawn.collect())
     }
 
     /// The key's bucket and the size of its draw, if `cost` fits into that draw.
@@ -152,7 +150,10 @@ impl Draws {
 
         let bucket = self.replica.bucket(key, now)?;
         let size = self.replica.draw_limit(key, &bucket);
-        (unbooked + u64::from(cost) <= size).then_some((bucket, size))
+        if unbooked + u64::from(cost) > size {
+            return None;
+        }
+        Some((bucket, size))
     }
 
     pub fn is_permitted(&self, now: BootNs) -> bool {
@@ -168,6 +169,7 @@ impl Draws {
         self.keys.len() > self.keys_max / 4
     }
 
+    /// Records a draw that has passed [`Draws::check`], and decides how soon it must be reported.
     fn take(&mut self, draw: &Draw, bucket: &ReplicaBucket, size: Tokens, now: BootNs) -> Drawn {
         let limit = &bucket.limit;
         let is_crowded = self.is_crowded();
@@ -175,6 +177,7 @@ impl Draws {
             *self.keys_by_owner.entry(owner(draw.key)).or_default() += 1;
             KeyDraws::new(now)
         });
+
         self.last_draw += 1;
         if drawn.unreported == 0 {
             drawn.oldest = (self.replica.ledger().draw_version(), self.last_draw);
@@ -182,7 +185,8 @@ impl Draws {
         drawn.record(draw.cost.into(), limit, now);
         let is_busy = drawn.window_draws == BUSY_DRAWS && is_prefetched(limit);
 
-        // Until a slow bucket's draws are booked, other nodes show too high a count. A fast bucket has refilled them by then.
+        // Until a slow bucket's draws are booked, other nodes show too high a count. A fast bucket has
+        // refilled them by then.
         let (pace, urgent_from) = if fills_fast(limit) {
             (ReportPace::Fast, size.div_ceil(3))
         } else {
@@ -194,7 +198,7 @@ impl Draws {
         Drawn { remaining: self.remaining_in(bucket, draw.key, draw.lease, now), is_busy, hastens_report }
     }
 
-    /// Returns whether `pace` is sooner than the next report was needed.
+    /// Requests the next report at `pace` or sooner. Returns whether that moves the report forward.
     fn hasten(&mut self, pace: ReportPace) -> bool {
         let is_sooner = self.pace.is_none_or(|current| pace < current);
         if is_sooner {
@@ -218,6 +222,7 @@ impl Draws {
             Some(drawn) => drawn.unbooked(),
             None => 0,
         };
+
         Remaining {
             limit,
             tokens: self.replica.unspent(bucket, self.session, lease).saturating_sub_unsigned(drawn),
@@ -271,7 +276,9 @@ impl Draws {
 
     /// Lease client: a request waits for this key, so its draws are reported at once.
     pub fn report_now(&mut self, key: Key) {
-        if let Some(drawn) = self.keys.get_mut(&key).filter(|drawn| drawn.unreported > 0) {
+        if let Some(drawn) = self.keys.get_mut(&key)
+            && drawn.unreported > 0
+        {
             drawn.is_urgent = true;
             self.hasten(ReportPace::Immediate);
         }
@@ -286,6 +293,8 @@ impl Draws {
     pub fn close_report(&mut self, seq: u64, now: BootNs) -> DrawReport {
         self.drop_idle_keys(now);
 
+        // `synced` confirms that all draws by older versions are reported, so each draw that is left out
+        // holds it back.
         let mut synced = self.replica.ledger().draw_version();
         let mut due = Vec::new();
         for (key, drawn) in self.keys.iter_mut().filter(|(_, drawn)| drawn.unreported > 0) {
@@ -304,6 +313,7 @@ impl Draws {
             synced = synced.min(next.oldest.0);
             self.pace = Some(ReportPace::Immediate);
         }
+
         let draws =
             due.into_iter().take(DrawReport::ITEMS_MAX).map(|(key, drawn)| (key, drawn.report())).collect();
         DrawReport { session: self.session, seq, synced, is_last: false, draws }

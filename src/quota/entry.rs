@@ -1,7 +1,8 @@
-//! The per-key state that requests read: the lease cell, the rate share, and what the quota manager publishes.
+//! The per-key state that requests read: the lease cell, the rate share, and what the quota manager
+//! publishes.
 //!
-//! Tokens are spent only from the first two. While a [`LeaderRejection`] is cached, it rejects the requests that it
-//! applies to. All other values are hints: they determine when to contact the leader, or are shown to
+//! Tokens are spent only from the first two. While a [`LeaderRejection`] is cached, it rejects the requests
+//! that it applies to. All other values are hints: they determine when to contact the leader, or are shown to
 //! clients.
 
 mod count;
@@ -17,7 +18,7 @@ use state::ids::Key;
 use world::BootNs;
 
 use self::count::CachedCount;
-use self::rate_share::PublishedShare;
+use self::rate_share::PublishedRateShare;
 pub use super::counts::Counts;
 use super::draws::{Remaining, SharedDraws};
 use super::lease_cell::LeaseCell;
@@ -28,13 +29,14 @@ use super::rule::{Charge, QuotaStatus, Usage};
 const RESERVED_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How long a remaining count is cached.
 const COUNT_TTL: Duration = Duration::from_millis(5);
-/// The same while the bucket is full and this node has a rate share, which the leader recalls when the bucket drains.
+/// The same while the bucket is full and this node has a rate share, which the leader recalls when the bucket
+/// drains.
 const FULL_COUNT_TTL: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub struct Entry {
     pub cell: LeaseCell,
-    pub share: PublishedShare,
+    pub rate_share: PublishedRateShare,
     /// The counters of its quota.
     pub counts: Arc<Counts>,
     /// Number of waiting requests. New ones queue behind them.
@@ -52,7 +54,8 @@ pub struct Entry {
     woken: AtomicBool,
     /// When the cached rejection expires.
     rejected_until_ns: AtomicU64,
-    /// The fields of the cached [`LeaderRejection`]. For an instant they may be of two consecutive rejections.
+    /// The fields of the cached [`LeaderRejection`]. For an instant they may be of two consecutive
+    /// rejections.
     rejection: [AtomicU64; 3],
     /// Demand, in tokens per 1000 s.
     wanted_per_ks: AtomicU64,
@@ -69,7 +72,7 @@ impl Entry {
         count.set(limit.burst.cast_signed(), BootNs(0));
         Self {
             cell: LeaseCell::new(),
-            share: PublishedShare::default(),
+            rate_share: PublishedRateShare::default(),
             counts,
             waiting: AtomicU32::new(0),
             missed: AtomicU64::new(0),
@@ -110,14 +113,16 @@ impl Entry {
     }
 
     fn cache_count(&self, Remaining { limit, tokens }: Remaining, now: BootNs) {
-        let is_steady = self.share.is_open() && tokens == limit.burst.cast_signed();
+        let is_steady = self.rate_share.is_open() && tokens == limit.burst.cast_signed();
         self.count.set(tokens, now.plus(if is_steady { FULL_COUNT_TTL } else { COUNT_TTL }));
         self.set_limit(limit);
     }
 
+    /// An estimate of the key's remaining tokens in the whole cluster.
     fn left(&self, limit: Limit) -> u64 {
-        let left = self.cell.free().saturating_add_signed(self.count.tokens());
-        left.saturating_sub(self.cell.debt()).min(limit.burst).saturating_sub(self.share.spent())
+        let unspent = self.cell.free().saturating_add_signed(self.count.tokens());
+        let after_debt = unspent.saturating_sub(self.cell.debt()).min(limit.burst);
+        after_debt.saturating_sub(self.rate_share.spent())
     }
 
     /// How much of its limit is in use here.
@@ -131,7 +136,8 @@ impl Entry {
         self.waiting.load(Relaxed) > 0
     }
 
-    /// Whether a draw or a rate share may pay `charge`. They cannot hold a reservation, and an overrun is paid first.
+    /// Whether a draw or a rate share may pay `charge`. They cannot hold a reservation, and an overrun is
+    /// paid first.
     pub fn may_pay_unleased(&self, charge: &Charge) -> bool {
         !charge.is_late && self.cell.debt() == 0
     }
@@ -162,6 +168,7 @@ impl Entry {
     pub fn retry_after(&self, rejection: LeaderRejection, cost: u32, now: BootNs) -> Option<Duration> {
         let lacking = self.lacking(cost, now);
         let refill = rejection.retry_after(lacking, self.limit(), now)?;
+
         let reserved = self.cell.late_held();
         let refunds_suffice = reserved > 0 && lacking <= reserved.saturating_add(rejection.available);
         Some(if refunds_suffice { refill.min(RESERVED_RETRY_AFTER) } else { refill })
@@ -170,22 +177,27 @@ impl Entry {
     /// Whether a request that left `left` tokens must wake the manager. True only once until the manager has
     /// polled.
     pub fn runs_low(&self, left: u32, now: BootNs) -> bool {
-        left < self.low.load(Relaxed)
-            && now.0 >= self.wake_from_ns.load(Relaxed)
-            && !self.woken.swap(true, Relaxed)
+        left < self.low.load(Relaxed) && now.0 >= self.wake_from_ns.load(Relaxed) && self.claim_wake()
     }
 
-    /// Records a draw. Returns whether it must wake the manager, so that a key with a lease gets a larger one.
-    pub fn was_drawn(&self, cost: u32, remaining: Remaining, now: BootNs) -> bool {
+    /// Records a draw. Returns whether it must wake the manager, so that a key with a lease gets a larger
+    /// one.
+    pub fn record_draw(&self, cost: u32, remaining: Remaining, now: BootNs) -> bool {
         self.cache_count(remaining, now);
         self.missed(cost, now);
-        self.cell.deadline_ns() > 0 && !self.woken.swap(true, Relaxed)
+        self.cell.deadline_ns() > 0 && self.claim_wake()
     }
 
     /// Whether a request that has settled a late cost must wake the manager.
     pub fn was_settled(&self) -> bool {
         (self.wakes_on_settle.load(Relaxed) || self.has_waiters() || self.cell.debt() > 0)
-            && !self.woken.swap(true, Relaxed)
+            && self.claim_wake()
+    }
+
+    /// True for only one request between two polls of the manager.
+    #[inline]
+    fn claim_wake(&self) -> bool {
+        !self.woken.swap(true, Relaxed)
     }
 
     /// Manager: sets whether every settlement wakes it.

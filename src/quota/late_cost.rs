@@ -71,7 +71,8 @@ impl LateCost {
 
     /// Spends `cost`, or without one the whole reservation. Returns whether the manager must be woken.
     ///
-    /// An overrun counts up to one burst beyond `expected_max`, so that a wrong cost cannot block the key indefinitely.
+    /// An overrun counts up to one burst beyond `expected_max`, so that a wrong cost cannot block the key
+    /// indefinitely.
     pub fn settle(mut self, cost: Option<u64>) -> bool {
         let reserved = u64::from(self.reserved);
         let cost = cost.unwrap_or(reserved).min(self.expected_max + self.entry.limit().burst);

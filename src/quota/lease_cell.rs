@@ -4,14 +4,14 @@
 //! the reservation. Then it *commits* (the tokens are spent) or *returns* them. Both work only in the
 //! generation of the reservation; in a later one the tokens are void.
 //!
-//! Even a request with a single key has to reserve first. Otherwise its thread could be paused between taking a token and
-//! reading the clock. A batch that closes meanwhile would report the token as spent, the bucket would refill from then on,
-//! and the request would still be admitted later: B + 1 at one instant. Reserved tokens count as held, so the refill waits
-//! for the request.
+//! Even a request with a single key has to reserve first. Otherwise its thread could be paused between taking
+//! a token and reading the clock. A batch that closes meanwhile would report the token as spent, the bucket
+//! would refill from then on, and the request would still be admitted later: B + 1 at one instant. Reserved
+//! tokens count as held, so the refill waits for the request.
 //!
-//! A *late cost* stays reserved until its request ends. Such reservations can exceed the word's field and outlive many
-//! generations, so they are kept beside the word, under a lock. Tokens move between the two only under that lock, and the manager
-//! takes it to read both. Requests with a fixed cost never take it.
+//! A *late cost* stays reserved until its request ends. Such reservations can exceed the word's field and
+//! outlive many generations, so they are kept beside the word, under a lock. Tokens move between the two only
+//! under that lock, and the manager takes it to read both. Requests with a fixed cost never take it.
 //!
 //! The manager (one thread at a time) closes, adds, renews and drops.
 //!
@@ -29,7 +29,8 @@ const RESERVED_BITS: u32 = 24;
 const TOKENS_MAX: u64 = (1 << TOKENS_BITS) - 1;
 const RESERVED_MAX: u64 = (1 << RESERVED_BITS) - 1;
 
-/// The fields of the word. `generation` changes whenever tokens become void, so that their reservations have no effect.
+/// The fields of the word. `generation` changes whenever tokens become void, so that their reservations have
+/// no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Word {
     generation: u8,
@@ -121,15 +122,21 @@ impl LeaseCell {
 
     /// Request: reserves `cost` tokens, if there are that many.
     pub fn reserve(&self, cost: u32) -> Option<Reserved> {
+        // Loaded first, so that these tokens are never compared with the deadline of a later lease.
         let deadline_ns = self.deadline_ns.load(Ordering::Acquire);
+
         let cost_wide = u64::from(cost);
         let before = self
             .change(|word| {
                 let tokens = word.tokens.checked_sub(cost_wide)?;
-                let reserved = word.reserved.checked_add(cost_wide).filter(|r| *r <= RESERVED_MAX)?;
+                let reserved = word.reserved.checked_add(cost_wide)?;
+                if reserved > RESERVED_MAX {
+                    return None;
+                }
                 Some(Word { tokens, reserved, ..word })
             })
             .ok()?;
+
         let left = (before.tokens - cost_wide) as u32;
         Some(Reserved { generation: before.generation, cost, deadline_ns, left })
     }
@@ -138,8 +145,10 @@ impl LeaseCell {
     pub fn commit(&self, reserved: Reserved) -> bool {
         let cost = u64::from(reserved.cost);
         self.change(|word| {
-            (word.generation == reserved.generation)
-                .then(|| Word { reserved: Self::settled(word.reserved, cost), ..word })
+            if word.generation != reserved.generation {
+                return None;
+            }
+            Some(Word { reserved: Self::settled(word.reserved, cost), ..word })
         })
         .is_ok()
     }
@@ -148,11 +157,10 @@ impl LeaseCell {
     pub fn give_back(&self, reserved: Reserved) -> bool {
         let cost = u64::from(reserved.cost);
         self.change(|word| {
-            (word.generation == reserved.generation).then(|| Word {
-                reserved: Self::settled(word.reserved, cost),
-                tokens: word.tokens + cost,
-                ..word
-            })
+            if word.generation != reserved.generation {
+                return None;
+            }
+            Some(Word { reserved: Self::settled(word.reserved, cost), tokens: word.tokens + cost, ..word })
         })
         .is_ok()
     }
@@ -177,8 +185,8 @@ impl LeaseCell {
         self.with_late(|late| late.prepaid(cost))
     }
 
-    /// Request: the counterpart of [`LeaseCell::commit`] for a late cost. Returns false if its tokens are void,
-    /// and the request is not admitted.
+    /// Request: the counterpart of [`LeaseCell::commit`] for a late cost. Returns false if its tokens are
+    /// void, and the request is not admitted.
     pub fn admit_late(&self, id: OpenCostId) -> bool {
         self.with_late(|late| late.admit(id))
     }
@@ -201,6 +209,7 @@ impl LeaseCell {
         late.repay(before.tokens + tokens);
     }
 
+    /// Runs `action` under the lock of the late costs, and publishes their totals if they have changed.
     fn with_late<T>(&self, action: impl FnOnce(&mut OpenCosts) -> T) -> T {
         let mut late = self.late.lock().unwrap_or_else(PoisonError::into_inner);
         let before = (late.held(), late.debt());
@@ -245,8 +254,8 @@ impl LeaseCell {
         self.deadline_ns.load(Ordering::Acquire)
     }
 
-    /// Manager, when it closes a batch: removes all free tokens but `keep`. Returns how many it removed and what is still
-    /// held, both at one instant. `keep = u64::MAX` removes nothing.
+    /// Manager, when it closes a batch: removes all free tokens but `keep`. Returns how many it removed and
+    /// what is still held, both at one instant. `keep = u64::MAX` removes nothing.
     pub fn close(&self, keep: u64) -> (u64, Held) {
         self.with_late(|late| {
             let before = self
@@ -257,8 +266,8 @@ impl LeaseCell {
         })
     }
 
-    /// Manager: makes all tokens void, and returns them. Those of late costs count as spent. None of the others
-    /// was spent or will be.
+    /// Manager: makes all tokens void, and returns them. Those of late costs count as spent. None of the
+    /// others was spent or will be.
     pub fn drop_all(&self) -> Held {
         self.with_late(|late| {
             let before = self
@@ -288,8 +297,8 @@ impl LeaseCell {
         self.with_late(|late| late.repay(u64::MAX));
     }
 
-    /// Manager: starts another lease. First the old tokens become void, then the deadline is set, then the new tokens are
-    /// added. So no old token is ever compared with the new deadline. Returns the void tokens.
+    /// Manager: starts another lease. First the old tokens become void, then the deadline is set, then the
+    /// new tokens are added. So no old token is ever compared with the new deadline. Returns the void tokens.
     pub fn new_lease(&self, tokens: u64, deadline_ns: u64) -> Held {
         let voided = self.drop_all();
         self.deadline_ns.store(deadline_ns, Ordering::Release);
@@ -313,8 +322,8 @@ impl LeaseCell {
     fn change(&self, next: impl Fn(Word) -> Option<Word>) -> Result<Word, ()> {
         let mut bits = self.word.load(Ordering::Acquire);
         loop {
-            let expected = next(Word::unpack(bits)).ok_or(())?.pack();
-            match self.word.compare_exchange_weak(bits, expected, Ordering::AcqRel, Ordering::Acquire) {
+            let new_bits = next(Word::unpack(bits)).ok_or(())?.pack();
+            match self.word.compare_exchange_weak(bits, new_bits, Ordering::AcqRel, Ordering::Acquire) {
                 Ok(_) => return Ok(Word::unpack(bits)),
                 Err(found) => bits = found,
             }

@@ -2,8 +2,10 @@
 //! applies replies (docs/internals/quota-algorithm.md).
 //!
 //! It reads no clock, sends nothing and admits nothing. Time comes with each event, actions are returned as
-//! [`Output`]s, and a request that waited gets a [`Reservation`](crate::reservation::Reservation), which it commits itself.
+//! [`Output`]s, and a request that waited gets a [`Reservation`](crate::reservation::Reservation), which it
+//! commits itself.
 
+mod attempt;
 mod draw_reports;
 mod express;
 mod key_rate_share;
@@ -29,7 +31,7 @@ use draw_reports::DrawReports;
 use key_state::KeyState;
 use local_share_lifecycle::LocalShares;
 pub use local_share_lifecycle::SavedShares;
-use rate_share_group::HeldShares;
+use rate_share_group::HeldRateShares;
 use session::Session;
 use state::draws::{DrawReport, ReportPace};
 use state::ids::{Key, LimitId};
@@ -58,7 +60,7 @@ pub enum Output {
     },
     /// Send a batch, and pass the reply to [`LeaseClient::on_reply`]. Time out after `within`.
     Send {
-        ask: LeaseRequest,
+        request: LeaseRequest,
         /// The batch is then void.
         within: Duration,
     },
@@ -88,7 +90,7 @@ pub struct Bounds {
 #[derive(Debug)]
 pub struct LeaseClient {
     bounds: Bounds,
-    local: LocalShares,
+    local_shares: LocalShares,
     gateways: u64,
     limits: Arc<EffectiveLimits>,
     /// Until when `limits` are known to be effective.
@@ -101,9 +103,9 @@ pub struct LeaseClient {
     /// Whether the cluster's protocol has draws.
     may_draw: bool,
     session: Session,
-    shares: HeldShares,
+    rate_shares: HeldRateShares,
     /// Whether the cluster's protocol has rate shares.
-    may_share: bool,
+    may_use_rate_shares: bool,
     /// Whether the leader queues several batches of a session.
     may_pipeline: bool,
     keys: BTreeMap<Key, KeyState>,
@@ -113,7 +115,9 @@ pub struct LeaseClient {
     dirty: BTreeSet<Key>,
     /// Keys that have got their first waiting request since the last batch.
     express: BTreeSet<Key>,
+    /// When each key is checked next.
     timers: BTreeSet<(BootNs, Key)>,
+    /// The instant of the last [`Output::WakeAt`], until that timer fires.
     armed: Option<BootNs>,
     draining: bool,
     drained: bool,
@@ -127,7 +131,7 @@ impl LeaseClient {
     pub fn new(now: BootNs, nonce: u128, bounds: Bounds, draws: SharedDraws) -> Self {
         let mut new = Self {
             bounds,
-            local: LocalShares::new(now),
+            local_shares: LocalShares::new(now),
             gateways: 1,
             limits: Arc::default(),
             view_until: BootNs(0),
@@ -137,8 +141,8 @@ impl LeaseClient {
             spent_leases: BTreeSet::new(),
             may_draw: false,
             session: Session::new(now, nonce),
-            shares: HeldShares::default(),
-            may_share: false,
+            rate_shares: HeldRateShares::default(),
+            may_use_rate_shares: false,
             may_pipeline: false,
             keys: BTreeMap::new(),
             counts: BTreeMap::new(),
@@ -151,6 +155,7 @@ impl LeaseClient {
             drained: false,
             outputs: VecDeque::new(),
         };
+
         new.reset_draws(None);
         new.pump(now);
         new
@@ -177,70 +182,87 @@ impl LeaseClient {
         }
     }
 
-    /// Handles a request that found too few tokens. Its verdict comes as [`Output::Resolve`], perhaps at once.
+    /// Handles a request that found too few tokens. Its verdict comes as [`Output::Resolve`], perhaps at
+    /// once.
     pub fn admit(&mut self, now: BootNs, charges: Charges, payment: Payment) -> WaiterId {
         self.follow_silence(now);
         let id = self.waiters.next_id();
-        if self.draining || self.waiting() >= self.bounds.waiters_max || !self.track_keys(&charges, now) {
-            self.outputs.push_back(Output::Resolve(id, Verdict::Overloaded));
-        } else {
-            let configured = charges.iter().filter_map(|charge| charge.quota.wait).min();
-            let usual = self.session.cycle.wait();
-            let wait = configured.unwrap_or(usual);
-            let silent_since = self.session.silent_since().unwrap_or(now);
-            let hold_until = now.plus(wait);
-            let deadline = if self.local.has_no_quorum() {
-                silent_since.plus(self.local.silence_max())
-            } else {
-                // An unresponsive leader may be replaced. Nodes that are busy or distant take long to notice that it is gone.
-                now.plus(wait.max(usual)).max(silent_since.plus(FAILOVER_MAX))
-            };
-            // A request that arrives before the switch to protocol 9 may have a key that the switch replaces.
-            let payment = if self.draws.lock().is_permitted(now) { payment } else { Payment::WithoutDraws };
-            let lacking = smallvec::SmallVec::new();
-            self.update_waiter_counts(&charges, |wanted_by| wanted_by + 1);
-            self.waiters.insert(
-                id,
-                Waiter {
-                    charges,
-                    payment,
-                    deadline,
-                    hold_until,
-                    held_on: 0,
-                    counted: false,
-                    rejected: None,
-                    lacking,
-                    arrived: now,
-                    waited_for: smallvec::SmallVec::new(),
-                },
-            );
+
+        let has_room =
+            !self.draining && self.waiting() < self.bounds.waiters_max && self.track_keys(&charges, now);
+        if has_room {
+            self.add_waiter(id, charges, payment, now);
             if !self.serve(id, now) {
                 self.count_missed(id, now);
                 self.apply_cached_rejection(id, now);
-                self.reject_if_share_is_empty(id, now);
+                self.reject_if_local_share_is_empty(id, now);
             }
+        } else {
+            self.outputs.push_back(Output::Resolve(id, Verdict::Overloaded));
         }
+
         self.pump(now);
         id
     }
 
+    /// Records a request with its timeouts. It is in no key's queue until [`LeaseClient::serve`] fails.
+    fn add_waiter(&mut self, id: WaiterId, charges: Charges, payment: Payment, now: BootNs) {
+        let configured_wait = charges.iter().filter_map(|charge| charge.quota.wait).min();
+        let default_wait = self.session.cycle.wait();
+        let wait = configured_wait.unwrap_or(default_wait);
+
+        let silent_since = self.session.silent_since().unwrap_or(now);
+        let deadline = if self.local_shares.has_no_quorum() {
+            silent_since.plus(self.local_shares.silence_max())
+        } else {
+            // An unresponsive leader may be replaced. Nodes that are busy or distant take long to notice that
+            // it is gone.
+            now.plus(wait.max(default_wait)).max(silent_since.plus(FAILOVER_MAX))
+        };
+
+        // A request that arrives before the switch to protocol 9 may have a key that the switch replaces.
+        let payment = if self.draws.lock().is_permitted(now) { payment } else { Payment::WithoutDraws };
+
+        self.update_waiter_counts(&charges, |waiter_count| waiter_count + 1);
+        let waiter = Waiter {
+            charges,
+            payment,
+            deadline,
+            hold_until: now.plus(wait),
+            times_held: 0,
+            counted: false,
+            rejected: None,
+            lacking: smallvec::SmallVec::new(),
+            arrived: now,
+            waited_for: smallvec::SmallVec::new(),
+        };
+        self.waiters.insert(id, waiter);
+    }
+
     /// Spends costs that had no reservation. Returns false if there is no room for their keys.
     ///
-    /// The debt stays within two bursts, one for the bucket and one for its refill, so that a wrong cost cannot block the key
-    /// indefinitely.
+    /// The debt stays within two bursts, one for the bucket and one for its refill, so that a wrong cost
+    /// cannot block the key indefinitely.
     pub fn add_debt(&mut self, now: BootNs, charges: &Charges) -> bool {
         let has_room = !self.draining && self.track_keys(charges, now);
-        for charge in charges.iter().filter(|_| has_room) {
-            let entry = &self.keys[&charge.key].entry;
-            let room = entry.limit().burst.saturating_mul(2).saturating_sub(entry.cell.debt());
-            entry.cell.settle(entry.cell.open_prepaid(0), room.min(charge.cost.into()));
-            self.check_soon(charge.key, now);
+        if has_room {
+            for charge in charges {
+                let entry = &self.keys[&charge.key].entry;
+                let debt_max = entry.limit().burst.saturating_mul(2);
+                let cost = debt_max.saturating_sub(entry.cell.debt()).min(charge.cost.into());
+
+                // The cost is booked as the overrun of an empty reservation.
+                entry.cell.settle(entry.cell.open_prepaid(0), cost);
+                self.check_soon(charge.key, now);
+            }
         }
+
         self.pump(now);
         has_room
     }
 
-    /// Starts to measure the demand for keys that are drawn from often, so that they can get a rate share or a lease.
+    /// Starts to measure the demand for keys that are drawn from often, so that they can get a rate share or
+    /// a lease.
     pub fn track_busy(&mut self, now: BootNs, charges: &Charges) {
         if !self.draining && self.track_keys(charges, now) {
             for charge in charges {
@@ -286,6 +308,7 @@ impl LeaseClient {
         if Arc::ptr_eq(&self.limits, &amounts) {
             return;
         }
+
         let changes = amounts.changes(&self.limits);
         self.limits = Arc::clone(&amounts);
 
@@ -302,7 +325,7 @@ impl LeaseClient {
     /// Drops the cached rejections of keys whose limit has changed, and schedules their reports.
     fn report_changed(&mut self, keys: RangeInclusive<Key>) {
         for (key, state) in self.keys.range_mut(keys) {
-            state.changed();
+            state.on_limit_changed();
             self.dirty.insert(*key);
         }
     }
@@ -310,7 +333,7 @@ impl LeaseClient {
     /// Sets the cluster's protocol.
     pub fn set_protocol(&mut self, protocol: u16) {
         self.may_draw = protocol.supports(Feature::Draws);
-        self.may_share = protocol.supports(Feature::RateShares);
+        self.may_use_rate_shares = protocol.supports(Feature::RateShares);
         self.may_pipeline = protocol.supports(Feature::Pipelining);
     }
 
@@ -322,6 +345,7 @@ impl LeaseClient {
     /// Handles a change of the quotas or of the number of gateways.
     pub fn on_view(&mut self, now: BootNs, quotas: &BTreeSet<LimitId>, gateways: usize) {
         self.gateways = gateways.max(1) as u64;
+
         let gone: Vec<Key> = self.keys.keys().filter(|key| !quotas.contains(&key.limit)).copied().collect();
         for key in gone {
             self.release(key, now);
@@ -337,11 +361,16 @@ impl LeaseClient {
         self.pump(now);
     }
 
-    /// Returns every lease, reports all draws, and then emits [`Output::Drained`]. No request is accepted from now on.
+    /// Returns every lease, reports all draws, and then emits [`Output::Drained`]. No request is accepted
+    /// from now on.
     pub fn drain(&mut self, now: BootNs) {
         self.draining = true;
-        let all: Vec<WaiterId> = self.waiters.by_id.keys().copied().collect();
-        all.into_iter().for_each(|id| self.expire(id, now));
+
+        let waiting: Vec<WaiterId> = self.waiters.by_id.keys().copied().collect();
+        for id in waiting {
+            self.expire(id, now);
+        }
+
         self.dirty.extend(self.keys.keys());
         self.pump(now);
     }
@@ -349,7 +378,7 @@ impl LeaseClient {
     /// Voids all tokens, because the process exits or another lease client replaces this one.
     pub fn drop_all(&mut self) {
         self.keys.values_mut().for_each(KeyState::forget_lease);
-        self.forget_shares();
+        self.forget_rate_shares();
         self.reset_draws(None);
     }
 
@@ -363,6 +392,7 @@ impl LeaseClient {
             if self.keys.len() >= self.bounds.keys_max {
                 return false;
             }
+
             let counts = self.counts.get(&charge.quota.name).cloned().unwrap_or_default();
             let limit = self.limits.limit(charge.key).copied().unwrap_or(charge.quota.limit);
             let entry = Arc::new(Entry::new(limit, counts));

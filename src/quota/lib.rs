@@ -1,5 +1,5 @@
-//! Rate limits and quotas on this node: spends tokens from draws, leases and rate shares, and contacts the leader only when
-//! they run low.
+//! Rate limits and quotas on this node: spends tokens from draws, leases and rate shares, and contacts the
+//! leader only when they run low.
 //!
 //! ```text
 //! accounts         (actor)    calendar quotas and concurrency limits; the other modules are for token buckets

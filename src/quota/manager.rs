@@ -48,7 +48,7 @@ use super::draws::{Draws, SharedDraws};
 use super::entry::{Counts, Entry};
 use super::lease_client::{Bounds, SavedShares};
 use super::rule::{Admission, Charge, QuotaError, QuotaRule, QuotaStatus, Stats, Usage, Violation};
-use crate::tenant_bounds::{KeyShares, WaiterShares};
+use crate::tenant_bounds::{KeyBounds, WaiterBounds};
 
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -57,7 +57,7 @@ pub trait Ledger: Send + Sync + 'static {
     /// Registers a session. Resolves after commit.
     fn register(&self, nonce: u128) -> BoxFuture<'static, Result<SessionId, LeaseError>>;
     /// Sends one batch to the leader. Has no timeout of its own.
-    fn request_leases(&self, ask: LeaseRequest) -> BoxFuture<'static, Result<LeaseResponse, LeaseError>>;
+    fn request_leases(&self, request: LeaseRequest) -> BoxFuture<'static, Result<LeaseResponse, LeaseError>>;
     /// Sends a report of draws to the leader. Resolves when it is queued there.
     fn report_draws(
         &self,
@@ -108,17 +108,17 @@ struct Shared {
     rekeyed_at_ns: AtomicU64,
     /// Since when the ledger has not responded, or 0 if no request is outstanding.
     silent_since_ns: AtomicU64,
-    /// Batches sent.
-    asked: AtomicU64,
+    batches_sent: AtomicU64,
     /// Pushes received from the leader.
     pushed: AtomicU64,
     /// Limits the requests in the mailbox.
-    waiters: WaiterShares,
+    waiters: WaiterBounds,
     queues: queue::Queues,
     /// Changed by the actor alone.
-    keys: parking_lot::Mutex<KeyShares>,
-    /// From the previous process. The first actor takes them, so a restarted one begins with empty shares.
-    saved_shares: parking_lot::Mutex<SavedShares>,
+    keys: parking_lot::Mutex<KeyBounds>,
+    /// From the previous process. The first actor takes them, so a restarted one begins with empty local
+    /// shares.
+    saved_local_shares: parking_lot::Mutex<SavedShares>,
 }
 
 impl Shared {
@@ -180,18 +180,18 @@ impl QuotaManager {
             limits: ArcSwap::default(),
             key_protocol: AtomicU16::new(0),
             silent_since_ns: AtomicU64::new(0),
-            asked: AtomicU64::new(0),
+            batches_sent: AtomicU64::new(0),
             pushed: AtomicU64::new(0),
-            waiters: WaiterShares::new(bounds.waiters_max),
+            waiters: WaiterBounds::new(bounds.waiters_max),
             queues: queue::Queues::default(),
-            keys: parking_lot::Mutex::new(KeyShares::new(bounds.keys_max)),
-            saved_shares: parking_lot::Mutex::default(),
+            keys: parking_lot::Mutex::new(KeyBounds::new(bounds.keys_max)),
+            saved_local_shares: parking_lot::Mutex::default(),
         };
         Self { shared: Arc::new(shared) }
     }
 
-    /// Starts the actor under `supervisor`, on the calling runtime (the control domain's). After a failure, all leases are
-    /// dropped, and a new session begins.
+    /// Starts the actor under `supervisor`, on the calling runtime (the control domain's). After a failure,
+    /// all leases are dropped, and a new session begins.
     ///
     /// # Errors
     /// If the actor cannot be spawned.
@@ -210,14 +210,14 @@ impl QuotaManager {
         if scheme == KeyScheme::NEWEST { scheme } else { self.shared.follow_protocol() }
     }
 
-    /// Charges one request on all its keys, or on none. If leases have the tokens, this takes a few atomic operations and one
-    /// clock read; a draw takes a short lock. Otherwise the request waits for the leader, as long as its quotas
-    /// allow.
+    /// Charges one request on all its keys, or on none. If leases have the tokens, this takes a few atomic
+    /// operations and one clock read; a draw takes a short lock. Otherwise the request waits for the leader,
+    /// as long as its quotas allow.
     ///
     /// The keys of `charges` must be distinct. A request without charges is admitted.
     ///
-    /// - `tenant`: whose share of this node's keys and waiting requests it counts against. Without one, its
-    ///   quota's share.
+    /// - `tenant`: whose bound on this node's keys and waiting requests it counts against. Without one, its
+    ///   quota's bound.
     ///
     /// # Errors
     /// [`QuotaError`]; nothing was spent.
@@ -233,7 +233,8 @@ impl QuotaManager {
         }
     }
 
-    /// [`QuotaManager::admit_for`] without waiting. `None` if the request would have to wait; nothing was spent.
+    /// [`QuotaManager::admit_for`] without waiting. `None` if the request would have to wait; nothing was
+    /// spent.
     pub fn try_admit(&self, charges: &[Charge]) -> Option<Result<Admission, QuotaError>> {
         self.try_fast_path(charges, Counts::rejected)
     }
@@ -258,8 +259,10 @@ impl QuotaManager {
         }
     }
 
-    fn count<'a>(&self, quotas: impl IntoIterator<Item = &'a Arc<QuotaRule>>, what: impl Fn(&Counts)) {
-        quotas.into_iter().for_each(|quota| what(self.shared.counts_of(quota)));
+    fn count<'a>(&self, quotas: impl IntoIterator<Item = &'a Arc<QuotaRule>>, increment: impl Fn(&Counts)) {
+        for quota in quotas {
+            increment(self.shared.counts_of(quota));
+        }
     }
 
     fn wake(&self, key: Key) {
@@ -291,13 +294,15 @@ impl QuotaManager {
         }
     }
 
-    /// The largest cost that can ever be admitted on a charge's key: its burst, without the allowances of older protocols.
+    /// The largest cost that can ever be admitted on a charge's key: its burst, without the allowances of
+    /// older protocols.
     pub fn cost_max(&self, charge: &Charge) -> u64 {
         let view = self.shared.views.borrow();
         let limit = limit_in(&view, charge);
         if view.protocol.supports(Feature::Draws) {
             return limit.burst;
         }
+
         let nodes = view.members.len().max(1) as u64;
         limit.burst.saturating_sub(allowance(&limit).map_or(0, |part| part.burst * nodes))
     }
@@ -308,18 +313,19 @@ impl QuotaManager {
         let entries = self.shared.entries.pin();
         let alive = entries.values().filter(|entry| now.0 < entry.cell.deadline_ns());
         let tokens_held = alive.map(|entry| entry.cell.held().total()).sum();
+
         let counts = self.shared.counts.pin();
-        let quotas: BTreeMap<_, _> = counts.iter().map(|(name, c)| (name.clone(), c.read())).collect();
+        let quotas: BTreeMap<_, _> =
+            counts.iter().map(|(name, counts)| (name.clone(), counts.read())).collect();
         let silent = self.silent_at(now);
-        let asked = self.shared.asked.load(Relaxed);
-        let pushed = self.shared.pushed.load(Relaxed);
+
         Stats {
             cells: entries.len() as u64,
             tokens_held,
             waiting: self.waiter_usage().used,
             silent,
-            batches_sent: asked,
-            pushed,
+            batches_sent: self.shared.batches_sent.load(Relaxed),
+            pushed: self.shared.pushed.load(Relaxed),
             quotas,
         }
     }
@@ -358,18 +364,23 @@ impl QuotaManager {
 
     fn silent_at(&self, now: BootNs) -> Option<Duration> {
         let since = self.shared.silent_since_ns.load(Relaxed);
-        (since > 0).then(|| Duration::from_nanos(now.since(BootNs(since))))
+        if since == 0 {
+            return None;
+        }
+        Some(Duration::from_nanos(now.since(BootNs(since))))
     }
 
-    /// Takes the result of the previous process's [`QuotaManager::save_local_shares`]. Must precede [`QuotaManager::start`].
+    /// Takes the result of the previous process's [`QuotaManager::save_local_shares`]. Must precede
+    /// [`QuotaManager::start`].
     pub fn restore_local_shares(&self, saved: SavedShares) {
-        *self.shared.saved_shares.lock() = saved;
+        *self.shared.saved_local_shares.lock() = saved;
     }
 
-    /// What the local shares hold, once no more requests are admitted. `None` if the actor is gone. It has no timeout.
+    /// What the local shares hold, once no more requests are admitted. `None` if the actor is gone. It has no
+    /// timeout.
     pub async fn save_local_shares(&self) -> Option<SavedShares> {
         let (reply, saved) = oneshot::channel();
-        self.notify(Msg::SaveShares(reply.into()));
+        self.notify(Msg::SaveLocalShares(reply.into()));
         saved.await.ok()
     }
 
@@ -389,7 +400,7 @@ fn limit_in(view: &View, charge: &Charge) -> Limit {
     view.amounts.limit(charge.key).copied().unwrap_or(charge.quota.limit)
 }
 
-fn over(violated: Vec<Violation>) -> QuotaError {
+fn exceeded(violated: Vec<Violation>) -> QuotaError {
     let retry_after = violated.iter().map(|v| v.retry_after).max().unwrap_or_default();
     QuotaError::Exceeded { violated, retry_after }
 }

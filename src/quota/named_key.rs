@@ -1,7 +1,7 @@
 //! Turns a key that is given by name, as in `tenant=acme`, into the key that routes charge. Pure.
 //!
-//! Operators name keys in grants, and the callers of the quota service in checks. Every part of the quota's key must be
-//! given, and no other: a misspelled name would select a bucket or an account that no route uses.
+//! Operators name keys in grants, and the callers of the quota service in checks. Every part of the quota's
+//! key must be given, and no other: a misspelled name would select a bucket or an account that no route uses.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,8 +55,8 @@ pub enum KeyError {
     UnknownOrigin(String),
 }
 
-/// The name and the value of one part of a key. The names are `tenant`, `client`, `route`, `address`, `model`, `claim:NAME`,
-/// `header:NAME` and `origin`.
+/// The name and the value of one part of a key. The names are `tenant`, `client`, `route`, `address`,
+/// `model`, `claim:NAME`, `header:NAME` and `origin`.
 pub type KeyEntry<'a> = (&'a str, &'a str);
 
 /// A resolved key.
@@ -83,7 +83,8 @@ pub struct KeyResolver {
 #[derive(Debug)]
 struct Origins {
     issuers: Vec<IssuerName>,
-    /// The origins of the clients that routes charge. By route name if the quota is keyed by route, otherwise under `""`.
+    /// The origins of the clients that routes charge. By route name if the quota is keyed by route, otherwise
+    /// under `""`.
     charged: BTreeMap<String, BTreeSet<String>>,
 }
 
@@ -108,6 +109,7 @@ impl KeyResolver {
     pub fn resolve<'a>(&self, entries: &[KeyEntry<'a>], scheme: KeyScheme) -> Result<NamedKey<'a>, KeyError> {
         let quota = &*self.quota;
         self.check_names(entries)?;
+
         let mut values = KeyValues::default();
         let mut others = SmallVec::<[Option<Cow<'_, str>>; 2]>::new();
         let mut client = None;
@@ -123,30 +125,39 @@ impl KeyResolver {
             }
         }
         let values = KeyValues { client, others: &others, ..values };
+
         let tenant = values.tenant.map(TenantId::parse).transpose()?;
-        values.route.map(RouteName::parse).transpose()?;
+        if let Some(route) = values.route {
+            RouteName::parse(route)?;
+        }
 
         let mut key = if self.has_authenticated_header {
             unshared_key_in(self.limit, &self.secret, quota, &values)
         } else {
             key_in(self.limit, &self.secret, quota, &values, scheme)
         };
+
         let mut origin = None;
         if let Some(origins) = &self.origins {
-            let name = only(entries, |name| name == ORIGIN)?;
-            let name = name.map_or_else(|| origins.infer(values.route), Ok)?;
+            let name = match only(entries, |name| name == ORIGIN)? {
+                Some(name) => name,
+                None => origins.infer(values.route)?,
+            };
             let parsed = origins.parse(name)?;
             if scheme.has_origins() {
                 key = parsed.qualify(key, quota);
             }
             origin = Some(name);
         }
+
         // Only accounts have labels. The key of a concurrency limit is never named.
-        let label = (quota.kind() != QuotaKind::Rate).then(|| {
+        let label = if quota.kind() == QuotaKind::Rate {
+            None
+        } else {
             let KeyValues { tenant, client, route, .. } = values;
             let others: SmallVec<[Option<&str>; 2]> = others.iter().map(Option::as_deref).collect();
-            Label::new(LabelParts { tenant, client, origin, route, others: &others })
-        });
+            Some(Label::new(LabelParts { tenant, client, origin, route, others: &others }))
+        };
         Ok(NamedKey { key, label, tenant, client })
     }
 
@@ -175,8 +186,12 @@ impl Origins {
             let name = if quota.key.contains(&KeyPart::Route) { route.name.as_str() } else { "" };
             let origins = charged.entry(name.to_owned()).or_default();
             origins.extend(access.issuers.iter().map(|issuer| format!("{ISSUER}{issuer}")));
-            origins.extend(access.api_keys.then(|| API_KEY.to_owned()));
-            origins.extend(access.client_certificates.then(|| CERTIFICATE.to_owned()));
+            if access.api_keys {
+                origins.insert(API_KEY.to_owned());
+            }
+            if access.client_certificates {
+                origins.insert(CERTIFICATE.to_owned());
+            }
         }
         Self { issuers: configuration.issuers.iter().map(|issuer| issuer.name.clone()).collect(), charged }
     }
@@ -187,8 +202,11 @@ impl Origins {
             let all = vec![API_KEY.into(), CERTIFICATE.into(), format!("{ISSUER}NAME")];
             return Err(KeyError::AmbiguousOrigin(all));
         };
-        let only = origins.first().filter(|_| origins.len() == 1);
-        only.map(String::as_str).ok_or_else(|| KeyError::AmbiguousOrigin(origins.iter().cloned().collect()))
+
+        match origins.first() {
+            Some(origin) if origins.len() == 1 => Ok(origin),
+            _ => Err(KeyError::AmbiguousOrigin(origins.iter().cloned().collect())),
+        }
     }
 
     fn parse<'a>(&self, origin: &'a str) -> Result<ClientOrigin<'a>, KeyError> {
@@ -207,8 +225,12 @@ impl Origins {
 /// The value of the one entry that `is_wanted` selects by name. An empty value counts as none.
 fn only<'a>(entries: &[KeyEntry<'a>], is_wanted: impl Fn(&str) -> bool) -> Result<Option<&'a str>, KeyError> {
     let mut found = entries.iter().filter(|(name, _)| is_wanted(name));
-    let value = found.next().map(|(_, value)| *value).filter(|value| !value.is_empty());
-    found.next().map_or(Ok(value), |(name, _)| Err(KeyError::Repeated(describe(name))))
+    let Some(&(_, value)) = found.next() else { return Ok(None) };
+    if let Some((name, _)) = found.next() {
+        return Err(KeyError::Repeated(describe(name)));
+    }
+
+    if value.is_empty() { Ok(None) } else { Ok(Some(value)) }
 }
 
 fn is_named(part: &KeyPart, name: &str) -> bool {

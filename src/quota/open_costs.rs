@@ -74,9 +74,11 @@ impl OpenCosts {
 
     /// Records that the request is admitted. Returns false if the reservation is void.
     pub fn admit(&mut self, id: OpenCostId) -> bool {
-        let Some(open) = self.open.get_mut(&id).filter(|open| open.phase != Phase::Void) else {
+        let Some(open) = self.open.get_mut(&id) else { return false };
+        if open.phase == Phase::Void {
             return false;
-        };
+        }
+
         open.phase = Phase::Admitted;
         true
     }
@@ -87,6 +89,7 @@ impl OpenCosts {
         let reserved = u64::from(open.reserved);
         let held = u64::from(open.held);
         let refund = reserved.saturating_sub(cost).min(held);
+
         self.held -= held;
         self.debt = self.debt.saturating_add(cost.saturating_sub(reserved));
         self.refunded = self.refunded.saturating_add(refund);
@@ -105,6 +108,7 @@ impl OpenCosts {
                 break;
             }
         }
+
         self.held -= tokens - rest;
         tokens - rest
     }

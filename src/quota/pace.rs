@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+/// Nanoseconds in 1000 s, the time unit of the demand.
+const NS_PER_KS: u128 = 1_000_000_000_000;
+
 /// The demand for one key, as a moving average.
 #[derive(Clone, Copy, Debug)]
 pub struct Demand {
@@ -30,14 +33,14 @@ impl Demand {
     pub fn record(&mut self, cost: u64, now_ns: u64) {
         let dt = u128::from(now_ns.saturating_sub(self.at_ns));
         let over = u128::from(self.over_ns);
-        let sum = u128::from(self.per_ks) * over + u128::from(cost) * 1_000_000_000_000;
+        let sum = u128::from(self.per_ks) * over + u128::from(cost) * NS_PER_KS;
         self.per_ks = u64::try_from(sum / (over + dt)).unwrap_or(u64::MAX);
         self.at_ns = self.at_ns.max(now_ns);
     }
 
     /// Removes tokens that were recorded as a reservation and then refunded.
     pub fn refund(&mut self, tokens: u64) {
-        let per_ks = u128::from(tokens) * 1_000_000_000_000 / u128::from(self.over_ns);
+        let per_ks = u128::from(tokens) * NS_PER_KS / u128::from(self.over_ns);
         self.per_ks = self.per_ks.saturating_sub(u64::try_from(per_ks).unwrap_or(u64::MAX));
     }
 
@@ -48,12 +51,12 @@ impl Demand {
 
     /// Tokens requested in `span` at this rate.
     pub fn within(self, span: Duration) -> u64 {
-        u64::try_from(u128::from(self.per_ks) * span.as_nanos() / 1_000_000_000_000).unwrap_or(u64::MAX)
+        u64::try_from(u128::from(self.per_ks) * span.as_nanos() / NS_PER_KS).unwrap_or(u64::MAX)
     }
 
     /// The time in which `tokens` are requested, between `least` and `most`.
     pub fn time_of(self, tokens: u64, least: Duration, most: Duration) -> Duration {
-        let ns = u128::from(tokens) * 1_000_000_000_000 / u128::from(self.per_ks.max(1));
+        let ns = u128::from(tokens) * NS_PER_KS / u128::from(self.per_ks.max(1));
         Duration::from_nanos(u64::try_from(ns).unwrap_or(u64::MAX)).clamp(least, most)
     }
 }
@@ -81,23 +84,28 @@ impl Cycle {
         let guess = Duration::from_millis(250);
         Self { expected: guess, took: guess }
     }
+
     pub fn answered(&mut self, took: Duration) {
         let took = took.min(Self::FAILOVER_MAX);
         for average in [&mut self.expected, &mut self.took] {
             *average = (*average * 3 + took) / 4;
         }
     }
+
     pub fn timed_out(&mut self) {
         self.expected = (self.expected * 2).min(Self::FAILOVER_MAX);
     }
+
     /// The expected latency.
     pub fn get(self) -> Duration {
         self.expected
     }
+
     /// When a batch times out.
     pub fn batch_timeout(self) -> Duration {
         (self.expected * 4).clamp(Duration::from_millis(100), Self::FAILOVER_MAX)
     }
+
     /// How long a request waits for any reply and, unless its quota sets `wait`, for a token that another
     /// gateway holds.
     ///

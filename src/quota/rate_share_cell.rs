@@ -1,10 +1,13 @@
-//! A rate share that requests spend from: a token bucket in one atomic word, by the generic cell rate algorithm.
+//! A rate share that requests spend from: a token bucket in one atomic word, by the generic cell rate
+//! algorithm.
 //!
-//! The word is the time at which the bucket is full again. At 50 tokens per second, a request of cost 2 moves that time 40 ms ahead.
-//! With a burst of 100, the request is admitted if that leaves the time at most 2 s ahead of the request's own clock reading.
+//! The word is the time at which the bucket is full again. At 50 tokens per second, a request of cost 2 moves
+//! that time 40 ms ahead. With a burst of 100, the request is admitted if that leaves the time at most 2 s
+//! ahead of the request's own clock reading.
 //!
-//! That reading is the instant of the admission. Threads may apply their readings in any order, because an old one only finds fewer
-//! tokens. A cell serves one grant, and is never reopened. `tests/loom` explores the interleavings.
+//! That reading is the instant of the admission. Threads may apply their readings in any order, because an
+//! old one only finds fewer tokens. A cell serves one grant, and is never reopened. `tests/loom` explores the
+//! interleavings.
 
 use std::sync::Arc;
 
@@ -62,16 +65,21 @@ impl RateShareCell {
         if !self.is_alive(now) {
             return None;
         }
+
         let cost_ns = self.token_ns.checked_mul(cost.into())?;
-        let latest = now + self.burst * self.token_ns;
-        let after = |before: u64| before.max(now).checked_add(cost_ns).filter(|after| *after <= latest);
-        let before = self.full_at.fetch_update(Ordering::AcqRel, Ordering::Acquire, after).ok()?;
-        let after = after(before)?;
+        let full_at_max = now + self.burst * self.token_ns;
+        let advance = |full_at: u64| {
+            let advanced = full_at.max(now).checked_add(cost_ns)?;
+            if advanced <= full_at_max { Some(advanced) } else { None }
+        };
+
+        let before = self.full_at.fetch_update(Ordering::AcqRel, Ordering::Acquire, advance).ok()?;
+        let after = advance(before)?;
         Some(Taken { before, after, spent: self.spent(after, now) })
     }
 
-    /// Request: returns tokens because another quota has too few. They stay spent if the word has changed since, because the refill
-    /// may have replaced them.
+    /// Request: returns tokens because another quota has too few. They stay spent if the word has changed
+    /// since, because the refill may have replaced them.
     pub fn undo(&self, taken: Taken) {
         let _ = self.full_at.compare_exchange(taken.after, taken.before, Ordering::AcqRel, Ordering::Acquire);
     }
@@ -81,7 +89,7 @@ impl RateShareCell {
         self.spent(self.full_at.swap(CLOSED, Ordering::AcqRel), now)
     }
 
-    /// Rounded up.
+    /// The tokens that are spent and not refilled by `now`, rounded up.
     fn spent(&self, full_at: u64, now: u64) -> u64 {
         full_at.saturating_sub(now).div_ceil(self.token_ns).min(self.burst)
     }

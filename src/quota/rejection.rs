@@ -1,7 +1,7 @@
 //! Computes `Retry-After` for a request of any cost from one rejection by the leader.
 //!
-//! The leader rejects one number of tokens. Routes may charge the same key different costs, so a cheaper request may still be
-//! admitted, and a costlier one has to wait longer.
+//! The leader rejects one number of tokens. Routes may charge the same key different costs, so a cheaper
+//! request may still be admitted, and a costlier one has to wait longer.
 
 use std::time::Duration;
 
@@ -24,6 +24,9 @@ pub struct LeaderRejection {
 impl LeaderRejection {
     /// The `Retry-After` of a request that needs `lacking` more tokens than the node holds. `None` if the
     /// rejection does not apply to the request, because the leader may grant that many.
+    ///
+    /// At one token per second, 10 tokens that are rejected with 6 in the bucket take 4 s. A request that
+    /// lacks 15 then waits 9 s, one that lacks 7 waits 1 s, and one that lacks 6 is not rejected.
     pub fn retry_after(&self, lacking: Tokens, limit: Limit, now: BootNs) -> Option<Duration> {
         let retry_at_ns = if lacking >= self.tokens {
             let more = lacking.saturating_sub(self.tokens.max(self.available));
@@ -33,7 +36,11 @@ impl LeaderRejection {
         } else {
             return None;
         };
-        (now.0 < retry_at_ns).then(|| Duration::from_nanos(retry_at_ns - now.0))
+
+        if now.0 >= retry_at_ns {
+            return None;
+        }
+        Some(Duration::from_nanos(retry_at_ns - now.0))
     }
 }
 

@@ -14,28 +14,29 @@ use super::rule::{Charge, ChargeIndexes};
 /// Reserved tokens. Dropping it returns them, so a cancelled request leaks nothing.
 #[derive(Debug)]
 pub struct Reservation<E: Deref<Target = Entry>> {
-    /// With the index of its charge.
-    parts: SmallVec<[(usize, E, Reserved); 3]>,
+    /// Fixed costs that are reserved in leases, each with the index of its charge.
+    leased: SmallVec<[(usize, E, Reserved); 3]>,
     late: Vec<LateCost>,
-    /// Costs that rate shares are to pay. They are taken only at the commit, because a share refills meanwhile.
+    /// Costs that rate shares are to pay. They are taken only at the commit, because a rate share refills
+    /// meanwhile.
     rate_shares: SmallVec<[(E, u32); 3]>,
     /// Indexes of the charges that the node's local share has paid.
-    shared: ChargeIndexes,
+    paid_by_local_share: ChargeIndexes,
     /// Indexes of the charges that draws and rate shares pay.
-    allowed: ChargeIndexes,
-    /// Until when the limits that these are based on are known to be effective.
-    allowed_until: Option<BootNs>,
+    unleased: ChargeIndexes,
+    /// Until when the limits behind those draws and rate shares are known to be effective.
+    unleased_until: Option<BootNs>,
 }
 
 impl<E: Deref<Target = Entry>> Default for Reservation<E> {
     fn default() -> Self {
         Self {
-            parts: SmallVec::new(),
+            leased: SmallVec::new(),
             late: Vec::new(),
             rate_shares: SmallVec::new(),
-            shared: ChargeIndexes::new(),
-            allowed: ChargeIndexes::new(),
-            allowed_until: None,
+            paid_by_local_share: ChargeIndexes::new(),
+            unleased: ChargeIndexes::new(),
+            unleased_until: None,
         }
     }
 }
@@ -44,7 +45,7 @@ impl<E: Deref<Target = Entry>> Reservation<E> {
     /// Reserves tokens for the charge at this index; false if its key has too few.
     pub fn reserve(&mut self, index: usize, entry: E, cost: u32) -> bool {
         let Some(reserved) = entry.cell.reserve(cost) else { return false };
-        self.parts.push((index, entry, reserved));
+        self.leased.push((index, entry, reserved));
         true
     }
 
@@ -56,76 +57,81 @@ impl<E: Deref<Target = Entry>> Reservation<E> {
     }
 
     /// Records that the local share has paid the charge at this index, which then needs no lease.
-    pub fn share(&mut self, index: usize, entry: &Arc<Entry>, charge: &Charge) {
-        self.shared.push(index);
+    pub fn pay_from_local_share(&mut self, index: usize, entry: &Arc<Entry>, charge: &Charge) {
+        self.paid_by_local_share.push(index);
         if charge.is_late {
             self.late.push(LateCost::prepaid(index, entry, charge));
         }
     }
 
     /// Indexes of the charges that the local share has paid.
-    pub fn shared(&self) -> &ChargeIndexes {
-        &self.shared
+    pub fn paid_by_local_share(&self) -> &ChargeIndexes {
+        &self.paid_by_local_share
     }
 
     /// Records that a draw or a rate share, which is valid until `until`, pays the charge at this index.
-    pub fn allow(&mut self, index: usize, until: BootNs) {
-        self.allowed.push(index);
-        self.allowed_until = Some(until);
+    pub fn pay_unleased(&mut self, index: usize, until: BootNs) {
+        self.unleased.push(index);
+        self.unleased_until = Some(until);
     }
 
-    /// Charges `cost` to the key's rate share at the commit. The caller must also call [`Reservation::allow`].
+    /// Charges `cost` to the key's rate share at the commit. The caller must also call
+    /// [`Reservation::pay_unleased`].
     pub fn defer_to_rate_share(&mut self, entry: E, cost: u32) {
         self.rate_shares.push((entry, cost));
     }
 
     /// Indexes of the charges that draws and rate shares pay.
-    pub fn allowed(&self) -> &ChargeIndexes {
-        &self.allowed
+    pub fn unleased(&self) -> &ChargeIndexes {
+        &self.unleased
     }
 
     /// Whether every lease is valid at `now`, which must be read after the last reservation.
     pub fn is_alive(&self, now: BootNs) -> bool {
-        self.allowed_until.is_none_or(|until| now < until)
+        self.unleased_until.is_none_or(|until| now < until)
             && self.late.iter().all(|late| late.is_alive(now))
-            && self.parts.iter().all(|(.., reserved)| now.0 < reserved.deadline_ns)
+            && self.leased.iter().all(|(.., reserved)| now.0 < reserved.deadline_ns)
     }
 
     /// Takes the costs of all rate shares if `pay_others` succeeds too, or else none.
+    ///
+    /// Each level of the recursion takes one cost, and undoes that if a deeper level fails.
     pub fn take_rate_shares(&mut self, now: BootNs, pay_others: &mut dyn FnMut() -> bool) -> bool {
         match self.rate_shares.pop() {
             Some((entry, cost)) => {
-                entry.share.take_with(cost, now, &mut || self.take_rate_shares(now, pay_others))
+                entry.rate_share.take_with(cost, now, &mut || self.take_rate_shares(now, pay_others))
             }
             None => pay_others(),
         }
     }
 
-    /// Spends the fixed costs, and returns the late ones. `now`, read after the last reservation, is the instant of the admission. Calls `low` with the index
-    /// of each charge whose manager should be woken.
+    /// Spends the fixed costs, and returns the late ones. `now`, read after the last reservation, is the
+    /// instant of the admission. Calls `on_low` with the index of each charge whose manager should be woken.
     ///
-    /// Returns `None` if a lease has expired or a rate share lacks tokens, and the request is not admitted. If a lease is dropped between
-    /// the check and its commit, the tokens committed before it are lost. The ledger counts them as spent,
-    /// which is safe.
+    /// Returns `None` if a lease has expired or a rate share lacks tokens, and the request is not admitted.
+    /// If a lease is dropped between the check and its commit, the tokens committed before it are lost. The
+    /// ledger counts them as spent, which is safe.
     #[inline]
-    pub fn commit(mut self, now: BootNs, mut low: impl FnMut(usize)) -> Option<Vec<LateCost>> {
+    pub fn commit(mut self, now: BootNs, mut on_low: impl FnMut(usize)) -> Option<Vec<LateCost>> {
         if !self.is_alive(now)
             || !self.take_rate_shares(now, &mut || true)
             || !self.late.iter().all(LateCost::confirm)
         {
             return None;
         }
-        while let Some((index, entry, reserved)) = self.parts.pop() {
+
+        while let Some((index, entry, reserved)) = self.leased.pop() {
             if !entry.cell.commit(reserved) {
                 return None;
             }
             if entry.runs_low(reserved.left, now) {
-                low(index);
+                on_low(index);
             }
         }
+
         for late in &mut self.late {
             if late.admitted(now) {
-                low(late.index);
+                on_low(late.index);
             }
         }
         Some(std::mem::take(&mut self.late))
@@ -134,7 +140,7 @@ impl<E: Deref<Target = Entry>> Reservation<E> {
 
 impl<E: Deref<Target = Entry>> Drop for Reservation<E> {
     fn drop(&mut self) {
-        for (_, entry, reserved) in &self.parts {
+        for (_, entry, reserved) in &self.leased {
             // If the lease was dropped meanwhile, there is nothing to return.
             let _ = entry.cell.give_back(*reserved);
         }

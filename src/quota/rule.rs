@@ -133,12 +133,14 @@ pub enum QuotaError {
         /// The longest of the violations.
         retry_after: Duration,
     },
-    /// No leader responded in time, the lacking tokens are with a failed node, or this node's local share is used up: 503 `quota-undecided`.
+    /// No leader responded in time, the lacking tokens are with a failed node, or this node's local share is
+    /// used up: 503 `quota-undecided`.
     #[error("no leader responded for {} quota(s)", quotas.len())]
     Undecided {
         /// The undecided quotas, at least one.
         quotas: Vec<Arc<QuotaRule>>,
-        /// When the local share has tokens again, if it is used up. Otherwise [`QuotaError::RETRY_AFTER_DEFAULT`].
+        /// When the local share has tokens again, if it is used up. Otherwise
+        /// [`QuotaError::RETRY_AFTER_DEFAULT`].
         retry_after: Duration,
     },
     /// The quota has reached the ledger's cap on keys, and this request needs a new one: 429 `too-many-keys`.

@@ -1,4 +1,5 @@
-//! The synchronization types of the cell: the standard ones, or loom's when `tests/loom` explores interleavings.
+//! The synchronization types of the cell: the standard ones, or loom's when `tests/loom` explores
+//! interleavings.
 
 #[cfg(loom)]
 pub use loom::sync::{

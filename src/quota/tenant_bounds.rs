@@ -1,4 +1,5 @@
-//! Per-tenant shares of this node's quota keys (`limits.keys_max`) and waiting requests (`limits.waiters_max`).
+//! Per-tenant bounds on this node's quota keys (`limits.keys_max`) and waiting requests
+//! (`limits.waiters_max`).
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use world::capacity::{Holdings, Usage, is_within_share};
 
 use super::rule::Charge;
 
-/// The owner whose share a key or a waiting request counts against.
+/// The owner whose bound a key or a waiting request counts against.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Holder {
     Tenant(TenantId),
@@ -20,7 +21,10 @@ enum Holder {
 
 impl Holder {
     fn of(tenant: Option<&TenantId>, charge: &Charge) -> Self {
-        tenant.map_or_else(|| Self::Quota(charge.quota.name.clone()), |tenant| Self::Tenant(tenant.clone()))
+        match tenant {
+            Some(tenant) => Self::Tenant(tenant.clone()),
+            None => Self::Quota(charge.quota.name.clone()),
+        }
     }
 }
 
@@ -35,7 +39,7 @@ impl std::fmt::Display for Holder {
 
 /// Permits for requests that wait for tokens.
 #[derive(Debug)]
-pub struct WaiterShares {
+pub struct WaiterBounds {
     holdings: Arc<Mutex<Holdings<Holder>>>,
     limit: u64,
 }
@@ -47,12 +51,12 @@ pub struct WaiterPermit {
     holder: Holder,
 }
 
-impl WaiterShares {
+impl WaiterBounds {
     pub fn new(waiters_max: usize) -> Self {
         Self { holdings: Arc::default(), limit: waiters_max as u64 }
     }
 
-    /// `None` if the share of the request's tenant, or else of the quota of `charge`, is used up.
+    /// `None` if the request's tenant, or else the quota of `charge`, has reached its bound.
     pub fn try_acquire(&self, tenant: Option<&TenantId>, charge: &Charge) -> Option<WaiterPermit> {
         let holder = Holder::of(tenant, charge);
         let mut holdings = self.holdings.lock();
@@ -81,8 +85,8 @@ impl Drop for WaiterPermit {
 
 /// The owners of the keys that this node holds. A key counts against the request that first needed it.
 #[derive(Debug)]
-pub struct KeyShares {
-    /// Omits keys of quotas keyed by tenant alone: a tenant has only one of each, so they need no share.
+pub struct KeyBounds {
+    /// Omits keys of quotas keyed by tenant alone: a tenant has only one of each, so they need no bound.
     holders: FxHashMap<Key, Holder>,
     holdings: Holdings<Holder>,
     /// All keys.
@@ -90,23 +94,29 @@ pub struct KeyShares {
     limit: u64,
 }
 
-fn needs_share(key: Key) -> bool {
+/// False for the key of a quota that is keyed by tenant alone.
+fn is_bounded_per_owner(key: Key) -> bool {
     key.tenant == 0 || key.value != key.tenant
 }
 
-impl KeyShares {
+impl KeyBounds {
     pub fn new(keys_max: usize) -> Self {
         Self { holders: FxHashMap::default(), holdings: Holdings::default(), used: 0, limit: keys_max as u64 }
     }
 
-    /// Whether the keys of `charges` are held already or fit into their share.
+    /// Whether the keys of `charges` are held already or fit within their owner's bound.
     pub fn admits(&self, tenant: Option<&TenantId>, charges: &[Charge]) -> bool {
-        let mut new = charges
-            .iter()
-            .filter(|charge| needs_share(charge.key) && !self.holders.contains_key(&charge.key));
-        new.all(|charge| {
-            is_within_share(self.holdings.held(&Holder::of(tenant, charge)), self.used, self.limit)
-        })
+        for charge in charges {
+            if !is_bounded_per_owner(charge.key) || self.holders.contains_key(&charge.key) {
+                continue;
+            }
+
+            let held = self.holdings.held(&Holder::of(tenant, charge));
+            if !is_within_share(held, self.used, self.limit) {
+                return false;
+            }
+        }
+        true
     }
 
     /// Records a key that the node has begun to hold.
@@ -114,7 +124,11 @@ impl KeyShares {
     /// - `cause`: the tenant and the charges of the request that needs it.
     pub fn insert(&mut self, key: Key, cause: Option<(Option<&TenantId>, &[Charge])>) {
         self.used += 1;
-        let Some((tenant, charges)) = cause.filter(|_| needs_share(key)) else { return };
+        if !is_bounded_per_owner(key) {
+            return;
+        }
+
+        let Some((tenant, charges)) = cause else { return };
         if let Some(charge) = charges.iter().find(|charge| charge.key == key) {
             let holder = Holder::of(tenant, charge);
             self.holdings.add(&holder, 1);

@@ -1,4 +1,5 @@
-//! The account actor's loop: polls the holder when a timer expires, the replica changes or a request needs a report.
+//! The account actor's loop: polls the holder when a timer expires, the replica changes or a request needs a
+//! report.
 
 use std::collections::VecDeque;
 use std::future::{pending, poll_fn};
@@ -49,6 +50,7 @@ impl AccountManager {
         let mut changes = shared.ledger.accounts();
         let mut sending = Sending::default();
         let mut booking = Sending::default();
+
         loop {
             changes.mark_unchanged();
             let Poll { commands, local_report, was_journal_outdated, next_at } = self.poll();
@@ -57,12 +59,14 @@ impl AccountManager {
                     "the data directory is an older copy, so its usage from local shares may have been billed already; discarding that usage"
                 );
             }
+
             if let Some(report) = local_report {
                 booking.push(0, shared.ledger.send(AccountCommand::LocalReport(report)));
             }
             for command in commands {
                 sending.push(command.seq(), shared.ledger.send(command));
             }
+
             tokio::select! {
                 biased;
                 (seq, is_committed) = poll_fn(|context| sending.poll_response(context)) => {
@@ -73,6 +77,7 @@ impl AccountManager {
                 () = shared.wake.notified() => {}
                 () = self.sleep_until(next_at) => {}
             }
+
             // Other actors share this thread, and requests share the lock.
             tokio::task::yield_now().await;
         }
@@ -83,10 +88,12 @@ impl AccountManager {
         shared.update(|state| {
             let now = shared.clock.boot();
             state.wall_offset_ms = shared.clock.wall().0.wrapping_sub(now.0 / NS_PER_MS);
+
             // The node's ID can become known without a change of the accounts.
             state.accounts.mark_changed();
             state.follow_replica(&*shared.ledger, now);
             state.holder.set_protocol(shared.ledger.protocol());
+
             let poll = state.holder.poll(now);
             state.reports_sent += poll.commands.len() as u64;
             if state.holder.is_drained() {

@@ -27,9 +27,19 @@ impl AccountReservation {
         let mut holds = SmallVec::new();
         for (charge, ticket) in charges.iter().zip(tickets) {
             let has_overflowed = charge.overflow == Some(ticket.account().key);
-            let payer = charge.rule.overflow.as_ref().filter(|_| has_overflowed).unwrap_or(&charge.rule);
-            let next = charge.overflow.filter(|_| !has_overflowed && ticket.status().remaining == 0);
-            let credit = next.and_then(|key| shared.state.lock().holder.usage(key));
+            let payer = match &charge.rule.overflow {
+                Some(overflow) if has_overflowed => overflow,
+                _ => &charge.rule,
+            };
+
+            // After the last unit of the quota itself, the prepaid credit determines what the client has
+            // left.
+            let exhausts_quota = !has_overflowed && ticket.status().remaining == 0;
+            let credit = match charge.overflow {
+                Some(key) if exhausts_quota => shared.state.lock().holder.usage(key),
+                _ => None,
+            };
+
             holds.push(AccountHold {
                 shared: Arc::clone(shared),
                 rule: Arc::clone(payer),
@@ -49,8 +59,8 @@ impl AccountReservation {
     }
 }
 
-/// An admitted request's reservation in one account. If it is dropped unsettled, its amount is lost and not billed, and a
-/// concurrency slot is freed.
+/// An admitted request's reservation in one account. If it is dropped unsettled, its amount is lost and not
+/// billed, and a concurrency slot is freed.
 pub struct AccountHold {
     shared: Arc<Shared>,
     rule: Arc<AccountRule>,
@@ -75,7 +85,8 @@ impl AccountHold {
 
     /// The account that pays. `None`: a shadow quota has no room for one.
     pub fn account(&self) -> Option<AccountId> {
-        self.ticket().is_counted().then(|| self.ticket().account())
+        let ticket = self.ticket();
+        if ticket.is_counted() { Some(ticket.account()) } else { None }
     }
 
     /// The state of the quota's overflow, if this reservation has taken the last of the quota itself.
@@ -112,8 +123,8 @@ impl AccountHold {
         self.finish(Some(Settlement { used, lost, model }));
     }
 
-    /// For a concurrency slot: completes when the slot has expired because this node cannot reach the ledger. The exchange must
-    /// then end at once. `None` if it never has to.
+    /// For a concurrency slot: completes when the slot has expired because this node cannot reach the ledger.
+    /// The exchange must then end at once. `None` if it never has to.
     pub fn expired(&self) -> Option<BoxFuture<'static, ()>> {
         let epoch = self.ticket().slot_epoch()?;
         let mut epochs = self.shared.slot_epoch.subscribe();
@@ -123,6 +134,7 @@ impl AccountHold {
         }))
     }
 
+    /// Settles the ticket, unless it is settled already. `None` returns the whole reservation.
     fn finish(&mut self, settlement: Option<Settlement<'_>>) {
         if let Some(ticket) = self.ticket.take() {
             self.shared.update(|state| state.holder.settle(ticket, settlement));
@@ -132,8 +144,12 @@ impl AccountHold {
 
 impl Drop for AccountHold {
     fn drop(&mut self) {
-        let lost = self.ticket.as_ref().map_or(0, Ticket::amount);
-        self.finish(self.is_admitted.then_some(Settlement { used: 0, lost, model: None }));
+        if self.is_admitted {
+            let lost = self.ticket.as_ref().map_or(0, Ticket::amount);
+            self.finish(Some(Settlement { used: 0, lost, model: None }));
+        } else {
+            self.finish(None);
+        }
     }
 }
 

@@ -10,7 +10,8 @@ impl AccountManager {
         self.shared.update(|state| state.holder.restore_journal(records));
     }
 
-    /// Waits for changes to write. It returns the same ones until [`AccountManager::on_journal_written`]. Cancel safe.
+    /// Waits for changes to write. It returns the same ones until [`AccountManager::on_journal_written`].
+    /// Cancel safe.
     pub async fn next_journal_write(&self) -> JournalWrite {
         loop {
             if let Some(write) = self.shared.update(|state| state.holder.next_journal_write()) {

@@ -1,4 +1,5 @@
-//! Costs that are reported after the work. They are booked as the overrun of an empty reservation, so they need no lease.
+//! Costs that are reported after the work. They are booked as the overrun of an empty reservation, so they
+//! need no lease.
 
 use std::slice;
 
@@ -10,12 +11,14 @@ use state::holder::{Charge, RejectionReason, Request, Status};
 use super::{AccountCharge, AccountError, AccountManager, AccountReservation, AccountStatus};
 
 impl AccountManager {
-    /// Under an older protocol, the ledger would book a cost in an exhausted account as shadow overage, which is not billed.
+    /// Under an older protocol, the ledger would book a cost in an exhausted account as shadow overage, which
+    /// is not billed.
     pub fn accepts_reported_costs(&self) -> bool {
         self.shared.ledger.protocol().supports(Feature::Billing)
     }
 
-    /// Reserves nothing in a charge's own account, even if it is exhausted. Also returns what the account has left. Never waits.
+    /// Opens an empty reservation in a charge's own account, even if it is exhausted. Also returns what the
+    /// account has left. Never waits.
     ///
     /// # Errors
     /// This node cannot record usage of the account now.
@@ -25,19 +28,24 @@ impl AccountManager {
         charge: &AccountCharge,
         label: &dyn Fn(usize) -> Label,
     ) -> Result<(AccountReservation, u64), AccountError> {
+        // An exhausted account does not reject a shadow charge.
         let charges = [Charge { key: charge.key, overflow: None, amount: 0, is_shadow: true, wait: None }];
         let now = self.shared.clock.boot();
         let (verdict, unix_s) = self.shared.update(|state| {
             state.follow_replica(&*self.shared.ledger, now);
             (state.holder.try_reserve(now, &Request { tenant, charges: &charges, label }), state.unix_s(now))
         });
-        let counted = verdict.iter().flatten().flatten().find(|ticket| ticket.is_counted());
-        let status = counted.map(|ticket| ticket.status());
-        let Some((verdict, status)) = verdict.zip(status) else {
-            let unknown = (charge.rule.clone(), AccountStatus::new(Status::UNKNOWN, unix_s));
-            return Err(AccountError::new(RejectionReason::Undecided, vec![unknown]));
-        };
-        let left = status.limit.map_or(u64::MAX, |_| status.remaining);
-        Ok((self.conclude(slice::from_ref(charge), verdict, unix_s)?, left))
+
+        if let Some(Ok(tickets)) = verdict
+            && let Some(ticket) = tickets.iter().find(|ticket| ticket.is_counted())
+        {
+            let status = ticket.status();
+            let left = if status.limit.is_some() { status.remaining } else { u64::MAX };
+            let reservation = AccountReservation::new(&self.shared, slice::from_ref(charge), tickets, unix_s);
+            return Ok((reservation, left));
+        }
+
+        let unknown = (charge.rule.clone(), AccountStatus::new(Status::UNKNOWN, unix_s));
+        Err(AccountError::new(RejectionReason::Undecided, vec![unknown]))
     }
 }

@@ -17,9 +17,10 @@ const RETRY_SOON: Duration = Duration::from_secs(1);
 /// When to retry if the ledger has no room for another account.
 const RETRY_KEYS_FULL: Duration = Duration::from_secs(60);
 /// Only the return of the quorum or a new period helps.
-const RETRY_SHARE_SPENT: Duration = Duration::from_secs(10);
+const RETRY_LOCAL_SHARE_SPENT: Duration = Duration::from_secs(10);
 
-/// A calendar quota or a concurrency limit, compiled once for each revision. Its limits are in the replicated accounts.
+/// A calendar quota or a concurrency limit, compiled once for each revision. Its limits are in the replicated
+/// accounts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccountRule {
     pub name: QuotaName,
@@ -68,7 +69,10 @@ impl AccountCharge {
     /// The quota that a rejection's status describes. It is the credit if the request had to wait for that.
     pub(super) fn rule_of(&self, status: Status) -> &Arc<AccountRule> {
         let is_credit = status.limit.is_some() && status.period.end().is_none();
-        self.rule.overflow.as_ref().filter(|_| is_credit).unwrap_or(&self.rule)
+        match &self.rule.overflow {
+            Some(credit) if is_credit => credit,
+            _ => &self.rule,
+        }
     }
 
     pub(super) fn for_holder(&self) -> Charge {
@@ -136,12 +140,8 @@ pub struct AccountError {
 impl AccountError {
     pub(super) fn new(reason: RejectionReason, violated: Vec<(Arc<AccountRule>, AccountStatus)>) -> Self {
         let retry_after = match reason {
-            RejectionReason::Exhausted => {
-                let latest =
-                    violated.iter().try_fold(0, |latest: u64, (_, status)| Some(latest.max(status.reset_s?)));
-                latest.map(Duration::from_secs)
-            }
-            RejectionReason::ShareSpent => Some(RETRY_SHARE_SPENT),
+            RejectionReason::Exhausted => latest_reset(&violated),
+            RejectionReason::ShareSpent => Some(RETRY_LOCAL_SHARE_SPENT),
             RejectionReason::KeysFull => Some(RETRY_KEYS_FULL),
             RejectionReason::ConcurrencyExceeded
             | RejectionReason::Reserved
@@ -150,4 +150,13 @@ impl AccountError {
         };
         Self { reason, violated, retry_after }
     }
+}
+
+/// The time until all of these accounts have begun a new period. `None` if one of them never does.
+fn latest_reset(violated: &[(Arc<AccountRule>, AccountStatus)]) -> Option<Duration> {
+    let mut latest_s = 0;
+    for (_, status) in violated {
+        latest_s = status.reset_s?.max(latest_s);
+    }
+    Some(Duration::from_secs(latest_s))
 }

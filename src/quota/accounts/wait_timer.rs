@@ -10,7 +10,8 @@ use world::BootNs;
 
 use super::{AccountCharge, Shared, State};
 
-/// Records the wait when it is dropped, so that a request whose client disconnects counts too. That takes the lock.
+/// Records the wait when it is dropped, so that a request whose client disconnects counts too. That takes the
+/// lock.
 pub(super) struct WaitTimer<'a> {
     shared: &'a Shared,
     since: BootNs,

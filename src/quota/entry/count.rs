@@ -1,4 +1,5 @@
-//! A key's remaining count, cached so that a request which spends from a lease or a rate share need not read the replica.
+//! A key's remaining count, cached so that a request which spends from a lease or a rate share need not read
+//! the replica.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 

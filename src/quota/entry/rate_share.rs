@@ -10,7 +10,7 @@ use world::BootNs;
 use crate::rate_share_cell::RateShareCell;
 
 #[derive(Debug, Default)]
-pub struct PublishedShare {
+pub struct PublishedRateShare {
     cell: ArcSwapOption<RateShareCell>,
     /// Whether there is a cell, which is cheaper to read.
     is_open: AtomicBool,
@@ -20,7 +20,7 @@ pub struct PublishedShare {
     spent: AtomicU64,
 }
 
-impl PublishedShare {
+impl PublishedRateShare {
     pub fn is_open(&self) -> bool {
         self.is_open.load(Relaxed)
     }
@@ -46,10 +46,12 @@ impl PublishedShare {
         let cell = self.cell.load();
         let Some(cell) = cell.as_ref() else { return false };
         let Some(taken) = cell.take(cost, now.0) else { return false };
+
         if !pay_others() {
             cell.undo(taken);
             return false;
         }
+
         self.taken.fetch_add(cost.into(), Relaxed);
         self.spent.store(taken.spent, Relaxed);
         true

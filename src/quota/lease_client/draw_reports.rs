@@ -1,7 +1,7 @@
 //! When this node reports its draws.
 //!
-//! One report is in flight at a time, and is resent unchanged until the node's replica has applied it. All nodes send theirs just
-//! before the same instants of cluster time, so that they share one log entry.
+//! One report is in flight at a time, and is resent unchanged until the node's replica has applied it. All
+//! nodes send theirs just before the same instants of cluster time, so that they share one log entry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,7 +61,8 @@ impl LeaseClient {
         if Arc::ptr_eq(&self.replica, replica) {
             return;
         }
-        // Freed after the lock is released.
+
+        // Declared before the guard, so that the old replica is freed after the lock is released.
         let _previous = std::mem::replace(&mut self.replica, Arc::clone(replica));
         let mut draws = self.draws.lock();
         draws.set_replica(Arc::clone(replica));
@@ -76,20 +77,21 @@ impl LeaseClient {
         self.reports.has_permit = has_permit;
 
         let is_applied = |sent: &mut InFlight| sent.report.seq <= permits.last_report(session);
-        if let Some(applied) = self.reports.in_flight.take_if(is_applied) {
-            draws.booked(&applied.report);
-            let is_refused = !has_permit && !applied.report.is_last;
-            if is_refused && !self.reports.is_refused {
-                tracing::warn!(
-                    "this node may not draw tokens, because nodes have failed repeatedly; its rate-limited requests wait for \
-                     the leader for up to 3 minutes. Look for a node that keeps crashing or lagging"
-                );
-            }
-            self.reports.is_refused = is_refused;
-            if has_permit && !self.draining {
-                // The ledger counts from its stamp, which may belong to the first attempt.
-                draws.permit_until(applied.first_sent.plus(TTL_NODE));
-            }
+        let Some(applied) = self.reports.in_flight.take_if(is_applied) else { return };
+        draws.booked(&applied.report);
+
+        let is_refused = !has_permit && !applied.report.is_last;
+        if is_refused && !self.reports.is_refused {
+            tracing::warn!(
+                "this node may not draw tokens, because nodes have failed repeatedly; its rate-limited requests wait for \
+                 the leader for up to 3 minutes. Look for a node that keeps crashing or lagging"
+            );
+        }
+        self.reports.is_refused = is_refused;
+
+        if has_permit && !self.draining {
+            // The ledger counts from its stamp, which may belong to the first attempt.
+            draws.permit_until(applied.first_sent.plus(TTL_NODE));
         }
     }
 
@@ -117,7 +119,14 @@ impl LeaseClient {
         if let Some(in_flight) = &reports.in_flight {
             return Some(in_flight.resend_at);
         }
-        self.wants_permit().then(|| reports.periodic_at.min(reports.early_at.unwrap_or(BootNs(u64::MAX))))
+        if !self.wants_permit() {
+            return None;
+        }
+
+        match reports.early_at {
+            Some(early_at) => Some(early_at.min(reports.periodic_at)),
+            None => Some(reports.periodic_at),
+        }
     }
 
     /// Sends or resends a report if one is due.
@@ -154,10 +163,11 @@ impl LeaseClient {
         if !self.wants_permit() {
             draws.permit_until(BootNs(0));
             draws.flush();
-            return self.reports.has_permit.then_some(ReportPace::Immediate);
+            // A last report returns the permit.
+            return if self.reports.has_permit { Some(ReportPace::Immediate) } else { None };
         }
 
-        // Some request needs the tokens that are set aside for this node.
+        // After a new constraint, the leader needs the tokens that are set aside for this node.
         let reports = &mut self.reports;
         let constraint = self.replica.ledger().draw_version().constraint;
         if reports.has_permit && constraint > reports.flushed_constraint {
@@ -166,9 +176,14 @@ impl LeaseClient {
             return Some(ReportPace::Immediate);
         }
 
-        let needed = if draws.is_permitted(now) { draws.pace() } else { None };
-        let early_at = needed.map(|pace| self.replica.next_tick(now, pace.interval()));
-        reports.early_at = early_at.map(|at| at.min(reports.early_at.unwrap_or(at)));
+        // Urgent draws are reported at the next tick of their pace, unless an earlier report is scheduled.
+        let urgent_pace = if draws.is_permitted(now) { draws.pace() } else { None };
+        if let Some(pace) = urgent_pace {
+            let tick = self.replica.next_tick(now, pace.interval());
+            reports.early_at = Some(reports.early_at.unwrap_or(tick).min(tick));
+        } else {
+            reports.early_at = None;
+        }
         let is_early_due = reports.early_at.is_some_and(|at| now >= at);
 
         // Two estimates of the same tick differ slightly, and must not cause two reports.
@@ -178,16 +193,19 @@ impl LeaseClient {
                 self.replica.next_tick(now.plus(DRAWS_REPORTED_EVERY / 4), DRAWS_REPORTED_EVERY);
             draws.flush();
             let usual = if draws.is_permitted(now) { ReportPace::Regular } else { ReportPace::Immediate };
-            return Some(needed.unwrap_or(usual));
+            return Some(urgent_pace.unwrap_or(usual));
         }
-        if is_early_due { needed } else { None }
+
+        if is_early_due { urgent_pace } else { None }
     }
 
-    /// Reports the leases that waiting requests have spent, in the same log entry as the draws. Their batch follows a moment
-    /// later, because the leader delays it only if it has the draws already.
+    /// Reports the leases that waiting requests have spent, in the same log entry as the draws. Their batch
+    /// follows a moment later, because the leader delays it only if it has the draws already.
     fn report_spent_leases(&mut self, now: BootNs) {
         for key in std::mem::take(&mut self.spent_leases) {
-            if let Some(state) = self.keys.get_mut(&key).filter(|state| state.has_unreported_spends()) {
+            if let Some(state) = self.keys.get_mut(&key)
+                && state.has_unreported_spends()
+            {
                 state.must_report = true;
                 self.schedule_check(key, now.plus(ReportPace::LEAD / 4));
             }

@@ -1,7 +1,7 @@
 //! Express batches, which spare an infrequent caller the wait for the regular batch in flight.
 //!
-//! A key is in at most one batch in flight, so each key still alternates between one report and its reply. Rate shares, which are
-//! renewed together, stay in regular batches.
+//! A key is in at most one batch in flight, so each key still alternates between one report and its reply.
+//! Rate shares, which are renewed together, stay in regular batches.
 
 use std::time::Duration;
 
@@ -10,7 +10,8 @@ use world::BootNs;
 
 use super::LeaseClient;
 
-/// A key whose requests wait more often than this, or that has a lease, is busy, and does better in the larger regular batches.
+/// A key whose requests wait more often than this, or that has a lease, is busy, and does better in the
+/// larger regular batches.
 const QUIET_MIN: Duration = Duration::from_millis(500);
 
 impl LeaseClient {
@@ -26,7 +27,7 @@ impl LeaseClient {
             && let Some(key) = self.express.pop_first()
         {
             let Some(state) = self.keys.get_mut(&key) else { continue };
-            let is_busy = now < state.ask_at.plus(QUIET_MIN) || state.has_lease();
+            let is_busy = now < state.request_from.plus(QUIET_MIN) || state.has_lease();
             if !is_busy && !state.queue.is_empty() && !self.session.is_in_flight(key) {
                 state.observe(now, self.session.cycle);
                 items.extend(self.close_key(key, now));

@@ -15,12 +15,14 @@ use crate::entry::Entry;
 
 /// Demand is measured over at least this time.
 const WINDOW: Duration = Duration::from_secs(2);
-/// The wait after a denied or returned share doubles from [`WINDOW`] up to this, for a key that does better with leases.
+/// The wait after a denied or returned share doubles from [`WINDOW`] up to this, for a key that does better
+/// with leases.
 const BACKOFF_MAX: Duration = Duration::from_secs(32);
 /// An unused share is kept for as long as it was in use, within these bounds.
 const IDLE_MIN: Duration = Duration::from_secs(4);
 const IDLE_MAX: Duration = Duration::from_secs(30);
-/// The preferred size for a low demand, whose random peaks are far above its average. Three nodes can each have this.
+/// The preferred size for a low demand, whose random peaks are far above its average. Three nodes can each
+/// have this.
 const PARTS_USUAL: u8 = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,13 +42,13 @@ enum Status {
 }
 
 #[derive(Debug)]
-pub(crate) struct KeyShare {
+pub(crate) struct KeyRateShare {
     status: Status,
     window_start: BootNs,
     /// Tokens requested in the window, whatever paid for them.
     demand: Tokens,
     /// The part of `demand` that the share did not pay.
-    unshared: Tokens,
+    uncovered_demand: Tokens,
     /// A lease was needed in the window.
     has_leased: bool,
     last_used: BootNs,
@@ -54,7 +56,7 @@ pub(crate) struct KeyShare {
     backoff: Duration,
 }
 
-impl KeyShare {
+impl KeyRateShare {
     pub fn new(now: BootNs) -> Self {
         Self {
             status: Status::None,
@@ -62,7 +64,7 @@ impl KeyShare {
             demand: 0,
             has_leased: false,
             last_used: now,
-            unshared: 0,
+            uncovered_demand: 0,
             request_from: now,
             backoff: WINDOW,
         }
@@ -87,10 +89,10 @@ impl KeyShare {
     }
 
     /// Records the tokens that the share has paid, and those that were requested beside it.
-    pub fn record(&mut self, from_share: Tokens, others: Tokens, now: BootNs) {
-        self.demand += from_share + others;
-        self.unshared += others;
-        if from_share > 0 {
+    pub fn record(&mut self, from_rate_share: Tokens, others: Tokens, now: BootNs) {
+        self.demand += from_rate_share + others;
+        self.uncovered_demand += others;
+        if from_rate_share > 0 {
             self.last_used = now;
         }
     }
@@ -106,14 +108,17 @@ impl KeyShare {
         if now < self.window_start.plus(WINDOW) {
             return;
         }
+
         let limit = entry.limit();
+        // A rate share must cover 1.5 times the demand, and preferably covers 2.5 times.
         let parts_min = self.parts_for(150, &limit, now);
-        let needs_more = self.has_leased || self.unshared >= BUSY_DRAWS.into();
+        let needs_more = self.has_leased || self.uncovered_demand >= BUSY_DRAWS.into();
+
         match self.status {
             Status::None if is_eligible && needs_more && now >= self.request_from => {
-                let equal = SHARED_PARTS_MAX / u8::try_from(gateways).unwrap_or(u8::MAX);
+                let parts_per_node = SHARED_PARTS_MAX / u8::try_from(gateways).unwrap_or(u8::MAX);
                 let parts_max =
-                    self.parts_for(250, &limit, now).clamp(equal.min(PARTS_USUAL), SHARED_PARTS_MAX);
+                    self.parts_for(250, &limit, now).clamp(parts_per_node.min(PARTS_USUAL), SHARED_PARTS_MAX);
                 if share_limit(&limit, parts_min).is_some() {
                     self.status = Status::Pending { spent: 0, parts_min, parts_max };
                 }
@@ -123,17 +128,21 @@ impl KeyShare {
                 if in_use >= BACKOFF_MAX {
                     self.backoff = WINDOW;
                 }
+
                 let is_idle = now >= self.last_used.plus(in_use.clamp(IDLE_MIN, IDLE_MAX));
-                if is_idle || needs_more && parts_min > grant.parts {
+                let is_too_small = needs_more && parts_min > grant.parts;
+                if is_idle || is_too_small {
                     self.close(entry, now);
                 }
             }
             Status::None | Status::Pending { .. } => {}
         }
+
         self.begin_window(now);
     }
 
-    /// The parts whose rate is `percent` of the window's demand, rounded up.
+    /// The parts whose rate is `percent` of the window's demand, rounded up. Under a limit of 320/s, each of
+    /// the 32 parts is 10/s, so 150 % of a demand of 20/s takes 3 parts.
     fn parts_for(&self, percent: u8, limit: &Limit, now: BootNs) -> u8 {
         let wanted = (u128::from(self.demand) * u128::from(percent) * u128::from(PARTS))
             .saturating_mul(limit.per_ns.into());
@@ -144,7 +153,7 @@ impl KeyShare {
     fn begin_window(&mut self, now: BootNs) {
         self.window_start = now;
         self.demand = 0;
-        self.unshared = 0;
+        self.uncovered_demand = 0;
         self.has_leased = false;
     }
 
@@ -154,7 +163,7 @@ impl KeyShare {
         Some(ShareRequest { key, spent, parts_min, parts_max })
     }
 
-    /// Handles the reply to [`KeyShare::request`].
+    /// Handles the reply to [`KeyRateShare::request`].
     pub fn on_reply(&mut self, grant: Option<ShareGrant>, now: BootNs) {
         if let Some(grant) = grant {
             self.status = Status::Held { grant, since: now };
@@ -171,14 +180,14 @@ impl KeyShare {
     pub fn close(&mut self, entry: &Entry, now: BootNs) {
         if self.limit().is_some() {
             tracing::debug!(target: HISTORY, "rate shares returned");
-            self.status = Status::Pending { spent: entry.share.close(now), parts_min: 0, parts_max: 0 };
+            self.status = Status::Pending { spent: entry.rate_share.close(now), parts_min: 0, parts_max: 0 };
         }
     }
 
     /// Drops a share that has expired in the ledger, or will do so.
     pub fn forget(&mut self, entry: &Entry) {
-        entry.share.close(BootNs(0));
-        entry.share.returned();
+        entry.rate_share.close(BootNs(0));
+        entry.rate_share.returned();
         self.status = Status::None;
     }
 }

@@ -15,8 +15,8 @@ use state::lease::ShareRequest;
 use world::BootNs;
 
 pub use self::reply::ReplyEffect;
-use super::key_rate_share::KeyShare;
-use super::local_share::Share;
+use super::key_rate_share::KeyRateShare;
+use super::local_share::LocalShare;
 use super::waiter::WaiterId;
 use crate::entry::Entry;
 use crate::pace::{Cycle, Demand};
@@ -25,18 +25,22 @@ use crate::rejection::LeaderRejection;
 use crate::reservation::Reservation;
 use crate::rule::{Charge, QuotaRule};
 
+/// The shortest time between two prefetches of a key.
 const PREFETCH_GAP: Duration = Duration::from_millis(10);
 /// A key that holds nothing is dropped after this time without a request.
 const LINGER: Duration = Duration::from_secs(5);
-/// Checks that are not urgent are rounded up to a multiple of this, so that many keys share one timer and one batch.
+/// Checks that are not urgent are rounded up to a multiple of this, so that many keys share one timer and one
+/// batch.
 const TICK: Duration = Duration::from_millis(25);
-/// A key with scarce tokens prefetches once its requests have waited for this many batches within [`BUSY_WINDOW`].
+/// A key with scarce tokens prefetches once its requests have waited for this many batches within
+/// [`BUSY_WINDOW`].
 const BUSY_WAITS: u8 = 3;
-/// A key without a rate share prefetches from this demand on, in tokens per second, because draws take a lock that all keys share.
+/// A key without a rate share prefetches from this demand on, in tokens per second, because draws take a lock
+/// that all keys share.
 const HOT_PER_S: Tokens = 200;
 const BUSY_WINDOW: Duration = Duration::from_secs(2);
-/// In a bucket with plenty of tokens, an idle key keeps its lease for as long as it was in use, within these bounds. A flood of
-/// new keys returns its leases soon, and a tenant's pause between two requests does not.
+/// In a bucket with plenty of tokens, an idle key keeps its lease for as long as it was in use, within these
+/// bounds. A flood of new keys returns its leases soon, and a tenant's pause between two requests does not.
 const IDLE_LEASE_MIN: Duration = Duration::from_secs(1);
 const IDLE_LEASE_MAX: Duration = Duration::from_secs(3);
 
@@ -47,39 +51,46 @@ pub struct KeyState {
     /// Waiting requests that lack tokens of this key, oldest first.
     pub(crate) queue: BTreeSet<WaiterId>,
     /// Waiting requests that are charged to this key, whether they lack its tokens or another's.
-    pub(crate) wanted_by: u32,
+    pub(crate) waiter_count: u32,
     /// Cost of the requests in the queue.
     pub(crate) queued_cost: Tokens,
-    pub(crate) share: Option<Share>,
-    pub(crate) rate_share: KeyShare,
+    pub(crate) local_share: Option<LocalShare>,
+    pub(crate) rate_share: KeyRateShare,
     /// At the last reply, some node had a rate share of the key.
-    pub(crate) has_shares_out: bool,
+    pub(crate) has_rate_shares_out: bool,
     /// A rate share has replaced the lease, which is still to be returned.
     is_lease_replaced: bool,
     has_late_costs: bool,
     /// When its next check is scheduled.
     pub(crate) check_at: Option<BootNs>,
+    /// The leader has recalled tokens since the last item.
     pub(crate) recalled: bool,
+    /// The next batch needs an item for this key, even if nothing else is due.
     pub(crate) must_report: bool,
     lid: Option<LeaseId>,
     /// Tokens granted under `lid`, less those that were returned or voided. Those of them that are not held
     /// were spent.
     issued: Tokens,
     spent_reported: Tokens,
+    /// How long this node may spend a lease after requesting it.
     ttl_node: Duration,
     demand: Demand,
     /// Long-term demand, for status and alerts.
     steady: Demand,
+    /// The tokens held at the last check, without late costs. The decrease since then is demand.
     free_seen: Tokens,
     first_wanted: BootNs,
     last_wanted: BootNs,
     last_report: BootNs,
-    pub(crate) ask_at: BootNs,
-    /// Tokens that the leader rejected last. A request that lacks fewer does not wait for `ask_at`.
+    /// The earliest time at which tokens are requested for waiting requests or for a debt.
+    pub(crate) request_from: BootNs,
+    /// Tokens that the leader rejected last. A request that lacks fewer does not wait for `request_from`.
     rejected: Tokens,
     prefetch_from: BootNs,
     renew_from: BootNs,
+    /// The ledger's bucket is nearly empty, so spends are reported at once.
     tight: bool,
+    /// The ledger's bucket is not low, so the node holds more tokens and sends fewer batches.
     plenty: bool,
     /// The last item requested tokens for waiting requests or for a debt.
     has_requested: bool,
@@ -105,11 +116,11 @@ impl KeyState {
             entry,
             rule,
             queue: BTreeSet::new(),
-            wanted_by: 0,
+            waiter_count: 0,
             queued_cost: 0,
-            share: None,
-            rate_share: KeyShare::new(now),
-            has_shares_out: false,
+            local_share: None,
+            rate_share: KeyRateShare::new(now),
+            has_rate_shares_out: false,
             is_lease_replaced: false,
             has_late_costs: false,
             check_at: None,
@@ -125,7 +136,7 @@ impl KeyState {
             first_wanted: now,
             last_wanted: now,
             last_report: now,
-            ask_at: BootNs(0),
+            request_from: BootNs(0),
             rejected: 0,
             prefetch_from: BootNs(0),
             renew_from: BootNs(0),
@@ -152,34 +163,37 @@ impl KeyState {
         self.lid.is_some() || self.rate_share.is_outstanding()
     }
 
-    /// Whether a waiting request can count on the rate share. Those in this key's queue cannot: all would count on the same tokens.
-    pub(crate) fn can_defer_to_share(&self, id: WaiterId, charge: &Charge, now: BootNs) -> bool {
-        self.entry.share.is_open()
+    /// Whether a waiting request can count on the rate share. Those in this key's queue cannot: all would
+    /// count on the same tokens.
+    pub(crate) fn can_defer_to_rate_share(&self, id: WaiterId, charge: &Charge, now: BootNs) -> bool {
+        self.entry.rate_share.is_open()
             && self.entry.may_pay_unleased(charge)
             && !self.queue.contains(&id)
-            && self.entry.share.has_plenty(charge.cost, now)
+            && self.entry.rate_share.has_plenty(charge.cost, now)
     }
 
-    pub(crate) fn open_share(&mut self, cell: RateShareCell) {
-        self.entry.share.open(cell);
+    pub(crate) fn open_rate_share(&mut self, cell: RateShareCell) {
+        self.entry.rate_share.open(cell);
         self.is_lease_replaced = true;
         self.outgrows_draws = false;
     }
 
     /// The key's rate share item for the next batch, if any. Call [`KeyState::observe`] first.
-    pub(crate) fn share_request(
+    pub(crate) fn rate_share_request(
         &mut self,
         key: Key,
         gateways: u64,
-        drain: bool,
+        is_draining: bool,
         now: BootNs,
     ) -> Option<ShareRequest> {
-        if (drain || self.recalled) && self.rate_share.is_outstanding() {
+        if (is_draining || self.recalled) && self.rate_share.is_outstanding() {
             self.rate_share.close(&self.entry, now);
+            // The recall stays pending only if there is also a lease to return.
             self.recalled &= self.lid.is_some();
         }
+
         let is_in_use = now < self.last_wanted.plus(IDLE_LEASE_MIN);
-        let is_eligible = is_in_use && self.plenty && !(drain || self.recalled || self.has_late_costs);
+        let is_eligible = is_in_use && self.plenty && !(is_draining || self.recalled || self.has_late_costs);
         self.rate_share.review(&self.entry, is_eligible, gateways, now);
         self.rate_share.request(key)
     }
@@ -187,18 +201,19 @@ impl KeyState {
     /// Reserves the tokens of `charge` in the lease. Returns false if it has too few.
     pub(crate) fn reserve(
         &mut self,
-        hold: &mut Reservation<Arc<Entry>>,
+        reservation: &mut Reservation<Arc<Entry>>,
         index: usize,
         charge: &Charge,
     ) -> bool {
         if charge.is_late {
             self.has_late_costs = true;
-            hold.reserve_late(index, &self.entry, charge)
+            reservation.reserve_late(index, &self.entry, charge)
         } else {
-            hold.reserve(index, Arc::clone(&self.entry), charge.cost)
+            reservation.reserve(index, Arc::clone(&self.entry), charge.cost)
         }
     }
 
+    /// Whether the bucket takes more than a minute to fill, as under `100/1d`. Its leases are capped.
     fn is_slow(&self) -> bool {
         lease_cap(&self.entry.limit()).is_some()
     }
@@ -222,6 +237,7 @@ impl KeyState {
         self.demand.time_of(burst.div_ceil(2), Duration::from_millis(250), Duration::from_secs(3))
     }
 
+    /// How often spends are reported: the refill time of a twentieth of the burst, from 10 to 500 ms.
     fn report_interval(&self) -> Duration {
         let limit = self.entry.limit();
         let ns = u128::from(limit.burst) * u128::from(limit.per_ns) / (20 * u128::from(limit.tokens.max(1)));
@@ -229,7 +245,8 @@ impl KeyState {
             .clamp(Duration::from_millis(10), Duration::from_millis(500))
     }
 
-    fn idle_return(&self) -> Duration {
+    /// How long after the key's last request its tokens are returned.
+    fn idle_timeout(&self) -> Duration {
         if self.plenty {
             Duration::from_nanos(self.last_wanted.since(self.first_wanted))
                 .clamp(IDLE_LEASE_MIN, IDLE_LEASE_MAX)
@@ -244,6 +261,7 @@ impl KeyState {
         let refunded = self.take_refunded();
         let free = self.entry.cell.held().without_late();
         let taken = self.free_seen.saturating_add(refunded).saturating_sub(free);
+
         // A key with tokens is checked often, so taken tokens are recent. Missed requests may be noticed much
         // later, so they keep the key alive only from their own time.
         if taken > 0 {
@@ -251,20 +269,29 @@ impl KeyState {
         } else if missed > 0 {
             self.last_wanted = self.last_wanted.max(missed_at);
         }
+
         self.demand.record(taken + missed, now.0);
-        let from_share = self.entry.share.poll_taken();
-        self.rate_share.record(from_share, taken + missed, now);
-        self.steady.record(taken + missed + from_share, now.0);
+        let from_rate_share = self.entry.rate_share.poll_taken();
+        self.rate_share.record(from_rate_share, taken + missed, now);
+        self.steady.record(taken + missed + from_rate_share, now.0);
         self.entry.set_wanted(self.steady.per_ks());
         self.free_seen = free;
-        let from = if self.tight { BootNs(0) } else { self.prefetch_from };
-        let low = match self.low(cycle) {
-            low if self.tight => low.max(1),
+
+        self.set_wake_conditions(cycle);
+    }
+
+    /// Publishes when a request must wake the manager.
+    fn set_wake_conditions(&self, cycle: Cycle) {
+        let low_watermark = self.low_watermark(cycle);
+        if self.tight {
+            self.entry.set_low(low_watermark.max(1), BootNs(0));
+        } else if self.is_relaxed() {
             // A check is scheduled for when the tokens run low, so only a surge has to wake the manager.
-            low if self.is_relaxed() => (low / 2).max(2),
-            low => low,
-        };
-        self.entry.set_low(low, from);
+            self.entry.set_low((low_watermark / 2).max(2), self.prefetch_from);
+        } else {
+            self.entry.set_low(low_watermark, self.prefetch_from);
+        }
+
         self.entry.set_wakes_on_settle(self.tight || self.is_slow());
     }
 
@@ -277,10 +304,11 @@ impl KeyState {
         refunded
     }
 
-    fn low(&self, cycle: Cycle) -> Tokens {
+    /// The number of free tokens below which the key prefetches.
+    fn low_watermark(&self, cycle: Cycle) -> Tokens {
         if self.plenty {
-            // When a node fails, the others get its requests. So the smallest lease must last longer than a failover at the
-            // old rate.
+            // When a node fails, the others get its requests. So the smallest lease must last longer than a
+            // failover at the old rate.
             (self.demand.within(self.horizon()) / 4 * 3).max(2)
         } else {
             self.demand.within(cycle.get() * 2)
@@ -288,15 +316,18 @@ impl KeyState {
     }
 
     /// The limit has changed, so rejections under the old one no longer apply.
-    pub(crate) fn changed(&mut self) {
+    pub(crate) fn on_limit_changed(&mut self) {
         self.entry.clear_rejection();
         self.entry.count.invalidate();
         self.undecided = None;
-        (self.prefetch_from, self.ask_at, self.must_report) = (BootNs(0), BootNs(0), true);
+
+        self.prefetch_from = BootNs(0);
+        self.request_from = BootNs(0);
+        self.must_report = true;
     }
 
     /// A waiting request got its tokens. If the demand includes it already, it is not counted again.
-    pub(crate) fn served(&mut self, cost: u32, counted: bool) {
+    pub(crate) fn on_served(&mut self, cost: u32, counted: bool) {
         if counted {
             self.free_seen = self.free_seen.saturating_sub(u64::from(cost));
         }
@@ -319,6 +350,7 @@ impl KeyState {
             self.waits = 0;
             self.waits_since = now;
         }
+
         self.waits = self.waits.saturating_add(1);
         self.outgrows_draws |= self.waits >= BUSY_WAITS || !is_scarce(&self.entry.limit());
     }
@@ -328,17 +360,20 @@ impl KeyState {
         if !self.may_draw || self.has_late_costs {
             return true;
         }
+
         let limit = self.entry.limit();
         if !is_prefetched(&limit) {
             // A limit such as `500/1d` has no draws, so each request of a burst would wait.
             return self.outgrows_draws && self.is_slow() && draw_size(&limit, 1) == 0;
         }
+
         let is_hot =
             self.demand.within(Duration::from_secs(1)) >= HOT_PER_S && !self.rate_share.is_outstanding();
         self.outgrows_draws || is_hot
     }
 
-    /// Whether the key refills so slowly that its spends can wait for the next report of draws, and share that log entry.
+    /// Whether the key refills so slowly that its spends can wait for the next report of draws, and share
+    /// that log entry.
     pub(crate) fn reports_with_draws(&self) -> bool {
         !is_prefetched(&self.entry.limit()) && !self.prefetches()
     }
@@ -371,8 +406,8 @@ impl KeyState {
 
     /// Drops the lease and its tokens: its session or its quota is gone.
     pub(crate) fn forget_lease(&mut self) {
-        self.entry.cell.new_lease(0, 0);
-        (self.lid, self.issued, self.spent_reported, self.free_seen) = (None, 0, 0, 0);
+        self.replace_lease(None, 0, BootNs(0));
+        self.free_seen = 0;
     }
 
     /// Nothing to report, no waiting requests, and no recent ones.
@@ -388,35 +423,56 @@ impl KeyState {
 
     /// When to check after a request has found few tokens in the lease, or none. `None`: at once.
     pub(crate) fn deferred_check(&self, now: BootNs) -> Option<BootNs> {
-        let is_urgent = !self.queue.is_empty() || self.entry.cell.debt() > 0;
-        (!is_urgent && self.is_relaxed()).then(|| next_tick(now))
+        if self.lacks_tokens() || !self.is_relaxed() {
+            return None;
+        }
+        Some(next_tick(now))
+    }
+
+    /// Whether waiting requests or a debt need tokens.
+    fn lacks_tokens(&self) -> bool {
+        !self.queue.is_empty() || self.entry.cell.debt() > 0
     }
 
     /// When to check again, after a check that found nothing to report.
     pub(crate) fn next_check(&self, now: BootNs, cycle: Cycle) -> BootNs {
         let held = self.entry.cell.held();
-        let soonest = if self.entry.cell.is_settled() { Duration::from_millis(10) } else { LINGER };
-        let forgotten_at = next_tick(self.last_wanted.plus(LINGER).max(now.plus(soonest)));
-        let review_at = self.rate_share.next_review();
-        let mut at = match self.rate_share.limit() {
-            Some(_) => review_at,
-            // Draws do not wake the lease client, so only a review notices their demand.
-            None if self.may_draw && self.plenty && now < review_at => review_at.min(forgotten_at),
-            None => forgotten_at,
-        };
+        let mut check_at = self.next_idle_check(now);
+
         if held.total() > 0 || self.has_unreported_spends() {
-            let interval = self.report_interval().min(self.idle_return());
-            at = at.min(if self.is_relaxed() {
-                let above_low = held.tokens.saturating_sub(self.low(cycle));
-                next_tick(now.plus(self.demand.time_of(above_low + 1, TICK, interval)))
+            let interval = self.report_interval().min(self.idle_timeout());
+            let lease_check_at = if self.is_relaxed() {
+                let spare_tokens = held.tokens.saturating_sub(self.low_watermark(cycle));
+                let runs_low_in = self.demand.time_of(spare_tokens + 1, TICK, interval);
+                next_tick(now.plus(runs_low_in))
             } else {
                 now.plus(interval)
-            });
+            };
+            check_at = check_at.min(lease_check_at);
         }
-        if !self.queue.is_empty() || self.entry.cell.debt() > 0 {
-            at = at.min(self.ask_at.max(now.plus(Duration::from_millis(1))));
+
+        if self.lacks_tokens() {
+            let retry_at = self.request_from.max(now.plus(Duration::from_millis(1)));
+            check_at = check_at.min(retry_at);
         }
-        at
+        check_at
+    }
+
+    /// When even a key without leased tokens is checked: to review its rate share, or to drop the key.
+    fn next_idle_check(&self, now: BootNs) -> BootNs {
+        let delay_min = if self.entry.cell.is_settled() { Duration::from_millis(10) } else { LINGER };
+        let forget_at = next_tick(self.last_wanted.plus(LINGER).max(now.plus(delay_min)));
+        let review_at = self.rate_share.next_review();
+
+        let holds_rate_share = self.rate_share.limit().is_some();
+        if holds_rate_share {
+            review_at
+        } else if self.may_draw && self.plenty && now < review_at {
+            // Draws do not wake the lease client, so only a review notices their demand.
+            review_at.min(forget_at)
+        } else {
+            forget_at
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! The bucket behind `on_quorum_loss: local-share`: rate r/N and burst ⌊B/N⌋, at least 1.
 //!
-//! It is never reset, so that a gateway cannot create tokens by leaving and joining. N is the number of gateways in the last view.
+//! It is never reset, so that a gateway cannot create tokens by leaving and joining. N is the number of
+//! gateways in the last view.
 
 use std::time::Duration;
 
@@ -9,14 +10,14 @@ use world::BootNs;
 
 /// One key's local bucket. Counts in token-fractions of `1 / (per_ns · N)`, so nothing is rounded away.
 #[derive(Clone, Copy, Debug)]
-pub struct Share {
+pub struct LocalShare {
     tokens: u64,
     /// Fraction of a token, in units of 1/(per_ns · N).
     rest: u128,
     at: BootNs,
 }
 
-impl Share {
+impl LocalShare {
     /// Empty since the start of the process.
     pub fn new(process_start: BootNs) -> Self {
         Self::holding(0, process_start)
@@ -34,25 +35,26 @@ impl Share {
     /// Takes `cost`, or nothing.
     pub fn take(&mut self, cost: u32, now: BootNs, limit: Limit, gateways: u64) -> bool {
         self.refill(now, limit, gateways);
-        let left = self.tokens.checked_sub(u64::from(cost));
-        self.tokens = left.unwrap_or(self.tokens);
-        left.is_some()
+        let Some(left) = self.tokens.checked_sub(u64::from(cost)) else { return false };
+        self.tokens = left;
+        true
     }
 
-    /// The time from the last [`Share::take`] until it holds `cost` tokens. `None` if `cost` exceeds its
+    /// The time from the last [`LocalShare::take`] until it holds `cost` tokens. `None` if `cost` exceeds its
     /// burst.
     pub fn wait(&self, cost: u32, limit: Limit, gateways: u64) -> Option<Duration> {
         let cost = u64::from(cost);
         if cost > burst(limit, gateways) {
             return None;
         }
-        let per = u128::from(limit.per_ns) * u128::from(gateways.max(1));
-        let lacking = u128::from(cost.saturating_sub(self.tokens)) * per;
+
+        let units_per_token = u128::from(limit.per_ns) * u128::from(gateways.max(1));
+        let lacking = u128::from(cost.saturating_sub(self.tokens)) * units_per_token;
         let ns = lacking.saturating_sub(self.rest).div_ceil(u128::from(limit.tokens.max(1)));
         Some(Duration::from_nanos(u64::try_from(ns).unwrap_or(u64::MAX)))
     }
 
-    /// Returns what [`Share::take`] took for a request that was not admitted.
+    /// Returns what [`LocalShare::take`] took for a request that was not admitted.
     pub fn put_back(&mut self, cost: u32) {
         self.tokens += u64::from(cost);
     }
@@ -63,16 +65,19 @@ impl Share {
     }
 
     fn refill(&mut self, now: BootNs, limit: Limit, gateways: u64) {
-        let per = u128::from(limit.per_ns) * u128::from(gateways.max(1));
-        let fresh = u128::from(now.since(self.at)) * u128::from(limit.tokens) + self.rest;
+        let units_per_token = u128::from(limit.per_ns) * u128::from(gateways.max(1));
+        let new_units = u128::from(now.since(self.at)) * u128::from(limit.tokens) + self.rest;
         self.at = self.at.max(now);
+
         let burst = burst(limit, gateways);
         // Most shares are full again at each use, which needs no division.
-        if fresh >= u128::from(burst.saturating_sub(self.tokens)).saturating_mul(per) {
-            (self.tokens, self.rest) = (burst, 0);
+        let units_until_full = u128::from(burst.saturating_sub(self.tokens)).saturating_mul(units_per_token);
+        if new_units >= units_until_full {
+            self.tokens = burst;
+            self.rest = 0;
         } else {
-            self.tokens += u64::try_from(fresh / per).expect("less than the burst");
-            self.rest = fresh % per;
+            self.tokens += u64::try_from(new_units / units_per_token).expect("less than the burst");
+            self.rest = new_units % units_per_token;
         }
     }
 }
@@ -89,7 +94,7 @@ mod tests {
     fn a_local_share_starts_empty_and_fills_at_its_part_of_the_rate() {
         // given 10 per second with a burst of 10, on 5 gateways, from instant 0
         let limit = Limit { tokens: 10, per_ns: 1_000_000_000, burst: 10 };
-        let mut share = Share::new(BootNs(0));
+        let mut share = LocalShare::new(BootNs(0));
         // when tokens are taken at once, after half a second, and much later
         let at_once = share.take(1, BootNs(0), limit, 5);
         let later = share.take(1, BootNs(500_000_000), limit, 5);
@@ -102,7 +107,7 @@ mod tests {
     fn an_empty_share_predicts_its_next_token() {
         // given 10 per second with a burst of 10 on 5 gateways: two per second with burst 2
         let limit = Limit { tokens: 10, per_ns: 1_000_000_000, burst: 10 };
-        let mut share = Share::new(BootNs(0));
+        let mut share = LocalShare::new(BootNs(0));
         // when a token is requested 100 ms after the start
         assert!(!share.take(1, BootNs(100_000_000), limit, 5));
         // then one token comes in 400 ms, two in 900, and three never
@@ -116,7 +121,7 @@ mod tests {
     #[test]
     fn a_burst_smaller_than_the_cluster_leaves_each_gateway_one() {
         let limit = Limit { tokens: 1, per_ns: 1_000_000_000, burst: 2 };
-        let mut share = Share::new(BootNs(0));
+        let mut share = LocalShare::new(BootNs(0));
         let taken: Vec<bool> = (0..2).map(|_| share.take(1, BootNs(90_000_000_000), limit, 3)).collect();
         assert_eq!(taken, [true, false]);
     }

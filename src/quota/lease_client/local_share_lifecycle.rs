@@ -1,4 +1,5 @@
-//! When the local shares of rate limits may pay, and how they pass from one process to the next (docs/internals/quorum-loss.md).
+//! When the local shares of rate limits may pay, and how they pass from one process to the next
+//! (docs/internals/quorum-loss.md).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use state::outage::{Outage, RECOVERY};
 use state::times::FAILOVER_MAX;
 use world::BootNs;
 
-use super::local_share::Share;
+use super::local_share::LocalShare;
 use super::{LeaseClient, WaiterId};
 use crate::rule::QuotaRule;
 
@@ -62,51 +63,60 @@ impl LocalShares {
     }
 
     /// The share of a key that this process has not spent from, or that was full when it was dropped.
-    pub fn unused(&self, key: Key, limit: Limit, gateways: u64) -> Share {
-        let filled =
-            || Share::new(BootNs(0)).tokens_at(BootNs(0).plus(self.saved.filled_for), limit, gateways);
-        Share::holding(self.saved.tokens.get(&key).copied().unwrap_or_else(filled), self.from)
+    pub fn unused(&self, key: Key, limit: Limit, gateways: u64) -> LocalShare {
+        let tokens = match self.saved.tokens.get(&key) {
+            Some(&saved) => saved,
+            None => {
+                let empty = LocalShare::new(BootNs(0));
+                empty.tokens_at(BootNs(0).plus(self.saved.filled_for), limit, gateways)
+            }
+        };
+        LocalShare::holding(tokens, self.from)
     }
 }
 
 impl LeaseClient {
     /// Sets whether this node has lost its quorum.
     pub fn set_outage(&mut self, now: BootNs, outage: Option<Outage>) {
-        self.local.outage = outage;
+        self.local_shares.outage = outage;
         if outage.is_some_and(|outage| outage.is_leaderless) {
-            self.local.recovers_until = now.plus(RECOVERY);
+            self.local_shares.recovers_until = now.plus(RECOVERY);
         }
 
-        // Otherwise a new node would need an hour of uptime for its share of `100/h`. A restart during an outage still gains nothing.
+        // Unused local shares count as full once this process has had a quorum. Otherwise a new node would
+        // need an hour of uptime for its share of `100/h`. A restart during an outage still gains nothing.
         let has_had_quorum = self.view_until > BootNs(0);
         if has_had_quorum && outage.is_some_and(|outage| outage.policy.has_setting) {
-            self.local.saved.filled_for = FILLS_ANY_SHARE;
+            self.local_shares.saved.filled_for = FILLS_ANY_SHARE;
         }
     }
 
-    /// Sets when callers got new keys. A new key must not find a full local share, whatever was spent under the old one.
+    /// Sets when callers got new keys. A new key must not find a full local share, whatever was spent under
+    /// the old one.
     pub fn set_rekeyed_at(&mut self, at: BootNs) {
-        self.local.from = self.local.from.max(at);
+        self.local_shares.from = self.local_shares.from.max(at);
     }
 
     /// Continues the local shares of the previous process. Must precede the first request.
     pub fn restore_local_shares(&mut self, saved: SavedShares) {
-        self.local.saved = saved;
+        self.local_shares.saved = saved;
     }
 
     /// What the next process may continue with, if this one admits no more requests.
     pub fn save_local_shares(&self, now: BootNs) -> SavedShares {
-        let local = &self.local;
-        let used = self.keys.iter().filter(|(_, state)| state.share.is_some()).map(|(key, _)| key);
+        let local = &self.local_shares;
+        let used = self.keys.iter().filter(|(_, state)| state.local_share.is_some()).map(|(key, _)| key);
+
         let mut tokens = BTreeMap::new();
         for &key in used.chain(local.saved.tokens.keys()) {
             let Some(&limit) = self.limits.limit(key) else { continue };
-            let share = self.keys.get(&key).and_then(|state| state.share);
+            let share = self.keys.get(&key).and_then(|state| state.local_share);
             let share = share.unwrap_or_else(|| local.unused(key, limit, self.gateways));
             if !share.is_full(now, limit, self.gateways) {
                 tokens.insert(key, share.tokens_at(now, limit, self.gateways));
             }
         }
+
         SavedShares {
             filled_for: local.saved.filled_for + Duration::from_nanos(now.since(local.from)),
             tokens,
@@ -115,15 +125,18 @@ impl LeaseClient {
 
     /// When this node is cut off, unless the ledger responds first.
     pub(super) fn cut_off_at(&self) -> Option<BootNs> {
-        Some(self.session.silent_since()?.plus(self.local.silence_max()))
+        Some(self.session.silent_since()?.plus(self.local_shares.silence_max()))
     }
 
-    /// Notices that this node is cut off, and then lets local shares pay the waiting requests in the order of their arrival.
+    /// Notices that this node is cut off, and then lets local shares pay the waiting requests in the order of
+    /// their arrival.
     pub(super) fn follow_silence(&mut self, now: BootNs) {
         let is_cut_off = self.cut_off_at().is_some_and(|at| now >= at);
-        if std::mem::replace(&mut self.local.is_cut_off, is_cut_off) || !is_cut_off {
+        let was_cut_off = std::mem::replace(&mut self.local_shares.is_cut_off, is_cut_off);
+        if was_cut_off || !is_cut_off {
             return;
         }
+
         let waiting: Vec<WaiterId> = self.waiters.by_id.keys().copied().collect();
         for id in waiting {
             self.serve(id, now);

@@ -1,18 +1,17 @@
 //! Serves and rejects the requests that wait in the queues of their keys.
 
-use std::sync::Arc;
 use std::time::Duration;
 
+use smallvec::SmallVec;
 use state::draws::refill_ns;
 use state::ids::Key;
 use state::leader::is_scarce;
 use world::BootNs;
 
+use super::attempt::Attempt;
 use super::key_state::ReplyEffect;
-use super::{Charges, LeaseClient, Output, Payment, Verdict, WaiterId};
+use super::{Charges, LeaseClient, Output, Verdict, WaiterId};
 use crate::rejection::LeaderRejection;
-use crate::reservation::Reservation;
-use crate::rule::ChargeIndexes;
 
 /// How often a request may be held for tokens that are expected soon. More would build a long queue on a busy
 /// key.
@@ -23,45 +22,54 @@ impl LeaseClient {
     /// key's queue. No batch is sent before that rejection expires, so waiting would be pointless.
     pub(super) fn apply_cached_rejection(&mut self, id: WaiterId, now: BootNs) {
         let Some(waiter) = self.waiters.by_id.get(&id) else { return };
-        let rejected = waiter.lacking.iter().find_map(|index| {
-            let charge = &waiter.charges[*index];
-            let state = self.keys.get(&charge.key)?;
-            Some((*index, state.entry.cached_retry_after(charge.cost, now)?))
-        });
-        if let Some((index, retry)) = rejected {
-            return self.resolve(id, Verdict::Over(vec![(index, retry)]), now);
+
+        for &index in &waiter.lacking {
+            let charge = &waiter.charges[index];
+            if let Some(state) = self.keys.get(&charge.key)
+                && let Some(retry_after) = state.entry.cached_retry_after(charge.cost, now)
+            {
+                self.resolve(id, Verdict::Over(vec![(index, retry_after)]), now);
+                return;
+            }
         }
 
         let is_undecided = |index: &usize| {
             let charge = &waiter.charges[*index];
             self.keys.get(&charge.key).is_some_and(|state| state.is_undecided(charge.cost, now))
         };
-        let places: Vec<usize> = waiter.lacking.iter().copied().filter(is_undecided).collect();
-        if !places.is_empty() && !self.serve_undecided(id, now) {
-            self.resolve(id, Verdict::Undecided { places, retry_after: None }, now);
+        let indexes: Vec<usize> = waiter.lacking.iter().copied().filter(is_undecided).collect();
+        if !indexes.is_empty() && !self.serve_undecided(id, now) {
+            self.resolve(id, Verdict::Undecided { indexes, retry_after: None }, now);
         }
     }
 
-    /// Rejects a request that the local share cannot pay now. Waiting would gain nothing: the time of the next token is
-    /// known.
-    pub(super) fn reject_if_share_is_empty(&mut self, id: WaiterId, now: BootNs) {
+    /// Rejects a request that the local share cannot pay now. Waiting would gain nothing: the time of the
+    /// next token is known.
+    pub(super) fn reject_if_local_share_is_empty(&mut self, id: WaiterId, now: BootNs) {
         let Some(waiter) = self.waiters.by_id.get(&id) else { return };
-        if !self.local.is_cut_off {
+        if !self.local_shares.is_cut_off {
             return;
         }
-        let gateways = self.gateways;
-        let mut empty = None;
+
+        let mut has_empty_local_share = false;
+        let mut retry_after = None;
         for index in &waiter.lacking {
             let charge = &waiter.charges[*index];
-            let Some(state) = self.keys.get(&charge.key).filter(|it| self.local.may_pay(&it.rule)) else {
+            let Some(state) = self.keys.get(&charge.key) else { continue };
+            if !self.local_shares.may_pay(&state.rule) {
                 continue;
-            };
-            let wait = state.share.and_then(|share| share.wait(charge.cost, state.entry.limit(), gateways));
-            empty = empty.max(Some(wait));
+            }
+
+            has_empty_local_share = true;
+            if let Some(local_share) = state.local_share {
+                let refill_time = local_share.wait(charge.cost, state.entry.limit(), self.gateways);
+                retry_after = retry_after.max(refill_time);
+            }
         }
-        if let Some(retry_after) = empty {
-            let places = waiter.lacking.to_vec();
-            self.resolve(id, Verdict::Undecided { places, retry_after }, now);
+
+        if has_empty_local_share {
+            let indexes = waiter.lacking.to_vec();
+            self.resolve(id, Verdict::Undecided { indexes, retry_after }, now);
         }
     }
 
@@ -71,147 +79,137 @@ impl LeaseClient {
         waiter.counted = true;
         for charge in &waiter.charges {
             let state = &self.keys[&charge.key];
-            // Otherwise the wait for one key would make the request's other keys lease tokens beside their shares.
-            if !state.can_defer_to_share(id, charge, now) {
+            // Otherwise the wait for one key would make the request's other keys lease tokens beside their
+            // rate shares.
+            if !state.can_defer_to_rate_share(id, charge, now) {
                 state.entry.missed(charge.cost, now);
             }
         }
     }
 
-    /// Tries to reserve tokens for a waiting request, on all keys or none. If some lack tokens, it joins their queues.
+    /// Tries to reserve tokens for a waiting request, on all keys or none. If some lack tokens, it joins
+    /// their queues.
     pub(super) fn serve(&mut self, id: WaiterId, now: BootNs) -> bool {
-        self.serve_with(id, now, self.local.is_cut_off)
+        self.serve_with(id, now, self.local_shares.is_cut_off)
     }
 
-    /// The last attempt for a request that would get 503. Around an outage, local shares pay even if the ledger has responded.
+    /// The last attempt for a request that would get 503. Around an outage, local shares pay even if the
+    /// ledger has responded.
     fn serve_undecided(&mut self, id: WaiterId, now: BootNs) -> bool {
-        !self.draining && self.local.is_recovering(now) && self.serve_with(id, now, true)
+        !self.draining && self.local_shares.is_recovering(now) && self.serve_with(id, now, true)
     }
 
     fn serve_with(&mut self, id: WaiterId, now: BootNs, uses_local_shares: bool) -> bool {
         let Some(waiter) = self.waiters.by_id.get(&id) else { return false };
-        let mut hold = Reservation::default();
-        let mut lacking = smallvec::SmallVec::new();
-        let mut shared = Vec::new();
-        let mut to_draw = ChargeIndexes::new();
-        let mut deferred = Vec::new();
+
+        let mut attempt = Attempt::new(id, waiter, now);
+        let mut lacking = SmallVec::new();
         for (index, charge) in waiter.charges.iter().enumerate() {
             let state = self.keys.get_mut(&charge.key).expect("a waiter's keys are kept while it waits");
-            let first = state.queue.first().is_none_or(|oldest| *oldest >= id);
-            let mut served = if state.can_defer_to_share(id, charge, now) && now < self.view_until {
-                hold.defer_to_rate_share(Arc::clone(&state.entry), charge.cost);
-                hold.allow(index, self.view_until);
-                deferred.push(charge.key);
-                true
-            } else if first && state.is_alive(now) && state.reserve(&mut hold, index, charge) {
-                true
-            } else {
-                // Requests in this key's queue cannot count on a draw: all would count on the same tokens.
-                let may_draw = waiter.payment == Payment::Any
-                    && state.queue.is_empty()
-                    && state.entry.may_pay_unleased(charge)
-                    && now < self.view_until
-                    && self.draws.lock().can_take(charge.key, charge.cost, now);
-                if may_draw {
-                    hold.allow(index, self.view_until);
-                    to_draw.push(index);
-                    deferred.push(charge.key);
-                }
-                may_draw
-            };
-            if !served && uses_local_shares && self.local.may_pay(&state.rule) {
-                let limit = state.entry.limit();
-                let share =
-                    state.share.get_or_insert_with(|| self.local.unused(charge.key, limit, self.gateways));
-                // The requests that have waited for a leader arrived one by one, and must not count as a burst.
-                served = [waiter.arrived, now]
-                    .into_iter()
-                    .any(|at| share.take(charge.cost, at, limit, self.gateways));
-                if served {
-                    hold.share(index, &state.entry, charge);
-                    shared.push((charge.key, charge.cost));
-                }
+            if attempt.try_ledger_tokens(index, state, &self.draws, self.view_until) {
+                continue;
             }
-            if !served {
-                lacking.push(index);
+            if uses_local_shares && attempt.try_local_share(index, state, &self.local_shares, self.gateways) {
+                continue;
+            }
+            lacking.push(index);
+        }
+        let Attempt { reservation, to_draw, deferred, from_local_shares, .. } = attempt;
+
+        // A waiting request holds no tokens, so that it blocks no other request.
+        if !lacking.is_empty() {
+            for (key, cost) in from_local_shares {
+                let local_share = self.keys.get_mut(&key).and_then(|state| state.local_share.as_mut());
+                local_share.expect("tokens were just taken from it").put_back(cost);
+            }
+            drop(reservation);
+            self.move_to_queues(id, lacking);
+            return false;
+        }
+
+        for charge in &waiter.charges {
+            if !deferred.contains(&charge.key)
+                && let Some(state) = self.keys.get_mut(&charge.key)
+            {
+                state.on_served(charge.cost, waiter.counted);
             }
         }
-        if lacking.is_empty() {
-            for charge in waiter.charges.iter().filter(|charge| !deferred.contains(&charge.key)) {
-                let Some(state) = self.keys.get_mut(&charge.key) else { continue };
-                state.served(charge.cost, waiter.counted);
-            }
-            for (key, _) in shared {
-                let state = &self.keys[&key];
-                self.counts.get(&state.rule.name).unwrap_or(&state.entry.counts).shared();
-            }
-            self.resolve(id, Verdict::Ready(hold, to_draw), now);
-            return true;
+        for (key, _) in from_local_shares {
+            let state = &self.keys[&key];
+            let counts = self.counts.get(&state.rule.name).unwrap_or(&state.entry.counts);
+            counts.paid_by_local_share();
         }
-        for (key, cost) in shared {
-            let share = self.keys.get_mut(&key).and_then(|state| state.share.as_mut());
-            share.expect("tokens were just taken from it").put_back(cost);
-        }
-        drop(hold);
-        self.queue(id, lacking);
-        false
+
+        self.resolve(id, Verdict::Ready(reservation, to_draw), now);
+        true
     }
 
-    /// Moves a request to the queues of the keys that lack tokens now.
-    fn queue(&mut self, id: WaiterId, lacking: smallvec::SmallVec<[usize; 4]>) {
+    /// Puts a request into the queues of the charges at the indexes `lacking`, and removes it from all
+    /// others.
+    fn move_to_queues(&mut self, id: WaiterId, lacking: SmallVec<[usize; 4]>) {
         let Some(waiter) = self.waiters.by_id.get_mut(&id) else { return };
+
         for (index, charge) in waiter.charges.iter().enumerate() {
             let Some(state) = self.keys.get_mut(&charge.key) else { continue };
             let cost = u64::from(charge.cost);
-            if lacking.contains(&index) {
-                // Only when the request is new to the queue: checking a blocked queue must not trigger
-                // another check.
-                if state.queue.insert(id) {
-                    state.queued_cost += cost;
-                    if !waiter.waited_for.contains(&index) {
-                        waiter.waited_for.push(index);
-                    }
-                    self.draws.lock().report_now(charge.key);
-                    self.dirty.insert(charge.key);
-                    if self.may_pipeline && state.queue.len() == 1 {
-                        self.express.insert(charge.key);
-                    }
+            let lacks_tokens = lacking.contains(&index);
+
+            // The key becomes dirty only if its queue changes. Otherwise each check of a blocked queue would
+            // trigger another check.
+            if lacks_tokens && state.queue.insert(id) {
+                state.queued_cost += cost;
+                if !waiter.waited_for.contains(&index) {
+                    waiter.waited_for.push(index);
                 }
-            } else if state.queue.remove(&id) {
+
+                self.draws.lock().report_now(charge.key);
+                self.dirty.insert(charge.key);
+                if self.may_pipeline && state.queue.len() == 1 {
+                    self.express.insert(charge.key);
+                }
+            } else if !lacks_tokens && state.queue.remove(&id) {
                 state.queued_cost -= cost;
                 self.dirty.insert(charge.key);
             }
             state.entry.set_waiting(state.queue.len());
         }
+
         waiter.lacking = lacking;
     }
 
+    /// Removes a request from all queues, and emits its verdict.
     fn resolve(&mut self, id: WaiterId, verdict: Verdict, now: BootNs) {
-        self.queue(id, smallvec::SmallVec::new());
-        if let Some(waiter) = self.waiters.remove(id) {
-            // A cached rejection resolves a request at the instant of its arrival.
-            if now > waiter.arrived {
-                let waited = Duration::from_nanos(now.since(waiter.arrived));
-                let quotas = waiter.waited_for.iter().map(|index| &waiter.charges[*index].quota.name);
-                quotas.filter_map(|name| self.counts.get(name)).for_each(|counts| counts.waited(waited));
+        self.move_to_queues(id, SmallVec::new());
+        let Some(waiter) = self.waiters.remove(id) else { return };
+
+        // A cached rejection resolves a request at the instant of its arrival, which is not counted as a
+        // wait.
+        if now > waiter.arrived {
+            let waited = Duration::from_nanos(now.since(waiter.arrived));
+            for &index in &waiter.waited_for {
+                if let Some(counts) = self.counts.get(&waiter.charges[index].quota.name) {
+                    counts.waited(waited);
+                }
             }
-            self.update_waiter_counts(&waiter.charges, |wanted_by| wanted_by - 1);
-            self.outputs.push_back(Output::Resolve(id, verdict));
         }
+
+        self.update_waiter_counts(&waiter.charges, |waiter_count| waiter_count - 1);
+        self.outputs.push_back(Output::Resolve(id, verdict));
     }
 
     /// Times a request out. It is over its quota if a leader has rejected it meanwhile, and undecided
     /// otherwise.
     pub(super) fn expire(&mut self, id: WaiterId, now: BootNs) {
         let Some(waiter) = self.waiters.by_id.get(&id) else { return };
-        let verdict = match waiter.rejected {
-            Some((index, at)) => Verdict::Over(vec![(
-                index,
-                Duration::from_nanos(at.since(now)).max(Duration::from_millis(1)),
-            )]),
-            None => Verdict::Undecided { places: waiter.lacking.to_vec(), retry_after: None },
-        };
-        if waiter.rejected.is_some() || !self.serve_undecided(id, now) {
+
+        if let Some((index, retry_at)) = waiter.rejected {
+            let retry_after = Duration::from_nanos(retry_at.since(now)).max(Duration::from_millis(1));
+            self.resolve(id, Verdict::Over(vec![(index, retry_after)]), now);
+            return;
+        }
+
+        let verdict = Verdict::Undecided { indexes: waiter.lacking.to_vec(), retry_after: None };
+        if !self.serve_undecided(id, now) {
             self.resolve(id, verdict, now);
         }
     }
@@ -219,24 +217,30 @@ impl LeaseClient {
     /// Serves a key's queue in order, while tokens last.
     pub(super) fn serve_queue(&mut self, key: Key, now: BootNs) {
         while let Some(first) = self.keys.get(&key).and_then(|state| state.queue.first().copied()) {
-            let served = self.serve(first, now);
-            if !served {
-                self.apply_cached_rejection(first, now);
+            if self.serve(first, now) {
+                continue;
             }
-            let stuck = self.keys.get(&key).is_some_and(|state| state.queue.first() == Some(&first));
-            if !served && stuck {
-                self.serve_cheaper_from_share(key, now);
+            self.apply_cached_rejection(first, now);
+
+            // The request has left this queue if it was rejected, or if it now lacks only other keys.
+            let is_still_first = self.keys.get(&key).is_some_and(|state| state.queue.first() == Some(&first));
+            if is_still_first {
+                self.serve_cheaper_from_local_share(key, now);
                 break;
             }
         }
     }
 
     /// A local share may never hold enough for the first waiter, which must not block those that it can pay.
-    fn serve_cheaper_from_share(&mut self, key: Key, now: BootNs) {
-        if !self.local.is_cut_off {
+    fn serve_cheaper_from_local_share(&mut self, key: Key, now: BootNs) {
+        if !self.local_shares.is_cut_off {
             return;
         }
-        let Some(state) = self.keys.get(&key).filter(|it| self.local.may_pay(&it.rule)) else { return };
+        let Some(state) = self.keys.get(&key) else { return };
+        if !self.local_shares.may_pay(&state.rule) {
+            return;
+        }
+
         let first_cost = self.first_cost(key);
         let is_cheaper = |id: &WaiterId| {
             self.waiters.charge(*id, key).is_some_and(|(_, cost)| u64::from(cost) < first_cost)
@@ -247,7 +251,8 @@ impl LeaseClient {
         }
     }
 
-    /// Applies a rejection to the requests that still wait. Those that it does not apply to stay queued for the next batch.
+    /// Applies a rejection to the requests that still wait. Those that it does not apply to stay queued for
+    /// the next batch.
     pub(super) fn reject_queue(&mut self, key: Key, effect: ReplyEffect, now: BootNs) {
         let rejection = match effect {
             ReplyEffect::NotRejected => return,
@@ -256,50 +261,62 @@ impl LeaseClient {
         };
         let Some(state) = self.keys.get(&key) else { return };
         let limit = state.entry.limit();
-        let rejected = state.queue.iter().filter_map(|id| {
-            let (index, cost) = self.waiters.charge(*id, key)?;
-            let retry = state.entry.retry_after(rejection, cost, now)?;
-            Some((*id, index, u64::from(cost), retry))
-        });
-        let rejected: Vec<_> = rejected.collect();
-        let blocks_cheaper = rejected.len() < state.queue.len();
-        // Recalled rate shares have unspent tokens, so they are worth any number of replies.
-        let holds = u8::from(!state.has_shares_out);
-        let mut ahead = 0;
-        for (id, index, cost, retry) in rejected {
-            let Some(waiter) = self.waiters.by_id.get_mut(&id) else { continue };
-            waiter.held_on = waiter.held_on.saturating_add(holds);
-            waiter.rejected = Some((index, now.plus(retry)));
-            // A recall returns at most one burst.
-            let is_futile = ahead + cost > limit.burst
-                || waiter.held_on >= HOLDS_MAX && (blocks_cheaper || !is_scarce(&limit));
-            if matches!(effect, ReplyEffect::Rejected(_))
-                || is_futile
-                || rejection.retry_at >= waiter.hold_until
+
+        let mut rejected = Vec::new();
+        for &id in &state.queue {
+            if let Some((index, cost)) = self.waiters.charge(id, key)
+                && let Some(retry_after) = state.entry.retry_after(rejection, cost, now)
             {
-                self.resolve(id, Verdict::Over(vec![(index, retry)]), now);
+                rejected.push((id, index, u64::from(cost), retry_after));
+            }
+        }
+
+        let is_final = matches!(effect, ReplyEffect::Rejected(_));
+        let blocks_cheaper = rejected.len() < state.queue.len();
+        // Recalled rate shares have unspent tokens, so a request may wait for them through any number of
+        // replies.
+        let counts_as_hold = !state.has_rate_shares_out;
+
+        let mut cost_ahead = 0;
+        for (id, index, cost, retry_after) in rejected {
+            let Some(waiter) = self.waiters.by_id.get_mut(&id) else { continue };
+            if counts_as_hold {
+                waiter.times_held = waiter.times_held.saturating_add(1);
+            }
+            waiter.rejected = Some((index, now.plus(retry_after)));
+
+            // A recall returns at most one burst.
+            let exceeds_burst = cost_ahead + cost > limit.burst;
+            let is_held_too_often = waiter.times_held >= HOLDS_MAX && (blocks_cheaper || !is_scarce(&limit));
+            let would_time_out = rejection.retry_at >= waiter.hold_until;
+            if is_final || exceeds_burst || is_held_too_often || would_time_out {
+                self.resolve(id, Verdict::Over(vec![(index, retry_after)]), now);
             } else {
-                ahead += cost;
+                cost_ahead += cost;
                 self.waiters.hold_on(id);
             }
         }
     }
 
-    /// Handles a reply by which the waiting requests may be within their limit. They wait on if the tokens are expected, and none
-    /// of them times out as over its quota, except those beyond one burst.
+    /// Handles a reply in which the leader cannot tell whether the waiting requests are within their limit.
+    ///
+    /// With a burst of 100, requests beyond the first 100 tokens are over the limit in any case, and get 429.
+    /// The others keep waiting if tokens are expected soon, and get 503 rather than 429 if none arrive.
     fn leave_undecided(&mut self, key: Key, rejection: LeaderRejection, now: BootNs) {
         let Some(state) = self.keys.get(&key) else { return };
         let limit = state.entry.limit();
         let queue: Vec<WaiterId> = state.queue.iter().copied().collect();
-        let mut ahead = 0;
+
+        let mut cost_ahead = 0;
         for id in queue {
             let Some((index, cost)) = self.waiters.charge(id, key) else { continue };
-            if ahead + u64::from(cost) > limit.burst {
+            if cost_ahead + u64::from(cost) > limit.burst {
                 let retry_ns = rejection.retry_at.since(now).max(refill_ns(&limit, cost.into()));
                 self.resolve(id, Verdict::Over(vec![(index, Duration::from_nanos(retry_ns))]), now);
                 continue;
             }
-            ahead += u64::from(cost);
+
+            cost_ahead += u64::from(cost);
             self.waiters.by_id.entry(id).and_modify(|waiter| waiter.rejected = None);
             self.apply_cached_rejection(id, now);
         }
@@ -311,10 +328,12 @@ impl LeaseClient {
         let Some(state) = self.keys.get_mut(&key) else { return };
         state.drop_tokens();
         state.entry.cell.cancel_debt();
+
         let queue: Vec<WaiterId> = state.queue.iter().copied().collect();
         for id in queue {
-            let places = self.waiters.by_id.get(&id).map(|w| w.lacking.to_vec()).unwrap_or_default();
-            self.resolve(id, Verdict::Undecided { places, retry_after: None }, now);
+            let indexes =
+                self.waiters.by_id.get(&id).map(|waiter| waiter.lacking.to_vec()).unwrap_or_default();
+            self.resolve(id, Verdict::Undecided { indexes, retry_after: None }, now);
         }
     }
 
@@ -322,13 +341,14 @@ impl LeaseClient {
     pub(super) fn reject_keys_full(&mut self, key: Key, now: BootNs) {
         let Some(state) = self.keys.get(&key) else { return };
         state.entry.cell.cancel_debt();
+
         let queue: Vec<WaiterId> = state.queue.iter().copied().collect();
         for id in queue {
             let Some(waiter) = self.waiters.by_id.get(&id) else { continue };
             let index = waiter
                 .charges
                 .iter()
-                .position(|c| c.key == key)
+                .position(|charge| charge.key == key)
                 .expect("a waiter is queued only for its own keys");
             self.resolve(id, Verdict::KeysFull(index), now);
         }
@@ -337,7 +357,7 @@ impl LeaseClient {
     pub(super) fn update_waiter_counts(&mut self, charges: &Charges, change: impl Fn(u32) -> u32) {
         for charge in charges {
             let state = self.keys.get_mut(&charge.key).expect("a waiter's keys are kept while it waits");
-            state.wanted_by = change(state.wanted_by);
+            state.waiter_count = change(state.waiter_count);
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::entry::one_token;
 use crate::rate_share_cell::RateShareCell;
 
 #[derive(Debug, Default)]
-pub(super) struct HeldShares {
+pub(super) struct HeldRateShares {
     group: Option<ShareGroup>,
     /// Keys whose share the ledger has granted, and not yet reclaimed.
     keys: BTreeSet<Key>,
@@ -25,62 +25,69 @@ pub(super) struct HeldShares {
     renew_from: BootNs,
 }
 
-impl HeldShares {
+impl HeldRateShares {
     /// `None` without shares.
     pub fn renew_from(&self) -> Option<BootNs> {
-        (!self.keys.is_empty()).then_some(self.renew_from)
+        if self.keys.is_empty() { None } else { Some(self.renew_from) }
     }
 }
 
 impl LeaseClient {
     /// Handles the reply to the `requests` of a batch that was sent at `sent`.
-    pub(super) fn take_shares(
+    pub(super) fn apply_rate_share_reply(
         &mut self,
         requests: &[ShareRequest],
         outcome: &ShareOutcome,
         sent: BootNs,
         now: BootNs,
     ) {
-        if self.shares.group != Some(outcome.group) {
-            self.forget_shares();
-            self.shares.group = Some(outcome.group);
+        // A new group means that the previous one has expired in the ledger.
+        if self.rate_shares.group != Some(outcome.group) {
+            self.forget_rate_shares();
+            self.rate_shares.group = Some(outcome.group);
         }
+
         // As for a lease: four fifths of the ledger's TTL, counted from the request.
         let deadline = sent.plus(Duration::from_nanos(outcome.ttl_ns / 5 * 4));
-        self.shares.deadline_ns.fetch_max(deadline.0, Ordering::Release);
-        self.shares.renew_from = sent.plus(SHARES_RENEWED_EVERY);
+        self.rate_shares.deadline_ns.fetch_max(deadline.0, Ordering::Release);
+        self.rate_shares.renew_from = sent.plus(SHARES_RENEWED_EVERY);
+
         for (request, grant) in requests.iter().zip(&outcome.grants) {
-            self.take_share(request.key, *grant, now);
+            self.apply_rate_share_grant(request.key, *grant, now);
         }
     }
 
-    fn take_share(&mut self, key: Key, grant: Option<ShareGrant>, now: BootNs) {
+    fn apply_rate_share_grant(&mut self, key: Key, grant: Option<ShareGrant>, now: BootNs) {
         let Some(state) = self.keys.get_mut(&key) else { return };
         self.dirty.insert(key);
         state.rate_share.on_reply(grant, now);
+
         let Some(limit) = grant.and_then(|grant| share_limit(&grant.of, grant.parts)) else {
-            state.entry.share.returned();
-            self.shares.keys.remove(&key);
+            state.entry.rate_share.returned();
+            self.rate_shares.keys.remove(&key);
             return;
         };
         tracing::debug!(target: HISTORY, "rate shares granted");
-        self.shares.keys.insert(key);
+        self.rate_shares.keys.insert(key);
+
         // The limit may have changed while the reply was on its way.
         if self.limits.limit(key).copied() != state.rate_share.limit() {
-            return state.rate_share.close(&state.entry, now);
+            state.rate_share.close(&state.entry, now);
+            return;
         }
+
         let token_ns = one_token(limit).as_nanos() as u64;
-        state.open_share(RateShareCell::new(
+        state.open_rate_share(RateShareCell::new(
             token_ns,
             limit.burst,
             now.0,
-            Arc::clone(&self.shares.deadline_ns),
+            Arc::clone(&self.rate_shares.deadline_ns),
         ));
     }
 
     /// Drops all shares, because their group has expired or its session is gone.
-    pub(super) fn forget_shares(&mut self) {
-        for key in std::mem::take(&mut self.shares).keys {
+    pub(super) fn forget_rate_shares(&mut self) {
+        for key in std::mem::take(&mut self.rate_shares).keys {
             tracing::debug!(target: HISTORY, "rate shares expired");
             if let Some(state) = self.keys.get_mut(&key) {
                 state.rate_share.forget(&state.entry);

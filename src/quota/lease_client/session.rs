@@ -1,10 +1,13 @@
 //! The protocol with the ledger: one session, its batches in flight, timeouts and backoff.
 
+mod batch;
+mod timers;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use state::ids::{Key, SessionId, Tokens};
-use state::lease::{LeaseError, LeaseRequest, LeaseRequestItem, LeaseResponse, ShareRequest};
+use state::ids::{Key, SessionId};
+use state::lease::{Granted, LeaseError, LeaseRequest, LeaseRequestItem, LeaseResponse, ShareRequest};
 use state::pipeline;
 use state::times::SESSION_RENEWED_EVERY;
 use world::{BootNs, HISTORY};
@@ -18,11 +21,11 @@ const BACKOFF_MIN: Duration = Duration::from_millis(10);
 const BACKOFF_MAX: Duration = Duration::from_millis(40);
 /// About how long a regular batch waits for express batches.
 const EXPRESS_WAIT_MAX: Duration = Duration::from_millis(100);
-/// Requests that waited for a reply spend its tokens within this time. A batch that closes sooner reports them as held, and they
-/// block the bucket's refill until the batch after it.
+/// Requests that waited for a reply spend its tokens within this time. A batch that closes sooner reports
+/// them as held, and they block the bucket's refill until the batch after it.
 const SPENT_WITHIN: Duration = Duration::from_millis(2);
 
-/// The state of the exchange.
+/// This node's registration with the ledger, and its batches in flight.
 #[derive(Debug)]
 pub struct Session {
     pub(crate) cycle: Cycle,
@@ -30,21 +33,21 @@ pub struct Session {
     nonce: u128,
     seq: u64,
     /// When the current registration times out.
-    registering: Option<BootNs>,
+    registering_until: Option<BootNs>,
     /// When it registers again, so that the ledger keeps an idle session.
     renew_at: BootNs,
     /// Oldest first. At most one is a regular batch, and no two share a key.
-    outstanding: Vec<Outstanding>,
+    outstanding: Vec<BatchInFlight>,
     /// Nothing is sent before this.
     quiet_until: BootNs,
     backoff: Duration,
     /// When the first request after the leader's last reply was sent, if any.
-    unanswered: Option<BootNs>,
+    silent_since: Option<BootNs>,
 }
 
 #[derive(Debug)]
-struct Outstanding {
-    ask: LeaseRequest,
+struct BatchInFlight {
+    request: LeaseRequest,
     keys: BTreeSet<Key>,
     is_express: bool,
     /// The next regular batch waits for this one.
@@ -60,12 +63,12 @@ impl Session {
             id: None,
             nonce,
             seq: 0,
-            registering: None,
+            registering_until: None,
             renew_at: now,
             outstanding: Vec::new(),
             quiet_until: now,
             backoff: BACKOFF_MIN,
-            unanswered: None,
+            silent_since: None,
         }
     }
 
@@ -76,27 +79,28 @@ impl Session {
     /// Since when the leader has not responded. An idle gateway gets no replies, which says nothing about the
     /// leader.
     pub(crate) fn silent_since(&self) -> Option<BootNs> {
-        self.unanswered
+        self.silent_since
     }
 
     fn on_request(&mut self, now: BootNs) {
-        self.unanswered.get_or_insert(now);
+        self.silent_since.get_or_insert(now);
     }
 
     fn on_response(&mut self, now: BootNs) {
-        self.unanswered = (!self.outstanding.is_empty()).then_some(now);
+        self.silent_since = if self.outstanding.is_empty() { None } else { Some(now) };
         self.backoff = BACKOFF_MIN;
         self.quiet_until = now;
     }
 
-    fn failed(&mut self, now: BootNs) {
+    fn back_off(&mut self, now: BootNs) {
         self.quiet_until = now.plus(self.backoff);
         self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
     }
 
     /// Resets the backoff for a new leader.
     pub(super) fn on_leader_change(&mut self, now: BootNs) {
-        (self.backoff, self.quiet_until) = (BACKOFF_MIN, now);
+        self.backoff = BACKOFF_MIN;
+        self.quiet_until = now;
     }
 
     fn has_awaited_batch(&self) -> bool {
@@ -107,48 +111,66 @@ impl Session {
         self.outstanding.iter().any(|batch| batch.keys.contains(&key))
     }
 
-    /// When an express batch may follow the regular one. `None` if there is none, or if too much is in flight.
+    /// When an express batch may follow the regular one. `None` if there is none, or if too much is in
+    /// flight.
     pub(super) fn pipeline_opens_at(&self) -> Option<BootNs> {
-        let opens_at = self.outstanding.last()?.sent.plus(pipeline::gap(self.outstanding.len())?);
-        let items: usize = self.outstanding.iter().map(|batch| batch.ask.item_count()).sum();
-        (self.has_awaited_batch() && items < LeaseRequest::ITEMS_MAX)
-            .then_some(opens_at.max(self.quiet_until))
+        let last_sent = self.outstanding.last()?.sent;
+        let gap = pipeline::gap(self.outstanding.len())?;
+        let items: usize = self.outstanding.iter().map(|batch| batch.request.item_count()).sum();
+        if !self.has_awaited_batch() || items >= LeaseRequest::ITEMS_MAX {
+            return None;
+        }
+
+        Some(last_sent.plus(gap).max(self.quiet_until))
     }
 
-    fn take_batch_if(&mut self, condition: impl Fn(&Outstanding) -> bool) -> Option<Outstanding> {
+    fn take_batch_if(&mut self, condition: impl Fn(&BatchInFlight) -> bool) -> Option<BatchInFlight> {
         let position = self.outstanding.iter().position(condition)?;
         Some(self.outstanding.remove(position))
     }
 
-    fn next_wake(&self, has_work: bool) -> Option<BootNs> {
-        let is_free = !self.has_awaited_batch() && (self.id.is_some() || self.registering.is_none());
-        let sends = (is_free && (has_work || self.id.is_none())).then_some(self.quiet_until);
-        self.outstanding.iter().map(|batch| batch.void_at).chain(self.registering).chain(sends).min()
+    /// Whether the session's first registration is in flight.
+    fn is_starting(&self) -> bool {
+        self.id.is_none() && self.registering_until.is_some()
+    }
+
+    /// The next timeout, or the time at which a pending batch or first registration may be sent.
+    fn next_wake(&self, has_dirty_keys: bool) -> Option<BootNs> {
+        let can_send = !self.has_awaited_batch() && !self.is_starting();
+        let must_send = has_dirty_keys || self.id.is_none();
+        let send_at = if can_send && must_send { Some(self.quiet_until) } else { None };
+
+        let timeouts = self.outstanding.iter().map(|batch| batch.void_at).chain(self.registering_until);
+        timeouts.chain(send_at).min()
     }
 }
 
 impl LeaseClient {
     /// Handles the ledger's reply to [`Output::Register`]. Ignored unless it is for the current nonce.
-    pub fn on_registered(&mut self, now: BootNs, nonce: u128, answer: Result<SessionId, LeaseError>) {
+    pub fn on_registered(&mut self, now: BootNs, nonce: u128, result: Result<SessionId, LeaseError>) {
         if nonce == self.session.nonce {
-            self.session.registering = None;
-            match answer {
+            self.session.registering_until = None;
+            match result {
                 Ok(id) if self.session.id == Some(id) => {
                     self.session.renew_at = now.plus(SESSION_RENEWED_EVERY)
                 }
                 // The ledger had dropped the session, and this is a new one.
                 Ok(_) if self.session.id.is_some() => self.lose_session(now),
-                Ok(id) => {
-                    self.reset_draws(Some(id));
-                    self.session.renew_at = now.plus(SESSION_RENEWED_EVERY);
-                    tracing::debug!(target: HISTORY, "sessions begun");
-                    (self.session.id, self.session.seq) = (Some(id), 0);
-                    self.session.on_response(now);
-                }
-                Err(_) => self.session.failed(now),
+                Ok(id) => self.start_session(id, now),
+                Err(_) => self.session.back_off(now),
             }
         }
         self.pump(now);
+    }
+
+    fn start_session(&mut self, id: SessionId, now: BootNs) {
+        self.reset_draws(Some(id));
+        tracing::debug!(target: HISTORY, "sessions begun");
+
+        self.session.id = Some(id);
+        self.session.seq = 0;
+        self.session.renew_at = now.plus(SESSION_RENEWED_EVERY);
+        self.session.on_response(now);
     }
 
     /// Handles the ledger's reply to [`Output::Send`]. Ignored unless it is for a batch in flight: all others
@@ -158,46 +180,51 @@ impl LeaseClient {
         now: BootNs,
         session: SessionId,
         seq: u64,
-        answer: Result<LeaseResponse, LeaseError>,
+        result: Result<LeaseResponse, LeaseError>,
     ) {
-        let awaited = |batch: &Outstanding| batch.ask.session == session && batch.ask.seq == seq;
-        if let Some(batch) = self.session.take_batch_if(|batch| awaited(batch) && now < batch.void_at) {
-            match answer {
-                Ok(reply) => self.take(batch, reply, now),
-                Err(error) => {
-                    self.void(&batch.ask);
-                    self.session.failed(now);
-                    tracing::debug!(target: HISTORY, "batches refused");
-                    if error == LeaseError::UnknownSession {
-                        tracing::debug!(target: HISTORY, "sessions lost");
-                        self.lose_session(now);
-                    }
-                }
-            }
-        } else {
-            tracing::debug!(target: HISTORY, "answers to void batches");
+        let is_same_batch =
+            |batch: &BatchInFlight| batch.request.session == session && batch.request.seq == seq;
+        let batch = self.session.take_batch_if(|batch| is_same_batch(batch) && now < batch.void_at);
+
+        match (batch, result) {
+            (Some(batch), Ok(reply)) => self.apply_reply(batch, reply, now),
+            (Some(batch), Err(error)) => self.on_batch_failed(&batch, error, now),
+            (None, _) => tracing::debug!(target: HISTORY, "answers to void batches"),
         }
         self.pump(now);
+    }
+
+    fn on_batch_failed(&mut self, batch: &BatchInFlight, error: LeaseError, now: BootNs) {
+        self.void(&batch.request);
+        self.session.back_off(now);
+        tracing::debug!(target: HISTORY, "batches refused");
+
+        if error == LeaseError::UnknownSession {
+            tracing::debug!(target: HISTORY, "sessions lost");
+            self.lose_session(now);
+        }
     }
 
     /// The ledger has dropped the session and its leases. Their tokens are voided, and a new session starts.
     fn lose_session(&mut self, now: BootNs) {
         for batch in std::mem::take(&mut self.session.outstanding) {
-            self.void(&batch.ask);
+            self.void(&batch.request);
         }
         self.drop_all();
+
         self.session.id = None;
         self.session.nonce = self.session.nonce.wrapping_add(1);
         // A registration in flight has the old nonce, so its reply will be ignored.
-        self.session.registering = None;
+        self.session.registering_until = None;
         self.session.on_response(now);
     }
 
-    fn take(&mut self, batch: Outstanding, reply: LeaseResponse, now: BootNs) {
+    fn apply_reply(&mut self, batch: BatchInFlight, reply: LeaseResponse, now: BootNs) {
         if reply.shares.is_some() || reply.items.iter().any(|granted| granted.ttl_ns > 0) {
             // The ledger has applied the batch, which renews the session.
             self.session.renew_at = batch.sent.plus(SESSION_RENEWED_EVERY);
         }
+
         let took = Duration::from_nanos(now.since(batch.sent));
         if !batch.is_express {
             self.await_busy_keys(batch.sent);
@@ -208,41 +235,54 @@ impl LeaseClient {
         if took >= Cycle::LONG && self.waiting() > 0 {
             self.session.quiet_until = now.plus(SPENT_WITHIN);
         }
-        for (item, granted) in batch.ask.items.iter().zip(&reply.items) {
+
+        for (item, granted) in batch.request.items.iter().zip(&reply.items) {
             assert_eq!(item.key, granted.key, "a reply has the batch's items in order");
-            self.dirty.insert(item.key);
-            // The ledger has no bucket that could take a lease back, so a drain would return it forever.
-            if self.draining
-                && (granted.unknown || granted.full)
-                && let Some(state) = self.keys.get_mut(&item.key)
-            {
-                state.forget_lease();
-            }
-            if granted.unknown {
-                self.release(item.key, now);
-                continue;
-            }
-            let Some(state) = self.keys.get_mut(&item.key) else { continue };
-            let effect = state.take(item, granted, batch.sent, now);
-            if granted.grant > 0 && self.may_draw && state.reports_with_draws() {
-                self.spent_leases.insert(item.key);
-            }
-            if granted.full {
-                self.reject_keys_full(item.key, now);
-                continue;
-            }
-            self.serve_queue(item.key, now);
-            self.reject_queue(item.key, effect, now);
+            self.apply_item_reply(item, granted, batch.sent, now);
         }
-        if let Some((requests, outcome)) = batch.ask.shares.as_ref().zip(reply.shares.as_ref()) {
-            self.take_shares(requests, outcome, batch.sent, now);
+        if let Some(requests) = &batch.request.shares
+            && let Some(outcome) = &reply.shares
+        {
+            self.apply_rate_share_reply(requests, outcome, batch.sent, now);
+        }
+    }
+
+    /// Updates one key's lease, and then serves or rejects its waiting requests.
+    fn apply_item_reply(&mut self, item: &LeaseRequestItem, granted: &Granted, sent: BootNs, now: BootNs) {
+        let key = item.key;
+        self.dirty.insert(key);
+
+        // Without a bucket, the ledger cannot take a lease back, so a drain would try to return it forever.
+        let has_no_bucket = granted.unknown || granted.full;
+        if self.draining
+            && has_no_bucket
+            && let Some(state) = self.keys.get_mut(&key)
+        {
+            state.forget_lease();
+        }
+        if granted.unknown {
+            self.release(key, now);
+            return;
+        }
+
+        let Some(state) = self.keys.get_mut(&key) else { return };
+        let effect = state.on_reply(item, granted, sent, now);
+        if granted.grant > 0 && self.may_draw && state.reports_with_draws() {
+            self.spent_leases.insert(key);
+        }
+
+        if granted.full {
+            self.reject_keys_full(key, now);
+        } else {
+            self.serve_queue(key, now);
+            self.reject_queue(key, effect, now);
         }
     }
 
     /// Abandons a batch. Its keys report again, with current numbers.
-    fn void(&mut self, ask: &LeaseRequest) {
-        self.dirty.extend(ask.shares.iter().flatten().map(|request| request.key));
-        for item in &ask.items {
+    fn void(&mut self, request: &LeaseRequest) {
+        self.dirty.extend(request.shares.iter().flatten().map(|request| request.key));
+        for item in &request.items {
             if let Some(state) = self.keys.get_mut(&item.key) {
                 state.must_report = true;
                 self.dirty.insert(item.key);
@@ -252,225 +292,151 @@ impl LeaseClient {
 
     /// Called after every event: does what is due, and sets the next wake-up.
     pub(crate) fn pump(&mut self, now: BootNs) {
-        while let Some((at, key)) = self.timers.first().copied().filter(|(at, _)| *at <= now) {
-            self.timers.remove(&(at, key));
-            self.dirty.insert(key);
-            if let Some(state) = self.keys.get_mut(&key) {
-                state.check_at = None;
-            }
+        self.mark_due_keys_dirty(now);
+        self.void_timed_out_batches(now);
+        self.follow_silence(now);
+        while let Some((deadline, id)) = self.waiters.first_deadline()
+            && deadline <= now
+        {
+            self.expire(id, now);
         }
+
+        self.report_draws(now);
+        self.send_due(now);
+        self.schedule_wake(now);
+    }
+
+    fn void_timed_out_batches(&mut self, now: BootNs) {
         while let Some(batch) = self.session.take_batch_if(|batch| batch.void_at <= now) {
             tracing::debug!(target: HISTORY, "batches timed out");
-            // One stall voids many express batches, and their replies never shorten the timeout again.
+            // Only regular batches lengthen the timeout: one stall voids many express batches, and replies to
+            // express batches never shorten it again.
             if !batch.is_express {
                 self.session.cycle.timed_out();
             }
-            self.void(&batch.ask);
+            self.void(&batch.request);
         }
-        self.follow_silence(now);
-        while let Some((_, id)) = self.waiters.first_deadline().filter(|(at, _)| *at <= now) {
-            self.expire(id, now);
-        }
-        self.report_draws(now);
-        self.send_due(now);
-        self.arm(now);
     }
 
-    fn finish(&mut self) {
+    fn finish_drain(&mut self) {
         self.drained = true;
         self.outputs.push_back(Output::Drained);
     }
 
+    /// Sends the registration and the batch that are due, if any.
     fn send_due(&mut self, now: BootNs) {
         if self.drained {
             return;
         }
-        if self.session.registering.is_some_and(|until| until <= now) {
-            self.session.registering = None;
+
+        if self.session.registering_until.is_some_and(|until| until <= now) {
+            self.session.registering_until = None;
             self.session.cycle.timed_out();
         }
-        let is_beginning = self.session.id.is_none() && self.session.registering.is_some();
-        if now < self.session.quiet_until || is_beginning {
+        if now < self.session.quiet_until || self.session.is_starting() {
             return;
         }
+
         let within = self.session.cycle.batch_timeout();
         let Some(id) = self.session.id else {
             if self.draining {
-                return self.finish();
+                // Without a session, there is nothing to return.
+                self.finish_drain();
+            } else {
+                self.session.on_request(now);
+                self.register(now, within);
             }
-            self.session.on_request(now);
-            return self.register(now, within);
+            return;
         };
-        if !self.draining && self.session.registering.is_none() && now >= self.session.renew_at {
+        if self.may_renew_session() && now >= self.session.renew_at {
             self.register(now, within);
         }
+
         if self.session.has_awaited_batch() {
-            if self.express_at().is_some_and(|at| now >= at) {
-                let items = self.close_express(now);
-                if !items.is_empty() {
-                    self.send(id, items, None, now);
-                }
-            }
+            self.send_express_batch(id, now);
+        } else {
+            self.send_regular_batch(id, now);
+        }
+    }
+
+    fn may_renew_session(&self) -> bool {
+        self.session.id.is_some() && self.session.registering_until.is_none() && !self.draining
+    }
+
+    fn send_express_batch(&mut self, session: SessionId, now: BootNs) {
+        let is_due = self.express_at().is_some_and(|at| now >= at);
+        if !is_due {
             return;
         }
-        let (items, shares) = self.close(now);
+
+        let items = self.close_express(now);
+        if !items.is_empty() {
+            self.send(session, items, None, now);
+        }
+    }
+
+    /// Sends what the dirty keys have to report. A drain completes here, once nothing is left.
+    fn send_regular_batch(&mut self, session: SessionId, now: BootNs) {
+        let (items, rate_shares) = self.close_batch(now);
         self.express.clear();
-        let renews = self.shares.renew_from().is_some_and(|from| now >= from);
-        let shares = (renews || !shares.is_empty()).then_some(shares);
-        if items.is_empty() && shares.is_none() {
-            if self.draining
-                && !self.reports.is_outstanding()
-                && self.session.outstanding.is_empty()
-                && self.keys.values().all(|state| !state.has_lease())
-            {
-                self.finish();
-            }
-            return;
+
+        // Even an empty list of rate share requests renews the session's rate shares.
+        let is_renewal_due = self.rate_shares.renew_from().is_some_and(|from| now >= from);
+        if is_renewal_due || !rate_shares.is_empty() {
+            self.send(session, items, Some(rate_shares), now);
+        } else if !items.is_empty() {
+            self.send(session, items, None, now);
+        } else if self.draining && self.has_returned_everything() {
+            self.finish_drain();
         }
-        self.send(id, items, shares, now);
+    }
+
+    fn has_returned_everything(&self) -> bool {
+        !self.reports.is_outstanding()
+            && self.session.outstanding.is_empty()
+            && self.keys.values().all(|state| !state.has_lease())
     }
 
     fn send(
         &mut self,
         session: SessionId,
         items: Vec<LeaseRequestItem>,
-        shares: Option<Vec<ShareRequest>>,
+        rate_shares: Option<Vec<ShareRequest>>,
         now: BootNs,
     ) {
         self.session.seq += 1;
         self.session.on_request(now);
-        let ask = LeaseRequest { session, seq: self.session.seq, items, shares };
+
+        let request = LeaseRequest { session, seq: self.session.seq, items, shares: rate_shares };
         let within = self.session.cycle.batch_timeout();
-        self.session.outstanding.push(Outstanding {
-            ask: ask.clone(),
-            keys: ask.keys().collect(),
-            is_express: self.session.has_awaited_batch(),
-            is_awaited: !self.session.has_awaited_batch(),
+        let is_express = self.session.has_awaited_batch();
+
+        self.session.outstanding.push(BatchInFlight {
+            request: request.clone(),
+            keys: request.keys().collect(),
+            is_express,
+            is_awaited: !is_express,
             sent: now,
             void_at: now.plus(within),
         });
-        self.outputs.push_back(Output::Send { ask, within });
+        self.outputs.push_back(Output::Send { request, within });
     }
 
-    /// Makes the next regular batch wait for express batches that closely followed the last one, if more requests wait for their keys
-    /// by now. Such a key is busy, and would otherwise miss a whole cycle.
+    /// Makes the next regular batch wait for express batches that closely followed the last one, if more
+    /// requests wait for their keys by now. Such a key is busy, and would otherwise miss a whole cycle.
     fn await_busy_keys(&mut self, regular_sent: BootNs) {
         let has_grown = |item: &LeaseRequestItem| {
             self.keys.get(&item.key).is_some_and(|state| state.queued_cost > item.need)
         };
         for batch in &mut self.session.outstanding {
-            batch.is_awaited =
-                batch.sent < regular_sent.plus(EXPRESS_WAIT_MAX) && batch.ask.items.iter().any(has_grown);
+            let followed_closely = batch.sent < regular_sent.plus(EXPRESS_WAIT_MAX);
+            batch.is_awaited = followed_closely && batch.request.items.iter().any(has_grown);
         }
     }
 
     /// Starts or renews the session.
     fn register(&mut self, now: BootNs, within: Duration) {
-        self.session.registering = Some(now.plus(within));
+        self.session.registering_until = Some(now.plus(within));
         self.outputs.push_back(Output::Register { nonce: self.session.nonce, within });
-    }
-
-    /// Collects the reports of the dirty keys, and schedules the next check of those that have none.
-    fn close(&mut self, now: BootNs) -> (Vec<LeaseRequestItem>, Vec<ShareRequest>) {
-        let mut items = Vec::new();
-        let mut shares = Vec::new();
-        let mut closed = BTreeSet::new();
-        let mut again = BTreeSet::new();
-        // With rate shares, a key can have two items.
-        while items.len() + shares.len() + usize::from(self.may_share) < LeaseRequest::ITEMS_MAX
-            && let Some(key) = self.dirty.pop_first()
-        {
-            // It becomes dirty again with its reply, or when its batch is void.
-            if self.session.is_in_flight(key) {
-                continue;
-            }
-            if closed.contains(&key) {
-                again.insert(key);
-                continue;
-            }
-            self.serve_queue(key, now);
-            let cycle = self.session.cycle;
-            let drain = self.draining;
-            let gateways = self.gateways;
-            let Some(state) = self.keys.get_mut(&key) else { continue };
-            state.observe(now, cycle);
-            if self.may_share
-                && let Some(request) = state.share_request(key, gateways, drain, now)
-            {
-                shares.push(request);
-                closed.insert(key);
-            }
-            if let Some(item) = self.close_key(key, now) {
-                items.push(item);
-                closed.insert(key);
-                continue;
-            }
-            let Some(state) = self.keys.get_mut(&key) else { continue };
-            let limit = state.entry.limit();
-            let share_unused = state.share.is_none_or(|share| share.is_full(now, limit, gateways));
-            if state.is_forgettable(now) && share_unused && state.wanted_by == 0 {
-                self.forget(key);
-            } else {
-                let at = state.next_check(now, cycle);
-                self.schedule_check(key, at);
-            }
-        }
-        // Serving another key's queue may have marked a reported key dirty again. It is checked after the
-        // reply.
-        self.dirty.append(&mut again);
-        (items, shares)
-    }
-
-    /// The item of a key that is in no batch in flight, if it has anything to report.
-    pub(super) fn close_key(&mut self, key: Key, now: BootNs) -> Option<LeaseRequestItem> {
-        let first_cost = self.first_cost(key);
-        let state = self.keys.get_mut(&key)?;
-        state.may_draw = self.may_draw;
-        state.close(key, first_cost, now, self.session.cycle, self.draining)
-    }
-
-    pub(super) fn first_cost(&self, key: Key) -> Tokens {
-        let first = self.keys.get(&key).and_then(|state| state.queue.first());
-        first.and_then(|id| self.waiters.charge(*id, key)).map_or(0, |(_, cost)| u64::from(cost))
-    }
-
-    /// Checks a key at once or, if that can wait, together with other keys.
-    pub(super) fn check_soon(&mut self, key: Key, now: BootNs) {
-        match self.keys.get(&key).and_then(|state| state.deferred_check(now)) {
-            Some(at) => self.schedule_check(key, at),
-            None => drop(self.dirty.insert(key)),
-        }
-    }
-
-    pub(super) fn schedule_check(&mut self, key: Key, at: BootNs) {
-        let Some(state) = self.keys.get_mut(&key) else { return };
-        if let Some(old) = state.check_at.replace(at) {
-            self.timers.remove(&(old, key));
-        }
-        self.timers.insert((at, key));
-    }
-
-    fn arm(&mut self, now: BootNs) {
-        if self.drained {
-            return;
-        }
-        let checks = self.timers.first().map(|(at, _)| *at);
-        let waits = self.waiters.first_deadline().map(|(at, _)| at);
-        let sends = self.session.next_wake(!self.dirty.is_empty());
-        let is_idle = self.session.id.is_some() && self.session.registering.is_none() && !self.draining;
-        let renews = is_idle.then(|| self.session.renew_at.max(self.session.quiet_until));
-        let renews_shares = self.shares.renew_from().filter(|_| !self.session.has_awaited_batch());
-        let renews_shares = renews_shares.map(|from| from.max(self.session.quiet_until));
-        let cut_off = self.cut_off_at().filter(|at| waits.is_some() && *at > now);
-        let times =
-            [checks, waits, cut_off, sends, renews, renews_shares, self.express_at(), self.next_report_at()];
-        let Some(next) = times.into_iter().flatten().min() else {
-            return;
-        };
-        let next = next.max(now.plus(Duration::from_micros(100)));
-        if self.armed.is_none_or(|armed| next < armed) {
-            self.armed = Some(next);
-            self.outputs.push_back(Output::WakeAt(next));
-        }
     }
 }

@@ -83,7 +83,7 @@ impl Bench {
         while let Some(output) = self.lease_client.poll_output() {
             match output {
                 Output::Report(..) => unreachable!("the fake leader has no draws"),
-                Output::Send { ask, .. } => self.asks.push(ask),
+                Output::Send { request: ask, .. } => self.asks.push(ask),
                 Output::Resolve(id, verdict) => self.verdicts.push((id, verdict)),
                 Output::WakeAt(at) => self.wake = Some(at),
                 Output::Publish(key, entry) => drop(self.entries.insert(key, entry)),

@@ -25,7 +25,7 @@ pub type Charges = SmallVec<[Charge; 4]>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Payment {
     Any,
-    /// Only leases and shares.
+    /// Only leases, rate shares and local shares.
     WithoutDraws,
 }
 
@@ -33,15 +33,15 @@ pub enum Payment {
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "the large variant is the usual one")]
 pub enum Verdict {
-    /// Tokens are reserved on every key, except on those of the charges at these indexes, which are to be drawn from. The receiver
-    /// draws, reads the clock and commits, which admits the request.
+    /// Tokens are reserved on every key, except on those of the charges at these indexes, which are to be
+    /// drawn from. The receiver draws, reads the clock and commits, which admits the request.
     Ready(Reservation<Arc<Entry>>, ChargeIndexes),
     /// The leader rejected it: indexes of charges, each with the time until tokens may be available.
     Over(Vec<(usize, Duration)>),
     /// No leader responded, or the leader cannot tell whether the request is within its limit.
     Undecided {
         /// Indexes of charges.
-        places: Vec<usize>,
+        indexes: Vec<usize>,
         /// When the local share may have tokens. `None` if that depends on a leader.
         retry_after: Option<Duration>,
     },
@@ -55,13 +55,14 @@ pub enum Verdict {
 pub struct Waiter {
     pub(crate) charges: Charges,
     pub(crate) payment: Payment,
-    /// At this time it is undecided if no leader has responded, and over its quota if a leader has held it.
+    /// When the request times out: as undecided if no leader has responded, and as over its quota if a leader
+    /// has held it.
     pub(crate) deadline: BootNs,
     /// How long it may wait for tokens that a leader expects soon.
     pub(crate) hold_until: BootNs,
-    /// How often a leader has held it.
-    pub(crate) held_on: u8,
-    /// The demand includes it already.
+    /// How many replies have held the request: rejected it, but expected tokens soon.
+    pub(crate) times_held: u8,
+    /// Whether the demand of the request's keys already includes its cost.
     pub(crate) counted: bool,
     /// An index in `charges`, and the expiry of the leader's last rejection of that charge.
     pub(crate) rejected: Option<(usize, BootNs)>,
@@ -84,10 +85,12 @@ impl Waiters {
         self.last += 1;
         WaiterId(self.last)
     }
+
     pub(crate) fn insert(&mut self, id: WaiterId, waiter: Waiter) {
         self.by_deadline.insert((waiter.deadline, id));
         self.by_id.insert(id, waiter);
     }
+
     /// A leader has held the request, so it now waits until `hold_until` at most.
     pub(crate) fn hold_on(&mut self, id: WaiterId) {
         let Some(waiter) = self.by_id.get_mut(&id) else { return };
@@ -95,17 +98,20 @@ impl Waiters {
         waiter.deadline = waiter.deadline.min(waiter.hold_until);
         self.by_deadline.insert((waiter.deadline, id));
     }
+
     pub(crate) fn remove(&mut self, id: WaiterId) -> Option<Waiter> {
         let waiter = self.by_id.remove(&id)?;
         self.by_deadline.remove(&(waiter.deadline, id));
         Some(waiter)
     }
+
     /// The index and the cost of a waiter's charge on `key`.
     pub(crate) fn charge(&self, id: WaiterId, key: Key) -> Option<(usize, u32)> {
         let charges = &self.by_id.get(&id)?.charges;
         let index = charges.iter().position(|charge| charge.key == key)?;
         Some((index, charges[index].cost))
     }
+
     pub(crate) fn first_deadline(&self) -> Option<(BootNs, WaiterId)> {
         self.by_deadline.first().copied()
     }

@@ -1,7 +1,8 @@
-//! The quota actor: drives the sans-IO lease client with timers, calls to the ledger, and pushes from the leader.
+//! The quota actor: drives the sans-IO lease client with timers, calls to the ledger, and pushes from the
+//! leader.
 //!
-//! It is supervised. A restarted actor voids the old leases and starts a new session, so a crash can lose tokens but never
-//! admits too many.
+//! It is supervised. A restarted actor voids the old leases and starts a new session, so a crash can lose
+//! tokens but never admits too many.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use std::time::Duration;
 
 use config::ids::TenantId;
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
+use state::draws::{DrawReport, ReportPace};
 use state::ids::{Key, RaftId, SessionId};
 use state::key::limit_id;
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
@@ -24,7 +26,7 @@ use world::hooks::panic_point;
 use super::Shared;
 use crate::lease_client::{Charges, LeaseClient, Output, Payment, SavedShares, Verdict, WaiterId};
 use crate::rule::Charge;
-use crate::tenant_bounds::{KeyShares, WaiterPermit};
+use crate::tenant_bounds::{KeyBounds, WaiterPermit};
 
 /// Maximum number of pushes from the leader in the mailbox.
 const PUSHES_MAX: usize = 64;
@@ -58,7 +60,7 @@ pub(super) enum Msg {
     /// From the node, when it shuts down.
     Drain(RpcReplyPort<()>),
     /// From the node, after the drain.
-    SaveShares(RpcReplyPort<SavedShares>),
+    SaveLocalShares(RpcReplyPort<SavedShares>),
 }
 
 pub(super) struct QuotaManagerActor;
@@ -86,26 +88,21 @@ impl Actor for QuotaManagerActor {
         myself: ActorRef<Msg>,
         shared: Arc<Shared>,
     ) -> Result<State, ActorProcessingErr> {
-        // Tokens of a previous actor must not be spent, because they would never be reported.
-        let entries = shared.entries.pin_owned();
-        for entry in entries.values() {
-            entry.cell.new_lease(0, 0);
-            entry.share.close(BootNs(0));
-        }
-        entries.clear();
-        drop(entries);
-        *shared.keys.lock() = KeyShares::new(shared.bounds.keys_max);
+        void_published_tokens(&shared);
+
         let mut nonce = [0; 16];
         shared.world.rng.fill(&mut nonce);
         let nonce = u128::from_le_bytes(nonce);
         let now = shared.world.clock.boot();
         let mut lease_client = LeaseClient::new(now, nonce, shared.bounds, shared.draws.clone());
-        lease_client.restore_local_shares(std::mem::take(&mut *shared.saved_shares.lock()));
+        lease_client.restore_local_shares(std::mem::take(&mut *shared.saved_local_shares.lock()));
+
         let mut tasks = JoinSet::new();
         tasks.spawn(feed_pushes(myself.clone(), Arc::clone(&shared)));
         tasks.spawn(feed_views(myself.clone(), shared.views.clone()));
         let replicas = shared.ledger.replicas();
         tasks.spawn(feed_replicas(myself.clone(), replicas.clone()));
+
         let mut state = State {
             replicas,
             shared,
@@ -129,6 +126,8 @@ impl Actor for QuotaManagerActor {
         panic_point("quotas");
         let now = state.shared.world.clock.boot();
         state.follow_replica(now);
+
+        // A message that can add keys processes the outputs itself, to count those keys against their owner.
         match msg {
             Msg::Admit(_, _, _, reply, _) if reply.is_closed() => {}
             Msg::Admit(tenant, charges, _, reply, _) if !state.has_room_for(tenant.as_ref(), &charges) => {
@@ -136,9 +135,7 @@ impl Actor for QuotaManagerActor {
             }
             Msg::Admit(tenant, charges, payment, reply, permit) => {
                 for charge in &charges {
-                    state
-                        .lease_client
-                        .set_counters(&charge.quota.name, state.shared.counts_of(&charge.quota));
+                    state.set_counters(charge);
                 }
                 let id = state.lease_client.admit(now, charges.clone(), payment);
                 state.waiting.insert(id, (reply, permit));
@@ -146,24 +143,11 @@ impl Actor for QuotaManagerActor {
                 return Ok(());
             }
             Msg::Report(tenant, charge, _permit) => {
-                let counts = Arc::clone(state.shared.counts_of(&charge.quota));
-                state.lease_client.set_counters(&charge.quota.name, &counts);
-                let charges = Charges::from_iter([charge]);
-                let is_recorded = state.has_room_for(tenant.as_ref(), &charges)
-                    && state.lease_client.add_debt(now, &charges);
-                if !is_recorded {
-                    counts.undecided();
-                }
-                state.process_outputs(&myself, Some((tenant.as_ref(), &charges)));
+                state.on_reported_cost(&myself, tenant.as_ref(), charge, now);
                 return Ok(());
             }
             Msg::Busy(charge, _permit) => {
-                state.lease_client.set_counters(&charge.quota.name, state.shared.counts_of(&charge.quota));
-                let charges = Charges::from_iter([charge]);
-                if state.has_room_for(None, &charges) {
-                    state.lease_client.track_busy(now, &charges);
-                }
-                state.process_outputs(&myself, Some((None, &charges)));
+                state.on_busy_key(&myself, charge, now);
                 return Ok(());
             }
             Msg::DrawsDue => state.lease_client.pump(now),
@@ -172,31 +156,19 @@ impl Actor for QuotaManagerActor {
             Msg::Low(key) => state.lease_client.on_low(now, key),
             Msg::Registered(nonce, result) => state.lease_client.on_registered(now, nonce, result),
             Msg::Replied(session, seq, result) => state.lease_client.on_reply(now, session, seq, result),
-            Msg::Timer(at) if state.timer.as_ref().is_some_and(|(set, _)| *set == at) => {
-                state.timer = None;
-                state.lease_client.on_timer(now);
-            }
-            Msg::Timer(_) => {}
+            Msg::Timer(at) => state.on_timer(at, now),
             Msg::Pushed(push, _permit) => {
                 state.shared.pushed.fetch_add(1, Relaxed);
                 state.lease_client.on_pushed(now, push);
             }
-            Msg::ViewChanged(view) => {
-                state.shared.follow_protocol();
-                let document = view.configuration.as_ref();
-                let quotas: BTreeSet<_> = document.iter().flat_map(|d| &d.quotas).map(limit_id).collect();
-                state.lease_client.on_view(now, &quotas, view.members.len());
-                if view.leader != state.leader {
-                    state.leader = view.leader;
-                    state.lease_client.on_leader_change(now);
-                }
-            }
-            Msg::SaveShares(reply) => drop(reply.send(state.lease_client.save_local_shares(now))),
+            Msg::ViewChanged(view) => state.on_view(&view, now),
+            Msg::SaveLocalShares(reply) => drop(reply.send(state.lease_client.save_local_shares(now))),
             Msg::Drain(reply) => {
                 state.draining.push(reply);
                 state.lease_client.drain(now);
             }
         }
+
         state.process_outputs(&myself, None);
         Ok(())
     }
@@ -228,6 +200,60 @@ impl State {
         }
     }
 
+    fn on_reported_cost(
+        &mut self,
+        myself: &ActorRef<Msg>,
+        tenant: Option<&TenantId>,
+        charge: Charge,
+        now: BootNs,
+    ) {
+        let counts = Arc::clone(self.shared.counts_of(&charge.quota));
+        self.lease_client.set_counters(&charge.quota.name, &counts);
+
+        let charges = Charges::from_iter([charge]);
+        let is_recorded = self.has_room_for(tenant, &charges) && self.lease_client.add_debt(now, &charges);
+        if !is_recorded {
+            counts.undecided();
+        }
+        self.process_outputs(myself, Some((tenant, &charges)));
+    }
+
+    fn on_busy_key(&mut self, myself: &ActorRef<Msg>, charge: Charge, now: BootNs) {
+        self.set_counters(&charge);
+
+        let charges = Charges::from_iter([charge]);
+        if self.has_room_for(None, &charges) {
+            self.lease_client.track_busy(now, &charges);
+        }
+        self.process_outputs(myself, Some((None, &charges)));
+    }
+
+    fn on_timer(&mut self, set_for: BootNs, now: BootNs) {
+        // A replaced timer may have sent its message before it was aborted.
+        let is_current = self.timer.as_ref().is_some_and(|(at, _)| *at == set_for);
+        if is_current {
+            self.timer = None;
+            self.lease_client.on_timer(now);
+        }
+    }
+
+    fn on_view(&mut self, view: &View, now: BootNs) {
+        self.shared.follow_protocol();
+
+        let quotas = view.configuration.iter().flat_map(|configuration| &configuration.quotas);
+        let limit_ids: BTreeSet<_> = quotas.map(limit_id).collect();
+        self.lease_client.on_view(now, &limit_ids, view.members.len());
+
+        if view.leader != self.leader {
+            self.leader = view.leader;
+            self.lease_client.on_leader_change(now);
+        }
+    }
+
+    fn set_counters(&mut self, charge: &Charge) {
+        self.lease_client.set_counters(&charge.quota.name, self.shared.counts_of(&charge.quota));
+    }
+
     fn has_room_for(&self, tenant: Option<&TenantId>, charges: &[Charge]) -> bool {
         self.shared.keys.lock().admits(tenant, charges)
     }
@@ -238,58 +264,14 @@ impl State {
     fn process_outputs(&mut self, myself: &ActorRef<Msg>, cause: Option<(Option<&TenantId>, &[Charge])>) {
         let silent_since = self.lease_client.silent_since().map_or(0, |since| since.0);
         self.shared.silent_since_ns.store(silent_since, Relaxed);
-        while let Some(ended) = self.tasks.try_join_next() {
-            // Without its feeds the actor would get no more messages, so it fails and is restarted.
-            if let Err(error) = ended
-                && let Ok(panic) = error.try_into_panic()
-            {
-                std::panic::resume_unwind(panic);
-            }
-        }
+        self.reap_tasks();
+
         while let Some(output) = self.lease_client.poll_output() {
-            let myself = myself.clone();
-            let clock = Arc::clone(&self.shared.world.clock);
             match output {
-                Output::Register { nonce, within } => {
-                    let result = self.shared.ledger.register(nonce);
-                    self.tasks.spawn(async move {
-                        let deadline = clock.sleep(within);
-                        tokio::select! { biased;
-                            result = result => drop(myself.cast(Msg::Registered(nonce, result))),
-                            () = deadline => {}
-                        }
-                    });
-                }
-                Output::Send { ask, within } => {
-                    let LeaseRequest { session, seq, .. } = ask;
-                    self.shared.asked.fetch_add(1, Relaxed);
-                    let result = self.shared.ledger.request_leases(ask);
-                    self.tasks.spawn(async move {
-                        let deadline = clock.sleep(within);
-                        tokio::select! { biased;
-                            result = result => drop(myself.cast(Msg::Replied(session, seq, result))),
-                            () = deadline => {}
-                        }
-                    });
-                }
-                Output::Report(report, pace) => {
-                    let queued = self.shared.ledger.report_draws(report, pace);
-                    self.tasks.spawn(async move {
-                        tokio::select! { biased;
-                            queued = queued => if queued.is_err() { drop(myself.cast(Msg::ReportFailed)) },
-                            () = clock.sleep(FAILOVER_MAX) => {}
-                        }
-                    });
-                }
-                Output::WakeAt(at) => {
-                    let timer = self.tasks.spawn(async move {
-                        clock.sleep(Duration::from_nanos(at.since(clock.boot()))).await;
-                        drop(myself.cast(Msg::Timer(at)));
-                    });
-                    if let Some((_, old)) = self.timer.replace((at, timer)) {
-                        old.abort();
-                    }
-                }
+                Output::Register { nonce, within } => self.spawn_registration(myself.clone(), nonce, within),
+                Output::Send { request, within } => self.spawn_batch(myself.clone(), request, within),
+                Output::Report(report, pace) => self.spawn_draw_report(myself.clone(), report, pace),
+                Output::WakeAt(at) => self.replace_timer(myself.clone(), at),
                 Output::Resolve(id, verdict) => self.resolve(id, verdict),
                 Output::Publish(key, entry) => {
                     self.shared.keys.lock().insert(key, cause);
@@ -304,6 +286,70 @@ impl State {
         }
     }
 
+    /// Removes finished tasks, and propagates their panics.
+    fn reap_tasks(&mut self) {
+        while let Some(ended) = self.tasks.try_join_next() {
+            // Without its feeds the actor would get no more messages, so it fails and is restarted.
+            if let Err(error) = ended
+                && let Ok(panic) = error.try_into_panic()
+            {
+                std::panic::resume_unwind(panic);
+            }
+        }
+    }
+
+    fn spawn_registration(&mut self, myself: ActorRef<Msg>, nonce: u128, within: Duration) {
+        let result = self.shared.ledger.register(nonce);
+
+        let clock = Arc::clone(&self.shared.world.clock);
+        self.tasks.spawn(async move {
+            let deadline = clock.sleep(within);
+            tokio::select! { biased;
+                result = result => drop(myself.cast(Msg::Registered(nonce, result))),
+                () = deadline => {}
+            }
+        });
+    }
+
+    /// A timeout sends no message, because the lease client's own timer voids the batch.
+    fn spawn_batch(&mut self, myself: ActorRef<Msg>, request: LeaseRequest, within: Duration) {
+        let LeaseRequest { session, seq, .. } = request;
+        self.shared.batches_sent.fetch_add(1, Relaxed);
+        let result = self.shared.ledger.request_leases(request);
+
+        let clock = Arc::clone(&self.shared.world.clock);
+        self.tasks.spawn(async move {
+            let deadline = clock.sleep(within);
+            tokio::select! { biased;
+                result = result => drop(myself.cast(Msg::Replied(session, seq, result))),
+                () = deadline => {}
+            }
+        });
+    }
+
+    fn spawn_draw_report(&mut self, myself: ActorRef<Msg>, report: DrawReport, pace: ReportPace) {
+        let queued = self.shared.ledger.report_draws(report, pace);
+
+        let clock = Arc::clone(&self.shared.world.clock);
+        self.tasks.spawn(async move {
+            tokio::select! { biased;
+                queued = queued => if queued.is_err() { drop(myself.cast(Msg::ReportFailed)) },
+                () = clock.sleep(FAILOVER_MAX) => {}
+            }
+        });
+    }
+
+    fn replace_timer(&mut self, myself: ActorRef<Msg>, at: BootNs) {
+        let clock = Arc::clone(&self.shared.world.clock);
+        let timer = self.tasks.spawn(async move {
+            clock.sleep(Duration::from_nanos(at.since(clock.boot()))).await;
+            drop(myself.cast(Msg::Timer(at)));
+        });
+        if let Some((_, old)) = self.timer.replace((at, timer)) {
+            old.abort();
+        }
+    }
+
     fn resolve(&mut self, id: WaiterId, verdict: Verdict) {
         if let Some((reply, permit)) = self.waiting.remove(&id) {
             drop(permit);
@@ -311,6 +357,20 @@ impl State {
             drop(reply.send(verdict));
         }
     }
+}
+
+/// Withdraws the keys of a previous actor. Its tokens must not be spent, because they would never be
+/// reported.
+fn void_published_tokens(shared: &Shared) {
+    let entries = shared.entries.pin_owned();
+    for entry in entries.values() {
+        entry.cell.new_lease(0, 0);
+        entry.rate_share.close(BootNs(0));
+    }
+    entries.clear();
+    drop(entries);
+
+    *shared.keys.lock() = KeyBounds::new(shared.bounds.keys_max);
 }
 
 async fn feed_pushes(myself: ActorRef<Msg>, shared: Arc<Shared>) {
@@ -352,6 +412,7 @@ async fn feed_views(myself: ActorRef<Msg>, mut views: watch::Receiver<Arc<View>>
                 return;
             }
         }
+
         if views.changed().await.is_err() {
             return;
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 use world::BootNs;
 
-use super::{LateCosts, QuotaManager, over};
+use super::{LateCosts, QuotaManager, exceeded};
 use crate::entry::{Counts, Entry};
 use crate::reservation::Reservation;
 use crate::rule::{Admission, Charge, ChargeIndexes, QuotaError, QuotaStatuses, Violation};
@@ -14,7 +14,7 @@ use crate::rule::{Admission, Charge, ChargeIndexes, QuotaError, QuotaStatuses, V
 struct ChargedKey<'a> {
     charge: &'a Charge,
     entry: Option<&'a Arc<Entry>>,
-    uses_share: bool,
+    uses_rate_share: bool,
 }
 
 impl QuotaManager {
@@ -26,76 +26,89 @@ impl QuotaManager {
     pub(super) fn find_cached_rejection(
         &self,
         charges: &[Charge],
-        rejected: fn(&Counts),
+        count_rejection: fn(&Counts),
     ) -> Option<QuotaError> {
         let entries = self.shared.entries.pin();
         let found = charges.iter().filter_map(|charge| Some((charge, &**entries.get(&charge.key)?)));
-        self.reject(found, self.shared.world.clock.boot(), rejected)
+        self.reject(found, self.shared.world.clock.boot(), count_rejection)
     }
 
-    /// The hot path: no mailbox, and if rate shares and leases have all tokens, no exclusive lock and one clock read. `None` if the
-    /// request has to wait.
+    /// The hot path: no mailbox, and if rate shares and leases have all tokens, no exclusive lock and one
+    /// clock read. `None` if the request has to wait.
     ///
-    /// - `rejected`: the counter of rejections.
+    /// - `count_rejection`: increments the counter of rejections.
     pub(super) fn try_fast_path(
         &self,
         charges: &[Charge],
-        rejected: fn(&Counts),
+        count_rejection: fn(&Counts),
     ) -> Option<Result<Admission, QuotaError>> {
         let entries = self.shared.entries.pin();
         let mut keys: SmallVec<[ChargedKey<'_>; 4]> = SmallVec::new();
         for charge in charges {
             let entry = entries.get(&charge.key);
-            let uses_share =
-                entry.is_some_and(|entry| entry.share.is_open() && entry.may_pay_unleased(charge));
-            keys.push(ChargedKey { charge, entry, uses_share });
+            let uses_rate_share =
+                entry.is_some_and(|entry| entry.rate_share.is_open() && entry.may_pay_unleased(charge));
+            keys.push(ChargedKey { charge, entry, uses_rate_share });
         }
-        if !keys.iter().any(|key| key.uses_share) {
-            return self.pay(charges, &keys, None, rejected);
+
+        if !keys.iter().any(|key| key.uses_rate_share) {
+            return self.pay(charges, &keys, None, count_rejection);
         }
+
         let valid_until = self.limits_valid_until();
-        let decision = self.pay(charges, &keys, valid_until, rejected);
+        let decision = self.pay(charges, &keys, valid_until, count_rejection);
         if decision.is_some() {
             return decision;
         }
-        // Only the clock shows that a share is empty, and a lease must be reserved before the clock is read.
+
+        // The first attempt assumed that every rate share has tokens: only the clock shows that one is empty,
+        // and leases must be reserved before the clock is read. Retry without the empty rate shares.
         let now = self.shared.world.clock.boot();
         for key in &mut keys {
-            key.uses_share &= key.entry.is_some_and(|entry| entry.share.has(key.charge.cost, now));
+            key.uses_rate_share &= key.entry.is_some_and(|entry| entry.rate_share.has(key.charge.cost, now));
         }
-        self.pay(charges, &keys, valid_until.filter(|until| now < *until), rejected)
+        self.pay(charges, &keys, valid_until.filter(|until| now < *until), count_rejection)
     }
 
-    /// Until when draws and rate shares belong to the effective limits. `None` if the actor has to process new limits first.
+    /// Until when draws and rate shares belong to the effective limits. `None` if the actor has to process
+    /// new limits first.
     fn limits_valid_until(&self) -> Option<BootNs> {
         // Read the view lease first: it must not belong to a later view than the limits do.
         let until = self.shared.ledger.view_lease()?;
-        Arc::ptr_eq(&self.shared.views.borrow().amounts, &self.shared.limits.load()).then_some(until)
+        let are_limits_applied = Arc::ptr_eq(&self.shared.views.borrow().amounts, &self.shared.limits.load());
+        if are_limits_applied { Some(until) } else { None }
     }
 
+    /// Pays each charge from its key's rate share, its lease or a draw. `None` if the request has to wait.
+    ///
     /// - `valid_until`: from [`QuotaManager::limits_valid_until`]. Without it, no rate share is used.
     fn pay(
         &self,
         charges: &[Charge],
         keys: &[ChargedKey<'_>],
         valid_until: Option<BootNs>,
-        rejected: fn(&Counts),
+        count_rejection: fn(&Counts),
     ) -> Option<Result<Admission, QuotaError>> {
-        let mut hold: Reservation<&Entry> = Reservation::default();
+        let mut reservation: Reservation<&Entry> = Reservation::default();
         let mut lacking = ChargeIndexes::new();
-        let mut allowed = ChargeIndexes::new();
+        let mut unleased = ChargeIndexes::new();
         let mut must_wait = false;
-        for (index, &ChargedKey { charge, entry, uses_share }) in keys.iter().enumerate() {
-            if uses_share && let Some((entry, until)) = entry.zip(valid_until) {
-                hold.defer_to_rate_share(entry, charge.cost);
-                hold.allow(index, until);
-                allowed.push(index);
+        for (index, &ChargedKey { charge, entry, uses_rate_share }) in keys.iter().enumerate() {
+            if uses_rate_share
+                && let Some(entry) = entry
+                && let Some(until) = valid_until
+            {
+                reservation.defer_to_rate_share(entry, charge.cost);
+                reservation.pay_unleased(index, until);
+                unleased.push(index);
                 continue;
             }
+
+            // A new request must not take leased tokens ahead of those that already wait.
             must_wait |= entry.is_some_and(|entry| entry.has_waiters());
             let is_reserved = match entry {
-                Some(entry) if !must_wait && charge.is_late => hold.reserve_late(index, entry, charge),
-                Some(entry) if !must_wait => hold.reserve(index, &**entry, charge.cost),
+                Some(entry) if !must_wait && charge.is_late => reservation.reserve_late(index, entry, charge),
+                Some(entry) if !must_wait => reservation.reserve(index, &**entry, charge.cost),
                 _ => false,
             };
             if !is_reserved {
@@ -104,31 +117,52 @@ impl QuotaManager {
         }
 
         if !lacking.is_empty() {
-            let known =
-                || lacking.iter().filter_map(|index| Some((keys[*index].charge, &**keys[*index].entry?)));
-            if known().next().is_some()
-                && let Some(error) = self.reject(known(), self.shared.world.clock.boot(), rejected)
-            {
+            if let Some(error) = self.reject_lacking(keys, &lacking, count_rejection) {
                 return Some(Err(error));
             }
             if must_wait {
                 return None;
             }
+
             let until = valid_until.or_else(|| self.limits_valid_until())?;
-            lacking.iter().for_each(|index| hold.allow(*index, until));
-            return self.admit_with_draws(charges, &lacking, hold, &|index| keys[index].entry).map(Ok);
+            for &index in &lacking {
+                reservation.pay_unleased(index, until);
+            }
+            return self.admit_with_draws(charges, &lacking, reservation, &|index| keys[index].entry).map(Ok);
         }
 
-        // After the last reservation: the instant of the admission.
+        // The clock is read after the last reservation. This is the instant of the admission.
         let at = self.shared.world.clock.boot();
-        let late = LateCosts::of(self, hold.commit(at, |index| self.wake(keys[index].charge.key))?);
+        let late_costs = reservation.commit(at, |index| self.wake(keys[index].charge.key))?;
+        let late = LateCosts::of(self, late_costs);
+
         let mut statuses = QuotaStatuses::new();
         for ChargedKey { charge, entry, .. } in keys {
             self.shared.counts_of(&charge.quota).admitted();
             let entry = entry.expect("a key without an entry lacks tokens");
             statuses.push(entry.status(charge, &self.shared.draws, at).after_paying(charge.cost));
         }
-        Some(Ok(Admission { at, statuses, shared: ChargeIndexes::new(), allowed, late }))
+        Some(Ok(Admission { at, statuses, shared: ChargeIndexes::new(), allowed: unleased, late }))
+    }
+
+    /// Applies the cached rejections of the keys at the indexes `lacking`.
+    #[inline]
+    fn reject_lacking(
+        &self,
+        keys: &[ChargedKey<'_>],
+        lacking: &[usize],
+        count_rejection: fn(&Counts),
+    ) -> Option<QuotaError> {
+        // Only an entry caches a rejection, so a request without one saves the clock read.
+        if lacking.iter().all(|&index| keys[index].entry.is_none()) {
+            return None;
+        }
+
+        let with_entries = lacking.iter().filter_map(|&index| {
+            let key = &keys[index];
+            Some((key.charge, key.entry?.as_ref()))
+        });
+        self.reject(with_entries, self.shared.world.clock.boot(), count_rejection)
     }
 
     /// Applies the cached rejections of these keys, and counts those that apply.
@@ -136,19 +170,20 @@ impl QuotaManager {
         &self,
         keys: impl Iterator<Item = (&'a Charge, &'a Entry)>,
         now: BootNs,
-        rejected: fn(&Counts),
+        count_rejection: fn(&Counts),
     ) -> Option<QuotaError> {
-        let violated = keys.filter_map(|(charge, entry)| {
-            let retry_after = entry.cached_retry_after(charge.cost, now)?;
+        let mut violated = Vec::new();
+        for (charge, entry) in keys {
+            let Some(retry_after) = entry.cached_retry_after(charge.cost, now) else { continue };
+
             entry.missed(charge.cost, now);
             // After a rename, the entry still has the counters of the previous name.
-            rejected(charge.quota.counts.0.get().unwrap_or(&entry.counts));
-            Some(Violation {
-                status: entry.status(charge, &self.shared.draws, now).after_rejecting(charge),
-                retry_after,
-            })
-        });
-        let violated: Vec<Violation> = violated.collect();
-        (!violated.is_empty()).then(|| over(violated))
+            count_rejection(charge.quota.counts.0.get().unwrap_or(&entry.counts));
+
+            let status = entry.status(charge, &self.shared.draws, now).after_rejecting(charge);
+            violated.push(Violation { status, retry_after });
+        }
+
+        if violated.is_empty() { None } else { Some(exceeded(violated)) }
     }
 }

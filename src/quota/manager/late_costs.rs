@@ -14,7 +14,10 @@ pub struct LateCosts {
 impl LateCosts {
     /// `None` if there are no `costs`.
     pub(super) fn of(manager: &QuotaManager, costs: Vec<LateCost>) -> Option<Box<Self>> {
-        (!costs.is_empty()).then(|| Box::new(Self { manager: manager.clone(), costs }))
+        if costs.is_empty() {
+            return None;
+        }
+        Some(Box::new(Self { manager: manager.clone(), costs }))
     }
 
     /// Declares that each cost may be `factor` times its reservation.

@@ -1,6 +1,7 @@
 //! Lets requests wait while open reservations hold the tokens of a rate limit (docs/internals/late-costs.md).
 //!
-//! Each key has one queue per node. Only its first request tries again, so a long queue costs the leader no more than a short one.
+//! Each key has one queue per node. Only its first request tries again, so a long queue costs the leader no
+//! more than a short one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -58,7 +59,8 @@ impl Drop for Place<'_> {
 }
 
 impl QuotaManager {
-    /// As [`QuotaManager::admit_for`], but waits while the refunds of open reservations could pay for the request.
+    /// As [`QuotaManager::admit_for`], but waits while the refunds of open reservations could pay for the
+    /// request.
     ///
     /// # Errors
     /// [`QuotaError`]; nothing was spent.
@@ -75,39 +77,57 @@ impl QuotaManager {
     /// A [cached rejection](QuotaManager::cached_rejection) that no refund can end.
     pub fn lasting_rejection(&self, charges: &[Charge]) -> Option<QuotaError> {
         let error = self.find_cached_rejection(charges, |_| {})?;
-        self.held_up(&error, charges).is_none().then_some(error).inspect(|error| self.count_error(error))
+        if self.charge_awaiting_refunds(&error, charges).is_some() {
+            return None;
+        }
+
+        self.count_error(&error);
+        Some(error)
     }
 
     async fn queue(&self, tenant: Option<&TenantId>, charges: &[Charge]) -> Result<Admission, QuotaError> {
         let arrival = Instant::now();
         let deadline = |charge: &Charge| arrival + charge.quota.wait.unwrap_or(Quota::QUEUE_WAIT_MAX);
         let queues = &self.shared.queues;
+
+        // A new request joins an existing queue before its first attempt, so that it overtakes no other.
         let mut blocked = charges.iter().find(|charge| queues.has(charge.key));
         loop {
-            let permit = blocked
-                .map(|charge| self.shared.waiters.try_acquire(tenant, charge).ok_or(QuotaError::Overloaded));
-            let permit = permit.transpose()?;
-            let place = blocked.map(|charge| queues.join(charge.key));
-            let _turn = match blocked.zip(place.as_ref()) {
-                Some((charge, place)) => timeout_at(deadline(charge), place.turn.lock()).await.ok(),
-                None => None,
-            };
-            // Each attempt takes a permit of its own.
-            drop(permit);
-            while blocked.map(|charge| charge.key) == place.as_ref().map(|place| place.key) {
+            let permit;
+            // Both guards last until the request is decided, or moves to the queue of another key.
+            let place;
+            let _turn;
+            if let Some(charge) = blocked {
+                permit = self.shared.waiters.try_acquire(tenant, charge).ok_or(QuotaError::Overloaded)?;
+                place = queues.join(charge.key);
+                // A request that times out here still makes one attempt.
+                _turn = timeout_at(deadline(charge), place.turn.lock()).await.ok();
+                // Each attempt takes a permit of its own.
+                drop(permit);
+            }
+
+            loop {
                 let error = match self.attempt(tenant, charges).await {
                     Ok(admission) => return Ok(admission),
                     Err(error) => error,
                 };
-                let next = self.held_up(&error, charges).filter(|charge| Instant::now() < deadline(charge));
-                if blocked.replace(next.ok_or(error)?).is_some() {
-                    sleep(RETRY_INTERVAL).await;
+                let Some(charge) = self.charge_awaiting_refunds(&error, charges) else { return Err(error) };
+                if Instant::now() >= deadline(charge) {
+                    return Err(error);
+                }
+                drop(error);
+
+                // A request that is in no queue yet joins one at once.
+                let Some(previous) = blocked.replace(charge) else { break };
+                sleep(RETRY_INTERVAL).await;
+                if charge.key != previous.key {
+                    break;
                 }
             }
         }
     }
 
-    /// Counts no rejection.
+    /// Like [`QuotaManager::admit_for`], but counts no rejection, because the request may try again.
     async fn attempt(&self, tenant: Option<&TenantId>, charges: &[Charge]) -> Result<Admission, QuotaError> {
         match self.try_fast_path(charges, |_| {}) {
             Some(decision) => decision,
@@ -115,19 +135,22 @@ impl QuotaManager {
         }
     }
 
-    /// A charge that `error` has rejected, if all of those lack only tokens that are leased and not spent.
-    fn held_up<'c>(&self, error: &QuotaError, charges: &'c [Charge]) -> Option<&'c Charge> {
+    /// The first charge that `error` has rejected, if refunds could pay for every rejected charge: each has a
+    /// late cost, and lacks only tokens that are leased but not spent.
+    fn charge_awaiting_refunds<'c>(&self, error: &QuotaError, charges: &'c [Charge]) -> Option<&'c Charge> {
         let QuotaError::Exceeded { violated, .. } = error else { return None };
         let now = self.shared.world.clock.boot();
-        let mut held_up = None;
+
+        let mut first = None;
         for violation in violated {
-            let charge =
-                charges.iter().find(|it| it.is_late && it.key.limit == violation.status.quota.limit_id)?;
-            if self.shared.ledger.unspent_tokens(charge.key, now)? < charge.cost.into() {
+            let limit_id = violation.status.quota.limit_id;
+            let charge = charges.iter().find(|charge| charge.is_late && charge.key.limit == limit_id)?;
+            let unspent = self.shared.ledger.unspent_tokens(charge.key, now)?;
+            if unspent < u64::from(charge.cost) {
                 return None;
             }
-            held_up = held_up.or(Some(charge));
+            first = first.or(Some(charge));
         }
-        held_up
+        first
     }
 }

@@ -27,7 +27,7 @@ pub struct ShadowAdmission {
 
 #[derive(Debug)]
 enum Decision {
-    /// Not decided yet, or not at all.
+    /// The decision is pending, or has failed.
     Unknown,
     Admitted(Option<Box<LateCosts>>),
     Rejected,
@@ -78,6 +78,7 @@ impl QuotaManager {
             };
             admission.decisions.push((index, decision));
         }
+
         // A leader that is already slower than the wait would delay every request in vain.
         if !tasks.is_empty() && self.silent().is_none_or(|silent| silent < WAIT_MAX) {
             let _ = Box::pin(timeout(WAIT_MAX, futures_util::future::join_all(tasks))).await;
@@ -96,11 +97,13 @@ impl QuotaManager {
     fn spawn_decision(&self, charge: Charge, decision: Arc<Mutex<Decision>>) -> JoinHandle<()> {
         let manager = self.clone();
         tokio::spawn(async move {
-            // Without a tenant, the wait does not count against the share that enforced quotas need.
+            // Without a tenant, the wait does not count against the tenant's bound, which enforced quotas
+            // need.
             match manager.wait(None, slice::from_ref(&charge)).await {
                 Ok(paid) => {
                     let mut decision = decision.lock();
                     match (&*decision, paid.late) {
+                        // The request has completed before this decision.
                         (&Decision::Settled(cost), Some(late)) => late.settle(|_| cost),
                         (_, late) => *decision = Decision::Admitted(late),
                     }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use world::HISTORY;
 
 use super::actor::Msg;
-use super::{LateCosts, QuotaManager, over};
+use super::{LateCosts, QuotaManager, exceeded};
 use crate::entry::{Counts, Entry, one_token};
 use crate::lease_client::{Payment, Verdict};
 use crate::reservation::Reservation;
@@ -32,7 +32,7 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 pub struct PendingAdmission<'a> {
     manager: &'a QuotaManager,
     charges: &'a [Charge],
-    hold: Reservation<Arc<Entry>>,
+    reservation: Reservation<Arc<Entry>>,
     /// The charges that are drawn at the commit.
     to_draw: ChargeIndexes,
 }
@@ -40,27 +40,30 @@ pub struct PendingAdmission<'a> {
 impl PendingAdmission<'_> {
     /// Whether a drop would waste tokens. Such a reservation may be kept during a wait.
     pub fn has_local_shares(&self) -> bool {
-        !self.hold.shared().is_empty()
+        !self.reservation.paid_by_local_share().is_empty()
     }
 
-    /// Admits the request. `None` if a lease has expired or a draw was used up since the reservation; the request can try again.
+    /// Admits the request. `None` if a lease has expired or a draw was used up since the reservation; the
+    /// request can try again.
     pub fn commit(self) -> Option<Admission> {
-        let Self { manager, charges, hold, to_draw } = self;
+        let Self { manager, charges, reservation, to_draw } = self;
         if !to_draw.is_empty() {
             let entries = manager.shared.entries.pin();
             return manager
-                .admit_with_draws(charges, &to_draw, hold, &|index| entries.get(&charges[index].key));
+                .admit_with_draws(charges, &to_draw, reservation, &|index| entries.get(&charges[index].key));
         }
 
-        let shared = hold.shared().clone();
-        let allowed = hold.allowed().clone();
+        let paid_by_local_share = reservation.paid_by_local_share().clone();
+        let unleased = reservation.unleased().clone();
         let at = manager.shared.world.clock.boot();
         // The actor has just polled these keys, so it need not be woken.
-        let late = LateCosts::of(manager, hold.commit(at, |_| {})?);
+        let late_costs = reservation.commit(at, |_| {})?;
+        let late = LateCosts::of(manager, late_costs);
+
         manager.count(charges.iter().map(|charge| &charge.quota), Counts::admitted);
         let statuses =
             charges.iter().map(|charge| manager.status(charge).after_paying(charge.cost)).collect();
-        Some(Admission { at, statuses, shared, allowed, late })
+        Some(Admission { at, statuses, shared: paid_by_local_share, allowed: unleased, late })
     }
 }
 
@@ -97,6 +100,7 @@ impl QuotaManager {
         Err(undecided(charges, None))
     }
 
+    /// Sends the request to the actor, and waits for its verdict until `deadline`.
     async fn reserve<'a>(
         &'a self,
         tenant: Option<&TenantId>,
@@ -104,33 +108,38 @@ impl QuotaManager {
         payment: Payment,
         deadline: Instant,
     ) -> Result<PendingAdmission<'a>, QuotaError> {
-        let pending = |hold, to_draw| PendingAdmission { manager: self, charges, hold, to_draw };
+        let pending =
+            |reservation, to_draw| PendingAdmission { manager: self, charges, reservation, to_draw };
         let Some(first) = charges.first() else {
             return Ok(pending(Reservation::default(), ChargeIndexes::new()));
         };
+
         // The permit travels with the message, because a cancelled request's message stays in the mailbox.
         let permit = self.shared.waiters.try_acquire(tenant, first).ok_or(QuotaError::Overloaded)?;
         let (reply, verdict) = oneshot::channel();
         let message =
             Msg::Admit(tenant.cloned(), charges.iter().cloned().collect(), payment, reply.into(), permit);
-        if self.shared.actor.load_full().is_none_or(|actor| actor.cast(message).is_err()) {
+        let is_sent = self.shared.actor.load_full().is_some_and(|actor| actor.cast(message).is_ok());
+        if !is_sent {
             return Err(undecided(charges, None));
         }
+
         let Ok(Ok(verdict)) = timeout_at(deadline, verdict).await else {
             return Err(undecided(charges, None));
         };
+
         match verdict {
-            Verdict::Ready(hold, to_draw) => Ok(pending(hold, to_draw)),
-            Verdict::Over(short) => {
+            Verdict::Ready(reservation, to_draw) => Ok(pending(reservation, to_draw)),
+            Verdict::Over(rejected) => {
                 let violation = |(index, retry_after): (usize, Duration)| Violation {
                     status: self.status(&charges[index]).after_rejecting(&charges[index]),
                     retry_after,
                 };
-                Err(over(short.into_iter().map(violation).collect()))
+                Err(exceeded(rejected.into_iter().map(violation).collect()))
             }
-            Verdict::Undecided { places, .. } if places.is_empty() => Err(undecided(charges, None)),
-            Verdict::Undecided { places, retry_after } => {
-                Err(undecided(places.into_iter().map(|index| &charges[index]), retry_after))
+            Verdict::Undecided { indexes, .. } if indexes.is_empty() => Err(undecided(charges, None)),
+            Verdict::Undecided { indexes, retry_after } => {
+                Err(undecided(indexes.into_iter().map(|index| &charges[index]), retry_after))
             }
             Verdict::KeysFull(index) => {
                 let status = self.status(&charges[index]);
@@ -142,8 +151,8 @@ impl QuotaManager {
     }
 }
 
-/// When a request stops waiting for the actor. The actor's own timeout starts when it reads the message, which
-/// may be late.
+/// When a request stops waiting for the actor. The actor's own timeout starts when it reads the message,
+/// which may be late.
 fn deadline(charges: &[Charge]) -> Instant {
     let configured = charges.iter().filter_map(|charge| charge.quota.wait).min();
     Instant::now() + configured.unwrap_or_default().max(FAILOVER_MAX) + ACTOR_LATE_MAX

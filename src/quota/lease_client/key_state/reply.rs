@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use state::ids::{LeaseId, Tokens};
 use state::lease::{Granted, LeaseRequestItem};
 use world::{BootNs, HISTORY};
 
@@ -26,84 +27,134 @@ pub enum ReplyEffect {
 
 impl KeyState {
     /// Handles the reply to an item of a batch that was sent at `sent`.
-    pub(crate) fn take(
+    pub(crate) fn on_reply(
         &mut self,
         item: &LeaseRequestItem,
         reply: &Granted,
         sent: BootNs,
         now: BootNs,
     ) -> ReplyEffect {
+        self.update_lease(item, reply, sent);
+        self.publish_lease();
+        self.undecided = None;
+
+        // The next check measures the demand from this level, which includes all refunds so far.
+        self.take_refunded();
+        self.free_seen = self.entry.cell.held().without_late();
+        self.record_bucket_state(reply);
+
+        if reply.retry_after_ns > 0 {
+            return self.on_rejection(item, reply, sent, now);
+        }
+
+        // The reply to a report that requested nothing clears a rejection only if there are tokens again.
+        // Otherwise requests would wait for a batch that is not sent until the rejection expires.
+        if self.has_requested || reply.left > 0 {
+            self.entry.clear_rejection();
+            self.request_from = self.request_from.min(now.plus(Duration::from_millis(1)));
+        }
+        ReplyEffect::NotRejected
+    }
+
+    /// Starts, renews or drops the lease.
+    fn update_lease(&mut self, item: &LeaseRequestItem, reply: &Granted, sent: BootNs) {
         if !reply.keep {
             tracing::debug!(target: HISTORY, "leases taken away");
             self.void_tokens();
         }
+
+        // A reply without a TTL renews nothing.
+        if reply.ttl_ns == 0 {
+            let has_no_tokens = !reply.keep || item.held == 0;
+            if reply.lid.is_none() && has_no_tokens {
+                self.replace_lease(None, 0, BootNs(0));
+            }
+            return;
+        }
+
         // Four fifths of the ledger's TTL, counted from the request, so that a slow reply cannot extend it.
         let ttl_node = Duration::from_nanos(reply.ttl_ns / 5 * 4);
         let deadline = sent.plus(ttl_node);
-        if reply.ttl_ns > 0 && reply.lid != self.lid {
-            let grant = if reply.lid.is_some() { reply.grant } else { 0 };
-            self.entry.cell.new_lease(grant, if reply.lid.is_some() { deadline.0 } else { 0 });
-            (self.lid, self.issued, self.spent_reported) = (reply.lid, grant, 0);
-        } else if reply.ttl_ns > 0 && reply.lid.is_some() {
-            self.entry.cell.renew(deadline.0);
-            self.entry.cell.add(reply.grant);
-            self.issued += reply.grant;
-        } else if reply.lid.is_none() && (!reply.keep || item.held == 0) {
-            self.entry.cell.new_lease(0, 0);
-            (self.lid, self.issued, self.spent_reported) = (None, 0, 0);
+        self.ttl_node = ttl_node;
+
+        match (self.lid, reply.lid) {
+            (Some(current), Some(granted)) if current == granted => {
+                self.entry.cell.renew(deadline.0);
+                self.entry.cell.add(reply.grant);
+                self.issued += reply.grant;
+            }
+            (_, Some(_)) => self.replace_lease(reply.lid, reply.grant, deadline),
+            // Neither side has a lease, so there is nothing to replace.
+            (None, None) if reply.keep && item.held > 0 => {}
+            (_, None) => self.replace_lease(None, 0, BootNs(0)),
         }
-        if reply.ttl_ns > 0 {
-            self.ttl_node = ttl_node;
-        }
-        self.publish_lease();
-        self.undecided = None;
-        self.take_refunded();
-        self.free_seen = self.entry.cell.held().without_late();
+    }
+
+    /// Voids the tokens of the current lease, and starts to count spends from zero.
+    pub(super) fn replace_lease(&mut self, lid: Option<LeaseId>, tokens: Tokens, deadline: BootNs) {
+        self.entry.cell.new_lease(tokens, deadline.0);
+        self.lid = lid;
+        self.issued = tokens;
+        self.spent_reported = 0;
+    }
+
+    /// Records the level and the limit of the ledger's bucket.
+    fn record_bucket_state(&mut self, reply: &Granted) {
         if reply.grant > 0 {
             self.rate_share.on_lease();
         }
-        self.has_shares_out = reply.in_shares > 0;
+        self.has_rate_shares_out = reply.in_shares > 0;
+
         self.entry.set_reported(reply.left.saturating_add_unsigned(reply.in_shares), reply.limit);
-        (self.tight, self.plenty) = (reply.tight, reply.plenty);
+        self.tight = reply.tight;
+        self.plenty = reply.plenty;
         self.blocks_refill = reply.tight;
+
+        // The next item returns the tokens that exceed a lowered burst.
         if self.entry.cell.free() > reply.limit.burst {
             self.must_report = true;
         }
-        if reply.retry_after_ns == 0 {
-            // The reply to a report that requested nothing clears a rejection only if there are tokens again.
-            // Otherwise requests would wait for a batch that is not sent until the rejection expires.
-            if self.has_requested || reply.left > 0 {
-                self.entry.clear_rejection();
-                self.ask_at = self.ask_at.min(now.plus(Duration::from_millis(1)));
-            }
-            return ReplyEffect::NotRejected;
-        }
-        let retry = Duration::from_nanos(reply.retry_after_ns);
-        let capped = retry.min(REJECTION_TTL);
+    }
+
+    /// Delays the key's next request for tokens, and decides what the rejection means for waiting requests.
+    fn on_rejection(
+        &mut self,
+        item: &LeaseRequestItem,
+        reply: &Granted,
+        sent: BootNs,
+        now: BootNs,
+    ) -> ReplyEffect {
+        let retry_after = Duration::from_nanos(reply.retry_after_ns);
+        let backoff = retry_after.min(REJECTION_TTL);
+
         // The next batch may leave early, by the time it takes to reach a distant leader.
-        let took = Duration::from_nanos(now.since(sent));
-        let early = if took >= Cycle::LONG { took / 2 } else { Duration::ZERO };
-        self.prefetch_from = now.plus(capped.max(PREFETCH_GAP).saturating_sub(early));
+        let round_trip = Duration::from_nanos(now.since(sent));
+        let head_start = if round_trip >= Cycle::LONG { round_trip / 2 } else { Duration::ZERO };
+        self.prefetch_from = now.plus(backoff.max(PREFETCH_GAP).saturating_sub(head_start));
+
+        // A rejected prefetch rejects no request.
         if !self.has_requested {
             return ReplyEffect::NotRejected;
         }
-        self.ask_at = now.plus(capped.saturating_sub(early).max(Duration::from_millis(1)));
+        self.request_from = now.plus(backoff.saturating_sub(head_start).max(Duration::from_millis(1)));
+
         // The leader returns the time at which it can pay the first waiter or, if it has paid that one, the
         // next token.
         self.rejected = if reply.grant < item.min { item.min } else { 1 };
         let rejection = LeaderRejection {
             tokens: self.rejected,
             available: u64::try_from(reply.left).unwrap_or(0),
-            retry_at: now.plus(retry),
+            retry_at: now.plus(retry_after),
         };
+
         if reply.is_undecided {
-            self.undecided = (!reply.hold).then_some(rejection);
+            self.undecided = if reply.hold { None } else { Some(rejection) };
             return ReplyEffect::Undecided(rejection);
         }
         if reply.hold {
             return ReplyEffect::Held(rejection);
         }
-        self.entry.cache_rejection(rejection, now.plus(capped));
+        self.entry.cache_rejection(rejection, now.plus(backoff));
         ReplyEffect::Rejected(rejection)
     }
 }

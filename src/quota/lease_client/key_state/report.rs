@@ -12,13 +12,33 @@ use super::{IDLE_LEASE_MAX, KeyState, PREFETCH_GAP};
 use crate::lease_cell::Held;
 use crate::pace::Cycle;
 
-/// The leader recalls tokens at most this often. Until the next recall, a gateway keeps as many as it expects to spend.
+/// The leader recalls tokens at most this often. Until the next recall, a gateway keeps as many as it expects
+/// to spend.
 const RECALL_EVERY: Duration = Duration::from_millis(20);
+/// Replaces [`PREFETCH_GAP`] in a bucket with plenty of tokens.
 const PLENTY_GAP: Duration = Duration::from_millis(100);
 /// In a bucket with plenty of tokens, spends below this fraction of the burst wait for the key's next item.
 const UNREPORTED_PARTS: u64 = 64;
 /// A debt is requested in parts of at most this fraction of the burst, so that other nodes cannot starve it.
 const DEBT_PARTS: u64 = 16;
+
+/// A key prefetches only if its last request is more recent than this.
+const PREFETCH_QUIET_MAX: Duration = Duration::from_millis(500);
+
+/// What a key has to request or return when a batch closes.
+struct ItemPlan {
+    /// The cost of the waiting requests plus the debt, or 0 if the key may not request them now.
+    need: Tokens,
+    /// What must be paid in one piece: a part of the debt, or else the first waiting request.
+    first_cost: Tokens,
+    /// The time since the key's last request.
+    quiet_for: Duration,
+    /// The lease has free tokens that no request has needed recently.
+    is_idle: bool,
+    should_prefetch: bool,
+    /// A refund may have exceeded what the lease of a slow or lowered bucket may hold.
+    has_surplus: bool,
+}
 
 impl KeyState {
     /// The tokens that are refilled between two reports.
@@ -26,11 +46,13 @@ impl KeyState {
         refill_within(&self.entry.limit(), ns(self.report_interval()))
     }
 
-    /// The tokens that the node would like to hold. A crash loses them, so they are limited to a few seconds of the refill.
+    /// The tokens that the node would like to hold. A crash loses them, so they are limited to a few seconds
+    /// of the refill.
     fn prefetch_size(&self) -> Tokens {
         if !self.prefetches() {
             return 0;
         }
+
         let by_demand = self.demand.within(self.horizon());
         if !self.may_draw || self.has_late_costs || self.is_slow() {
             return by_demand;
@@ -39,19 +61,21 @@ impl KeyState {
     }
 
     /// Voids an expired lease, pays the debt, and keeps reservations from blocking the refill.
-    fn update_cell(&mut self, now: BootNs, drain: bool) {
+    fn update_cell(&mut self, now: BootNs, is_draining: bool) {
         let held = self.entry.cell.held();
         if !self.is_alive(now) && held.total() > 0 {
             let voided = self.void_tokens();
             tracing::debug!(target: HISTORY, count = voided, "tokens that died at their deadline");
             self.must_report = true;
-        } else if drain && held.late > 0 {
+        } else if is_draining && held.late > 0 {
             self.drop_tokens();
         }
+
         if self.entry.cell.debt() > 0 {
             // A request that was not admitted returns its tokens without paying the debt.
             self.entry.cell.add(0);
         }
+
         if std::mem::take(&mut self.blocks_refill) && held.late > 0 {
             // The bucket replaces these tokens with refill that it would otherwise discard.
             self.must_report |= self.entry.cell.spend_ahead(self.refill_per_report()) > 0;
@@ -63,112 +87,157 @@ impl KeyState {
         let unreported = self.spent().saturating_sub(self.spent_reported);
         let interval =
             if self.reports_with_draws() { DRAWS_REPORTED_EVERY * 3 / 2 } else { self.report_interval() };
+
         if now < self.last_report.plus(interval) {
+            // Spent tokens block the refill until they are reported, so a used-up lease of a nearly empty
+            // bucket is reported early.
             return unreported > 0 && self.tight && held.without_late() == 0;
         }
+
         if self.plenty {
             let can_wait = held.tokens > 0 && unreported < self.entry.limit().burst / UNREPORTED_PARTS;
             return unreported > 0 && !can_wait;
         }
+
         // Only a reply shows whether reservations have begun to block the refill.
-        unreported > 0 || held.late > 0 && self.refill_per_report() > 0
+        unreported > 0 || (held.late > 0 && self.refill_per_report() > 0)
     }
 
-    fn is_renewal_due(&self, held: Held, idle: bool, now: BootNs) -> bool {
-        let left = Duration::from_nanos(self.entry.cell.deadline_ns().saturating_sub(now.0));
+    fn is_renewal_due(&self, held: Held, is_idle: bool, now: BootNs) -> bool {
+        let time_left = Duration::from_nanos(self.entry.cell.deadline_ns().saturating_sub(now.0));
+        let tokens_expire_soon = held.tokens > 0 && !is_idle && time_left < self.ttl_node / 2;
         // An expired lease refunds nothing, so reservations get more margin for a failover.
-        let reserves = held.late > 0 && left < self.ttl_node / 3 * 2;
-        now >= self.renew_from && (reserves || held.tokens > 0 && !idle && left < self.ttl_node / 2)
+        let reservations_expire_soon = held.late > 0 && time_left < self.ttl_node / 3 * 2;
+
+        now >= self.renew_from && (reservations_expire_soon || tokens_expire_soon)
     }
 
     /// The key's item for the next batch, if there is anything to report. Call [`KeyState::observe`] first.
+    ///
+    /// - `first_cost`: the cost of the first waiting request, or 0.
     pub(crate) fn close(
         &mut self,
         key: Key,
         first_cost: Tokens,
         now: BootNs,
         cycle: Cycle,
-        drain: bool,
+        is_draining: bool,
     ) -> Option<LeaseRequestItem> {
         if std::mem::take(&mut self.is_lease_replaced) {
-            // The lease counts as idle at once.
+            // Backdating the last request makes the lease idle, so its tokens are returned at once.
             self.last_wanted = BootNs(now.0.saturating_sub(IDLE_LEASE_MAX.as_nanos() as u64));
         }
-        self.update_cell(now, drain);
+        self.update_cell(now, is_draining);
+
         let held = self.entry.cell.held();
         let burst = self.entry.limit().burst;
-        let debt = self.entry.cell.debt();
-        let first_cost = if debt > 0 { debt.min(burst.div_ceil(DEBT_PARTS)) } else { first_cost };
-        let quiet = u128::from(now.since(self.last_wanted));
-        let idle = held.tokens > 0 && quiet >= self.idle_return().as_nanos();
-        let is_cheaper = first_cost.saturating_sub(held.tokens) < self.rejected;
-        let need = if (now >= self.ask_at || is_cheaper) && !drain { self.queued_cost + debt } else { 0 };
-        if need > 0 {
-            self.rejected = 0;
-            self.count_wait(now);
-        } else if idle {
-            self.outgrows_draws = false;
-        }
-        let prefetch = !drain
-            && !idle
-            && debt == 0
-            && self.prefetches()
-            && held.tokens < self.low(cycle)
-            && now >= self.prefetch_from
-            && quiet < Duration::from_millis(500).as_nanos();
-        // A refund may exceed what the lease of a slow or lowered bucket may hold.
-        let has_surplus = self.has_refund && held.tokens > 0 && (self.is_slow() || held.tokens > burst);
-        let is_due = self.is_report_due(held, now) || self.is_renewal_due(held, idle, now);
-        let draining = drain && self.lid.is_some();
-        if !(need > 0
-            || prefetch
-            || idle
-            || is_due
-            || has_surplus
-            || draining
-            || self.recalled
-            || self.must_report)
-        {
+        let plan = self.plan_item(held, burst, first_cost, now, cycle, is_draining);
+
+        let requests_tokens = plan.need > 0 || plan.should_prefetch;
+        let returns_tokens =
+            plan.is_idle || plan.has_surplus || self.recalled || (is_draining && self.lid.is_some());
+        let is_due = self.is_report_due(held, now) || self.is_renewal_due(held, plan.is_idle, now);
+        if !(requests_tokens || returns_tokens || is_due || self.must_report) {
             return None;
         }
-        let rest = self.demand.time_of(4, Duration::from_millis(1), Duration::from_millis(30));
-        let keep = match () {
-            () if drain || idle => 0,
-            () if has_surplus && need == 0 => 0,
-            () if self.recalled && quiet > rest.as_nanos() => 0,
-            () if self.recalled => {
-                let until_next = self.demand.within(RECALL_EVERY + cycle.get() * 2);
-                until_next.min(held.tokens / 2)
-            }
-            () => burst,
-        };
+
+        // Requests spend concurrently, so the item uses the counts from the instant at which the cell closes.
+        let keep = if is_draining { 0 } else { self.tokens_to_keep(&plan, held, burst, cycle) };
         let (returned, held) = self.entry.cell.close(keep);
         self.issued -= returned;
         self.publish_lease();
         let spent = self.issued.checked_sub(held.total()).expect("a cell holds only what it was given");
+        self.spent_reported = spent;
         self.free_seen = held.without_late();
-        let asks = need > 0 || prefetch;
-        let desired = self.prefetch_size().max(held.without_late() + need);
-        let want = if asks { desired.min(burst.max(first_cost)) + held.late } else { held.total() };
-        let min = if need > 0 { first_cost.saturating_sub(held.tokens) } else { 0 };
-        if prefetch {
-            self.prefetch_from = now.plus(if self.plenty { PLENTY_GAP } else { PREFETCH_GAP });
-        }
-        self.ask_at = if need > 0 { now.plus(Duration::from_millis(1)) } else { self.ask_at };
-        self.renew_from = now.plus(self.ttl_node / 8);
-        (self.spent_reported, self.last_report) = (spent, now);
-        (self.recalled, self.must_report, self.has_refund) = (false, false, false);
-        self.has_requested = need > 0;
-        let demand_per_ks = self.demand.per_ks();
+
+        let desired = self.prefetch_size().max(held.without_late() + plan.need);
+        let want =
+            if requests_tokens { desired.min(burst.max(plan.first_cost)) + held.late } else { held.total() };
+        let min = if plan.need > 0 { plan.first_cost.saturating_sub(held.tokens) } else { 0 };
+
+        self.on_item_closed(&plan, now);
         Some(LeaseRequestItem {
             key,
             lid: self.lid,
             held: held.total(),
             spent,
-            need: need + held.late,
+            need: plan.need + held.late,
             min,
             want,
-            demand_per_ks,
+            demand_per_ks: self.demand.per_ks(),
         })
+    }
+
+    /// Decides what to request or return, and records whether draws suffice for the key.
+    fn plan_item(
+        &mut self,
+        held: Held,
+        burst: Tokens,
+        first_cost: Tokens,
+        now: BootNs,
+        cycle: Cycle,
+        is_draining: bool,
+    ) -> ItemPlan {
+        // The debt is paid before any waiting request.
+        let debt = self.entry.cell.debt();
+        let first_cost = if debt > 0 { debt.min(burst.div_ceil(DEBT_PARTS)) } else { first_cost };
+
+        // A leader that has rejected 10 tokens may still grant 3, so a smaller request need not wait.
+        let is_below_rejected = first_cost.saturating_sub(held.tokens) < self.rejected;
+        let may_request = !is_draining && (now >= self.request_from || is_below_rejected);
+        let need = if may_request { self.queued_cost + debt } else { 0 };
+
+        let quiet_for = Duration::from_nanos(now.since(self.last_wanted));
+        let is_idle = held.tokens > 0 && quiet_for >= self.idle_timeout();
+        if need > 0 {
+            self.rejected = 0;
+            self.count_wait(now);
+        } else if is_idle {
+            self.outgrows_draws = false;
+        }
+
+        let is_in_use = !is_idle && quiet_for < PREFETCH_QUIET_MAX;
+        let may_prefetch = !is_draining && debt == 0 && now >= self.prefetch_from;
+        let should_prefetch =
+            is_in_use && may_prefetch && self.prefetches() && held.tokens < self.low_watermark(cycle);
+        let has_surplus = self.has_refund && held.tokens > 0 && (self.is_slow() || held.tokens > burst);
+
+        ItemPlan { need, first_cost, quiet_for, is_idle, should_prefetch, has_surplus }
+    }
+
+    /// How many free tokens may stay in the lease. The others return to the ledger.
+    fn tokens_to_keep(&self, plan: &ItemPlan, held: Held, burst: Tokens, cycle: Cycle) -> Tokens {
+        if plan.is_idle || (plan.has_surplus && plan.need == 0) {
+            return 0;
+        }
+        if !self.recalled {
+            return burst;
+        }
+
+        // A recall takes everything if traffic has paused for longer than four tokens usually last.
+        let pause_max = self.demand.time_of(4, Duration::from_millis(1), Duration::from_millis(30));
+        if plan.quiet_for > pause_max {
+            return 0;
+        }
+
+        let needed_until_next_recall = self.demand.within(RECALL_EVERY + cycle.get() * 2);
+        needed_until_next_recall.min(held.tokens / 2)
+    }
+
+    /// Clears the reasons for the item, and sets the earliest times for the next one.
+    fn on_item_closed(&mut self, plan: &ItemPlan, now: BootNs) {
+        self.recalled = false;
+        self.must_report = false;
+        self.has_refund = false;
+        self.has_requested = plan.need > 0;
+        self.last_report = now;
+
+        if plan.should_prefetch {
+            self.prefetch_from = now.plus(if self.plenty { PLENTY_GAP } else { PREFETCH_GAP });
+        }
+        if plan.need > 0 {
+            self.request_from = now.plus(Duration::from_millis(1));
+        }
+        self.renew_from = now.plus(self.ttl_node / 8);
     }
 }

@@ -150,7 +150,7 @@ impl Harness {
                 Output::Register { nonce, .. } => {
                     assert_eq!(self.lender.register(ticket, Register { node: RaftId(1), nonce }), None);
                 }
-                Output::Send { ask, .. } => {
+                Output::Send { request: ask, .. } => {
                     self.asked.insert(ticket, (ask.session, ask.seq));
                     assert_eq!(self.lender.submit_batch(RaftId(1), ticket, ask, MonoNs(self.now.0)), None);
                 }

@@ -144,8 +144,8 @@ fn an_empty_share_responds_at_once_with_a_retry_time() {
     bench.admit(&[one]);
     // then it is undecided without a wait, and the next token comes within five minutes
     let seen = bench.seen();
-    let [Verdict::Undecided { places, retry_after: Some(wait) }] = &seen[..] else { panic!("{seen:?}") };
-    assert_eq!(places[..], [0]);
+    let [Verdict::Undecided { indexes, retry_after: Some(wait) }] = &seen[..] else { panic!("{seen:?}") };
+    assert_eq!(indexes[..], [0]);
     assert!((Duration::from_secs(200)..=Duration::from_secs(300)).contains(wait), "{wait:?}");
 }
 

@@ -346,7 +346,11 @@ impl Rig {
 
     /// The rate shares that the nodes hold.
     pub fn shares(&self) -> usize {
-        self.nodes.iter().flat_map(|node| node.entries.values()).filter(|entry| entry.share.is_open()).count()
+        self.nodes
+            .iter()
+            .flat_map(|node| node.entries.values())
+            .filter(|entry| entry.rate_share.is_open())
+            .count()
     }
 
     /// The remaining count that a node shows for the usual key.
@@ -513,7 +517,7 @@ impl Rig {
         let now = self.local_time(at);
         let entry = self.nodes[at].entries.get(&key).cloned();
         if let Some(entry) = &entry {
-            if entry.may_pay_unleased(&charge) && entry.share.take_with(1, now, &mut || true) {
+            if entry.may_pay_unleased(&charge) && entry.rate_share.take_with(1, now, &mut || true) {
                 self.end(number, End::Admitted);
                 return number;
             }
@@ -556,7 +560,7 @@ impl Rig {
             return false;
         };
 
-        let is_low = entry.as_ref().is_some_and(|entry| entry.was_drawn(1, drawn[0].remaining, now));
+        let is_low = entry.as_ref().is_some_and(|entry| entry.record_draw(1, drawn[0].remaining, now));
         self.drawn += 1;
         self.end(number, End::Admitted);
         if is_low {
@@ -628,7 +632,7 @@ impl Rig {
                         self.at(self.now, Event::Registered { node: at, nonce, answer });
                     }
                 },
-                Output::Send { ask, .. } => match self.leader_of(at) {
+                Output::Send { request: ask, .. } => match self.leader_of(at) {
                     Some(voter) => self.send(Event::Asks { voter, node: at, ask }),
                     None => {
                         let session = ask.session;

@@ -1,0 +1,111 @@
+//! One attempt to find tokens for all charges of a waiting request.
+
+use std::sync::Arc;
+
+use state::ids::Key;
+use world::BootNs;
+
+use super::key_state::KeyState;
+use super::local_share_lifecycle::LocalShares;
+use super::waiter::{Payment, Waiter, WaiterId};
+use crate::draws::SharedDraws;
+use crate::entry::Entry;
+use crate::reservation::Reservation;
+use crate::rule::ChargeIndexes;
+
+/// The tokens found so far. If the attempt fails, the caller must return those of local shares.
+pub(super) struct Attempt<'a> {
+    id: WaiterId,
+    waiter: &'a Waiter,
+    now: BootNs,
+    pub reservation: Reservation<Arc<Entry>>,
+    pub to_draw: ChargeIndexes,
+    /// Keys that a rate share or a draw will pay when the request commits.
+    pub deferred: Vec<Key>,
+    /// The key and the cost of each charge that a local share has paid.
+    pub from_local_shares: Vec<(Key, u32)>,
+}
+
+impl<'a> Attempt<'a> {
+    pub fn new(id: WaiterId, waiter: &'a Waiter, now: BootNs) -> Self {
+        Self {
+            id,
+            waiter,
+            now,
+            reservation: Reservation::default(),
+            to_draw: ChargeIndexes::new(),
+            deferred: Vec::new(),
+            from_local_shares: Vec::new(),
+        }
+    }
+
+    /// Covers the charge at `index` with the key's rate share, its lease or a draw, in that order. Returns
+    /// false if none of them can pay.
+    ///
+    /// - `view_until`: when the view lease expires, without which rate shares and draws cannot pay.
+    pub fn try_ledger_tokens(
+        &mut self,
+        index: usize,
+        state: &mut KeyState,
+        draws: &SharedDraws,
+        view_until: BootNs,
+    ) -> bool {
+        let Self { id, waiter, now, .. } = *self;
+        let charge = &waiter.charges[index];
+        let has_view_lease = now < view_until;
+
+        if state.can_defer_to_rate_share(id, charge, now) && has_view_lease {
+            self.reservation.defer_to_rate_share(Arc::clone(&state.entry), charge.cost);
+            self.reservation.pay_unleased(index, view_until);
+            self.deferred.push(charge.key);
+            return true;
+        }
+
+        let is_oldest = state.queue.first().is_none_or(|oldest| *oldest >= id);
+        if is_oldest && state.is_alive(now) && state.reserve(&mut self.reservation, index, charge) {
+            return true;
+        }
+
+        // A draw reserves nothing, so the requests of a queue would all count on the same tokens.
+        let can_draw = waiter.payment == Payment::Any
+            && state.queue.is_empty()
+            && state.entry.may_pay_unleased(charge)
+            && has_view_lease
+            && draws.lock().can_take(charge.key, charge.cost, now);
+        if can_draw {
+            self.reservation.pay_unleased(index, view_until);
+            self.to_draw.push(index);
+            self.deferred.push(charge.key);
+        }
+        can_draw
+    }
+
+    /// Takes the charge at `index` from the key's local share. Returns false if that share may not pay, or
+    /// has too few tokens.
+    pub fn try_local_share(
+        &mut self,
+        index: usize,
+        state: &mut KeyState,
+        local_shares: &LocalShares,
+        gateways: u64,
+    ) -> bool {
+        if !local_shares.may_pay(&state.rule) {
+            return false;
+        }
+
+        let charge = &self.waiter.charges[index];
+        let limit = state.entry.limit();
+        let local_share =
+            state.local_share.get_or_insert_with(|| local_shares.unused(charge.key, limit, gateways));
+
+        // The arrival time is tried first: requests that have waited for a leader arrived one by one, and
+        // must not count as a burst.
+        let is_paid = local_share.take(charge.cost, self.waiter.arrived, limit, gateways)
+            || local_share.take(charge.cost, self.now, limit, gateways);
+        if is_paid {
+            self.reservation.pay_from_local_share(index, &state.entry, charge);
+            self.from_local_shares.push((charge.key, charge.cost));
+        }
+        is_paid
+    }
+}
