@@ -49,7 +49,8 @@ pub fn direct(id: RequestId, method: &Method, response: Response<Bytes>) -> Resp
         parts.headers.insert(header::CONTENT_LENGTH, HeaderValue::from(bytes.len()));
     }
     parts.headers.insert(X_REQUEST_ID, id.header_value());
+
     // A response to HEAD has the same headers as one to GET, and no body.
-    let body = (*method != Method::HEAD && !bytes.is_empty()).then_some(bytes);
+    let body = if *method == Method::HEAD || bytes.is_empty() { None } else { Some(bytes) };
     Response::from_parts(parts, BodySource::Local(body).into())
 }

@@ -1,4 +1,5 @@
-//! The response body as the client connection sees it. It ends the exchange, and aborts when the credential is revoked.
+//! The response body as the client connection sees it. It ends the exchange, and aborts when the credential
+//! is revoked.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -130,8 +131,8 @@ impl ResponseBody {
         matches!(self.content, BodySource::Costed(_))
     }
 
-    /// After [`Self::read_cost`], holds the body in `buffer` until that is full, `deadline` has passed or a chunk `is_enough`.
-    /// Returns how the body has ended, if it has.
+    /// After [`Self::read_cost`], holds the body in `buffer` until that is full, `deadline` has passed or a
+    /// chunk `is_enough`. Returns how the body has ended, if it has.
     pub async fn read_ahead(
         &mut self,
         buffer: BodyBuffer,
@@ -145,10 +146,15 @@ impl ResponseBody {
     /// Makes the body settle its exchange's late costs, from its trailers and from `meter`.
     pub fn read_cost(response: &mut Response<Self>, mut meter: Option<Box<dyn ResponseMeter>>) {
         let status = response.status();
-        let keeps_length = meter.as_mut().is_none_or(|meter| {
-            meter.on_head(status, response.headers_mut());
-            response.headers().contains_key(header::CONTENT_LENGTH)
-        });
+        let keeps_length = match &mut meter {
+            Some(meter) => {
+                // A meter that may change the length of the body removes `Content-Length`.
+                meter.on_head(status, response.headers_mut());
+                response.headers().contains_key(header::CONTENT_LENGTH)
+            }
+            None => true,
+        };
+
         let content = &mut response.body_mut().content;
         *content = BodySource::Costed(Box::new(CostReader::new(content.take(), meter, keeps_length)));
     }
@@ -162,14 +168,19 @@ impl ResponseBody {
     #[cold]
     fn detach(&mut self, detached: &DetachedRequests) {
         let Some(owner) = self.exchange.as_ref().and_then(|exchange| exchange.owner()) else { return };
+
+        // No client receives the rest, so it need not be compressed.
         let mut rest = Self::from(match self.content.take() {
             BodySource::Compressed(body) => body.into_source(),
             content => content,
         });
         rest.bytes = self.bytes;
         rest.exchange = self.exchange.take();
+
         detached.spawn(&owner, async move {
-            while !rest.content.is_end_stream() && matches!(rest.content.frame().await, Some(Ok(_))) {}
+            while !rest.content.is_end_stream() {
+                let Some(Ok(_)) = rest.content.frame().await else { break };
+            }
             rest.end(ResponseEnd::ClientLeft);
         });
     }
@@ -179,7 +190,8 @@ impl ResponseBody {
             BodySource::Compressed(Box::new(CompressedBody::new(self.content.take(), encoder, permit)));
     }
 
-    /// Takes the tunnel that this response opens. The exchange moves with it, and ends when the tunnel closes.
+    /// Takes the tunnel that this response opens. The exchange moves with it, and ends when the tunnel
+    /// closes.
     pub fn take_tunnel(&mut self) -> Option<Box<Tunnel>> {
         let BodySource::Tunnel(upstream) = &mut self.content else { return None };
         Some(Box::new(Tunnel::new(*upstream.take()?, self.exchange.take()?)))
@@ -190,34 +202,36 @@ impl ResponseBody {
         self.exchange = Some(exchange);
     }
 
-    /// Checks the credential every [`REVOCATION_CHECK_INTERVAL`], and for a stream whenever the keyring has changed. A response of known length that
-    /// was admitted just before a revocation may finish.
+    /// Checks the credential every [`REVOCATION_CHECK_INTERVAL`], and for a stream whenever the keyring has
+    /// changed. A response of known length that was admitted just before a revocation may finish.
     fn is_revoked(&mut self) -> bool {
         let is_stream = self.content.size_hint().exact().is_none();
-        let Some(exchange) = self.exchange.as_mut().filter(|exchange| exchange.identity.is_some()) else {
-            return false;
-        };
-        let now = Instant::now();
-        let is_due = now - self.checked_at.unwrap_or(exchange.arrival.at) >= REVOCATION_CHECK_INTERVAL;
-        if !(is_due || is_stream && exchange.has_keyring_changed()) {
+        let Some(exchange) = &mut self.exchange else { return false };
+        if exchange.identity.is_none() {
             return false;
         }
+
+        let now = Instant::now();
+        let is_due = now - self.checked_at.unwrap_or(exchange.arrival.at) >= REVOCATION_CHECK_INTERVAL;
+        let needs_check = is_due || (is_stream && exchange.has_keyring_changed());
+        if !needs_check {
+            return false;
+        }
+
         self.checked_at = Some(now);
         exchange.is_revoked()
     }
 
-    /// Ready once the credential of a silent response is revoked: its client may still be sending, as on a gRPC stream.
+    /// Ready once the credential of a silent response is revoked: its client may still be sending, as on a
+    /// gRPC stream.
     fn poll_revoked(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.exchange.as_ref().is_none_or(|exchange| exchange.identity.is_none()) {
             return Poll::Pending;
         }
+
         loop {
-            ready!(
-                self.next_check
-                    .get_or_insert_with(|| Box::pin(sleep(REVOCATION_CHECK_INTERVAL)))
-                    .as_mut()
-                    .poll(cx)
-            );
+            let timer = self.next_check.get_or_insert_with(|| Box::pin(sleep(REVOCATION_CHECK_INTERVAL)));
+            ready!(timer.as_mut().poll(cx));
             self.next_check = None;
             if self.is_revoked() {
                 return Poll::Ready(());
@@ -249,7 +263,11 @@ impl Drop for ResponseBody {
         if self.content.is_end_stream() {
             return self.end(ResponseEnd::Complete);
         }
-        if let Some(detached) = self.detached.take().filter(|_| !std::thread::panicking()) {
+
+        // The client has disconnected. If `detach` takes the exchange, `end` has nothing left to do.
+        if let Some(detached) = self.detached.take()
+            && !std::thread::panicking()
+        {
             self.detach(&detached);
         }
         self.end(ResponseEnd::ClientLeft);
@@ -271,6 +289,7 @@ impl Body for ResponseBody {
         if self.is_revoked() {
             return Poll::Ready(self.abort_revoked());
         }
+
         match &next {
             Some(Ok(frame)) => {
                 self.bytes += frame.data_ref().map_or(0, |data| data.len() as u64);

@@ -70,6 +70,8 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Body for CompressedBody<B
         let Some(encoder) = &mut this.encoder else {
             return Poll::Ready(this.trailers.take().map(|trailers| Ok(Frame::trailers(trailers))));
         };
+
+        // Compress until a frame is full, or the source has nothing more for now.
         let written = loop {
             if encoder.output().len() >= STEP_BYTES {
                 break Ok(());
@@ -80,6 +82,7 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Body for CompressedBody<B
                 let _ = pin!(tokio::task::yield_now()).poll(cx);
                 return Poll::Pending;
             }
+
             if !this.input.is_empty() {
                 let step = this.input.split_to(this.input.len().min(STEP_BYTES));
                 this.needs_flush = true;
@@ -89,21 +92,28 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Body for CompressedBody<B
                     failed => break failed,
                 }
             }
+
             match Pin::new(&mut this.source).poll_frame(cx) {
-                Poll::Pending if std::mem::take(&mut this.needs_flush) => break encoder.input().flush(),
+                Poll::Pending if this.needs_flush => {
+                    this.needs_flush = false;
+                    break encoder.input().flush();
+                }
                 Poll::Pending => return Poll::Pending,
                 // Without the end of the compressed stream, a client sees that the body is truncated.
                 Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
                 Poll::Ready(Some(Ok(frame))) if frame.is_data() => {
                     this.input = frame.into_data().unwrap_or_default();
                 }
+                // Trailers, or the end of the source. The next poll returns the trailers.
                 Poll::Ready(end) => {
                     this.trailers = end.and_then(|frame| frame.ok()?.into_trailers().ok());
                     return Poll::Ready(this.encoder.take().map(|encoder| frame_of(encoder.finish())));
                 }
             }
         };
-        Poll::Ready(Some(frame_of(written.map(|()| std::mem::take(encoder.output())))))
+
+        let output = written.map(|()| std::mem::take(encoder.output()));
+        Poll::Ready(Some(frame_of(output)))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -10,7 +10,8 @@ use world::capacity::Owner;
 use super::ResponseBody;
 use super::encoder::Encoder;
 
-/// Concurrently compressed responses per worker thread. Each takes about 400 KiB with gzip, and up to 2 MiB otherwise.
+/// Concurrently compressed responses per worker thread. Each takes about 400 KiB with gzip, and up to 2 MiB
+/// otherwise.
 const COMPRESSORS_MAX: usize = 256;
 
 /// The compressors of one worker thread. One tenant gets at most half of them.
@@ -23,7 +24,8 @@ impl Default for Compressors {
 }
 
 impl Compressors {
-    /// Compresses `response` if it and its request allow that. Without a free compressor, it is sent uncompressed.
+    /// Compresses `response` if it and its request allow that. Without a free compressor, it is sent
+    /// uncompressed.
     pub fn compress(
         &self,
         settings: &Compression,
@@ -38,6 +40,7 @@ impl Compressors {
             return;
         }
         let Some(coding) = request.map(|request| request.coding) else { return };
+
         // A response to HEAD has the headers of the response to GET.
         if exchange.method != Method::HEAD {
             let Some(permit) = exchange.owner().and_then(|owner| self.0.try_acquire_share(&owner)) else {

@@ -24,7 +24,15 @@ pub(super) struct CostReader<B> {
     trailers: Option<HeaderMap>,
     are_trailers_sent: bool,
     /// What was read ahead, in reverse order. It has passed the meter.
-    held: Vec<Poll<Result<Frame<Bytes>, BodyError>>>,
+    held: Vec<Held>,
+}
+
+/// The result of one later poll.
+enum Held {
+    Frame(Frame<Bytes>),
+    /// Lets the client connection write what it has buffered, which it would discard at an error.
+    Yield,
+    Error(BodyError),
 }
 
 impl<B: std::fmt::Debug> std::fmt::Debug for CostReader<B> {
@@ -78,28 +86,59 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> CostReader<B> {
         deadline: Instant,
         mut is_enough: impl FnMut(&[u8]) -> bool,
     ) -> Option<Result<Measurement, BodyError>> {
+        // Read until the deadline, the end of the body, an error, or a frame that is not buffered.
         let mut failure = None;
         while self.held.is_empty() {
-            match timeout_at(deadline, self.frame()).await {
-                Ok(Some(Ok(frame))) => {
-                    if frame.data_ref().is_none_or(|data| is_enough(data) || buffer.push(data).is_err()) {
-                        self.held.push(Poll::Ready(Ok(frame)));
+            let Ok(Some(next)) = timeout_at(deadline, self.frame()).await else { break };
+            match next {
+                Ok(frame) => {
+                    let is_buffered = match frame.data_ref() {
+                        Some(data) => !is_enough(data) && buffer.push(data).is_ok(),
+                        None => false,
+                    };
+                    if !is_buffered {
+                        self.held.push(Held::Frame(frame));
                     }
                 }
-                Ok(Some(Err(error))) => {
-                    failure = Some(Err(error));
-                    // A client connection discards what it has buffered at an error, so it must get to write first.
-                    self.held = vec![Poll::Ready(Err(error)), Poll::Pending];
+                Err(error) => {
+                    failure = Some(error);
+                    self.held = vec![Held::Error(error), Held::Yield];
                 }
-                Ok(None) | Err(_) => break,
             }
         }
+
+        // Pushed last, so that it is sent first.
         if !buffer.as_ref().is_empty() {
-            self.held.push(Poll::Ready(Ok(Frame::data(buffer.finish(Vec::new())))));
+            self.held.push(Held::Frame(Frame::data(buffer.finish(Vec::new()))));
         }
-        failure.or_else(|| {
-            self.meter.as_ref().filter(|_| self.is_source_complete).map(|meter| Ok(meter.measurement()))
-        })
+
+        if let Some(error) = failure {
+            return Some(Err(error));
+        }
+        match &self.meter {
+            Some(meter) if self.is_source_complete => Some(Ok(meter.measurement())),
+            _ => None,
+        }
+    }
+
+    /// Takes in a frame of the source, and returns the data to send now, which may be empty.
+    fn on_frame(&mut self, frame: Frame<Bytes>) -> Bytes {
+        let mut data = match frame.into_data() {
+            Ok(data) => data,
+            Err(frame) => {
+                self.trailers = frame.into_trailers().ok();
+                self.complete();
+                return Bytes::new();
+            }
+        };
+
+        if let Some(meter) = &mut self.meter {
+            data = meter.on_data(data);
+        }
+        if self.source.is_end_stream() {
+            self.complete();
+        }
+        data
     }
 }
 
@@ -113,42 +152,43 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Body for CostReader<B> {
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = self.get_mut();
         if let Some(held) = this.held.pop() {
-            if held.is_pending() {
-                cx.waker().wake_by_ref();
-            }
-            return held.map(Some);
+            return match held {
+                Held::Frame(frame) => Poll::Ready(Some(Ok(frame))),
+                Held::Error(error) => Poll::Ready(Some(Err(error))),
+                Held::Yield => {
+                    cx.waker().wake_by_ref();
+                    Poll::Pending
+                }
+            };
         }
+
         while !this.is_source_complete {
-            let frame = ready!(Pin::new(&mut this.source).poll_frame(cx)).transpose();
-            if let (Err(_), Some(meter)) = (&frame, &mut this.meter) {
-                meter.on_break();
-            }
-            match frame?.map(Frame::into_data) {
-                Some(Ok(data)) => {
-                    let data = match &mut this.meter {
-                        Some(meter) => meter.on_data(data),
-                        None => data,
-                    };
-                    if this.source.is_end_stream() {
-                        this.complete();
-                    }
+            match ready!(Pin::new(&mut this.source).poll_frame(cx)) {
+                Some(Ok(frame)) => {
+                    let data = this.on_frame(frame);
                     if !data.is_empty() {
                         return Poll::Ready(Some(Ok(Frame::data(data))));
                     }
                 }
-                Some(Err(frame)) => {
-                    this.trailers = frame.into_trailers().ok();
-                    this.complete();
+                Some(Err(error)) => {
+                    if let Some(meter) = &mut this.meter {
+                        meter.on_break();
+                    }
+                    return Poll::Ready(Some(Err(error)));
                 }
                 None => this.complete(),
             }
         }
+
+        // Send what the meter held back, and then a copy of the trailers, which `report` still needs.
         if !this.rest.is_empty() {
             return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut this.rest)))));
         }
-        let trailers = this.trailers.as_ref().filter(|_| !this.are_trailers_sent).cloned();
+        if this.are_trailers_sent {
+            return Poll::Ready(None);
+        }
         this.are_trailers_sent = true;
-        Poll::Ready(trailers.map(|trailers| Ok(Frame::trailers(trailers))))
+        Poll::Ready(this.trailers.clone().map(|trailers| Ok(Frame::trailers(trailers))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -159,11 +199,15 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Body for CostReader<B> {
     }
 
     fn size_hint(&self) -> SizeHint {
-        let held = self.held.iter().map(|held| match held {
-            Poll::Ready(Ok(frame)) => frame.data_ref().map_or(0, |data| data.len() as u64),
-            _ => 0,
+        let Some(unread_bytes) = self.source.size_hint().exact() else { return SizeHint::default() };
+        if !self.keeps_length {
+            return SizeHint::default();
+        }
+
+        let held_bytes = self.held.iter().map(|held| match held {
+            Held::Frame(frame) => frame.data_ref().map_or(0, |data| data.len() as u64),
+            Held::Yield | Held::Error(_) => 0,
         });
-        let left = self.source.size_hint().exact().filter(|_| self.keeps_length);
-        left.map(|left| SizeHint::with_exact(left + held.sum::<u64>())).unwrap_or_default()
+        SizeHint::with_exact(unread_bytes + held_bytes.sum::<u64>())
     }
 }

@@ -33,12 +33,14 @@ impl DetachedRequests {
         Self { permits: FairSemaphore::new(detached_max, 0), running: watch::Sender::new(()) }
     }
 
-    /// Runs `request` in a task. It is dropped, and thereby cancelled, if `owner` has no share left or it takes too long.
+    /// Runs `request` in a task. It is dropped, and thereby cancelled, if `owner` has no share left or it
+    /// takes too long.
     pub fn spawn<T>(&self, owner: &Owner, request: impl Future<Output = T> + Send + 'static) {
         let Some(permit) = self.permits.try_acquire_share(owner) else {
             return tracing::debug!(%owner, "too many requests without a client; cancelling the upstream request");
         };
         let Ok(runtime) = Handle::try_current() else { return };
+
         let running = self.running.subscribe();
         runtime.spawn(async move {
             let output = timeout(DETACHED_TIMEOUT, request).await;

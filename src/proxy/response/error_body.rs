@@ -21,6 +21,7 @@ pub(super) fn render(body: &ErrorBody, id: RequestId, rejection: &Rejection, hea
             headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()).unwrap_or("0").to_owned()
         }
     };
+
     let mut text = String::new();
     for part in &body.parts {
         match part {

@@ -1,7 +1,7 @@
 //! The `error` member of a problem document on a metered route. Pure.
 //!
-//! The SDKs of OpenAI, Anthropic and Google all show `error.message`. OpenAI's also reads `type` and `code`, Anthropic's
-//! `type`, and Google's `status`.
+//! The SDKs of OpenAI, Anthropic and Google all show `error.message`. OpenAI's also reads `type` and `code`,
+//! Anthropic's `type`, and Google's `status`.
 
 use http::StatusCode;
 use message::rejection::{ProblemType, Rejection};

@@ -40,6 +40,7 @@ pub fn http_response(id: RequestId, rejection: &Rejection, format: ErrorFormat<'
     if let Some(prepared) = rejection.prepared_response() {
         return prepared.clone();
     }
+
     let mut response = Response::new(());
     *response.status_mut() = rejection.problem_type().status();
     let headers = response.headers_mut();
@@ -50,6 +51,7 @@ pub fn http_response(id: RequestId, rejection: &Rejection, format: ErrorFormat<'
     headers.insert(header::CONTENT_TYPE, content_type);
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     add_status_headers(headers, rejection);
+
     let body = match format {
         ErrorFormat::Custom(custom) => error_body::render(custom, id, rejection, headers),
         ErrorFormat::Problem => problem_document(id, rejection).to_string(),
@@ -70,6 +72,7 @@ fn problem_document(id: RequestId, rejection: &Rejection) -> serde_json::Value {
         "status": problem_type.status().as_u16(),
         "request_id": id.to_string(),
     });
+
     if let Some(detail) = rejection.detail() {
         problem["detail"] = detail.into();
     }
@@ -78,10 +81,12 @@ fn problem_document(id: RequestId, rejection: &Rejection) -> serde_json::Value {
     {
         problem["errors"] = json!(errors);
     }
+
     let quotas: Vec<&str> = rejection.quotas().into_iter().map(|quota| quota.as_str()).collect();
     if !quotas.is_empty() {
         let is_undecided = problem_type.status().is_server_error();
-        problem[if is_undecided { "undecided-policies" } else { "violated-policies" }] = quotas.into();
+        let member = if is_undecided { "undecided-policies" } else { "violated-policies" };
+        problem[member] = quotas.into();
     }
     problem
 }
@@ -98,6 +103,7 @@ pub fn grpc_response(
         Some(detail) => Cow::from(format!("{}: {detail}", problem_type.title())),
         None => problem_type.title().into(),
     };
+
     let mut response = Response::new(BodySource::Local(None).into());
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, content_type);
@@ -126,25 +132,17 @@ fn grpc_code(rejection: &Rejection) -> GrpcCode {
     }
 }
 
-/// Adds the headers that go with the status: `WWW-Authenticate`, `Allow`, `Retry-After`, `x-should-retry` and `Proxy-Status`.
+/// Adds the headers that go with the status: `WWW-Authenticate`, `Allow`, `Retry-After`, `x-should-retry` and
+/// `Proxy-Status`.
 fn add_status_headers(headers: &mut HeaderMap, rejection: &Rejection) {
     let mut put = |name: HeaderName, value: String| {
         if let Ok(value) = HeaderValue::try_from(value) {
             headers.insert(name, value);
         }
     };
+
     match rejection {
-        Rejection::Auth(rejection) => {
-            let mut challenge = format!("Bearer realm=\"{REALM}\"");
-            if let Some(error) = rejection.oauth_error() {
-                write!(challenge, ", error=\"{error}\"").expect("writing to a String cannot fail");
-            }
-            if let AuthError::InsufficientScope { needed, .. } = rejection {
-                write!(challenge, ", scope=\"{}\"", needed.join(" "))
-                    .expect("writing to a String cannot fail");
-            }
-            put(header::WWW_AUTHENTICATE, challenge);
-        }
+        Rejection::Auth(error) => put(header::WWW_AUTHENTICATE, bearer_challenge(error)),
         Rejection::MethodNotAllowed { allowed, .. } => put(header::ALLOW, allowed.join(", ")),
         Rejection::OverQuota { retry_after, .. }
         | Rejection::QuotaUndecided { retry_after, .. }
@@ -173,9 +171,22 @@ fn add_status_headers(headers: &mut HeaderMap, rejection: &Rejection) {
         }
         _ => {}
     }
+
     if let Some(error) = proxy_error(rejection) {
         put(PROXY_STATUS, format!("quorumgate; error={error}"));
     }
+}
+
+/// The value of `WWW-Authenticate`.
+fn bearer_challenge(rejection: &AuthError) -> String {
+    let mut challenge = format!("Bearer realm=\"{REALM}\"");
+    if let Some(error) = rejection.oauth_error() {
+        write!(challenge, ", error=\"{error}\"").expect("writing to a String cannot fail");
+    }
+    if let AuthError::InsufficientScope { needed, .. } = rejection {
+        write!(challenge, ", scope=\"{}\"", needed.join(" ")).expect("writing to a String cannot fail");
+    }
+    challenge
 }
 
 /// The `Proxy-Status` error type (RFC 9209 section 2.3).

@@ -1,8 +1,9 @@
-//! The `RateLimit` and `RateLimit-Policy` headers of draft-ietf-httpapi-ratelimit-headers-10, and the customary
-//! `X-RateLimit-*` headers.
+//! The `RateLimit` and `RateLimit-Policy` headers of draft-ietf-httpapi-ratelimit-headers-10, and the
+//! customary `X-RateLimit-*` headers.
 //!
-//! Their figures are estimates; only the admission decision is exact. An upstream's own limit binds the client as well, so
-//! it is listed with ours. Where a header has room for one limit, the most restrictive one is reported.
+//! Their figures are estimates; only the admission decision is exact. An upstream's own limit binds the
+//! client as well, so it is listed with ours. Where a header has room for one limit, the most restrictive one
+//! is reported.
 
 mod lists;
 mod policy;
@@ -96,10 +97,11 @@ impl<'q> Limits<'q> {
             self.add_bucket(status, rule.unit_of(&status.quota), false);
         }
         if let Some(settlement) = settlement {
-            settlement
-                .account_statuses()
-                .for_each(|(charged, (account, status))| self.add_account(charged, account, status, false));
+            for (charged, (account, status)) in settlement.account_statuses() {
+                self.add_account(charged, account, status, false);
+            }
         }
+
         match rejection {
             Some(Rejection::OverQuota { violated, .. }) => {
                 for violation in violated {
@@ -125,7 +127,7 @@ impl<'q> Limits<'q> {
             policy: Policy::Rate { limit: status.limit, unit },
             left: status.left,
             included: None,
-            reset_s: (status.left == 0).then(|| status.reset_s.max(1)),
+            reset_s: if status.left == 0 { Some(status.reset_s.max(1)) } else { None },
             is_violated,
         });
     }
@@ -137,35 +139,35 @@ impl<'q> Limits<'q> {
         status: AccountStatus,
         is_violated: bool,
     ) {
-        if rule.mode != Mode::Enforce || (status.limit.is_none() && status.included.is_none()) {
+        let is_unlimited = status.limit.is_none() && status.included.is_none();
+        if rule.mode != Mode::Enforce || is_unlimited {
             return;
         }
+
+        // Money is counted in billionths, and advertised in millionths.
         let scale = |amount: u64| if rule.unit.is_money() { amount / 1_000 } else { amount };
-        // The headers have no value for `up_to: unlimited`.
-        let limit = status.limit.map_or(INTEGER_MAX, scale);
+        let (limit, left) = match status.limit {
+            Some(limit) => (scale(limit), scale(status.remaining)),
+            // The headers have no value for `up_to: unlimited`.
+            None => (INTEGER_MAX, INTEGER_MAX),
+        };
+        let included =
+            status.included.map(|it| Included { limit: scale(it.limit), remaining: scale(it.remaining) });
+
         let policy = if rule.is_concurrency {
             Policy::Concurrency { limit }
         } else {
             Policy::Calendar { limit, period_s: status.period_s, unit: rule.unit }
         };
         let reset_s = status.reset_s.map(|seconds| seconds.max(1));
-        self.0.push(Advertised {
-            name: &rule.name,
-            charged,
-            policy,
-            left: status.limit.map_or(INTEGER_MAX, |_| scale(status.remaining)),
-            included: status
-                .included
-                .map(|it| Included { limit: scale(it.limit), remaining: scale(it.remaining) }),
-            reset_s,
-            is_violated,
-        });
+        self.0.push(Advertised { name: &rule.name, charged, policy, left, included, reset_s, is_violated });
     }
 
     /// The name and state of a quota, or of its overflow if that pays. `None`: the quota is not advertised.
     pub fn state_of(&self, quota: &QuotaName) -> Option<(&'q QuotaName, LimitState)> {
         let Advertised { name, policy, left, included, reset_s, .. } =
             *self.0.iter().find(|limit| limit.charged == quota)?;
+
         let (limit, window_s, reset_s) = match policy {
             Policy::Rate { limit, .. } => {
                 let rate = AnnouncedRate::of(limit);
@@ -182,17 +184,21 @@ impl<'q> Limits<'q> {
         if settings.ratelimit {
             self.add_lists(headers);
         }
-        // A client would take free slots for the requests that it has left.
-        if settings.x_ratelimit
-            && let Some(tightest) = self.tightest()
-            && (tightest.is_violated || !matches!(tightest.policy, Policy::Concurrency { .. }))
-        {
-            let origin_s = match settings.reset {
-                ResetFormat::Seconds => 0,
-                ResetFormat::Timestamp => now().0.div_ceil(1_000),
-            };
-            add_x_headers(headers, tightest, origin_s);
+        if !settings.x_ratelimit {
+            return;
         }
+
+        let Some(tightest) = self.tightest() else { return };
+        if matches!(tightest.policy, Policy::Concurrency { .. }) && !tightest.is_violated {
+            // A client would mistake the number of free slots for the number of requests that it has left.
+            return;
+        }
+
+        let origin_s = match settings.reset {
+            ResetFormat::Seconds => 0,
+            ResetFormat::Timestamp => now().0.div_ceil(1_000),
+        };
+        add_x_headers(headers, tightest, origin_s);
     }
 
     /// The values of `RateLimit` and `RateLimit-Policy`. `None`: no limit is advertised.
@@ -204,13 +210,19 @@ impl<'q> Limits<'q> {
         self.0.iter().min_by_key(|limit| limit.slack())
     }
 
+    /// Adds `RateLimit` and `RateLimit-Policy`, merged with those that the upstream has sent.
     fn add_lists(&self, headers: &mut HeaderMap) {
         let Some([states, policies]) = self.lists() else { return };
-        if headers.append(RATE_LIMIT, states) {
+
+        let has_upstream_states = headers.append(RATE_LIMIT, states);
+        if has_upstream_states {
             let mut lines: Vec<HeaderValue> = headers.get_all(RATE_LIMIT).iter().cloned().collect();
-            if let Some((left, tightest)) = remaining_of_dictionary(&lines[0]).zip(self.tightest()) {
+            if let Some(upstream_left) = remaining_of_dictionary(&lines[0])
+                && let Some(tightest) = self.tightest()
+            {
+                // The two formats cannot be merged, so only the side with the tighter limit is reported.
                 let ours = lines.split_off(lines.len() - 1);
-                if left <= tightest.left {
+                if upstream_left <= tightest.left {
                     return join(headers, RATE_LIMIT, lines);
                 }
                 lines = ours;
@@ -218,7 +230,9 @@ impl<'q> Limits<'q> {
             }
             join(headers, RATE_LIMIT, lines);
         }
-        if headers.append(RATE_LIMIT_POLICY, policies) {
+
+        let has_upstream_policies = headers.append(RATE_LIMIT_POLICY, policies);
+        if has_upstream_policies {
             let lines = headers.get_all(RATE_LIMIT_POLICY).iter().cloned().collect();
             join(headers, RATE_LIMIT_POLICY, lines);
         }
@@ -226,8 +240,8 @@ impl<'q> Limits<'q> {
 }
 
 impl Advertised<'_> {
-    /// Orders limits from the most to the least restrictive. Amounts of different units cannot be compared, so requests come
-    /// first unless another limit is used up.
+    /// Orders limits from the most to the least restrictive. Amounts of different units cannot be compared,
+    /// so requests come first unless another limit is used up.
     fn slack(&self) -> impl Ord + use<> {
         let is_concurrency = matches!(self.policy, Policy::Concurrency { .. });
         (
@@ -269,10 +283,13 @@ fn add_x_headers(headers: &mut HeaderMap, advertised: &Advertised<'_>, origin_s:
         }
         Policy::Calendar { limit, .. } | Policy::Concurrency { limit } => (limit, left, reset_s),
     };
+
+    // Keep the upstream's headers if its limit is tighter, or if both limits are used up.
     let upstream = headers.get(X_REMAINING).and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
     if upstream.is_some_and(|upstream| upstream < remaining || (upstream == 0 && left == 0)) {
         return;
     }
+
     headers.insert(X_LIMIT, limit.into());
     headers.insert(X_REMAINING, remaining.into());
     match reset_s {

@@ -1,7 +1,7 @@
 //! A response body that is cut off when the node loses the request's concurrency slot.
 //!
-//! A task does the cutting, because a body is not polled while its client does not read. The upstream request must end
-//! all the same, before another node gets the slot.
+//! A task does the cutting, because a body is not polled while its client does not read. The upstream request
+//! must end all the same, before another node gets the slot.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -37,7 +37,9 @@ impl<B: Send + 'static> SlotBoundBody<B> {
             let Some(shared) = watched.upgrade() else { return };
             let mut shared = shared.lock();
             shared.source = None;
-            shared.reader.take().into_iter().for_each(Waker::wake);
+            if let Some(reader) = shared.reader.take() {
+                reader.wake();
+            }
         });
         Self { shared, watcher: watcher.abort_handle() }
     }

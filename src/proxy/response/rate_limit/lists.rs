@@ -1,6 +1,7 @@
 //! The values of `RateLimit` and `RateLimit-Policy`, which each thread caches.
 //!
-//! Callers with the same limits get the same policies. Those whose buckets are full also get the same remaining counts.
+//! Callers with the same limits get the same policies. Those whose buckets are full also get the same
+//! remaining counts.
 
 use std::cell::RefCell;
 use std::hash::BuildHasher;
@@ -15,7 +16,8 @@ use rustc_hash::FxBuildHasher;
 use super::policy::Policy;
 use super::{Advertised, INCLUDED, parameter};
 
-/// One set of limits replaces another that has the same slot. Each keeps up to 8 KiB of [`header_values`] alive.
+/// One set of limits replaces another that has the same slot. Each keeps up to 8 KiB of [`header_values`]
+/// alive.
 const CACHE_SLOTS: usize = 256;
 
 thread_local! {
@@ -71,6 +73,7 @@ impl CachedLists {
             cached.left = limit.left;
             cached.reset_s = limit.reset_s;
         }
+
         if has_changed {
             self.states = list(limits, write_state);
         }
@@ -82,6 +85,7 @@ pub(super) fn values(limits: &[Advertised<'_>]) -> [HeaderValue; 2] {
         FxBuildHasher.hash_one((hash, limit.name.as_str(), limit.policy.amount()))
     };
     let slot = limits.iter().fold(0, hash) as usize % CACHE_SLOTS;
+
     CACHE.with_borrow_mut(|cache| {
         cache[slot].take_if(|cached| !cached.has_policies_of(limits));
         let cached = cache[slot].get_or_insert_with(|| CachedLists::new(limits));

@@ -68,6 +68,7 @@ impl Policy {
             }
             Self::Concurrency { limit } => parameter(text, ";q=", limit),
         }
+
         if let Some(unit) = self.unit_name() {
             text.extend_from_slice(format!(";qu=\"{unit}\"").as_bytes());
         }
@@ -88,6 +89,8 @@ impl AnnouncedRate {
             Some(bound) => (bound.tokens - limit.burst, bound.width_ns),
             None => (limit.tokens, limit.per_ns),
         };
+
+        // Scale to the shortest window of whole seconds: 1 per 700 ms becomes 10 per 7 s.
         let common_ns = gcd(per_ns, SECOND_NS);
         Self { tokens: tokens.saturating_mul(SECOND_NS / common_ns), window_s: (per_ns / common_ns).max(1) }
     }
