@@ -1,4 +1,5 @@
-//! Proxies an admitted request to its upstream. Bodies are streamed in both directions, and every wait has a timeout.
+//! Proxies an admitted request to its upstream. Bodies are streamed in both directions, and every wait has a
+//! timeout.
 
 mod attempt;
 pub mod capacity;
@@ -25,7 +26,7 @@ mod subrequest;
 pub mod tunnel;
 
 use config::action::Scheme;
-use http::{HeaderValue, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body::Body;
 use message::body::RequestEnd;
 use message::head;
@@ -36,11 +37,10 @@ use telemetry::exchange::Attempts;
 use tokio::time::Instant;
 
 use self::attempt::AttemptContext;
-use self::endpoints::EndpointConstraints;
-use self::http1::RequestHead;
+use self::endpoints::{Address, EndpointConstraints};
 use self::location::EndpointUrl;
 pub use self::outgoing::Outgoing;
-use self::pool::{Pool, PooledConnection, Traffic};
+use self::pool::{Pool, PooledConnection};
 use self::response_body::{BodyKind, UpstreamBody};
 use self::response_head::ResponseHead;
 use self::retry::RetryCopy;
@@ -72,6 +72,7 @@ pub async fn forward(
 ) -> Result<Reply, Rejection> {
     let begun = Instant::now();
     let replied = send(pool, &mut outgoing, begun, attempts).await;
+
     attempts.waited = Some(begun.elapsed());
     if let Some(trace) = &mut attempts.trace {
         trace.attempt_ended(replied.as_ref().ok().map(|reply| reply.response.status().as_u16()));
@@ -79,156 +80,178 @@ pub async fn forward(
     replied
 }
 
-/// Rare paths are boxed, so that they do not enlarge the future of every request. `now` is read again after each of them.
+/// Prepares for retries, gets a connection, makes the first attempt, and retries if that fails.
+///
+/// Rare paths are boxed, so that they do not enlarge the future of every request. They may wait, so `now` is
+/// read again after each of them.
 async fn send(
     pool: &Pool,
     outgoing: &mut Outgoing,
     mut now: Instant,
     attempts: &mut Attempts,
 ) -> Result<Reply, Rejection> {
-    let Outgoing {
-        ref rule, ref upstream, ref owner, traffic, key, is_at_most_once, is_forward_auth, ..
-    } = *outgoing;
+    let Outgoing { ref rule, ref upstream, ref owner, traffic, key, .. } = *outgoing;
     if upstream.credential.is_some() {
         Box::pin(pool.authorize(upstream, traffic, outgoing.api, outgoing.request.headers_mut())).await?;
         now = Instant::now();
     }
-    let method = outgoing.request.method();
-    let may_repeat = !is_at_most_once
-        && upstream.retries_max > 0
-        && outgoing.upgrade.is_none()
-        && !(key.is_some() && upstream.has_affinity())
-        && (is_forward_auth || rule.route.idempotent || head::is_safe(method));
+
+    // Sending consumes the body, so a retry needs a copy.
+    let may_repeat = outgoing.may_repeat();
     let mut body = std::mem::take(&mut outgoing.body);
-    let mut copy = None;
+    let mut body_copy = None;
     if body.is_empty() {
-        copy = (may_repeat || !is_at_most_once && head::is_idempotent(method)).then(ReplayableBody::default);
+        // Even without retries, an idempotent request is resent if a reused connection turns out closed.
+        if may_repeat || outgoing.is_idempotent() {
+            body_copy = Some(ReplayableBody::default());
+        }
     } else if may_repeat && retry::is_worth_buffering(&body) {
-        copy = Some(Box::pin(ReplayableBody::buffer(&mut body, retry::BODY_BYTES_MAX)).await?);
+        body_copy = Some(Box::pin(ReplayableBody::buffer(&mut body, retry::BODY_BYTES_MAX)).await?);
         now = Instant::now();
     }
-    let spare = RetryCopy { may_repeat: may_repeat && copy.is_some(), body: copy };
+    let retry_copy = RetryCopy { may_repeat: may_repeat && body_copy.is_some(), body: body_copy };
+
     let end = body.request_end();
-    let hedge_after = rule.route.hedge_after.filter(|_| spare.may_repeat);
-    let proxy_headers = outgoing.proxy_headers.as_ref().map(|headers| (headers, &outgoing.arrival));
-    let context = AttemptContext {
-        pool,
-        rule,
-        upstream,
-        traffic,
-        owner,
-        head: RequestHead {
-            request: &outgoing.request,
-            host: rule.host.as_ref().filter(|_| !is_forward_auth && !outgoing.is_other_provider),
-            proxy_headers,
-        },
-        end: &end,
-        deadline: outgoing.deadline,
-        interim: outgoing.interim.as_deref(),
-        is_hedged: hedge_after.is_some(),
+    let hedge_after = if retry_copy.may_repeat { rule.route.hedge_after } else { None };
+    let context = AttemptContext::new(pool, outgoing, &end, hedge_after.is_some());
+    let constraints = EndpointConstraints {
+        key,
+        is_unrepeatable: retry_copy.body.is_none(),
+        ..EndpointConstraints::default()
     };
-    let wish =
-        EndpointConstraints { key, is_unrepeatable: spare.body.is_none(), ..EndpointConstraints::default() };
+
     if upstream.adaptive_concurrency && !pool.endpoints(upstream, traffic).admits(rule.route.importance) {
         return Err(Rejection::Overloaded { what: "the upstream's adaptive concurrency limit is reached" });
     }
-    let (lease, now) = match pool.idle(upstream, traffic, owner, &wish, now) {
-        Some(lease) => (lease, now),
-        None => (Box::pin(context.lease(false, &wish)).await?, Instant::now()),
+    let (connection, now) = match pool.idle(upstream, traffic, owner, &constraints, now) {
+        Some(connection) => (connection, now),
+        None => (Box::pin(context.checkout(false, &constraints)).await?, Instant::now()),
     };
-    lease.earn_retry();
+    connection.earn_retry();
+
     let first = match hedge_after {
-        None => context.attempt(lease, body, now, attempts).await,
+        None => context.attempt(connection, body, now, attempts).await,
         Some(after) => {
-            let tried = EndpointConstraints { tried: [lease.address().id].into_iter().collect(), ..wish };
-            let mut hedged = attempts.for_hedge();
-            let first = context.attempt(lease, body, now, attempts);
-            let first = Box::pin(context.hedge(first, after, &spare, tried, &mut hedged)).await;
-            if hedged.count > 0 {
-                attempts.join(hedged, first.as_ref().ok().map(|(_, lease)| &lease.address().text));
+            let tried =
+                EndpointConstraints { tried: [connection.address().id].into_iter().collect(), ..constraints };
+            let mut hedge_attempts = attempts.for_hedge();
+            let first = context.attempt(connection, body, now, attempts);
+            let winner = Box::pin(context.hedge(first, after, &retry_copy, tried, &mut hedge_attempts)).await;
+            if hedge_attempts.count > 0 {
+                let endpoint = winner.as_ref().ok().map(|(_, connection)| &connection.address().text);
+                attempts.join(hedge_attempts, endpoint);
             }
-            first
+            winner
         }
     };
-    let (head, lease) = match first {
-        Ok((head, lease)) if !(may_repeat && lease.has_failed()) => (head, lease),
-        first => Box::pin(context.retry(first, spare, wish, attempts)).await?,
+
+    let (head, connection) = match first {
+        Ok((head, connection)) if !(may_repeat && connection.has_failed()) => (head, connection),
+        failed => Box::pin(context.retry(failed, retry_copy, constraints, attempts)).await?,
     };
+
     if head.parts.status == StatusCode::SWITCHING_PROTOCOLS {
-        return switch(outgoing, head, lease);
+        return switch_protocols(outgoing, head, connection);
     }
-    reply(outgoing, head, lease, end)
+    reply(outgoing, head, connection, end)
 }
 
 /// Converts the response head for the client, and attaches the streaming body.
 fn reply(
     outgoing: &Outgoing,
     mut head: ResponseHead,
-    mut lease: Box<PooledConnection>,
+    mut connection: Box<PooledConnection>,
     end: RequestEnd,
 ) -> Result<Reply, Rejection> {
-    let Outgoing { rule, upstream, owner, .. } = outgoing;
-    if outgoing.upgrade.as_ref().is_some_and(|upgrade| upgrade.is_extended_connect())
-        && head.parts.status.is_success()
-    {
+    let Outgoing { rule, upstream, .. } = outgoing;
+    let is_extended_connect = outgoing.upgrade.as_ref().is_some_and(|upgrade| upgrade.is_extended_connect());
+    if is_extended_connect && head.parts.status.is_success() {
         // An HTTP/2 client would take any 2xx as the start of the tunnel.
         return Err(broken(outgoing, "responded with 2xx instead of switching protocols"));
     }
     head.normalize_length().map_err(|why| broken(outgoing, why))?;
+
     // A forward-auth service redirects to its own login page.
     if head.present.has(HeaderSet::LOCATION) && rule.route.rewrite_location && !outgoing.is_forward_auth {
-        let address = lease.address();
-        let names =
-            [address.host_header.as_ref(), rule.host.as_ref()].map(|name| name.map(HeaderValue::as_bytes));
-        let endpoint = EndpointUrl {
-            authorities: [Some(address.text.as_bytes()), names[0], names[1]],
-            port: address.location.port,
-            schemes: [
-                if upstream.tls.is_some() { Scheme::Https } else { Scheme::Http },
-                outgoing.client_scheme,
-            ],
-        };
-        location::rewrite(&mut head.parts.headers, &endpoint, &rule.route);
+        rewrite_location(outgoing, connection.address(), &mut head.parts.headers);
     }
-    let is_subrequest = outgoing.is_forward_auth || outgoing.traffic == Traffic::Mirrored;
-    let stream_idle_timeout = rule.route.stream_idle_timeout.filter(|_| !is_subrequest);
-    let kind = if is_subrequest || lease.size_hint().exact().is_some() {
-        BodyKind::Finite
-    } else if stream_idle_timeout.is_some() || streaming::has_stream_type(&head.parts.headers) {
-        let may_drop_response = !outgoing.is_at_most_once && head::is_safe(outgoing.request.method());
-        match lease.make_long_lived(owner) {
-            Err(overloaded) if may_drop_response => return Err(overloaded),
-            _ => BodyKind::Stream,
-        }
-    } else {
-        BodyKind::undecided(owner)
-    };
+    let kind = classify_body(outgoing, &head, &mut connection)?;
     head.prepare_for_client();
-    let mut body =
-        UpstreamBody::new(lease, stream_idle_timeout.unwrap_or(upstream.body_idle_timeout), end, kind);
-    if let Some(timeout) = rule.route.total_timeout.filter(|_| !is_subrequest) {
+
+    // A mirror or forward-auth request has its own timeout, so those of the route do not apply.
+    let is_subrequest = outgoing.is_subrequest();
+    let idle_timeout = match rule.route.stream_idle_timeout {
+        Some(timeout) if !is_subrequest => timeout,
+        _ => upstream.body_idle_timeout,
+    };
+    let mut body = UpstreamBody::new(connection, idle_timeout, end, kind);
+    if !is_subrequest && let Some(timeout) = rule.route.total_timeout {
         body.set_deadline(outgoing.arrival.at + timeout);
     }
+
     Ok(Reply { response: Box::new(Response::from_parts(*head.parts, Content::Body(body))) })
+}
+
+/// Rewrites the URLs in `headers` that point at the endpoint, so that they point at the gateway.
+fn rewrite_location(outgoing: &Outgoing, address: &Address, headers: &mut HeaderMap) {
+    let endpoint_scheme = if outgoing.upstream.tls.is_some() { Scheme::Https } else { Scheme::Http };
+    let endpoint = EndpointUrl {
+        authorities: [
+            Some(address.text.as_bytes()),
+            address.host_header.as_ref().map(HeaderValue::as_bytes),
+            outgoing.rule.host.as_ref().map(HeaderValue::as_bytes),
+        ],
+        port: address.location.port,
+        schemes: [endpoint_scheme, outgoing.client_scheme],
+    };
+    location::rewrite(headers, &endpoint, &outgoing.rule.route);
+}
+
+/// Decides whether a response is a stream, and if so counts its connection against `long_lived_max`.
+#[inline]
+fn classify_body(
+    outgoing: &Outgoing,
+    head: &ResponseHead,
+    connection: &mut PooledConnection,
+) -> Result<BodyKind, Rejection> {
+    if outgoing.is_subrequest() || connection.size_hint().exact().is_some() {
+        return Ok(BodyKind::Finite);
+    }
+
+    let is_stream =
+        outgoing.rule.route.stream_idle_timeout.is_some() || streaming::has_stream_type(&head.parts.headers);
+    if !is_stream {
+        return Ok(BodyKind::undecided(&outgoing.owner));
+    }
+
+    // The upstream has already processed the request. If that may have had an effect, the client gets the
+    // response even beyond the limit.
+    let may_drop_response = !outgoing.is_at_most_once && head::is_safe(outgoing.request.method());
+    match connection.make_long_lived(&outgoing.owner) {
+        Err(overloaded) if may_drop_response => Err(overloaded),
+        _ => Ok(BodyKind::Stream),
+    }
 }
 
 /// Completes a protocol switch after a 101 response. The connection leaves the pool.
 #[cold]
-fn switch(
+fn switch_protocols(
     outgoing: &Outgoing,
     mut head: ResponseHead,
-    mut lease: Box<PooledConnection>,
+    mut connection: Box<PooledConnection>,
 ) -> Result<Reply, Rejection> {
-    let Some((upgrade, (stream, early))) = outgoing.upgrade.as_ref().zip(lease.take_upgraded()) else {
+    let Some((upgrade, (stream, early))) = outgoing.upgrade.as_ref().zip(connection.take_upgraded()) else {
         return Err(broken(outgoing, "switched protocols without an upgrade request"));
     };
     upgrade.check(&head.parts.headers).map_err(|why| broken(outgoing, why))?;
-    lease.make_long_lived(&outgoing.owner)?;
+
+    connection.make_long_lived(&outgoing.owner)?;
     head.prepare_for_client();
     head.parts.status = upgrade.write_response(&mut head.parts.headers);
+
     let idle_timeout =
         outgoing.rule.route.stream_idle_timeout.unwrap_or(outgoing.upstream.tunnel_idle_timeout);
-    let tunnel = SwitchedConnection { stream, early, lease, idle_timeout };
+    let tunnel = SwitchedConnection { stream, early, connection, idle_timeout };
     Ok(Reply { response: Box::new(Response::from_parts(*head.parts, Content::Tunnel(Box::new(tunnel)))) })
 }
 

@@ -20,6 +20,7 @@ use telemetry::exchange::Attempts;
 use tokio::time::{Instant, timeout_at};
 use world::capacity::Owner;
 
+use super::Outgoing;
 use super::endpoints::EndpointConstraints;
 use super::http1::RequestHead;
 use super::pool::{Pool, PooledConnection, ResponseWait, SendError, Traffic};
@@ -46,6 +47,20 @@ impl From<Rejection> for Box<FailedAttempt> {
 
 pub(super) type AttemptResult = Result<(ResponseHead, Box<PooledConnection>), Box<FailedAttempt>>;
 
+/// When the wait for a response head times out.
+#[derive(Clone, Copy)]
+pub(super) struct Deadline {
+    pub at: Instant,
+    /// The timeout that expires then, for the error message.
+    pub timeout: Duration,
+}
+
+impl Deadline {
+    pub(super) fn after(start: Instant, timeout: Duration) -> Self {
+        Self { at: start + timeout, timeout }
+    }
+}
+
 /// What all attempts of one request share.
 pub(super) struct AttemptContext<'t> {
     pub pool: &'t Pool,
@@ -55,8 +70,10 @@ pub(super) struct AttemptContext<'t> {
     pub owner: &'t Owner,
     /// With the `Host` that the route sets.
     pub head: RequestHead<'t>,
+    /// Completes when the request body has ended or failed.
     pub end: &'t RequestEnd,
-    pub deadline: Option<(Instant, Duration)>,
+    /// Covers all attempts together. `None`: each attempt gets the upstream's `response_timeout`.
+    pub deadline: Option<Deadline>,
     pub interim: Option<&'t Interim>,
     pub is_hedged: bool,
 }
@@ -67,18 +84,44 @@ enum Failure {
     TimedOut(Duration),
 }
 
-impl AttemptContext<'_> {
+impl<'t> AttemptContext<'t> {
+    #[inline]
+    pub(super) fn new(pool: &'t Pool, outgoing: &'t Outgoing, end: &'t RequestEnd, is_hedged: bool) -> Self {
+        let rewrites_host = !outgoing.is_forward_auth && !outgoing.is_other_provider;
+        let head = RequestHead {
+            request: &outgoing.request,
+            host: if rewrites_host { outgoing.rule.host.as_ref() } else { None },
+            proxy_headers: outgoing.proxy_headers.as_ref().map(|headers| (headers, &outgoing.arrival)),
+        };
+
+        Self {
+            pool,
+            rule: &outgoing.rule,
+            upstream: &outgoing.upstream,
+            traffic: outgoing.traffic,
+            owner: &outgoing.owner,
+            head,
+            end,
+            deadline: outgoing.deadline,
+            interim: outgoing.interim.as_deref(),
+            is_hedged,
+        }
+    }
+
     /// Gets a connection before the route's deadline. With `fresh`, it is a new one.
-    pub(super) async fn lease(
+    pub(super) async fn checkout(
         &self,
         fresh: bool,
-        wish: &EndpointConstraints,
+        constraints: &EndpointConstraints,
     ) -> Result<Box<PooledConnection>, Rejection> {
-        let lease = self.pool.checkout(self.upstream, self.traffic, self.owner, fresh, wish);
-        match self.deadline {
-            None => lease.await,
-            Some((at, waited)) => timeout_at(at, lease).await.unwrap_or_else(|_| {
-                Err(Rejection::UpstreamSlow { upstream: self.upstream.name.clone(), waited })
+        let checkout = self.pool.checkout(self.upstream, self.traffic, self.owner, fresh, constraints);
+        let Some(deadline) = self.deadline else { return checkout.await };
+
+        match timeout_at(deadline.at, checkout).await {
+            Ok(result) => result,
+            Err(_) => Err(Rejection::UpstreamSlow {
+                upstream: self.upstream.name.clone(),
+                waited: deadline.timeout,
             }),
         }
     }
@@ -86,61 +129,75 @@ impl AttemptContext<'_> {
     /// Makes one attempt on one connection. `begun` is the current time.
     pub(super) async fn attempt(
         &self,
-        mut lease: Box<PooledConnection>,
+        mut connection: Box<PooledConnection>,
         body: ClientBody,
         begun: Instant,
         attempts: &mut Attempts,
     ) -> AttemptResult {
         // Without a body, the response timeout runs from the start of the attempt.
-        let mut deadline = self.deadline.or_else(|| body.is_empty().then(|| self.response_deadline(begun)));
-        self.start(&mut lease, body, begun, attempts)?;
-        // `hedge` accounts for the loser of a hedged pair.
-        let mut wait =
-            ResponseWait { lease: &mut lease, end: (!self.is_hedged).then_some(self.end), since: begun };
-        let result = poll_fn(|cx| match wait.lease.poll_head(cx, |interim| self.forward_interim(interim)) {
-            Poll::Ready(result) => Poll::Ready(result.map_err(Failure::Broken)),
-            Poll::Pending => {
-                self.poll_timeout(&mut wait, &mut deadline, cx).map(|timeout| Err(Failure::TimedOut(timeout)))
+        let mut deadline = self.deadline;
+        if deadline.is_none() && body.is_empty() {
+            deadline = Some(self.response_deadline(begun));
+        }
+        self.start(&mut connection, body, begun, attempts)?;
+
+        // If this future is dropped, the guard records that the client gave up. A hedged attempt is also
+        // dropped when it loses the race, which `hedge` records instead.
+        let request_end = if self.is_hedged { None } else { Some(self.end) };
+        let mut wait = ResponseWait { connection: &mut connection, end: request_end, since: begun };
+        let result = poll_fn(|cx| {
+            if let Poll::Ready(result) =
+                wait.connection.poll_head(cx, |interim| self.forward_interim(interim))
+            {
+                return Poll::Ready(result.map_err(Failure::Broken));
             }
+            let timeout = ready!(self.poll_timeout(&mut wait, &mut deadline, cx));
+            Poll::Ready(Err(Failure::TimedOut(timeout)))
         })
         .await;
-        wait.end = None;
-        drop(wait);
-        let head = result.map_err(|failure| self.failed(&mut lease, failure, begun, attempts))?;
+        wait.finish();
+
+        let head =
+            result.map_err(|failure| self.record_failure(&mut connection, failure, begun, attempts))?;
         if let Some(trace) = &mut attempts.trace {
             trace.attempt_ended(Some(head.parts.status.as_u16()));
         }
-        if let Some(upload) = lease.upload() {
+        if let Some(upload) = connection.upload() {
             upload.answered();
         }
-        lease.on_response(&head, begun.elapsed());
-        Ok((head, lease))
+        connection.on_response(&head, begun.elapsed());
+        Ok((head, connection))
     }
 
     /// Hands the request to the connection, with the headers that differ between attempts.
     fn start(
         &self,
-        lease: &mut PooledConnection,
+        connection: &mut PooledConnection,
         body: ClientBody,
         now: Instant,
         attempts: &mut Attempts,
     ) -> Result<(), Rejection> {
         let upstream = self.upstream;
-        let address = Arc::clone(lease.address());
+        let address = Arc::clone(connection.address());
         let mut request = Cow::Borrowed(self.head.request);
-        lease.count(attempts);
+
+        connection.count(attempts);
         if let Some(trace) = &mut attempts.trace {
             let scheme = if upstream.tls.is_some() { Scheme::Https } else { Scheme::Http };
             trace.attempt(request.to_mut(), scheme, &address.text, address.host_header.as_ref());
         }
         if let Some(name) = &upstream.deadline_header {
-            let left =
-                self.deadline.map_or(upstream.response_timeout, |(at, _)| at.saturating_duration_since(now));
-            head::set_deadline_header(request.to_mut().headers_mut(), name, left);
+            let time_left = match self.deadline {
+                Some(deadline) => deadline.at.saturating_duration_since(now),
+                None => upstream.response_timeout,
+            };
+            head::set_deadline_header(request.to_mut().headers_mut(), name, time_left);
         }
-        let preserved = if upstream.preserve_host { request.headers().get(header::HOST) } else { None };
-        let host = self.head.host.or(preserved).or(address.host_header.as_ref());
-        lease.start(&RequestHead { request: &request, host, ..self.head }, body)
+
+        // The route's `rewrite.host` takes precedence over the client's `Host`, and that over the endpoint's.
+        let client_host = if upstream.preserve_host { request.headers().get(header::HOST) } else { None };
+        let host = self.head.host.or(client_host).or(address.host_header.as_ref());
+        connection.start(&RequestHead { request: &request, host, ..self.head }, body)
     }
 
     fn forward_interim(&self, response: Parts) {
@@ -149,72 +206,83 @@ impl AttemptContext<'_> {
         }
     }
 
-    fn response_deadline(&self, from: Instant) -> (Instant, Duration) {
-        (from + self.upstream.response_timeout, self.upstream.response_timeout)
+    fn response_deadline(&self, from: Instant) -> Deadline {
+        Deadline::after(from, self.upstream.response_timeout)
     }
 
-    /// Ready with the timeout that has expired. A missing `deadline` is set at the end of the request. Until then, the idle timeouts
+    /// Returns the length of the timeout once it has expired.
+    ///
+    /// If `deadline` is `None`, it is set when the request body has been sent. Until then, the idle timeouts
     /// of the body and the connection bound the wait.
     fn poll_timeout(
         &self,
         wait: &mut ResponseWait<'_>,
-        deadline: &mut Option<(Instant, Duration)>,
+        deadline: &mut Option<Deadline>,
         cx: &mut Context<'_>,
     ) -> Poll<Duration> {
-        let (at, timeout) = match *deadline {
+        let Deadline { at, timeout } = match *deadline {
             Some(deadline) => deadline,
             // A request that never gets an HTTP/2 stream times out like one without a body.
-            None if self.end.poll(cx).is_pending() && wait.lease.upload().is_some_and(Upload::is_queued) => {
+            None if self.end.poll(cx).is_pending()
+                && wait.connection.upload().is_some_and(Upload::is_queued) =>
+            {
                 self.response_deadline(wait.since)
             }
             None => {
                 ready!(self.end.poll(cx));
-                if wait.lease.upload().is_some_and(Upload::is_timed_out) {
+                if wait.connection.upload().is_some_and(Upload::is_timed_out) {
                     return Poll::Ready(self.upstream.body_idle_timeout);
                 }
                 *deadline.insert(self.response_deadline(Instant::now()))
             }
         };
-        wait.lease.poll_until(at, cx).map(|()| timeout)
+
+        wait.connection.poll_until(at, cx).map(|()| timeout)
     }
 
     /// Records a failure, and counts it against the endpoint if that is at fault.
     #[cold]
-    fn failed(
+    fn record_failure(
         &self,
-        lease: &mut PooledConnection,
+        connection: &mut PooledConnection,
         failure: Failure,
         begun: Instant,
         attempts: &mut Attempts,
     ) -> Box<FailedAttempt> {
         if let Some(trace) = &mut attempts.trace {
-            trace.attempt_failed(if matches!(failure, Failure::Broken(_)) {
-                "connection-error"
-            } else {
-                "timeout"
+            trace.attempt_failed(match failure {
+                Failure::Broken(_) => "connection-error",
+                Failure::TimedOut(_) => "timeout",
             });
         }
-        let address = Some(lease.address().id);
+
+        let address = Some(connection.address().id);
         let upstream = self.upstream.name.clone();
         match (failure, self.end.result()) {
+            // The request body failed, which is not the endpoint's fault.
             (Failure::Broken(_), Some(Err(fault))) => Rejection::from(fault).into(),
             (Failure::Broken(SendError { why, unsent, is_closed }), _) => {
-                let was_closed = lease.reused && is_closed;
+                let was_closed = connection.reused && is_closed;
                 if !was_closed {
-                    lease.failed();
+                    connection.failed();
                 }
+
                 let rejection =
-                    Rejection::UpstreamBroken { upstream, why: format!("{}: {why}", lease.address()) };
+                    Rejection::UpstreamBroken { upstream, why: format!("{}: {why}", connection.address()) };
                 Box::new(FailedAttempt { rejection, unsent, was_closed, is_final: false, address })
             }
             (Failure::TimedOut(waited), upload) => {
                 // A short client deadline or a slow upload is not the endpoint's failure.
                 let response_timeout = self.upstream.response_timeout;
-                let fair = self.rule.route.timeout.unwrap_or(response_timeout).min(response_timeout);
-                if upload == Some(Ok(())) && begun.elapsed() >= fair * 9 / 10 {
-                    lease.failed();
+                let configured_timeout =
+                    self.rule.route.timeout.unwrap_or(response_timeout).min(response_timeout);
+                let is_request_sent = upload == Some(Ok(()));
+                if is_request_sent && begun.elapsed() >= configured_timeout * 9 / 10 {
+                    connection.failed();
                 }
-                let is_final = self.deadline.is_some() || !lease.is_hanging(waited);
+
+                // `self.deadline` covers all attempts, so its expiry leaves no time for another.
+                let is_final = self.deadline.is_some() || !connection.is_hanging(waited);
                 let rejection = Rejection::UpstreamSlow { upstream, waited };
                 Box::new(FailedAttempt { rejection, unsent: None, was_closed: false, is_final, address })
             }

@@ -1,6 +1,8 @@
-//! The limits on the upstream side that all tenants share, and their usage for the capacity metrics and alerts.
+//! The limits on the upstream side that all tenants share, and their usage for the capacity metrics and
+//! alerts.
 //!
-//! Most of them apply per worker thread, so the fullest thread is reported: it is the first to reject requests.
+//! Most of them apply per worker thread, so the fullest thread is reported: it is the first to reject
+//! requests.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -17,8 +19,8 @@ use super::forward_auth::{ApprovalCache, CachingForwardAuth};
 use super::mirror::Mirrors;
 use super::pool::Pool;
 
-/// Idempotency records that a node replicates at once. Quota requests use the same path to the leader, and must not
-/// queue behind them.
+/// Idempotency records that a node replicates at once. Quota requests use the same path to the leader, and
+/// must not queue behind them.
 const PROPOSALS_MAX: usize = 64;
 const PROPOSALS_WAITING_MAX: usize = 16_384;
 const PROPOSAL_WAIT: Duration = Duration::from_secs(2);
@@ -75,8 +77,10 @@ impl SharedCapacity {
     /// # Errors
     /// [`ProposeError::NoLeader`], which tells the caller that nothing was changed.
     pub async fn proposal_permit(&self, owner: &Owner) -> Result<Permit<Owner>, ProposeError> {
-        let permit = timeout(PROPOSAL_WAIT, self.proposals.acquire(owner)).await;
-        permit.ok().and_then(Result::ok).ok_or(ProposeError::NoLeader)
+        match timeout(PROPOSAL_WAIT, self.proposals.acquire(owner)).await {
+            Ok(Ok(permit)) => Ok(permit),
+            Ok(Err(_)) | Err(_) => Err(ProposeError::NoLeader),
+        }
     }
 
     /// Requests in flight to the upstream that is closest to its `connections_max`.

@@ -1,7 +1,7 @@
 //! The credential that the gateway sends to an upstream, from a file or an environment variable.
 //!
-//! It is added last, just before a request is sent, so no mirror, cache key or record sees it. The secret is read again once
-//! per second while it is in use. If it is gone, requests fail rather than go out without it.
+//! It is added last, just before a request is sent, so no mirror, cache key or record sees it. The secret is
+//! read again once per second while it is in use. If it is gone, requests fail rather than go out without it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -54,13 +54,15 @@ impl CredentialCache {
         headers: &mut HeaderMap,
     ) -> Result<(), Arc<CredentialsError>> {
         let secret = self.secret().await?;
+
         let name = match &self.settings.header {
             Some(name) => {
                 HeaderName::try_from(name).map_err(|_| CredentialsError::HeaderName(name.clone()))?
             }
             None => api.map_or(AUTHORIZATION, key_header),
         };
-        let default_scheme = (self.settings.header.is_none() && name == AUTHORIZATION).then_some("Bearer");
+        let is_bearer = self.settings.header.is_none() && name == AUTHORIZATION;
+        let default_scheme = if is_bearer { Some("Bearer") } else { None };
         let value = match self.settings.scheme.as_deref().or(default_scheme) {
             Some(scheme) => {
                 let text = [scheme.as_bytes(), b" ", secret.as_bytes()].concat();
@@ -68,9 +70,12 @@ impl CredentialCache {
             }
             None => secret,
         };
+
         if api.is_some() {
             // A provider might prefer the client's key in another header to ours.
-            KEY_HEADERS.into_iter().for_each(|name| drop(headers.remove(name)));
+            for name in KEY_HEADERS {
+                headers.remove(name);
+            }
         }
         headers.insert(name, value);
         Ok(())
@@ -97,8 +102,10 @@ impl CredentialCache {
     async fn read(&self, is_first: bool) {
         let reading = Arc::clone(&self.reading).lock_owned().await;
         if is_first && self.secret.lock().is_some() {
+            // Another request has read the secret while this one waited for the lock.
             return;
         }
+
         let source = self.settings.source.clone();
         let folder = self.folder.clone();
         let disk = Arc::clone(&self.world.disk);
@@ -107,6 +114,8 @@ impl CredentialCache {
             let read = credentials::read(&source, &folder, disk.as_ref());
             let read = read.and_then(|bytes| credentials::sensitive_value(&bytes, &source)).map_err(Arc::new);
             let previous = secret.lock().replace(read.clone());
+
+            // Warn once per outage, not on every reload.
             if let Err(error) = read
                 && !matches!(previous, Some(Err(_)))
             {

@@ -1,4 +1,5 @@
-//! The forward-auth client: calls a route's authorization service over the shared connection pool, and caches its approvals.
+//! The forward-auth client: calls a route's authorization service over the shared connection pool, and caches
+//! its approvals.
 
 mod cache;
 
@@ -54,10 +55,12 @@ impl ForwardAuthClient for CachingForwardAuth {
         let cache = Arc::clone(&self.cache);
         Box::pin(async move {
             let Some(forward_auth) = &rule.forward_auth else { return Ok(HeaderMap::new()) };
+
             let key = forward_auth.cache_key(&rule, &head);
             if let Some(headers) = key.and_then(|key| cache.lock().get(&key, Instant::now())) {
                 return Ok(headers);
             }
+
             let owner = head.extensions.remove().unwrap_or_else(|| Owner::Route(rule.route.name.clone()));
             let login = head.extensions.remove();
             let outgoing = Outgoing::subrequest(
@@ -68,14 +71,20 @@ impl ForwardAuthClient for CachingForwardAuth {
                 arrival,
                 Request::from_parts(head, ClientBody::empty()),
             );
-            let response = timeout(forward_auth.settings.timeout, call(&pool, outgoing)).await;
-            let response = response.unwrap_or(Err(SubrequestError::Timeout)).map_err(|why| {
-debug!(route = %rule.route.name, upstream = %forward_auth.upstream.name, %why, "forward auth failed");
-Rejection::ProviderDown
-})?;
+            let result = timeout(forward_auth.settings.timeout, call(&pool, outgoing)).await;
+
+            let response = match result.unwrap_or(Err(SubrequestError::Timeout)) {
+                Ok(response) => response,
+                Err(why) => {
+                    let upstream = &forward_auth.upstream.name;
+                    debug!(route = %rule.route.name, %upstream, %why, "forward auth failed");
+                    return Err(Rejection::ProviderDown);
+                }
+            };
             if !response.status().is_success() {
                 return Err(denial(response, login));
             }
+
             let headers = response.into_parts().0.headers;
             if let Some(key) = key {
                 cache.lock().insert(key, owner, &headers, forward_auth.settings.cache_for, Instant::now());
@@ -91,9 +100,14 @@ async fn call(pool: &Pool, outgoing: Box<Outgoing>) -> Result<Response<Bytes>, S
     if parts.status.is_server_error() {
         return Err(SubrequestError::Status(parts.status));
     }
-    let too_large = BodyError::TooLarge { bytes_max: BODY_BYTES_MAX as u64 };
+
     let body = Limited::new(body, BODY_BYTES_MAX).collect().await;
-    let body = body.map_err(|error| error.downcast::<BodyError>().map_or(too_large, |fault| *fault))?;
+    let body = body.map_err(|error| match error.downcast::<BodyError>() {
+        Ok(error) => *error,
+        // The only error that `Limited` adds.
+        Err(_) => BodyError::TooLarge { bytes_max: BODY_BYTES_MAX as u64 },
+    })?;
+
     parts.headers.remove(http::header::CONTENT_LENGTH);
     Ok(Response::from_parts(parts, body.to_bytes()))
 }

@@ -24,6 +24,7 @@ pub fn request(check: &HealthCheck) -> Option<Request<ClientBody>> {
         (None, Some(path)) => (Method::GET, path.as_str(), ClientBody::empty()),
         (None, None) => return None,
     };
+
     let mut request = Request::new(body);
     // Cannot fail: the configuration was validated.
     *request.uri_mut() = target.parse().ok()?;
@@ -49,6 +50,8 @@ pub fn host(check: &HealthCheck, target: &Address) -> Option<HeaderValue> {
 fn grpc_request(service: &str) -> Bytes {
     let service = if service == WHOLE_SERVER.0 { WHOLE_SERVER.1 } else { service };
     let length = service.len() as u8;
+
+    // The gRPC prefix (not compressed, 4 bytes of length), then the tag and length of protobuf field 1.
     let mut frame = vec![0, 0, 0, 0, length + 2, 0x0a, length];
     frame.extend_from_slice(service.as_bytes());
     frame.into()
@@ -57,17 +60,21 @@ fn grpc_request(service: &str) -> Bytes {
 /// Whether the response passes the check.
 pub async fn is_healthy(check: &HealthCheck, response: Response<impl Body<Data = Bytes> + Unpin>) -> bool {
     let status = response.status();
-    let is_expected = match check.status {
-        Some(expected) => status.as_u16() == expected,
-        None => status.is_success(),
-    };
-    let contains = check.contains.as_deref().unwrap_or_default().as_bytes();
     if check.grpc.is_some() {
         // A `HealthCheckResponse` with status SERVING.
         return status == StatusCode::OK && body_prefix(response).await == [0, 0, 0, 0, 2, 0x08, 1];
     }
-    is_expected
-        && (contains.is_empty() || memchr::memmem::find(&body_prefix(response).await, contains).is_some())
+
+    let is_expected = match check.status {
+        Some(expected) => status.as_u16() == expected,
+        None => status.is_success(),
+    };
+    if !is_expected {
+        return false;
+    }
+
+    let contains = check.contains.as_deref().unwrap_or_default().as_bytes();
+    contains.is_empty() || memchr::memmem::find(&body_prefix(response).await, contains).is_some()
 }
 
 async fn body_prefix(response: Response<impl Body<Data = Bytes> + Unpin>) -> Vec<u8> {

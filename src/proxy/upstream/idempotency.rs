@@ -1,8 +1,9 @@
-//! Idempotency keys: at-most-once execution of requests with an `Idempotency-Key`, on routes with `idempotency_keys`.
+//! Idempotency keys: at-most-once execution of requests with an `Idempotency-Key`, on routes with
+//! `idempotency_keys`.
 //!
-//! The cluster records the key before the request is sent, and the response before the client gets its end. A retry
-//! through any node therefore gets the stored response. If the outcome is unknown, the request is never sent again.
-//! Reusing a key for a different request is rejected with 422.
+//! The cluster records the key before the request is sent, and the response before the client gets its end. A
+//! retry through any node therefore gets the stored response. If the outcome is unknown, the request is never
+//! sent again. Reusing a key for a different request is rejected with 422.
 
 mod recording;
 
@@ -13,7 +14,7 @@ use auth::caller_id::hash;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, header};
 use message::rejection::{IdempotencyConflict, Rejection};
 use message::replay::ReplayableBody;
 use message::{grpc, head};
@@ -67,6 +68,7 @@ impl IdempotentRequest {
         if grpc::content_type(request.headers()).is_some() {
             return Err(Rejection::NotSupported { what: "Idempotency-Key is not supported on gRPC calls" });
         }
+
         let origin = Origin { owner: admitted.owner(), route: admitted.rule().route.name.clone() };
         Ok(Some(Box::new(Self {
             keys: RecordKeys::of(admitted, key.as_bytes()),
@@ -84,30 +86,33 @@ impl IdempotentRequest {
     pub async fn forward(
         self,
         pool: &Arc<Pool>,
-        checks: &StepServices,
+        services: &StepServices,
         mut outgoing: Box<Outgoing>,
         attempts: &mut Attempts,
     ) -> Result<IdempotentResponse, Rejection> {
         let body = ReplayableBody::buffer(&mut outgoing.body, BODY_BYTES_MAX as u64).await?;
+
+        // The request runs in its own task, which outlives this future if the client disconnects.
         let pool = Arc::clone(pool);
-        let store = Arc::clone(&checks.idempotency);
+        let store = Arc::clone(&services.idempotency);
         let mut attempt = [0; 16];
-        checks.world.rng.fill(&mut attempt);
-        let mut own = attempts.clone();
+        services.world.rng.fill(&mut attempt);
+        let mut task_attempts = attempts.clone();
         // If the client disconnects, this is the count that gets logged.
         attempts.count = 1;
         let task = tokio::spawn(async move {
-            let attempts = &mut own;
-            let answer = self.execute(&pool, store, attempt, outgoing, body, attempts).await;
-            (answer, own)
+            let result = self.execute(&pool, store, attempt, outgoing, body, &mut task_attempts).await;
+            (result, task_attempts)
         });
-        let ended =
-            task.await.map_err(|_| Rejection::Internal { why: "the task of an idempotent request failed" });
-        let answer;
-        (answer, *attempts) = ended?;
-        answer
+
+        let Ok((result, task_attempts)) = task.await else {
+            return Err(Rejection::Internal { why: "the task of an idempotent request failed" });
+        };
+        *attempts = task_attempts;
+        result
     }
 
+    /// Claims the keys, sends the request, and records its response. `attempt` is a random ID for the claim.
     async fn execute(
         self,
         pool: &Pool,
@@ -117,10 +122,7 @@ impl IdempotentRequest {
         body: ReplayableBody,
         attempts: &mut Attempts,
     ) -> Result<IdempotentResponse, Rejection> {
-        let request = &outgoing.request;
-        let parts = [request.method().as_str().as_bytes(), request.uri().path().as_bytes()];
-        let query = request.uri().query().unwrap_or_default();
-        let payload = hash(&[parts[0], parts[1], query.as_bytes(), body.as_bytes()]);
+        let payload = payload_digest(&outgoing.request, &body);
         let timeout = outgoing.rule.route.timeout.unwrap_or(outgoing.upstream.response_timeout);
         let mut records = Records {
             store,
@@ -130,12 +132,13 @@ impl IdempotentRequest {
             origin: self.origin,
             held: Vec::new(),
         };
+
         match records.claim(&self.keys, payload).await {
             Ok(IdempotencyStatus::Claimed) => {}
-            Ok(standing) => {
+            Ok(status) => {
                 // Before the response, so that a retry does not find this attempt in progress.
                 records.release().await;
-                return instead_of_sending(standing).map(IdempotentResponse::Replayed);
+                return instead_of_sending(status).map(IdempotentResponse::Replayed);
             }
             Err(_) => {
                 // The claim may have been committed, although the request will not be sent.
@@ -143,36 +146,49 @@ impl IdempotentRequest {
                 return Err(IdempotencyConflict::Undecided.into());
             }
         }
-        let reply =
-            match forward(pool, Box::new(Outgoing { is_at_most_once: true, ..*outgoing }), attempts).await {
-                Ok(reply) => reply,
-                Err(rejection) => {
-                    if attempts.count == 0 {
-                        drop(tokio::spawn(records.release()));
-                    }
-                    return Err(rejection);
+
+        let outgoing = Box::new(Outgoing { is_at_most_once: true, ..*outgoing });
+        let reply = match forward(pool, outgoing, attempts).await {
+            Ok(reply) => reply,
+            Err(rejection) => {
+                // After an attempt the outcome is unknown, so the keys stay claimed.
+                if attempts.count == 0 {
+                    drop(tokio::spawn(records.release()));
                 }
-            };
+                return Err(rejection);
+            }
+        };
         let (parts, Content::Body(body)) = reply.response.into_parts() else {
             return Err(Rejection::Internal { why: "an idempotent request switched protocols" });
         };
+
         if is_not_processed(parts.status, &parts.headers) {
             // Before the response, so that a retry does not find this attempt in progress.
             records.release().await;
-            return Ok(IdempotentResponse::First(Response::from_parts(
-                parts,
-                RecordedBody::unrecorded(body),
-            )));
+            let body = RecordedBody::unrecorded(body);
+            return Ok(IdempotentResponse::First(Response::from_parts(parts, body)));
         }
+
         let status = parts.status.as_u16();
-        let headers = parts.headers.iter();
-        let headers =
-            headers.map(|(name, value)| (name.to_string(), Blob(value.as_bytes().to_vec()))).collect();
+        let headers = stored_headers(&parts.headers);
         let store = move |body: Option<Vec<u8>>| async move {
             records.store(StoredResponse { status, headers, body: body.map(Blob) }).await;
         };
-        Ok(IdempotentResponse::First(Response::from_parts(parts, RecordedBody::start(body, store).await)))
+        let body = RecordedBody::start(body, store).await;
+        Ok(IdempotentResponse::First(Response::from_parts(parts, body)))
     }
+}
+
+/// A digest of what a retry must repeat: the method, the target and the body.
+fn payload_digest(request: &Request<()>, body: &ReplayableBody) -> [u8; 32] {
+    let method = request.method().as_str();
+    let path = request.uri().path();
+    let query = request.uri().query().unwrap_or_default();
+    hash(&[method.as_bytes(), path.as_bytes(), query.as_bytes(), body.as_bytes()])
+}
+
+fn stored_headers(headers: &HeaderMap) -> Vec<(String, Blob)> {
+    headers.iter().map(|(name, value)| (name.to_string(), Blob(value.as_bytes().to_vec()))).collect()
 }
 
 /// The validated `Idempotency-Key` header.
@@ -185,8 +201,8 @@ pub(crate) fn client_key(headers: &HeaderMap) -> Result<Option<&HeaderValue>, Re
     Ok(Some(key))
 }
 
-/// Whether the upstream declined to process the request, and expects it again. Other errors, including a 503 without
-/// `Retry-After`, may come from a proxy or a handler that failed after the request took effect.
+/// Whether the upstream declined to process the request, and expects it again. Other errors, including a 503
+/// without `Retry-After`, may come from a proxy or a handler that failed after the request took effect.
 fn is_not_processed(status: StatusCode, headers: &HeaderMap) -> bool {
     match status {
         StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_EARLY | StatusCode::TOO_MANY_REQUESTS => true,
@@ -203,8 +219,14 @@ struct Records {
     within: Duration,
     keep: Duration,
     origin: Origin,
-    /// The keys that are or may be claimed, each with whether its record may contain the response.
-    held: Vec<(IdempotencyKey, bool)>,
+    held: Vec<HeldKey>,
+}
+
+/// A key that is claimed, or may be because the outcome of its proposal is unknown.
+struct HeldKey {
+    key: IdempotencyKey,
+    /// Whether its record may contain the response's headers and body.
+    stores_response: bool,
 }
 
 impl Records {
@@ -221,21 +243,30 @@ impl Records {
         let ns = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         let within_ns = ns(self.within);
         let keep_ns = ns(self.keep);
+
+        // First the legacy key, which nodes of protocol 3 use and several callers may share.
         let begin = IdempotencyChange::BeginLegacy { key: legacy.key, payload, attempt, within_ns, keep_ns };
-        let conflict = match self.begin(legacy.key, begin, legacy.allows_replay).await? {
+        let legacy_conflict = match self.begin(legacy.key, begin, legacy.allows_replay).await? {
             IdempotencyStatus::Claimed | IdempotencyStatus::Accepted => None,
-            standing if legacy.allows_replay => return Ok(standing),
+            status if legacy.allows_replay => return Ok(status),
             // The record may be another caller's. With another payload, this request is not a retry of it.
             IdempotencyStatus::PayloadMismatch => None,
             IdempotencyStatus::Completed(_) => Some(IdempotencyStatus::Unknown),
-            standing => Some(standing),
+            status => Some(status),
         };
+
+        // Then the caller's own key.
         let payload = hash(&[&payload, &keys.cookies]);
         let origin = self.origin.clone();
         let begin =
             IdempotencyChange::BeginOwned { key: keys.key, payload, attempt, within_ns, keep_ns, origin };
-        let standing = self.begin(keys.key, begin, true).await?;
-        Ok(conflict.filter(|_| standing == IdempotencyStatus::Claimed).unwrap_or(standing))
+        let status = self.begin(keys.key, begin, true).await?;
+
+        // The legacy record matters only if this caller has no record of its own.
+        match legacy_conflict {
+            Some(legacy_conflict) if status == IdempotencyStatus::Claimed => Ok(legacy_conflict),
+            _ => Ok(status),
+        }
     }
 
     async fn begin(
@@ -244,32 +275,33 @@ impl Records {
         begin: IdempotencyChange,
         stores_response: bool,
     ) -> Result<IdempotencyStatus, ProposeError> {
-        let standing = self.store.propose(&self.origin.owner, begin).await;
-        if matches!(standing, Ok(IdempotencyStatus::Claimed) | Err(_)) {
-            self.held.push((key, stores_response));
+        let status = self.store.propose(&self.origin.owner, begin).await;
+        if matches!(status, Ok(IdempotencyStatus::Claimed) | Err(_)) {
+            self.held.push(HeldKey { key, stores_response });
         }
-        standing
+        status
     }
 
-    /// Frees the keys of a request that was not executed. If that fails, retries are rejected until the records expire.
+    /// Frees the keys of a request that was not executed. If that fails, retries are rejected until the
+    /// records expire.
     fn release(&self) -> impl Future<Output = ()> + Send + use<> {
         let attempt = self.attempt;
-        let forget = |&(key, _): &(IdempotencyKey, bool)| {
+        let release = |&HeldKey { key, .. }: &HeldKey| {
             self.store.propose(&self.origin.owner, IdempotencyChange::Release { key, attempt })
         };
-        join_all(self.held.iter().map(forget).collect::<Vec<_>>()).map(drop)
+        join_all(self.held.iter().map(release).collect::<Vec<_>>()).map(drop)
     }
 
     async fn store(&self, answer: StoredResponse) {
         let attempt = self.attempt;
         let withheld = StoredResponse { status: answer.status, headers: Vec::new(), body: None };
         let mut proposals = Vec::new();
-        for &(key, stores_response) in &self.held {
-            let answer = if stores_response { answer.clone() } else { withheld.clone() };
-            proposals.push(
-                self.store.propose(&self.origin.owner, IdempotencyChange::Complete { key, attempt, answer }),
-            );
+        for &HeldKey { key, stores_response } in &self.held {
+            let stored = if stores_response { answer.clone() } else { withheld.clone() };
+            let change = IdempotencyChange::Complete { key, attempt, answer: stored };
+            proposals.push(self.store.propose(&self.origin.owner, change));
         }
+
         if let Some(why) = join_all(proposals).await.into_iter().find_map(Result::err) {
             // This client still gets the response. A retry is told that the outcome is unknown.
             tracing::debug!(%why, "could not store the response of an idempotent request");
@@ -278,8 +310,8 @@ impl Records {
 }
 
 /// The response to a request that must not be sent.
-pub(crate) fn instead_of_sending(standing: IdempotencyStatus) -> Result<Response<Bytes>, Rejection> {
-    match standing {
+pub(crate) fn instead_of_sending(status: IdempotencyStatus) -> Result<Response<Bytes>, Rejection> {
+    match status {
         IdempotencyStatus::Completed(answer) => replayed(answer),
         IdempotencyStatus::PayloadMismatch => Err(IdempotencyConflict::KeyReused.into()),
         IdempotencyStatus::InFlight => Err(IdempotencyConflict::InProgress.into()),
@@ -296,11 +328,13 @@ pub(crate) fn instead_of_sending(standing: IdempotencyStatus) -> Result<Response
 
 fn replayed(answer: StoredResponse) -> Result<Response<Bytes>, Rejection> {
     let body = answer.body.ok_or(IdempotencyConflict::ResponseNotStored)?;
+
     let mut response = Response::new(Bytes::from(body.0));
     *response.status_mut() = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::OK);
     for (name, value) in answer.headers {
-        let name = name.parse::<HeaderName>().ok();
-        if let Some((name, value)) = name.zip(HeaderValue::from_bytes(&value.0).ok()) {
+        if let Ok(name) = name.parse::<HeaderName>()
+            && let Ok(value) = HeaderValue::from_bytes(&value.0)
+        {
             response.headers_mut().append(name, value);
         }
     }

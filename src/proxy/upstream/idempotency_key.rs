@@ -1,13 +1,14 @@
 //! The keys under which the cluster records a request that has an `Idempotency-Key`. Pure.
 //!
-//! The record's key covers the route, the [caller](auth::CallerId) and the header's value. Nodes of protocol 3 use a *legacy key*,
-//! which several callers may share. A request claims that one too, so that it is not executed again by such a node, or after
-//! such a node has executed it.
+//! The record's key covers the route, the [caller](auth::CallerId) and the header's value. Nodes of protocol
+//! 3 use a *legacy key*, which several callers may share. A request claims that one too, so that it is not
+//! executed again by such a node, or after such a node has executed it.
 
 use std::borrow::Cow;
 
 use auth::Identity;
 use auth::caller_id::hash;
+use config::route::Route;
 use http::header::{self, HeaderMap};
 use router::RouteRule;
 use state::idempotency::IdempotencyKey;
@@ -17,8 +18,9 @@ use crate::steps::Admitted;
 pub(super) struct RecordKeys {
     pub key: IdempotencyKey,
     pub legacy: LegacyKey,
-    /// A digest of an anonymous caller's cookies, which a retry must repeat like its body. They may hold a session, so
-    /// different ones get no replay; they may also change between retries, so different ones get no second execution.
+    /// A digest of an anonymous caller's cookies, which a retry must repeat like its body. They may hold a
+    /// session, so different ones get no replay; they may also change between retries, so different ones get
+    /// no second execution.
     pub cookies: [u8; 32],
 }
 
@@ -37,6 +39,7 @@ impl RecordKeys {
         let headers = admitted.received().headers();
         let caller = admitted.caller();
         let bare_key = unquoted(client_key);
+
         let mut parts =
             vec![&b"caller"[..], rule.route.name.as_str().as_bytes(), caller.as_bytes(), &*bare_key];
         let mut cookies = Vec::new();
@@ -44,16 +47,18 @@ impl RecordKeys {
             parts.extend(unverified_credentials(rule, headers));
             cookies.extend(headers.get_all(header::COOKIE).iter().map(|value| value.as_bytes()));
         }
+
         // Nodes of protocol 3 take the value as it is, quotes included.
         let legacy = LegacyKey::of(admitted, client_key);
         Self { key: IdempotencyKey(hash(&parts)), legacy, cookies: hash(&cookies) }
     }
 }
 
-/// The content of a quoted string (RFC 9651 section 3.3.3), which the IETF draft prescribes. Any other value is the key
-/// itself, as most clients send it.
+/// The content of a quoted string (RFC 9651 section 3.3.3), which the IETF draft prescribes. Any other value
+/// is the key itself, as most clients send it.
 pub(crate) fn unquoted(value: &[u8]) -> Cow<'_, [u8]> {
     let [b'"', inside @ .., b'"'] = value else { return value.into() };
+
     let mut key = Vec::with_capacity(inside.len());
     let mut bytes = inside.iter().copied();
     while let Some(byte) = bytes.next() {
@@ -68,13 +73,15 @@ pub(crate) fn unquoted(value: &[u8]) -> Cow<'_, [u8]> {
     key.into()
 }
 
-/// Names and values of the headers by which the upstream or the forward-auth service may identify an anonymous caller.
+/// Names and values of the headers by which the upstream or the forward-auth service may identify an
+/// anonymous caller.
 fn unverified_credentials<'r>(rule: &'r RouteRule, headers: &'r HeaderMap) -> Vec<&'r [u8]> {
     let mut names = vec!["authorization", "x-api-key"];
     if let Some(forward_auth) = &rule.route.forward_auth {
         names.push("cookie");
         names.extend(forward_auth.cache_by.iter().map(String::as_str));
     }
+
     let values = |name: &'r str| {
         headers.get_all(name).iter().flat_map(move |value| [name.as_bytes(), value.as_bytes()])
     };
@@ -85,26 +92,27 @@ impl LegacyKey {
     fn of(admitted: &Admitted, client_key: &[u8]) -> Self {
         let route = &admitted.rule().route;
         let identity = admitted.identity().map(|identity| &**identity);
-        let allows_replay = match identity {
-            // All callers of a public route share their legacy keys, and that is what its clients rely on.
-            None => route.forward_auth.is_none(),
-            Some(identity) => {
-                let is_unique = match &identity.token {
-                    Some(token) => token.subject.is_some() || identity.client.is_some(),
-                    // An API key and a certificate may have the same name.
-                    None => !route
-                        .access
-                        .token()
-                        .is_some_and(|access| access.api_keys && access.client_certificates),
-                };
-                is_unique
-                    && route
-                        .forward_auth
-                        .as_ref()
-                        .is_none_or(|forward_auth| forward_auth.copy_headers.is_empty())
-            }
-        };
+        let allows_replay = allows_legacy_replay(route, identity);
         Self { key: legacy_key(route.name.as_str(), identity, client_key), allows_replay }
+    }
+}
+
+/// Whether a response that is stored under the caller's legacy key may be replayed to it.
+fn allows_legacy_replay(route: &Route, identity: Option<&Identity>) -> bool {
+    let Some(identity) = identity else {
+        // All callers of a public route share their legacy keys, and that is what its clients rely on.
+        return route.forward_auth.is_none();
+    };
+
+    // The headers that forward auth adds may identify the caller, and the legacy key does not cover them.
+    if route.forward_auth.as_ref().is_some_and(|forward_auth| !forward_auth.copy_headers.is_empty()) {
+        return false;
+    }
+
+    match &identity.token {
+        Some(token) => token.subject.is_some() || identity.client.is_some(),
+        // An API key and a certificate may have the same name.
+        None => !route.access.token().is_some_and(|access| access.api_keys && access.client_certificates),
     }
 }
 
@@ -117,6 +125,7 @@ fn legacy_key(route: &str, identity: Option<&Identity>, client_key: &[u8]) -> Id
         identity.and_then(|identity| identity.tenant.as_ref()).map(|tenant| tenant.as_str()),
         identity.and_then(|identity| identity.client.as_deref()),
     ];
+
     let mut parts = names.map(|name| name.unwrap_or_default().as_bytes()).to_vec();
     parts.push(client_key);
     IdempotencyKey(hash(&parts))

@@ -1,8 +1,8 @@
-//! Rewrites the URLs by which an endpoint refers to itself in `Location`, `Content-Location` and `Refresh`, like nginx's
-//! `proxy_redirect default`. Pure.
+//! Rewrites the URLs by which an endpoint refers to itself in `Location`, `Content-Location` and `Refresh`,
+//! like nginx's `proxy_redirect default`. Pure.
 //!
-//! The result is a relative reference (RFC 9110 section 10.2.2). The client resolves it against the URL that it
-//! requested, so it is right behind any load balancer and in a stored response.
+//! The result is a relative reference (RFC 9110 section 10.2.2). The client resolves it against the URL that
+//! it requested, so it is right behind any load balancer and in a stored response.
 
 use config::action::{NewPath, Scheme};
 use config::path::Path;
@@ -15,8 +15,8 @@ pub(super) struct EndpointUrl<'a> {
     /// Its address, its name and the route's `rewrite.host`, each with an optional port.
     pub authorities: [Option<&'a [u8]>; 3],
     pub port: u16,
-    /// Its own scheme, and the client's, which it reads from `X-Forwarded-Proto`. A URL with any other scheme asks for
-    /// a change of scheme, and would redirect forever as a relative reference.
+    /// Its own scheme, and the client's, which it reads from `X-Forwarded-Proto`. A URL with any other scheme
+    /// asks for a change of scheme, and would redirect forever as a relative reference.
     pub schemes: [Scheme; 2],
 }
 
@@ -25,10 +25,12 @@ pub(super) fn rewrite(headers: &mut HeaderMap, endpoint: &EndpointUrl<'_>, route
     if !headers.keys().any(|name| matches!(name.as_str(), "location" | "content-location" | "refresh")) {
         return;
     }
+
     for name in [header::LOCATION, header::CONTENT_LOCATION, header::REFRESH] {
         let Some(value) = headers.get_mut(&name) else { continue };
         let Ok(text) = std::str::from_utf8(value.as_bytes()) else { continue };
-        let (delay, url) = text.split_at(if name == header::REFRESH { refresh_url_at(text) } else { 0 });
+        let url_at = if name == header::REFRESH { refresh_url_at(text) } else { 0 };
+        let (delay, url) = text.split_at(url_at);
         let Some(target) = endpoint.target_of(url) else { continue };
         if let Ok(rewritten) = HeaderValue::try_from(format!("{delay}{}", public_target(target, route))) {
             *value = rewritten;
@@ -52,9 +54,14 @@ impl EndpointUrl<'_> {
                 self.schemes.into_iter().find(|scheme| scheme.as_str().eq_ignore_ascii_case(name))?
             }
         };
+
         let (authority, target) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-        let named: Authority = authority.parse().ok().filter(|_| !authority.contains('@'))?;
+        if authority.contains('@') {
+            return None;
+        }
+        let named: Authority = authority.parse().ok()?;
         let port = named.port_u16().unwrap_or(scheme.port());
+
         let is_named = |own: Authority| {
             own.host().eq_ignore_ascii_case(named.host())
                 && (port == self.port || port == own.port_u16().unwrap_or(scheme.port()))
@@ -64,13 +71,16 @@ impl EndpointUrl<'_> {
     }
 }
 
-/// The target under which a client reaches the endpoint's `target`: reverses `strip_prefix` and `rewrite.prefix`.
+/// The target under which a client reaches the endpoint's `target`: reverses `strip_prefix` and
+/// `rewrite.prefix`.
 fn public_target(target: &str, route: &Route) -> String {
     let new_path = route.rewrite.as_ref().and_then(|rewrite| rewrite.path.as_ref());
     let (public, internal) = match (&route.matches.path, new_path) {
         (Path::Prefix(matched), Some(NewPath::Prefix(new))) => (matched.as_str(), new.as_str()),
         _ => (route.prefix_to_strip().unwrap_or_default(), ""),
     };
+
+    // The prefix must end at a segment boundary: `/v1` matches `/v1/a`, but not `/v10`.
     let below = target.strip_prefix(internal.trim_end_matches('/'));
     let target = match below.filter(|rest| rest.is_empty() || rest.starts_with(['/', '?', '#'])) {
         Some(rest) => {
@@ -80,6 +90,7 @@ fn public_target(target: &str, route: &Route) -> String {
         }
         None => target.to_owned(),
     };
+
     match target.as_bytes() {
         // A browser would read what follows as a host. It ignores tabs, and reads `\` as `/`.
         [b'/', b'/' | b'\\' | b'\t', ..] => format!("/.{target}"),

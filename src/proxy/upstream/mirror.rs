@@ -1,8 +1,10 @@
-//! Request mirroring (traffic shadowing): sends copies of requests to another upstream, and discards the responses.
+//! Request mirroring (traffic shadowing): sends copies of requests to another upstream, and discards the
+//! responses.
 //!
-//! A copy takes a permit before anything is copied, so its body counts against the limit from the first byte. Without a
-//! permit it is only counted as `busy`. It is sent once the request body is complete, in its own task and over separate
-//! connections. Its timeout runs from the request head. The permit is held until both the task and the bytes are gone.
+//! A copy takes a permit before anything is copied, so its body counts against the limit from the first byte.
+//! Without a permit it is only counted as `busy`. It is sent once the request body is complete, in its own
+//! task and over separate connections. Its timeout runs from the request head. The permit is held until both
+//! the task and the bytes are gone.
 
 use std::sync::Arc;
 
@@ -50,15 +52,19 @@ impl Mirrors {
             Ok(permit) => Arc::new(permit),
             Err(outcome) => return self.recorder.mirrored(&rule.route.name, outcome),
         };
+
+        // Copy the head now, and the body as it streams to the main upstream.
         let takes_trailers = outgoing.takes_trailers && mirror.upstream.protocol == Protocol::Http2;
         let mut parts = super::stamp::mirrored(&outgoing.request, takes_trailers);
         mirror.untrusted.remove(&mut parts.headers);
         let body = &mut outgoing.body;
-        let pending_body = (!body.is_empty()).then(|| {
+        let pending_body = if body.is_empty() {
+            None
+        } else {
             let (tee, receiver) = Tee::new(mirror.mirror.body_bytes_max, Arc::clone(&permit));
             body.copy_to(tee);
-            receiver
-        });
+            Some(receiver)
+        };
         let copy = Outgoing::subrequest(
             Arc::clone(rule),
             Arc::clone(&mirror.upstream),
@@ -67,6 +73,7 @@ impl Mirrors {
             outgoing.arrival.clone(),
             http::Request::from_parts(parts, ClientBody::empty()),
         );
+
         let pool = Arc::clone(&self.pool);
         let recorder = Arc::clone(&self.recorder);
         let route = rule.route.name.clone();
@@ -100,6 +107,7 @@ async fn send(
             Err(_) => return "incomplete",
         }
     }
+
     let route = copy.rule.route.name.clone();
     let upstream = copy.upstream.name.clone();
     status_class(pool, copy).await.unwrap_or_else(|why| {
@@ -114,6 +122,7 @@ async fn status_class(pool: &Pool, copy: Box<Outgoing>) -> Result<&'static str, 
     while let Some(frame) = body.frame().await {
         frame?;
     }
+
     Ok(match parts.status.as_u16() / 100 {
         1 => "1xx",
         2 => "2xx",

@@ -11,6 +11,7 @@ use config::action::Scheme;
 use config::meter::Api;
 use config::upstream::{Balance, HashBy, Protocol, Upstream};
 use http::header::{self, HeaderMap, HeaderValue};
+use http::request::Parts;
 use http::{Method, Request};
 use http_body::Body;
 use message::body::ClientBody;
@@ -28,6 +29,7 @@ use tokio::time::Instant;
 use world::World;
 use world::capacity::Owner;
 
+use super::attempt::Deadline;
 use super::pool::Traffic;
 use super::{endpoints, provider_headers, stamp};
 use crate::steps::{Admitted, UpstreamBound};
@@ -42,10 +44,10 @@ pub struct Outgoing {
     pub(super) owner: Owner,
     pub(super) request: Request<()>,
     pub(super) body: ClientBody,
-    /// `None`: they are in `request`, or it gets none.
+    /// Added when the request is written. `None`: they are already in `request`, or it needs none.
     pub(super) proxy_headers: Option<ProxyHeaders>,
-    /// From the route's timeouts or a shorter `grpc-timeout`: the instant, and its distance from the arrival.
-    pub(super) deadline: Option<(Instant, Duration)>,
+    /// From the route's timeouts or a shorter `grpc-timeout`.
+    pub(super) deadline: Option<Deadline>,
     pub(super) arrival: Arrival,
     /// The scheme of the client's request, as in `X-Forwarded-Proto`.
     pub(super) client_scheme: Scheme,
@@ -71,46 +73,37 @@ impl Outgoing {
     /// identity headers. With `stamp`, it also adds the admission stamp.
     ///
     /// # Errors
-    /// [`Rejection::Malformed`] if the rewritten target is too long. [`Rejection::NotSupported`] for an extended
-    /// CONNECT to an HTTP/2 upstream.
+    /// [`Rejection::Malformed`] if the rewritten target is too long. [`Rejection::NotSupported`] for an
+    /// extended CONNECT to an HTTP/2 upstream.
     pub fn new(
         world: &World,
         stamp: bool,
-        aimed: UpstreamBound,
+        bound: UpstreamBound,
         interim: Option<Arc<Interim>>,
     ) -> Result<Box<Self>, Rejection> {
-        let (admitted, place) = aimed.into_parts();
+        // Copy what is needed later, because taking the request out of `admitted` consumes it.
+        let (admitted, upstream_index) = bound.into_parts();
         let rule = admitted.rule().clone();
         let flags = admitted.flags();
         let identity = admitted.identity().cloned();
         let owner = admitted.owner();
         let client_scheme = admitted.received().scheme();
-        let permitted = admitted.forward_auth_headers().cloned();
+        let forward_auth_headers = admitted.forward_auth_headers().cloned();
         let session_token = admitted.session_token().map(str::to_owned);
         let forwards_credential = rule.route.access.token().is_some_and(|access| access.forward_credential);
         let forwarded_sources =
             if forwards_credential { admitted.verified_sources() } else { credential::Sources::default() };
-        let upstream = &rule.upstreams[place];
+        let upstream = &rule.upstreams[upstream_index];
         let key = Self::hash_key(&admitted, upstream);
         let present = admitted.received().present();
         let variables = admitted.received().variables().cloned();
-        let (mut parts, mut body, arrival, spent) = admitted.into_parts();
+        let (mut parts, mut body, arrival, charges) = admitted.into_parts();
+
+        // `TE` and `Upgrade` are hop-by-hop headers, so read them before `head::prepare` removes them.
         let takes_trailers = present.has(HeaderSet::HOP_BY_HOP) && head::accepts_trailers(&parts.headers);
-        let head_timeout = rule.route.timeout.into_iter().chain(rule.route.total_timeout).min();
-        let route_timeout = head_timeout.unwrap_or(upstream.response_timeout);
-        let grpc_timeout = if present.has(HeaderSet::GRPC) { grpc::timeout(&parts.headers) } else { None };
-        let grpc_timeout = grpc_timeout.filter(|timeout| *timeout < route_timeout);
-        let nonce = || {
-            let mut nonce = [0; message::websocket::NONCE_BYTES];
-            world.rng.fill(&mut nonce);
-            nonce
-        };
-        let upgrade =
-            upgrade::negotiate(&mut parts, !body.is_empty(), &rule.route.upgrades, nonce).map(Box::new);
-        let is_of_stream = upgrade.as_deref().is_some_and(Upgrade::is_extended_connect);
-        if is_of_stream && upstream.protocol == Protocol::Http2 {
-            return Err(Rejection::NotSupported { what: "the upstream does not support protocol upgrades" });
-        }
+        let timeout = head_timeout(&rule, upstream, present, &parts.headers);
+        let upgrade = negotiate_upgrade(world, &rule, upstream, &mut parts, &body)?;
+
         let mut proxy_headers = Some(head::prepare(
             &mut parts,
             present,
@@ -118,7 +111,9 @@ impl Outgoing {
             rule.route.prefix_to_strip(),
             &rule.lookalikes,
         ));
-        if let Some(proxy_headers) = proxy_headers.take_if(|_| needs_all_headers(&rule)) {
+        if needs_all_headers(&rule)
+            && let Some(proxy_headers) = proxy_headers.take()
+        {
             proxy_headers.insert(&arrival, &mut parts.headers);
             if let Some(meter) = &rule.route.meter {
                 // A meter cannot read a compressed response.
@@ -131,23 +126,22 @@ impl Outgoing {
                 parts.headers.insert(X_REQUEST_ID, id);
             }
         }
-        if let (AccessRule::Token(access), Some(asked)) = (&rule.access, rule.route.access.token()) {
-            credential::remove(&access.locations, forwarded_sources, &mut parts);
-            let token = session_token.filter(|_| asked.forward_credential);
-            if let Some(token) = token.and_then(|token| HeaderValue::try_from(format!("Bearer {token}")).ok())
-            {
-                parts.headers.insert(header::AUTHORIZATION, token);
-            }
-        }
+
+        // Apply the route's policies. The identity headers follow its edits, which thus cannot override them.
+        replace_credentials(&rule, forwarded_sources, session_token, &mut parts);
         let new_path = rule.route.rewrite.as_ref().and_then(|rewrite| rewrite.path.as_ref());
-        if let Some(new) = new_path {
-            head::rewrite_target(&mut parts.uri, new, &rule.route.matches.path)?;
+        if let Some(new_path) = new_path {
+            head::rewrite_target(&mut parts.uri, new_path, &rule.route.matches.path)?;
         }
         rule.edits.request.apply(&mut parts.headers, variables.as_deref());
         rule.identity_headers.apply(&mut parts.headers, identity.as_deref());
-        if let Some((rule, answer)) = rule.forward_auth.as_ref().zip(permitted) {
-            rule.apply(&mut parts.headers, &answer);
+        if let Some(forward_auth) = &rule.forward_auth
+            && let Some(headers) = forward_auth_headers
+        {
+            forward_auth.apply(&mut parts.headers, &headers);
         }
+
+        // Add the gateway's own headers for this hop.
         if takes_trailers && upstream.protocol == Protocol::Http2 {
             head::set_te_trailers(&mut parts.headers);
         }
@@ -156,26 +150,21 @@ impl Outgoing {
         }
         head::add_flags(&mut parts.headers, flags);
         if stamp {
-            stamp::stamp(&mut parts.headers, world.clock.boot(), spent.each_ref().map(Option::as_deref));
+            stamp::stamp(&mut parts.headers, world.clock.boot(), charges.each_ref().map(Option::as_deref));
         }
-        // Time in a budget's queue must not shorten the time of the model, because a timeout loses the reservation.
+
+        // An LLM request's timeout starts now. Time spent waiting for its budget must not count, because a
+        // request that times out loses its reservation.
         let is_llm = rule.route.meter.as_ref().is_some_and(|meter| meter.is_llm());
         let start = if is_llm { Instant::now() } else { arrival.at };
-        let deadline = grpc_timeout.or(head_timeout).map(|timeout| (start + timeout, timeout));
-        if body.size_hint().exact().is_some() {
-            if present.has(HeaderSet::FRAMING) {
-                // A body of known length has no trailers.
-                parts.headers.remove(header::TRAILER);
-            }
-            if body.is_empty() && matches!(parts.method, Method::POST | Method::PUT | Method::PATCH) {
-                // An HTTP/2 client may omit the length, but some HTTP/1.1 servers require it.
-                parts.headers.entry(header::CONTENT_LENGTH).or_insert(HeaderValue::from_static("0"));
-            }
-        }
+        let deadline = timeout.map(|timeout| Deadline::after(start, timeout));
+
+        adjust_framing_headers(&mut parts, present, &body);
         if upstream.protocol == Protocol::Http2 && grpc::content_type(&parts.headers).is_some() {
             body.set_grpc(rule.route.stream_idle_timeout);
         }
         body.set_trailer_edits(&rule.edits);
+
         Ok(Box::new(Self {
             upstream: Arc::clone(upstream),
             // A second attempt would cost what no quota has reserved.
@@ -199,7 +188,8 @@ impl Outgoing {
         }))
     }
 
-    /// A copy of the request for one language model. The upstream's credential is added to the copy, so no other upstream sees it.
+    /// A copy of the request for one language model. The upstream's credential is added to the copy, so no
+    /// other upstream sees it.
     ///
     /// # Errors
     /// [`Rejection::Malformed`] if the target is too long.
@@ -216,10 +206,12 @@ impl Outgoing {
         if is_other_provider {
             provider_headers::remove_credentials(&self.rule, &mut parts);
         }
+
         let target = message::paths::with_query(path, parts.uri.query()).parse();
         parts.uri = target
             .map_err(|_| Rejection::Malformed { why: "the path is too long for the model's upstream" })?;
         parts.headers.insert(header::CONTENT_LENGTH, body.len().into());
+
         Ok(Box::new(Self {
             rule: Arc::clone(&self.rule),
             upstream: Arc::clone(&self.rule.upstreams[upstream_index]),
@@ -241,8 +233,33 @@ impl Outgoing {
         &self.upstream
     }
 
+    /// Whether the request may be retried or hedged after an endpoint may have processed it.
+    #[inline]
+    pub(super) fn may_repeat(&self) -> bool {
+        if self.is_at_most_once || self.upstream.retries_max == 0 || self.upgrade.is_some() {
+            return false;
+        }
+        if self.key.is_some() && self.upstream.has_affinity() {
+            // Another endpoint would not know the session.
+            return false;
+        }
+
+        self.is_forward_auth || self.rule.route.idempotent || head::is_safe(self.request.method())
+    }
+
+    /// Whether sending the request twice has the same effect and cost as sending it once.
+    #[inline]
+    pub(super) fn is_idempotent(&self) -> bool {
+        !self.is_at_most_once && head::is_idempotent(self.request.method())
+    }
+
+    #[inline]
+    pub(super) fn is_subrequest(&self) -> bool {
+        self.is_forward_auth || self.traffic == Traffic::Mirrored
+    }
+
     pub fn is_past_deadline(&self) -> bool {
-        self.deadline.is_some_and(|(at, _)| at <= Instant::now())
+        self.deadline.is_some_and(|deadline| deadline.at <= Instant::now())
     }
 
     /// The key of a request in `upstream`, if that uses consistent hashing.
@@ -282,6 +299,86 @@ impl Outgoing {
             api: None,
             is_other_provider: false,
         })
+    }
+}
+
+/// The time for all attempts to get a response head: the route's timeout, or a shorter `grpc-timeout`.
+#[inline]
+fn head_timeout(
+    rule: &RouteRule,
+    upstream: &Upstream,
+    present: HeaderSet,
+    headers: &HeaderMap,
+) -> Option<Duration> {
+    let route_timeout = rule.route.timeout.into_iter().chain(rule.route.total_timeout).min();
+    if present.has(HeaderSet::GRPC)
+        && let Some(grpc_timeout) = grpc::timeout(headers)
+        && grpc_timeout < route_timeout.unwrap_or(upstream.response_timeout)
+    {
+        return Some(grpc_timeout);
+    }
+    route_timeout
+}
+
+/// The protocol upgrade that the client requests, if the route allows it.
+#[inline]
+fn negotiate_upgrade(
+    world: &World,
+    rule: &RouteRule,
+    upstream: &Upstream,
+    parts: &mut Parts,
+    body: &ClientBody,
+) -> Result<Option<Box<Upgrade>>, Rejection> {
+    let nonce = || {
+        let mut nonce = [0; message::websocket::NONCE_BYTES];
+        world.rng.fill(&mut nonce);
+        nonce
+    };
+    let Some(upgrade) = upgrade::negotiate(parts, !body.is_empty(), &rule.route.upgrades, nonce) else {
+        return Ok(None);
+    };
+
+    if upgrade.is_extended_connect() && upstream.protocol == Protocol::Http2 {
+        return Err(Rejection::NotSupported { what: "the upstream does not support protocol upgrades" });
+    }
+    Ok(Some(Box::new(upgrade)))
+}
+
+/// Removes the client's credentials, except those in `forwarded_sources`. With `forward_credential`, the
+/// token of a session becomes the bearer token.
+#[inline]
+fn replace_credentials(
+    rule: &RouteRule,
+    forwarded_sources: credential::Sources,
+    session_token: Option<String>,
+    parts: &mut Parts,
+) {
+    let AccessRule::Token(access) = &rule.access else { return };
+    let Some(settings) = rule.route.access.token() else { return };
+
+    credential::remove(&access.locations, forwarded_sources, parts);
+    if settings.forward_credential
+        && let Some(token) = session_token
+        && let Ok(bearer) = HeaderValue::try_from(format!("Bearer {token}"))
+    {
+        parts.headers.insert(header::AUTHORIZATION, bearer);
+    }
+}
+
+/// Makes `Trailer` and `Content-Length` agree with a body of known length.
+#[inline]
+fn adjust_framing_headers(parts: &mut Parts, present: HeaderSet, body: &ClientBody) {
+    if body.size_hint().exact().is_none() {
+        return;
+    }
+
+    if present.has(HeaderSet::FRAMING) {
+        // A body of known length has no trailers.
+        parts.headers.remove(header::TRAILER);
+    }
+    if body.is_empty() && matches!(parts.method, Method::POST | Method::PUT | Method::PATCH) {
+        // An HTTP/2 client may omit the length, but some HTTP/1.1 servers require it.
+        parts.headers.entry(header::CONTENT_LENGTH).or_insert(HeaderValue::from_static("0"));
     }
 }
 

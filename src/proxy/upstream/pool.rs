@@ -1,5 +1,5 @@
-//! The upstream connection pool of one worker thread. `connections_max` bounds each upstream, and tenants share it
-//! through a [`FairSemaphore`].
+//! The upstream connection pool of one worker thread. `connections_max` bounds each upstream, and tenants
+//! share it through a [`FairSemaphore`].
 
 mod connect;
 mod discovery;
@@ -29,12 +29,12 @@ use tokio::time::{Instant, timeout};
 use world::capacity::{Owner, Usage};
 use world::{BootNs, World};
 
-use self::http2::{Http2Connections, Http2Stream};
+use self::http2::Http2Connections;
 use self::idle::Idle;
 use self::long_lived::{LongLivedLimit, WorkerLimit};
 pub(super) use self::pooled::{PooledConnection, ResponseWait};
 pub(super) use self::transport::SendError;
-use self::transport::{Http1Connection, Transport};
+use self::transport::{Acquired, Http1Connection, Transport};
 use super::credential::CredentialCache;
 use super::endpoints::{Address, AllEndpoints, EndpointConstraints, Endpoints};
 
@@ -46,7 +46,7 @@ pub struct Pool {
     folder: PathBuf,
     endpoints: AllEndpoints,
     requests: Groups,
-    copies: Groups,
+    mirrored: Groups,
     long_lived: WorkerLimit,
 }
 
@@ -75,7 +75,7 @@ struct Group {
     credential: Option<Box<CredentialCache>>,
     endpoints: Arc<Endpoints>,
     /// HTTP/2 connections, by address id.
-    shared: Mutex<BTreeMap<u64, Arc<Http2Connections>>>,
+    http2: Mutex<BTreeMap<u64, Arc<Http2Connections>>>,
     last_used: Mutex<Instant>,
     /// Whether it was used since the last sweep.
     is_used: AtomicBool,
@@ -99,12 +99,16 @@ impl Group {
             Protocol::Http2 => upstream.connections_max as usize * upstream.streams_max as usize,
         };
         let queue_max = WAITERS_PER_CONNECTION * upstream.connections_max as usize;
-        let tls_client = upstream.tls.clone();
-        let tls_client = tls_client
+
+        let tls_client = upstream
+            .tls
+            .clone()
             .map(|tls| TlsClient::new(pool.world.clone(), pool.folder.clone(), tls, upstream.protocol));
-        let credential = upstream.credential.clone();
-        let credential =
-            credential.map(|it| CredentialCache::new(pool.world.clone(), pool.folder.clone(), it));
+        let credential = upstream
+            .credential
+            .clone()
+            .map(|settings| CredentialCache::new(pool.world.clone(), pool.folder.clone(), settings));
+
         Self {
             world: pool.world.clone(),
             credential: credential.map(Box::new),
@@ -113,7 +117,7 @@ impl Group {
             alias: ArcSwapOption::empty(),
             tls_client,
             endpoints,
-            shared: Mutex::default(),
+            http2: Mutex::default(),
             last_used: Mutex::new(Instant::now()),
             is_used: AtomicBool::new(true),
             permits: FairSemaphore::new(in_flight_max, queue_max),
@@ -130,12 +134,12 @@ impl Group {
     }
 
     /// The HTTP/2 connections to an address.
-    fn shared(&self, address: &Address) -> Arc<Http2Connections> {
-        Arc::clone(self.shared.lock().entry(address.id).or_default())
+    fn http2(&self, address: &Address) -> Arc<Http2Connections> {
+        Arc::clone(self.http2.lock().entry(address.id).or_default())
     }
 
-    fn shared_count(&self) -> usize {
-        self.shared.lock().values().map(|shared| shared.count()).sum()
+    fn http2_count(&self) -> usize {
+        self.http2.lock().values().map(|http2| http2.count()).sum()
     }
 
     fn connections_max(&self) -> usize {
@@ -146,39 +150,42 @@ impl Group {
         self.connections_max().saturating_sub(self.permits.available_permits())
     }
 
-    /// A connection to `address` that is available now, and whether it was used before.
-    fn ready(
-        &self,
-        address: &Address,
-        wish: &EndpointConstraints,
-        now: Instant,
-    ) -> Option<(Transport, bool)> {
+    /// A connection to `address` that is available now.
+    fn ready(&self, address: &Address, constraints: &EndpointConstraints, now: Instant) -> Option<Acquired> {
         match self.upstream.protocol {
             Protocol::Http1 => {
-                self.take_idle(address.id, wish, now).map(|link| (Transport::Http1(link), true))
+                let connection = self.take_idle(address.id, constraints, now)?;
+                Some(Acquired { transport: Transport::Http1(connection), is_reused: true })
             }
-            Protocol::Http2 => self.shared(address).stream().map(http2_transport),
+            Protocol::Http2 => self.http2(address).stream().map(Acquired::from),
         }
     }
 
+    /// Closes the idle connections that have timed out, or whose address the upstream no longer has.
     fn sweep(&self) {
         self.endpoints.follow_set();
         let idle_timeout = self.upstream.idle_timeout;
-        let has = |address| self.endpoints.has(address);
-        self.shared.lock().retain(|address, shared| {
-            shared.sweep(if has(*address) { idle_timeout } else { Duration::ZERO });
-            has(*address) || shared.count() > 0
+        let has_address = |address| self.endpoints.has(address);
+
+        self.http2.lock().retain(|address, connections| {
+            connections.sweep(if has_address(*address) { idle_timeout } else { Duration::ZERO });
+            has_address(*address) || connections.count() > 0
         });
-        let is_usable =
-            |it: &mut Idle| it.link.client.is_quiet() && it.since.elapsed() < idle_timeout && has(it.address);
+
         let mut idle = self.idle.lock();
-        idle.retain_mut(is_usable);
+        idle.retain_mut(|entry| {
+            entry.connection.client.is_quiet()
+                && entry.since.elapsed() < idle_timeout
+                && has_address(entry.address)
+        });
         // With 5,000 upstreams, the buffers of one idle connection each would take 40 MB.
-        idle.iter_mut().for_each(|it| it.link.client.release_buffer());
+        for entry in idle.iter_mut() {
+            entry.connection.client.release_buffer();
+        }
     }
 
     /// Time since the group was last used.
-    fn unused(&self) -> Duration {
+    fn unused_for(&self) -> Duration {
         let mut last_used = self.last_used.lock();
         if self.is_used.swap(false, Ordering::Relaxed) {
             *last_used = Instant::now();
@@ -196,6 +203,7 @@ impl Group {
         if let Some(permit) = self.permits.try_acquire(owner) {
             return Ok(permit);
         }
+
         match timeout(self.upstream.connect_timeout, self.permits.acquire(owner)).await {
             Ok(Ok(permit)) => Ok(permit),
             Ok(Err(QueueFull)) => {
@@ -218,7 +226,7 @@ impl Pool {
             folder,
             endpoints,
             requests: Groups::default(),
-            copies: Groups::default(),
+            mirrored: Groups::default(),
         });
         tokio::spawn(maintenance::run(Arc::downgrade(&pool)));
         pool
@@ -230,61 +238,67 @@ impl Pool {
         upstream: &Arc<Upstream>,
         traffic: Traffic,
         owner: &Owner,
-        wish: &EndpointConstraints,
+        constraints: &EndpointConstraints,
         now: Instant,
     ) -> Option<Box<PooledConnection>> {
         let group = self.group(upstream, traffic);
         let permit = group.permits.try_acquire(owner)?;
-        let address = group.endpoints.pick(wish, || self.world.clock.boot())?;
-        let wire = group.ready(&address, wish, now)?;
+        let address = group.endpoints.pick(constraints, || self.world.clock.boot())?;
+        let acquired = group.ready(&address, constraints, now)?;
         group.endpoints.advance();
-        Some(PooledConnection::new(group, address, wire, permit))
+        Some(PooledConnection::new(group, address, acquired, permit))
     }
 
     /// Gets an idle or new connection to `upstream`; with `fresh`, always a new one. An unreachable endpoint
     /// is skipped, which is safe because nothing has been sent yet.
     ///
     /// # Errors
-    /// [`Rejection::Overloaded`] if no connection became free in time, [`Rejection::UpstreamUnreachable`] if no
-    /// endpoint is reachable, [`Rejection::NoEndpoints`] if there is none.
+    /// [`Rejection::Overloaded`] if no connection became free in time, [`Rejection::UpstreamUnreachable`] if
+    /// no endpoint is reachable, [`Rejection::NoEndpoints`] if there is none.
     pub async fn checkout(
         &self,
         upstream: &Arc<Upstream>,
         traffic: Traffic,
         owner: &Owner,
         fresh: bool,
-        wish: &EndpointConstraints,
+        constraints: &EndpointConstraints,
     ) -> Result<Box<PooledConnection>, Rejection> {
         let group = self.group(upstream, traffic);
         group.endpoints.require_any()?;
         let permit = group.permit(owner).await?;
-        let mut wish = wish.clone();
+
+        let mut constraints = constraints.clone();
         let mut why = "no endpoint available".to_owned();
         let begun = Instant::now();
-        let mut is_first = true;
-        while let Some(address) = group.endpoints.pick_or_wait(&wish, || self.world.clock.boot()).await {
+        let mut is_first_endpoint = true;
+        while let Some(address) = group.endpoints.pick_or_wait(&constraints, || self.world.clock.boot()).await
+        {
             group.endpoints.advance();
-            let opened = match (!fresh).then(|| group.ready(&address, &wish, Instant::now())).flatten() {
+            let ready = if fresh { None } else { group.ready(&address, &constraints, Instant::now()) };
+            let opened = match ready {
                 Some(ready) => Ok(ready),
                 None => {
-                    if wish.is_unrepeatable {
-                        group.replace_oldest(address.id);
+                    if constraints.is_unrepeatable {
+                        group.close_oldest_if_stale(address.id);
                     }
                     self.open(&group, &address, fresh).await
                 }
             };
             match opened {
-                Ok(wire) => return Ok(PooledConnection::new(group, address, wire, permit)),
+                Ok(acquired) => return Ok(PooledConnection::new(group, address, acquired, permit)),
                 Err(error) => why = format!("{address}: {error}"),
             }
-            wish.tried.push(address.id);
+
+            constraints.tried.push(address.id);
             // Each attempt can take `connect_timeout`, so many unresponsive endpoints would outlast any
             // client. A second endpoint is always tried, even if `response_timeout` is the shorter timeout.
-            if !is_first && begun.elapsed() >= group.upstream.response_timeout {
+            if !is_first_endpoint && begun.elapsed() >= group.upstream.response_timeout {
                 break;
             }
-            is_first = false;
+            is_first_endpoint = false;
         }
+
+        // The endpoint set may have become empty meanwhile, which has an error of its own.
         group.endpoints.require_any()?;
         Err(Rejection::UpstreamUnreachable { upstream: upstream.name.clone(), why })
     }
@@ -332,32 +346,32 @@ impl Pool {
     fn group(&self, upstream: &Arc<Upstream>, traffic: Traffic) -> Arc<Group> {
         let groups = match traffic {
             Traffic::Requests => &self.requests,
-            Traffic::Mirrored => &self.copies,
+            Traffic::Mirrored => &self.mirrored,
         };
         let mut groups = groups.lock();
-        let held = groups.get(&upstream.name).map_or(&[][..], Vec::as_slice);
-        let is_known = |it: &&Arc<Group>| {
-            Arc::ptr_eq(&it.upstream, upstream)
-                || it.alias.load().as_ref().is_some_and(|alias| Arc::ptr_eq(alias, upstream))
+        let definitions = groups.get(&upstream.name).map_or(&[][..], Vec::as_slice);
+
+        // Nearly every request finds its group by pointer.
+        let is_same_pointer = |group: &&Arc<Group>| {
+            Arc::ptr_eq(&group.upstream, upstream)
+                || group.alias.load().as_ref().is_some_and(|alias| Arc::ptr_eq(alias, upstream))
         };
-        if let Some(group) = held.iter().find(is_known) {
+        if let Some(group) = definitions.iter().find(is_same_pointer) {
             group.is_used.store(true, Ordering::Relaxed);
             return group.clone();
         }
-        if let Some(group) = held.iter().find(|it| it.upstream == *upstream) {
+
+        // A new revision that leaves the upstream unchanged keeps its connections.
+        if let Some(group) = definitions.iter().find(|group| group.upstream == *upstream) {
             group.alias.store(Some(upstream.clone()));
             return group.clone();
         }
+
         let endpoints = self.endpoints.of(upstream);
         let group = Arc::new(Group::new(upstream.clone(), endpoints, self));
         groups.entry(upstream.name.clone()).or_default().push(group.clone());
         group
     }
-}
-
-fn http2_transport(place: Http2Stream) -> (Transport, bool) {
-    let reused = place.reused;
-    (Transport::Http2(Box::new(place)), reused)
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! The headers that must not pass between a tenant and an LLM provider, or from one provider to another. Pure.
+//! The headers that must not pass between a tenant and an LLM provider, or from one provider to another.
+//! Pure.
 
 use auth::AccessRule;
 use config::access::CredentialLocation;
@@ -63,6 +64,7 @@ pub(super) fn remove_credentials(rule: &RouteRule, request: &mut Parts) {
         credential::Sources::default(),
         request,
     );
+
     let is_secret_of_route = |name: &HeaderName| {
         ["auth", "key", "secret", "token"].iter().any(|word| name.as_str().contains(word))
             && rule.edits.request.names().any(|edited| edited == name)

@@ -27,7 +27,7 @@ pub struct UpstreamBody {
     /// From the route's `total_timeout`.
     deadline: Option<Instant>,
     /// `None`: the body has ended.
-    lease: Option<(Box<PooledConnection>, RequestEnd)>,
+    connection: Option<(Box<PooledConnection>, RequestEnd)>,
     /// Set if the response is being stored for `stale_if_error`.
     cache_writer: Option<Box<CacheWriter>>,
     kind: BodyKind,
@@ -38,21 +38,30 @@ pub struct UpstreamBody {
 #[derive(Debug)]
 pub(super) enum BodyKind {
     Finite,
-    /// It becomes a stream of this owner if data still arrives after this instant.
-    Undecided(Box<(Owner, Instant)>),
+    Undecided(Box<PossibleStream>),
     Stream,
+}
+
+/// A response that becomes a stream of `owner` if data still arrives after `stream_at`.
+#[derive(Debug)]
+pub(super) struct PossibleStream {
+    owner: Owner,
+    stream_at: Instant,
 }
 
 impl BodyKind {
     /// For a response of unknown length whose head has just arrived.
     pub(super) fn undecided(owner: &Owner) -> Self {
-        Self::Undecided(Box::new((owner.clone(), Instant::now() + STREAM_AFTER)))
+        Self::Undecided(Box::new(PossibleStream {
+            owner: owner.clone(),
+            stream_at: Instant::now() + STREAM_AFTER,
+        }))
     }
 }
 
 impl UpstreamBody {
     pub(super) fn new(
-        lease: Box<PooledConnection>,
+        connection: Box<PooledConnection>,
         idle_timeout: Duration,
         request_end: RequestEnd,
         kind: BodyKind,
@@ -62,7 +71,7 @@ impl UpstreamBody {
             idle_at: None,
             deadline: None,
             error: None,
-            lease: Some((lease, request_end)),
+            connection: Some((connection, request_end)),
             cache_writer: None,
             kind,
         };
@@ -91,47 +100,66 @@ impl UpstreamBody {
     /// request body that it no longer needs (RFC 9113 section 8.1). In that case the announced length has
     /// arrived or, if there is none, the request body was still being sent.
     fn is_reset(&self) -> bool {
-        let is_http2 = self.lease.as_ref().is_some_and(|(lease, _)| lease.protocol().0 == Protocol::Http2);
-        if !is_http2 || self.is_end_stream() {
+        let Some((connection, request_end)) = &self.connection else { return false };
+        if connection.protocol() != Protocol::Http2 || self.is_end_stream() {
             return false;
         }
+
         match self.size_hint().exact() {
             Some(left_bytes) => left_bytes > 0,
-            None => self.lease.as_ref().is_some_and(|(_, end)| end.result() == Some(Ok(()))),
+            None => request_end.result() == Some(Ok(())),
         }
     }
 
     /// Whether the upload timed out. The upstream then waits for the rest of the request forever.
     fn is_upload_timed_out(&self, cx: &mut Context<'_>) -> bool {
-        self.lease.as_ref().is_some_and(|(lease, request_end)| {
-            request_end.poll(cx).is_ready() && lease.upload().is_some_and(Upload::is_timed_out)
+        self.connection.as_ref().is_some_and(|(connection, request_end)| {
+            request_end.poll(cx).is_ready() && connection.upload().is_some_and(Upload::is_timed_out)
         })
     }
 
     /// Frees the request permit of a response that turns out to be a stream.
     fn detect_stream(&mut self) {
         if let BodyKind::Undecided(undecided) = &self.kind
-            && Instant::now() >= undecided.1
-            && let Some((lease, _)) = &mut self.lease
+            && Instant::now() >= undecided.stream_at
+            && let Some((connection, _)) = &mut self.connection
         {
             // The response has begun, so it continues even if the limit is reached.
-            let _ = lease.make_long_lived(&undecided.0);
+            let _ = connection.make_long_lived(&undecided.owner);
             self.kind = BodyKind::Stream;
         }
     }
 
     /// Counts the incomplete body as a failure of the endpoint.
     ///
-    /// The next poll returns the error. A client connection discards what it has buffered at an error, so it must first write the
-    /// head and the data that arrived in the same read.
+    /// The next poll returns the error. A client connection discards what it has buffered at an error, so it
+    /// must first write the head and the data that arrived in the same read.
     fn fail<T>(&mut self, error: BodyError, cx: &Context<'_>) -> Poll<T> {
         self.error = Some(error);
         self.cache_writer = None;
-        if let Some((mut lease, _)) = self.lease.take() {
-            lease.failed();
+        if let Some((mut connection, _)) = self.connection.take() {
+            connection.failed();
         }
+
         cx.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    /// Aborts the body with a timeout that does not count against the endpoint.
+    fn time_out_without_blame<T>(&mut self, cx: &Context<'_>) -> Poll<T> {
+        self.connection = None;
+        self.fail(BodyError::TimedOut, cx)
+    }
+
+    /// Copies a frame for the stale-if-error cache, and gives up on a body that is too large for it.
+    #[inline]
+    fn copy_to_cache(&mut self, frame: &Frame<Bytes>) {
+        if let Some(cache_writer) = &mut self.cache_writer
+            && let Some(bytes) = frame.data_ref()
+            && !cache_writer.append(bytes)
+        {
+            self.cache_writer = None;
+        }
     }
 
     /// Completes the response. The connection is reused only if the request was sent completely, too.
@@ -139,10 +167,10 @@ impl UpstreamBody {
         if let Some(cache_writer) = self.cache_writer.take() {
             cache_writer.commit();
         }
-        if let Some((lease, request_end)) = self.lease.take()
+        if let Some((connection, request_end)) = self.connection.take()
             && request_end.result() == Some(Ok(()))
         {
-            lease.release();
+            connection.release();
         }
     }
 }
@@ -155,38 +183,39 @@ impl Body for UpstreamBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let Self { lease: Some((lease, _)), idle_at, idle_timeout, deadline, .. } = &mut *self else {
+        let Self { connection: Some((connection, _)), idle_at, idle_timeout, deadline, .. } = &mut *self
+        else {
             return Poll::Ready(self.error.map(Err));
         };
+
         let deadline = *deadline;
         let is_overdue = || deadline.is_some_and(|at| at <= Instant::now());
         if is_overdue() {
             // One route's short timeout must not eject an endpoint that other routes use.
-            self.lease = None;
-            return self.fail(BodyError::TimedOut, cx);
+            return self.time_out_without_blame(cx);
         }
-        let Poll::Ready(next) = Pin::new(&mut **lease).poll_frame(cx) else {
+
+        let Poll::Ready(next) = Pin::new(&mut **connection).poll_frame(cx) else {
+            // No data is available. Wait for the idle timeout or the deadline, whichever comes first.
             let idle_at = *idle_at.get_or_insert_with(|| Instant::now() + *idle_timeout);
-            let expiry = lease.poll_until(deadline.map_or(idle_at, |at| at.min(idle_at)), cx);
+            let expiry = connection.poll_until(deadline.map_or(idle_at, |at| at.min(idle_at)), cx);
             if self.is_upload_timed_out(cx) {
                 return self.fail(BodyError::Broken, cx);
             }
+
             ready!(expiry);
             if matches!(self.kind, BodyKind::Stream) || is_overdue() {
                 // A healthy endpoint may have nothing to send.
-                self.lease = None;
+                return self.time_out_without_blame(cx);
             }
             return self.fail(BodyError::TimedOut, cx);
         };
+
         *idle_at = None;
         match next {
             Some(Ok(frame)) => {
                 self.detect_stream();
-                if let Some((cache_writer, bytes)) = self.cache_writer.as_mut().zip(frame.data_ref())
-                    && !cache_writer.append(bytes)
-                {
-                    self.cache_writer = None;
-                }
+                self.copy_to_cache(&frame);
                 if self.is_end_stream() {
                     self.release();
                 }
@@ -202,12 +231,15 @@ impl Body for UpstreamBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.lease.as_ref().map_or(self.error.is_none(), |(lease, _)| lease.is_end_stream())
+        match &self.connection {
+            Some((connection, _)) => connection.is_end_stream(),
+            None => self.error.is_none(),
+        }
     }
 
     fn size_hint(&self) -> SizeHint {
-        match &self.lease {
-            Some((lease, _)) => lease.size_hint(),
+        match &self.connection {
+            Some((connection, _)) => connection.size_hint(),
             None if self.error.is_none() => SizeHint::with_exact(0),
             None => SizeHint::default(),
         }

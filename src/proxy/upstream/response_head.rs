@@ -47,7 +47,10 @@ impl ResponseHead {
 
 /// Whether a response indicates a failure of the endpoint, so that another one may succeed.
 pub fn is_failure(status: StatusCode, headers: &HeaderMap) -> bool {
+    if status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED {
+        return true;
+    }
+
     // Only a gRPC call that fails immediately has its status in the head. 14 is UNAVAILABLE.
-    status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED
-        || headers.get(grpc::GRPC_STATUS).is_some_and(|code| code == "14")
+    headers.get(grpc::GRPC_STATUS).is_some_and(|code| code == "14")
 }

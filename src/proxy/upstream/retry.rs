@@ -20,8 +20,8 @@ use message::replay::ReplayableBody;
 use telemetry::exchange::Attempts;
 use tokio::time::{Instant, sleep};
 
-use super::attempt::{AttemptContext, AttemptResult};
-use super::endpoints::EndpointConstraints;
+use super::attempt::{AttemptContext, AttemptResult, FailedAttempt};
+use super::endpoints::{EndpointConstraints, Endpoints};
 use super::pool::PooledConnection;
 use super::response_head::ResponseHead;
 
@@ -42,9 +42,23 @@ pub(super) struct RetryCopy {
 }
 
 impl RetryCopy {
+    fn can_resend(&self, failed: &FailedAttempt) -> bool {
+        failed.unsent.is_some() || self.body.is_some()
+    }
+
     fn replay(&self) -> Option<ClientBody> {
         self.body.as_ref().map(ReplayableBody::replay)
     }
+}
+
+/// The attempt of a hedged pair that finished first.
+enum Finished {
+    Original(AttemptResult),
+    Hedge(AttemptResult),
+}
+
+fn is_success(result: &AttemptResult) -> bool {
+    result.as_ref().is_ok_and(|(response, _)| !response.is_failure())
 }
 
 impl AttemptContext<'_> {
@@ -52,109 +66,138 @@ impl AttemptContext<'_> {
     pub(super) async fn retry(
         &self,
         mut last: AttemptResult,
-        spare: RetryCopy,
-        mut wish: EndpointConstraints,
+        retry_copy: RetryCopy,
+        mut constraints: EndpointConstraints,
         attempts: &mut Attempts,
     ) -> Result<(ResponseHead, Box<PooledConnection>), Rejection> {
         let endpoints = self.pool.endpoints(self.upstream, self.traffic);
         let mut first_response = None;
-        let mut left = self.upstream.retries_max;
-        let mut is_renewed = false;
+        let mut retries_left = self.upstream.retries_max;
+        let mut has_reconnected = false;
+
         loop {
             let (rejection, unsent) = match last {
-                Ok((response, lease)) if !response.is_failure() => return Ok((response, lease)),
-                Ok((response, lease)) => {
-                    wish.tried.push(lease.address().id);
-                    first_response.get_or_insert((response, lease));
+                Ok((response, connection)) if !response.is_failure() => return Ok((response, connection)),
+                // A failure status. The first such response is kept, in case no retry does better.
+                Ok((response, connection)) => {
+                    constraints.tried.push(connection.address().id);
+                    first_response.get_or_insert((response, connection));
                     (None, None)
                 }
-                Err(lost)
-                    if lost.was_closed && !is_renewed && (lost.unsent.is_some() || spare.body.is_some()) =>
-                {
-                    is_renewed = true;
-                    let Some(body) = lost.unsent.or_else(|| spare.replay()) else {
-                        return Err(lost.rejection);
+                // A reused connection was closed. One resend on a new connection does not count as a retry.
+                Err(failed) if failed.was_closed && !has_reconnected && retry_copy.can_resend(&failed) => {
+                    has_reconnected = true;
+                    let Some(body) = failed.unsent.or_else(|| retry_copy.replay()) else {
+                        return Err(failed.rejection);
                     };
-                    last = self.next_attempt(body, true, &wish, attempts).await;
+                    last = self.next_attempt(body, true, &constraints, attempts).await;
                     continue;
                 }
-                Err(lost) => {
-                    wish.tried.extend(lost.address);
-                    if lost.is_final {
-                        left = 0;
-                    } else if matches!(lost.rejection, Rejection::UpstreamSlow { .. }) {
-                        left = left.min(1);
+                // Any other attempt without a response.
+                Err(failed) => {
+                    constraints.tried.extend(failed.address);
+                    if failed.is_final {
+                        retries_left = 0;
+                    } else if matches!(failed.rejection, Rejection::UpstreamSlow { .. }) {
+                        retries_left = retries_left.min(1);
                     }
-                    (Some(lost.rejection), lost.unsent)
+                    (Some(failed.rejection), failed.unsent)
                 }
             };
-            // A request that was never written added no load, so it does not draw on the retry budget.
-            let may = left > 0
-                && (unsent.is_some() || spare.may_repeat)
-                && endpoints.has_other(&wish, self.pool.now())
-                && self.pool.has_room(self.upstream, self.traffic)
-                && (unsent.is_some() || endpoints.may_retry());
-            let body = unsent.or_else(|| spare.replay()).filter(|_| may);
+
+            let may_retry =
+                retries_left > 0 && self.claim_retry(&endpoints, &retry_copy, &constraints, unsent.is_some());
+            let body = if may_retry { unsent.or_else(|| retry_copy.replay()) } else { None };
             let Some(body) = body else {
                 return match (first_response, rejection) {
-                    (Some(answer), _) => Ok(answer),
+                    (Some(response), _) => Ok(response),
                     (None, Some(rejection)) => Err(rejection),
                     (None, None) => {
                         Err(Rejection::Internal { why: "a retry ended with neither a response nor an error" })
                     }
                 };
             };
-            left -= 1;
-            last = self.next_attempt(body, false, &wish, attempts).await;
+
+            retries_left -= 1;
+            last = self.next_attempt(body, false, &constraints, attempts).await;
         }
+    }
+
+    /// Whether the request may go to another endpoint now. If so, the retry budget is charged.
+    fn claim_retry(
+        &self,
+        endpoints: &Endpoints,
+        retry_copy: &RetryCopy,
+        constraints: &EndpointConstraints,
+        is_unsent: bool,
+    ) -> bool {
+        if !is_unsent && !retry_copy.may_repeat {
+            return false;
+        }
+        if !endpoints.has_other(constraints, self.pool.now())
+            || !self.pool.has_room(self.upstream, self.traffic)
+        {
+            return false;
+        }
+
+        // A request that was never written added no load, so it does not draw on the retry budget.
+        is_unsent || endpoints.spend_retry()
     }
 
     async fn next_attempt(
         &self,
         body: ClientBody,
         fresh: bool,
-        wish: &EndpointConstraints,
+        constraints: &EndpointConstraints,
         attempts: &mut Attempts,
     ) -> AttemptResult {
-        let lease = self.lease(fresh, wish).await?;
-        self.attempt(lease, body, Instant::now(), attempts).await
+        let connection = self.checkout(fresh, constraints).await?;
+        self.attempt(connection, body, Instant::now(), attempts).await
     }
 
-    /// Sends a hedged request to an endpoint that is not in `tried` if `first` takes longer than `after`. The
-    /// first successful response wins. `attempts` records the hedged request.
+    /// Sends a hedged request to an endpoint that is not in `tried` if `original` takes longer than `after`.
+    /// The first successful response wins. `attempts` records the hedged request.
     pub(super) async fn hedge(
         &self,
-        first: impl Future<Output = AttemptResult>,
+        original: impl Future<Output = AttemptResult>,
         after: Duration,
-        spare: &RetryCopy,
+        retry_copy: &RetryCopy,
         tried: EndpointConstraints,
         attempts: &mut Attempts,
     ) -> AttemptResult {
-        let mut first = std::pin::pin!(first);
+        let mut original = std::pin::pin!(original);
         tokio::select! {
             biased;
-            answered = &mut first => return answered,
+            result = &mut original => return result,
             () = sleep(after) => {}
         }
+
         let endpoints = self.pool.endpoints(self.upstream, self.traffic);
-        let may = endpoints.has_other(&tried, self.pool.now()) && endpoints.may_retry();
-        let Some(body) = spare.replay().filter(|_| may) else { return first.await };
-        let mut second = std::pin::pin!(self.next_attempt(body, false, &tried, attempts));
-        let is_success =
-            |answered: &AttemptResult| answered.as_ref().is_ok_and(|(response, _)| !response.is_failure());
-        let (one, other_is_first) = tokio::select! {
+        let may_hedge = endpoints.has_other(&tried, self.pool.now()) && endpoints.spend_retry();
+        let body = if may_hedge { retry_copy.replay() } else { None };
+        let Some(body) = body else { return original.await };
+
+        let mut hedge = std::pin::pin!(self.next_attempt(body, false, &tried, attempts));
+        let finished = tokio::select! {
             biased;
-            answered = &mut first => (answered, false),
-            answered = &mut second => (answered, true),
+            result = &mut original => Finished::Original(result),
+            result = &mut hedge => Finished::Hedge(result),
         };
-        if is_success(&one) {
-            if other_is_first {
-                // The slower attempt is cancelled, so an endpoint that hangs would otherwise never be noticed.
-                endpoints.record_hedge_loss(&tried, self.pool.now());
+
+        // If both attempts fail, the result is that of the original.
+        match finished {
+            Finished::Original(result) if is_success(&result) => result,
+            Finished::Original(failure) => {
+                let result = hedge.await;
+                if is_success(&result) { result } else { failure }
             }
-            return one;
+            Finished::Hedge(result) if is_success(&result) => {
+                // The slower attempt is cancelled, so an endpoint that hangs would otherwise never be
+                // noticed.
+                endpoints.record_hedge_loss(&tried, self.pool.now());
+                result
+            }
+            Finished::Hedge(_) => original.await,
         }
-        let other = if other_is_first { first.await } else { second.await };
-        if is_success(&other) || other_is_first { other } else { one }
     }
 }

@@ -97,20 +97,24 @@ pub struct Audience(Digest);
 
 impl Audience {
     /// `None`: the request's route stores no responses.
-    pub fn of(aimed: &UpstreamBound) -> Option<Self> {
-        let admitted = aimed.admitted();
+    pub fn of(bound: &UpstreamBound) -> Option<Self> {
+        let admitted = bound.admitted();
         let rule = admitted.rule();
         rule.route.stale_if_error?;
+
         let caller = admitted.caller();
         // The upstream gets the address, and may build its response on it.
-        let address = caller.is_anonymous().then(|| admitted.received().address().to_string());
+        let address =
+            if caller.is_anonymous() { admitted.received().address().to_string() } else { String::new() };
         let is_partitioned = matches!(rule.choice, Some(Choice::Partition(_)));
-        let partition = is_partitioned.then(|| rule.upstreams[aimed.upstream_index()].name.as_str());
+        let partition =
+            if is_partitioned { rule.upstreams[bound.upstream_index()].name.as_str() } else { "" };
+
         Some(Self(hash(&[
             rule.route.name.as_str().as_bytes(),
             caller.as_bytes(),
-            address.unwrap_or_default().as_bytes(),
-            partition.unwrap_or_default().as_bytes(),
+            address.as_bytes(),
+            partition.as_bytes(),
         ])))
     }
 }
@@ -162,8 +166,6 @@ impl StaleCache {
     ) -> Option<Box<CacheAccess>> {
         let keep_for = outgoing.rule.route.stale_if_error?;
         let request = &outgoing.request;
-        let rule = Arc::clone(&outgoing.rule);
-        let holder = Some(outgoing.owner.clone());
         let headers = request.headers();
         let is_delete = request.method() == Method::DELETE;
         let is_plain_get = request.method() == Method::GET
@@ -173,27 +175,35 @@ impl StaleCache {
         if !is_plain_get && !is_delete {
             return None;
         }
+
         let target = request.uri().to_string();
         let host = headers.get(header::HOST).map(HeaderValue::as_bytes).unwrap_or_default();
         let resource = hash(&[host, target.as_bytes()]);
-        let of_header = |(name, value): (&'_ HeaderName, &'_ HeaderValue)| (name.clone(), value.clone());
-        let is_keyed =
-            |name: &HeaderName| !is_unkeyed(name.as_str()) && !rule.edits.request.sets_to_request_id(name);
-        let mut headers: Vec<_> = headers.iter().filter(|(name, _)| is_keyed(name)).map(of_header).collect();
-        // Values of one name keep their order.
-        headers.sort_by(|a, b| a.0.as_str().cmp(b.0.as_str()));
-        let texts = headers.iter().flat_map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()]);
-        let key = Key { resource, owner, variant: hash(&texts.collect::<Vec<_>>()) };
+        let key = Key { resource, owner, variant: variant_digest(&outgoing.rule, headers) };
+
         Some(Box::new(CacheAccess {
             cache: self.clone(),
-            rule,
+            rule: Arc::clone(&outgoing.rule),
             keep_for,
             key,
-            holder,
+            holder: Some(outgoing.owner.clone()),
             is_delete,
             now: now(),
         }))
     }
+}
+
+/// A digest of the request headers that are part of the cache key, whatever the order of their names.
+fn variant_digest(rule: &RouteRule, headers: &HeaderMap) -> Digest {
+    let is_keyed =
+        |name: &HeaderName| !is_unkeyed(name.as_str()) && !rule.edits.request.sets_to_request_id(name);
+    let mut keyed: Vec<_> = headers.iter().filter(|(name, _)| is_keyed(name)).collect();
+    // The sort is stable, so the values of one name keep their order.
+    keyed.sort_by_key(|&(name, _)| name.as_str());
+
+    let parts: Vec<_> =
+        keyed.iter().flat_map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()]).collect();
+    hash(&parts)
 }
 
 impl Entry {
@@ -227,6 +237,7 @@ impl Entries {
         self.by_expiry.insert((entry.expires, key));
         self.by_age.insert((entry.holder.clone(), entry.at, key));
         self.by_key.insert(key, entry);
+
         while self.holdings.total() > self.bytes_max as u64
             && let Some(evicted) = self.next_to_evict(now)
         {
@@ -234,11 +245,13 @@ impl Entries {
         }
     }
 
-    /// An expired response, or else the oldest of the holder that has most. So one tenant's traffic evicts its own responses.
+    /// An expired response, or else the oldest of the holder that has most. So one tenant's traffic evicts
+    /// its own responses.
     fn next_to_evict(&self, now: BootNs) -> Option<Key> {
         if let Some((_, expired)) = self.by_expiry.first().filter(|(expires, _)| *expires < now) {
             return Some(*expired);
         }
+
         let (largest, _) = self.holdings.largest()?;
         let lowest = Key { resource: [0; 32], owner: Audience([0; 32]), variant: [0; 32] };
         self.by_age.range((largest.clone(), BootNs(0), lowest)..).next().map(|(_, _, key)| *key)
@@ -254,25 +267,33 @@ impl CacheAccess {
         if let Ok(reply) = &replied {
             self.invalidate_by(&reply.response);
         }
-        let why = match replied {
-            replied if self.is_delete => return replied,
+        if self.is_delete {
+            return replied;
+        }
+
+        match replied {
             Ok(mut reply) if !is_failure(reply.response.status(), reply.response.headers()) => {
                 self.store(&mut reply.response);
-                return Ok(reply);
+                Ok(reply)
             }
-            Err(rejection) if rejection.fault() != Fault::Upstream => return Err(rejection),
-            other => other,
-        };
-        let Some(entry) = self.stale_response() else { return why };
-        let upstream = self.rule.upstreams.first().map(|upstream| upstream.name.clone());
-        let why = match (why, upstream) {
-            (Err(rejection), _) => rejection,
-            (Ok(reply), Some(upstream)) => {
-                Rejection::UpstreamBroken { upstream, why: format!("status {}", reply.response.status()) }
+            Err(rejection) if rejection.fault() != Fault::Upstream => Err(rejection),
+            failure => self.serve_stale(failure),
+        }
+    }
+
+    /// Replaces an upstream's failure with the stored response, if there is one.
+    fn serve_stale(&self, failure: Result<Reply, Rejection>) -> Result<Reply, Rejection> {
+        let Some(stale) = self.stale_response() else { return failure };
+
+        let why = match failure {
+            Err(rejection) => rejection,
+            Ok(reply) => {
+                let Some(upstream) = self.rule.upstreams.first() else { return Ok(reply) };
+                let why = format!("status {}", reply.response.status());
+                Rejection::UpstreamBroken { upstream: upstream.name.clone(), why }
             }
-            (Ok(reply), None) => return Ok(reply),
         };
-        Err(Rejection::Fallback { answer: Box::new(entry), why: Box::new(why) })
+        Err(Rejection::Fallback { answer: Box::new(stale), why: Box::new(why) })
     }
 
     /// Drops the stored responses that the upstream's `response` supersedes.
@@ -284,6 +305,7 @@ impl CacheAccess {
             }
             return;
         }
+
         let is_superseded = match status {
             StatusCode::OK => !is_storable(response.headers()),
             // These concern the request, and say nothing about the resource.
@@ -302,23 +324,28 @@ impl CacheAccess {
     fn stale_response(&self) -> Option<Response<Bytes>> {
         let entry = self.cache.0.lock().by_key.get(&self.key).cloned()?;
         let age = Duration::from_nanos(self.now.since(entry.at));
+        if age > self.keep_for {
+            return None;
+        }
+
         let mut response = Response::new(entry.body);
         *response.headers_mut() = entry.headers;
         let headers = response.headers_mut();
-        let before = headers.get(header::AGE).and_then(|age| age.to_str().ok()?.parse::<u64>().ok());
-        headers.insert(header::AGE, HeaderValue::from(before.unwrap_or(0) + age.as_secs()));
+        let upstream_age = headers.get(header::AGE).and_then(|age| age.to_str().ok()?.parse::<u64>().ok());
+        headers.insert(header::AGE, HeaderValue::from(upstream_age.unwrap_or(0) + age.as_secs()));
         headers.insert(CACHE_STATUS, HeaderValue::from_static("quorumgate; fwd=stale; detail=last-good"));
-        (age <= self.keep_for).then_some(response)
+        Some(response)
     }
 
     fn store(self, response: &mut Response<Content>) {
-        let is_fresh = |entry: &Entry| self.now.since(entry.at) < FRESH.as_nanos() as u64;
-        if response.status() != StatusCode::OK
-            || !is_storable(response.headers())
-            || self.cache.0.lock().by_key.get(&self.key).is_some_and(is_fresh)
-        {
+        if response.status() != StatusCode::OK || !is_storable(response.headers()) {
             return;
         }
+        let is_fresh = |entry: &Entry| self.now.since(entry.at) < FRESH.as_nanos() as u64;
+        if self.cache.0.lock().by_key.get(&self.key).is_some_and(is_fresh) {
+            return;
+        }
+
         let headers = header_values::stored(response.headers());
         let expires = self.now.plus(self.keep_for);
         let entry = Entry { holder: self.holder, at: self.now, expires, headers, body: Bytes::new() };
@@ -341,6 +368,7 @@ fn is_storable(headers: &HeaderMap) -> bool {
             Some("no-store" | "private" | "no-cache" | "must-revalidate" | "proxy-revalidate" | "s-maxage")
         )
     };
+
     !headers.contains_key(header::SET_COOKIE)
         && !directives(header::CACHE_CONTROL).any(is_forbidden)
         && !directives(header::VARY).any(|name| name == "*" || is_unkeyed(&name))
@@ -374,7 +402,8 @@ impl CacheWriter {
 mod tests {
     use super::*;
 
-    /// Stores the responses in order, each with its tenant and expiry, in room for three. Returns the numbers of those left.
+    /// Stores the responses in order, each with its tenant and expiry, in room for three. Returns the numbers
+    /// of those left.
     fn survivors(responses: &[(&str, u64)]) -> Vec<u8> {
         let cache = StaleCache::new(3 * (OVERHEAD_BYTES + 10));
         for (number, (tenant, expires)) in (0..).zip(responses) {

@@ -28,11 +28,13 @@ pub fn mirrored<B>(request: &Request<B>, takes_trailers: bool) -> Parts {
     parts.method.clone_from(request.method());
     parts.uri.clone_from(request.uri());
     parts.headers.clone_from(request.headers());
+
     remove(&mut parts.headers, |name| [ADMITTED_NS, SCREENED_NS, CHARGES, SHARED, ALLOWED].contains(name));
     // The copy's body is complete, so it has a known length and no trailers.
     remove(&mut parts.headers, |name| {
         [header::CONTENT_LENGTH, header::TRANSFER_ENCODING, header::TRAILER, header::TE].contains(name)
     });
+
     if takes_trailers {
         set_te_trailers(&mut parts.headers);
     }
@@ -45,10 +47,26 @@ pub fn mirrored<B>(request: &Request<B>, takes_trailers: bool) -> Parts {
 ///
 /// Quotas by address or route are charged earlier, before authentication. If a request has both kinds, that
 /// time is in `quorumgate-screened-ns`. `quorumgate-shared` names the quotas that were paid from the node's
-/// local share, and `quorumgate-allowed` those paid by a draw or a rate share. `now` is the time of admission if
-/// nothing was charged.
+/// local share, and `quorumgate-allowed` those paid by a draw or a rate share. `now` is the time of admission
+/// if nothing was charged.
 pub fn stamp(headers: &mut HeaderMap, now: BootNs, spent: [Option<&PaidCharges>; 2]) {
     let [screened, admitted] = spent;
+    let at = admitted.or(screened).map_or(now, |spent| spent.at);
+    headers.insert(ADMITTED_NS, HeaderValue::from(at.0));
+    if let (Some(screened), Some(_)) = (screened, admitted) {
+        headers.insert(SCREENED_NS, HeaderValue::from(screened.at.0));
+    }
+
+    headers.insert(CHARGES, charge_list(spent));
+    if let Some(names) = quota_names(spent, |paid| &paid.shared) {
+        headers.insert(SHARED, names);
+    }
+    if let Some(names) = quota_names(spent, |paid| &paid.allowed) {
+        headers.insert(ALLOWED, names);
+    }
+}
+
+fn charge_list(spent: [Option<&PaidCharges>; 2]) -> HeaderValue {
     let mut text = String::new();
     for charge in spent.into_iter().flatten().flat_map(|spent| &spent.charges) {
         let key = charge.key;
@@ -60,24 +78,23 @@ pub fn stamp(headers: &mut HeaderMap, now: BootNs, spent: [Option<&PaidCharges>;
         )
         .expect("writing to a String cannot fail");
     }
-    let at = admitted.or(screened).map_or(now, |spent| spent.at);
-    headers.insert(ADMITTED_NS, HeaderValue::from(at.0));
-    if let (Some(screened), Some(_)) = (screened, admitted) {
-        headers.insert(SCREENED_NS, HeaderValue::from(screened.at.0));
+    HeaderValue::try_from(text).expect("names, digits and colons are a field value")
+}
+
+/// The comma-separated quota names of the charges that `select` returns. `None`: there are none.
+fn quota_names(
+    spent: [Option<&PaidCharges>; 2],
+    select: fn(&PaidCharges) -> &ChargeIndexes,
+) -> Option<HeaderValue> {
+    let mut names = Vec::new();
+    for paid in spent.into_iter().flatten() {
+        names.extend(select(paid).iter().map(|index| paid.charges[*index].quota.name.as_str()));
     }
-    headers.insert(CHARGES, HeaderValue::try_from(text).expect("names, digits and colons are a field value"));
-    let shared: fn(&PaidCharges) -> &ChargeIndexes = |paid| &paid.shared;
-    for (header, paid) in [(SHARED, shared), (ALLOWED, |paid| &paid.allowed)] {
-        let name = |spent: &PaidCharges| {
-            let places = paid(spent).iter();
-            places.map(|place| spent.charges[*place].quota.name.to_string()).collect::<Vec<_>>()
-        };
-        let names = spent.into_iter().flatten().flat_map(name).collect::<Vec<_>>().join(",");
-        if !names.is_empty() {
-            headers
-                .insert(header, HeaderValue::try_from(names).expect("names and commas are a header value"));
-        }
+    if names.is_empty() {
+        return None;
     }
+
+    Some(HeaderValue::try_from(names.join(",")).expect("names and commas are a header value"))
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Tunnels for WebSocket and other protocol upgrades: copies bytes in both directions until both sides have closed.
+//! Tunnels for WebSocket and other protocol upgrades: copies bytes in both directions until both sides have
+//! closed.
 //!
 //! The bytes are not inspected. The client's connection keeps counting against the connection limit.
 //! The upstream connection counts against `long_lived_max`.
@@ -36,17 +37,18 @@ pub struct SwitchedConnection {
     /// What the upstream sent right after its handshake.
     pub(super) early: Bytes,
     /// Held until the tunnel closes.
-    pub(super) lease: Box<PooledConnection>,
+    pub(super) connection: Box<PooledConnection>,
     pub(super) idle_timeout: Duration,
 }
 
 impl std::fmt::Debug for SwitchedConnection {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.lease.fmt(f)
+        self.connection.fmt(f)
     }
 }
 
-/// A tunnel that is waiting for the client's side. It owns the exchange, which ends when the tunnel is dropped.
+/// A tunnel that is waiting for the client's side. It owns the exchange, which ends when the tunnel is
+/// dropped.
 pub struct Tunnel {
     upstream: SwitchedConnection,
     exchange: Box<Exchange>,
@@ -64,35 +66,40 @@ impl Tunnel {
         Self { upstream, exchange }
     }
 
-    /// Copies bytes until both sides have closed, a connection fails, the idle timeout or a concurrency slot expires, or the client's
-    /// credential is revoked. A half-close is passed on, and the other direction stays open.
+    /// Copies bytes until both sides have closed, a connection fails, the idle timeout or a concurrency slot
+    /// expires, or the client's credential is revoked. A half-close is passed on, and the other direction
+    /// stays open.
     ///
     /// `early` is what the client sent right after its handshake.
     pub async fn run(self, recorder: &Arc<Recorder>, client: impl AsyncRead + AsyncWrite, early: Bytes) {
         let Self {
-            upstream: SwitchedConnection { stream, early: upstream_early, lease: _lease, idle_timeout },
+            upstream:
+                SwitchedConnection { stream, early: upstream_early, connection: _connection, idle_timeout },
             mut exchange,
         } = self;
+
         let opened = Instant::now();
         recorder.tunnel_opened();
         let recorder = Arc::clone(recorder);
         exchange.on_end(move |exchange| record_close(&recorder, exchange, opened));
         let slot_expiry = exchange.settlement.as_ref().and_then(|settlement| settlement.slot_expiry());
         let mut open = Open { exchange, meter: Meter::new(opened) };
+
         let (from_client, to_client) = tokio::io::split(client);
         let (from_upstream, to_upstream) = tokio::io::split(stream);
         let meter = &open.meter;
         let is_revoked = || open.exchange.is_revoked();
-        let both = async {
+        let copy_both_ways = async {
             tokio::try_join!(
                 copy(early.chain(from_client), to_upstream, meter, Direction::Up, &is_revoked),
                 copy(upstream_early.chain(from_upstream), to_client, meter, Direction::Down, &is_revoked)
             )
         };
+
         let end = tokio::select! {
             biased;
             Some(()) = OptionFuture::from(slot_expiry) => ResponseEnd::SlotExpired,
-            ended = both => match ended {
+            ended = copy_both_ways => match ended {
                 Ok(_) => ResponseEnd::Complete,
                 Err(_) if is_revoked() => ResponseEnd::Revoked,
                 Err(_) => ResponseEnd::TunnelBroken,
@@ -128,6 +135,7 @@ async fn copy(
         if is_revoked() {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
+
         meter.record(direction, data.len());
         to.write_all(&data).await?;
         to.flush().await?;
@@ -164,6 +172,7 @@ impl Meter {
     fn new(now: Instant) -> Self {
         Self(Mutex::new(Counts { up_bytes: 0, down_bytes: 0, last: now }))
     }
+
     fn record(&self, direction: Direction, count: usize) {
         let mut counts = self.0.lock();
         let bytes = match direction {
@@ -186,7 +195,8 @@ impl Meter {
     }
 }
 
-/// A running tunnel. Copies its byte counts into the exchange before that ends, also when the tunnel is cancelled.
+/// A running tunnel. Copies its byte counts into the exchange before that ends, also when the tunnel is
+/// cancelled.
 struct Open {
     exchange: Box<Exchange>,
     meter: Meter,
@@ -204,6 +214,7 @@ fn record_close(recorder: &Recorder, exchange: &Exchange, opened: Instant) {
     let up_bytes = exchange.tunnel_request_bytes;
     let down_bytes = exchange.response_bytes;
     recorder.tunnel_closed(up_bytes, down_bytes);
+
     let end = match exchange.end {
         ResponseEnd::Complete => "closed",
         ResponseEnd::Revoked => "revoked",

@@ -34,11 +34,11 @@ struct Window {
     /// Whether concurrency reached at least half of the limit.
     was_full: bool,
     /// The no-load latency.
-    best_us: f64,
+    no_load_us: f64,
     /// Windows since the no-load latency was measured.
     age: u32,
     /// The limit to restore after a measurement.
-    resumes_at: u32,
+    saved_limit: u32,
 }
 
 impl Default for ConcurrencyLimiter {
@@ -52,17 +52,19 @@ impl ConcurrencyLimiter {
     pub fn admits(&self, in_flight: u32, importance: Importance) -> bool {
         let limit = self.limit.load(Ordering::Relaxed);
         // Load shedding: the last part of the limit is reserved for more important routes.
-        let own = match importance {
+        let effective_limit = match importance {
             Importance::High => limit,
             Importance::Normal => limit - limit / 8,
             Importance::Low => limit - limit / 4,
         };
-        in_flight < own
+        in_flight < effective_limit
     }
 
     /// Records a response's latency and the concurrency at that time.
     pub fn record(&self, waited_us: u32, in_flight: u32, now: BootNs) {
+        // Skip this sample rather than wait for another thread.
         let Some(mut window) = self.window.try_lock() else { return };
+
         window.sum_us += u64::from(waited_us.max(1));
         window.count += 1;
         let limit = self.limit.load(Ordering::Relaxed);
@@ -70,33 +72,40 @@ impl ConcurrencyLimiter {
         if now.since(window.begun) < WINDOW_NS || window.count < SAMPLES_MIN {
             return;
         }
+
+        // The window is complete, and decides the limit for the next one.
         let mean_us = window.sum_us as f64 / f64::from(window.count);
-        let Window { mut best_us, mut age, mut resumes_at, was_full, .. } = *window;
+        let Window { mut no_load_us, mut age, mut saved_limit, was_full, .. } = *window;
         age += 1;
-        let next = if age == WINDOWS_BETWEEN && was_full {
-            resumes_at = limit;
+        let new_limit = if age == WINDOWS_BETWEEN && was_full {
+            // Begin to measure the no-load latency: lower the limit so that the upstream's queue drains.
+            saved_limit = limit;
             (limit / 4).max(LIMIT_MIN)
-        } else if age == WINDOWS_BETWEEN + 1 && resumes_at > 0 {
+        } else if age == WINDOWS_BETWEEN + 1 && saved_limit > 0 {
             // This window still has the requests that queued before the limit was lowered, so ignore it.
             limit
         } else if age >= WINDOWS_BETWEEN {
-            best_us = mean_us;
+            // Take this window's latency as the no-load latency, and restore the limit.
+            no_load_us = mean_us;
             age = 0;
-            std::mem::take(&mut resumes_at).max(limit)
+            std::mem::take(&mut saved_limit).max(limit)
         } else {
-            best_us = if best_us == 0.0 { mean_us } else { best_us.min(mean_us) };
-            next(limit, best_us / mean_us, was_full)
+            no_load_us = if no_load_us == 0.0 { mean_us } else { no_load_us.min(mean_us) };
+            next_limit(limit, no_load_us / mean_us, was_full)
         };
-        self.limit.store(next, Ordering::Relaxed);
-        *window = Window { begun: now, best_us, age, resumes_at, ..Window::default() };
+
+        self.limit.store(new_limit, Ordering::Relaxed);
+        *window = Window { begun: now, no_load_us, age, saved_limit, ..Window::default() };
     }
 }
 
-/// `gradient` is the no-load latency divided by the current latency.
-fn next(limit: u32, gradient: f64, was_full: bool) -> u32 {
+/// `gradient` is the no-load latency divided by the current latency. Up to twice the no-load latency is
+/// tolerated, and four times halves the limit. A limit that was in use also grows by its square root.
+fn next_limit(limit: u32, gradient: f64, was_full: bool) -> u32 {
     let limit = f64::from(limit);
-    let room = if was_full { limit.sqrt() } else { 0.0 };
-    ((limit * (gradient * 2.0).clamp(0.5, 1.0) + room) as u32).clamp(LIMIT_MIN, 10_000)
+    let growth = if was_full { limit.sqrt() } else { 0.0 };
+    let factor = (gradient * 2.0).clamp(0.5, 1.0);
+    ((limit * factor + growth) as u32).clamp(LIMIT_MIN, 10_000)
 }
 
 #[cfg(test)]

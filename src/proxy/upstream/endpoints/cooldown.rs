@@ -11,7 +11,8 @@ use world::BootNs;
 #[derive(Debug, Default)]
 pub struct Cooldowns(Mutex<BTreeMap<Arc<str>, BootNs>>);
 
-/// Candidates are tried in this order. Providers limit each model separately, so another model may still be served.
+/// Candidates are tried in this order. Providers limit each model separately, so another model may still be
+/// served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cooldown {
     None,

@@ -1,7 +1,8 @@
-//! Decides which endpoints to eject, by comparing the endpoints of an upstream. `outlier` has the state of each.
+//! Decides which endpoints to eject, by comparing the endpoints of an upstream. `outlier` has the state of
+//! each.
 //!
-//! An ejection must be the endpoint's fault. A URL that fails everywhere, or a client that abandons a long poll,
-//! would otherwise take healthy endpoints out of service.
+//! An ejection must be the endpoint's fault. A URL that fails everywhere, or a client that abandons a long
+//! poll, would otherwise take healthy endpoints out of service.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -47,10 +48,16 @@ impl Endpoints {
         } else if let Some(waited_us) = waited_us {
             self.record_latency(address, waited_us.get(), now);
         }
-        let may_eject = outcome != Outcome::Failed || {
-            let sole_path = path.and_then(|path| address.state.health.lock().record_failed_path(path, now));
-            self.may_eject(address, sole_path, now)
+
+        let may_eject = match outcome {
+            Outcome::Failed => {
+                let sole_path =
+                    path.and_then(|path| address.state.health.lock().record_failed_path(path, now));
+                self.may_eject(address, sole_path, now)
+            }
+            Outcome::Good | Outcome::Unreachable => true,
         };
+
         let Upstream { eject_after, eject_for, .. } = *self.upstream;
         self.update_health(address, |health| {
             if let (Outcome::Good, Some(path)) = (outcome, path) {
@@ -70,7 +77,8 @@ impl Endpoints {
         }
     }
 
-    /// Whether a response timeout is due to the endpoint rather than to the request, so that a retry can help.
+    /// Whether a response timeout is due to the endpoint rather than to the request, so that a retry can
+    /// help.
     pub fn is_hanging(&self, address: &Address, path: PathHash, waited: Duration, now: BootNs) -> bool {
         self.hangs(address, path, waited, COMPARABLE_FOR, now)
     }
@@ -93,24 +101,26 @@ impl Endpoints {
         is_silent && self.addresses.load().iter().any(has_served)
     }
 
-    /// Counts a failure for the addresses in `wish.tried`, which lost against a hedged request.
-    pub fn record_hedge_loss(&self, wish: &EndpointConstraints, now: BootNs) {
+    /// Counts a failure for the addresses in `constraints.tried`, which lost against a hedged request.
+    pub fn record_hedge_loss(&self, constraints: &EndpointConstraints, now: BootNs) {
         let addresses = self.addresses.load();
-        let silent = addresses.iter().filter(|it| wish.tried.contains(&it.id));
-        silent.for_each(|address| self.record(address, Outcome::Failed, None, now));
+        for address in addresses.iter().filter(|address| constraints.tried.contains(&address.id)) {
+            self.record(address, Outcome::Failed, None, now);
+        }
     }
 
     /// Outlier detection by failure rate: ejects the addresses that fail much more often than the others.
-    pub(super) fn compare(&self, addresses: &[Arc<Address>], now: BootNs) {
+    pub(super) fn eject_outliers(&self, addresses: &[Arc<Address>], now: BootNs) {
         if self.upstream.eject_after == 0 || addresses.len() < 2 {
             return;
         }
+
         let failures: Vec<_> = addresses.iter().map(|it| it.state.health.lock().failures(now)).collect();
         for index in outliers(&failures) {
             let address = &addresses[index];
             let (failed, _) = failures[index];
             let sole_path = address.state.health.lock().paths.sole_failing_path(failed);
-            if address.lets_pass(|| now, 9) && self.may_eject(address, sole_path, now) {
+            if address.takes_full_share(now) && self.may_eject(address, sole_path, now) {
                 self.update_health(address, |health| health.eject_as_outlier(self.upstream.eject_for, now));
             }
         }
@@ -120,10 +130,16 @@ impl Endpoints {
     fn may_eject(&self, address: &Address, sole_path: Option<PathHash>, now: BootNs) -> bool {
         let addresses = self.addresses.load();
         let others = addresses.iter().map(Arc::as_ref).filter(|it| it.id != address.id && !it.is_drained);
-        let has_backup = others.clone().any(|it| it.tier() > address.tier() && it.lets_pass(|| now, 0));
+        let has_backup = others.clone().any(|it| it.tier() > address.tier() && it.is_in_service(|| now));
         let peers = others.clone().filter(|it| it.tier() == address.tier());
-        self.can_spare_one(peers, has_backup, now)
-            && sole_path.is_none_or(|path| is_at_fault(address, path, others, has_backup, now))
+        if !self.can_spare_one(peers, has_backup, now) {
+            return false;
+        }
+
+        match sole_path {
+            Some(path) => is_at_fault(address, path, others, has_backup, now),
+            None => true,
+        }
     }
 
     /// Whether one more endpoint of a tier may be ejected. `peers` are the others in that tier. `eject_share`
@@ -134,18 +150,24 @@ impl Endpoints {
         has_backup: bool,
         now: BootNs,
     ) -> bool {
-        let is_ejected = |it: &Address| !it.lets_pass(|| now, 0);
+        let is_ejected = |it: &Address| !it.is_in_service(|| now);
         let is_failing = |it: &Address| it.state.health.lock().failed_in_a_row() >= self.upstream.eject_after;
-        let count = peers.clone().count() as u64;
+
+        // With 3 endpoints and a share of 50%, 2 may be ejected. With 100%, it is still 2.
+        let peer_count = peers.clone().count() as u64;
         let share = u64::from(u32::from(self.upstream.eject_share));
-        let ejected_max = ((count + 1) * share).div_ceil(u64::from(Percentage::WHOLE)).min(count);
-        (peers.clone().filter(|it| is_ejected(it)).count() as u64) < ejected_max
-            || (has_backup && peers.clone().all(|it| is_ejected(it) || is_failing(it)))
+        let ejected_max = ((peer_count + 1) * share).div_ceil(u64::from(Percentage::WHOLE)).min(peer_count);
+        let ejected = peers.clone().filter(|it| is_ejected(it)).count() as u64;
+        if ejected < ejected_max {
+            return true;
+        }
+
+        has_backup && peers.clone().all(|it| is_ejected(it) || is_failing(it))
     }
 
     /// Records a successful connection, which restores an unreachable address.
     pub fn reached(&self, address: &Address, now: impl FnOnce() -> BootNs) {
-        if address.state.gate.load(Ordering::Relaxed) != 0 {
+        if Gate(address.state.gate.load(Ordering::Relaxed)) != Gate::OPEN {
             self.update_health(address, |health| health.record_connection(now()));
         }
     }
@@ -157,7 +179,7 @@ impl Endpoints {
 
     /// The health check could not start; allow the next one.
     pub fn not_checked(&self, address: &Address) {
-        address.state.is_checked.store(false, Ordering::Relaxed);
+        address.state.is_check_running.store(false, Ordering::Relaxed);
     }
 
     /// Records the result of an active health check.
@@ -167,10 +189,11 @@ impl Endpoints {
             let upstream = &self.upstream.name;
             tracing::info!(%upstream, endpoint = &*address.text, "endpoint failed its first health check");
         }
+
         self.update_health(address, |health| {
             health.checked(passed, check.unhealthy_after, check.healthy_after, now)
         });
-        address.state.is_checked.store(false, Ordering::Relaxed);
+        address.state.is_check_running.store(false, Ordering::Relaxed);
     }
 
     /// Updates an address's health and publishes whether it may get requests.
@@ -181,8 +204,11 @@ impl Endpoints {
         let before = address.state.gate.swap(gate, Ordering::Relaxed);
         let why = health.why().map(EjectionReason::as_str);
         drop(health);
-        if (before == 0) != (gate == 0) {
-            let message = if gate == 0 { "endpoint is healthy" } else { "endpoint ejected" };
+
+        let was_healthy = Gate(before) == Gate::OPEN;
+        let is_healthy = Gate(gate) == Gate::OPEN;
+        if was_healthy != is_healthy {
+            let message = if is_healthy { "endpoint is healthy" } else { "endpoint ejected" };
             tracing::info!(upstream = %self.upstream.name, endpoint = &*address.text, why, "{message}");
         }
     }
@@ -206,6 +232,7 @@ fn is_at_fault<'a>(
             None => {}
         }
     }
+
     !fails_elsewhere && !address.state.health.lock().paths.has_served_other_than(path, ago(WORKING_FOR, now))
 }
 

@@ -1,7 +1,8 @@
 //! Keeps the addresses of an upstream equal to its endpoint set.
 //!
-//! Nothing pushes a change. Each selection of an address first checks, without a lock, whether the node has published another view.
-//! So a change costs nothing for idle upstreams, and no worker uses a set that is older than the revision that routed its request.
+//! Nothing pushes a change. Each selection of an address first checks, without a lock, whether the node has
+//! published another view. So a change costs nothing for idle upstreams, and no worker uses a set that is
+//! older than the revision that routed its request.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,13 +19,12 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use world::BootNs;
 
+use super::address::{AddressState, address_of, by_id, next_generation};
 use super::outlier::EjectionReason;
-use super::{
-    Address, AddressState, EndpointConstraints, Endpoints, Location, address_of, by_id, next_generation,
-};
+use super::{Address, EndpointConstraints, Endpoints, Location};
 
-/// How long after an endpoint became unreachable its replacement is expected. Kubernetes stops the old pod as soon as the new one is
-/// ready, which can be before the new address has reached this node.
+/// How long after an endpoint became unreachable its replacement is expected. Kubernetes stops the old pod as
+/// soon as the new one is ready, which can be before the new address has reached this node.
 const REPLACEMENT_WITHIN: Duration = Duration::from_secs(2);
 
 pub(super) type Views = watch::Receiver<Arc<View>>;
@@ -92,7 +92,8 @@ fn to_address(
 }
 
 impl Endpoints {
-    /// Applies a change of the endpoint set. An address that stays keeps its health, and its ID and thereby its pooled connections.
+    /// Applies a change of the endpoint set. An address that stays keeps its health, and its ID and thereby
+    /// its pooled connections.
     #[inline]
     pub fn follow_set(&self) {
         if let Some(set) = &self.set
@@ -107,11 +108,12 @@ impl Endpoints {
         let mut applied = set.endpoints.lock();
         let mut views = Views::clone(&set.views.load());
         let latest = read(&mut views, &set.name, set.fallback.as_ref());
+
         if !Arc::ptr_eq(&latest, &applied) {
-            let held = self.addresses.load_full();
-            let held_by_id = by_id(&held);
-            let generation = next_generation(&held);
-            let state_of = |id: u64| match held_by_id.get(&id) {
+            let current = self.addresses.load_full();
+            let current_by_id = by_id(&current);
+            let generation = next_generation(&current);
+            let state_of = |id: u64| match current_by_id.get(&id) {
                 Some(known) => Arc::clone(&known.state),
                 None => AddressState::new(self.upstream.health_check.is_some(), generation),
             };
@@ -121,6 +123,7 @@ impl Endpoints {
             self.addresses.store(Arc::new(addresses.collect()));
             *applied = latest;
         }
+
         // Stored last, so that a worker that finds no change also finds the new addresses.
         set.views.store(Arc::new(views));
     }
@@ -136,22 +139,29 @@ impl Endpoints {
         }
     }
 
-    /// Like [`Endpoints::pick`]. If the request has tried every endpoint of a set, and one has only just become unreachable, it waits
-    /// for a new one.
+    /// Like [`Endpoints::pick`]. If the request has tried every endpoint of a set, and one has only just
+    /// become unreachable, it waits for a new one.
     pub async fn pick_or_wait(
         &self,
-        wish: &EndpointConstraints,
+        constraints: &EndpointConstraints,
         now: impl Fn() -> BootNs,
     ) -> Option<Arc<Address>> {
-        if let Some(address) = self.pick(wish, &now) {
+        if let Some(address) = self.pick(constraints, &now) {
             return Some(address);
         }
-        let mut views = Views::clone(&self.set.as_ref()?.views.load());
+
+        // Only an endpoint set is worth waiting for.
+        let set = self.set.as_ref()?;
+        let mut views = Views::clone(&set.views.load());
         // A wait of zero still picks once more, because another worker may have applied a change since.
-        let wait_ns = self.last_lost_at(now()).map_or(0, |at| at.plus(REPLACEMENT_WITHIN).since(now()));
+        let wait_ns = match self.last_lost_at(now()) {
+            Some(lost_at) => lost_at.plus(REPLACEMENT_WITHIN).since(now()),
+            None => 0,
+        };
+
         let replacement = async {
             loop {
-                let address = self.pick(wish, &now);
+                let address = self.pick(constraints, &now);
                 if address.is_some() || wait_ns == 0 || views.changed().await.is_err() {
                     return address;
                 }

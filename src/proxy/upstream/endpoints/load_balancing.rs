@@ -32,45 +32,60 @@ pub fn round_robin(candidates: &Candidates, turn: u64) -> Option<usize> {
 }
 
 fn by_turn<'c>(mut candidates: impl Iterator<Item = &'c Candidate> + Clone, turn: u64) -> Option<usize> {
-    let all: u64 = candidates.clone().map(|it| u64::from(it.weight)).sum();
+    let total_weight: u64 = candidates.clone().map(|it| u64::from(it.weight)).sum();
     let weight = candidates.clone().next()?.weight;
-    if all == 0 || candidates.clone().all(|it| it.weight == weight) {
+    if total_weight == 0 || candidates.clone().all(|it| it.weight == weight) {
         let turn = turn % candidates.clone().count() as u64;
         return candidates.nth(turn as usize).map(|it| it.index);
     }
+
     // Golden-ratio steps spread the turns evenly, so that no candidate gets many in a row.
-    let mut point = ((u128::from(turn.wrapping_mul(0x9e37_79b9_7f4a_7c15)) * u128::from(all)) >> 64) as u64;
-    let chosen = candidates.find(|it| {
-        let is_here = point < u64::from(it.weight);
-        point = point.saturating_sub(u64::from(it.weight));
-        is_here
-    });
-    chosen.map(|it| it.index)
+    let mut point =
+        ((u128::from(turn.wrapping_mul(0x9e37_79b9_7f4a_7c15)) * u128::from(total_weight)) >> 64) as u64;
+    for candidate in candidates {
+        let weight = u64::from(candidate.weight);
+        if point < weight {
+            return Some(candidate.index);
+        }
+        point -= weight;
+    }
+    None
 }
 
 /// Consistent hashing: the key's candidate. When a candidate leaves, only its own keys move.
 ///
-/// `balance_factor` bounds the load of each candidate, in percent of its weighted share of all load. A key goes
-/// to its next best candidate while its own is at that bound.
+/// `balance_factor` bounds the load of each candidate, in percent of its weighted share of all load. A key
+/// goes to its next best candidate while its own is at that bound.
 pub fn consistent_hash(candidates: &Candidates, key: u64, balance_factor: Option<u32>) -> Option<usize> {
-    // Rendezvous hashing: each candidate scores the key, and the highest score wins.
-    let score = |it: &&Candidate| {
-        let mixed = (it.id ^ key).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let mixed = (mixed ^ (mixed >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93);
-        let point = ((mixed ^ (mixed >> 32)) >> 11) as f64 / (1u64 << 53) as f64;
-        // With a weight w, it wins w times as often.
-        let score = f64::from(it.weight.max(1)) / -point.max(f64::MIN_POSITIVE).ln();
-        score.to_bits()
-    };
-    let within_bound = balance_factor.and_then(|factor| {
-        let load: u128 = candidates.iter().map(|it| u128::from(it.load)).sum();
-        let weight: u128 = candidates.iter().map(|it| u128::from(it.weight)).sum();
+    let score = |candidate: &&Candidate| rendezvous_score(candidate, key);
+
+    if let Some(factor) = balance_factor {
+        let total_load: u128 = candidates.iter().map(|it| u128::from(it.load)).sum();
+        let total_weight: u128 = candidates.iter().map(|it| u128::from(it.weight)).sum();
+        // load < (total_load + 1) * (weight / total_weight) * (factor / 100), without the divisions.
         let has_room = |it: &&Candidate| {
-            u128::from(it.load) * 100 * weight < (load + 1) * u128::from(factor) * u128::from(it.weight)
+            u128::from(it.load) * 100 * total_weight
+                < (total_load + 1) * u128::from(factor) * u128::from(it.weight)
         };
-        candidates.iter().filter(has_room).max_by_key(score)
-    });
-    within_bound.or_else(|| candidates.iter().max_by_key(score)).map(|found| found.index)
+        if let Some(best) = candidates.iter().filter(has_room).max_by_key(score) {
+            return Some(best.index);
+        }
+    }
+
+    candidates.iter().max_by_key(score).map(|best| best.index)
+}
+
+/// Rendezvous hashing: each candidate scores the key, and the highest score wins.
+fn rendezvous_score(candidate: &Candidate, key: u64) -> u64 {
+    // Hash the pair to a point between 0 and 1.
+    let mixed = (candidate.id ^ key).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let mixed = (mixed ^ (mixed >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93);
+    let point = ((mixed ^ (mixed >> 32)) >> 11) as f64 / (1u64 << 53) as f64;
+
+    // A candidate of weight w wins w times as often.
+    let score = f64::from(candidate.weight.max(1)) / -point.max(f64::MIN_POSITIVE).ln();
+    // Positive floats have the same order as their bits.
+    score.to_bits()
 }
 
 #[cfg(test)]

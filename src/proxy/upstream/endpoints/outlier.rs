@@ -79,7 +79,7 @@ pub struct Ejection {
     pub why: EjectionReason,
     pub since: BootNs,
     until: BootNs,
-    lasts: Duration,
+    duration: Duration,
     /// A reconnection probe is running.
     is_probing: bool,
 }
@@ -122,35 +122,37 @@ pub struct EndpointHealth {
 pub struct Gate(pub u64);
 
 impl Gate {
-    const OPEN: Self = Self(0);
+    pub(super) const OPEN: Self = Self(0);
     const CLOSED: Self = Self(u64::MAX);
 
-    /// Whether a request may pass. During slow start, `roll` decides.
+    /// Whether a request may pass. During slow start, the last decimal digit of `roll` decides: 0 passes
+    /// from the first second, and 9 from the tenth.
     pub fn lets_pass(self, now: impl FnOnce() -> BootNs, roll: u64) -> bool {
         match self {
             Self::OPEN => true,
             Self::CLOSED => false,
             Self(recovered_at) => {
-                let since = now().0.checked_sub(recovered_at);
+                let Some(elapsed_ns) = now().0.checked_sub(recovered_at) else { return false };
                 // A tenth of the traffic at first, rising in ten steps.
-                since.is_some_and(|ns| {
-                    let part = SLOW_START.as_nanos() as u64 / 10;
-                    roll % 10 <= ns / part
-                })
+                let step_ns = SLOW_START.as_nanos() as u64 / 10;
+                roll % 10 <= elapsed_ns / step_ns
             }
         }
     }
 }
 
 impl EndpointHealth {
-    /// A copy, and its gate, for a definition with another health check or with none. `gate` is the current one.
+    /// A copy, and its gate, for a definition with another health check or with none. `gate` is the current
+    /// one.
     pub fn fork(&self, has_check: bool, gate: Gate) -> (Self, Gate) {
         let mut fork = self.clone();
         fork.checks_in_a_row = 0;
         fork.is_unproven = has_check && (self.is_unproven || !self.is_known);
+
         // A running probe reports to the original.
         let ejection = self.ejection.map(|ejection| Ejection { is_probing: false, ..ejection });
         fork.ejection = ejection.filter(|ejection| has_check || ejection.why != EjectionReason::HealthCheck);
+
         let needs_proof =
             fork.is_unproven || fork.ejection.is_some_and(|ejection| ejection.why.needs_proof());
         let gate = match gate {
@@ -179,83 +181,100 @@ impl EndpointHealth {
 
     /// Records the outcome of a request.
     ///
-    /// - `after`: the consecutive failures that eject it; 0 disables that.
-    /// - `first_for`: the duration of a first ejection.
+    /// - `eject_after`: the consecutive failures that eject it; 0 disables that.
+    /// - `base_duration`: the duration of a first ejection.
     /// - `may_eject`: whether enough other endpoints would remain.
     pub fn record(
         &mut self,
         outcome: Outcome,
-        after: u32,
-        first_for: Duration,
+        eject_after: u32,
+        base_duration: Duration,
         may_eject: bool,
         now: BootNs,
     ) -> Gate {
         self.is_known = true;
-        let second = now.0 / 1_000_000_000;
-        let held = &mut self.seconds[(second % WINDOW_S as u64) as usize];
-        if held.number != second {
-            *held = Second { number: second, ..Second::default() };
-        }
-        held.all += 1;
+        self.count_in_window(outcome, now);
+
         match outcome {
             Outcome::Good => {
                 self.failed_in_a_row = 0;
                 // Probation ends once it has worked for as long as it was ejected.
-                if self
-                    .ejection
-                    .is_some_and(|rest| !rest.why.needs_proof() && now > rest.until.plus(rest.lasts))
+                if let Some(ejection) = self.ejection
+                    && !ejection.why.needs_proof()
+                    && now > ejection.until.plus(ejection.duration)
                 {
                     self.end_ejection(now);
                 }
             }
             Outcome::Failed => {
-                held.failed += 1;
                 self.failed_in_a_row += 1;
-                let is_on_probation = self.ejection.is_some_and(|rest| now >= rest.until);
-                let most = if is_on_probation { after.min(PROBATION_FAILURES) } else { after };
-                if after > 0 && self.failed_in_a_row >= most && may_eject {
-                    self.eject(EjectionReason::ConsecutiveFailures, first_for, now);
+                let is_on_probation = self.ejection.is_some_and(|ejection| now >= ejection.until);
+                let threshold =
+                    if is_on_probation { eject_after.min(PROBATION_FAILURES) } else { eject_after };
+                if eject_after > 0 && self.failed_in_a_row >= threshold && may_eject {
+                    self.eject(EjectionReason::ConsecutiveFailures, base_duration, now);
                 }
             }
             Outcome::Unreachable => {
-                held.failed += 1;
                 self.eject(EjectionReason::Unreachable, UNREACHABLE_EJECTION, now);
             }
         }
+
         self.gate(now)
     }
 
-    fn eject(&mut self, why: EjectionReason, first_for: Duration, now: BootNs) {
+    /// Counts a request for the failure rate. `seconds` is a ring buffer, whose slots are reset on reuse.
+    #[inline]
+    fn count_in_window(&mut self, outcome: Outcome, now: BootNs) {
+        let number = now.0 / 1_000_000_000;
+        let second = &mut self.seconds[(number % WINDOW_S as u64) as usize];
+        if second.number != number {
+            *second = Second { number, ..Second::default() };
+        }
+
+        second.all += 1;
+        if outcome != Outcome::Good {
+            second.failed += 1;
+        }
+    }
+
+    /// Ejects the endpoint for `base_duration`, or for twice the last duration if the reason is the same
+    /// again.
+    fn eject(&mut self, why: EjectionReason, base_duration: Duration, now: BootNs) {
         self.failed_in_a_row = 0;
+
         let max =
             if why == EjectionReason::Unreachable { UNREACHABLE_EJECTION_MAX } else { EJECTION_TIME_MAX };
-        let lasts = match self.ejection {
+        let duration = match self.ejection {
             // An ejection that needs a successful check or probe is not replaced by a weaker one, for example
             // by the failure of a request that was sent to it in panic mode.
-            Some(rest) if rest.why == EjectionReason::HealthCheck && why != EjectionReason::HealthCheck => {
+            Some(ejection)
+                if ejection.why == EjectionReason::HealthCheck && why != EjectionReason::HealthCheck =>
+            {
                 return;
             }
-            Some(rest) if rest.why.needs_proof() && !why.needs_proof() => return,
+            Some(ejection) if ejection.why.needs_proof() && !why.needs_proof() => return,
             // Concurrent failures count as one.
-            Some(rest) if now < rest.until && rest.why == why => return,
-            Some(rest) if rest.why == why => (rest.lasts * 2).min(max),
-            _ => first_for.min(max),
+            Some(ejection) if now < ejection.until && ejection.why == why => return,
+            Some(ejection) if ejection.why == why => (ejection.duration * 2).min(max),
+            _ => base_duration.min(max),
         };
+
         // An ejection that is still in effect keeps its start time.
-        let since = self.ejection(now).map_or(now, |rest| rest.since);
+        let since = self.ejection(now).map_or(now, |ejection| ejection.since);
         if since == now {
             self.end_ejection(now);
         }
-        self.ejection = Some(Ejection { why, since, until: now.plus(lasts), lasts, is_probing: false });
+        self.ejection = Some(Ejection { why, since, until: now.plus(duration), duration, is_probing: false });
     }
 
     fn end_ejection(&mut self, now: BootNs) {
-        self.ejected_ns += self.ejection.take().map_or(0, |rest| rest.lasted_ns(now));
+        self.ejected_ns += self.ejection.take().map_or(0, |ejection| ejection.lasted_ns(now));
     }
 
     /// The total time ejected.
     pub fn ejected_ns(&self, now: BootNs) -> u64 {
-        self.ejected_ns + self.ejection.map_or(0, |rest| rest.lasted_ns(now))
+        self.ejected_ns + self.ejection.map_or(0, |ejection| ejection.lasted_ns(now))
     }
 
     /// Whether all its recent requests have failed.
@@ -273,7 +292,7 @@ impl EndpointHealth {
     pub fn record_connection(&mut self, now: BootNs) -> Gate {
         self.is_known = true;
         match self.ejection {
-            Some(rest) if rest.why == EjectionReason::Unreachable => self.recover(now),
+            Some(ejection) if ejection.why == EjectionReason::Unreachable => self.recover(now),
             _ => self.gate(now),
         }
     }
@@ -287,26 +306,29 @@ impl EndpointHealth {
 
     /// Claims the reconnection probe if one is due. The caller must run it and report the result.
     pub fn claim_probe(&mut self, now: BootNs) -> bool {
-        let rest = self
-            .ejection
-            .as_mut()
-            .filter(|rest| rest.why == EjectionReason::Unreachable && !rest.is_probing && rest.until <= now);
-        rest.map(|rest| rest.is_probing = true).is_some()
+        let Some(ejection) = &mut self.ejection else { return false };
+        if ejection.why != EjectionReason::Unreachable || ejection.is_probing || now < ejection.until {
+            return false;
+        }
+
+        ejection.is_probing = true;
+        true
     }
 
     /// The probe could not start; schedule another.
     pub fn reschedule_probe(&mut self, now: BootNs) {
-        if let Some(rest) = &mut self.ejection {
-            rest.is_probing = false;
-            rest.until = now.plus(rest.lasts);
+        if let Some(ejection) = &mut self.ejection {
+            ejection.is_probing = false;
+            ejection.until = now.plus(ejection.duration);
         }
     }
 
-    /// Records an active health check. `bad_after` consecutive failures eject the endpoint, and `good_after`
-    /// consecutive passes restore it. For a new endpoint, one result decides.
-    pub fn checked(&mut self, passed: bool, bad_after: u32, good_after: u32, now: BootNs) -> Gate {
+    /// Records an active health check. `unhealthy_after` consecutive failures eject the endpoint, and
+    /// `healthy_after` consecutive passes restore it. For a new endpoint, one result decides.
+    pub fn checked(&mut self, passed: bool, unhealthy_after: u32, healthy_after: u32, now: BootNs) -> Gate {
         self.is_known = true;
-        let is_ejected = self.ejection.is_some_and(|rest| rest.why == EjectionReason::HealthCheck);
+        let is_ejected = self.ejection.is_some_and(|ejection| ejection.why == EjectionReason::HealthCheck);
+
         if self.is_unproven {
             self.is_unproven = !passed;
             if passed && is_ejected {
@@ -317,13 +339,14 @@ impl EndpointHealth {
             }
             return self.gate(now);
         }
+
         // Only results that contradict the current state are counted.
         self.checks_in_a_row = if passed == is_ejected { self.checks_in_a_row + 1 } else { 0 };
-        if passed && self.checks_in_a_row >= good_after {
+        if passed && self.checks_in_a_row >= healthy_after {
             self.checks_in_a_row = 0;
             return self.recover(now);
         }
-        if !passed && self.checks_in_a_row >= bad_after {
+        if !passed && self.checks_in_a_row >= unhealthy_after {
             self.checks_in_a_row = 0;
             self.eject(EjectionReason::HealthCheck, EJECTION_TIME_MAX, now);
         }
@@ -338,38 +361,41 @@ impl EndpointHealth {
     }
 
     /// Ejects it for its failure rate.
-    pub fn eject_as_outlier(&mut self, first_for: Duration, now: BootNs) -> Gate {
-        self.eject(EjectionReason::FailureRate, first_for, now);
+    pub fn eject_as_outlier(&mut self, base_duration: Duration, now: BootNs) -> Gate {
+        self.eject(EjectionReason::FailureRate, base_duration, now);
         self.seconds = Default::default();
         self.gate(now)
     }
 
     /// The ejection that is in effect.
     pub fn ejection(&self, now: BootNs) -> Option<Ejection> {
-        self.ejection.filter(|rest| rest.why.needs_proof() || now < rest.until)
+        self.ejection.filter(|ejection| ejection.why.needs_proof() || now < ejection.until)
     }
 
     /// Why it is ejected or on probation.
     pub fn why(&self) -> Option<EjectionReason> {
-        self.ejection.map(|rest| rest.why)
+        self.ejection.map(|ejection| ejection.why)
     }
 
     /// When the ejection ends, or the next probe is due.
     pub fn ends(&self) -> BootNs {
-        self.ejection.map_or(BootNs(0), |rest| rest.until)
+        self.ejection.map_or(BootNs(0), |ejection| ejection.until)
     }
 
     fn gate(&self, now: BootNs) -> Gate {
+        if self.is_unproven {
+            return Gate::CLOSED;
+        }
+
         match self.ejection {
-            _ if self.is_unproven => Gate::CLOSED,
             None => match self.recovered_at.filter(|recovered_at| now < recovered_at.plus(SLOW_START)) {
                 Some(recovered_at) => Gate(recovered_at.0.max(1)),
                 None => Gate::OPEN,
             },
-            Some(rest) if rest.why.needs_proof() => Gate::CLOSED,
+            Some(ejection) if ejection.why.needs_proof() => Gate::CLOSED,
             // Slow start is over.
-            Some(rest) if now > rest.until.plus(SLOW_START) => Gate::OPEN,
-            Some(rest) => Gate(rest.until.0),
+            Some(ejection) if now > ejection.until.plus(SLOW_START) => Gate::OPEN,
+            Some(ejection) => Gate(ejection.until.0),
         }
     }
 }
@@ -378,17 +404,22 @@ impl EndpointHealth {
 /// as high. `failures` has each endpoint's failed and total requests.
 pub fn outliers(failures: &[(u32, u32)]) -> Vec<usize> {
     let (failed, all) = failures.iter().fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
-    let is_outlier = |(_, (own_failed, own_all)): &(usize, &(u32, u32))| {
+
+    let mut outliers = Vec::new();
+    for (index, &(own_failed, own_all)) in failures.iter().enumerate() {
         let others_failed = failed - own_failed;
-        let others = all - own_all;
-        if *own_all < COMPARED_MIN || others < COMPARED_MIN {
-            return false;
+        let others_all = all - own_all;
+        if own_all < COMPARED_MIN || others_all < COMPARED_MIN {
+            continue;
         }
-        let own = own_failed * 100 / own_all;
-        let others = others_failed * 100 / others;
-        own >= others + 30 && own >= others * 2
-    };
-    failures.iter().enumerate().filter(is_outlier).map(|(index, _)| index).collect()
+
+        let own_percent = own_failed * 100 / own_all;
+        let others_percent = others_failed * 100 / others_all;
+        if own_percent >= others_percent + 30 && own_percent >= others_percent * 2 {
+            outliers.push(index);
+        }
+    }
+    outliers
 }
 
 #[cfg(test)]

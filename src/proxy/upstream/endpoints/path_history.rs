@@ -1,5 +1,5 @@
-//! The latest outcome of each path at one endpoint. Outlier detection uses it to distinguish a failing endpoint
-//! from a failing URL. Pure.
+//! The latest outcome of each path at one endpoint. Outlier detection uses it to distinguish a failing
+//! endpoint from a failing URL. Pure.
 
 use world::BootNs;
 
@@ -55,7 +55,10 @@ impl PathHistory {
 
     pub fn record_failure(&mut self, path: PathHash, now: BootNs) {
         self.entries[path.slot()] = Some(Entry { path, succeeded: false, at: now });
-        let before = self.last_failures.filter(|(last, _)| *last == path).map_or(0, |(_, count)| count);
+        let before = match self.last_failures {
+            Some((last_path, count)) if last_path == path => count,
+            _ => 0,
+        };
         self.last_failures = Some((path, before.saturating_add(1)));
     }
 

@@ -12,7 +12,7 @@ use state::ids::Revision;
 
 use super::{Endpoints, Views};
 
-/// That of a canary's baseline, and the newest.
+/// The revision of a canary's baseline, and the newest revision.
 type Revisions = (Option<Revision>, Revision);
 
 /// The source of the upstream definitions that new requests may use.
@@ -94,42 +94,41 @@ impl AllEndpoints {
     /// The endpoints of an upstream. An address keeps its state when a new revision still has it.
     pub fn of(&self, upstream: &Arc<Upstream>) -> Arc<Endpoints> {
         let mut all = self.known.lock();
-        let held = all.entry(upstream.name.clone()).or_default();
-        let same = held.iter().find(|it| Arc::ptr_eq(&it.upstream, upstream) || it.upstream == *upstream);
+        let definitions = all.entry(upstream.name.clone()).or_default();
+        let same =
+            definitions.iter().find(|it| Arc::ptr_eq(&it.upstream, upstream) || it.upstream == *upstream);
         if let Some(same) = same {
             return Arc::clone(same);
         }
-        let before = held.last().map(|before| &**before);
+
+        let previous = definitions.last().map(Arc::as_ref);
         let endpoints =
-            Arc::new(Endpoints::new(Arc::clone(upstream), self.zone.clone(), self.views.as_ref(), before));
-        held.push(Arc::clone(&endpoints));
+            Arc::new(Endpoints::new(Arc::clone(upstream), self.zone.clone(), self.views.as_ref(), previous));
+        definitions.push(Arc::clone(&endpoints));
         endpoints
     }
 
     /// Like [`AllEndpoints::of`], but keeps nothing for an upstream that is not in use.
     pub fn peek(&self, upstream: &Upstream) -> Arc<Endpoints> {
-        let held = self.known.lock().get(&upstream.name).cloned().unwrap_or_default();
-        held.iter().find(|it| *it.upstream == *upstream).cloned().unwrap_or_else(|| {
-            let before = held.last().map(|before| &**before);
-            Arc::new(Endpoints::new(
-                Arc::new(upstream.clone()),
-                self.zone.clone(),
-                self.views.as_ref(),
-                before,
-            ))
-        })
+        let definitions = self.known.lock().get(&upstream.name).cloned().unwrap_or_default();
+        if let Some(same) = definitions.iter().find(|it| *it.upstream == *upstream) {
+            return Arc::clone(same);
+        }
+
+        let previous = definitions.last().map(Arc::as_ref);
+        Arc::new(Endpoints::new(Arc::new(upstream.clone()), self.zone.clone(), self.views.as_ref(), previous))
     }
 
     /// Drops the definitions that no pool uses any more.
     pub fn forget_unused(&self) {
-        self.known.lock().retain(|_, held| {
-            held.retain(|endpoints| Arc::strong_count(endpoints) > 1);
-            !held.is_empty()
+        self.known.lock().retain(|_, definitions| {
+            definitions.retain(|endpoints| Arc::strong_count(endpoints) > 1);
+            !definitions.is_empty()
         });
     }
 
     /// The newest definition of each upstream, sorted by name.
     pub fn all(&self) -> Vec<Arc<Endpoints>> {
-        self.known.lock().values().filter_map(|held| held.last().cloned()).collect()
+        self.known.lock().values().filter_map(|definitions| definitions.last().cloned()).collect()
     }
 }

@@ -1,5 +1,10 @@
 //! Endpoint selection, ejection and DNS updates.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use world::Service;
+
 use super::outlier::Outcome;
 use super::*;
 

@@ -1,7 +1,7 @@
 //! The cache of forward-auth approvals (`cache_for`). Pure.
 //!
-//! When it is full, it evicts an expired entry, or else the next to expire of the owner that holds the most. A busy
-//! tenant therefore evicts only its own entries.
+//! When it is full, it evicts an expired entry, or else the next to expire of the owner that holds the most.
+//! A busy tenant therefore evicts only its own entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -49,11 +49,13 @@ impl ApprovalCache {
         let mut headers = header_values::stored(headers);
         // Cookies are only for the browser whose request the service saw.
         headers.remove(header::SET_COOKIE);
+
         let expires = now + lifetime;
         self.holdings.add(&owner, 1);
         self.by_expiry.insert((expires, key));
         self.by_owner.insert((owner.clone(), expires, key));
         self.entries.insert(key, Entry { owner, expires, headers });
+
         if self.entries.len() > self.entries_max
             && let Some(evicted) = self.next_to_evict(now)
         {
@@ -70,6 +72,7 @@ impl ApprovalCache {
         if earliest <= now {
             return Some(key);
         }
+
         let (largest, _) = self.holdings.largest()?;
         self.by_owner.range((largest.clone(), earliest, Key::default())..).next().map(|(_, _, key)| *key)
     }
@@ -87,8 +90,8 @@ impl ApprovalCache {
 mod tests {
     use super::*;
 
-    /// Inserts one approval per second, each with its client and lifetime in seconds, into a cache of three. Returns
-    /// the numbers of those that remain.
+    /// Inserts one approval per second, each with its client and lifetime in seconds, into a cache of three.
+    /// Returns the numbers of those that remain.
     fn survivors(approvals: &[(&str, u64)]) -> Vec<u8> {
         let mut cache = ApprovalCache::new(3);
         let start = Instant::now();

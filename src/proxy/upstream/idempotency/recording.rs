@@ -1,9 +1,9 @@
 //! Streams the response of an idempotent request to its first caller, and records it for replay.
 //!
-//! A task reads the upstream's body, so that neither a slow client nor one that disconnects stops the recording. The
-//! client gets each part as it arrives, but the end of the body only after the record is stored: a client that has the
-//! whole response never finds its request still in progress. A body that outgrows the store is handed over to the
-//! client, whose pace then limits the upstream.
+//! A task reads the upstream's body, so that neither a slow client nor one that disconnects stops the
+//! recording. The client gets each part as it arrives, but the end of the body only after the record is
+//! stored: a client that has the whole response never finds its request still in progress. A body that
+//! outgrows the store is handed over to the client, whose pace then limits the upstream.
 
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
@@ -58,8 +58,8 @@ enum State {
 }
 
 impl RecordedBody {
-    /// Starts the recording. `store` gets the complete body, or `None` if that is too large. It is not called if the
-    /// body fails.
+    /// Starts the recording. `store` gets the complete body, or `None` if that is too large. It is not called
+    /// if the body fails.
     pub(super) async fn start<Stored: Future<Output = ()> + Send + 'static>(
         body: UpstreamBody,
         store: impl FnOnce(Option<Vec<u8>>) -> Stored + Send + 'static,
@@ -70,6 +70,7 @@ impl RecordedBody {
             store(Some(Vec::new())).await;
             return Self(State::Ended);
         }
+
         let (client, parts) = mpsc::channel(1);
         drop(tokio::spawn(Recording { body, client, bytes: Vec::new(), forwarded: 0 }.run(store)));
         Self(State::Recording { parts, left_bytes })
@@ -95,11 +96,18 @@ impl Recording {
         let stop = self.read().await;
         let Self { body, client, bytes, forwarded } = self;
         let tail = Bytes::copy_from_slice(&bytes[forwarded..]);
+
+        // Store the record before the client gets the end of the body.
         if !matches!(stop, Stop::Failed(_)) {
-            store((bytes.len() <= IdempotencyRecords::BODY_BYTES_MAX).then_some(bytes)).await;
+            let fits = bytes.len() <= IdempotencyRecords::BODY_BYTES_MAX;
+            store(fits.then_some(bytes)).await;
         }
+
         let end = match stop {
-            Stop::Complete(None) => return drop(client.send(Part::Last(tail)).await),
+            Stop::Complete(None) => {
+                let _ = client.send(Part::Last(tail)).await;
+                return;
+            }
             Stop::Complete(Some(trailers)) => Part::Trailers(trailers),
             Stop::TooLarge => Part::Remainder(Box::new(body)),
             Stop::Failed(error) => Part::Failed(error),
@@ -110,6 +118,8 @@ impl Recording {
         }
     }
 
+    /// Reads the body at the upstream's pace, and passes on what has accumulated whenever the client is
+    /// ready.
     async fn read(&mut self) -> Stop {
         let Self { body, client, bytes, forwarded } = self;
         let client = &*client;
@@ -117,12 +127,15 @@ impl Recording {
             client.closed().await;
             sleep(UNATTENDED_MAX).await;
         });
+
         while !body.is_end_stream() {
-            // The last byte of a body of known length completes the response, even if HTTP/2 ends the stream later.
+            // The last byte of a body of known length completes the response, even if HTTP/2 ends the stream
+            // later.
             let is_complete = body.size_hint().exact() == Some(0);
             if bytes.len() > IdempotencyRecords::BODY_BYTES_MAX && !is_complete {
                 return Stop::TooLarge;
             }
+
             tokio::select! {
                 biased;
                 () = &mut abandoned => return Stop::Failed(BodyError::TimedOut),
@@ -130,9 +143,11 @@ impl Recording {
                     permit.send(Part::Data(Bytes::copy_from_slice(&bytes[*forwarded..])));
                     *forwarded = bytes.len();
                 }
-                frame = body.frame() => match frame.map(|frame| frame.map(Frame::into_data)) {
-                    Some(Ok(Ok(data))) => bytes.extend_from_slice(&data),
-                    Some(Ok(Err(trailers))) => return Stop::Complete(trailers.into_trailers().ok()),
+                frame = body.frame() => match frame {
+                    Some(Ok(frame)) => match frame.into_data() {
+                        Ok(data) => bytes.extend_from_slice(&data),
+                        Err(trailers) => return Stop::Complete(trailers.into_trailers().ok()),
+                    },
                     Some(Err(error)) => return Stop::Failed(error),
                     None => break,
                 },
@@ -155,6 +170,7 @@ impl Body for RecordedBody {
             State::Remainder(body) => return Pin::new(&mut **body).poll_frame(cx),
             State::Ended => return Poll::Ready(None),
         };
+
         let last = match ready!(parts.poll_recv(cx)).unwrap_or(Part::Failed(BodyError::Broken)) {
             Part::Data(data) => {
                 *left_bytes = left_bytes.map(|left| left.saturating_sub(data.len() as u64));
@@ -165,9 +181,11 @@ impl Body for RecordedBody {
                 return self.poll_frame(cx);
             }
             Part::Failed(error) => return Poll::Ready(Some(Err(error))),
-            Part::Last(data) => (!data.is_empty()).then(|| Frame::data(data)),
+            Part::Last(data) if data.is_empty() => None,
+            Part::Last(data) => Some(Frame::data(data)),
             Part::Trailers(trailers) => Some(Frame::trailers(trailers)),
         };
+
         self.0 = State::Ended;
         Poll::Ready(last.map(Ok))
     }

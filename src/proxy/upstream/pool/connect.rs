@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 use world::Stream;
 
 use super::http2::{self, Http2Stream};
-use super::{Group, Http1Connection, Pool, Transport, http2_transport};
+use super::{Acquired, Group, Http1Connection, Pool, Transport};
 use crate::upstream::endpoints::Address;
 use crate::upstream::endpoints::outlier::Outcome;
 use crate::upstream::http1::Http1Client;
@@ -34,25 +34,27 @@ pub(super) enum ConnectError {
 }
 
 impl Pool {
-    /// Opens a connection to `address`, and reports the result to outlier detection. Unless `fresh` is set, it may
-    /// return a stream of an HTTP/2 connection that another request has just opened.
+    /// Opens a connection to `address`, and reports the result to outlier detection. Unless `fresh` is set,
+    /// it may return a stream of an HTTP/2 connection that another request has just opened.
     pub(super) async fn open(
         &self,
         group: &Group,
         address: &Address,
         fresh: bool,
-    ) -> Result<(Transport, bool), ConnectError> {
+    ) -> Result<Acquired, ConnectError> {
         let opening = async {
             match group.upstream.protocol {
                 Protocol::Http1 => {
-                    self.open_http1(group, address).await.map(|link| (Transport::Http1(link), false))
+                    let connection = self.open_http1(group, address).await?;
+                    Ok(Acquired { transport: Transport::Http1(connection), is_reused: false })
                 }
-                Protocol::Http2 => self.open_http2(group, address, fresh).await.map(http2_transport),
+                Protocol::Http2 => self.open_http2(group, address, fresh).await.map(Acquired::from),
             }
         };
         let connect_timeout = group.upstream.connect_timeout;
         let opened =
             timeout(connect_timeout, opening).await.unwrap_or(Err(ConnectError::Timeout(connect_timeout)));
+
         match &opened {
             Ok(_) => group.endpoints.reached(address, || self.now()),
             Err(ConnectError::AtCapacity) => {}
@@ -70,8 +72,8 @@ impl Pool {
         let stream = self.connect(group, address).await?;
         let stream = Box::new(WriteTimeout::new(stream, group.upstream.body_idle_timeout));
         let client = Http1Client::new(stream, group.upstream.response_headers_max as usize);
-        let retires = Instant::now() + group.upstream.connection_age_max;
-        Ok(Box::new(Http1Connection { client, retires, timer: LazyTimer::default() }))
+        let retires_at = Instant::now() + group.upstream.connection_age_max;
+        Ok(Box::new(Http1Connection { client, retires_at, timer: LazyTimer::default() }))
     }
 
     async fn open_http2(
@@ -80,34 +82,39 @@ impl Pool {
         address: &Address,
         fresh: bool,
     ) -> Result<Http2Stream, ConnectError> {
-        let shared = group.shared(address);
-        let _making = shared.connecting.lock().await;
-        if let Some(place) = (!fresh).then(|| shared.stream()).flatten() {
-            return Ok(place);
+        let connections = group.http2(address);
+        let _connecting = connections.connecting.lock().await;
+
+        // Another request may have opened a connection while this one waited for the lock.
+        if !fresh && let Some(stream) = connections.stream() {
+            return Ok(stream);
         }
-        if group.shared_count() >= group.connections_max() {
+        if group.http2_count() >= group.connections_max() {
             // A connection that refused the request unprocessed may accept it the second time.
-            let place = shared.stream_on_any();
-            return place.ok_or(ConnectError::AtCapacity);
+            return connections.stream_on_any().ok_or(ConnectError::AtCapacity);
         }
+
         let stream = self.connect(group, address).await?;
-        let fresh = http2::handshake(&group.upstream, stream).await?;
-        shared.add(fresh).ok_or(ConnectError::NoStream)
+        let connection = http2::handshake(&group.upstream, stream).await?;
+        connections.add(connection).ok_or(ConnectError::NoStream)
     }
 
     /// Frees the file descriptors of all idle connections, to any upstream.
     fn close_idle(&self) {
-        for groups in [&self.requests, &self.copies] {
+        for groups in [&self.requests, &self.mirrored] {
             for group in groups.lock().values().flatten() {
                 group.idle.lock().clear();
-                group.shared.lock().values().for_each(|shared| shared.sweep(Duration::ZERO));
+                group.http2.lock().values().for_each(|http2| http2.sweep(Duration::ZERO));
             }
         }
     }
 
+    /// Connects over TCP and, if configured, TLS. A node that is out of file descriptors closes its idle
+    /// connections and tries once more.
     async fn connect(&self, group: &Group, address: &Address) -> Result<Box<dyn Stream>, ConnectError> {
         let connect = || self.world.net.connect(&address.location.host, address.location.port);
         let is_at_limit = |error: &io::Error| error.kind() == io::ErrorKind::QuotaExceeded;
+
         let mut stream = connect().await;
         if stream.as_ref().is_err_and(is_at_limit) {
             self.close_idle();
@@ -119,9 +126,11 @@ impl Pool {
         let stream = stream.map_err(|error| {
             if is_at_limit(&error) { ConnectError::AtCapacity } else { ConnectError::Io(error) }
         })?;
+
         match &group.tls_client {
             Some(tls) => {
-                // The certificate is verified against the configured name, not the address that it resolves to.
+                // The certificate is verified against the configured name, not the address that it resolves
+                // to.
                 let name = address.configured_host(&group.upstream);
                 tls.connect(stream, name).await.map_err(ConnectError::Tls)
             }

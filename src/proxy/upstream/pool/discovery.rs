@@ -9,24 +9,26 @@ use world::Net;
 
 use crate::upstream::endpoints::{Address, Location};
 
-/// Resolves an endpoint. `held` are the upstream's current addresses.
+/// Resolves an endpoint. `current` are the upstream's current addresses.
 ///
-/// If DNS reports that the name has no address, the result is the unresolved name. That removes the old addresses,
-/// which may belong to another service by now, and leaves an endpoint that is reported as unreachable.
+/// If DNS reports that the name has no address, the result is the unresolved name. That removes the old
+/// addresses, which may belong to another service by now, and leaves an endpoint that is reported as
+/// unreachable.
 ///
 /// # Errors
 /// The lookup failed, so the current addresses should stay in use.
 pub(super) async fn look_up(
     net: &dyn Net,
     endpoint: &Endpoint,
-    held: &[Arc<Address>],
+    current: &[Arc<Address>],
 ) -> io::Result<Vec<Location>> {
     let mut found = if Endpoint::is_service(&endpoint.host) {
-        look_up_service(net, endpoint, held).await?
+        look_up_service(net, endpoint, current).await?
     } else {
         let addresses = net.resolve(&endpoint.host).await?;
         addresses.into_iter().map(|it| Location::of(endpoint, it.to_string())).collect()
     };
+
     if found.is_empty() {
         found.push(Location::of(endpoint, endpoint.host.as_str()));
     }
@@ -36,23 +38,25 @@ pub(super) async fn look_up(
 async fn look_up_service(
     net: &dyn Net,
     endpoint: &Endpoint,
-    held: &[Arc<Address>],
+    current: &[Arc<Address>],
 ) -> io::Result<Vec<Location>> {
     let services = net.services(&endpoint.host).await?;
-    let first = services.iter().map(|service| service.priority).min();
-    let each = services.iter().map(|service| async move {
+    let lowest_priority = services.iter().map(|service| service.priority).min();
+
+    let lookups = services.iter().map(|service| async move {
         let found: Vec<String> = match net.resolve(&service.lookup_name()).await {
             Ok(found) => found.into_iter().map(|it| it.to_string()).collect(),
             // The SRV record still lists the target, so keep its last known addresses.
             Err(_) => {
-                let its = held.iter().map(|it| &it.location).filter(|it| it.is_at(service));
-                its.map(|it| it.host.to_string()).collect()
+                let known = current.iter().map(|it| &it.location).filter(|it| it.is_at(service));
+                known.map(|it| it.host.to_string()).collect()
             }
         };
-        let is_first = Some(service.priority) == first;
+        let is_first = Some(service.priority) == lowest_priority;
         found.into_iter().map(move |it| Location::of_service(endpoint, service, it, is_first))
     });
-    Ok(join_all(each).await.into_iter().flatten().collect())
+
+    Ok(join_all(lookups).await.into_iter().flatten().collect())
 }
 
 #[cfg(test)]

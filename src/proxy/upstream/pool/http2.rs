@@ -1,8 +1,8 @@
 //! HTTP/2 upstream connections. Each carries up to `streams_max` concurrent requests.
 //!
-//! gRPC servers close a connection whose client pings more often than every five minutes, so pings are too rare to
-//! detect a dead connection in time. Instead, a connection that leaves a request unanswered is retired: its open
-//! streams continue, and new requests go to a new connection.
+//! gRPC servers close a connection whose client pings more often than every five minutes, so pings are too
+//! rare to detect a dead connection in time. Instead, a connection that leaves a request unanswered is
+//! retired: its open streams continue, and new requests go to a new connection.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -31,7 +31,8 @@ use world::Stream;
 
 /// How much of a response is buffered for a client that reads slowly.
 const STREAM_WINDOW_BYTES: u32 = 64 << 10;
-/// A request that is given up after this long retires its connection, unless another got a response meanwhile.
+/// A request that is given up after this long retires its connection, unless another got a response
+/// meanwhile.
 const RETIRE_AFTER: Duration = Duration::from_millis(500);
 /// The limit for a response head.
 const HEAD_BYTES_MAX: u32 = 64 << 10;
@@ -60,7 +61,7 @@ struct Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         self.task.abort();
-        // They might otherwise wait forever.
+        // The upload tasks might otherwise wait forever.
         self.tasks.abort();
     }
 }
@@ -78,18 +79,18 @@ pub(crate) struct Http2Stream {
     pub(crate) reused: bool,
     pub(crate) upload: Arc<Upload>,
     connection: Arc<Connection>,
-    courier: Option<UploadTracker>,
+    upload_tracker: Option<UploadTracker>,
     /// When the request was sent, and the connection's number of responses at that time.
     sent: Option<(Instant, u64)>,
     /// Dropping it cancels the upload of the request body.
-    _wanted: oneshot::Sender<Infallible>,
+    _cancel_upload: oneshot::Sender<Infallible>,
 }
 
 impl Http2Stream {
     /// Sends the stream's only request.
     pub(crate) fn start(&mut self, mut request: Request<ClientBody>) {
-        if let Some(courier) = self.courier.take() {
-            request.body_mut().set_upload_tracker(courier);
+        if let Some(upload_tracker) = self.upload_tracker.take() {
+            request.body_mut().set_upload_tracker(upload_tracker);
         }
         self.sent = Some((Instant::now(), self.connection.responses.load(Ordering::Relaxed)));
         self.response = Some(Box::pin(self.sender.try_send_request(request)));
@@ -115,6 +116,8 @@ impl Drop for Http2Stream {
     fn drop(&mut self) {
         let now = Instant::now();
         *self.connection.last_used.lock() = now;
+
+        // The connection may be dead if no stream has received a response since this request was sent.
         if let Some((sent_at, responses)) = self.sent
             && responses == self.connection.responses.load(Ordering::Relaxed)
             && now - sent_at >= RETIRE_AFTER
@@ -149,9 +152,9 @@ impl Http2Connections {
 
     /// Adds a connection and takes a stream on it.
     pub(crate) fn add(&self, connection: NewConnection) -> Option<Http2Stream> {
-        let place = connection.0.stream();
+        let stream = connection.0.stream();
         self.connections.lock().push(connection.0);
-        place
+        stream
     }
 
     /// The number of open connections.
@@ -164,9 +167,11 @@ impl Http2Connections {
     /// Drops the connections that are closed, or idle and either too old or unused for too long.
     pub(crate) fn sweep(&self, idle_timeout: Duration) {
         self.connections.lock().retain(|connection| {
-            let busy = connection.streams.available_permits() < connection.streams_max;
-            let in_time = || connection.last_used.lock().elapsed() < idle_timeout;
-            !connection.sender.is_closed() && (busy || in_time() && !connection.is_old())
+            if connection.sender.is_closed() {
+                return false;
+            }
+            let is_busy = connection.streams.available_permits() < connection.streams_max;
+            is_busy || (connection.last_used.lock().elapsed() < idle_timeout && !connection.is_old())
         });
     }
 }
@@ -179,6 +184,7 @@ impl Connection {
         self.is_retired.load(Ordering::Relaxed) || Instant::now() >= self.old_at
     }
 
+    /// Reserves a stream. `None`: the connection is at our limit or at the endpoint's.
     fn stream(self: &Arc<Self>) -> Option<Http2Stream> {
         // Until the endpoint's SETTINGS arrive, hyper assumes one stream and queues the others. A limit of
         // one is thus indistinguishable from a new connection, and does not count as full.
@@ -188,10 +194,11 @@ impl Connection {
             return None;
         }
         let permit = self.streams.clone().try_acquire_owned().ok()?;
+
         let reused = self.used.swap(true, Ordering::Relaxed);
         let upload = Upload::new(permit);
-        let (wanted, unwanted) = oneshot::channel();
-        let courier = Some(UploadTracker::new(upload.clone(), self.tasks.clone(), unwanted));
+        let (cancel_upload, upload_cancelled) = oneshot::channel();
+        let upload_tracker = Some(UploadTracker::new(upload.clone(), self.tasks.clone(), upload_cancelled));
         Some(Http2Stream {
             response: None,
             body: None,
@@ -200,9 +207,9 @@ impl Connection {
             reused,
             upload,
             connection: self.clone(),
-            courier,
+            upload_tracker,
             sent: None,
-            _wanted: wanted,
+            _cancel_upload: cancel_upload,
         })
     }
 }
@@ -224,15 +231,17 @@ pub(crate) async fn handshake(upstream: &Upstream, stream: Box<dyn Stream>) -> h
         .max_header_list_size(HEAD_BYTES_MAX)
         .handshake(stream)
         .await?;
+
     // Requests see a connection error through the sender. The close of an idle connection needs no handling.
     let peer_streams_max = Arc::new(AtomicUsize::new(1));
     let published = peer_streams_max.clone();
-    let driven = std::future::poll_fn(move |cx| {
-        let driven = connection.poll_unpin(cx);
+    let driver = std::future::poll_fn(move |cx| {
+        let polled = connection.poll_unpin(cx);
         published.store(connection.current_max_send_streams(), Ordering::Relaxed);
-        driven
+        polled
     });
-    let task = tokio::spawn(async move { drop(driven.await) }).abort_handle();
+    let task = tokio::spawn(async move { drop(driver.await) }).abort_handle();
+
     Ok(NewConnection(Arc::new(Connection {
         sender,
         task,

@@ -1,8 +1,8 @@
 //! Chooses among idle HTTP/1.1 connections.
 //!
-//! A server can close a connection just as a request is sent on it. A request that cannot be retried would then fail, so
-//! it avoids the two moments at which servers do that: after their idle timeout, and right after a streamed response, as
-//! llama.cpp does without sending `Connection: close`.
+//! A server can close a connection just as a request is sent on it. A request that cannot be retried would
+//! then fail, so it avoids the two moments at which servers do that: after their idle timeout, and right
+//! after a streamed response, as llama.cpp does without sending `Connection: close`.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -20,7 +20,7 @@ const CLOSE_ARRIVES_WITHIN: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
 pub(super) struct Idle {
-    pub(super) link: Box<Http1Connection>,
+    pub(super) connection: Box<Http1Connection>,
     /// The id of its address.
     pub(super) address: u64,
     pub(super) since: Instant,
@@ -35,12 +35,13 @@ impl Group {
         while idle.len() + in_flight > self.connections_max() && idle.pop_front().is_some() {}
     }
 
-    /// Closes the oldest idle connection to an address, if a request that cannot be retried would no longer use it.
-    pub(super) fn replace_oldest(&self, address: u64) {
+    /// Closes the oldest idle connection to an address, if a request that cannot be retried would no longer
+    /// use it.
+    pub(super) fn close_oldest_if_stale(&self, address: u64) {
         let mut idle = self.idle.lock();
-        let oldest = idle.iter().position(|idle| idle.address == address);
-        if let Some(at) = oldest.filter(|at| idle[*at].since.elapsed() >= SURELY_OPEN_FOR) {
-            idle.remove(at);
+        let Some(oldest) = idle.iter().position(|idle| idle.address == address) else { return };
+        if idle[oldest].since.elapsed() >= SURELY_OPEN_FOR {
+            idle.remove(oldest);
         }
     }
 
@@ -48,35 +49,47 @@ impl Group {
     pub(super) fn take_idle(
         &self,
         address: u64,
-        wish: &EndpointConstraints,
+        constraints: &EndpointConstraints,
         now: Instant,
     ) -> Option<Box<Http1Connection>> {
         let mut idle = self.idle.lock();
-        for at in (0..idle.len()).rev() {
-            if idle[at].address != address
-                || (wish.is_unrepeatable && self.may_be_closing(&mut idle[at], now))
-            {
+        for index in (0..idle.len()).rev() {
+            if idle[index].address != address {
                 continue;
             }
-            if wish.is_unrepeatable && now - idle[at].since >= SURELY_OPEN_FOR {
-                return None;
+
+            if constraints.is_unrepeatable {
+                if self.may_be_closing(&mut idle[index], now) {
+                    continue;
+                }
+                if now - idle[index].since >= SURELY_OPEN_FOR {
+                    // The remaining connections have been idle for even longer.
+                    return None;
+                }
             }
-            let Idle { mut link, since, .. } = idle.remove(at)?;
-            if link.client.is_quiet() && now - since < self.upstream.idle_timeout && now < link.retires {
-                return Some(link);
+
+            // A connection that is no longer usable is dropped here, which closes it.
+            let Idle { mut connection, since, .. } = idle.remove(index)?;
+            if connection.client.is_quiet()
+                && now - since < self.upstream.idle_timeout
+                && now < connection.retires_at
+            {
+                return Some(connection);
             }
         }
         None
     }
 
-    /// Whether a close after a stream may be on its way. Not once the upstream has been seen to keep such a connection open.
+    /// Whether the upstream may be about to close this connection because its last response was a stream.
+    /// Always false once one connection to the upstream has stayed open after a stream.
     fn may_be_closing(&self, idle: &mut Idle, now: Instant) -> bool {
         if !idle.follows_stream
-            || !idle.link.client.is_quiet()
+            || !idle.connection.client.is_quiet()
             || self.survives_streams.load(Ordering::Relaxed)
         {
             return false;
         }
+
         let has_survived = now - idle.since >= CLOSE_ARRIVES_WITHIN;
         self.survives_streams.store(has_survived, Ordering::Relaxed);
         !has_survived

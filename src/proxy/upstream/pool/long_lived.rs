@@ -1,7 +1,8 @@
 //! The limit on long-lived HTTP/1.1 connections: tunnels and streamed responses.
 //!
-//! They stay open for hours, so they would use up `connections_max` and starve short requests. Once the response
-//! head shows that a connection is long-lived, it trades its request permit for a permit of this limit.
+//! They stay open for hours, so they would use up `connections_max` and starve short requests. Once the
+//! response head shows that a connection is long-lived, it trades its request permit for a permit of this
+//! limit.
 
 use world::capacity::{Owner, Usage};
 

@@ -1,11 +1,14 @@
-//! Background work of the pool: DNS refresh, active health checks, reconnection probes, and closing idle connections.
+//! Background work of the pool: DNS refresh, active health checks, reconnection probes, and closing idle
+//! connections.
 
 use std::future::poll_fn;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use config::upstream::{Endpoint, HealthCheck};
 use http::{Request, Response};
+use message::body::ClientBody;
 use tokio::time::timeout;
 
 use super::connect::ConnectError;
@@ -25,54 +28,65 @@ pub(super) async fn run(pool: Weak<Pool>) {
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;
         let Some(pool) = pool.upgrade() else { return };
+
         for upstream in pool.endpoints.always_maintained() {
             pool.group(&upstream, Traffic::Requests).is_used.store(true, Ordering::Relaxed);
         }
         pool.endpoints.forget_unused();
-        for groups in [&pool.requests, &pool.copies] {
-            groups.lock().retain(|_, held| {
-                let mut left = held.len();
-                held.retain(|group| {
-                    left -= 1;
-                    group.sweep();
-                    // A definition with health checks that is still configured was marked as used above.
-                    let may_be_active = left == 0 && group.upstream.health_check.is_none();
-                    let is_wanted =
-                        group.unused() <= if may_be_active { UNUSED_RETENTION } else { REPLACED_RETENTION };
-                    if is_wanted {
-                        pool.start_due_tasks(group);
-                    }
-                    // A group is kept until its last request has finished.
-                    is_wanted || Arc::strong_count(group) > 1
-                });
-                !held.is_empty()
+
+        for groups in [&pool.requests, &pool.mirrored] {
+            groups.lock().retain(|_, definitions| {
+                pool.maintain(definitions);
+                !definitions.is_empty()
             });
         }
     }
 }
 
 impl Pool {
+    /// Maintains the groups of one upstream name, the newest last, and drops those that are no longer used.
+    fn maintain(self: &Arc<Self>, groups: &mut Vec<Arc<Group>>) {
+        let mut remaining = groups.len();
+        groups.retain(|group| {
+            remaining -= 1;
+            let is_newest = remaining == 0;
+            group.sweep();
+
+            // `run` marks every configured upstream with health checks as used, so an unused one was removed.
+            let may_be_active = is_newest && group.upstream.health_check.is_none();
+            let retention = if may_be_active { UNUSED_RETENTION } else { REPLACED_RETENTION };
+            if group.unused_for() <= retention {
+                self.start_due_tasks(group);
+                return true;
+            }
+
+            // A group is kept until its last request has finished.
+            Arc::strong_count(group) > 1
+        });
+    }
+
     /// Starts the DNS lookups, reconnection probes and health checks that are due for an upstream.
     fn start_due_tasks(self: &Arc<Self>, group: &Arc<Group>) {
-        let DueTasks { resolve, reach, check } = group.endpoints.due_tasks(self.world.clock.boot());
+        let DueTasks { resolve, probe, check } = group.endpoints.due_tasks(self.world.clock.boot());
         for endpoint in resolve {
-            let pool = Arc::clone(self);
-            let group = Arc::clone(group);
-            tokio::spawn(async move {
-                let begun = pool.now();
-                match discovery::look_up(&*pool.world.net, &endpoint, &group.endpoints.addresses()).await {
-                    Ok(found) => group.endpoints.resolved(&endpoint, found, begun),
-                    Err(error) => {
-                        tracing::debug!(name = endpoint.host, %error, "DNS lookup failed; keeping the previous addresses")
-                    }
-                }
-            });
+            tokio::spawn(Arc::clone(self).resolve(Arc::clone(group), endpoint));
         }
-        for address in reach {
+        for address in probe {
             tokio::spawn(Arc::clone(self).probe(Arc::clone(group), address));
         }
         for address in check {
             tokio::spawn(Arc::clone(self).check(Arc::clone(group), address));
+        }
+    }
+
+    /// Refreshes the addresses of an endpoint from DNS.
+    async fn resolve(self: Arc<Self>, group: Arc<Group>, endpoint: Endpoint) {
+        let begun = self.now();
+        match discovery::look_up(&*self.world.net, &endpoint, &group.endpoints.addresses()).await {
+            Ok(found) => group.endpoints.resolved(&endpoint, found, begun),
+            Err(error) => {
+                tracing::debug!(name = endpoint.host, %error, "DNS lookup failed; keeping the previous addresses")
+            }
         }
     }
 
@@ -82,9 +96,11 @@ impl Pool {
             // Requests are using every connection, so the probe has to wait.
             return group.endpoints.reschedule_probe(&address, self.now());
         };
+
         match self.open(&group, &address, false).await {
-            Ok(wire) => PooledConnection::new(group, address, wire, permit).put_back(),
+            Ok(acquired) => PooledConnection::new(group, address, acquired, permit).put_back(),
             Err(ConnectError::AtCapacity) => group.endpoints.reschedule_probe(&address, self.now()),
+            // `open` has recorded the failure.
             Err(_) => {}
         }
     }
@@ -94,6 +110,7 @@ impl Pool {
     async fn check(self: Arc<Self>, group: Arc<Group>, address: Arc<Address>) {
         let Some(check) = &group.upstream.health_check else { return };
         let target = address.for_check(&group.upstream, check);
+
         let mut request = health_check::request(check);
         if let Some(request) = &mut request
             && group.authorize(None, request.headers_mut()).await.is_err()
@@ -101,29 +118,40 @@ impl Pool {
             // A secret that this node lacks says nothing about the endpoint.
             return group.endpoints.not_checked(&address);
         }
-        let checking = async {
-            let (mut transport, _) = self.open(&group, &target, false).await?;
-            let Some(request) = request else { return Ok(true) };
-            let (parts, body) = request.into_parts();
-            let host = health_check::host(check, &target);
-            let head = RequestHead {
-                request: &Request::from_parts(parts, ()),
-                host: host.as_ref(),
-                proxy_headers: None,
-            };
-            let Some(()) = transport.start(&head, body, group.upstream.tls.is_some()) else {
-                return Ok(false);
-            };
-            let Ok(head) = poll_fn(|cx| transport.poll_head(cx, drop)).await else { return Ok(false) };
-            let response = Response::from_parts(*head.parts, transport);
-            Ok::<_, ConnectError>(health_check::is_healthy(check, response).await)
-        };
-        match timeout(check.timeout, checking).await {
+
+        match timeout(check.timeout, self.passes_check(&group, check, &target, request)).await {
             Ok(Ok(passed)) => group.endpoints.checked(&address, passed, self.now()),
             // This node's own limit is neither a pass nor a failure.
             Ok(Err(ConnectError::AtCapacity)) => group.endpoints.not_checked(&address),
             Ok(Err(_)) | Err(_) => group.endpoints.checked(&address, false, self.now()),
         }
+    }
+
+    /// Connects to `target` and evaluates its response. Without a `request`, connecting is enough to pass.
+    async fn passes_check(
+        &self,
+        group: &Group,
+        check: &HealthCheck,
+        target: &Address,
+        request: Option<Request<ClientBody>>,
+    ) -> Result<bool, ConnectError> {
+        let mut transport = self.open(group, target, false).await?.transport;
+        let Some(request) = request else { return Ok(true) };
+
+        let (parts, body) = request.into_parts();
+        let host = health_check::host(check, target);
+        let head = RequestHead {
+            request: &Request::from_parts(parts, ()),
+            host: host.as_ref(),
+            proxy_headers: None,
+        };
+        if transport.start(&head, body, group.upstream.tls.is_some()).is_none() {
+            return Ok(false);
+        }
+
+        let Ok(head) = poll_fn(|cx| transport.poll_head(cx, drop)).await else { return Ok(false) };
+        let response = Response::from_parts(*head.parts, transport);
+        Ok(health_check::is_healthy(check, response).await)
     }
 }
 

@@ -20,17 +20,17 @@ use world::Stream;
 use world::capacity::Owner;
 
 use super::long_lived::LongLivedPermit;
-use super::{Group, Idle, SendError, Transport};
+use super::{Acquired, Group, Idle, SendError, Transport};
 use crate::upstream::endpoints::outlier::Outcome;
 use crate::upstream::endpoints::{Address, Load, PathHash};
 use crate::upstream::http1::RequestHead;
 use crate::upstream::response_head::ResponseHead;
 
-/// The connection or stream of one request. [`PooledConnection::release`] returns it to the pool. Dropping it closes an
-/// HTTP/1.1 connection, or frees an HTTP/2 stream.
+/// The connection or stream of one request. [`PooledConnection::release`] returns it to the pool. Dropping it
+/// closes an HTTP/1.1 connection, or frees an HTTP/2 stream.
 #[derive(Debug)]
 pub struct PooledConnection {
-    wire: Transport,
+    transport: Transport,
     group: Arc<Group>,
     load: Load,
     /// Whether it served another request before.
@@ -54,20 +54,18 @@ enum Slot {
 
 impl PooledConnection {
     /// Boxed, because it is part of the response, which is moved many times on its way to the client.
-    ///
-    /// - `reused`: whether the connection served another request before.
     pub(super) fn new(
         group: Arc<Group>,
         address: Arc<Address>,
-        (wire, reused): (Transport, bool),
+        acquired: Acquired,
         permit: Permit<Owner>,
     ) -> Box<Self> {
         let load = Load::new(address);
         Box::new(Self {
-            wire,
+            transport: acquired.transport,
             group,
             load,
-            reused,
+            reused: acquired.is_reused,
             path: None,
             waited_us: None,
             is_reported: false,
@@ -86,20 +84,19 @@ impl PooledConnection {
         attempts.endpoint = Some(Arc::clone(&self.address().text));
     }
 
-    /// The HTTP version, and whether the connection uses TLS.
-    pub fn protocol(&self) -> (Protocol, bool) {
-        (self.group.upstream.protocol, self.group.upstream.tls.is_some())
+    pub fn protocol(&self) -> Protocol {
+        self.group.upstream.protocol
     }
 
     /// The state of the request body on an HTTP/2 connection.
     pub(crate) fn upload(&self) -> Option<&Upload> {
-        self.wire.upload()
+        self.transport.upload()
     }
 
     /// Begins to send a request.
     pub(crate) fn start(&mut self, head: &RequestHead<'_>, body: ClientBody) -> Result<(), Rejection> {
         self.path = Some(PathHash::of(head.request.uri().path()));
-        let started = self.wire.start(head, body, self.group.upstream.tls.is_some());
+        let started = self.transport.start(head, body, self.group.upstream.tls.is_some());
         started.ok_or(Rejection::Internal { why: "the endpoint's host is not a valid URI authority" })
     }
 
@@ -109,32 +106,33 @@ impl PooledConnection {
         cx: &mut Context<'_>,
         on_interim: impl FnMut(Parts),
     ) -> Poll<Result<ResponseHead, SendError>> {
-        self.wire.poll_head(cx, on_interim)
+        self.transport.poll_head(cx, on_interim)
     }
 
     /// Ready once `deadline` has passed.
     pub(crate) fn poll_until(&mut self, deadline: Instant, cx: &mut Context<'_>) -> Poll<()> {
-        self.wire.poll_until(deadline, cx)
+        self.transport.poll_until(deadline, cx)
     }
 
     /// After a 101 response: the stream, and the first bytes of the new protocol. `None` for HTTP/2.
     pub(crate) fn take_upgraded(&mut self) -> Option<(Box<dyn Stream>, Bytes)> {
-        let Transport::Http1(connection) = std::mem::replace(&mut self.wire, Transport::Upgraded) else {
+        let Transport::Http1(connection) = std::mem::replace(&mut self.transport, Transport::Upgraded) else {
             return None;
         };
         Some(connection.client.into_upgraded())
     }
 
-    /// Moves an HTTP/1.1 connection from `connections_max` to `long_lived_max`. If the owner has no share left
-    /// there, the connection stays where it is.
+    /// Moves an HTTP/1.1 connection from `connections_max` to `long_lived_max`. If the owner has no share
+    /// left there, the connection stays where it is.
     ///
     /// # Errors
     /// [`Rejection::Overloaded`] if it stays, and less than a quarter of `connections_max` is free.
     pub fn make_long_lived(&mut self, owner: &Owner) -> Result<(), Rejection> {
         self.is_stream = true;
-        if matches!(self.wire, Transport::Http2(_)) {
+        if matches!(self.transport, Transport::Http2(_)) {
             return Ok(());
         }
+
         if let Some(permit) = self.group.long_lived.try_acquire(owner) {
             self.slot = Slot::LongLived { _permit: Box::new(permit) };
         } else if self.group.permits.available_permits() < self.group.connections_max() / 4 {
@@ -145,14 +143,13 @@ impl PooledConnection {
 
     /// The client disconnected before the response.
     fn on_client_abort(&self, waited: Duration) {
-        if let Some(path) = self.path.filter(|_| !self.is_reported) {
-            self.group.endpoints.record_abandoned(
-                self.address(),
-                path,
-                waited,
-                self.group.world.clock.boot(),
-            );
+        if self.is_reported {
+            return;
         }
+        let Some(path) = self.path else { return };
+
+        let now = self.group.world.clock.boot();
+        self.group.endpoints.record_abandoned(self.address(), path, waited, now);
     }
 
     /// Whether a response timeout is due to the endpoint rather than to the request.
@@ -169,7 +166,7 @@ impl PooledConnection {
     /// Records the response head. A failure status counts against the endpoint immediately.
     pub fn on_response(&mut self, head: &ResponseHead, waited: Duration) {
         self.waited_us = NonZeroU32::new(u32::try_from(waited.as_micros()).unwrap_or(u32::MAX).max(1));
-        self.load.is_answered();
+        self.load.on_response();
         if head.is_failure() {
             self.report(Outcome::Failed);
         }
@@ -187,15 +184,13 @@ impl PooledConnection {
 
     /// Reports the outcome, at most once per request.
     fn report(&mut self, outcome: Outcome) {
-        if !std::mem::replace(&mut self.is_reported, true) {
-            self.group.endpoints.record_request(
-                self.load.address(),
-                self.path,
-                outcome,
-                self.waited_us,
-                self.group.world.clock.boot(),
-            );
+        if self.is_reported {
+            return;
         }
+        self.is_reported = true;
+
+        let now = self.group.world.clock.boot();
+        self.group.endpoints.record_request(self.load.address(), self.path, outcome, self.waited_us, now);
     }
 
     /// Returns an unused connection to the pool.
@@ -207,12 +202,19 @@ impl PooledConnection {
     /// Returns the connection to the pool after a complete exchange, or closes it if it cannot be reused.
     pub fn release(mut self) {
         self.report(Outcome::Good);
-        let Self { wire, group, load, is_stream, slot, .. } = self;
-        let Transport::Http1(mut link) = wire else { return };
+
+        let Self { transport, group, load, is_stream, slot, .. } = self;
+        let Transport::Http1(mut connection) = transport else { return };
         let now = Instant::now();
-        if link.client.finish() && now < link.retires {
+        if connection.client.finish() && now < connection.retires_at {
             let mut idle = group.idle.lock();
-            idle.push_back(Idle { link, address: load.address().id, since: now, follows_stream: is_stream });
+            idle.push_back(Idle {
+                connection,
+                address: load.address().id,
+                since: now,
+                follows_stream: is_stream,
+            });
+            // Free the permit first, or `make_room` would count this connection as both busy and idle.
             drop(slot);
             group.make_room(&mut idle);
         }
@@ -228,30 +230,38 @@ impl Body for PooledConnection {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        Pin::new(&mut self.wire).poll_frame(cx)
+        Pin::new(&mut self.transport).poll_frame(cx)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.wire.is_end_stream()
+        self.transport.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.wire.size_hint()
+        self.transport.size_hint()
     }
 }
 
 /// Guards the wait for a response head. If it is dropped with an `end`, the client has disconnected.
 pub struct ResponseWait<'w> {
-    pub lease: &'w mut PooledConnection,
+    pub connection: &'w mut PooledConnection,
     /// A client that disconnects before the end of its request does not count against the endpoint.
     pub end: Option<&'w RequestEnd>,
     pub since: Instant,
 }
 
+impl ResponseWait<'_> {
+    /// Ends the wait without recording a disconnect.
+    #[inline]
+    pub fn finish(mut self) {
+        self.end = None;
+    }
+}
+
 impl Drop for ResponseWait<'_> {
     fn drop(&mut self) {
         if self.end.is_some_and(|end| end.result() == Some(Ok(()))) {
-            self.lease.on_client_abort(self.since.elapsed());
+            self.connection.on_client_abort(self.since.elapsed());
         }
     }
 }

@@ -23,7 +23,7 @@ use crate::upstream::response_head::ResponseHead;
 pub(super) struct Http1Connection {
     pub client: Http1Client,
     /// When it reaches `connection_age_max`. Replacing old connections picks up DNS changes.
-    pub retires: Instant,
+    pub retires_at: Instant,
     /// Serves the response timeouts of all its requests.
     pub timer: LazyTimer,
 }
@@ -34,6 +34,19 @@ pub(super) enum Transport {
     Http2(Box<Http2Stream>),
     /// The connection has become a tunnel.
     Upgraded,
+}
+
+/// A connection or stream that is ready for a request.
+pub(super) struct Acquired {
+    pub transport: Transport,
+    /// Whether the connection served another request before.
+    pub is_reused: bool,
+}
+
+impl From<Http2Stream> for Acquired {
+    fn from(stream: Http2Stream) -> Self {
+        Self { is_reused: stream.reused, transport: Transport::Http2(Box::new(stream)) }
+    }
 }
 
 /// Why there is no response head.
@@ -152,8 +165,8 @@ fn is_reset(error: &hyper::Error) -> bool {
     while let Some(error) = source {
         if let Some(stream) = error.downcast_ref::<h2::Error>() {
             // GOAWAY names the last stream that was processed. Later streams fail with it as their error.
-            let unseen = stream.reason() == Some(h2::Reason::REFUSED_STREAM) || stream.is_go_away();
-            return (unseen && stream.is_remote()) || stream.get_io().is_some_and(is_disconnect);
+            let is_unprocessed = stream.reason() == Some(h2::Reason::REFUSED_STREAM) || stream.is_go_away();
+            return (is_unprocessed && stream.is_remote()) || stream.get_io().is_some_and(is_disconnect);
         }
         if let Some(io) = error.downcast_ref::<io::Error>() {
             return is_disconnect(io);
