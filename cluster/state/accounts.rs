@@ -147,6 +147,7 @@ impl Accounts {
 
     /// Returns an up-to-date copy of an account, or a new account. [`Accounts::save`] stores it.
     fn open(&self, quota: &AccountQuota, id: AccountId, label: Option<&Label>) -> Account {
+        // A change of the billing anchor can give the period other bounds than those in the ID.
         let tenant = quota.overrides.of(id.key.tenant);
         let period = tenant.bounds(id.period);
         let has_ended = period.has_ended_by(self.calendar.minute);
@@ -169,7 +170,7 @@ impl Accounts {
         if !has_ended {
             let terms = quota.terms(id.key, tenant);
             if self.has_billing && !quota.is_concurrency() {
-                account.end_terms(&terms, self.calendar.minute);
+                account.archive_terms_if_changed(&terms, self.calendar.minute);
             }
             account.set_terms(terms);
         }
@@ -210,6 +211,7 @@ impl Accounts {
         }
 
         if let Some(constraint) = details.constraint {
+            // Holders watch this version to notice new constraints without reading every account.
             self.constrained_version = self.constrained_version.max(constraint.version);
         }
 
@@ -340,7 +342,7 @@ impl State {
 
         if has_billing && !accounts.has_billing {
             accounts.has_billing = true;
-            accounts.order_grants();
+            accounts.backfill_granted_before();
         }
         if has_large_draws {
             accounts.large_draws_from.get_or_insert(accounts.calendar.minute.saturating_add(1));
@@ -350,6 +352,7 @@ impl State {
 
     /// Applies the account commands of one log entry, and returns one outcome per command.
     pub(super) fn change_accounts(&mut self, index: u64, change: &AccountsChange) -> Vec<AccountOutcome> {
+        // Version 0 means that no quota has ever needed accounts.
         if self.accounts().version == 0 {
             return change.commands.iter().map(outcome_without_quotas).collect();
         }
@@ -376,6 +379,7 @@ impl State {
             outcomes.push(outcome);
         }
 
+        // Reports and a new minute can both settle a period.
         let settled_before = accounts.settled_until();
         accounts.settle_periods();
 

@@ -159,11 +159,11 @@ impl Holder {
         if is_new_minute || has_new_constraint {
             self.scan.request();
         }
-        self.scan.set_back(self.accounts.calendar().unwrap_or(0));
+        self.scan.clamp_to_calendar(self.accounts.calendar().unwrap_or(0));
 
-        self.expire_slots(now);
+        self.drop_slots_if_expired(now);
         self.follow_ledger(now);
-        self.waiters.recheck_all();
+        self.waiters.schedule_recheck_of_all();
         old
     }
 
@@ -172,7 +172,7 @@ impl Holder {
     pub fn set_view_lease(&mut self, until: BootNs) {
         if until > self.view_until {
             self.view_until = until;
-            self.waiters.recheck_unready();
+            self.waiters.schedule_recheck_of_unready();
         }
     }
 
@@ -254,7 +254,7 @@ impl Holder {
 
     /// Drops this node's slots if they have expired. Must precede every use of a slot, because the ledger
     /// gives the slots to other nodes soon after they expire here.
-    fn expire_slots(&mut self, now: BootNs) {
+    fn drop_slots_if_expired(&mut self, now: BootNs) {
         if self.slots_until.is_some_and(|until| until <= now) {
             self.slots_until = None;
             self.slot_epoch += 1;

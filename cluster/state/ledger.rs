@@ -19,6 +19,8 @@
 //! | `sweep` | drops buckets, sessions and tables that are no longer needed |
 //! | `shadow` | a copy of a bucket for the leader's dry run |
 //!
+//! `holds(Rule::…)` is always true outside tests, which disable one rule at a time to show that it is needed.
+//!
 //! Extension points: settlements and refunds belong between report and grant, with their accounts beside a
 //! bucket's leases. A calendar window is another kind of limit, whose window opens in `Bucket::advance` once
 //! no lease is left.
@@ -272,7 +274,7 @@ impl Ledger {
     /// As [`Ledger::open`], but also beyond the cap on a quota's keys, and for a removed quota.
     fn open_uncapped(&mut self, key: Key, tally: &mut Tally) -> Option<Bucket> {
         if let Some(stored) = self.pages.get(&key) {
-            let mut bucket = self.share_groups.renewed(stored);
+            let mut bucket = self.share_groups.with_current_expiries(stored);
             if holds(Rule::RefillBeforeReport) {
                 self.tables.advance(key, &mut bucket, self.cluster_time, tally);
             }
@@ -284,7 +286,7 @@ impl Ledger {
         }
 
         let bucket = self.new_bucket(key, self.cluster_time)?;
-        // An inherited lease has taken a lease ID.
+        // A new bucket has a lease only if it inherited one, which has taken the next lease ID.
         self.next_lid += bucket.leases.len() as u64;
         tally.opened += i128::from(bucket.total());
         self.census.add(key);
@@ -313,7 +315,7 @@ impl Ledger {
     pub(crate) fn peek(&self, key: Key, to: ClusterTime) -> Option<Bucket> {
         match self.pages.get(&key) {
             Some(stored) => {
-                let mut bucket = self.share_groups.renewed(stored);
+                let mut bucket = self.share_groups.with_current_expiries(stored);
                 self.tables.advance(key, &mut bucket, to, &mut Tally::default());
                 Some(bucket)
             }
@@ -369,7 +371,7 @@ impl Ledger {
             assert!(has_expiry, "I13: the expiry of every rate share is known: {stored:?}");
         }
 
-        let mut bucket = self.share_groups.renewed(stored);
+        let mut bucket = self.share_groups.with_current_expiries(stored);
         let limit = self.tables.advance(key, &mut bucket, self.cluster_time, &mut Tally::default());
         bucket.verify(limit.as_ref());
         for lease in &bucket.leases {

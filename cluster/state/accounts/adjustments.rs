@@ -50,9 +50,11 @@ impl Accounts {
             entry.id = Some(adjustment.id.clone());
             entry.granted_before = account.details().topped_up();
             if is_reset {
+                // A reset is booked as a grant, but must not reduce the overage as a top-up does.
                 account.freeze_overage();
             }
             if is_reset || is_prepaid_credit {
+                // The `notify_at` thresholds now refer to the refilled balance.
                 self.restart_thresholds(quota, id, &mut account);
             }
         }
@@ -110,8 +112,9 @@ impl Accounts {
             return Err(AdjustError::Expired);
         }
 
+        // Nodes may already have spent their leases, so leased amounts cannot be taken back.
         let amount = self.unspent_of_grant(&receipt, Leases::CountAsSpent);
-        self.change_granted(account, account, |granted| granted - amount);
+        self.change_granted(account, |granted| granted - amount);
 
         // Each newer grant records the sum of the grants before it, which has just shrunk.
         let granted_with_this = receipt.entry.granted_before + receipt.amount;
@@ -127,8 +130,18 @@ impl Accounts {
         Ok(Adjusted { account, amount, is_repeat: false })
     }
 
+    /// Changes the sum of an account's grants, if the account exists.
+    fn change_granted(&mut self, id: AccountId, change: impl FnOnce(u64) -> u64) {
+        self.change_granted_or_create(id, id, change);
+    }
+
     /// Changes the sum of an account's grants. If the account is new, it gets the label of `label_from`.
-    fn change_granted(&mut self, id: AccountId, label_from: AccountId, change: impl FnOnce(u64) -> u64) {
+    fn change_granted_or_create(
+        &mut self,
+        id: AccountId,
+        label_from: AccountId,
+        change: impl FnOnce(u64) -> u64,
+    ) {
         let Some(quota) = self.quotas.get(id.key.limit) else { return };
         let Some(labeled) = self.store.get(label_from) else { return };
 
@@ -148,6 +161,7 @@ impl Accounts {
             let future = receipt.account;
             let Some(period) = self.period_of(future.key, 0) else { continue };
             let current = AccountId { key: future.key, period };
+            // A voided part of the grant does not move.
             let amount = receipt.net().min(self.topped_up(future));
 
             // The grant becomes the newest one of the current account.
@@ -155,15 +169,15 @@ impl Accounts {
             receipt.applied_at = minute;
             receipt.entry.granted_before = self.topped_up(current);
 
-            self.change_granted(current, future, |granted| granted.saturating_add(amount));
-            self.change_granted(future, future, |granted| granted - amount);
+            self.change_granted_or_create(current, future, |granted| granted.saturating_add(amount));
+            self.change_granted(future, |granted| granted - amount);
             self.receipts.insert(id, receipt);
         }
     }
 
     /// Fills in `granted_before` for the grants from before protocol 6. The receipts of an account's oldest
     /// grants may have expired, so this counts down from the account's total, newest grant first.
-    pub(super) fn order_grants(&mut self) {
+    pub(super) fn backfill_granted_before(&mut self) {
         let mut totals = BTreeMap::new();
         for (id, mut receipt) in self.receipts.grants_where(|_| true).into_iter().rev() {
             let total = totals.entry(receipt.account).or_insert_with(|| self.topped_up(receipt.account));

@@ -90,6 +90,8 @@ impl AccountQuota {
             moves.push(moved);
         }
 
+        // A moved period can be longer than a regular one. The sweep keeps crashed holders and removed quotas
+        // for the length of the longest period.
         self.history.moved_length_max = self.history.moved_length_max.max(end - id.start());
     }
 
@@ -106,7 +108,8 @@ impl AccountQuota {
             while let Some(moved) = tenant.billing.moves.pop_if(|moved| is_later(moved)) {
                 tenant.cycle = moved.cycle_before;
             }
-            self.change_cycle(&mut tenant, latest_cycle, minute, false);
+            let is_unused = false;
+            self.change_cycle(&mut tenant, latest_cycle, minute, is_unused);
             self.overrides.set(hash, tenant);
         }
     }

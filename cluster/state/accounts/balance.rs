@@ -145,6 +145,8 @@ impl Accounts {
 
         let used = account.map_or(0, |account| account.used);
         let limit_with_grants = i128::from(limit) + i128::from(details.granted);
+        // `free` can be leased now. `remaining` also includes the leases and draws that live holders could
+        // return.
         let unspent = limit_with_grants - i128::from(used) - i128::from(counted_loss);
         let free = unspent - i128::from(leased) - i128::from(draws.set_aside(counted_holders));
         let remaining = unspent - i128::from(draws.set_aside(counted_crashes));

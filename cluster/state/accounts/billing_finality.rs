@@ -57,7 +57,7 @@ impl Accounts {
     }
 
     /// Whether a live holder can still report to the account.
-    pub(super) fn is_open_for(&self, id: AccountId, holder: HolderId) -> bool {
+    pub(super) fn accepts_reports_from(&self, id: AccountId, holder: HolderId) -> bool {
         !self.is_settled(id) || self.has_open_requests(id, holder)
     }
 

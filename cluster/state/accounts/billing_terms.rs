@@ -71,8 +71,9 @@ impl Account {
         }
     }
 
-    /// Remembers the current terms, if `new` replaces them.
-    pub(super) fn end_terms(&mut self, new: &Terms, until: Minute) {
+    /// Adds the current terms and the bill so far to `earlier_terms`, if `new` differs. It does not set
+    /// `new`.
+    pub(super) fn archive_terms_if_changed(&mut self, new: &Terms, until: Minute) {
         let terms = self.terms();
         // Accounts from before protocol 6 lack their plan, so filling it in is not a change of terms.
         let new_without_plan = Terms { plan: None, ..*new };

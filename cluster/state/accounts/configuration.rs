@@ -38,6 +38,7 @@ impl State {
             return;
         }
 
+        // No node has admitted a request by a quota that the accounts do not have yet.
         let unused_quotas: Vec<LimitId> =
             quotas.keys().copied().filter(|id| !self.accounts().has_quota(*id)).collect();
         let has_new_quota = self.accounts_mut().set_quotas(&quotas);
@@ -162,7 +163,8 @@ impl Accounts {
         let obsolete: Vec<u64> = stored.filter(|hash| !retained.contains(hash)).collect();
 
         for hash in obsolete {
-            self.set_override(id, hash, EffectiveTenant::default(), false);
+            let is_quota_unused = false;
+            self.set_override(id, hash, EffectiveTenant::default(), is_quota_unused);
         }
     }
 
@@ -185,6 +187,7 @@ impl Accounts {
     /// Applies the plan, the limit and the billing anchor of the tenant with this hash to one quota.
     fn set_override(&mut self, id: LimitId, hash: u64, tenant: EffectiveTenant<'_>, is_quota_unused: bool) {
         let minute = self.calendar.minute;
+        // The tenant's key in a quota that is keyed by tenant alone.
         let key = Key { limit: id, tenant: hash, value: hash };
         let current_period = self.bounds_at(key, minute);
         let Some(quota) = self.quotas.get_mut(id) else { return };
@@ -211,6 +214,7 @@ impl Accounts {
             }
 
             if new.cycle != old.cycle {
+                // `held` counts the tenant's accounts with keys of several parts, in all quotas.
                 let has_accounts = self.store.of_key(key).next().is_some()
                     || self.store.shares().held(hash) > 0
                     || (quota.definition.is_fixed_window()

@@ -304,6 +304,8 @@ impl Accounts {
         let remaining = self.balance(quota, id, account).remaining;
 
         if let Some(shortfall) = events.shortfall {
+            // The recorded rejection is obsolete if the request would fit now, or if the key has spent so
+            // much since that the request was merely too large.
             let would_fit_now = remaining >= i128::from(shortfall.amount);
             let spent_since = i128::from(shortfall.remaining) - remaining;
             let total = account.limit_with_grants() - i128::from(events.baseline);
@@ -317,7 +319,7 @@ impl Accounts {
     }
 
     /// Makes the event of a final account due, or withdraws it if the quota no longer wants it.
-    pub(super) fn announce_final(quota: &AccountQuota, account: &mut Account) {
+    pub(super) fn update_final_event(quota: &AccountQuota, account: &mut Account) {
         match (account.billing().events.finalized, quota.definition.notify_final) {
             (EventState::Idle, true) => account.billing_mut().events.finalized = EventState::Due,
             (EventState::Due, false) => account.billing_mut().events.finalized = EventState::Idle,

@@ -11,6 +11,7 @@ use super::ids::HolderId;
 use super::quotas::AccountQuota;
 
 impl Accounts {
+    /// Applies the next report of a live holder. Ignores a duplicate, and a report from another node.
     pub(super) fn apply_report(&mut self, report: &Report, protocol: u16) {
         let minute = self.calendar.minute;
         let Some(holder) = self.holders.get_mut(report.holder) else { return };
@@ -48,7 +49,7 @@ impl Accounts {
     fn apply_item(&mut self, holder: HolderId, item: &ReportItem) {
         let id = item.account;
         let Some(quota) = self.quotas.get(id.key.limit) else { return };
-        if !self.is_open_for(id, holder) {
+        if !self.accepts_reports_from(id, holder) {
             return;
         }
         if quota.definition.is_fixed_window() && self.has_window_expired(id) {
@@ -123,6 +124,8 @@ impl Accounts {
     ) -> Demand {
         let balance = self.balance(quota, item.account, account);
         let free = clamp_to_u64(balance.free);
+        // A lease that admits not even the smallest waiting request would only be withheld from other
+        // holders.
         if free < item.needed_min {
             return Demand::Unmet;
         }

@@ -81,6 +81,7 @@ impl Store {
         tenant: u64,
         after: Option<AccountId>,
     ) -> Box<dyn Iterator<Item = &(AccountId, Account)> + Send + '_> {
+        // `shares` counts only the accounts whose keys have several parts.
         if self.shares.held(tenant) > 0 {
             return Box::new(self.after(after).filter(move |(id, _)| id.key.tenant == tenant));
         }

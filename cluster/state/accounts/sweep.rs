@@ -1,5 +1,7 @@
-//! Incremental cleanup. Each log entry visits a few accounts: it drops expired ones, and brings the others up
-//! to date. A complete pass allows crashed holders and removed quotas to be forgotten.
+//! Incremental cleanup. An entry that has account commands, or changes the calendar or the configuration,
+//! visits some accounts: it drops expired ones, and brings the others up to date. So does a tenant change, if
+//! a calendar quota has a key with several parts. A complete pass allows crashed holders and removed quotas
+//! to be forgotten.
 
 use config::period::PeriodKind;
 use serde::{Deserialize, Serialize};
@@ -62,7 +64,7 @@ impl Accounts {
 
         // This precedes the check for expiry, because a due webhook extends the retention.
         if self.is_final(id) {
-            Self::announce_final(quota, &mut account);
+            Self::update_final_event(quota, &mut account);
         }
 
         if self.has_expired(quota, id, &account) {
@@ -93,6 +95,7 @@ impl Accounts {
 
         match quota.bounds(id).end() {
             Some(end) => {
+                // An undelivered webhook for the final bill extends the retention, unless room is short.
                 let waits_for_webhook =
                     account.billing().events.is_final_due() && !self.store.shares().is_half_full();
                 let grace = if waits_for_webhook { UNANNOUNCED_RETENTION } else { 0 };
@@ -164,6 +167,7 @@ impl Accounts {
         let now = self.now;
 
         self.holders.remove_if(|holder| {
+            // A crashed holder's slots count until they expire, because a removed node may still be running.
             if !holder.has_crashed || holder.holds_slots_at(now) {
                 return false;
             }

@@ -152,6 +152,7 @@ impl Accounts {
         items: impl Iterator<Item = ReportItem>,
     ) -> Option<UsageRow> {
         let quota = self.quotas.get(id.key.limit)?;
+        // The items are booked in a copy that is never saved.
         let mut account = self.open(quota, id, None);
         for item in items {
             self.book(quota, &mut account, &item);

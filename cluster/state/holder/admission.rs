@@ -132,6 +132,8 @@ impl Context<'_> {
             };
             ticket.funding = Funding::Reserved;
             ticket.status.reserve(charge.amount);
+            // With `deny`, the exchange must end if its slot expires, because another node may then get the
+            // slot.
             ticket.is_revocable =
                 position.is_slots && !charge.is_shadow && position.quota.on_quorum_loss == OnQuorumLoss::Deny;
 

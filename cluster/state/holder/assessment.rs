@@ -94,6 +94,10 @@ impl<'a> Context<'a> {
         assessments
     }
 
+    /// Assesses one charge against the current account of its key.
+    ///
+    /// `arrival` is the request's place among the waiting requests. It is `None` if the node has no room for
+    /// another waiting request, so a charge that would have to wait is rejected as `Overloaded`.
     #[inline]
     pub(super) fn assess_charge(
         &self,
@@ -114,6 +118,7 @@ impl<'a> Context<'a> {
                 Check::Rejected(RejectionReason::KeysFull)
             }
             Some(position) if self.is_ready => self.check_balance(position, cell, charge, arrival),
+            // The node may not admit yet, or its replica lacks the quota or the calendar.
             _ => self.wait_until_ready(charge, arrival),
         };
 
@@ -180,7 +185,7 @@ impl<'a> Context<'a> {
         }
         match long_wait_recheck_at {
             Some(recheck_at) => Check::Blocked(recheck_at),
-            None => self.wait_for_lease(position, cell, charge, arrival),
+            None => self.block_or_reject(position, cell, charge, arrival),
         }
     }
 
@@ -197,7 +202,8 @@ impl<'a> Context<'a> {
     }
 
     /// Blocks a charge that needs a lease, or rejects it once further waiting cannot help.
-    fn wait_for_lease(
+    /// `arrival` is `None` if the node has no room for another waiting request.
+    fn block_or_reject(
         &self,
         position: &Position<'_>,
         cell: Option<&Cell>,
@@ -221,6 +227,7 @@ impl<'a> Context<'a> {
         // arrive.
         let available = cell.map_or(0, |cell| cell.available);
         let is_obtainable = self.is_obtainable(position, available, charge.amount);
+        // Other nodes return their spare leases when they see the constraint, which takes a moment.
         let constrained_since = cell.and_then(|cell| cell.constrained_since);
         let is_recall_over = constrained_since.is_some_and(|since| self.now.since(since) >= ns(RECALL_TIME));
         let may_get_lease = is_obtainable || !is_recall_over;
@@ -250,6 +257,7 @@ impl<'a> Context<'a> {
     }
 
     /// Lets a charge wait while this node cannot admit, for example before it has registered.
+    /// `arrival` is `None` if the node has no room for another waiting request.
     fn wait_until_ready(&self, charge: &Charge, arrival: Option<Arrival>) -> Check {
         let Some(arrival) = arrival else { return Check::Rejected(RejectionReason::Overloaded) };
         if self.is_draining || self.has_no_quorum {

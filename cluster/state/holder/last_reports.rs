@@ -75,6 +75,7 @@ fn last_item(id: AccountId, cell: &Cell) -> ReportItem {
     ReportItem {
         label: cell.label.clone(),
         lost: cell.unreported.lost.saturating_add(open),
+        // While no request waits, this field carries `ReportItem::rejected`.
         needed_min: cell.rejected,
         ..cell.unreported.to_item(id)
     }
@@ -155,7 +156,7 @@ impl Holder {
             // The holder may spend its leases again only when the removal is on disk.
             Checkpoint::Removing(write) if self.cells.journal.written() >= write => {
                 self.checkpoint = Checkpoint::Absent;
-                self.waiters.recheck_unready();
+                self.waiters.schedule_recheck_of_unready();
             }
             _ => {}
         }

@@ -82,6 +82,7 @@ impl<'a> Context<'a> {
             status.remaining = position.balance.limit.saturating_sub(in_use);
             check_slot(share, in_use)
         } else {
+            // The replica lacks what the local share has paid, so the response headers subtract it.
             status.reserve(cells.journal.get(position.id).map_or(0, |usage| usage.spent));
             check_amount(cells, request, charge, &position, share)
         };
@@ -124,6 +125,7 @@ impl<'a> Context<'a> {
 
         let calendar = self.accounts.calendar().unwrap_or(0);
         if cells.journal.get(id).is_none() {
+            // Fixed windows are never listed, so they need no label.
             let label = if position.quota.is_fixed_window() { None } else { Some((request.label)(index)) };
             cells.journal.open(position, fit.share, Owner::of(request.tenant, id.key), label, calendar);
         }

@@ -30,7 +30,7 @@ impl<'a> Context<'a> {
             return;
         }
 
-        let needs_credit = own.is_exhausted() || self.lacks_stranded_amount(cells, own, charge);
+        let needs_credit = own.is_exhausted() || self.is_blocked_by_unreachable_nodes(cells, own, charge);
         if !needs_credit {
             return;
         }
@@ -45,7 +45,7 @@ impl<'a> Context<'a> {
 
     /// Whether the charge's own quota cannot pay only because other nodes are unreachable. That must not cut
     /// off a customer who has credit.
-    fn lacks_stranded_amount(&self, cells: &Cells, own: &Assessment<'_>, charge: &Charge) -> bool {
+    fn is_blocked_by_unreachable_nodes(&self, cells: &Cells, own: &Assessment<'_>, charge: &Charge) -> bool {
         let Some(position) = &own.position else { return false };
         let lacks_amount = matches!(
             own.check,
@@ -73,6 +73,7 @@ impl<'a> Context<'a> {
             }
 
             let cell = cells.get(position.id);
+            // Only an account that cannot pay the charge records a rejection.
             if remaining(&position, cell) >= charge.amount.into() {
                 continue;
             }

@@ -80,6 +80,7 @@ impl Context<'_> {
         if has_earlier_here {
             return true;
         }
+        // A reported queue keeps its account constrained, so an unconstrained account has none.
         if !position.balance.is_constrained {
             return false;
         }

@@ -90,6 +90,7 @@ impl Holder {
             self.reporter.first_sent_at = now;
         }
         let commands = self.reporter.outbox.send_due(now);
+        // Urgent cells that are still queued must wait, so further urgent cells need not trigger a poll.
         self.reporter.is_report_deferred = self.cells.queue().has_immediate();
 
         self.needs_poll = false;
@@ -124,11 +125,13 @@ impl Holder {
     }
 
     fn next_poll_at(&self, now: BootNs) -> Option<BootNs> {
+        // Version 0 means that no quota has ever needed accounts.
         if self.accounts.version() == 0 && self.waiters.is_empty() {
             return None;
         }
 
         let interval = if self.waiters.is_empty() { POLL_INTERVAL } else { POLL_INTERVAL_WHILE_WAITING };
+        // The pause between two scans grows with the number of cells.
         let mut poll_at = now.plus(interval).min(self.scan.due_at(self.cells.count()));
         if let Some(slots_until) = self.slots_until {
             poll_at = poll_at.min(slots_until);
@@ -162,6 +165,8 @@ impl Holder {
 
     /// The command to add to the outbox now, if any.
     fn next_command(&mut self, now: BootNs) -> Option<AccountCommand> {
+        // After a crash, the next process sends the checkpoint's reports. A new report would take one of
+        // their sequence numbers.
         if self.reporter.is_deregistered || self.checkpoint != Checkpoint::Absent {
             return None;
         }
@@ -241,7 +246,7 @@ impl Holder {
         // A new synced version lets the ledger release what it has set aside for this node's draws, so all of
         // them must have been reported. Every draw puts its cell into the queue, unless the cell is in a
         // pending report.
-        let has_reported_all_draws = self.cells.queue().is_empty() && !self.has_withheld_draws();
+        let has_reported_all_draws = self.cells.queue().is_empty() && !self.has_unreportable_draws();
         let synced_version =
             if has_reported_all_draws { self.accounts.version() } else { record.synced_version };
 
@@ -281,7 +286,7 @@ impl Holder {
 
     /// Whether an account that may be constrained has draws that cannot be reported yet, because its cell is
     /// in a pending report.
-    fn has_withheld_draws(&self) -> bool {
+    fn has_unreportable_draws(&self) -> bool {
         for item in self.reporter.outbox.reports().flat_map(|report| &report.items) {
             let id = item.account;
             let has_draws = self.cells.get(id).is_some_and(|cell| cell.unreported.drawn > 0);
@@ -337,7 +342,7 @@ impl Holder {
                 while let Some((report, first_sent_at)) = self.reporter.outbox.pop_applied(seq) {
                     self.on_report_applied(now, &report, first_sent_at);
                     // The next report must not extend slots that have expired in between.
-                    self.expire_slots(now);
+                    self.drop_slots_if_expired(now);
                 }
             }
             // The last report has been applied.
@@ -375,7 +380,7 @@ impl Holder {
             if !cell.is_slots && self.accounts.has_account(item.account) {
                 cell.label = None;
             }
-            self.waiters.recheck(item.account);
+            self.waiters.schedule_recheck(item.account);
         }
     }
 }

@@ -108,7 +108,7 @@ impl<'a> Context<'a> {
 
     /// Updates whether the cell's period has ended, and whether the cell still keeps this node from reporting
     /// the period as settled. Until the node does that, no account of the period becomes final.
-    fn follow_period(&self, id: AccountId, position: Option<&Position<'_>>, cells: &mut Cells) {
+    fn update_period_end(&self, id: AccountId, position: Option<&Position<'_>>, cells: &mut Cells) {
         if !self.accounts.has_billing() {
             return;
         }
@@ -198,7 +198,7 @@ impl Scan {
     }
 
     /// Has an effect only if the calendar was set back to `minute`.
-    pub fn set_back(&mut self, minute: Minute) {
+    pub fn clamp_to_calendar(&mut self, minute: Minute) {
         self.minute = self.minute.min(minute);
         self.reviewed_until = self.reviewed_until.min(minute);
     }
@@ -252,9 +252,10 @@ impl Holder {
         let (context, cells, _) = self.split(now);
         let is_crowded = cells.is_crowded();
         let position = context.current_position(id);
-        context.follow_period(id, position.as_ref(), cells);
+        context.update_period_end(id, position.as_ref(), cells);
 
         let Some((cell, queue)) = cells.get_mut(id) else { return };
+        // Blocked requests use this time to give the other nodes a moment to return their leases.
         let is_constrained = position.is_some_and(|position| position.balance.is_constrained);
         cell.constrained_since =
             if is_constrained { Some(cell.constrained_since.unwrap_or(now)) } else { None };
@@ -295,7 +296,8 @@ impl Holder {
         }
     }
 
-    /// Begins a scan, and drops the counters of removed quotas.
+    /// Begins a scan, and drops the counters of the quotas that the ledger has forgotten. The ledger keeps a
+    /// removed quota until its accounts have expired.
     fn start_scan(&mut self, now: BootNs) {
         self.scan.is_requested = false;
         self.scan.started_at = now;

@@ -20,6 +20,7 @@ impl Holder {
             return;
         }
 
+        // The checkpoint on disk counts this reservation as lost, so it must be saved again.
         if let Checkpoint::Saved { is_outdated, .. } = &mut self.checkpoint {
             *is_outdated = true;
         }
@@ -91,7 +92,7 @@ impl Holder {
         }
 
         if cell.is_contended() {
-            self.waiters.recheck(id);
+            self.waiters.schedule_recheck(id);
         }
         self.request_poll_if_due();
     }

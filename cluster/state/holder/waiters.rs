@@ -100,17 +100,17 @@ impl Waiters {
         self.contended.iter().copied().collect()
     }
 
-    pub fn recheck(&mut self, id: AccountId) {
+    pub fn schedule_recheck(&mut self, id: AccountId) {
         self.due.insert(id);
     }
 
-    pub fn recheck_unready(&mut self) {
+    pub fn schedule_recheck_of_unready(&mut self) {
         self.is_unready_due = !self.unready.is_empty();
     }
 
-    pub fn recheck_all(&mut self) {
+    pub fn schedule_recheck_of_all(&mut self) {
         self.due.extend(&self.contended);
-        self.recheck_unready();
+        self.schedule_recheck_of_unready();
     }
 
     /// Records what a waiter waits for.
@@ -296,12 +296,13 @@ impl Holder {
 
     /// Checks the waiting requests whose situation has changed.
     pub fn serve(&mut self, now: BootNs) {
-        self.expire_slots(now);
+        self.drop_slots_if_expired(now);
         if !self.has_waiters_to_serve() {
             return;
         }
 
         let mut to_review = std::mem::take(&mut self.waiters.due);
+        // Serving a request adds its other accounts to `to_review`, so the loop runs over a copy.
         for account in to_review.clone() {
             self.serve_blocked(now, account, &mut to_review);
             self.serve_queued(now, account, &mut to_review);
@@ -393,7 +394,7 @@ impl Holder {
         if let Some(account) = queued_in
             && self.waiters.queued.get(&id) != Some(&account)
         {
-            self.waiters.recheck(account);
+            self.waiters.schedule_recheck(account);
         }
     }
 

@@ -100,6 +100,7 @@ impl BatchQueue {
     /// Takes the batches for one entry. `is_in_flight` is whether an entry in flight changes a key's bucket.
     pub fn take(&mut self, is_in_flight: impl Fn(Key) -> bool) -> Vec<QueuedBatch> {
         let mut taken = self.take_unblocked(is_in_flight);
+        // If every batch must wait, the queue is not due until an entry completes or a batch arrives.
         self.is_blocked = taken.is_empty();
 
         // Sessions without waiters go first, so that the tokens they return are available to the others. The

@@ -107,6 +107,8 @@ impl<'a> Sizing<'a> {
         let stamp = self.stamp;
         let shadow = self.shadow(item.key)?;
 
+        // Without a lease ID, `spent` carries the tokens that a node of protocols 2 to 8 returns from its
+        // allowance.
         let returns_allowance = item.lid.is_none() && item.spent > 0;
         if returns_allowance {
             shadow.add(item.spent);
@@ -152,6 +154,7 @@ impl<'a> Sizing<'a> {
         let Some(Some(shadow)) = self.shadows.get_mut(&item.key) else { return self.no_bucket(item) };
         let grant = sizing::grant(&Level::of(shadow), &request);
         if grant > 0 {
+            // The size is decided, so it is both the minimum and the maximum.
             shadow.grant(session, grant, grant, ns(TTL));
         }
         let level = Level::of(shadow);
@@ -166,12 +169,13 @@ impl<'a> Sizing<'a> {
         }
         let mut expects_tokens = false;
         if in_shares > 0 && (is_short || shares::falls_behind(&level, in_shares, request.demand_all)) {
-            expects_tokens |= self.recall_shares(item.key, 0);
+            expects_tokens |= self.recall_all_shares(item.key);
         }
         if is_short {
             expects_tokens |= self.recall_leases(item.key, session, &leases, is_urgent(&level, &request));
         }
 
+        // The reply's `grant` and `ttl_ns` stay 0 until the ledger has applied the item.
         let waiters = self.advise_waiters(item.key, &level, &request, grant, expects_tokens);
         let granted = Granted {
             key: item.key,
@@ -209,7 +213,7 @@ impl<'a> Sizing<'a> {
             return Waiters::Served;
         }
 
-        let usual_advice = || sizing::rejection(level, request, grant, expects_tokens);
+        let usual_advice = || sizing::retry_advice(level, request, grant, expects_tokens);
         let Some(advice) = self.advice_if_withheld(key, level, request.lacking(grant)) else {
             return Waiters::Short(usual_advice());
         };
@@ -242,7 +246,9 @@ impl<'a> Sizing<'a> {
         expects_response
     }
 
-    /// Recalls a key from one gateway, unless that was just done. Returns whether it is expected to respond.
+    /// Recalls a key from one gateway, unless that was just done. Returns whether to wait for its response.
+    /// That is true whenever a recall is sent, so each of the rare recalls of a dead gateway earns the
+    /// waiters one more retry. Between those recalls, a dead gateway is not waited for.
     fn recall_from(&mut self, key: Key, session: SessionId) -> bool {
         let Some(info) = self.state.sessions().get(session) else { return false };
         let recalled = self.demands.recall(key, session, self.now);

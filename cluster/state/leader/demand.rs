@@ -21,8 +21,9 @@ const HALVED_EVERY_NS: u64 = 200 * MS;
 const EXPIRES_NS: u64 = 10_000 * MS;
 /// Minimum interval between recalls of one key from one gateway.
 const RECALL_EVERY_NS: u64 = 20 * MS;
-/// A gateway that ignores recalls for this long counts as dead: it is recalled rarely, and not waited for.
-/// This is longer than a busy gateway needs to finish its current batch and send the next.
+/// A gateway that ignores recalls for this long counts as dead: it is recalled rarely, and waited for only by
+/// the reply that sends a recall. This is longer than a busy gateway needs to finish its current batch and
+/// send the next.
 const UNANSWERED_MAX_NS: u64 = 300 * MS;
 /// How often a dead gateway is recalled.
 const RECALL_DEAD_EVERY_NS: u64 = 500 * MS;
@@ -46,7 +47,7 @@ pub(crate) enum Recalled {
     Now,
     /// A recall was sent recently.
     Before,
-    /// The gateway does not respond.
+    /// The gateway does not respond and its next recall is not due, or there is no room to track it.
     Dead,
 }
 

@@ -97,6 +97,7 @@ impl Lender {
 
         // A rejected registration needs an entry too, because only entries expire idle sessions.
         if has_content || draft.has_rejected_registration {
+            // Paces the entries: `next_close` waits once `due` is too far ahead of the clock.
             self.due = MonoNs(self.due.0.max(now.0) + Self::ENTRY_EVERY_NS);
             self.pending.push_back(draft.pending);
             output.entry = Some(draft.entry);

@@ -240,7 +240,12 @@ pub(crate) struct RetryAdvice {
 /// When a gateway with unserved waiters should retry, and whether they stay queued until then.
 ///
 /// `level` is the level after `grant`. `recalled` is whether a recall from another gateway is pending.
-pub(crate) fn rejection(level: &Level, request: &ItemRequest, grant: Tokens, recalled: bool) -> RetryAdvice {
+pub(crate) fn retry_advice(
+    level: &Level,
+    request: &ItemRequest,
+    grant: Tokens,
+    recalled: bool,
+) -> RetryAdvice {
     let refill_ns = level.until_holds_ns(request.lacking(grant));
     let saturated = request.saturates(&level.limit);
     let retry_after_ns = refill_ns.max(poll_ns(&level.limit, saturated));
@@ -264,7 +269,7 @@ fn poll_ns(limit: &Limit, saturated: bool) -> u64 {
 }
 
 fn coarse_poll_ns(limit: &Limit) -> u64 {
-    full_in_ns(limit, 4).clamp(POLL_NS.0, POLL_NS.1)
+    fill_time_fraction_ns(limit, 4).clamp(POLL_NS.0, POLL_NS.1)
 }
 
 /// Whether tokens are so scarce that each one matters: fewer than two are refilled between polls.
@@ -286,11 +291,11 @@ pub fn is_prefetched(limit: &Limit) -> bool {
 }
 
 fn report_interval_ns(limit: &Limit) -> u64 {
-    full_in_ns(limit, 20).clamp(REPORT_NS.0, REPORT_NS.1)
+    fill_time_fraction_ns(limit, 20).clamp(REPORT_NS.0, REPORT_NS.1)
 }
 
 /// The time in which an empty bucket fills, divided by `parts`.
-fn full_in_ns(limit: &Limit, parts: u64) -> u64 {
+fn fill_time_fraction_ns(limit: &Limit, parts: u64) -> u64 {
     let full = u128::from(limit.burst) * u128::from(limit.per_ns);
     u64::try_from(full / (u128::from(parts) * u128::from(limit.tokens.max(1)))).unwrap_or(u64::MAX)
 }
@@ -390,7 +395,7 @@ mod tests {
     fn waiters_beyond_their_share_of_a_trickling_bucket_are_held_while_it_has_tokens() {
         let request = ItemRequest { demand_all: 1_000_000, ..waiting(3, 1) };
         let held =
-            [4, 0].map(|central| rejection(&level(per_second(5, 10), central), &request, 1, false).hold);
+            [4, 0].map(|central| retry_advice(&level(per_second(5, 10), central), &request, 1, false).hold);
         assert_eq!(held, [true, false]);
     }
 
@@ -415,7 +420,7 @@ mod tests {
         let limit = Limit { tokens: 5, per_ns: 60 * SECOND, burst: 5 };
         let almost = Level { limit, central: 0, set_aside: 0, out: 0, rem: 45 * SECOND };
         // then the next token is a quarter of 12 s away
-        let reply = rejection(&almost, &waiting(1, 1), 0, false);
+        let reply = retry_advice(&almost, &waiting(1, 1), 0, false);
         assert_eq!(reply, RetryAdvice { retry_after_ns: 3 * SECOND, hold: false });
     }
 
@@ -425,12 +430,12 @@ mod tests {
         let empty = level(per_second(100, 100), 0);
         // when the demand is 500 per second, they are rejected for one poll of B / 4r, at most 50 ms
         assert_eq!(
-            rejection(&empty, &waiting(9, 500), 0, false),
+            retry_advice(&empty, &waiting(9, 500), 0, false),
             RetryAdvice { retry_after_ns: 50 * MS, hold: false }
         );
         // when it is 50 per second, they are held until the next token
         assert_eq!(
-            rejection(&empty, &waiting(1, 50), 0, false),
+            retry_advice(&empty, &waiting(1, 50), 0, false),
             RetryAdvice { retry_after_ns: 10 * MS, hold: true }
         );
     }
@@ -439,7 +444,7 @@ mod tests {
     fn waiters_are_held_during_a_recall() {
         let empty = level(per_second(100, 100), 0);
         assert_eq!(
-            rejection(&empty, &waiting(9, 500), 0, true),
+            retry_advice(&empty, &waiting(9, 500), 0, true),
             RetryAdvice { retry_after_ns: 4 * MS, hold: true }
         );
     }
@@ -477,7 +482,7 @@ mod tests {
                     demand_all: u64::MAX,
                 };
                 assert!(grant(&at, &request) <= Limit::BURST_MAX);
-                assert!(rejection(&at, &request, 0, false).retry_after_ns > 0);
+                assert!(retry_advice(&at, &request, 0, false).retry_after_ns > 0);
                 let _ = (at.tight(), at.plenty(), request.saturates(&limit));
             }
         }

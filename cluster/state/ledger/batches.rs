@@ -1,4 +1,6 @@
 //! Applies a logged batch of lease requests (docs/internals/quota-algorithm.md, "Applying an item").
+//!
+//! `holds(Rule::…)` is always true outside tests.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +65,7 @@ impl Ledger {
         }
         outcome.left = bucket.central;
 
-        self.lift_constraint(item.key, &mut bucket);
+        self.lift_constraint_if_refilled(item.key, &mut bucket);
         bucket.check(Some(&limit));
         self.store(item.key, bucket, &tally);
         outcome
@@ -97,6 +99,7 @@ impl Ledger {
 
     /// Grants what the leader decided, as far as the bucket has the tokens, and renews the session's lease.
     fn grant_lease(&mut self, bucket: &mut Bucket, session: SessionId, item: &Item) -> GrantResult {
+        // An item whose minimum exceeds its maximum is malformed, and gets nothing.
         let decided = if item.min > item.max { 0 } else { item.max };
         let available = bucket.grantable(self.withheld_from_grants(item.key, bucket));
 

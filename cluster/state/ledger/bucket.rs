@@ -7,6 +7,8 @@
 //! shift     adds or subtracts the difference between two bursts
 //! change    switches to another limit: rescales the fractional token, and caps the level at the burst
 //! ```
+//!
+//! `holds(Rule::…)` is always true outside tests.
 
 use config::quota::Limit;
 use smallvec::SmallVec;

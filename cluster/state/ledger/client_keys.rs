@@ -73,7 +73,7 @@ impl ClientKeys {
     /// - `lid`: the id of the one lease that stands for them.
     pub fn inherit(&self, pages: &Pages, groups: &ShareGroups, key: Key, lid: LeaseId) -> Option<Bucket> {
         let predecessor = self.possible_predecessors(key).find_map(|old| pages.get(&old))?;
-        let mut bucket = groups.renewed(predecessor);
+        let mut bucket = groups.with_current_expiries(predecessor);
 
         let out = bucket.out_total();
         let last_expiry = bucket.expiries().max();

@@ -4,6 +4,8 @@
 //! With `100/min` on three nodes, each node may have 8 tokens of a key that the ledger has not booked. The
 //! ledger sets 24 tokens of every key aside for them, and grants only the others. When a request needs those
 //! 24, the key becomes *constrained*: each node stops drawing from it, reports, and so releases its 8.
+//!
+//! `holds(Rule::…)` is always true outside tests.
 
 use std::time::Duration;
 
@@ -26,6 +28,7 @@ const CONSTRAINED_FOR: Duration = Duration::from_secs(3);
 /// The unbooked tokens that one of `nodes` nodes may have of a key. 0 if the limit is too small for draws.
 pub fn draw_size(limit: &Limit, nodes: u64) -> Tokens {
     let nodes = nodes.max(NODES_MIN);
+    // Even one token per node would set aside more than half of the burst.
     if limit.burst < 2 * nodes {
         return 0;
     }
@@ -36,7 +39,8 @@ pub fn draw_size(limit: &Limit, nodes: u64) -> Tokens {
         return refill_within(limit, ns(LOSS_REFILLED_WITHIN)).min(1);
     }
 
-    // The draws of all nodes together take a quarter of the burst.
+    // The draws of all nodes together aim for a quarter of the burst. The minimum of one token can make that
+    // up to half, and a slow refill makes it less.
     (limit.burst / (4 * nodes)).clamp(1, size_max)
 }
 
@@ -252,7 +256,7 @@ impl Ledger {
     }
 
     /// Lets nodes draw again from a bucket that has refilled. The threshold affects only latency.
-    pub(super) fn lift_constraint(&self, key: Key, bucket: &mut Bucket) {
+    pub(super) fn lift_constraint_if_refilled(&self, key: Key, bucket: &mut Bucket) {
         let Some(constraint) = &bucket.constraint else { return };
         if self.cluster_time.0 < constraint.since.0.saturating_add(ns(CONSTRAINED_FOR)) {
             return;

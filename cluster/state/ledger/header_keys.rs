@@ -138,6 +138,8 @@ impl Ledger {
             return false;
         }
 
+        // For the conservation of tokens (I8), the tally counts the previous merged bucket as dropped, and
+        // the result as newly opened.
         let mut merged = Bucket { constraint: None, ..idle.clone() };
         if let Some(mut previous) = self.pages.get(&target).cloned() {
             self.tables.advance(target, &mut previous, self.cluster_time, tally);
@@ -155,7 +157,7 @@ impl Ledger {
 
     /// A copy of a stored bucket, advanced to `to`.
     fn predecessor(&self, key: Key, to: ClusterTime) -> Option<Bucket> {
-        let mut bucket = self.share_groups.renewed(self.pages.get(&key)?);
+        let mut bucket = self.share_groups.with_current_expiries(self.pages.get(&key)?);
         self.tables.advance(key, &mut bucket, to, &mut Tally::default());
         Some(bucket)
     }

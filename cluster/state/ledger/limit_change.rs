@@ -2,6 +2,8 @@
 //!
 //! Buckets pass through the limit tables lazily, and old logs are replayed. So each table names the rule
 //! under which it was added, and a bucket gets the same result whenever it catches up.
+//!
+//! `holds(Rule::…)` is always true outside tests.
 
 use config::quota::Limit;
 
@@ -52,6 +54,8 @@ pub(crate) fn apply(key: Key, bucket: &mut Bucket, before: &Table, after: &Table
 
     if keeps_spent {
         if is_restored && holds(Rule::RestoredLeasesExpire) {
+            // A node may have forgotten its lease while the quota was removed. Its next report would then
+            // return tokens that it has spent.
             bucket.detach_leases();
         }
         bucket.shift(level_difference(key, bucket, before, after), tally);

@@ -8,6 +8,8 @@
 //! The shares of a session form a group with one expiry, so one log entry renews them all. Buckets learn of
 //! that expiry only when they are next used. An expired group is therefore never renewed, because some
 //! buckets may have taken their shares back already.
+//!
+//! `holds(Rule::…)` is always true outside tests.
 
 use std::collections::BTreeMap;
 
@@ -131,7 +133,7 @@ impl ShareGroups {
     }
 
     /// A copy of a stored bucket whose shares have their current expiry. Only such a copy may be advanced.
-    pub(super) fn renewed(&self, stored: &Bucket) -> Bucket {
+    pub(super) fn with_current_expiries(&self, stored: &Bucket) -> Bucket {
         let mut bucket = stored.clone();
         for share in &mut bucket.shares {
             if let Some(expiry) = self.0.get(&share.group) {
@@ -236,7 +238,7 @@ impl Ledger {
             return;
         }
 
-        let mut bucket = self.share_groups.renewed(stored);
+        let mut bucket = self.share_groups.with_current_expiries(stored);
         self.tables.advance(item.key, &mut bucket, self.cluster_time, &mut self.tally);
         bucket.return_share(session, item.spent, &mut self.tally);
         self.pages.set(item.key, bucket);

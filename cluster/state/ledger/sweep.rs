@@ -1,4 +1,5 @@
-//! The sweep: garbage collection of the ledger, a few steps after each log entry.
+//! The sweep: garbage collection of the ledger, a few steps after each stamped entry, and when the limits of
+//! API keys change.
 //!
 //! It is part of the replicated state machine, so every node drops the same buckets at the same entry. One
 //! *pass* visits all buckets, page by page.
@@ -110,13 +111,14 @@ impl Ledger {
 
     /// Advances one bucket to the present, and drops it if its key can do without it.
     fn sweep_bucket(&mut self, key: Key, stored: &Bucket) {
-        let mut bucket = self.share_groups.renewed(stored);
+        let mut bucket = self.share_groups.with_current_expiries(stored);
         let mut tally = Tally::default();
         let limit = self.tables.advance(key, &mut bucket, self.cluster_time, &mut tally);
-        self.lift_constraint(key, &mut bucket);
+        self.lift_constraint_if_refilled(key, &mut bucket);
 
         // A key without a bucket gets a copy of the default bucket, so an equal bucket need not be stored.
-        // Neither need the bucket of a quota that no longer exists.
+        // `limit` is `None` once the ledger has forgotten the quota. A removed quota that is kept for a
+        // rollback still has its limit, and so keeps its buckets.
         let is_level_redundant = limit.is_none() || self.has_default_level(key, &bucket);
         let is_redundant = is_level_redundant && bucket.constraint.is_none();
         let is_idle = bucket.out_total() == 0;

@@ -2,6 +2,8 @@
 //!
 //! A limit change adds a table, and does not visit the buckets. Each bucket replays the tables that it has
 //! missed when it is next used or swept.
+//!
+//! `holds(Rule::…)` is always true outside tests.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -129,6 +131,7 @@ impl Tables {
             return false;
         }
 
+        // Within one era, a bucket can skip all tables that do not concern its tenant.
         let only_tenants_changed =
             newest.nodes == nodes && Arc::ptr_eq(&newest.amounts.defaults, &amounts.defaults);
         let era = if only_tenants_changed { Arc::clone(&newest.era) } else { Arc::default() };

@@ -111,6 +111,7 @@ impl Journal {
             let unreported = &mut entry.usage.unreported;
             if unreported.used > 0 || unreported.lost > 0 {
                 name_bytes += unreported.name_bytes();
+                // The entry stays until a later pass, when the ledger has booked this report.
                 let empty = ReportItem { label: unreported.label.clone(), ..ReportItem::empty(*id) };
                 self.head.pending.push(std::mem::replace(unreported, empty));
                 self.changed.insert(*id);

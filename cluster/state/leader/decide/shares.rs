@@ -73,7 +73,7 @@ impl Sizing<'_> {
         let parts_max = request.parts_max.min(per_node).min(fair_parts).min(shadow.bucket.free_parts());
         if parts_max < request.parts_min {
             // Makes room for the gateway's next request.
-            self.recall_shares(key, fair_parts);
+            self.recall_shares_larger_than(key, fair_parts);
             return None;
         }
 
@@ -112,14 +112,19 @@ impl Sizing<'_> {
         for key in keys.filter(|key| ledger.has_shares(*key)) {
             let Some(shadow) = self.shadow(key) else { continue };
             if falls_behind(&Level::of(shadow), shadow.bucket.in_shares(), 0) {
-                self.recall_shares(key, 0);
+                self.recall_all_shares(key);
             }
         }
     }
 
+    /// Returns whether any gateway is expected to respond.
+    pub(super) fn recall_all_shares(&mut self, key: Key) -> bool {
+        self.recall_shares_larger_than(key, 0)
+    }
+
     /// Recalls the shares of a key that have more than `parts` parts. Returns whether any gateway is expected
     /// to respond.
-    pub(super) fn recall_shares(&mut self, key: Key, parts: u8) -> bool {
+    fn recall_shares_larger_than(&mut self, key: Key, parts: u8) -> bool {
         let Some(shadow) = self.shadow(key) else { return false };
         let shares = shadow.bucket.shares.clone();
 

@@ -55,6 +55,7 @@ impl Sizing<'_> {
         if level.grantable() >= lacking || lacking > limit.burst {
             return None;
         }
+        // Under a limit such as `5/min`, nodes hold no spare tokens, so none can be withheld.
         if !has_set_aside && !may_lose_tokens(limit) {
             return None;
         }
