@@ -28,10 +28,12 @@ pub fn check_head(headers: &HeaderMap, query: Option<&str>) -> Result<(), MeterE
         let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
         // Google accepts its system parameters with and without `$`.
         let bare = name.trim_start_matches("%24").trim_start_matches('$').to_ascii_lowercase();
+        // `model` selects another model. The others filter or reformat the response, which can hide its
+        // usage.
         let is_rejected = match bare.as_str() {
             "callback" | "fields" | "model" => true,
             "alt" => !value.starts_with("json") && !value.starts_with("sse"),
-            // An escape could spell any of these names.
+            // An escape could spell any of these names. Only those of `[` and `]` are allowed.
             _ => bare.replace("%5b", "").replace("%5d", "").contains('%'),
         };
         if is_rejected {

@@ -31,7 +31,7 @@ impl LlmMeter {
         }
 
         let is_listed = |model: &&Model| {
-            !model.name.is_pattern() && self.check(&ModelMatch::of(model), &apis, tenant).is_ok()
+            !model.name.is_pattern() && self.check_access(&ModelMatch::of(model), &apis, tenant).is_ok()
         };
         let models: Vec<&Model> = self.configuration.models.iter().filter(is_listed).collect();
         let data: Vec<Value> = models.iter().map(|model| describe(api, model.name.as_str(), model)).collect();

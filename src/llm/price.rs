@@ -174,7 +174,7 @@ impl PriceList {
 
     /// # Errors
     /// The key of the tool's price, if the model lacks it.
-    pub fn tool_calls(&self, tool: ServerTool, calls: u64) -> Result<Subtotal, &'static str> {
+    pub fn price_of_calls(&self, tool: ServerTool, calls: u64) -> Result<Subtotal, &'static str> {
         let tools = self.tools.as_ref();
         let price = match tool {
             ServerTool::WebSearch => tools.and_then(|it| it.web_search).ok_or("web_search"),

@@ -46,7 +46,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// Takes time in proportion to the size of the body.
+    /// Validates the body, and reads what affects its cost. Takes time in proportion to the size of the body.
     ///
     /// # Errors
     /// If the body is not a JSON object, parsers could read it differently, or a field is invalid or cannot be priced.
@@ -77,7 +77,7 @@ impl Request {
     fn read_api_options(&mut self, root: &Object<'_>) -> Result<(), MeterError> {
         match self.api {
             Api::OpenaiChat => {
-                self.tier = variant(root, &["service_tier"])?;
+                self.tier = tier_or_region(root, &["service_tier"])?;
 
                 // A chat stream reports its usage only on request.
                 if self.is_stream {
@@ -89,7 +89,7 @@ impl Request {
                 }
             }
             Api::OpenaiResponses => {
-                self.tier = variant(root, &["service_tier"])?;
+                self.tier = tier_or_region(root, &["service_tier"])?;
                 self.tool_calls_max = root.get(&["max_tool_calls"], "a positive integer")?;
             }
             Api::OpenaiEmbeddings => {
@@ -100,10 +100,10 @@ impl Request {
                 }
             }
             Api::Anthropic => {
-                self.tier = variant(root, &["speed"])?;
-                self.region = variant(root, &["inference_geo"])?;
+                self.tier = tier_or_region(root, &["speed"])?;
+                self.region = tier_or_region(root, &["inference_geo"])?;
             }
-            Api::Gemini => self.tier = variant(root, &["serviceTier", "service_tier"])?,
+            Api::Gemini => self.tier = tier_or_region(root, &["serviceTier", "service_tier"])?,
         }
         Ok(())
     }
@@ -129,7 +129,7 @@ impl Request {
     }
 
     /// The edit that gives the body the provider's name for the model, if it needs one.
-    fn rename(&self, Target { model, provider_model }: Target<'_>) -> Option<Edit> {
+    fn model_name_edit(&self, Target { model, provider_model }: Target<'_>) -> Option<Edit> {
         match self.api {
             Api::Gemini => self.model.replace(&format!("models/{provider_model}")),
             // Only an Azure deployment in the path has named the model. `base_path` replaces that part of
@@ -143,7 +143,7 @@ impl Request {
 }
 
 /// The service tier or the region that a field selects. `None`: the standard one.
-fn variant(root: &Object<'_>, field: Spellings) -> Result<Option<String>, MeterError> {
+fn tier_or_region(root: &Object<'_>, field: Spellings) -> Result<Option<String>, MeterError> {
     let name = root.get::<String>(field, "a string")?.map(|name| excerpt(&name).to_ascii_lowercase());
     Ok(name.filter(|name| !STANDARD_NAMES.contains(&name.as_str())))
 }

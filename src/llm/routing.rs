@@ -87,7 +87,7 @@ impl LlmMeter {
     ) -> Result<ModelRequest, MeterError> {
         let api = call.api;
         if call.counts_tokens {
-            let candidates = vec![self.token_counter(call, body.as_ref(), tenant)?];
+            let candidates = vec![self.token_count_candidate(call, body.as_ref(), tenant)?];
             return Ok(ModelRequest { api, is_stream: false, has_provider_id: false, body, candidates });
         }
 
@@ -116,7 +116,7 @@ impl LlmMeter {
 
         let mut candidates = vec![candidate(&requested)?];
         for fallback in requested.fallbacks(&self.configuration.models) {
-            if fallback != requested && self.check(&fallback, &[api], tenant).is_ok() {
+            if fallback != requested && self.check_access(&fallback, &[api], tenant).is_ok() {
                 candidates.extend(candidate(&fallback).ok());
             }
         }
@@ -131,7 +131,7 @@ impl LlmMeter {
     }
 
     /// Tokens are counted by the model's own upstream. A fallback would count differently.
-    fn token_counter(
+    fn token_count_candidate(
         &self,
         call: &Call,
         body: &[u8],
@@ -184,12 +184,12 @@ impl LlmMeter {
         }
 
         let found = ModelMatch::find(&self.configuration.models, name).ok_or_else(unknown)?;
-        self.check(&found, apis, tenant)?;
+        self.check_access(&found, apis, tenant)?;
         Ok(found)
     }
 
     /// Checks that the route serves the model through one of `apis`, and that the tenant may call it.
-    pub(super) fn check(
+    pub(super) fn check_access(
         &self,
         found: &ModelMatch<'_>,
         apis: &[Api],

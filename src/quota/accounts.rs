@@ -164,6 +164,7 @@ impl Shared {
     /// Runs `change` under the lock, then serves the requests and wakes the tasks that it has affected.
     fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();
+        // The lock is not poisoned by a panic, so this flag detects a holder that was left half changed.
         let was_interrupted_by_panic = std::mem::replace(&mut state.is_changing, true);
         if was_interrupted_by_panic {
             state.holder.restart();
@@ -171,11 +172,13 @@ impl Shared {
 
         let result = change(&mut state);
         state.deliver_verdicts();
+        // The verdict of a cancelled request returns its reservation, which may let other requests proceed.
         while state.holder.has_waiters_to_serve() {
             state.holder.serve(self.clock.boot());
             state.deliver_verdicts();
         }
 
+        // A new epoch notifies open requests that their concurrency slots have expired.
         if state.published_slot_epoch != state.holder.slot_epoch() {
             state.published_slot_epoch = state.holder.slot_epoch();
             self.slot_epoch.send_replace(state.published_slot_epoch);
@@ -324,6 +327,7 @@ impl AccountManager {
         Box::pin(self.wait(tenant, charges, label)).await
     }
 
+    /// Queues a request in the holder, and waits for its verdict.
     async fn wait(
         &self,
         tenant: Option<&TenantId>,
@@ -345,6 +349,7 @@ impl AccountManager {
         let Ok(Ok(verdict)) = timeout(verdict_timeout(charges), &mut waiting.verdict).await else {
             return Err(undecided(charges));
         };
+        // This records the wait in the metrics, without the time for the disk.
         drop(timer);
 
         // A request that spends a local share may have to wait until the disk has recorded that.

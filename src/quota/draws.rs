@@ -183,15 +183,18 @@ impl Draws {
             drawn.oldest = (self.replica.ledger().draw_version(), self.last_draw);
         }
         drawn.record(draw.cost.into(), limit, now);
+        // Equality notifies the actor only once per window. A limit such as `100/min` stays with draws.
         let is_busy = drawn.window_draws == BUSY_DRAWS && is_prefetched(limit);
 
         // Until a slow bucket's draws are booked, other nodes show too high a count. A fast bucket has
         // refilled them by then.
+        // So a slow bucket is reported after at most 2 tokens, and a fast one after a third of its draw.
         let (pace, urgent_from) = if fills_fast(limit) {
             (ReportPace::Fast, size.div_ceil(3))
         } else {
             (ReportPace::Regular, size.div_ceil(2).min(2))
         };
+        // A key can leave a crowded table only once its draws are booked.
         drawn.is_urgent |= drawn.unreported >= urgent_from || is_crowded;
         let hastens_report = drawn.is_urgent && self.hasten(pace);
 

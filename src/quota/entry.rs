@@ -176,7 +176,7 @@ impl Entry {
 
     /// Whether a request that left `left` tokens must wake the manager. True only once until the manager has
     /// polled.
-    pub fn runs_low(&self, left: u32, now: BootNs) -> bool {
+    pub fn must_wake_for_low_tokens(&self, left: u32, now: BootNs) -> bool {
         left < self.low.load(Relaxed) && now.0 >= self.wake_from_ns.load(Relaxed) && self.claim_wake()
     }
 
@@ -189,7 +189,7 @@ impl Entry {
     }
 
     /// Whether a request that has settled a late cost must wake the manager.
-    pub fn was_settled(&self) -> bool {
+    pub fn must_wake_after_settling(&self) -> bool {
         (self.wakes_on_settle.load(Relaxed) || self.has_waiters() || self.cell.debt() > 0)
             && self.claim_wake()
     }
@@ -218,12 +218,12 @@ impl Entry {
     }
 
     /// Manager: sets the demand.
-    pub fn set_wanted(&self, per_ks: u64) {
+    pub fn set_demand(&self, per_ks: u64) {
         self.wanted_per_ks.store(per_ks, Relaxed);
     }
 
     /// Manager: sets when requests wake it.
-    pub fn set_low(&self, low: u64, from: BootNs) {
+    pub fn set_wake_threshold(&self, low: u64, from: BootNs) {
         self.low.store(u32::try_from(low).unwrap_or(u32::MAX), Relaxed);
         self.wake_from_ns.store(from.0, Relaxed);
     }
@@ -256,6 +256,6 @@ impl Entry {
 }
 
 /// The time until one token is refilled.
-pub fn one_token(limit: Limit) -> Duration {
+pub fn token_refill_time(limit: Limit) -> Duration {
     Duration::from_nanos(limit.per_ns.div_ceil(limit.tokens.max(1)))
 }

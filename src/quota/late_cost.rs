@@ -66,7 +66,7 @@ impl LateCost {
     /// Records that the request is admitted at `now`. Returns whether the manager must be woken.
     pub fn admitted(&mut self, now: BootNs) -> bool {
         self.cost = Some(u64::from(self.reserved));
-        self.entry.runs_low(u32::try_from(self.entry.cell.free()).unwrap_or(u32::MAX), now)
+        self.entry.must_wake_for_low_tokens(u32::try_from(self.entry.cell.free()).unwrap_or(u32::MAX), now)
     }
 
     /// Spends `cost`, or without one the whole reservation. Returns whether the manager must be woken.
@@ -78,7 +78,7 @@ impl LateCost {
         let cost = cost.unwrap_or(reserved).min(self.expected_max + self.entry.limit().burst);
         self.cost = None;
         self.entry.cell.settle(self.id, cost);
-        self.entry.was_settled()
+        self.entry.must_wake_after_settling()
     }
 }
 

@@ -99,7 +99,7 @@ pub struct LeaseClient {
     draws: SharedDraws,
     reports: DrawReports,
     /// Keys whose leases are reported with the next draws.
-    spent_leases: BTreeSet<Key>,
+    leases_to_report_with_draws: BTreeSet<Key>,
     /// Whether the cluster's protocol has draws.
     may_draw: bool,
     session: Session,
@@ -138,7 +138,7 @@ impl LeaseClient {
             replica: Arc::default(),
             draws,
             reports: DrawReports::default(),
-            spent_leases: BTreeSet::new(),
+            leases_to_report_with_draws: BTreeSet::new(),
             may_draw: false,
             session: Session::new(now, nonce),
             rate_shares: HeldRateShares::default(),
@@ -185,7 +185,7 @@ impl LeaseClient {
     /// Handles a request that found too few tokens. Its verdict comes as [`Output::Resolve`], perhaps at
     /// once.
     pub fn admit(&mut self, now: BootNs, charges: Charges, payment: Payment) -> WaiterId {
-        self.follow_silence(now);
+        self.update_cut_off(now);
         let id = self.waiters.next_id();
 
         let has_room =
@@ -193,6 +193,7 @@ impl LeaseClient {
         if has_room {
             self.add_waiter(id, charges, payment, now);
             if !self.serve(id, now) {
+                // The request is now queued. It is rejected at once if waiting cannot help.
                 self.count_missed(id, now);
                 self.apply_cached_rejection(id, now);
                 self.reject_if_local_share_is_empty(id, now);
@@ -212,6 +213,7 @@ impl LeaseClient {
         let wait = configured_wait.unwrap_or(default_wait);
 
         let silent_since = self.session.silent_since().unwrap_or(now);
+        // Without a quorum no reply will come, so the request waits only until this node counts as cut off.
         let deadline = if self.local_shares.has_no_quorum() {
             silent_since.plus(self.local_shares.silence_max())
         } else {
@@ -220,7 +222,8 @@ impl LeaseClient {
             now.plus(wait.max(default_wait)).max(silent_since.plus(FAILOVER_MAX))
         };
 
-        // A request that arrives before the switch to protocol 9 may have a key that the switch replaces.
+        // A request that arrives before draws are permitted never draws: the switch to protocol 9, which
+        // enables draws, may replace its key while it waits.
         let payment = if self.draws.lock().is_permitted(now) { payment } else { Payment::WithoutDraws };
 
         self.update_waiter_counts(&charges, |waiter_count| waiter_count + 1);
@@ -314,6 +317,7 @@ impl LeaseClient {
 
         for keys in changes.keys() {
             for (key, state) in self.keys.range_mut(keys.clone()) {
+                // A rate share is a fraction of the limit under which it was granted.
                 if state.rate_share.limit().as_ref() != amounts.limit(*key) {
                     state.rate_share.close(&state.entry, now);
                 }
@@ -348,7 +352,7 @@ impl LeaseClient {
 
         let gone: Vec<Key> = self.keys.keys().filter(|key| !quotas.contains(&key.limit)).copied().collect();
         for key in gone {
-            self.release(key, now);
+            self.on_quota_removed(key, now);
             self.dirty.insert(key);
         }
         self.pump(now);

@@ -102,6 +102,8 @@ impl KeyResolver {
         Self { limit: limit_id(&quota), quota, secret, has_authenticated_header, origins }
     }
 
+    /// Computes the key that a route would charge for a request with the values in `entries`.
+    ///
     /// - `scheme`: see [`QuotaManager::key_scheme`](super::QuotaManager::key_scheme).
     ///
     /// # Errors
@@ -114,7 +116,7 @@ impl KeyResolver {
         let mut others = SmallVec::<[Option<Cow<'_, str>>; 2]>::new();
         let mut client = None;
         for part in &quota.key {
-            let value = only(entries, |name| is_named(part, name))?;
+            let value = single_value(entries, |name| is_named(part, name))?;
             let value = value.ok_or_else(|| KeyError::Missing(describe(&name_of(part))))?;
             match part {
                 KeyPart::Tenant => values.tenant = Some(value),
@@ -128,18 +130,24 @@ impl KeyResolver {
 
         let tenant = values.tenant.map(TenantId::parse).transpose()?;
         if let Some(route) = values.route {
+            // Only validates the name.
             RouteName::parse(route)?;
         }
 
+        // `key_in` protects the ledger from a flood of made-up addresses or header values, by making their
+        // keys shared or evictable. A client cannot make up a header that authentication sets, so its key
+        // needs no such protection.
         let mut key = if self.has_authenticated_header {
             unshared_key_in(self.limit, &self.secret, quota, &values)
         } else {
             key_in(self.limit, &self.secret, quota, &values, scheme)
         };
 
+        // An origin is the kind of a client's credential, or its issuer. It separates clients of the same
+        // name, if the cluster's protocol supports that.
         let mut origin = None;
         if let Some(origins) = &self.origins {
-            let name = match only(entries, |name| name == ORIGIN)? {
+            let name = match single_value(entries, |name| name == ORIGIN)? {
                 Some(name) => name,
                 None => origins.infer(values.route)?,
             };
@@ -223,7 +231,10 @@ impl Origins {
 }
 
 /// The value of the one entry that `is_wanted` selects by name. An empty value counts as none.
-fn only<'a>(entries: &[KeyEntry<'a>], is_wanted: impl Fn(&str) -> bool) -> Result<Option<&'a str>, KeyError> {
+fn single_value<'a>(
+    entries: &[KeyEntry<'a>],
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<Option<&'a str>, KeyError> {
     let mut found = entries.iter().filter(|(name, _)| is_wanted(name));
     let Some(&(_, value)) = found.next() else { return Ok(None) };
     if let Some((name, _)) = found.next() {

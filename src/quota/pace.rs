@@ -55,7 +55,7 @@ impl Demand {
     }
 
     /// The time in which `tokens` are requested, between `least` and `most`.
-    pub fn time_of(self, tokens: u64, least: Duration, most: Duration) -> Duration {
+    pub fn time_to_spend(self, tokens: u64, least: Duration, most: Duration) -> Duration {
         let ns = u128::from(tokens) * NS_PER_KS / u128::from(self.per_ks.max(1));
         Duration::from_nanos(u64::try_from(ns).unwrap_or(u64::MAX)).clamp(least, most)
     }

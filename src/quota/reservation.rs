@@ -70,13 +70,13 @@ impl<E: Deref<Target = Entry>> Reservation<E> {
     }
 
     /// Records that a draw or a rate share, which is valid until `until`, pays the charge at this index.
-    pub fn pay_unleased(&mut self, index: usize, until: BootNs) {
+    pub fn mark_unleased(&mut self, index: usize, until: BootNs) {
         self.unleased.push(index);
         self.unleased_until = Some(until);
     }
 
     /// Charges `cost` to the key's rate share at the commit. The caller must also call
-    /// [`Reservation::pay_unleased`].
+    /// [`Reservation::mark_unleased`].
     pub fn defer_to_rate_share(&mut self, entry: E, cost: u32) {
         self.rate_shares.push((entry, cost));
     }
@@ -113,6 +113,7 @@ impl<E: Deref<Target = Entry>> Reservation<E> {
     /// ledger counts them as spent, which is safe.
     #[inline]
     pub fn commit(mut self, now: BootNs, mut on_low: impl FnMut(usize)) -> Option<Vec<LateCost>> {
+        // No other payment depends on the rate shares here, so their callback always succeeds.
         if !self.is_alive(now)
             || !self.take_rate_shares(now, &mut || true)
             || !self.late.iter().all(LateCost::confirm)
@@ -124,13 +125,14 @@ impl<E: Deref<Target = Entry>> Reservation<E> {
             if !entry.cell.commit(reserved) {
                 return None;
             }
-            if entry.runs_low(reserved.left, now) {
+            if entry.must_wake_for_low_tokens(reserved.left, now) {
                 on_low(index);
             }
         }
 
         for late in &mut self.late {
-            if late.admitted(now) {
+            let must_wake = late.admitted(now);
+            if must_wake {
                 on_low(late.index);
             }
         }

@@ -139,10 +139,10 @@ impl Inspector {
             Rule::Rejected => return Err(MeterError::unsupported(key)),
             Rule::Choice | Rule::PriceChoice if value.starts_with('[') => {
                 for value in json::children(value) {
-                    self.choice(rule, Field { value, ..field })?;
+                    self.apply_value_rule(rule, Field { value, ..field })?;
                 }
             }
-            Rule::Choice | Rule::PriceChoice => self.choice(rule, field)?,
+            Rule::Choice | Rule::PriceChoice => self.apply_value_rule(rule, field)?,
 
             // Media, and input that the body only refers to. A `data:` URL is part of the body.
             Rule::Link if value.starts_with("\"data:") => {}
@@ -171,11 +171,11 @@ impl Inspector {
             Rule::Builtin => found.builtin_tokens += BUILTIN_TOOL_TOKENS,
             Rule::Advisor => self.advisor(object)?,
             Rule::Hosted => found.has_hosted_tool |= object.raw(&["execution"])? != Some("\"client\""),
-            Rule::WebSearch => self.tool(ServerTool::WebSearch, object)?,
-            Rule::FileSearch => self.tool(ServerTool::FileSearch, object)?,
-            Rule::Maps => self.tool(ServerTool::Maps, object)?,
-            Rule::CodeExecution => self.tool(ServerTool::CodeExecution, object)?,
-            Rule::ImageGeneration => self.tool(ServerTool::ImageGeneration, object)?,
+            Rule::WebSearch => self.add_server_tool(ServerTool::WebSearch, object)?,
+            Rule::FileSearch => self.add_server_tool(ServerTool::FileSearch, object)?,
+            Rule::Maps => self.add_server_tool(ServerTool::Maps, object)?,
+            Rule::CodeExecution => self.add_server_tool(ServerTool::CodeExecution, object)?,
+            Rule::ImageGeneration => self.add_server_tool(ServerTool::ImageGeneration, object)?,
 
             // Tokens with a price of their own.
             Rule::CacheOneHour => found.token_kinds.extend([TokenKind::CacheWrite1h]),
@@ -191,7 +191,7 @@ impl Inspector {
     }
 
     /// Applies the rule of a field's value, such as `type: web_search`.
-    fn choice(&mut self, rule: Rule, field: Field<'_, '_>) -> Result<(), MeterError> {
+    fn apply_value_rule(&mut self, rule: Rule, field: Field<'_, '_>) -> Result<(), MeterError> {
         let value = json::string(field.value).unwrap_or(field.value.into());
         let name = || format!("{}: {}", field.key, excerpt(&value));
 
@@ -212,7 +212,7 @@ impl Inspector {
         }
     }
 
-    fn tool(&mut self, tool: ServerTool, definition: &Object<'_>) -> Result<(), MeterError> {
+    fn add_server_tool(&mut self, tool: ServerTool, definition: &Object<'_>) -> Result<(), MeterError> {
         self.found.has_hosted_tool = true;
         let calls_max = definition.get(&["max_uses"], "a positive integer")?;
         self.found.tools.insert(tool, if self.api == Api::Anthropic { calls_max } else { None });

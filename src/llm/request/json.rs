@@ -20,6 +20,8 @@ pub fn validate(body: &[u8]) -> Result<&str, MeterError> {
     let text = std::str::from_utf8(body).map_err(|_| MeterError::NotUtf8)?;
     serde_json::from_str::<IgnoredAny>(text)
         .map_err(|error| MeterError::InvalidJson { line: error.line(), column: error.column() })?;
+    // The syntax is valid, so this second pass can take the string before each colon as a key. `keys` is a
+    // stack of the keys of all open objects.
     let mut keys = Vec::new();
     // For each open object or array, the index of its first key.
     let mut open = Vec::new();
@@ -76,6 +78,7 @@ pub fn visible_characters(string: &str) -> u64 {
     let mut bytes = string.bytes();
     let mut count = 0_u64;
     while let Some(byte) = bytes.next() {
+        // Of the escapes, only `\uXXXX` counts. The bytes 0x80 to 0xbf continue a UTF-8 character.
         let is_visible = match byte {
             b'\\' => bytes.next() == Some(b'u') && bytes.nth(3).is_some(),
             _ => !matches!(byte, b' ' | b'"' | 0x80..=0xbf),

@@ -46,6 +46,7 @@ impl OutputFields {
             }
             Api::OpenaiResponses if !is_compaction => fields.maximum = Some(maximum(&["max_output_tokens"])?),
             Api::OpenaiResponses => {}
+            // Embeddings have no output tokens.
             Api::OpenaiEmbeddings => fields.choices = 0,
             Api::Anthropic => {
                 // Anthropic accepts a maximum of 0, which only fills the prompt cache.
@@ -93,6 +94,7 @@ impl OutputFields {
             edits.push(maximum.set(limit));
         }
 
+        // The thinking budget must stay below a maximum that was lowered or added.
         if requested != Some(limit) {
             edits.extend(self.fit_thinking_budget(limit)?);
         }

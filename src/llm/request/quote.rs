@@ -39,6 +39,7 @@ struct Rates {
 }
 
 impl Request {
+    /// Computes the reservation, the edits of the body and the response meter for the model `target`.
     /// `advisor` is the model that [`Request::advisor`] names.
     ///
     /// # Errors
@@ -52,16 +53,17 @@ impl Request {
             Conditions { tier: self.tier(&prices), region: self.region.as_deref(), prompt_tokens };
         self.check_prices(model, &prices, conditions)?;
 
-        let mut edits = Vec::from_iter(self.rename(target));
+        let mut edits = Vec::from_iter(self.model_name_edit(target));
         let bound = InputBound {
             total: self.input_in_body(model),
             files: features.file_bytes / self.bytes_per_token,
         };
+        // Predicted output can be billed as output on top of the maximum, at up to one token per byte.
         let output_max = self.output.limit(model, bound, &mut edits)? + features.prediction_bytes;
         edits.extend(self.usage_edit.clone());
 
-        // A tight estimate is a quarter of the worst case. It is taken before the context window caps the
-        // input, because a quarter of the window would be far less than a long prompt typically has.
+        // A tight estimate reserves a quarter of the input. That quarter is taken before the context window
+        // caps the input, because a quarter of the window would be far less than a long prompt typically has.
         let uncapped_input = prompt_tokens.max(self.input_in_body(model));
         let input = estimate.share(uncapped_input).min(prompt_tokens);
         let output = estimate.output_tokens(output_max);
@@ -160,7 +162,8 @@ impl Request {
             }
         }
         for &tool in self.features.tools.keys() {
-            if let Err(name) = prices.tool_calls(tool, 0) {
+            // Pricing 0 calls only checks that the price exists.
+            if let Err(name) = prices.price_of_calls(tool, 0) {
                 return Err(MeterError::unpriced(model, "per_tool_call", name));
             }
         }
@@ -193,7 +196,7 @@ impl Request {
         for (&tool, max_uses) in &self.features.tools {
             let calls_max = max_uses.or(self.tool_calls_max).unwrap_or(TOOL_CALLS);
             let calls = if self.is_billed_once(tool) { 1 } else { self.estimate.share(calls_max.into()) };
-            total = total + prices.tool_calls(tool, calls).unwrap_or_default();
+            total = total + prices.price_of_calls(tool, calls).unwrap_or_default();
         }
         total
     }
@@ -203,7 +206,8 @@ impl Request {
         self.api == Api::OpenaiChat || matches!(tool, ServerTool::CodeExecution | ServerTool::Maps)
     }
 
-    /// Each call of the advisor reads the conversation, which has up to `conversation_tokens`.
+    /// The reservation for the advisor, a second model that the first can call as a tool. Each call reads the
+    /// conversation, which has up to `conversation_tokens`. Also adds the edit that renames that model.
     fn quote_advisor(
         &self,
         target: Option<Target<'_>>,

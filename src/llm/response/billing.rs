@@ -61,7 +61,10 @@ pub struct Billing {
 }
 
 impl Billing {
+    /// Prices the usage reported so far. If it is not final, also bounds what the provider may charge on top.
     pub fn measure(&self, api: Api, usage: &ReportedUsage, is_stream: bool, body: BodyState) -> Measurement {
+        // `extra` has further runs of the same model, such as compaction, and `advisor` those of a second
+        // one.
         let Parts { extra, advisor, .. } = &usage.parts;
         let main = &self.with_assumed_details(api, usage);
         let conditions = self.conditions(api, usage);
@@ -155,7 +158,7 @@ impl Billing {
 
         let mut total = Subtotal::default();
         for (tool, calls) in once.chain(counted).filter(|(_, calls)| *calls > 0) {
-            match self.prices.tool_calls(tool, calls) {
+            match self.prices.price_of_calls(tool, calls) {
                 Ok(price) => total = total + price,
                 Err(name) => self.warn_unpriced("per_tool_call", name),
             }

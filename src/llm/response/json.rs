@@ -133,7 +133,7 @@ pub struct JsonScanner {
     /// The nesting depth inside a container that no path leads into.
     skipped_depth: u64,
     /// The paths that match up to the current value.
-    current: PathSet,
+    matching_paths: PathSet,
     is_in_key: bool,
     is_in_string: bool,
     is_escaped: bool,
@@ -157,7 +157,7 @@ impl JsonScanner {
             splits_array,
             open: Vec::new(),
             skipped_depth: 0,
-            current: 0,
+            matching_paths: 0,
             is_in_key: false,
             is_in_string: false,
             is_escaped: false,
@@ -175,7 +175,7 @@ impl JsonScanner {
     pub fn reset(&mut self) {
         self.open.clear();
         self.skipped_depth = 0;
-        self.current = 0;
+        self.matching_paths = 0;
         self.is_in_key = false;
         self.is_in_string = false;
         self.is_escaped = false;
@@ -214,6 +214,7 @@ impl JsonScanner {
                     self.next_member();
                 }
                 b':' => self.end_key(),
+                // Drop leading and repeated whitespace. One space is kept, so that `1 2` is not read as `12`.
                 _ if byte.is_ascii_whitespace() && self.token.last().is_none_or(u8::is_ascii_whitespace) => {}
                 _ => self.record(&[byte]),
             }
@@ -237,25 +238,28 @@ impl JsonScanner {
     }
 
     fn record(&mut self, bytes: &[u8]) {
-        if self.is_in_key || self.current != 0 {
+        if self.is_in_key || self.matching_paths != 0 {
             self.token_bytes = if self.token.is_empty() { 0 } else { self.token_bytes } + bytes.len() as u64;
             let room = TOKEN_BYTES_MAX + 1 - self.token.len();
             self.token.extend_from_slice(&bytes[..bytes.len().min(room)]);
         }
     }
 
+    /// Handles `{` or `[`. The container is skipped unless a path leads into it.
     fn open_container(&mut self, is_array: bool) {
         let depth = self.open.len();
         if depth == 0 {
+            // Ignoring the outer bracket makes each element a document of its own.
             if is_array && self.splits_array {
                 return;
             }
             self.captures.found = 0;
-            self.current = self.paths.all();
+            self.matching_paths = self.paths.all();
         }
-        let ending = self.paths.select(self.current, |path| path.len() == depth);
+        let ending = self.paths.select(self.matching_paths, |path| path.len() == depth);
+        // A path that ends at this container captures only its presence. The longer paths lead into it.
         self.captures.set(ending, b"", 0);
-        let paths = std::mem::take(&mut self.current) & !ending;
+        let paths = std::mem::take(&mut self.matching_paths) & !ending;
         self.token.clear();
         self.is_in_key = false;
         if paths == 0 {
@@ -278,7 +282,7 @@ impl JsonScanner {
         let depth = self.open.len() - 1;
         self.is_in_key = index.is_none();
         if index.is_some() {
-            self.current =
+            self.matching_paths =
                 self.paths.select(paths, |path| path[depth].is_wildcard || path[depth].index == index);
         }
     }
@@ -289,11 +293,12 @@ impl JsonScanner {
             && let Some(key) = decode_key(&self.token)
         {
             let depth = self.open.len() - 1;
-            self.current = self.paths.select(container.paths, |path| *path[depth].key == *key);
+            self.matching_paths = self.paths.select(container.paths, |path| *path[depth].key == *key);
         }
         self.token.clear();
     }
 
+    /// Reports what an array element has at wildcard paths, and clears that for the next element.
     fn end_element(&mut self, report: &mut impl FnMut(&Captures)) {
         let Some(&Container { paths, index: Some(_) }) = self.open.last() else { return };
         let depth = self.open.len() - 1;
@@ -307,9 +312,9 @@ impl JsonScanner {
     }
 
     fn end_value(&mut self) {
-        if self.current != 0 && !self.token.is_empty() {
+        if self.matching_paths != 0 && !self.token.is_empty() {
             let depth = self.open.len();
-            let ending = self.paths.select(self.current, |path| path.len() == depth);
+            let ending = self.paths.select(self.matching_paths, |path| path.len() == depth);
             let is_overlong = self.token.len() > TOKEN_BYTES_MAX;
             self.captures.set(
                 ending,
@@ -317,7 +322,7 @@ impl JsonScanner {
                 self.token_bytes,
             );
         }
-        self.current = 0;
+        self.matching_paths = 0;
         self.is_in_key = false;
         self.token.clear();
     }

@@ -44,13 +44,13 @@ impl Line {
 pub struct EventFramer {
     line: Line,
     /// Whether an event has begun and not yet ended.
-    has_fields: bool,
+    is_in_event: bool,
     is_after_cr: bool,
 }
 
 impl Default for EventFramer {
     fn default() -> Self {
-        Self { line: Line::Start(0), has_fields: false, is_after_cr: false }
+        Self { line: Line::Start(0), is_in_event: false, is_after_cr: false }
     }
 }
 
@@ -60,17 +60,18 @@ impl EventFramer {
     pub fn advance(&mut self, bytes: &[u8], mut on_data: impl FnMut(&[u8])) -> (usize, Boundary) {
         let mut at = 0;
         while let Some(&byte) = bytes.get(at) {
+            // A CR has already ended the line, so the LF after it must not count as an empty line.
             let completes_crlf = std::mem::take(&mut self.is_after_cr) && byte == b'\n';
             if completes_crlf {
                 at += 1;
-                if !self.has_fields {
+                if !self.is_in_event {
                     return (at, Boundary::TrailingLineFeed);
                 }
             } else if matches!(byte, b'\n' | b'\r') {
                 at += 1;
                 self.is_after_cr = byte == b'\r';
                 self.end_line();
-                if !self.has_fields {
+                if !self.is_in_event {
                     return (at, Boundary::EventEnd);
                 }
             } else if let Line::Start(matched) = self.line {
@@ -93,9 +94,9 @@ impl EventFramer {
     fn end_line(&mut self) {
         match std::mem::replace(&mut self.line, Line::Start(0)) {
             // An empty line ends the event.
-            Line::Start(0) => self.has_fields = false,
+            Line::Start(0) => self.is_in_event = false,
             Line::Comment => {}
-            Line::Start(_) | Line::Data | Line::OtherField => self.has_fields = true,
+            Line::Start(_) | Line::Data | Line::OtherField => self.is_in_event = true,
         }
     }
 }

@@ -110,6 +110,7 @@ impl ReportedUsage {
             }
         }
 
+        // An element is reported before the event that contains it, which then merges the sums.
         if captures.is_element() {
             self.add_element(fields, captures, counts);
             return;
@@ -227,7 +228,7 @@ impl ReportedUsage {
     /// - `is_stream`: the response is a sequence of events. It can end without an HTTP error before the model has finished.
     /// - `has_ended`: the response body is complete.
     pub fn is_final(&self, api: Api, is_stream: bool, has_ended: bool) -> bool {
-        let has_output = match api {
+        let has_output_count = match api {
             Api::OpenaiEmbeddings => true,
             // Gemini omits counts that are zero.
             Api::Gemini => self.has(Count::Output) || self.has(Count::Total) || !self.has_content,
@@ -246,7 +247,7 @@ impl ReportedUsage {
         let is_placeholder =
             self.has_content && [main, extra, advisor].iter().all(|part| part.input() + part.output() == 0);
 
-        self.has(Count::Input) && has_output && !is_placeholder && !self.is_malformed() && is_finished
+        self.has(Count::Input) && has_output_count && !is_placeholder && !self.is_malformed() && is_finished
     }
 }
 

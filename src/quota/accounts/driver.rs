@@ -14,13 +14,17 @@ use world::{BootNs, BoxFuture};
 
 use super::{AccountManager, NS_PER_MS};
 
+/// A placeholder: only one report of local shares is in flight, and its response is not matched to it.
+const LOCAL_REPORT_SEQ: u64 = 0;
+
 type Response = BoxFuture<'static, Result<(), LeaseError>>;
 
 /// The commands that wait for the leader's response, in the order of their sequence numbers.
 #[derive(Default)]
-struct Sending(VecDeque<(u64, Response)>);
+struct InFlight(VecDeque<(u64, Response)>);
 
-impl Sending {
+impl InFlight {
+    /// Adds a command. A resent one replaces its earlier attempt, and all commands after that.
     fn push(&mut self, seq: u64, response: Response) {
         self.0.retain(|(earlier, _)| *earlier < seq);
         // The holder has no more than this pending, so the replica already shows the oldest.
@@ -47,12 +51,13 @@ impl AccountManager {
     /// Runs forever. It can be dropped and called again: the holder resends the commands that were in flight.
     pub async fn run(&self) {
         let shared = &*self.shared;
-        let mut changes = shared.ledger.accounts();
-        let mut sending = Sending::default();
-        let mut booking = Sending::default();
+        let mut replica_changes = shared.ledger.accounts();
+        // The holder's numbered commands, and its one report of usage from local shares.
+        let mut commands_in_flight = InFlight::default();
+        let mut local_report_in_flight = InFlight::default();
 
         loop {
-            changes.mark_unchanged();
+            replica_changes.mark_unchanged();
             let Poll { commands, local_report, was_journal_outdated, next_at } = self.poll();
             if was_journal_outdated {
                 tracing::warn!(
@@ -61,19 +66,23 @@ impl AccountManager {
             }
 
             if let Some(report) = local_report {
-                booking.push(0, shared.ledger.send(AccountCommand::LocalReport(report)));
+                // Pushing the same number each time replaces the previous attempt.
+                local_report_in_flight
+                    .push(LOCAL_REPORT_SEQ, shared.ledger.send(AccountCommand::LocalReport(report)));
             }
             for command in commands {
-                sending.push(command.seq(), shared.ledger.send(command));
+                commands_in_flight.push(command.seq(), shared.ledger.send(command));
             }
 
             tokio::select! {
                 biased;
-                (seq, is_committed) = poll_fn(|context| sending.poll_response(context)) => {
+                (seq, is_committed) = poll_fn(|context| commands_in_flight.poll_response(context)) => {
                     shared.update(|state| state.holder.on_sent(shared.clock.boot(), seq, is_committed));
                 }
-                _ = poll_fn(|context| booking.poll_response(context)) => {}
-                Ok(()) = changes.changed() => {}
+                // Polling only drives the send. Its result does not matter, because the journal resends the
+                // report until the replica shows it as booked.
+                _ = poll_fn(|context| local_report_in_flight.poll_response(context)) => {}
+                Ok(()) = replica_changes.changed() => {}
                 () = shared.wake.notified() => {}
                 () = self.sleep_until(next_at) => {}
             }
@@ -83,6 +92,7 @@ impl AccountManager {
         }
     }
 
+    /// Passes the time and the replica to the holder, and returns what to send and when to poll again.
     fn poll(&self) -> Poll {
         let shared = &*self.shared;
         shared.update(|state| {

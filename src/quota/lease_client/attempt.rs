@@ -56,11 +56,12 @@ impl<'a> Attempt<'a> {
 
         if state.can_defer_to_rate_share(id, charge, now) && has_view_lease {
             self.reservation.defer_to_rate_share(Arc::clone(&state.entry), charge.cost);
-            self.reservation.pay_unleased(index, view_until);
+            self.reservation.mark_unleased(index, view_until);
             self.deferred.push(charge.key);
             return true;
         }
 
+        // Leased tokens go to requests in order of arrival, which is the order of their IDs.
         let is_oldest = state.queue.first().is_none_or(|oldest| *oldest >= id);
         if is_oldest && state.is_alive(now) && state.reserve(&mut self.reservation, index, charge) {
             return true;
@@ -73,7 +74,7 @@ impl<'a> Attempt<'a> {
             && has_view_lease
             && draws.lock().can_take(charge.key, charge.cost, now);
         if can_draw {
-            self.reservation.pay_unleased(index, view_until);
+            self.reservation.mark_unleased(index, view_until);
             self.to_draw.push(index);
             self.deferred.push(charge.key);
         }

@@ -68,6 +68,8 @@ impl LeaseClient {
         draws.set_replica(Arc::clone(replica));
         let Some(session) = self.session.id() else { return };
 
+        // A permit is the session's right to draw. When it expires, the ledger charges the unreported draws
+        // itself, so this node forgets them.
         let permits = replica.ledger().permits();
         let has_permit = permits.is_held_by(session);
         if self.reports.has_permit && !has_permit {
@@ -76,6 +78,7 @@ impl LeaseClient {
         }
         self.reports.has_permit = has_permit;
 
+        // The replica acknowledges the report in flight. Each report but the last should renew the permit.
         let is_applied = |sent: &mut InFlight| sent.report.seq <= permits.last_report(session);
         let Some(applied) = self.reports.in_flight.take_if(is_applied) else { return };
         draws.booked(&applied.report);
@@ -147,6 +150,7 @@ impl LeaseClient {
         self.reports.early_at = None;
         let mut draws = self.draws.lock();
         let mut report = draws.close_report(self.reports.seq, now);
+        // The last report returns the permit. A pace is still set if some draws did not fit into this one.
         report.is_last = !self.wants_permit() && draws.pace().is_none();
         drop(draws);
 
@@ -167,7 +171,8 @@ impl LeaseClient {
             return if self.reports.has_permit { Some(ReportPace::Immediate) } else { None };
         }
 
-        // After a new constraint, the leader needs the tokens that are set aside for this node.
+        // The ledger counts a new constraint when it needs tokens back that it has set aside for draws. It
+        // can release them only after this node has reported all its draws.
         let reports = &mut self.reports;
         let constraint = self.replica.ledger().draw_version().constraint;
         if reports.has_permit && constraint > reports.flushed_constraint {
@@ -202,7 +207,7 @@ impl LeaseClient {
     /// Reports the leases that waiting requests have spent, in the same log entry as the draws. Their batch
     /// follows a moment later, because the leader delays it only if it has the draws already.
     fn report_spent_leases(&mut self, now: BootNs) {
-        for key in std::mem::take(&mut self.spent_leases) {
+        for key in std::mem::take(&mut self.leases_to_report_with_draws) {
             if let Some(state) = self.keys.get_mut(&key)
                 && state.has_unreported_spends()
             {

@@ -27,10 +27,10 @@ impl LeaseClient {
             && let Some(key) = self.express.pop_first()
         {
             let Some(state) = self.keys.get_mut(&key) else { continue };
-            let is_busy = now < state.request_from.plus(QUIET_MIN) || state.has_lease();
+            let is_busy = now < state.request_from.plus(QUIET_MIN) || state.has_lease_or_rate_share();
             if !is_busy && !state.queue.is_empty() && !self.session.is_in_flight(key) {
-                state.observe(now, self.session.cycle);
-                items.extend(self.close_key(key, now));
+                state.update_demand(now, self.session.cycle);
+                items.extend(self.take_batch_item(key, now));
             }
         }
         items

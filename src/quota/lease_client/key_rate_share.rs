@@ -110,7 +110,8 @@ impl KeyRateShare {
         }
 
         let limit = entry.limit();
-        // A rate share must cover 1.5 times the demand, and preferably covers 2.5 times.
+        // A rate share is sized in parts, which are 32nds of the limit. It must cover 150 % of the demand,
+        // and preferably covers 250 %.
         let parts_min = self.parts_for(150, &limit, now);
         let needs_more = self.has_leased || self.uncovered_demand >= BUSY_DRAWS.into();
 
@@ -119,18 +120,21 @@ impl KeyRateShare {
                 let parts_per_node = SHARED_PARTS_MAX / u8::try_from(gateways).unwrap_or(u8::MAX);
                 let parts_max =
                     self.parts_for(250, &limit, now).clamp(parts_per_node.min(PARTS_USUAL), SHARED_PARTS_MAX);
+                // The request is made only if the limit allows a rate share of that size.
                 if share_limit(&limit, parts_min).is_some() {
                     self.status = Status::Pending { spent: 0, parts_min, parts_max };
                 }
             }
             Status::Held { grant, since } => {
                 let in_use = Duration::from_nanos(self.last_used.since(since));
+                // A share that has lasted this long suits the key, so the next one may be requested soon.
                 if in_use >= BACKOFF_MAX {
                     self.backoff = WINDOW;
                 }
 
                 let is_idle = now >= self.last_used.plus(in_use.clamp(IDLE_MIN, IDLE_MAX));
                 let is_too_small = needs_more && parts_min > grant.parts;
+                // A share is not resized. It is returned, and a later review can request a larger one.
                 if is_idle || is_too_small {
                     self.close(entry, now);
                 }

@@ -25,7 +25,8 @@ use crate::rejection::LeaderRejection;
 use crate::reservation::Reservation;
 use crate::rule::{Charge, QuotaRule};
 
-/// The shortest time between two prefetches of a key.
+/// The usual time between two prefetches of a key. It is longer in a bucket with plenty of tokens, and can be
+/// shorter after a rejection by a distant leader or a change of the limit.
 const PREFETCH_GAP: Duration = Duration::from_millis(10);
 /// A key that holds nothing is dropped after this time without a request.
 const LINGER: Duration = Duration::from_secs(5);
@@ -67,6 +68,7 @@ pub struct KeyState {
     pub(crate) recalled: bool,
     /// The next batch needs an item for this key, even if nothing else is due.
     pub(crate) must_report: bool,
+    /// The ID of this node's lease in the ledger.
     lid: Option<LeaseId>,
     /// Tokens granted under `lid`, less those that were returned or voided. Those of them that are not held
     /// were spent.
@@ -85,10 +87,10 @@ pub struct KeyState {
     /// The earliest time at which tokens are requested for waiting requests or for a debt.
     pub(crate) request_from: BootNs,
     /// Tokens that the leader rejected last. A request that lacks fewer does not wait for `request_from`.
-    rejected: Tokens,
+    rejected_tokens: Tokens,
     prefetch_from: BootNs,
     renew_from: BootNs,
-    /// The ledger's bucket is nearly empty, so spends are reported at once.
+    /// The ledger's bucket is nearly empty, so spends are reported as soon as the lease is used up.
     tight: bool,
     /// The ledger's bucket is not low, so the node holds more tokens and sends fewer batches.
     plenty: bool,
@@ -137,7 +139,7 @@ impl KeyState {
             last_wanted: now,
             last_report: now,
             request_from: BootNs(0),
-            rejected: 0,
+            rejected_tokens: 0,
             prefetch_from: BootNs(0),
             renew_from: BootNs(0),
             tight: false,
@@ -159,7 +161,7 @@ impl KeyState {
     }
 
     /// Whether the ledger may still have a lease or a rate share of this node.
-    pub(crate) fn has_lease(&self) -> bool {
+    pub(crate) fn has_lease_or_rate_share(&self) -> bool {
         self.lid.is_some() || self.rate_share.is_outstanding()
     }
 
@@ -178,7 +180,7 @@ impl KeyState {
         self.outgrows_draws = false;
     }
 
-    /// The key's rate share item for the next batch, if any. Call [`KeyState::observe`] first.
+    /// The key's rate share item for the next batch, if any. Call [`KeyState::update_demand`] first.
     pub(crate) fn rate_share_request(
         &mut self,
         key: Key,
@@ -192,6 +194,7 @@ impl KeyState {
             self.recalled &= self.lid.is_some();
         }
 
+        // A rate share suits only a key in use whose bucket is not low. It cannot hold late costs.
         let is_in_use = now < self.last_wanted.plus(IDLE_LEASE_MIN);
         let is_eligible = is_in_use && self.plenty && !(is_draining || self.recalled || self.has_late_costs);
         self.rate_share.review(&self.entry, is_eligible, gateways, now);
@@ -219,7 +222,7 @@ impl KeyState {
     }
 
     /// Whether the bucket and the lease are so large that a check can wait for the next [`TICK`].
-    fn is_relaxed(&self) -> bool {
+    fn can_defer_checks(&self) -> bool {
         self.plenty
             && self.horizon() >= Duration::from_millis(500)
             && self.report_interval() >= TICK * 2
@@ -234,7 +237,7 @@ impl KeyState {
     /// The horizon `H`: how long the lease should last without a leader.
     fn horizon(&self) -> Duration {
         let burst = self.entry.limit().burst;
-        self.demand.time_of(burst.div_ceil(2), Duration::from_millis(250), Duration::from_secs(3))
+        self.demand.time_to_spend(burst.div_ceil(2), Duration::from_millis(250), Duration::from_secs(3))
     }
 
     /// How often spends are reported: the refill time of a twentieth of the burst, from 10 to 500 ms.
@@ -256,10 +259,12 @@ impl KeyState {
     }
 
     /// Updates the demand from what requests took since the last check, and sets when they wake the manager.
-    pub(crate) fn observe(&mut self, now: BootNs, cycle: Cycle) {
+    pub(crate) fn update_demand(&mut self, now: BootNs, cycle: Cycle) {
         let (missed, missed_at) = self.entry.poll_missed();
         let refunded = self.take_refunded();
         let free = self.entry.cell.held().without_late();
+        // Requests spend without notifying the manager. If 10 tokens were free, 3 were refunded and 5 are
+        // free now, they took 8.
         let taken = self.free_seen.saturating_add(refunded).saturating_sub(free);
 
         // A key with tokens is checked often, so taken tokens are recent. Missed requests may be noticed much
@@ -274,7 +279,7 @@ impl KeyState {
         let from_rate_share = self.entry.rate_share.poll_taken();
         self.rate_share.record(from_rate_share, taken + missed, now);
         self.steady.record(taken + missed + from_rate_share, now.0);
-        self.entry.set_wanted(self.steady.per_ks());
+        self.entry.set_demand(self.steady.per_ks());
         self.free_seen = free;
 
         self.set_wake_conditions(cycle);
@@ -284,12 +289,12 @@ impl KeyState {
     fn set_wake_conditions(&self, cycle: Cycle) {
         let low_watermark = self.low_watermark(cycle);
         if self.tight {
-            self.entry.set_low(low_watermark.max(1), BootNs(0));
-        } else if self.is_relaxed() {
+            self.entry.set_wake_threshold(low_watermark.max(1), BootNs(0));
+        } else if self.can_defer_checks() {
             // A check is scheduled for when the tokens run low, so only a surge has to wake the manager.
-            self.entry.set_low((low_watermark / 2).max(2), self.prefetch_from);
+            self.entry.set_wake_threshold((low_watermark / 2).max(2), self.prefetch_from);
         } else {
-            self.entry.set_low(low_watermark, self.prefetch_from);
+            self.entry.set_wake_threshold(low_watermark, self.prefetch_from);
         }
 
         self.entry.set_wakes_on_settle(self.tight || self.is_slow());
@@ -357,6 +362,7 @@ impl KeyState {
 
     /// Whether the node leases tokens for requests that have not arrived yet.
     fn prefetches(&self) -> bool {
+        // Draws cannot pay in these cases, so each request would wait without a lease.
         if !self.may_draw || self.has_late_costs {
             return true;
         }
@@ -423,7 +429,7 @@ impl KeyState {
 
     /// When to check after a request has found few tokens in the lease, or none. `None`: at once.
     pub(crate) fn deferred_check(&self, now: BootNs) -> Option<BootNs> {
-        if self.lacks_tokens() || !self.is_relaxed() {
+        if self.lacks_tokens() || !self.can_defer_checks() {
             return None;
         }
         Some(next_tick(now))
@@ -439,11 +445,12 @@ impl KeyState {
         let held = self.entry.cell.held();
         let mut check_at = self.next_idle_check(now);
 
+        // A lease must be checked in time to report its spends, and to return it once it is idle.
         if held.total() > 0 || self.has_unreported_spends() {
             let interval = self.report_interval().min(self.idle_timeout());
-            let lease_check_at = if self.is_relaxed() {
+            let lease_check_at = if self.can_defer_checks() {
                 let spare_tokens = held.tokens.saturating_sub(self.low_watermark(cycle));
-                let runs_low_in = self.demand.time_of(spare_tokens + 1, TICK, interval);
+                let runs_low_in = self.demand.time_to_spend(spare_tokens + 1, TICK, interval);
                 next_tick(now.plus(runs_low_in))
             } else {
                 now.plus(interval)

@@ -130,7 +130,7 @@ impl LeaseClient {
 
     /// Notices that this node is cut off, and then lets local shares pay the waiting requests in the order of
     /// their arrival.
-    pub(super) fn follow_silence(&mut self, now: BootNs) {
+    pub(super) fn update_cut_off(&mut self, now: BootNs) {
         let is_cut_off = self.cut_off_at().is_some_and(|at| now >= at);
         let was_cut_off = std::mem::replace(&mut self.local_shares.is_cut_off, is_cut_off);
         if was_cut_off || !is_cut_off {

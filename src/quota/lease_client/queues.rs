@@ -33,12 +33,13 @@ impl LeaseClient {
             }
         }
 
+        // The last reply may also have left such a cost undecided, which means 503 rather than 429.
         let is_undecided = |index: &usize| {
             let charge = &waiter.charges[*index];
             self.keys.get(&charge.key).is_some_and(|state| state.is_undecided(charge.cost, now))
         };
         let indexes: Vec<usize> = waiter.lacking.iter().copied().filter(is_undecided).collect();
-        if !indexes.is_empty() && !self.serve_undecided(id, now) {
+        if !indexes.is_empty() && !self.serve_if_recovering(id, now) {
             self.resolve(id, Verdict::Undecided { indexes, retry_after: None }, now);
         }
     }
@@ -95,10 +96,11 @@ impl LeaseClient {
 
     /// The last attempt for a request that would get 503. Around an outage, local shares pay even if the
     /// ledger has responded.
-    fn serve_undecided(&mut self, id: WaiterId, now: BootNs) -> bool {
+    fn serve_if_recovering(&mut self, id: WaiterId, now: BootNs) -> bool {
         !self.draining && self.local_shares.is_recovering(now) && self.serve_with(id, now, true)
     }
 
+    /// [`LeaseClient::serve`], with a choice of whether local shares may pay. Returns whether it was served.
     fn serve_with(&mut self, id: WaiterId, now: BootNs, uses_local_shares: bool) -> bool {
         let Some(waiter) = self.waiters.by_id.get(&id) else { return false };
 
@@ -128,6 +130,7 @@ impl LeaseClient {
         }
 
         for charge in &waiter.charges {
+            // Rate shares and draws take nothing from the lease, whose decrease is measured as demand.
             if !deferred.contains(&charge.key)
                 && let Some(state) = self.keys.get_mut(&charge.key)
             {
@@ -136,6 +139,7 @@ impl LeaseClient {
         }
         for (key, _) in from_local_shares {
             let state = &self.keys[&key];
+            // After a rename, the entry still has the counters of the previous name.
             let counts = self.counts.get(&state.rule.name).unwrap_or(&state.entry.counts);
             counts.paid_by_local_share();
         }
@@ -162,6 +166,7 @@ impl LeaseClient {
                     waiter.waited_for.push(index);
                 }
 
+                // The ledger sets tokens aside for draws, so it needs their report to know what is left.
                 self.draws.lock().report_now(charge.key);
                 self.dirty.insert(charge.key);
                 if self.may_pipeline && state.queue.len() == 1 {
@@ -209,7 +214,7 @@ impl LeaseClient {
         }
 
         let verdict = Verdict::Undecided { indexes: waiter.lacking.to_vec(), retry_after: None };
-        if !self.serve_undecided(id, now) {
+        if !self.serve_if_recovering(id, now) {
             self.resolve(id, verdict, now);
         }
     }
@@ -271,6 +276,7 @@ impl LeaseClient {
             }
         }
 
+        // If the leader expects tokens soon, a rejected request is held: it stays in the queue.
         let is_final = matches!(effect, ReplyEffect::Rejected(_));
         let blocks_cheaper = rejected.len() < state.queue.len();
         // Recalled rate shares have unspent tokens, so a request may wait for them through any number of
@@ -287,13 +293,14 @@ impl LeaseClient {
 
             // A recall returns at most one burst.
             let exceeds_burst = cost_ahead + cost > limit.burst;
+            // A scarce token is worth a longer wait, unless cheaper requests are stuck behind this one.
             let is_held_too_often = waiter.times_held >= HOLDS_MAX && (blocks_cheaper || !is_scarce(&limit));
             let would_time_out = rejection.retry_at >= waiter.hold_until;
             if is_final || exceeds_burst || is_held_too_often || would_time_out {
                 self.resolve(id, Verdict::Over(vec![(index, retry_after)]), now);
             } else {
                 cost_ahead += cost;
-                self.waiters.hold_on(id);
+                self.waiters.shorten_deadline_to_hold(id);
             }
         }
     }
@@ -317,14 +324,17 @@ impl LeaseClient {
             }
 
             cost_ahead += u64::from(cost);
+            // Forget an earlier rejection, so that a timeout results in 503. The call below resolves the
+            // request now if no tokens are expected soon.
             self.waiters.by_id.entry(id).and_modify(|waiter| waiter.rejected = None);
             self.apply_cached_rejection(id, now);
         }
     }
 
-    /// Releases a key whose quota was removed from the configuration. It is dropped only after its tokens
-    /// were reported: if a holder does not report a lease, the ledger assumes that none of it was spent.
-    pub(super) fn release(&mut self, key: Key, now: BootNs) {
+    /// Voids the tokens and the debt of a key whose quota was removed, and resolves its waiting requests as
+    /// undecided. The key stays until its tokens are reported: if a node does not report a lease, the ledger
+    /// assumes that none of it was spent.
+    pub(super) fn on_quota_removed(&mut self, key: Key, now: BootNs) {
         let Some(state) = self.keys.get_mut(&key) else { return };
         state.drop_tokens();
         state.entry.cell.cancel_debt();

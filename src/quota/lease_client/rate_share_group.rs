@@ -12,7 +12,7 @@ use state::times::SHARES_RENEWED_EVERY;
 use world::{BootNs, HISTORY};
 
 use super::LeaseClient;
-use crate::entry::one_token;
+use crate::entry::token_refill_time;
 use crate::rate_share_cell::RateShareCell;
 
 #[derive(Debug, Default)]
@@ -57,6 +57,7 @@ impl LeaseClient {
         }
     }
 
+    /// Opens a granted rate share for requests. `None`: the ledger has denied the share, or taken it back.
     fn apply_rate_share_grant(&mut self, key: Key, grant: Option<ShareGrant>, now: BootNs) {
         let Some(state) = self.keys.get_mut(&key) else { return };
         self.dirty.insert(key);
@@ -76,7 +77,7 @@ impl LeaseClient {
             return;
         }
 
-        let token_ns = one_token(limit).as_nanos() as u64;
+        let token_ns = token_refill_time(limit).as_nanos() as u64;
         state.open_rate_share(RateShareCell::new(
             token_ns,
             limit.burst,

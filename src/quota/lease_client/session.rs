@@ -28,6 +28,7 @@ const SPENT_WITHIN: Duration = Duration::from_millis(2);
 /// This node's registration with the ledger, and its batches in flight.
 #[derive(Debug)]
 pub struct Session {
+    /// The latency of batches, from which the timeouts are derived.
     pub(crate) cycle: Cycle,
     id: Option<SessionId>,
     nonce: u128,
@@ -195,7 +196,7 @@ impl LeaseClient {
     }
 
     fn on_batch_failed(&mut self, batch: &BatchInFlight, error: LeaseError, now: BootNs) {
-        self.void(&batch.request);
+        self.abandon_batch(&batch.request);
         self.session.back_off(now);
         tracing::debug!(target: HISTORY, "batches refused");
 
@@ -208,7 +209,7 @@ impl LeaseClient {
     /// The ledger has dropped the session and its leases. Their tokens are voided, and a new session starts.
     fn lose_session(&mut self, now: BootNs) {
         for batch in std::mem::take(&mut self.session.outstanding) {
-            self.void(&batch.request);
+            self.abandon_batch(&batch.request);
         }
         self.drop_all();
 
@@ -219,6 +220,7 @@ impl LeaseClient {
         self.session.on_response(now);
     }
 
+    /// Updates the session's timing, and then applies the reply to each lease and rate share of the batch.
     fn apply_reply(&mut self, batch: BatchInFlight, reply: LeaseResponse, now: BootNs) {
         if reply.shares.is_some() || reply.items.iter().any(|granted| granted.ttl_ns > 0) {
             // The ledger has applied the batch, which renews the session.
@@ -231,7 +233,9 @@ impl LeaseClient {
             self.session.cycle.answered(took);
         }
         self.session.on_response(now);
-        self.follow_silence(now);
+        self.update_cut_off(now);
+        // With a distant leader, pause until the waiting requests have spent this grant. Otherwise the next
+        // batch would report it as held, which blocks the refill for another round trip.
         if took >= Cycle::LONG && self.waiting() > 0 {
             self.session.quiet_until = now.plus(SPENT_WITHIN);
         }
@@ -252,35 +256,43 @@ impl LeaseClient {
         let key = item.key;
         self.dirty.insert(key);
 
-        // Without a bucket, the ledger cannot take a lease back, so a drain would try to return it forever.
-        let has_no_bucket = granted.unknown || granted.full;
+        // The ledger has no bucket if the quota was removed, or if it has no room for the key. It then cannot
+        // take a lease back, so a drain would try to return the lease forever.
+        let is_quota_removed = granted.unknown;
+        let is_ledger_full = granted.full;
+        let has_no_bucket = is_quota_removed || is_ledger_full;
         if self.draining
             && has_no_bucket
             && let Some(state) = self.keys.get_mut(&key)
         {
             state.forget_lease();
         }
-        if granted.unknown {
-            self.release(key, now);
+        if is_quota_removed {
+            // This voids the tokens and resolves the waiting requests as undecided. The key stays until its
+            // lease is reported.
+            self.on_quota_removed(key, now);
             return;
         }
 
         let Some(state) = self.keys.get_mut(&key) else { return };
         let effect = state.on_reply(item, granted, sent, now);
+        // The waiting requests are about to spend this grant. A slow key reports that with the next draws,
+        // which saves a log entry.
         if granted.grant > 0 && self.may_draw && state.reports_with_draws() {
-            self.spent_leases.insert(key);
+            self.leases_to_report_with_draws.insert(key);
         }
 
-        if granted.full {
+        if is_ledger_full {
             self.reject_keys_full(key, now);
         } else {
+            // A reply can grant some tokens and reject the rest, so the grant is spent first.
             self.serve_queue(key, now);
             self.reject_queue(key, effect, now);
         }
     }
 
     /// Abandons a batch. Its keys report again, with current numbers.
-    fn void(&mut self, request: &LeaseRequest) {
+    fn abandon_batch(&mut self, request: &LeaseRequest) {
         self.dirty.extend(request.shares.iter().flatten().map(|request| request.key));
         for item in &request.items {
             if let Some(state) = self.keys.get_mut(&item.key) {
@@ -294,7 +306,7 @@ impl LeaseClient {
     pub(crate) fn pump(&mut self, now: BootNs) {
         self.mark_due_keys_dirty(now);
         self.void_timed_out_batches(now);
-        self.follow_silence(now);
+        self.update_cut_off(now);
         while let Some((deadline, id)) = self.waiters.first_deadline()
             && deadline <= now
         {
@@ -314,7 +326,7 @@ impl LeaseClient {
             if !batch.is_express {
                 self.session.cycle.timed_out();
             }
-            self.void(&batch.request);
+            self.abandon_batch(&batch.request);
         }
     }
 
@@ -352,6 +364,7 @@ impl LeaseClient {
             self.register(now, within);
         }
 
+        // Only one regular batch is in flight at a time. Until its reply, only express batches can leave.
         if self.session.has_awaited_batch() {
             self.send_express_batch(id, now);
         } else {
@@ -394,9 +407,10 @@ impl LeaseClient {
     fn has_returned_everything(&self) -> bool {
         !self.reports.is_outstanding()
             && self.session.outstanding.is_empty()
-            && self.keys.values().all(|state| !state.has_lease())
+            && self.keys.values().all(|state| !state.has_lease_or_rate_share())
     }
 
+    /// Emits a batch, and records it as in flight. It is an express batch if an earlier one is still awaited.
     fn send(
         &mut self,
         session: SessionId,

@@ -92,7 +92,7 @@ impl Waiters {
     }
 
     /// A leader has held the request, so it now waits until `hold_until` at most.
-    pub(crate) fn hold_on(&mut self, id: WaiterId) {
+    pub(crate) fn shorten_deadline_to_hold(&mut self, id: WaiterId) {
         let Some(waiter) = self.by_id.get_mut(&id) else { return };
         self.by_deadline.remove(&(waiter.deadline, id));
         waiter.deadline = waiter.deadline.min(waiter.hold_until);

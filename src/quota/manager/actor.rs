@@ -36,7 +36,7 @@ pub(super) enum Msg {
     /// From a connection: the request found too few tokens.
     Admit(Option<TenantId>, Charges, Payment, RpcReplyPort<Verdict>, WaiterPermit),
     /// From a connection: a cost without a reservation.
-    Report(Option<TenantId>, Charge, WaiterPermit),
+    ReportedCost(Option<TenantId>, Charge, WaiterPermit),
     /// From a connection: the request took one of the last tokens, or settled a late cost.
     Low(Key),
     /// From a connection: the charge's key is drawn from often.
@@ -46,7 +46,7 @@ pub(super) enum Msg {
     /// From a task of this actor: the leader has not queued a report of draws.
     ReportFailed,
     /// From the replica: it has applied entries.
-    Applied(OwnedSemaphorePermit),
+    ReplicaChanged(OwnedSemaphorePermit),
     /// From a task of this actor: the ledger's reply to a registration.
     Registered(u128, Result<SessionId, LeaseError>),
     /// From a task of this actor: the ledger's reply to a batch.
@@ -142,7 +142,7 @@ impl Actor for QuotaManagerActor {
                 state.process_outputs(&myself, Some((tenant.as_ref(), &charges)));
                 return Ok(());
             }
-            Msg::Report(tenant, charge, _permit) => {
+            Msg::ReportedCost(tenant, charge, _permit) => {
                 state.on_reported_cost(&myself, tenant.as_ref(), charge, now);
                 return Ok(());
             }
@@ -151,7 +151,7 @@ impl Actor for QuotaManagerActor {
                 return Ok(());
             }
             Msg::DrawsDue => state.lease_client.pump(now),
-            Msg::Applied(_permit) => state.lease_client.pump(now),
+            Msg::ReplicaChanged(_permit) => state.lease_client.pump(now),
             Msg::ReportFailed => state.lease_client.on_report_failed(now),
             Msg::Low(key) => state.lease_client.on_low(now, key),
             Msg::Registered(nonce, result) => state.lease_client.on_registered(now, nonce, result),
@@ -392,7 +392,7 @@ async fn feed_replicas(myself: ActorRef<Msg>, mut replicas: watch::Receiver<Arc<
     while let Ok(permit) = Arc::clone(&permits).acquire_owned().await
         && replicas.changed().await.is_ok()
     {
-        if myself.cast(Msg::Applied(permit)).is_err() {
+        if myself.cast(Msg::ReplicaChanged(permit)).is_err() {
             return;
         }
     }

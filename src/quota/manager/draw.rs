@@ -62,6 +62,7 @@ impl QuotaManager {
         let late_costs = reservation.commit(at, |index| self.wake(charges[index].key))?;
         let late = LateCosts::of(self, late_costs);
 
+        // The request is admitted. What follows only updates the metrics, the demand and the headers.
         let mut drawn_by_index = to_draw.iter().zip(&drawn).peekable();
         let mut statuses = QuotaStatuses::new();
         for (index, charge) in charges.iter().enumerate() {

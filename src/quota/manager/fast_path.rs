@@ -99,7 +99,7 @@ impl QuotaManager {
                 && let Some(until) = valid_until
             {
                 reservation.defer_to_rate_share(entry, charge.cost);
-                reservation.pay_unleased(index, until);
+                reservation.mark_unleased(index, until);
                 unleased.push(index);
                 continue;
             }
@@ -116,6 +116,8 @@ impl QuotaManager {
             }
         }
 
+        // Charges that neither a rate share nor a lease covers are drawn, unless the request is rejected or
+        // must queue. An early return drops the reservation, which returns its tokens.
         if !lacking.is_empty() {
             if let Some(error) = self.reject_lacking(keys, &lacking, count_rejection) {
                 return Some(Err(error));
@@ -126,7 +128,7 @@ impl QuotaManager {
 
             let until = valid_until.or_else(|| self.limits_valid_until())?;
             for &index in &lacking {
-                reservation.pay_unleased(index, until);
+                reservation.mark_unleased(index, until);
             }
             return self.admit_with_draws(charges, &lacking, reservation, &|index| keys[index].entry).map(Ok);
         }

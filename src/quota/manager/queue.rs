@@ -85,6 +85,8 @@ impl QuotaManager {
         Some(error)
     }
 
+    /// Retries a request while refunds could pay for it. The outer loop waits for the request's turn in a
+    /// key's queue, and the inner loop retries at the head of that queue.
     async fn queue(&self, tenant: Option<&TenantId>, charges: &[Charge]) -> Result<Admission, QuotaError> {
         let arrival = Instant::now();
         let deadline = |charge: &Charge| arrival + charge.quota.wait.unwrap_or(Quota::QUEUE_WAIT_MAX);

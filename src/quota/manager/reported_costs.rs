@@ -23,7 +23,7 @@ impl QuotaManager {
         let permit = self.shared.waiters.try_acquire(tenant, charge);
         let is_sent = match (permit, self.shared.actor.load_full()) {
             (Some(permit), Some(actor)) => {
-                actor.cast(Msg::Report(tenant.cloned(), charge.clone(), permit)).is_ok()
+                actor.cast(Msg::ReportedCost(tenant.cloned(), charge.clone(), permit)).is_ok()
             }
             _ => false,
         };

@@ -338,7 +338,7 @@ impl Actor for SlowActor {
         tokio::time::sleep(late).await;
         if let Msg::Admit(_, _, _, reply, _) = msg {
             let mut hold = Reservation::default();
-            hold.pay_unleased(0, BootNs(1));
+            hold.mark_unleased(0, BootNs(1));
             drop(reply.send(Verdict::Ready(hold, Default::default())));
         }
         Ok(())

@@ -11,7 +11,7 @@ use world::HISTORY;
 
 use super::actor::Msg;
 use super::{LateCosts, QuotaManager, exceeded};
-use crate::entry::{Counts, Entry, one_token};
+use crate::entry::{Counts, Entry, token_refill_time};
 use crate::lease_client::{Payment, Verdict};
 use crate::reservation::Reservation;
 use crate::rule::{Admission, Charge, ChargeIndexes, QuotaError, Violation};
@@ -143,7 +143,7 @@ impl QuotaManager {
             }
             Verdict::KeysFull(index) => {
                 let status = self.status(&charges[index]);
-                let retry_after = one_token(status.limit).clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX);
+                let retry_after = token_refill_time(status.limit).clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX);
                 Err(QuotaError::KeysFull { quota: status.quota, retry_after })
             }
             Verdict::Overloaded => Err(QuotaError::Overloaded),

@@ -74,6 +74,7 @@ impl NamedQuotas {
             }
         }
 
+        // Calls have no route, so a placeholder that matches no request represents them in metrics and logs.
         let mut rule = RouteRule::closed(pseudo_route(), source.revision);
         rule.responses.rate_limit_headers = document.rate_limit_headers.unwrap_or_default();
 

@@ -55,6 +55,8 @@ impl QuotaKey {
     ) -> Self {
         let limit = limit_id(&quota);
         let route_only = KeyValues { route: Some(route.as_str()), ..KeyValues::default() };
+        // The key of a request without any values. It is the whole key if the quota counts at most by route.
+        // For a key that depends on the identity, it identifies the entry in that identity's cache.
         let anonymous = key_in(limit, &secret, &quota, &route_only, KeyScheme::NEWEST);
 
         // The fewer inputs a key has, the less often `of` must hash it.
@@ -196,9 +198,13 @@ impl QuotaKey {
         })
     }
 
-    /// Allocates only for headers that are not UTF-8.
+    /// Hashes the request's values of the parts that the quota counts by, such as its tenant and a header,
+    /// into the key of a bucket or an account. Allocates only for headers that are not UTF-8, or for more
+    /// than two values in `others`.
     fn compute(&self, request: &KeySource<'_>) -> Key {
         let identity = request.identity;
+        // Claims, headers and the model go by their position in the key. A claim or header with several
+        // values counts as missing.
         let mut others = SmallVec::<[Option<Cow<'_, str>>; 2]>::new();
         for part in &self.quota.key {
             let value = match part {
@@ -217,15 +223,21 @@ impl QuotaKey {
             address: Some(request.address),
             others: &others,
         };
+        // `key_in` protects the ledger from a flood of made-up addresses or header values, by making their
+        // keys shared or evictable. A client cannot make up a header that authentication sets, so its key
+        // needs no such protection.
         let key = if self.has_authenticated_header {
             unshared_key_in(self.limit, &self.secret, &self.quota, &values)
         } else {
             key_in(self.limit, &self.secret, &self.quota, &values, request.scheme)
         };
 
-        // The origin separates clients that have the same name, such as an API key and a token's subject.
+        // Clients of the same name, such as an API key and a token's subject, get separate keys by the origin
+        // of their credential. `scheme` is the cluster's version of the key computation, and the oldest one
+        // does not separate them.
+        let separates_credentials = request.scheme.has_origins();
         match identity {
-            Some(identity) if request.scheme.has_origins() => origin(identity).qualify(key, &self.quota),
+            Some(identity) if separates_credentials => credential_origin(identity).qualify(key, &self.quota),
             _ => key,
         }
     }
@@ -239,13 +251,13 @@ pub struct KeySource<'r> {
     pub address: IpAddr,
     /// `None` before authentication, and on public routes.
     pub identity: Option<&'r Identity>,
-    /// See [`QuotaManager::key_scheme`](quota::QuotaManager::key_scheme).
+    /// The version of the key computation; see [`QuotaManager::key_scheme`](quota::QuotaManager::key_scheme).
     pub scheme: KeyScheme,
     /// The name of an entry of `models`.
     pub model: Option<&'r str>,
 }
 
-fn origin(identity: &Identity) -> ClientOrigin<'_> {
+fn credential_origin(identity: &Identity) -> ClientOrigin<'_> {
     match (&identity.token, &identity.key) {
         (Some(token), _) => ClientOrigin::Issuer(token.issuer.as_str()),
         (None, Some(_)) => ClientOrigin::ApiKey,
@@ -254,7 +266,7 @@ fn origin(identity: &Identity) -> ClientOrigin<'_> {
 }
 
 fn origin_label(identity: &Identity) -> String {
-    match origin(identity) {
+    match credential_origin(identity) {
         ClientOrigin::Issuer(name) => format!("issuer:{name}"),
         ClientOrigin::ApiKey => "api-key".to_owned(),
         ClientOrigin::Certificate => "certificate".to_owned(),

@@ -208,7 +208,8 @@ impl Settlement {
         self.has_refunds = !refunded.is_empty();
         self.settle(Stage::Head { delivery, refunded });
 
-        // A redirect or a client error may come without a cost, and is then free.
+        // A redirect is free unless it reports a cost. So is a client error other than 499, on a route
+        // without a meter. Neither is free with `refund_on: []`.
         if let Delivery::Responded { status, headers } = delivery
             && self.has_pending_cost()
             && is_cost_optional(grpc::equivalent_status(headers).unwrap_or(status), self.metered.is_some())
@@ -365,7 +366,7 @@ impl AccountLine {
         let Some(bill) = &mut self.line.bill else { return };
         let Some(hold) = self.hold.take() else { return };
         if hold.is_overage() {
-            // Nothing was reserved, so the account loses nothing.
+            // A shadow quota that would have rejected the request has reserved nothing, so nothing is lost.
             bill.lost = 0;
         }
 

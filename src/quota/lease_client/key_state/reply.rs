@@ -58,6 +58,7 @@ impl KeyState {
 
     /// Starts, renews or drops the lease.
     fn update_lease(&mut self, item: &LeaseRequestItem, reply: &Granted, sent: BootNs) {
+        // The ledger no longer honors the tokens that this node holds.
         if !reply.keep {
             tracing::debug!(target: HISTORY, "leases taken away");
             self.void_tokens();
@@ -77,6 +78,7 @@ impl KeyState {
         let deadline = sent.plus(ttl_node);
         self.ttl_node = ttl_node;
 
+        // The same lease ID extends the lease. Another ID replaces it, and voids its tokens.
         match (self.lid, reply.lid) {
             (Some(current), Some(granted)) if current == granted => {
                 self.entry.cell.renew(deadline.0);
@@ -140,13 +142,15 @@ impl KeyState {
 
         // The leader returns the time at which it can pay the first waiter or, if it has paid that one, the
         // next token.
-        self.rejected = if reply.grant < item.min { item.min } else { 1 };
+        self.rejected_tokens = if reply.grant < item.min { item.min } else { 1 };
         let rejection = LeaderRejection {
-            tokens: self.rejected,
+            tokens: self.rejected_tokens,
             available: u64::try_from(reply.left).unwrap_or(0),
             retry_at: now.plus(retry_after),
         };
 
+        // `hold` means that the leader expects tokens soon. Such a reply is not cached, so requests keep
+        // waiting.
         if reply.is_undecided {
             self.undecided = if reply.hold { None } else { Some(rejection) };
             return ReplyEffect::Undecided(rejection);

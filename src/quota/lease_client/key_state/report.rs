@@ -72,7 +72,8 @@ impl KeyState {
         }
 
         if self.entry.cell.debt() > 0 {
-            // A request that was not admitted returns its tokens without paying the debt.
+            // A request that was not admitted returns its tokens without paying the debt. Adding 0 tokens
+            // pays the debt from those that are free.
             self.entry.cell.add(0);
         }
 
@@ -85,6 +86,7 @@ impl KeyState {
     /// Whether spends must be reported.
     fn is_report_due(&self, held: Held, now: BootNs) -> bool {
         let unreported = self.spent().saturating_sub(self.spent_reported);
+        // A key that reports with the draws needs its own report only if it has missed theirs.
         let interval =
             if self.reports_with_draws() { DRAWS_REPORTED_EVERY * 3 / 2 } else { self.report_interval() };
 
@@ -112,7 +114,7 @@ impl KeyState {
         now >= self.renew_from && (reservations_expire_soon || tokens_expire_soon)
     }
 
-    /// The key's item for the next batch, if there is anything to report. Call [`KeyState::observe`] first.
+    /// The key's item for the next batch, if there is anything to report. Call [`KeyState::update_demand`] first.
     ///
     /// - `first_cost`: the cost of the first waiting request, or 0.
     pub(crate) fn close(
@@ -150,6 +152,8 @@ impl KeyState {
         self.spent_reported = spent;
         self.free_seen = held.without_late();
 
+        // `want` is the total that the node would like to hold, not an increment. `min` is what the first
+        // waiting request or part of the debt lacks, which the leader grants in full or not at all.
         let desired = self.prefetch_size().max(held.without_late() + plan.need);
         let want =
             if requests_tokens { desired.min(burst.max(plan.first_cost)) + held.late } else { held.total() };
@@ -183,14 +187,15 @@ impl KeyState {
         let first_cost = if debt > 0 { debt.min(burst.div_ceil(DEBT_PARTS)) } else { first_cost };
 
         // A leader that has rejected 10 tokens may still grant 3, so a smaller request need not wait.
-        let is_below_rejected = first_cost.saturating_sub(held.tokens) < self.rejected;
+        let is_below_rejected = first_cost.saturating_sub(held.tokens) < self.rejected_tokens;
         let may_request = !is_draining && (now >= self.request_from || is_below_rejected);
         let need = if may_request { self.queued_cost + debt } else { 0 };
 
         let quiet_for = Duration::from_nanos(now.since(self.last_wanted));
         let is_idle = held.tokens > 0 && quiet_for >= self.idle_timeout();
+        // Repeated waits show that draws do not suffice, which starts prefetching. An idle lease stops it.
         if need > 0 {
-            self.rejected = 0;
+            self.rejected_tokens = 0;
             self.count_wait(now);
         } else if is_idle {
             self.outgrows_draws = false;
@@ -215,7 +220,7 @@ impl KeyState {
         }
 
         // A recall takes everything if traffic has paused for longer than four tokens usually last.
-        let pause_max = self.demand.time_of(4, Duration::from_millis(1), Duration::from_millis(30));
+        let pause_max = self.demand.time_to_spend(4, Duration::from_millis(1), Duration::from_millis(30));
         if plan.quiet_for > pause_max {
             return 0;
         }

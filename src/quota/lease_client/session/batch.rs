@@ -16,6 +16,7 @@ impl LeaseClient {
         let mut in_batch = BTreeSet::new();
         let mut dirty_again = BTreeSet::new();
 
+        // A key can add both a lease item and a rate share request.
         let items_per_key = if self.may_use_rate_shares { 2 } else { 1 };
         while items.len() + rate_shares.len() + items_per_key <= LeaseRequest::ITEMS_MAX
             && let Some(key) = self.dirty.pop_first()
@@ -32,7 +33,7 @@ impl LeaseClient {
 
             self.serve_queue(key, now);
             let Some(state) = self.keys.get_mut(&key) else { continue };
-            state.observe(now, self.session.cycle);
+            state.update_demand(now, self.session.cycle);
 
             if self.may_use_rate_shares
                 && let Some(request) = state.rate_share_request(key, self.gateways, self.draining, now)
@@ -40,7 +41,7 @@ impl LeaseClient {
                 rate_shares.push(request);
                 in_batch.insert(key);
             }
-            if let Some(item) = self.close_key(key, now) {
+            if let Some(item) = self.take_batch_item(key, now) {
                 items.push(item);
                 in_batch.insert(key);
             } else {
@@ -68,7 +69,7 @@ impl LeaseClient {
     }
 
     /// The item of a key that is in no batch in flight, if it has anything to report.
-    pub(crate) fn close_key(&mut self, key: Key, now: BootNs) -> Option<LeaseRequestItem> {
+    pub(crate) fn take_batch_item(&mut self, key: Key, now: BootNs) -> Option<LeaseRequestItem> {
         let first_cost = self.first_cost(key);
         let state = self.keys.get_mut(&key)?;
         state.may_draw = self.may_draw;

@@ -127,6 +127,7 @@ impl Check {
         let amount = named.quota.unit.parse_rounded(cost);
         let amount = amount.map_err(|error| CallError::Cost { quota: name.clone(), error })?;
         match &named.counter {
+            // The caller never reports the end of its request, so a slot could not be returned.
             Counter::Account(account) if account.is_concurrency => {
                 Err(CallError::NeedsCompletion(name.clone()).into())
             }
@@ -184,6 +185,8 @@ impl Check {
         Ok(())
     }
 
+    /// Adds a rate limit's charge to `probes` if it only tests for tokens, to `oversized` if no bucket could
+    /// admit it, and otherwise to `phase`.
     fn add_bucket(
         &mut self,
         named: &NamedQuota,
@@ -209,6 +212,7 @@ impl Check {
             self.oversized.add_bucket(mode, named.charge_rule(bucket, resolved, CostSource::Fixed(amount)));
         } else {
             if is_enforced && amount > 1 {
+                // Kept to explain a rejection, in case the cost exceeds the burst.
                 self.costly.push(charge);
             }
             let cost = CostSource::Fixed(amount.min(Limit::COST_MAX));

@@ -112,6 +112,7 @@ impl Bill {
 
         let missing = Self::unknown(reserved, SettlementOutcome::CostMissing);
         let bill = match (&cost.source, delivery) {
+            // The upstream has received only a part of the request, so even a fixed cost is lost, not billed.
             (_, Delivery::Incomplete) => Some(missing),
             (CostSource::Fixed(_), _) => Some(Self::charged(reserved)),
             // Without the header, the cost may still come in a trailer.
