@@ -107,6 +107,7 @@ pub struct StreamBody {
 
 impl StreamBody {
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        // `100 Continue` is sent only once the body is needed.
         if let Some(interim) = self.pending_continue.take() {
             interim.send_continue();
         }
@@ -410,6 +411,7 @@ impl Streamed {
             Source::Client(incoming) => incoming,
             Source::Memory(whole) => return Poll::Ready(whole.take().map(|whole| Ok(Frame::data(whole)))),
             Source::Resumed(read, rest) => {
+                // First the data that a step has read and put back, then the rest of the client's body.
                 if let Some(data) = read.pop() {
                     return Poll::Ready(Some(Ok(Frame::data(data))));
                 }

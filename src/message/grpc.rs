@@ -29,6 +29,7 @@ pub fn content_type(headers: &HeaderMap) -> Option<&HeaderValue> {
 
 /// The call's timeout. `None`: there is none, or it is invalid.
 pub fn timeout(headers: &HeaderMap) -> Option<Duration> {
+    // The header counts only in a gRPC request.
     content_type(headers)?;
 
     // Up to eight digits and a unit, such as `250m` for 250 ms.

@@ -88,6 +88,7 @@ impl Received {
         let host_header = check_values(&parts.headers)?;
 
         let host = host(&parts, host_header)?;
+        // `None` if the path is already normalized.
         let spelled =
             path_normalization::read(parts.uri.path()).map_err(|why| Rejection::Malformed { why })?;
         if parts.uri.query().is_some_and(|query| !query.is_ascii()) {
@@ -101,6 +102,7 @@ impl Received {
         if present.has(HeaderSet::FOR_GATEWAY) {
             check_expectation(&parts.headers)?;
         }
+        // Only validates the header. Its value is used when the request is dispatched.
         max_forwards::left(&parts.method, &parts.headers)?;
 
         // Only an extended CONNECT (RFC 8441) has passed `check_method`.

@@ -40,6 +40,7 @@ impl Variables {
                 None => received.arrival().id.to_string(),
             },
             Some(Variable::Route) => route.name.to_string(),
+            // Any other name is a capture of the route's path.
             None => encoded(Captures::of(&route.matches.path, received.path()).get(name)),
         };
 

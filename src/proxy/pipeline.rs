@@ -113,6 +113,7 @@ async fn pipeline(
     }
 
     let authenticated = authenticate(gateway, limited, exchange).await?;
+    // `Err` is no rejection: it hands the request back if its route has a contract or a meter.
     let estimated = match Estimated::without_inspection(authenticated) {
         Ok(estimated) => estimated,
         Err(authenticated) => Box::pin(inspect(gateway, authenticated, exchange)).await?,
@@ -139,6 +140,8 @@ pub async fn handle(
 
     let outcome = match admission {
         Ok(Continue(admitted)) => {
+            // Such a request must outlive its client for a late cost, or stop when its concurrency slot
+            // expires.
             if let Some(supervision) = Supervision::of(&admitted, &exchange) {
                 return supervision.run(gateway, admitted, exchange, context, interim).await;
             }

@@ -143,6 +143,7 @@ impl Routed {
 
             // With refreshed keys the token may be valid and match another route. Wait only once per key set:
             // during a canary rollout, the active keys may never become those of this request's revision.
+            // A key set is identified by the revision since which it has been in use.
             let key_set = verifiers.since();
             if token.has_unknown_key() && awaited_key_set != Some(key_set) {
                 let client = received.address().into();

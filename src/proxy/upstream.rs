@@ -123,10 +123,11 @@ async fn send(
     if upstream.adaptive_concurrency && !pool.endpoints(upstream, traffic).admits(rule.route.importance) {
         return Err(Rejection::Overloaded { what: "the upstream's adaptive concurrency limit is reached" });
     }
-    let (connection, now) = match pool.idle(upstream, traffic, owner, &constraints, now) {
+    let (connection, now) = match pool.try_checkout_idle(upstream, traffic, owner, &constraints, now) {
         Some(connection) => (connection, now),
         None => (Box::pin(context.checkout(false, &constraints)).await?, Instant::now()),
     };
+    // Every new request adds to the upstream's retry budget.
     connection.earn_retry();
 
     let first = match hedge_after {

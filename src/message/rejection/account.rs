@@ -56,6 +56,7 @@ impl AccountRejection {
         }
 
         for violation in &mut self.violations {
+            // A quota that never resets has no next period.
             if violation.status.reset_s.is_none() {
                 continue;
             }

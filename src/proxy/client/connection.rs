@@ -297,6 +297,7 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
 ) -> ControlFlow<CloseReason, Parked> {
     let Idle { stream, caller } = idle;
     let limits = &gateway.limits;
+    // This timeout parks the connection, and does not close it.
     let idle_timeout = limits.idle_timeout.min(PARK_AFTER);
     let timeouts = Arc::new(Timeouts::begun(begun, limits.head_timeout, idle_timeout));
 
@@ -320,6 +321,7 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
             timeouts.head_received();
             drain.activity.set_busy();
             let request_number = requests.fetch_add(1, Ordering::Relaxed) + 1;
+            // In HTTP/1.1, only a chunked request body has an unknown length.
             let is_chunked = request.body().size_hint().exact().is_none();
             // HTTP/1.0 has no interim responses.
             let interim = (request.version() == Version::HTTP_11).then(Arc::<Interim>::default);
@@ -348,6 +350,7 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
                 let must_close =
                     leaves_body_unread(control.progress(), request_number, is_chunked, response.body());
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+                    // What follows is not HTTP, so `Strict` must stop scanning it.
                     control.disable();
                 } else if must_close || drain.is_stopping() {
                     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -402,6 +405,7 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
     if !matches!(reason, CloseReason::Closed) {
         tunnel = None;
     }
+    // `Strict` has taken early bytes of the tunnel for an ambiguous request, and has replaced them.
     if tunnel.is_some() && control.has_rejected() {
         return ControlFlow::Break(CloseReason::WrongProtocol("unclear-before-its-upgrade"));
     }

@@ -249,6 +249,7 @@ impl Actor for Handler {
             open.serve(connection).await;
             drop(busy);
 
+            // Return this handler to the pool, or stop it if the pool is full.
             let mut spare = handlers.spare.lock();
             if spare.len() < handlers.spare_max {
                 spare.push(me)

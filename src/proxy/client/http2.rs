@@ -65,6 +65,7 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
                     None => return Poll::Ready(CloseReason::Closed),
                 };
 
+                // While the node is stopping, a new request makes its connection drain.
                 if drain.is_stopping() {
                     drain.request();
                 }

@@ -177,6 +177,7 @@ impl Actor for ListenerActor {
 
     async fn pre_start(&self, me: ActorRef<Msg>, arguments: Arguments) -> Result<State, ActorProcessingErr> {
         let Arguments { ports, gateway, connections, open } = arguments;
+        // A thread may have 1,000 listeners of the gateway configuration, so each keeps fewer spare handlers.
         let is_configured = ports.iter().any(|port| port.entrance.configured.is_some());
         let spare_max = if is_configured { CONFIGURED_SPARE_MAX } else { SPARE_MAX };
         let handlers = Handlers::new(gateway.clone(), me.get_cell(), open, spare_max);

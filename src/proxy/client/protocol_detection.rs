@@ -29,7 +29,7 @@ enum Detected {
     Http2,
     WrongProtocol(&'static str),
     /// More bytes are needed.
-    More,
+    Undecided,
 }
 
 /// Which protocols are expected.
@@ -65,7 +65,7 @@ fn detect(bytes: &[u8]) -> Detected {
 
     match bytes.get(PREFACE.len() + FRAME_TYPE_AT) {
         Some(&SETTINGS) if bytes.len() >= HTTP2_BYTES => Detected::Http2,
-        Some(&SETTINGS) | None => Detected::More,
+        Some(&SETTINGS) | None => Detected::Undecided,
         Some(_) => Detected::WrongProtocol("http2-without-settings"),
     }
 }
@@ -119,7 +119,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ProtocolDetector<S> {
             Ok(Detected::Http1) => Detection::Http1(self.ahead, begun.unwrap_or_else(Instant::now)),
             Ok(Detected::Http2) => Detection::Http2(self.ahead),
             Ok(Detected::WrongProtocol(what)) => Detection::Closed(CloseReason::WrongProtocol(what)),
-            Ok(Detected::More) => {
+            Ok(Detected::Undecided) => {
                 let kind = if begun.is_some() { TimeoutKind::Head } else { TimeoutKind::Idle };
                 Detection::TimedOut(self.ahead, kind)
             }
@@ -133,7 +133,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ProtocolDetector<S> {
         }
     }
 
-    /// Returns [`Detected::More`] after a timeout.
+    /// Returns [`Detected::Undecided`] after a timeout.
     fn poll_detect(
         &mut self,
         begun: &mut Option<Instant>,
@@ -147,7 +147,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ProtocolDetector<S> {
                 Poll::Pending if begun.is_none() && drain.is_requested(cx) => {
                     return Poll::Ready(Err(CloseReason::Closed));
                 }
-                Poll::Pending => return timer.poll(cx).map(|()| Ok(Detected::More)),
+                Poll::Pending => return timer.poll(cx).map(|()| Ok(Detected::Undecided)),
             };
             match read {
                 Ok(0) if self.ahead.bytes().is_empty() => return Poll::Ready(Err(CloseReason::Closed)),
@@ -160,7 +160,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ProtocolDetector<S> {
             // From the first byte on, the head timeout replaces the idle timeout.
             let begun = *begun.get_or_insert_with(Instant::now);
             match self.expected.detect(self.ahead.bytes()) {
-                Detected::More => timer.as_mut().reset(begun + self.head_timeout),
+                Detected::Undecided => timer.as_mut().reset(begun + self.head_timeout),
                 known => return Poll::Ready(Ok(known)),
             }
         }
@@ -192,7 +192,7 @@ mod tests {
         let settings = b"\0\0\0\x04\0\0\0\0\0";
         let whole = [PREFACE.as_slice(), settings].concat();
         for length in 0..whole.len() {
-            assert_eq!(detect(&whole[..length]), Detected::More, "{length}");
+            assert_eq!(detect(&whole[..length]), Detected::Undecided, "{length}");
         }
         assert_eq!(detect(&whole), Detected::Http2);
         for request in

@@ -53,6 +53,7 @@ async fn complete_authentication(
     exchange: &mut Exchange,
 ) -> Result<Authenticated, Rejection> {
     let login = login::LoginRedirect::of(pending.routed());
+    // The identity of a known credential is recorded even if the request is rejected.
     let mut holder = None;
     let result = pending.complete(&gateway.services, &mut exchange.cookies, &mut holder).await;
     exchange.is_identity_rejected = result.is_err();
@@ -60,7 +61,9 @@ async fn complete_authentication(
 
     let authenticated = match (result, login) {
         (Ok(authenticated), _) => authenticated,
-        (Err(rejection), Some(login)) => return Err(login.replace(rejection, &gateway.services)),
+        (Err(rejection), Some(login)) => {
+            return Err(login.redirect_if_unauthenticated(rejection, &gateway.services));
+        }
         (Err(rejection), None) => return Err(rejection),
     };
 

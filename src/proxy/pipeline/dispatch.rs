@@ -55,7 +55,7 @@ pub(super) async fn dispatch(
 
     let result = match idempotent {
         None => {
-            gateway.mirrors.copy(&mut outgoing);
+            gateway.mirrors.mirror_if_sampled(&mut outgoing);
             let reply = upstream::forward(&gateway.pool, outgoing, &mut exchange.attempts).await;
             let reply = match stale {
                 Some(stale) => stale.store_or_serve_stale(reply),

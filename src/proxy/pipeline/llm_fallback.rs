@@ -127,6 +127,7 @@ pub(super) async fn dispatch(
                     && let Some(settlement) = &mut exchange.settlement
                     && let Some(lost_max) = loss_of_empty_stream(meter)
                 {
+                    // The model stays. This only limits what is booked as lost.
                     settlement.set_model(model, lost_max);
                 }
                 Err(rejection)
@@ -186,6 +187,7 @@ fn plan(
         };
         let upstream_index =
             upstream_index.ok_or(Rejection::Internal { why: "the route lacks the upstream of its model" })?;
+        // The request refers to an ID that only the first candidate's provider knows.
         if needs_same_upstream && steps.first().is_some_and(|first| first.upstream_index != upstream_index) {
             continue;
         }

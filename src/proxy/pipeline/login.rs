@@ -149,7 +149,7 @@ impl LoginRedirect {
     }
 
     /// Replaces a rejection for a missing or invalid credential with the redirect.
-    pub fn replace(&self, rejection: Rejection, services: &StepServices) -> Rejection {
+    pub fn redirect_if_unauthenticated(&self, rejection: Rejection, services: &StepServices) -> Rejection {
         let is_unauthenticated = matches!(&rejection, Rejection::Auth(error) if !error.is_forbidden());
         if !is_unauthenticated {
             return rejection;

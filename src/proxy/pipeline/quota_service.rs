@@ -55,7 +55,7 @@ fn authenticate_caller(caller: &Caller, token: Option<&[u8]>) -> Result<(), Call
 
 /// The caller's token, from `Quorumgate-Token` or else `Authorization`. Not for forward auth, where
 /// `Authorization` belongs to the proxy's client.
-fn own_token(headers: &HeaderMap) -> Option<&[u8]> {
+fn caller_token(headers: &HeaderMap) -> Option<&[u8]> {
     if let Some(token) = headers.get(TOKEN) {
         return Some(token.as_bytes());
     }

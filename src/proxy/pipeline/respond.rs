@@ -40,7 +40,9 @@ pub(super) fn respond(
         Err(rejection) => {
             let response = match context.grpc.take() {
                 Some(content_type) => problem::grpc_response(id, content_type, &rejection),
-                None => response::direct(id, &exchange.method, rejected(gateway, &exchange, &rejection)),
+                None => {
+                    response::direct(id, &exchange.method, error_response(gateway, &exchange, &rejection))
+                }
             };
             (response, Some(rejection))
         }
@@ -83,7 +85,7 @@ pub(super) fn respond(
     exchange.status = rejection.as_ref().map_or(response.status(), Rejection::status).as_u16();
     exchange.head_after = exchange.arrival.at.elapsed();
     exchange.rejection = rejection;
-    response.body_mut().carry(exchange);
+    response.body_mut().set_exchange(exchange);
     response
 }
 
@@ -107,7 +109,7 @@ fn edit_headers(
 
 /// The response to a rejected HTTP request, with the custom body of its route, or the top-level one if no
 /// route matched.
-fn rejected(gateway: &Gateway, exchange: &Exchange, rejection: &Rejection) -> Response<Bytes> {
+fn error_response(gateway: &Gateway, exchange: &Exchange, rejection: &Rejection) -> Response<Bytes> {
     let common =
         if exchange.rule.is_none() { gateway.services.routes.common(exchange.cohort.as_ref()) } else { None };
     let custom_body = match (&exchange.rule, &common) {

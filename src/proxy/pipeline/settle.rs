@@ -21,6 +21,7 @@ pub(super) fn settle(
     let was_sent = exchange.was_sent();
     let (Some(settlement), Some(rule)) = (&mut exchange.settlement, &exchange.rule) else { return };
 
+    // A local body was produced by the gateway, not by an upstream.
     let is_local = response.body().is_local();
     let delivery = match rejection {
         Some(_) if !was_sent => Delivery::NotSent,
@@ -33,6 +34,7 @@ pub(super) fn settle(
     };
     settlement.on_head(delivery, rule.route.refunded_statuses());
     if matches!(exchange.method, Method::HEAD | Method::OPTIONS) {
+        // If such a response reports no cost, its reservation is refunded, unless the route refunds nothing.
         settlement.expect_no_cost();
     }
 

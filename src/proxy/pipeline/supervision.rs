@@ -57,6 +57,7 @@ impl Supervision {
         interim: Option<Arc<Interim>>,
     ) -> SupervisedRequest<'_> {
         let Self { outlives_client, slot_expiry } = self;
+        // Only a request with an owner continues after a disconnect, and counts against that owner's share.
         let owner = if outlives_client { Some(admitted.owner()) } else { None };
 
         let shared = Arc::clone(gateway);

@@ -198,7 +198,7 @@ impl ResponseBody {
     }
 
     /// Hands the exchange to the body.
-    pub fn carry(&mut self, exchange: Box<Exchange>) {
+    pub fn set_exchange(&mut self, exchange: Box<Exchange>) {
         self.exchange = Some(exchange);
     }
 
@@ -392,7 +392,7 @@ mod tests {
             );
             exchange.identity = identity;
             let mut body = ResponseBody::from(BodySource::Local(Some(Bytes::from_static(b"event"))));
-            body.carry(exchange);
+            body.set_exchange(exchange);
             keyring_changed_at.store(1, std::sync::atomic::Ordering::Release);
             tokio::time::sleep(after).await;
             body.frame().await.expect("a frame").is_ok()

@@ -102,6 +102,8 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> CostReader<B> {
                 }
                 Err(error) => {
                     failure = Some(error);
+                    // `held` is a stack. The yield lets the client connection write its buffer before the
+                    // error discards it.
                     self.held = vec![Held::Error(error), Held::Yield];
                 }
             }

@@ -132,8 +132,8 @@ fn grpc_code(rejection: &Rejection) -> GrpcCode {
     }
 }
 
-/// Adds the headers that go with the status: `WWW-Authenticate`, `Allow`, `Retry-After`, `x-should-retry` and
-/// `Proxy-Status`.
+/// Adds the headers that go with the status: `WWW-Authenticate`, `Allow`, `Retry-After`, `x-should-retry`,
+/// `Proxy-Status`, and `Connection: close` if the request body stays unread.
 fn add_status_headers(headers: &mut HeaderMap, rejection: &Rejection) {
     let mut put = |name: HeaderName, value: String| {
         if let Ok(value) = HeaderValue::try_from(value) {

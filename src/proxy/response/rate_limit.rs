@@ -217,6 +217,7 @@ impl<'q> Limits<'q> {
         let has_upstream_states = headers.append(RATE_LIMIT, states);
         if has_upstream_states {
             let mut lines: Vec<HeaderValue> = headers.get_all(RATE_LIMIT).iter().cloned().collect();
+            // The upstream may use the older format, `limit=10, remaining=0, reset=30`.
             if let Some(upstream_left) = remaining_of_dictionary(&lines[0])
                 && let Some(tightest) = self.tightest()
             {

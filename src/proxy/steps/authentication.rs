@@ -13,7 +13,8 @@ use message::rejection::Rejection;
 pub use self::session::RouteLogin;
 use super::{Authenticated, PreAuthLimited, Routed, StepServices, UNACCEPTED_CREDENTIAL, owner_of};
 
-/// The caller's identity, or the reason why its credential was not accepted. `Ok(None)`: the route is public.
+/// The caller's identity, or the reason why its credential was not accepted. `Ok(None)`: the route is public,
+/// or its contract allows this call without a credential.
 type Identified = Result<Option<Arc<Identity>>, Rejection>;
 
 /// A request whose credential was not accepted, whose tenant is suspended, or whose route has forward auth.
@@ -84,6 +85,7 @@ impl PendingAuthentication {
             // The renewed lease vouches for the newest revision, whose route may have other access rules.
             let route = limited.routed.rule.route.clone();
             limited.routed = Box::pin(Routed::find(services, limited.routed.received)).await?;
+            // If the route has changed, the request stays rejected with `StaleView`.
             if limited.routed.rule.route == route {
                 identified = limited.routed.identify(services);
             }
@@ -187,6 +189,7 @@ impl Routed {
             }
         }
 
+        // The key is still unknown. If an issuer's keys cannot be fetched, the error blames the provider.
         let issuers = self.rule.route.access.token().map(|access| access.issuers.as_slice());
         Err(services.new_keys.rejection(issuers.unwrap_or_default()).into())
     }
@@ -244,6 +247,7 @@ impl Routed {
             return Err(Rejection::StaleView);
         }
 
+        // Routing by claims or introspection may have verified the token already.
         let verification = self.verification.take().map(|verification| *verification);
         let now = services.world.clock.wall();
         if let Some(session) = &self.session {

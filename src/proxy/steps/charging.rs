@@ -204,7 +204,7 @@ impl Charging<'_> {
     async fn charge_shadow_buckets(&self, receipt: &mut Receipt<'_>) {
         let rules = &self.phase.shadow_buckets;
         let headers = self.rule.headers_for_decisions(self.received, self.auth);
-        let charges = self.fitted_charges(rules, &self.key_source(&headers));
+        let charges = self.charges_fitted_to_burst(rules, &self.key_source(&headers));
         let admission = self.services.quotas.admit_shadow(&charges).await;
         receipt.settlement_of(self.received).add_shadow_buckets(rules, amounts(&charges), admission);
     }
@@ -259,6 +259,7 @@ impl Charging<'_> {
             receipt.statuses.append(&mut admission.statuses);
         }
 
+        // The request is admitted either way. Only the admission stamp needs the list of what it has paid.
         if !receipt.is_stamped {
             return None;
         }

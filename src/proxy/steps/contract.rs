@@ -182,6 +182,7 @@ impl Authenticated {
         let bytes_max = check.bytes_max(contract.settings.body_bytes_max);
         let body = match self.read_whole(bytes_max, buffers).await? {
             Buffered::Whole(body) => body,
+            // A large file upload passes without validation. Any other body is rejected.
             Buffered::OverLimit(rejection) => return Ok(check.unbuffered(rejection)),
         };
 

@@ -27,6 +27,7 @@ impl Routed {
 
         let is_allowed = match &rejection {
             Rejection::Auth(AuthError::Missing) => call.operation.allows_anonymous(),
+            // An invalid credential is ignored only if the operation takes none at all.
             Rejection::Auth(_) => call.operation.security.iter().all(|it| it.schemes.is_empty()),
             _ => false,
         };
@@ -35,6 +36,7 @@ impl Routed {
         }
 
         self.session = None;
+        // No credential was accepted, so none is forwarded to the upstream.
         self.selected_sources = Some(Sources::default());
         Ok(())
     }

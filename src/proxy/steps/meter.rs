@@ -110,6 +110,7 @@ impl Authenticated {
         let path = paths::for_upstream(&rule.route, received.path());
         let call = match endpoint::classify(&meter.settings.api, received.method(), &path)? {
             Endpoint::Model(call) => {
+                // If the path names the route's fixed deployment, the body names the model.
                 call.with_fixed(rule.route.unlisted_deployment(&meter.configuration.models))
             }
             Endpoint::ModelList { name } => {
@@ -123,6 +124,7 @@ impl Authenticated {
             }
         };
 
+        // An endpoint that only counts a prompt's tokens runs no model, so its body just has to be readable.
         if !call.counts_tokens {
             llm::check_head(received.headers(), received.query())?;
         } else if llm::is_encoded(received.headers()) {

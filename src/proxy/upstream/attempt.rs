@@ -87,6 +87,7 @@ enum Failure {
 impl<'t> AttemptContext<'t> {
     #[inline]
     pub(super) fn new(pool: &'t Pool, outgoing: &'t Outgoing, end: &'t RequestEnd, is_hedged: bool) -> Self {
+        // The route's `rewrite.host` is meant for its own upstreams only.
         let rewrites_host = !outgoing.is_forward_auth && !outgoing.is_other_provider;
         let head = RequestHead {
             request: &outgoing.request,
@@ -163,6 +164,7 @@ impl<'t> AttemptContext<'t> {
             trace.attempt_ended(Some(head.parts.status.as_u16()));
         }
         if let Some(upload) = connection.upload() {
+            // From now on, a gRPC client may pause its request body without a timeout.
             upload.answered();
         }
         connection.on_response(&head, begun.elapsed());
@@ -181,7 +183,7 @@ impl<'t> AttemptContext<'t> {
         let address = Arc::clone(connection.address());
         let mut request = Cow::Borrowed(self.head.request);
 
-        connection.count(attempts);
+        connection.record_attempt(attempts);
         if let Some(trace) = &mut attempts.trace {
             let scheme = if upstream.tls.is_some() { Scheme::Https } else { Scheme::Http };
             trace.attempt(request.to_mut(), scheme, &address.text, address.host_header.as_ref());
@@ -262,9 +264,10 @@ impl<'t> AttemptContext<'t> {
             // The request body failed, which is not the endpoint's fault.
             (Failure::Broken(_), Some(Err(fault))) => Rejection::from(fault).into(),
             (Failure::Broken(SendError { why, unsent, is_closed }), _) => {
+                // A healthy endpoint may close an idle connection just as it is reused.
                 let was_closed = connection.reused && is_closed;
                 if !was_closed {
-                    connection.failed();
+                    connection.report_failure();
                 }
 
                 let rejection =
@@ -278,10 +281,11 @@ impl<'t> AttemptContext<'t> {
                     self.rule.route.timeout.unwrap_or(response_timeout).min(response_timeout);
                 let is_request_sent = upload == Some(Ok(()));
                 if is_request_sent && begun.elapsed() >= configured_timeout * 9 / 10 {
-                    connection.failed();
+                    connection.report_failure();
                 }
 
                 // `self.deadline` covers all attempts, so its expiry leaves no time for another.
+                // Nor does a retry help if the request is slow rather than the endpoint.
                 let is_final = self.deadline.is_some() || !connection.is_hanging(waited);
                 let rejection = Rejection::UpstreamSlow { upstream, waited };
                 Box::new(FailedAttempt { rejection, unsent: None, was_closed: false, is_final, address })

@@ -84,7 +84,7 @@ impl CredentialCache {
     async fn secret(&self) -> Secret {
         let is_first = self.secret.lock().is_none();
         if is_first || self.claim_reload() {
-            let _ = timeout(READ_TIMEOUT, self.read(is_first)).await;
+            let _ = timeout(READ_TIMEOUT, self.load_secret(is_first)).await;
         }
         self.secret.lock().clone().unwrap_or_else(|| Err(CredentialsError::TimedOut.into()))
     }
@@ -99,7 +99,7 @@ impl CredentialCache {
         is_due
     }
 
-    async fn read(&self, is_first: bool) {
+    async fn load_secret(&self, is_first: bool) {
         let reading = Arc::clone(&self.reading).lock_owned().await;
         if is_first && self.secret.lock().is_some() {
             // Another request has read the secret while this one waited for the lock.

@@ -131,7 +131,7 @@ impl Http1Client {
     pub fn start(&mut self, head: &RequestHead<'_>, body: ClientBody) {
         self.keeps_alive = self.socket.lock().writer.start(head, body);
         self.upload = Upload::Inline;
-        self.head.is_bodiless = head.request.method() == Method::HEAD;
+        self.head.is_head_request = head.request.method() == Method::HEAD;
     }
 
     /// Writes the request until the head of the final response has arrived. `on_interim` gets the 1xx responses before it.
@@ -157,6 +157,8 @@ impl Http1Client {
             self.body = parsed.body;
             self.keeps_alive &= parsed.keeps_alive;
             if matches!(self.upload, Upload::Inline) && !self.body.is_finished() {
+                // The response began before the request was sent. Its reader may wait for a client that is
+                // still sending, so the upload needs its own task.
                 self.spawn_upload();
             }
             return Poll::Ready(Ok(parsed.head));

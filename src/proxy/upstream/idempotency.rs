@@ -138,7 +138,7 @@ impl IdempotentRequest {
             Ok(status) => {
                 // Before the response, so that a retry does not find this attempt in progress.
                 records.release().await;
-                return instead_of_sending(status).map(IdempotentResponse::Replayed);
+                return replay_or_reject(status).map(IdempotentResponse::Replayed);
             }
             Err(_) => {
                 // The claim may have been committed, although the request will not be sent.
@@ -310,7 +310,7 @@ impl Records {
 }
 
 /// The response to a request that must not be sent.
-pub(crate) fn instead_of_sending(status: IdempotencyStatus) -> Result<Response<Bytes>, Rejection> {
+pub(crate) fn replay_or_reject(status: IdempotencyStatus) -> Result<Response<Bytes>, Rejection> {
     match status {
         IdempotencyStatus::Completed(answer) => replayed(answer),
         IdempotencyStatus::PayloadMismatch => Err(IdempotencyConflict::KeyReused.into()),

@@ -48,6 +48,7 @@ impl EndpointUrl<'_> {
     fn target_of<'u>(&self, url: &'u str) -> Option<&'u str> {
         let (prefix, rest) = url.split_once("//")?;
         let scheme = match prefix {
+            // `//host/path` has the endpoint's own scheme.
             "" => self.schemes[0],
             _ => {
                 let name = prefix.strip_suffix(':')?;

@@ -41,7 +41,7 @@ impl Mirrors {
     }
 
     /// Mirrors a request that is about to be sent, if its route samples it.
-    pub fn copy(&self, outgoing: &mut Outgoing) {
+    pub fn mirror_if_sampled(&self, outgoing: &mut Outgoing) {
         let rule = &outgoing.rule;
         let Some(mirror) = &rule.mirror else { return };
         // Only the handshake of a protocol upgrade could be copied.

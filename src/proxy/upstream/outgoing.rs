@@ -111,7 +111,9 @@ impl Outgoing {
             rule.route.prefix_to_strip(),
             &rule.lookalikes,
         ));
-        if needs_all_headers(&rule)
+        // Usually the proxy headers are added only when the request is sent. A route that may read or change
+        // them needs them in the header map now.
+        if may_use_proxy_headers(&rule)
             && let Some(proxy_headers) = proxy_headers.take()
         {
             proxy_headers.insert(&arrival, &mut parts.headers);
@@ -202,6 +204,7 @@ impl Outgoing {
         body: Bytes,
     ) -> Result<Box<Self>, Rejection> {
         let (mut parts, ()) = self.request.clone().into_parts();
+        // `rule.upstreams` lists the route's own upstreams first, and then those of its models.
         let is_other_provider = upstream_index >= self.rule.route.upstreams().count();
         if is_other_provider {
             provider_headers::remove_credentials(&self.rule, &mut parts);
@@ -293,6 +296,7 @@ impl Outgoing {
             upgrade: None,
             takes_trailers: false,
             interim: None,
+            // The only other subrequest is a mirror's, which has `Traffic::Mirrored`.
             is_forward_auth: traffic == Traffic::Requests,
             key: None,
             is_at_most_once: false,
@@ -320,7 +324,8 @@ fn head_timeout(
     route_timeout
 }
 
-/// The protocol upgrade that the client requests, if the route allows it.
+/// The protocol upgrade that the client requests. An `Upgrade` header that the route does not allow is
+/// ignored. For an extended CONNECT, routing has already checked the protocol.
 #[inline]
 fn negotiate_upgrade(
     world: &World,
@@ -383,7 +388,7 @@ fn adjust_framing_headers(parts: &mut Parts, present: HeaderSet, body: &ClientBo
 }
 
 /// Whether the route may read or change the [`ProxyHeaders`] of a request.
-fn needs_all_headers(rule: &RouteRule) -> bool {
+fn may_use_proxy_headers(rule: &RouteRule) -> bool {
     rule.mirror.is_some()
         || rule.meter.is_some()
         || rule.forward_auth.is_some()

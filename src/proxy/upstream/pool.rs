@@ -151,7 +151,12 @@ impl Group {
     }
 
     /// A connection to `address` that is available now.
-    fn ready(&self, address: &Address, constraints: &EndpointConstraints, now: Instant) -> Option<Acquired> {
+    fn try_reuse(
+        &self,
+        address: &Address,
+        constraints: &EndpointConstraints,
+        now: Instant,
+    ) -> Option<Acquired> {
         match self.upstream.protocol {
             Protocol::Http1 => {
                 let connection = self.take_idle(address.id, constraints, now)?;
@@ -233,7 +238,7 @@ impl Pool {
     }
 
     /// An idle connection to the next endpoint, if there is one. Never waits.
-    pub fn idle(
+    pub fn try_checkout_idle(
         &self,
         upstream: &Arc<Upstream>,
         traffic: Traffic,
@@ -244,8 +249,8 @@ impl Pool {
         let group = self.group(upstream, traffic);
         let permit = group.permits.try_acquire(owner)?;
         let address = group.endpoints.pick(constraints, || self.world.clock.boot())?;
-        let acquired = group.ready(&address, constraints, now)?;
-        group.endpoints.advance();
+        let acquired = group.try_reuse(&address, constraints, now)?;
+        group.endpoints.advance_turn();
         Some(PooledConnection::new(group, address, acquired, permit))
     }
 
@@ -273,12 +278,14 @@ impl Pool {
         let mut is_first_endpoint = true;
         while let Some(address) = group.endpoints.pick_or_wait(&constraints, || self.world.clock.boot()).await
         {
-            group.endpoints.advance();
-            let ready = if fresh { None } else { group.ready(&address, &constraints, Instant::now()) };
+            group.endpoints.advance_turn();
+            let ready = if fresh { None } else { group.try_reuse(&address, &constraints, Instant::now()) };
             let opened = match ready {
                 Some(ready) => Ok(ready),
                 None => {
                     if constraints.is_unrepeatable {
+                        // Such a request skips connections that were idle for long, so the new one replaces
+                        // one of them.
                         group.close_oldest_if_stale(address.id);
                     }
                     self.open(&group, &address, fresh).await

@@ -138,7 +138,7 @@ impl UpstreamBody {
         self.error = Some(error);
         self.cache_writer = None;
         if let Some((mut connection, _)) = self.connection.take() {
-            connection.failed();
+            connection.report_failure();
         }
 
         cx.waker().wake_by_ref();
@@ -185,6 +185,7 @@ impl Body for UpstreamBody {
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let Self { connection: Some((connection, _)), idle_at, idle_timeout, deadline, .. } = &mut *self
         else {
+            // Without a connection, the body has already ended or failed.
             return Poll::Ready(self.error.map(Err));
         };
 

@@ -123,7 +123,8 @@ impl AttemptContext<'_> {
         }
     }
 
-    /// Whether the request may go to another endpoint now. If so, the retry budget is charged.
+    /// Whether the request may go to another endpoint now. If so, the retry budget is charged, unless the
+    /// request was never sent.
     fn claim_retry(
         &self,
         endpoints: &Endpoints,

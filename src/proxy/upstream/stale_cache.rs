@@ -86,7 +86,7 @@ type Holder = Option<capacity::Owner>;
 struct Key {
     /// Host and target.
     resource: Digest,
-    owner: Audience,
+    audience: Audience,
     /// The request's headers.
     variant: Digest,
 }
@@ -161,7 +161,7 @@ impl StaleCache {
     pub fn access(
         &self,
         outgoing: &Outgoing,
-        owner: Audience,
+        audience: Audience,
         now: impl FnOnce() -> BootNs,
     ) -> Option<Box<CacheAccess>> {
         let keep_for = outgoing.rule.route.stale_if_error?;
@@ -179,7 +179,7 @@ impl StaleCache {
         let target = request.uri().to_string();
         let host = headers.get(header::HOST).map(HeaderValue::as_bytes).unwrap_or_default();
         let resource = hash(&[host, target.as_bytes()]);
-        let key = Key { resource, owner, variant: variant_digest(&outgoing.rule, headers) };
+        let key = Key { resource, audience, variant: variant_digest(&outgoing.rule, headers) };
 
         Some(Box::new(CacheAccess {
             cache: self.clone(),
@@ -222,10 +222,10 @@ impl Entries {
         }
     }
 
-    /// Drops the responses for a resource: those of one owner, or of all.
-    fn invalidate(&mut self, resource: Digest, owner: Option<Audience>) {
+    /// Drops the responses for a resource: those of one audience, or of all.
+    fn invalidate(&mut self, resource: Digest, audience: Option<Audience>) {
         let bound =
-            |byte| Key { resource, owner: owner.unwrap_or(Audience([byte; 32])), variant: [byte; 32] };
+            |byte| Key { resource, audience: audience.unwrap_or(Audience([byte; 32])), variant: [byte; 32] };
         let keys: Vec<Key> = self.by_key.range(bound(0)..=bound(u8::MAX)).map(|(key, _)| *key).collect();
         keys.iter().for_each(|key| self.remove(key));
     }
@@ -253,7 +253,7 @@ impl Entries {
         }
 
         let (largest, _) = self.holdings.largest()?;
-        let lowest = Key { resource: [0; 32], owner: Audience([0; 32]), variant: [0; 32] };
+        let lowest = Key { resource: [0; 32], audience: Audience([0; 32]), variant: [0; 32] };
         self.by_age.range((largest.clone(), BootNs(0), lowest)..).next().map(|(_, _, key)| *key)
     }
 }
@@ -317,7 +317,7 @@ impl CacheAccess {
             status => !status.is_server_error(),
         };
         if is_superseded {
-            self.cache.0.lock().invalidate(self.key.resource, Some(self.key.owner));
+            self.cache.0.lock().invalidate(self.key.resource, Some(self.key.audience));
         }
     }
 
@@ -414,7 +414,7 @@ mod tests {
                 headers: HeaderMap::new(),
                 body: vec![0; 10].into(),
             };
-            let key = Key { resource: [number; 32], owner: Audience([0; 32]), variant: [0; 32] };
+            let key = Key { resource: [number; 32], audience: Audience([0; 32]), variant: [0; 32] };
             cache.0.lock().insert(key, entry);
         }
         assert_eq!(cache.usage().used, 3 * (OVERHEAD_BYTES as u64 + 10));

@@ -70,7 +70,7 @@ fn scan(input: &[u8], read_bytes: usize) -> Outcome {
         outcome.unencoded.extend(scanner.take_unencoded().into_iter().map(|at| start + at));
         outcome.request_ends.resize(scanner.progress().complete, start + read.len());
         if let Err(error) = result {
-            outcome.passed_bytes += error.clear_bytes;
+            outcome.passed_bytes += error.unambiguous_bytes;
             outcome.error = Some(error.why);
             break;
         }

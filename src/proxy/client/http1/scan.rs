@@ -13,7 +13,7 @@ use message::received::plain_length;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ambiguity {
     /// How many of the bytes may be passed on. They do not complete the ambiguous line.
-    pub(crate) clear_bytes: usize,
+    pub(crate) unambiguous_bytes: usize,
     /// For the log.
     pub(crate) why: &'static str,
 }
@@ -137,8 +137,8 @@ impl Scan {
             at += match self.state {
                 State::HeadTooLarge => return Ok(()),
                 State::Data { left, then } => self.skip_data(rest.len(), left, then),
-                _ => self.scan_line(at, rest).map_err(|Ambiguity { clear_bytes, why }| Ambiguity {
-                    clear_bytes: at + clear_bytes,
+                _ => self.scan_line(at, rest).map_err(|Ambiguity { unambiguous_bytes, why }| Ambiguity {
+                    unambiguous_bytes: at + unambiguous_bytes,
                     why,
                 })?,
             };
@@ -167,6 +167,7 @@ impl Scan {
     fn scan_line(&mut self, at: usize, rest: &[u8]) -> Result<usize, Ambiguity> {
         let end = memchr::memchr(b'\n', rest);
         let count = end.map_or(rest.len(), |end| end + 1);
+        // hyper rejects these characters in a query, so note where `Strict` must percent-encode them.
         if matches!(self.state, State::Start { .. })
             && memchr::memchr3(b'"', b'<', b'>', &rest[..count]).is_some()
         {
@@ -177,10 +178,14 @@ impl Scan {
         if self.section_bytes > self.bytes_max() {
             return match self.state {
                 State::Start { .. } | State::Fields(_) => {
+                    // No error here, because hyper rejects such a head itself.
                     self.state = State::HeadTooLarge;
                     Ok(count)
                 }
-                _ => Err(Ambiguity { clear_bytes: 0, why: "a chunk's line or the trailers are too long" }),
+                _ => Err(Ambiguity {
+                    unambiguous_bytes: 0,
+                    why: "a chunk's line or the trailers are too long",
+                }),
             };
         }
 
@@ -190,7 +195,7 @@ impl Scan {
         };
 
         // The line is complete. It is copied only if it began in an earlier read.
-        let ambiguity = |why| Ambiguity { clear_bytes: end, why };
+        let ambiguity = |why| Ambiguity { unambiguous_bytes: end, why };
         let was_start = matches!(self.state, State::Start { .. });
         if self.line.is_empty() {
             self.state = self.state_after(&rest[..count]).map_err(ambiguity)?;
@@ -438,18 +443,19 @@ mod tests {
     fn verdict(bytes: &[u8], piece: usize) -> Result<(), (usize, &'static str)> {
         let mut scan = Scan::new(200);
         for (number, part) in bytes.chunks(piece).enumerate() {
-            scan.feed(part).map_err(|ambiguity| (number * piece + ambiguity.clear_bytes, ambiguity.why))?;
+            scan.feed(part)
+                .map_err(|ambiguity| (number * piece + ambiguity.unambiguous_bytes, ambiguity.why))?;
         }
         Ok(())
     }
 
     /// How many bytes may be passed on, which must not depend on the size of the pieces.
-    fn clear_bytes(bytes: &[u8]) -> Option<usize> {
+    fn unambiguous_bytes(bytes: &[u8]) -> Option<usize> {
         let whole = verdict(bytes, bytes.len()).err();
         for piece in 1..20 {
             assert_eq!(verdict(bytes, piece).err(), whole, "in pieces of {piece}");
         }
-        whole.map(|(clear_bytes, _)| clear_bytes)
+        whole.map(|(unambiguous_bytes, _)| unambiguous_bytes)
     }
 
     #[test]
@@ -464,7 +470,7 @@ mod tests {
             b"POST / HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n1 ; a = b\r\n.\r\n0\r\n\r\n",
         ];
         for bytes in clear {
-            assert_eq!(clear_bytes(bytes), None, "{}", bytes.escape_ascii());
+            assert_eq!(unambiguous_bytes(bytes), None, "{}", bytes.escape_ascii());
         }
     }
 
@@ -502,7 +508,7 @@ mod tests {
         ];
         for text in ambiguity {
             // Everything passes except the last line feed, which would complete the line.
-            assert_eq!(clear_bytes(text.as_bytes()), Some(text.len() - 1), "{}", text.escape_debug());
+            assert_eq!(unambiguous_bytes(text.as_bytes()), Some(text.len() - 1), "{}", text.escape_debug());
         }
     }
 

@@ -129,7 +129,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Strict<S> {
         let unencoded = self.scan.take_unencoded();
         if let Err(ambiguity) = scanned {
             debug!(peer = %self.peer, why = ambiguity.why, "malformed request");
-            buf.set_filled(before + ambiguity.clear_bytes);
+            buf.set_filled(before + ambiguity.unambiguous_bytes);
             self.rejected = true;
             self.control.0.rejected.store(true, Ordering::Release);
         }

@@ -246,6 +246,7 @@ impl ResponseSender {
         Ok(())
     }
 
+    /// Sends `piece` in as many parts as the client's flow-control window requires.
     async fn send_piece(&mut self, mut piece: Bytes, is_last: bool) -> Result<(), Reset> {
         let mut is_copied = false;
         while !piece.is_empty() {

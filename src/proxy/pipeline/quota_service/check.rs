@@ -40,7 +40,7 @@ pub(super) async fn charge(
     statuses: &mut QuotaStatuses,
 ) -> Result<(), Rejection> {
     // Also for an invalid check, so that `explain --tenant` finds it.
-    attribute(gateway, check, exchange);
+    record_identity(gateway, check, exchange);
     built?;
     if check.entries.is_empty() && check.descriptors.is_empty() {
         return Err(CallError::QuotaCount(Check::QUOTAS_MAX).into());
@@ -60,7 +60,7 @@ pub(super) async fn charge(
 }
 
 /// Records the tenant and the client of a call.
-pub(super) fn attribute(gateway: &Gateway, check: &Check, exchange: &mut Exchange) {
+pub(super) fn record_identity(gateway: &Gateway, check: &Check, exchange: &mut Exchange) {
     exchange.identity = Some(for_monitoring(gateway, Arc::clone(&check.identity)));
 }
 
@@ -111,6 +111,7 @@ async fn probe(
     let services = &gateway.services;
     services.charge(check, &check.probes, received, &check.identity, receipt).await?;
     if let Some(settlement) = receipt.settlement {
+        // Settling the probes as an unsent request refunds them.
         settlement.on_head(Delivery::NotSent, &[]);
     }
 
@@ -118,6 +119,7 @@ async fn probe(
     let mut statuses = std::mem::take(receipt.statuses);
     for charge in &check.probed {
         if statuses.iter().any(|status| status.quota.limit_id == charge.key.limit) {
+            // One token proves nothing while another node is paying off a debt on the key.
             services.quotas.check_headroom(check.identity.tenant.as_ref(), charge).await?;
         }
     }

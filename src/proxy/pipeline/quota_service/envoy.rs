@@ -31,7 +31,7 @@ use self::descriptors::Call;
 use self::messages::{Code, DescriptorStatus, Header, RateLimitResponse};
 use self::status::status;
 use super::grpc::{GRPC, read, send};
-use super::{authenticate_caller, check, own_token};
+use super::{authenticate_caller, caller_token, check};
 use crate::pipeline::receive::begin_with;
 use crate::pipeline::{Gateway, PendingRequest};
 use crate::response::problem::{self, ErrorFormat};
@@ -55,7 +55,7 @@ pub async fn serve(
     let (parts, mut body) = request.into_parts();
     let PendingRequest { received, mut exchange, .. } =
         begin_with(&gateway, &caller, Request::from_parts(parts, None), |present, parts, body, arrival| {
-            authenticate_caller(&caller, own_token(&parts.headers))?;
+            authenticate_caller(&caller, caller_token(&parts.headers))?;
             Ok(Received::unrouted(present, parts, body, arrival))
         });
 

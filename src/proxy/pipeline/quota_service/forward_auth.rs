@@ -179,6 +179,7 @@ async fn decide(
 ) -> Result<Response<Bytes>, Rejection> {
     let routed = match route(gateway, received?, exchange).await? {
         Continue(routed) => routed,
+        // The proxy would take this 2xx for an approval, although no route allows the request.
         Break(response) if response.status().is_success() && exchange.rule.is_none() => {
             return Err(Rejection::NotSupported { what: "a CORS preflight that matches no route" });
         }

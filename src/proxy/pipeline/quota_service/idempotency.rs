@@ -15,7 +15,7 @@ use state::idempotency::{IdempotencyChange, IdempotencyKey, IdempotencyStatus, O
 use world::capacity::Owner;
 
 use crate::steps::{IdempotencyStore, StepServices};
-use crate::upstream::idempotency::instead_of_sending;
+use crate::upstream::idempotency::replay_or_reject;
 use crate::upstream::idempotency_key::unquoted;
 
 /// How long a call counts as in progress. It exceeds the waits for accounts and for tokens.
@@ -76,7 +76,7 @@ impl Claim {
             Ok(status) => {
                 // This attempt has not claimed the key, so it has nothing to release.
                 claim.store = None;
-                instead_of_sending(status).map(Break)
+                replay_or_reject(status).map(Break)
             }
             Err(_) => Err(IdempotencyConflict::Undecided.into()),
         }

@@ -23,7 +23,7 @@ use telemetry::exchange::Exchange;
 
 use super::check::{self, MESSAGE_BYTES_MAX};
 use super::idempotency::Claim;
-use super::{authenticate_caller, invalid, own_token};
+use super::{authenticate_caller, caller_token, invalid};
 use crate::pipeline::receive::begin_with;
 use crate::pipeline::respond::{ResponseContext, respond};
 use crate::pipeline::{Dispatched, Gateway, PendingRequest};
@@ -99,7 +99,7 @@ pub(super) async fn handle(
 ) -> Response<ResponseBody> {
     let PendingRequest { received, mut exchange, .. } =
         begin_with(gateway, caller, request, |present, parts, body, arrival| {
-            authenticate_caller(caller, own_token(&parts.headers))?;
+            authenticate_caller(caller, caller_token(&parts.headers))?;
             Received::check_classified(present, parts, body, arrival)
         });
 
@@ -131,7 +131,7 @@ async fn decide(
         && built.is_ok()
         && !check.is_free()
     {
-        check::attribute(gateway, &check, exchange);
+        check::record_identity(gateway, &check, exchange);
         match Box::pin(Claim::acquire(&gateway.services, &check, key, &to_json(&request)?)).await? {
             Continue(acquired) => claim = Some(acquired),
             Break(replayed) => return Ok(replayed),
@@ -221,6 +221,7 @@ impl From<LimitState> for QuotaState {
     fn from(state: LimitState) -> Self {
         let LimitState { unit, limit, window_s, remaining, reset_s, included } = state;
         let number = |amount: u64| match unit {
+            // `LimitState` has money in millionths, and `unscale` takes billionths.
             Unit::Money(_) => Number(unit.unscale(amount.saturating_mul(1_000))),
             Unit::Requests | Unit::Tokens => Number(Decimal::whole(amount)),
         };

@@ -73,7 +73,7 @@ impl Charging<'_> {
         let phase = if is_free { &without_metered_money(phase) } else { phase };
 
         let charging = Charging { phase, ..*self };
-        let paid = charging.queue(receipt).await?;
+        let paid = charging.queue_and_charge(receipt).await?;
         if !charging.phase.shadow_buckets.is_empty() {
             charging.charge_shadow_buckets(receipt).await;
         }
@@ -85,11 +85,11 @@ impl Charging<'_> {
     }
 
     /// Always waits for the accounts first, so two requests never wait for each other.
-    async fn queue(&self, receipt: &mut Receipt<'_>) -> Charged {
+    async fn queue_and_charge(&self, receipt: &mut Receipt<'_>) -> Charged {
         let headers = self.rule.headers_for_decisions(self.received, self.auth);
         let source = self.key_source(&headers);
         let quotas = &self.services.quotas;
-        let charges = self.fitted_charges(&self.phase.buckets, &source);
+        let charges = self.charges_fitted_to_burst(&self.phase.buckets, &source);
         let rejection = |error| self.bucket_rejection(error, &charges);
 
         // Queueing is pointless if no refund can end the rejection.
@@ -108,7 +108,11 @@ impl Charging<'_> {
     }
 
     /// The charges in token buckets, in which the estimate for a model is fitted to the burst.
-    pub(super) fn fitted_charges(&self, rules: &[ChargeRule<QuotaRule>], source: &KeySource<'_>) -> Charges {
+    pub(super) fn charges_fitted_to_burst(
+        &self,
+        rules: &[ChargeRule<QuotaRule>],
+        source: &KeySource<'_>,
+    ) -> Charges {
         let mut charges = self.bucket_charges(rules, source);
         for (rule, charge) in rules.iter().zip(&mut charges) {
             if self.model().is_some() && rule.cost.is_metered() {
@@ -125,6 +129,7 @@ fn without_metered_money(phase: &ChargePhase) -> ChargePhase {
     phase.filtered(|quota, cost| !(cost.is_metered() && matches!(quota.unit, Unit::Money(_))))
 }
 
+/// Declares that each late cost may exceed its reservation, which can be a fraction of the estimate.
 fn expecting_overruns(mut admission: Admission) -> Admission {
     if let Some(late) = &mut admission.late {
         late.expect_overruns(Limit::ESTIMATE_DIVISOR);
@@ -176,8 +181,8 @@ impl ModelCharges {
             tenant: all.tenant().cloned(),
             accounts,
             labels: phase.accounts.iter().map(|rule| rule.key.label(&source)).collect(),
-            buckets: all.fitted_charges(&phase.buckets, &source),
-            shadow_buckets: all.fitted_charges(&phase.shadow_buckets, &source),
+            buckets: all.charges_fitted_to_burst(&phase.buckets, &source),
+            shadow_buckets: all.charges_fitted_to_burst(&phase.shadow_buckets, &source),
             phase,
         })
     }

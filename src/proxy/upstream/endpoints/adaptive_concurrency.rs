@@ -32,7 +32,7 @@ struct Window {
     sum_us: u64,
     count: u32,
     /// Whether concurrency reached at least half of the limit.
-    was_full: bool,
+    reached_half_limit: bool,
     /// The no-load latency.
     no_load_us: f64,
     /// Windows since the no-load latency was measured.
@@ -68,16 +68,16 @@ impl ConcurrencyLimiter {
         window.sum_us += u64::from(waited_us.max(1));
         window.count += 1;
         let limit = self.limit.load(Ordering::Relaxed);
-        window.was_full |= in_flight >= limit / 2;
+        window.reached_half_limit |= in_flight >= limit / 2;
         if now.since(window.begun) < WINDOW_NS || window.count < SAMPLES_MIN {
             return;
         }
 
         // The window is complete, and decides the limit for the next one.
         let mean_us = window.sum_us as f64 / f64::from(window.count);
-        let Window { mut no_load_us, mut age, mut saved_limit, was_full, .. } = *window;
+        let Window { mut no_load_us, mut age, mut saved_limit, reached_half_limit, .. } = *window;
         age += 1;
-        let new_limit = if age == WINDOWS_BETWEEN && was_full {
+        let new_limit = if age == WINDOWS_BETWEEN && reached_half_limit {
             // Begin to measure the no-load latency: lower the limit so that the upstream's queue drains.
             saved_limit = limit;
             (limit / 4).max(LIMIT_MIN)
@@ -91,7 +91,7 @@ impl ConcurrencyLimiter {
             std::mem::take(&mut saved_limit).max(limit)
         } else {
             no_load_us = if no_load_us == 0.0 { mean_us } else { no_load_us.min(mean_us) };
-            next_limit(limit, no_load_us / mean_us, was_full)
+            next_limit(limit, no_load_us / mean_us, reached_half_limit)
         };
 
         self.limit.store(new_limit, Ordering::Relaxed);
@@ -101,9 +101,9 @@ impl ConcurrencyLimiter {
 
 /// `gradient` is the no-load latency divided by the current latency. Up to twice the no-load latency is
 /// tolerated, and four times halves the limit. A limit that was in use also grows by its square root.
-fn next_limit(limit: u32, gradient: f64, was_full: bool) -> u32 {
+fn next_limit(limit: u32, gradient: f64, reached_half_limit: bool) -> u32 {
     let limit = f64::from(limit);
-    let growth = if was_full { limit.sqrt() } else { 0.0 };
+    let growth = if reached_half_limit { limit.sqrt() } else { 0.0 };
     let factor = (gradient * 2.0).clamp(0.5, 1.0);
     ((limit * factor + growth) as u32).clamp(LIMIT_MIN, 10_000)
 }

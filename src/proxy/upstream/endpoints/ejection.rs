@@ -51,6 +51,7 @@ impl Endpoints {
 
         let may_eject = match outcome {
             Outcome::Failed => {
+                // `Some` if all consecutive failures had this path, which may then be the cause.
                 let sole_path =
                     path.and_then(|path| address.state.health.lock().record_failed_path(path, now));
                 self.may_eject(address, sole_path, now)
@@ -166,7 +167,7 @@ impl Endpoints {
     }
 
     /// Records a successful connection, which restores an unreachable address.
-    pub fn reached(&self, address: &Address, now: impl FnOnce() -> BootNs) {
+    pub fn record_connection(&self, address: &Address, now: impl FnOnce() -> BootNs) {
         if Gate(address.state.gate.load(Ordering::Relaxed)) != Gate::OPEN {
             self.update_health(address, |health| health.record_connection(now()));
         }
@@ -178,12 +179,12 @@ impl Endpoints {
     }
 
     /// The health check could not start; allow the next one.
-    pub fn not_checked(&self, address: &Address) {
+    pub fn record_skipped_check(&self, address: &Address) {
         address.state.is_check_running.store(false, Ordering::Relaxed);
     }
 
     /// Records the result of an active health check.
-    pub fn checked(&self, address: &Address, passed: bool, now: BootNs) {
+    pub fn record_check(&self, address: &Address, passed: bool, now: BootNs) {
         let Some(check) = &self.upstream.health_check else { return };
         if !passed && address.awaits_first_check() {
             let upstream = &self.upstream.name;
@@ -191,7 +192,7 @@ impl Endpoints {
         }
 
         self.update_health(address, |health| {
-            health.checked(passed, check.unhealthy_after, check.healthy_after, now)
+            health.record_check(passed, check.unhealthy_after, check.healthy_after, now)
         });
         address.state.is_check_running.store(false, Ordering::Relaxed);
     }

@@ -33,8 +33,8 @@ pub fn round_robin(candidates: &Candidates, turn: u64) -> Option<usize> {
 
 fn by_turn<'c>(mut candidates: impl Iterator<Item = &'c Candidate> + Clone, turn: u64) -> Option<usize> {
     let total_weight: u64 = candidates.clone().map(|it| u64::from(it.weight)).sum();
-    let weight = candidates.clone().next()?.weight;
-    if total_weight == 0 || candidates.clone().all(|it| it.weight == weight) {
+    let first_weight = candidates.clone().next()?.weight;
+    if total_weight == 0 || candidates.clone().all(|it| it.weight == first_weight) {
         let turn = turn % candidates.clone().count() as u64;
         return candidates.nth(turn as usize).map(|it| it.index);
     }

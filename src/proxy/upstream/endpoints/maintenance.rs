@@ -80,7 +80,7 @@ impl Endpoints {
     /// Applies the result of a DNS lookup. Addresses that are gone get no new requests.
     ///
     /// `begun` is when the lookup started, so that a slow lookup cannot overwrite the result of a later one.
-    pub fn resolved(&self, endpoint: &Endpoint, mut found: Vec<Location>, begun: BootNs) {
+    pub fn apply_dns_result(&self, endpoint: &Endpoint, mut found: Vec<Location>, begun: BootNs) {
         if found.is_empty() {
             return;
         }

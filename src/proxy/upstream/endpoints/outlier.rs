@@ -262,6 +262,7 @@ impl EndpointHealth {
 
         // An ejection that is still in effect keeps its start time.
         let since = self.ejection(now).map_or(now, |ejection| ejection.since);
+        // A new ejection begins, so add the previous one to the total time ejected.
         if since == now {
             self.end_ejection(now);
         }
@@ -325,7 +326,13 @@ impl EndpointHealth {
 
     /// Records an active health check. `unhealthy_after` consecutive failures eject the endpoint, and
     /// `healthy_after` consecutive passes restore it. For a new endpoint, one result decides.
-    pub fn checked(&mut self, passed: bool, unhealthy_after: u32, healthy_after: u32, now: BootNs) -> Gate {
+    pub fn record_check(
+        &mut self,
+        passed: bool,
+        unhealthy_after: u32,
+        healthy_after: u32,
+        now: BootNs,
+    ) -> Gate {
         self.is_known = true;
         let is_ejected = self.ejection.is_some_and(|ejection| ejection.why == EjectionReason::HealthCheck);
 
@@ -526,7 +533,7 @@ mod tests {
     #[test]
     fn health_checks_change_the_state_only_after_consecutive_results() {
         let mut opinion = EndpointHealth::default();
-        let mut checked = |passed| opinion.checked(passed, 3, 2, at(0)) == Gate::CLOSED;
+        let mut checked = |passed| opinion.record_check(passed, 3, 2, at(0)) == Gate::CLOSED;
         assert_eq!(
             [false, false, true, false, false, false].map(&mut checked),
             [false, false, false, false, false, true]

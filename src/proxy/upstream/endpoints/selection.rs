@@ -38,7 +38,7 @@ impl EndpointConstraints {
 }
 
 impl Endpoints {
-    /// Selects the address for a request. Call [`Endpoints::advance`] once it is used. `None`: all were
+    /// Selects the address for a request. Call [`Endpoints::advance_turn`] once it is used. `None`: all were
     /// tried, or affinity allows no other.
     ///
     /// Healthy endpoints come first, then backup endpoints by priority, then those that await their first
@@ -75,7 +75,7 @@ impl Endpoints {
     }
 
     /// Advances the round robin.
-    pub fn advance(&self) {
+    pub fn advance_turn(&self) {
         self.turn.fetch_add(1, Ordering::Relaxed);
     }
 

@@ -24,7 +24,7 @@ fn selected(endpoints: &Endpoints, count: usize, ms: u64) -> Vec<String> {
     let one = |_| {
         let address =
             endpoints.pick(&EndpointConstraints::default(), || BootNs(ms * MS)).expect("there is one");
-        endpoints.advance();
+        endpoints.advance_turn();
         address.location.host.to_string()
     };
     (0..count).map(one).collect()
@@ -74,11 +74,11 @@ fn a_name_resolves_to_all_its_addresses_and_their_health_survives_updates() {
     let endpoints = all.of(&one);
     assert_eq!(selected(&endpoints, 1, 0), ["shop.internal"]);
     let found = |hosts: &[&str]| hosts.iter().map(|it| Location::of(&one.endpoints[0], *it)).collect();
-    endpoints.resolved(&one.endpoints[0], found(&["10.0.0.2", "10.0.0.1"]), BootNs(1));
+    endpoints.apply_dns_result(&one.endpoints[0], found(&["10.0.0.2", "10.0.0.1"]), BootNs(1));
     assert_eq!(selected(&endpoints, 2, 0), ["10.0.0.2", "10.0.0.1"]);
     fail(&endpoints, "10.0.0.1", 5, 0);
     // when the service scales up, then the new address gets requests, and the ejected one none
-    endpoints.resolved(&one.endpoints[0], found(&["10.0.0.1", "10.0.0.2", "10.0.0.3"]), BootNs(3));
+    endpoints.apply_dns_result(&one.endpoints[0], found(&["10.0.0.1", "10.0.0.2", "10.0.0.3"]), BootNs(3));
     let hosts = selected(&endpoints, 10, 1);
     assert!(hosts.contains(&"10.0.0.3".to_owned()) && !hosts.contains(&"10.0.0.1".to_owned()), "{hosts:?}");
     // and a new revision keeps that state
@@ -86,8 +86,8 @@ fn a_name_resolves_to_all_its_addresses_and_their_health_survives_updates() {
     let hosts = selected(&all.of(&next), 10, 1);
     assert!(hosts.contains(&"10.0.0.3".to_owned()) && !hosts.contains(&"10.0.0.1".to_owned()), "{hosts:?}");
     // and neither a late result of an older lookup nor an empty result changes the addresses
-    endpoints.resolved(&one.endpoints[0], found(&["10.0.0.9"]), BootNs(2));
-    endpoints.resolved(&one.endpoints[0], vec![], BootNs(4));
+    endpoints.apply_dns_result(&one.endpoints[0], found(&["10.0.0.9"]), BootNs(2));
+    endpoints.apply_dns_result(&one.endpoints[0], vec![], BootNs(4));
     assert_eq!(endpoints.addresses().len(), 3);
 }
 
@@ -111,11 +111,11 @@ fn srv_records_set_ports_weights_and_priorities() {
     };
     let found =
         vec![of("10.0.0.1", 8_001, 1, true), of("10.0.0.1", 8_002, 3, true), of("10.0.0.2", 8_003, 1, false)];
-    endpoints.resolved(&one.endpoints[0], found, BootNs(1));
+    endpoints.apply_dns_result(&one.endpoints[0], found, BootNs(1));
     let mut ports = BTreeMap::new();
     for _ in 0..100 {
         let address = endpoints.pick(&EndpointConstraints::default(), || BootNs(0)).expect("there is one");
-        endpoints.advance();
+        endpoints.advance_turn();
         *ports.entry(address.location.port).or_insert(0) += 1;
         assert_eq!(
             address.host_header.as_ref().expect("a host"),
@@ -144,7 +144,7 @@ fn record(endpoints: &Endpoints, index: usize, path: &str, outcome: Outcome, tim
 }
 
 fn check(endpoints: &Endpoints, index: usize, passed: bool) {
-    endpoints.checked(&endpoints.addresses()[index], passed, BootNs(MS));
+    endpoints.record_check(&endpoints.addresses()[index], passed, BootNs(MS));
 }
 
 fn session(key: u64) -> EndpointConstraints {
@@ -165,9 +165,9 @@ fn a_session_moves_only_while_its_endpoint_is_ejected() {
     endpoints.record(&home, Outcome::Unreachable, None, BootNs(0));
     assert!(pick(&tried, 0).is_some_and(|it| it.id != home.id));
     // and during slow start the session returns exactly once
-    endpoints.reached(&home, || BootNs(1_000 * MS));
+    endpoints.record_connection(&home, || BootNs(1_000 * MS));
     let is_home = |step: u64| {
-        endpoints.advance();
+        endpoints.advance_turn();
         pick(&session(3), 1_000 + step * 100).is_some_and(|it| it.id == home.id)
     };
     let mut phases: Vec<bool> = (0..120).map(is_home).collect();
@@ -256,7 +256,7 @@ fn backups_from_srv_records_are_used_in_order_of_priority() {
         let service = Service { host: host.into(), port: 80, priority, weight: 1 };
         Location::of_service(&one.endpoints[0], &service, host, priority == 10)
     });
-    endpoints.resolved(&one.endpoints[0], found.into(), BootNs(1));
+    endpoints.apply_dns_result(&one.endpoints[0], found.into(), BootNs(1));
     for host in ["a", "b", "c"] {
         assert_eq!(selected(&endpoints, 2, 1), [host, host]);
         fail(&endpoints, host, 5, 1);
@@ -286,10 +286,10 @@ fn an_address_that_dns_adds_is_checked_without_waiting_for_the_interval() {
     let one = upstream(r#"{endpoints: "http://shop.internal", health_check: {interval: 1m}}"#);
     let endpoints = AllEndpoints::default().of(&one);
     let found = |hosts: &[&str]| hosts.iter().map(|it| Location::of(&one.endpoints[0], *it)).collect();
-    endpoints.resolved(&one.endpoints[0], found(&["10.0.0.1"]), BootNs(1));
+    endpoints.apply_dns_result(&one.endpoints[0], found(&["10.0.0.1"]), BootNs(1));
     assert_eq!(endpoints.due_tasks(BootNs(MS)).check.len(), 1);
     check(&endpoints, 0, true);
-    endpoints.resolved(&one.endpoints[0], found(&["10.0.0.1", "10.0.0.2"]), BootNs(2));
+    endpoints.apply_dns_result(&one.endpoints[0], found(&["10.0.0.1", "10.0.0.2"]), BootNs(2));
     let due = endpoints.due_tasks(BootNs(1_000 * MS)).check;
     assert_eq!(due.iter().map(ToString::to_string).collect::<Vec<_>>(), ["10.0.0.2:80"]);
     assert_eq!(selected(&endpoints, 2, 1_000), ["10.0.0.1", "10.0.0.1"]);

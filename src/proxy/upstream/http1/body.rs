@@ -82,6 +82,7 @@ impl Chunked {
                         };
                     buffer.advance(end + 1);
                 }
+                // All data of the chunk was taken, and its CR LF follows.
                 ChunkPart::Data(0) => match buffer[..] {
                     [] | [b'\r'] => return Ok(None),
                     [b'\r', b'\n', ..] => {

@@ -28,10 +28,11 @@ const ADDED_HEADERS: usize = 4;
 pub(super) struct HeadParser {
     headers_max: usize,
     /// The request was `HEAD`.
-    pub is_bodiless: bool,
+    pub is_head_request: bool,
     /// The bytes at the start of the buffer that are known to be an incomplete head.
-    incomplete: usize,
-    last: Option<HeadTemplate>,
+    incomplete_bytes: usize,
+    /// The previous head on this connection. The next one usually differs only in its values.
+    template: Option<HeadTemplate>,
 }
 
 pub(super) struct ParsedHead {
@@ -51,38 +52,43 @@ struct Summary {
 
 impl HeadParser {
     pub fn new(headers_max: usize) -> Self {
-        Self { headers_max, is_bodiless: false, incomplete: 0, last: None }
+        Self { headers_max, is_head_request: false, incomplete_bytes: 0, template: None }
     }
 
     /// Takes a head from the buffer. `None`: it needs more bytes.
     #[inline]
     pub fn parse(&mut self, buffer: &mut BytesMut) -> Result<Option<ParsedHead>, Http1Error> {
-        if buffer.len() == self.incomplete {
+        if buffer.len() == self.incomplete_bytes {
             return Ok(None);
         }
-        if let Some(last) = &mut self.last
-            && let Some(len) = last.update(buffer)
+
+        // The fast path: the head differs from the previous one only in its values.
+        if let Some(template) = &mut self.template
+            && let Some(len) = template.update(buffer)
         {
             buffer.advance(len);
-            let parts = Box::new(last.parts.clone());
-            let summary = last.summary;
-            return self.frame(parts, summary).map(Some);
+            let parts = Box::new(template.parts.clone());
+            let summary = template.summary;
+            return self.with_framing(parts, summary).map(Some);
         }
-        self.last = None;
+        self.template = None;
+
         // Parsing again after every read would take quadratic time for a head that arrives slowly.
-        let new = &buffer[self.incomplete.saturating_sub(2)..];
-        let may_end = self.incomplete == 0
+        let new = &buffer[self.incomplete_bytes.saturating_sub(2)..];
+        let may_end = self.incomplete_bytes == 0
             || [&b"\n\r\n"[..], b"\n\n"].iter().any(|end| memmem::find(new, end).is_some());
-        let parsed = if may_end { self.parse_complete(buffer)? } else { None };
-        self.incomplete = if parsed.is_some() { 0 } else { buffer.len() };
-        if self.incomplete >= HEAD_BYTES_MAX {
+        let parsed = if may_end { self.parse_without_template(buffer)? } else { None };
+        self.incomplete_bytes = if parsed.is_some() { 0 } else { buffer.len() };
+        if self.incomplete_bytes >= HEAD_BYTES_MAX {
             return Err(Malformed("the head is larger than 408 KiB"));
         }
         Ok(parsed)
     }
 
+    /// Parses the buffer from its start, takes the head from it, and keeps that as the template for the next
+    /// head. `None`: the head is incomplete, and the buffer is unchanged.
     #[inline(never)]
-    fn parse_complete(&mut self, buffer: &mut BytesMut) -> Result<Option<ParsedHead>, Http1Error> {
+    fn parse_without_template(&mut self, buffer: &mut BytesMut) -> Result<Option<ParsedHead>, Http1Error> {
         let mut on_stack = [const { MaybeUninit::uninit() }; STACK_HEADERS];
         let mut on_heap = Vec::new();
         let fields = on_stack.get_mut(..self.headers_max).unwrap_or_else(|| {
@@ -108,12 +114,12 @@ impl HeadParser {
         let copy = Bytes::copy_from_slice(&input[..len]);
         let summary = collect(input, &copy, raw.headers, &mut parts.headers)?;
         buffer.advance(len);
-        self.last = HeadTemplate::new(copy, &parts, summary);
-        self.frame(Box::new(parts), summary).map(Some)
+        self.template = HeadTemplate::new(copy, &parts, summary);
+        self.with_framing(Box::new(parts), summary).map(Some)
     }
 
     /// Determines what follows a head.
-    fn frame(&self, parts: Box<Parts>, summary: Summary) -> Result<ParsedHead, Http1Error> {
+    fn with_framing(&self, parts: Box<Parts>, summary: Summary) -> Result<ParsedHead, Http1Error> {
         let body = self.body_of(&parts, &summary)?;
         let is_delimited = match body {
             BodyDecoder::Length(_) => parts.status != StatusCode::SWITCHING_PROTOCOLS,
@@ -126,10 +132,11 @@ impl HeadParser {
     }
 
     fn body_of(&self, parts: &Parts, summary: &Summary) -> Result<BodyDecoder, Http1Error> {
-        if self.is_bodiless || matches!(parts.status.as_u16(), ..200 | 204 | 304) {
+        if self.is_head_request || matches!(parts.status.as_u16(), ..200 | 204 | 304) {
             return Ok(BodyDecoder::Length(0));
         }
         let until_close = BodyDecoder::UntilClose { is_closed: false };
+        // The usual case: a single plain `Content-Length` is in `summary.length`, and does not set `FRAMING`.
         if !summary.present.has(HeaderSet::FRAMING) {
             return Ok(summary.length.map_or(until_close, BodyDecoder::Length));
         }
@@ -174,6 +181,7 @@ fn collect(
             && summary.length.is_none()
             && let Some(length) = plain_length(field.value)
         {
+            // Not added to `present`, so that `FRAMING` marks only the heads that need more checks.
             summary.length = Some(length);
         } else {
             summary.present |= HeaderSet::of_name(&name);

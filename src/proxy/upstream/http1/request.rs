@@ -66,13 +66,14 @@ impl RequestWriter {
         if let Some(host) = host {
             encode_header(out, "host", host.as_bytes());
         }
-        let mut has_length = false;
+        let mut has_framing_header = false;
         let mut is_reusable = true;
         for (name, value) in request.headers() {
             match *name {
                 header::HOST if host.is_some() => {}
-                header::CONTENT_LENGTH | header::TRANSFER_ENCODING => has_length = true,
+                header::CONTENT_LENGTH | header::TRANSFER_ENCODING => has_framing_header = true,
                 _ => {
+                    // NTLM and Negotiate authenticate the connection, so no other caller may use it.
                     is_reusable &= !(name == header::AUTHORIZATION && is_connection_auth(value));
                     encode_header(out, name.as_str(), value.as_bytes());
                 }
@@ -83,7 +84,8 @@ impl RequestWriter {
         }
         let length = body.size_hint().exact();
         match length {
-            Some(0) if !has_length => {}
+            // A request without a body gets `Content-Length: 0` only if it had a framing header.
+            Some(0) if !has_framing_header => {}
             Some(length) => {
                 encode_header(out, "content-length", itoa::Buffer::new().format(length).as_bytes())
             }
@@ -143,6 +145,7 @@ impl RequestWriter {
         {
             let frame = ready!(Pin::new(body).poll_frame(cx)).transpose().map_err(Http1Error::RequestBody)?;
             self.is_unflushed = true;
+            // `Some(Ok)` is data, `Some(Err)` is trailers, and `None` is the end of the body.
             match (frame.map(Frame::into_data), framing) {
                 (Some(Ok(data)), _) if data.is_empty() => {}
                 (Some(Ok(data)), Framing::Length(left)) => {
@@ -153,6 +156,7 @@ impl RequestWriter {
                     write!(self.prefix, "{:X}\r\n", data.len())?;
                     self.push(data, b"\r\n");
                 }
+                // Only a chunked body can carry trailers.
                 (Some(Err(_)), Framing::Length(_)) => {}
                 (Some(Err(trailers)), Framing::Chunked(announced)) => {
                     self.prefix.extend_from_slice(b"0\r\n");

@@ -56,7 +56,7 @@ impl Pool {
             timeout(connect_timeout, opening).await.unwrap_or(Err(ConnectError::Timeout(connect_timeout)));
 
         match &opened {
-            Ok(_) => group.endpoints.reached(address, || self.now()),
+            Ok(_) => group.endpoints.record_connection(address, || self.now()),
             Err(ConnectError::AtCapacity) => {}
             Err(_) => group.endpoints.record(address, Outcome::Unreachable, None, self.now()),
         }

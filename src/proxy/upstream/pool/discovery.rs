@@ -52,8 +52,8 @@ async fn look_up_service(
                 known.map(|it| it.host.to_string()).collect()
             }
         };
-        let is_first = Some(service.priority) == lowest_priority;
-        found.into_iter().map(move |it| Location::of_service(endpoint, service, it, is_first))
+        let has_best_priority = Some(service.priority) == lowest_priority;
+        found.into_iter().map(move |it| Location::of_service(endpoint, service, it, has_best_priority))
     });
 
     Ok(join_all(lookups).await.into_iter().flatten().collect())
@@ -115,7 +115,7 @@ mod tests {
                 (Dns::Found, "10.0.0.1"),
             ] {
                 if let Ok(found) = look_up(&dns, &endpoint, &endpoints.addresses()).await {
-                    endpoints.resolved(&endpoint, found, BootNs(0));
+                    endpoints.apply_dns_result(&endpoint, found, BootNs(0));
                 }
                 let hosts: Vec<_> =
                     endpoints.addresses().iter().map(|it| it.location.host.to_string()).collect();

@@ -83,7 +83,7 @@ impl Pool {
     async fn resolve(self: Arc<Self>, group: Arc<Group>, endpoint: Endpoint) {
         let begun = self.now();
         match discovery::look_up(&*self.world.net, &endpoint, &group.endpoints.addresses()).await {
-            Ok(found) => group.endpoints.resolved(&endpoint, found, begun),
+            Ok(found) => group.endpoints.apply_dns_result(&endpoint, found, begun),
             Err(error) => {
                 tracing::debug!(name = endpoint.host, %error, "DNS lookup failed; keeping the previous addresses")
             }
@@ -116,14 +116,14 @@ impl Pool {
             && group.authorize(None, request.headers_mut()).await.is_err()
         {
             // A secret that this node lacks says nothing about the endpoint.
-            return group.endpoints.not_checked(&address);
+            return group.endpoints.record_skipped_check(&address);
         }
 
         match timeout(check.timeout, self.passes_check(&group, check, &target, request)).await {
-            Ok(Ok(passed)) => group.endpoints.checked(&address, passed, self.now()),
+            Ok(Ok(passed)) => group.endpoints.record_check(&address, passed, self.now()),
             // This node's own limit is neither a pass nor a failure.
-            Ok(Err(ConnectError::AtCapacity)) => group.endpoints.not_checked(&address),
-            Ok(Err(_)) | Err(_) => group.endpoints.checked(&address, false, self.now()),
+            Ok(Err(ConnectError::AtCapacity)) => group.endpoints.record_skipped_check(&address),
+            Ok(Err(_)) | Err(_) => group.endpoints.record_check(&address, false, self.now()),
         }
     }
 
@@ -149,6 +149,7 @@ impl Pool {
             return Ok(false);
         }
 
+        // `drop` discards interim responses.
         let Ok(head) = poll_fn(|cx| transport.poll_head(cx, drop)).await else { return Ok(false) };
         let response = Response::from_parts(*head.parts, transport);
         Ok(health_check::is_healthy(check, response).await)

@@ -79,7 +79,7 @@ impl PooledConnection {
     }
 
     /// Records an attempt on this connection.
-    pub fn count(&self, attempts: &mut Attempts) {
+    pub fn record_attempt(&self, attempts: &mut Attempts) {
         attempts.count += 1;
         attempts.endpoint = Some(Arc::clone(&self.address().text));
     }
@@ -178,7 +178,7 @@ impl PooledConnection {
     }
 
     /// Records a failure that is the endpoint's fault.
-    pub fn failed(&mut self) {
+    pub fn report_failure(&mut self) {
         self.report(Outcome::Failed);
     }
 
@@ -206,6 +206,7 @@ impl PooledConnection {
         let Self { transport, group, load, is_stream, slot, .. } = self;
         let Transport::Http1(mut connection) = transport else { return };
         let now = Instant::now();
+        // `finish` returns whether the connection can take another request.
         if connection.client.finish() && now < connection.retires_at {
             let mut idle = group.idle.lock();
             idle.push_back(Idle {

@@ -55,7 +55,7 @@ fn tenant(name: &str) -> Owner {
 
 /// Takes a connection as a request does, releases it, and returns the endpoint's host.
 async fn send_request(pool: &Pool, upstream: &Arc<Upstream>) -> String {
-    let lease = match pool.idle(
+    let lease = match pool.try_checkout_idle(
         upstream,
         Traffic::Requests,
         &tenant("acme"),

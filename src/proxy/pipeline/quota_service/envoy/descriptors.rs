@@ -23,6 +23,8 @@ pub(super) struct Call {
 }
 
 impl Call {
+    /// Decodes `message` and builds its check, or takes that from the cache. An invalid descriptor is
+    /// reported in `built`, so that the call can still be attributed to its tenant.
     pub(super) fn of(quotas: &NamedQuotas, message: Bytes, scheme: KeyScheme) -> Result<Self, Rejection> {
         if let Some(check) = quotas.cache.get(&message, scheme) {
             return Ok(Self { check, built: Ok(()) });
@@ -94,6 +96,7 @@ fn add(
 
     let hits = hits(descriptor, hits_addend);
     check.descriptors.push(Some(check.entries.len()));
+    // A cost without a mode may be meant as a report, so its denial logs a warning.
     check.may_be_report |= !has_mode && (hits > 1 || cost.is_some());
     check.add(quotas, quota, &key, cost.unwrap_or(itoa::Buffer::new().format(hits)))
 }

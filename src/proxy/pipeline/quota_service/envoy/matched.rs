@@ -85,9 +85,11 @@ pub(super) fn add_all(
         validate(matched.descriptor)?;
         let Some(charge) = matched.charge(request.hits_addend).filter(|it| !replaced.contains(it.quota))
         else {
+            // The descriptor is unlimited, but still gets a status in the response.
             check.descriptors.push(None);
             continue;
         };
+        // A cost without a mode may be meant as a report, so its denial logs a warning.
         check.may_be_report |= matched.mode.is_none() && charge.hits > 1;
 
         let same = charges.iter().position(|other| other.quota == charge.quota && other.key == charge.key);
