@@ -428,6 +428,23 @@ mod tests {
     }
 
     #[test]
+    fn a_non_ascii_byte_in_connection_does_not_hide_its_valid_names() {
+        let connection = HeaderValue::from_bytes(b"x-before, \xff, x-after").expect("a valid value");
+        let mut headers = HeaderMap::new();
+        headers.insert(header::CONNECTION, connection);
+        for name in ["x-before", "x-after", "x-public"] {
+            headers.insert(name, HeaderValue::from_static("1"));
+        }
+
+        strip_named_by_connection(&mut headers);
+
+        for gone in ["x-before", "x-after"] {
+            assert!(!headers.contains_key(gone), "{gone}");
+        }
+        assert_eq!(headers["x-public"], "1");
+    }
+
+    #[test]
     fn connection_cannot_remove_the_host() {
         assert_eq!(prepared(get("/a").header("connection", "host"), None).headers["host"], "api.example");
     }

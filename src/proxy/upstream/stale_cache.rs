@@ -436,6 +436,28 @@ mod tests {
     }
 
     #[test]
+    fn the_age_of_a_stale_response_saturates() {
+        // given a stored response with the largest `Age`
+        let cache = StaleCache::new(1 << 20);
+        let keep_for = Duration::from_secs(60);
+        let key = Key { resource: [0; 32], audience: Audience([0; 32]), variant: [0; 32] };
+        let headers = HeaderMap::from_iter([(header::AGE, HeaderValue::from(u64::MAX))]);
+        let at = BootNs(0);
+        let entry = Entry { holder: None, at, expires: at.plus(keep_for), headers, body: Bytes::new() };
+        cache.0.lock().insert(key, entry);
+
+        // when it is served two seconds later
+        let route = router::testing::route("v1", "/v1", "echo");
+        let rule = Arc::new(RouteRule::closed(route, state::ids::Revision(1)));
+        let now = at.plus(Duration::from_secs(2));
+        let access = CacheAccess { cache, rule, keep_for, key, holder: None, is_delete: false, now };
+        let response = access.stale_response().expect("a stored response");
+
+        // then its age stays at the maximum
+        assert_eq!(response.headers()["age"], "18446744073709551615");
+    }
+
+    #[test]
     fn private_responses_are_not_stored() {
         let kept = |name: &'static str, value: &'static str| {
             let headers = [(HeaderName::from_static(name), HeaderValue::from_static(value))];

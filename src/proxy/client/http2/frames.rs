@@ -244,6 +244,23 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn trailers_with_only_a_priority_wait_for_their_payload() {
+        // given an open request, and trailers whose five bytes are all priority
+        let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+        let request = [preface, frame(HEADERS, 4, 1, &[0x82])].concat();
+        let sent = [request.clone(), frame(HEADERS, 5 | PRIORITY, 1, &[0, 0, 0, 0, 9])].concat();
+
+        // when one read ends with the frame header of the trailers
+        let (first, second) = sent.split_at(request.len() + HEAD_BYTES);
+        let mut frames = Frames::new(AsyncReadExt::chain(first, second), 16 << 10);
+        let mut got = Vec::new();
+        frames.read_to_end(&mut got).await.expect("no error");
+
+        // then `age` follows the priority
+        assert_eq!(got, [request, frame(HEADERS, 5 | PRIORITY, 1, &[0, 0, 0, 0, 9, AGE])].concat());
+    }
+
+    #[tokio::test]
     async fn trailers_begin_with_a_regular_header_at_any_read_size() {
         let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
         // given requests, and trailers: plain, padded with a priority, after table size updates, and empty
