@@ -342,7 +342,7 @@ pub(crate) async fn change_idempotency(
     while Instant::now() < end {
         let Some(raft_node) = context.raft_node() else { return Err(ProposeError::NoLeader) };
         let protocol = raft_node.shared.replicated.lock().state.protocol();
-        if !protocol.supports(Feature::ChangeNotes) {
+        if !protocol.supports(Feature::IdempotencyKeys) {
             return Err(too_old("idempotency keys"));
         }
         if raft_node.shared.replicated.lock().state.has_no_legacy_record(&change) {
