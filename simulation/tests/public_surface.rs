@@ -1,8 +1,8 @@
 //! The simulator accepts the commands and flags of every release. The root crate's test of the same name covers its plan files.
 
-#[path = "../../tests/public_surface/flags.rs"]
+#[path = "../../tests/e2e/repository/public_surface/flags.rs"]
 mod flags;
-#[path = "../../tests/public_surface/released.rs"]
+#[path = "../../tests/e2e/repository/public_surface/released.rs"]
 mod released;
 
 #[test]

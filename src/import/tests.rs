@@ -1,4 +1,4 @@
-//! `tests/import.rs` sends requests through imported configurations.
+//! `tests/e2e/configuration/import.rs` sends requests through imported configurations.
 
 use super::*;
 

@@ -214,15 +214,15 @@ fn show(message: &Message) -> String {
 /// All topics.
 pub fn corpus() -> Vec<Case> {
     let topics = [
-        ("codings", include_str!("codings.txt")),
-        ("lengths", include_str!("lengths.txt")),
-        ("chunks", include_str!("chunks.txt")),
-        ("lines", include_str!("lines.txt")),
-        ("hosts", include_str!("hosts.txt")),
-        ("targets", include_str!("targets.txt")),
-        ("methods", include_str!("methods.txt")),
-        ("pipelines", include_str!("pipelines.txt")),
-        ("fields", include_str!("fields.txt")),
+        ("codings", include_str!("raw/codings.txt")),
+        ("lengths", include_str!("raw/lengths.txt")),
+        ("chunks", include_str!("raw/chunks.txt")),
+        ("lines", include_str!("raw/lines.txt")),
+        ("hosts", include_str!("raw/hosts.txt")),
+        ("targets", include_str!("raw/targets.txt")),
+        ("methods", include_str!("raw/methods.txt")),
+        ("pipelines", include_str!("raw/pipelines.txt")),
+        ("fields", include_str!("raw/fields.txt")),
     ];
     topics.into_iter().flat_map(|(topic, text)| case::read(topic, text)).collect()
 }

@@ -1,7 +1,7 @@
 //! A node opens the data directories of older versions, which are kept in `tests/data/kept`, and a rolling
 //! upgrade fails no request.
 //!
-//! `KEEP=NAME cargo test --test e2e upgrades::` records a directory of the current version. Do so at a release,
+//! `KEEP=NAME cargo test --test e2e cluster::upgrades::` records a directory of the current version. Do so at a release,
 //! and not before: a recorded directory never changes, and an unreleased format still can.
 
 use std::collections::BTreeMap;

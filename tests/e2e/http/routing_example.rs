@@ -74,7 +74,8 @@ impl Upstreams {
 
     /// The example, with the addresses of these upstreams.
     fn gateway(&self) -> String {
-        let text = include_str!("../config/examples/routing.yaml").replace("127.0.0.1:9000", "@UPSTREAM@");
+        let text =
+            include_str!("../../../config/examples/routing.yaml").replace("127.0.0.1:9000", "@UPSTREAM@");
         let others = [&self.gold, &self.eu, &self.us].map(|upstream| upstream.address);
         (9001..).zip(others.into_iter().chain([self.shadow.address])).fold(text, |text, (port, address)| {
             text.replace(&format!("127.0.0.1:{port}"), &address.to_string())

@@ -72,7 +72,7 @@ fn writes_to_the_log_are_timed() {
 
 #[test]
 fn a_node_exports_exactly_the_documented_metrics() {
-    let page = include_str!("../docs/reference/metrics.md");
+    let page = include_str!("../../../docs/reference/metrics.md");
     let row = |line: &str| {
         let (name, rest) = line.strip_prefix("| `")?.split_once("` | ")?;
         Some(format!("{name} {}", rest.split_once(' ')?.0))

@@ -1,6 +1,6 @@
 //! Calendar quotas that count by address or header are exact across real nodes, and record no usage.
 
-use crate::calendar_quotas::zone_at_noon;
+use super::calendar_quotas::zone_at_noon;
 use crate::support::{Cluster, assert_fails, request};
 
 #[test]

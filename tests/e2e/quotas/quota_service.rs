@@ -366,7 +366,7 @@ quotas:
 
 #[test]
 fn an_imported_rate_limit_file_matches_unchanged_descriptors() {
-    let file = importers::SourceFile::parse("edge.yaml", include_str!("data/import/ratelimit.yaml"))
+    let file = importers::SourceFile::parse("edge.yaml", include_str!("../../data/import/ratelimit.yaml"))
         .expect("valid YAML");
     let service = Service::start(&importers::envoy::import(&file, &[]).expect("it converts").text);
     let admitted = |entries: &[(&str, &str)]| {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use crate::tidy::root;
+use super::tidy::root;
 
 /// Stand-ins for the programs that the scripts call. `is-enabled` prints the state, and fails unless it is `enabled`.
 const STUBS: &str = r#"

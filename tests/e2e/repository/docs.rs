@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::tidy::{files, root};
+use super::tidy::{files, root};
 
 fn pages() -> Vec<PathBuf> {
     let readmes = ["README.md", "cluster/README.md", "config/README.md", "simulation/README.md"];

@@ -73,17 +73,28 @@ fn commands_print_only_through_macros_that_tolerate_a_closed_pipe() {
 #[test]
 fn every_test_file_belongs_to_a_test_binary() {
     for package in [".", "config", "cluster", "simulation"].map(|folder| root().join(folder)) {
-        let read = |file: &str| fs::read_to_string(package.join(file)).expect("a readable file");
-        let modules = read("tests/main.rs");
-        let manifest = read("Cargo.toml");
-        let folder = package.join("tests");
-        for file in files(&folder, "rs").iter().filter(|file| file.parent() == Some(&folder)) {
+        let manifest = fs::read_to_string(package.join("Cargo.toml")).expect("a readable file");
+        let tests = package.join("tests");
+        let other_targets = ["bench", "features", "fuzz", "loom"].map(|folder| tests.join(folder));
+        for file in files(&tests, "rs") {
+            if other_targets.iter().any(|folder| file.starts_with(folder)) {
+                continue;
+            }
+
             let name = file.file_stem().expect("a file name").to_string_lossy();
-            let is_listed =
-                modules.contains(&format!("mod {name};")) || manifest.contains(&format!("name = \"{name}\""));
+            let folder = file.parent().expect("a folder");
+            let path = file.strip_prefix(&package).expect("a path below the package");
+            let is_binary = manifest.contains(&format!("path = \"{}\"", path.display()))
+                || (folder == tests && manifest.contains(&format!("name = \"{name}\"")));
+
+            let declaration = format!("mod {name};");
+            let is_module = [folder.join("main.rs"), folder.with_extension("rs")]
+                .iter()
+                .filter_map(|parent| fs::read_to_string(parent).ok())
+                .any(|text| text.lines().any(|line| without_comment(line).contains(&declaration)));
             assert!(
-                is_listed || name == "main",
-                "{} never runs: add `mod {name};` to main.rs",
+                is_binary || is_module,
+                "{} never runs: add `{declaration}` to its parent module",
                 file.display()
             );
         }

@@ -1,0 +1,7 @@
+//! Authentication and authorization of clients and operators.
+
+mod forged_tokens;
+mod jwks;
+mod login;
+mod operators;
+mod revocation;

@@ -1,0 +1,18 @@
+//! Membership, failover, quorum loss and the lifecycle of nodes.
+
+mod bootstrap;
+mod certificates;
+mod cluster_port;
+mod copied_machines;
+mod disk_failure;
+mod failover;
+mod graceful_shutdown;
+mod members;
+mod non_voters;
+mod paused_node;
+mod quorum_loss;
+mod recovery;
+mod rolling_restart;
+mod status_without_quorum;
+mod upgrades;
+mod wiped_node;

@@ -1,0 +1,10 @@
+//! Importing, applying and rolling back the gateway configuration.
+
+mod configuration_changes;
+mod configuration_warnings;
+mod endpoint_sets;
+mod import;
+mod large_configurations;
+mod rejected_changes;
+mod rollback;
+mod unusable_configuration;

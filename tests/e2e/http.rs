@@ -1,0 +1,22 @@
+//! Listeners, HTTP parsing, routing and proxying.
+
+mod connection_limits;
+mod contracts;
+mod cors;
+mod direct_responses;
+mod early_responses;
+mod https;
+mod idempotency;
+mod listeners;
+mod llm_routing;
+mod ordered_routes;
+mod outlier_detection;
+mod path_normalization;
+mod raw_requests;
+mod responses;
+mod routing_example;
+mod shared_capacity;
+mod slow_clients;
+mod stored_certificates;
+mod traffic_splitting;
+mod trusted_proxies;

@@ -1,0 +1,16 @@
+//! The CLI, monitoring, backups and deployment.
+
+mod access_log;
+mod alert_delivery;
+mod alerts;
+mod backup;
+mod closed_pipe;
+mod deployment;
+mod dev;
+mod exit_codes;
+mod explain;
+mod metrics;
+mod panics;
+mod signals;
+mod simulate;
+mod traces;

@@ -1,0 +1,7 @@
+//! Checks of the source tree, the manual, the package and the released interfaces.
+
+mod debian_package;
+mod docs;
+mod examples;
+mod public_surface;
+mod tidy;
