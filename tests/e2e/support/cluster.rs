@@ -1,0 +1,496 @@
+//! A cluster of real processes, and its default gateway configuration.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use tempfile::TempDir;
+
+use super::{Response, TIMEOUT, Upstream, loopback, ok, port, quorumgate, request};
+
+/// An environment variable that has a different value in each node's process.
+pub const OWN_SECRET: &str = "QUORUMGATE_OWN_SECRET";
+
+/// The value of [`OWN_SECRET`] on `node`.
+pub fn own_secret(node: &str) -> String {
+    format!("a-test-secret-that-no-node-has-but-{node}")
+}
+
+/// One node's process.
+pub struct Node {
+    pub name: String,
+    pub http: SocketAddr,
+    pub admin: SocketAddr,
+    pub peers: SocketAddr,
+    pub file: PathBuf,
+    child: Option<Child>,
+}
+
+impl Node {
+    /// Writes a node configuration into `folder`. `at` has the peer, client and admin addresses. `others` may
+    /// include the node itself. `http_keys` is appended to `http`, and starts with a comma.
+    fn configure(
+        folder: &Path,
+        name: &str,
+        at: [SocketAddr; 3],
+        others: &[(String, SocketAddr)],
+        http_keys: &str,
+        settings: &str,
+    ) -> Self {
+        let [peers, http, admin] = at;
+        let listed: String = others
+            .iter()
+            .filter(|(other, _)| other != name)
+            .map(|(other, address)| format!("    {other}: {address}\n"))
+            .collect();
+        let listed = if listed.is_empty() { listed } else { format!("  peers:\n{listed}") };
+        // No load balancer needs time to notice a shutdown, unless the test sets its own limits.
+        let limits = if settings.contains("limits:") { "" } else { "limits: {drain_delay: 0s}\n" };
+        let text = format!(
+            "name: {name}\ndata: data/{name}\n\
+             http: {{listen: \"{http}\", workers: 1{http_keys}}}\nadmin: {{listen: \"{admin}\"}}\n{limits}\
+             cluster:\n  listen: {peers}\n{listed}\
+             \x20 tls: {{ca: pki/ca.pem, certificate: pki/{name}.pem, key: pki/{name}.key}}\n{settings}"
+        );
+        let file = folder.join(format!("{name}.yaml"));
+        std::fs::write(&file, text).expect("written");
+        Self { name: name.to_owned(), http, admin, peers, file, child: None }
+    }
+}
+
+/// A cluster of real processes in a temporary directory.
+pub struct Cluster {
+    pub nodes: Vec<Node>,
+    pub upstream: Upstream,
+    pub folder: TempDir,
+}
+
+impl Cluster {
+    /// Starts `count` nodes, bootstraps the cluster on the first, and applies `gateway`, with `@UPSTREAM@`
+    /// replaced by the address of the upstream.
+    pub fn start(count: usize, gateway: &str) -> Self {
+        Self::start_with(count, gateway, "")
+    }
+
+    /// Like [`Cluster::start`], with `settings` appended to each node configuration. Leading indented lines
+    /// continue `cluster`.
+    pub fn start_with(count: usize, gateway: &str, settings: &str) -> Self {
+        Self::start_with_http(count, gateway, "", settings)
+    }
+
+    /// Like [`Cluster::start_with`], with `http_keys` appended to each node's `http`. They start with a
+    /// comma.
+    pub fn start_with_http(count: usize, gateway: &str, http_keys: &str, settings: &str) -> Self {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let upstream = Upstream::start();
+        let names: Vec<String> = (1..=count).map(|number| format!("node-{number}")).collect();
+        let mut args = vec!["pki", "--out", "pki"];
+        args.extend(names.iter().map(String::as_str));
+        let pki = quorumgate(folder.path(), &args);
+        assert!(pki.status.success(), "{}", String::from_utf8_lossy(&pki.stderr));
+        std::fs::write(folder.path().join("dev.secret"), "a-test-secret-that-protects-nothing-at-all\n")
+            .expect("written");
+        let addresses: Vec<[SocketAddr; 3]> =
+            names.iter().map(|_| [(); 3].map(|()| loopback(port()))).collect();
+        let others: Vec<(String, SocketAddr)> =
+            names.iter().cloned().zip(addresses.iter().map(|[cluster, ..]| *cluster)).collect();
+        let place = |(name, at): (&String, &[SocketAddr; 3])| {
+            Node::configure(folder.path(), name, *at, &others, http_keys, settings)
+        };
+        let nodes = names.iter().zip(&addresses).map(place).collect();
+        let mut cluster = Self { nodes, upstream, folder };
+        for index in 0..count {
+            cluster.start_node(index);
+        }
+        for index in 0..count {
+            cluster.wait(index, "/livez", "live", |response| response.status == 200);
+        }
+        let admin = cluster.nodes[0].admin.to_string();
+        let initialized = quorumgate(cluster.folder.path(), &["cluster", "init", "--admin", &admin]);
+        assert!(initialized.status.success(), "{}", String::from_utf8_lossy(&initialized.stderr));
+        for index in 0..count {
+            cluster.wait(index, "/v1/status", "one of all the voters", |response| {
+                let status: serde_json::Value = serde_json::from_str(&response.body).unwrap_or_default();
+                let members = status["members"].as_array().map_or(&[][..], Vec::as_slice);
+                members.len() == count && members.iter().all(|member| member["voter"] == true)
+            });
+        }
+        let applied = cluster.apply(gateway);
+        assert!(applied.status.success(), "{}", String::from_utf8_lossy(&applied.stderr));
+        cluster.wait_until_ready();
+        cluster
+    }
+
+    /// Starts another node, which joins the existing ones automatically. Returns its index.
+    pub fn add_node(&mut self) -> usize {
+        let index = self.configure_node(self.nodes.len(), "");
+        ok(&quorumgate(self.folder.path(), &["pki", "--out", "pki", &self.nodes[index].name]));
+        self.start_node(index);
+        index
+    }
+
+    /// Writes the configuration of another node, with the first `peers` nodes as its peers and `settings` as in
+    /// [`Cluster::start_with`]. Returns its index.
+    pub fn configure_node(&mut self, peers: usize, settings: &str) -> usize {
+        let name = format!("node-{}", self.nodes.len() + 1);
+        let others: Vec<(String, SocketAddr)> =
+            self.nodes[..peers].iter().map(|node| (node.name.clone(), node.peers)).collect();
+        let at = [(); 3].map(|()| loopback(port()));
+        self.nodes.push(Node::configure(self.folder.path(), &name, at, &others, "", settings));
+        self.nodes.len() - 1
+    }
+
+    /// Changes the peer address of a stopped node, in its own configuration only.
+    pub fn move_node(&mut self, index: usize) -> SocketAddr {
+        let node = &mut self.nodes[index];
+        let (old, new) = (node.peers, loopback(port()));
+        let text = std::fs::read_to_string(&node.file).expect("readable");
+        let moved = text.replace(&format!("listen: {old}"), &format!("listen: {new}"));
+        assert_ne!(moved, text, "the file names the old address");
+        std::fs::write(&node.file, moved).expect("written");
+        node.peers = new;
+        new
+    }
+
+    /// Runs `quorumgate cluster …` against the admin API of a node.
+    pub fn cluster(&self, index: usize, args: &[&str]) -> Output {
+        let admin = self.nodes[index].admin.to_string();
+        let args = [&["cluster"], args, &["--admin", &admin]].concat();
+        quorumgate(self.folder.path(), &args)
+    }
+
+    pub fn start_node(&mut self, index: usize) {
+        self.start_as(index, Command::new(env!("CARGO_BIN_EXE_quorumgate")));
+    }
+
+    /// Starts a node with a file size limit, which acts like a full disk even for root.
+    pub fn start_node_with_full_disk(&mut self, index: usize) {
+        self.start_node_with_ulimit(index, "-f 128");
+    }
+
+    /// Starts a node under `ulimit` with these options.
+    pub fn start_node_with_ulimit(&mut self, index: usize, options: &str) {
+        let mut shell = Command::new("sh");
+        shell.args([
+            "-c",
+            &format!("ulimit {options}; exec \"$0\" \"$@\""),
+            env!("CARGO_BIN_EXE_quorumgate"),
+        ]);
+        self.start_as(index, shell);
+    }
+
+    /// Sets a file size limit on a running node.
+    pub fn fill_disk(&self, index: usize) {
+        let child = self.nodes[index].child.as_ref().expect("it is running");
+        let pid = rustix::process::Pid::from_child(child);
+        let limit = rustix::process::Rlimit { current: Some(128 << 10), maximum: Some(128 << 10) };
+        rustix::process::prlimit(Some(pid), rustix::process::Resource::Fsize, limit)
+            .expect("a child of this process");
+    }
+
+    /// The exit status, if the process has exited.
+    pub fn exit_status(&mut self, index: usize) -> Option<std::process::ExitStatus> {
+        let child = self.nodes[index].child.as_mut().expect("it was started");
+        let status = child.try_wait().expect("it can be waited for")?;
+        self.nodes[index].child = None;
+        Some(status)
+    }
+
+    /// Waits until a process exits, calling `meanwhile` repeatedly.
+    pub fn wait_for_exit(&mut self, index: usize, meanwhile: impl Fn(&Self)) -> std::process::ExitStatus {
+        let until = Instant::now() + TIMEOUT;
+        while Instant::now() < until {
+            if let Some(status) = self.exit_status(index) {
+                return status;
+            }
+            meanwhile(self);
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        panic!("{} did not exit in time\n{}", self.nodes[index].name, self.log(index));
+    }
+
+    fn start_as(&mut self, index: usize, mut command: Command) {
+        // The mock services are on loopback, which this machine's `NO_PROXY` may not list.
+        for name in ["HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy"] {
+            command.env_remove(name);
+        }
+        let node = &mut self.nodes[index];
+        let log = self.folder.path().join(format!("{}.log", node.name));
+        let log = std::fs::OpenOptions::new().create(true).append(true).open(log).expect("a log file");
+        let child = command
+            .args(["run", "--config"])
+            .arg(&node.file)
+            .env(OWN_SECRET, own_secret(&node.name))
+            .current_dir(self.folder.path())
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(log)
+            .spawn()
+            .expect("the binary was built");
+        node.child = Some(child);
+    }
+
+    /// SIGKILL.
+    pub fn kill(&mut self, index: usize) {
+        if let Some(mut child) = self.nodes[index].child.take() {
+            child.kill().expect("it was running");
+            child.wait().expect("it can be waited for");
+        }
+    }
+
+    /// Sends SIGTERM, and waits for the exit.
+    pub fn terminate(&mut self, index: usize) -> std::process::ExitStatus {
+        self.signal(index, rustix::process::Signal::TERM);
+        self.nodes[index].child.take().expect("it was running").wait().expect("it can be waited for")
+    }
+
+    pub fn pid(&self, index: usize) -> u32 {
+        self.nodes[index].child.as_ref().expect("it is running").id()
+    }
+
+    /// A node's resident memory.
+    pub fn memory_kib(&self, index: usize) -> usize {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid(index))).expect("it runs");
+        let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix(" kB"));
+        resident.and_then(|kib| kib.trim().parse().ok()).expect("a number")
+    }
+
+    pub fn signal(&self, index: usize, signal: rustix::process::Signal) {
+        let child = self.nodes[index].child.as_ref().expect("it is running");
+        let pid = rustix::process::Pid::from_child(child);
+        rustix::process::kill_process(pid, signal).expect("it is running");
+    }
+
+    pub fn apply(&self, gateway: &str) -> Output {
+        let text = gateway.replace("@UPSTREAM@", &self.upstream.address.to_string());
+        std::fs::write(self.folder.path().join("gateway.yaml"), text).expect("written");
+        let running = self.nodes.iter().find(|node| node.child.is_some()).expect("a node runs");
+        quorumgate(self.folder.path(), &["apply", "--admin", &running.admin.to_string(), "gateway.yaml"])
+    }
+
+    /// Edits the configuration of a stopped node.
+    pub fn edit_file(&self, index: usize, edit: impl FnOnce(String) -> String) {
+        let file = &self.nodes[index].file;
+        let text = std::fs::read_to_string(file).expect("it was written");
+        std::fs::write(file, edit(text)).expect("written");
+    }
+
+    /// Runs a command against the first running node.
+    pub fn run(&self, args: &[&str]) -> Output {
+        let running = self.nodes.iter().find(|node| node.child.is_some()).expect("a node runs");
+        quorumgate(self.folder.path(), &[args, &["--admin", &running.admin.to_string()]].concat())
+    }
+
+    pub fn token(&self, tenant: &str, scopes: &[&str]) -> String {
+        let mut args = vec!["token", "--tenant", tenant];
+        for scope in scopes {
+            args.extend(["--scope", scope]);
+        }
+        let minted = quorumgate(self.folder.path(), &args);
+        assert!(minted.status.success(), "{}", String::from_utf8_lossy(&minted.stderr));
+        String::from_utf8_lossy(&minted.stdout).trim().to_owned()
+    }
+
+    pub fn get(&self, index: usize, path: &str, token: Option<&str>) -> Response {
+        self.try_get(index, path, token)
+            .unwrap_or_else(|error| panic!("{}: {error}\n{}", self.nodes[index].name, self.log(index)))
+    }
+
+    pub fn try_get(&self, index: usize, path: &str, token: Option<&str>) -> std::io::Result<Response> {
+        let bearer = token.map(|token| format!("Bearer {token}"));
+        let headers: Vec<(&str, &str)> =
+            bearer.iter().map(|bearer| ("authorization", bearer.as_str())).collect();
+        request(self.nodes[index].http, "GET", path, &headers, "")
+    }
+
+    /// Sends `count` concurrent requests, round-robin over all nodes, and counts the statuses. A request
+    /// whose quota is undecided is retried.
+    pub fn burst(&self, count: usize, path: &str, token: &str) -> std::collections::BTreeMap<u16, usize> {
+        let bearer = format!("Bearer {token}");
+        let statuses: Vec<u16> = std::thread::scope(|scope| {
+            let threads: Vec<_> = (0..count)
+                .map(|number| {
+                    let to = self.nodes[number % self.nodes.len()].http;
+                    let bearer = bearer.as_str();
+                    scope.spawn(move || {
+                        let until = Instant::now() + TIMEOUT;
+                        loop {
+                            let headers = [("authorization", bearer)];
+                            let response = request(to, "GET", path, &headers, "").expect("the node runs");
+                            if !response.body.contains("quota-undecided") || Instant::now() > until {
+                                return response.status;
+                            }
+                        }
+                    })
+                })
+                .collect();
+            threads.into_iter().map(|thread| thread.join().expect("no panic")).collect()
+        });
+        let mut counts = std::collections::BTreeMap::new();
+        for status in statuses {
+            *counts.entry(status).or_default() += 1;
+        }
+        counts
+    }
+
+    /// Sends light load, round-robin over all nodes, until `stop` is set. Returns the number of requests and
+    /// every failure.
+    pub fn send_load(&self, path: &str, token: &str, stop: &AtomicBool) -> (usize, Vec<String>) {
+        let (mut count, mut failed) = (0, Vec::new());
+        while !stop.load(Ordering::SeqCst) {
+            let node = count % self.nodes.len();
+            match self.try_get(node, path, Some(token)) {
+                Ok(response) if response.status == 200 => {}
+                Ok(response) => failed.push(format!("node {node}: {} {}", response.status, response.body)),
+                Err(error) => failed.push(format!("node {node}: {error}")),
+            }
+            count += 1;
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        (count, failed)
+    }
+
+    /// Retries a request until its quota is decided. An undecided request consumes no quota.
+    pub fn decided(&self, index: usize, path: &str, token: &str) -> Response {
+        let until = Instant::now() + TIMEOUT;
+        loop {
+            let response = self.get(index, path, Some(token));
+            if !response.body.contains("quota-undecided") {
+                return response;
+            }
+            assert!(Instant::now() < until, "undecided: {response:?}\n{}", self.log(index));
+        }
+    }
+
+    /// Consumes `count` tokens, round-robin over all nodes.
+    pub fn spend(&self, count: usize, path: &str, token: &str) {
+        for number in 0..count {
+            let response = self.decided(number % self.nodes.len(), path, token);
+            assert_eq!(response.status, 200, "after {number}: {response:?}");
+        }
+    }
+
+    /// Requests `/stock` until the node holds unspent tokens in a lease. Returns the number of requests.
+    pub fn hold_some_stock(&self, index: usize, token: &str) -> usize {
+        let mut spent = 0;
+        while self.status(index)["leases"]["tokens"].as_u64().expect("a number") == 0 {
+            let response = self.decided(index, "/stock", token);
+            assert_eq!(response.status, 200, "after {spent}: {response:?}");
+            spent += 1;
+        }
+        spent
+    }
+
+    /// Consumes the rest of the `/stock` quota through one node, and returns its size.
+    pub fn rest_of_stock(&self, index: usize, token: &str) -> usize {
+        (0..).take_while(|_| self.decided(index, "/stock", token).status == 200).count()
+    }
+
+    /// Sends a GET request to the admin API.
+    pub fn admin(&self, index: usize, path: &str) -> Response {
+        request(self.nodes[index].admin, "GET", path, &[], "").expect("the node runs")
+    }
+
+    pub fn status(&self, index: usize) -> serde_json::Value {
+        request(self.nodes[index].admin, "GET", "/v1/status", &[], "").expect("the node runs").json()
+    }
+
+    /// Waits until every running node is ready and sees a leader.
+    pub fn wait_until_ready(&self) {
+        for index in 0..self.nodes.len() {
+            if self.nodes[index].child.is_some() {
+                self.wait(index, "/readyz", "ready", |response| {
+                    let readiness: serde_json::Value =
+                        serde_json::from_str(&response.body).unwrap_or_default();
+                    readiness["status"] == "ready"
+                });
+            }
+        }
+    }
+
+    pub fn wait(&self, index: usize, path: &str, what: &str, holds: impl Fn(&Response) -> bool) {
+        let until = Instant::now() + TIMEOUT;
+        let mut last = String::new();
+        while Instant::now() < until {
+            match request(self.nodes[index].admin, "GET", path, &[], "") {
+                Ok(response) if holds(&response) => return,
+                Ok(response) => last = response.body,
+                Err(error) => last = error.to_string(),
+            }
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        panic!("{} was not {what} in time; last: {last}\n{}", self.nodes[index].name, self.log(index));
+    }
+
+    pub fn leader(&self) -> usize {
+        let until = Instant::now() + TIMEOUT;
+        while Instant::now() < until {
+            let running = (0..self.nodes.len()).filter(|index| self.nodes[*index].child.is_some());
+            // A process that was started a moment ago does not listen yet.
+            let leads = |index: &usize| {
+                request(self.nodes[*index].admin, "GET", "/v1/status", &[], "")
+                    .is_ok_and(|response| response.json()["role"] == "leader")
+            };
+            if let Some(leader) = running.into_iter().find(leads) {
+                return leader;
+            }
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        panic!("no leader in time");
+    }
+
+    pub fn log(&self, index: usize) -> String {
+        let file = self.folder.path().join(format!("{}.log", self.nodes[index].name));
+        std::fs::read_to_string(file).unwrap_or_default()
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for node in &mut self.nodes {
+            if let Some(mut child) = node.child.take() {
+                // It may have exited already.
+                let _ = child.kill();
+                let _ = child.wait();
+            }
+        }
+    }
+}
+
+/// The default gateway configuration of these tests.
+pub const GATEWAY: &str = "
+upstreams:
+  echo: {endpoints: [\"http://@UPSTREAM@\"]}
+  hasty: {endpoints: [\"http://@UPSTREAM@\"], response_timeout: 1s}
+  nobody: {endpoints: [\"http://127.0.0.1:1\"], connect_timeout: 1s}
+issuers:
+  dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
+quotas:
+  five-a-minute: {key: tenant, limit: 5/min}
+  one-in-thirty: {key: tenant, limit: 1/30s}
+  ten-an-hour: {key: tenant, limit: {at_most: 10 in any 1h}}
+  plenty: {key: tenant, limit: 100/s}
+routes:
+  - {name: orders, match: {path: /orders, methods: [GET]}, upstream: echo, access: {issuers: [dev], scopes: [\"orders:read\"]}, quotas: [five-a-minute]}
+  - {name: rare, match: {path: /rare}, upstream: echo, access: {issuers: [dev], scopes: []}, quotas: [one-in-thirty]}
+  - {name: hourly, match: {path: /hourly}, upstream: echo, access: {issuers: [dev], scopes: []}, quotas: [ten-an-hour]}
+  - {name: many, match: {path: /many}, upstream: echo, access: {issuers: [dev], scopes: []}, quotas: [plenty]}
+  - {name: late, match: {path: /many/slow}, upstream: hasty, access: {issuers: [dev], scopes: []}, quotas: [plenty]}
+  - {name: dead, match: {path: /dead}, upstream: nobody, access: {issuers: [dev], scopes: []}, quotas: [plenty]}
+";
+
+/// [`GATEWAY`] with `/stock`, which has a burst of 100 per tenant and refills one token every two minutes.
+/// It has no draws, and a lease holds at most 2.
+pub fn gateway_with_stock() -> String {
+    let quotas = "quotas:\n  stock: {key: tenant, limit: {rate: 30/h, burst: 100}}\n";
+    let routes = "routes:\n  - {name: stock, match: {path: /stock}, upstream: echo, access: {issuers: [dev], scopes: []}, \
+                  quotas: [stock]}\n";
+    GATEWAY.replace("quotas:\n", quotas).replace("routes:\n", routes)
+}
+
+/// The most tokens that can have been refilled since `start`, at one per `every`, allowing for clock drift.
+pub fn refilled(start: Instant, every: Duration) -> usize {
+    (start.elapsed().as_secs_f64() * 1.001 / every.as_secs_f64()) as usize
+}
