@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use crate::support::signer::Signer;
-use crate::support::{self, Cluster, Response, TIMEOUT};
+use crate::support::{self, Cluster, Response, TIMEOUT, assert_timing};
 
 /// An OpenID provider's discovery and JWKS endpoints.
 struct Provider {
@@ -167,7 +167,7 @@ fn follow_a_provider() {
     let main = format!("main: {{issuer: \"{}\", audiences: [api]}}", provider.issuer());
     let mut cluster = Cluster::start(3, &gateway(&main));
     let get = |cluster: &Cluster, node: usize, signer: &Signer| -> Response {
-        cluster.get(node, "/shop", Some(&signer.token(&provider.issuer(), "api", json!({}))))
+        cluster.decided(node, "/shop", &signer.token(&provider.issuer(), "api", json!({})))
     };
     for node in 0..3 {
         assert_eq!(get(&cluster, node, &old).status, 200);
@@ -184,7 +184,9 @@ fn follow_a_provider() {
     }
     provider.publish(&[&old, &new]);
     let follower = (cluster.leader() + 1) % 3;
-    assert_eq!(get(&cluster, follower, &new).status, 200);
+    let first = get(&cluster, follower, &new);
+    assert_timing!(first.status != 401, "the refresh was too late for the first token: {first:?}");
+    assert_eq!(first.status, 200);
     (0..3).for_each(|node| assert_eq!(get(&cluster, node, &old).status, 200));
 
     // when key IDs are forged, then the whole cluster fetches the JWKS at most every 10 s
@@ -196,7 +198,8 @@ fn follow_a_provider() {
     }
     let of_leader = &provider.fetched_at()[1..];
     let gaps: Vec<Duration> = of_leader.windows(2).map(|pair| pair[1] - pair[0]).collect();
-    assert!(gaps.iter().all(|gap| *gap > Duration::from_secs(9)), "{gaps:?}");
+    // A new leader fetches at once, and a delayed fetch shortens the next gap.
+    assert_timing!(gaps.iter().all(|gap| *gap > Duration::from_secs(9)), "{gaps:?}");
 
     // when the provider is down, then a node that starts has the keys, and the configuration can be changed
     provider.go_down();
@@ -204,12 +207,10 @@ fn follow_a_provider() {
     cluster.start_node(0);
     cluster.wait_until_ready();
     assert_eq!(get(&cluster, 0, &new).status, 200);
-    assert!(cluster.apply(&gateway(&main)).status.success());
+    support::ok(&cluster.apply(&gateway(&main)));
     assert_eq!(get(&cluster, 1, &new).status, 200);
 
     // but an issuer whose keys cannot be fetched is rejected
     let other = format!("{main}, other: {{issuer: \"{}/other\", audiences: [api]}}", provider.issuer());
-    let rejected = cluster.apply(&gateway(&other));
-    let stderr = String::from_utf8_lossy(&rejected.stderr);
-    assert!(!rejected.status.success() && stderr.contains("issuers.other: http://"), "{stderr}");
+    support::assert_fails(&cluster.apply(&gateway(&other)), "issuers.other: http://");
 }

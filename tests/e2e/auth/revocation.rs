@@ -5,7 +5,9 @@ mod coverage;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::support::{self, Cluster, Defer, Response, TIMEOUT, assert_invariant, quorumgate, request};
+use crate::support::{
+    self, Cluster, Defer, Response, TIMEOUT, assert_timing, quorumgate, request, until_decided,
+};
 
 const GATEWAY: &str = "
 upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"]}}
@@ -20,12 +22,15 @@ routes:
 fn command(cluster: &Cluster, node: usize, args: &[&str]) -> (Option<i32>, String, String) {
     let admin = cluster.nodes[node].admin.to_string();
     let ended = quorumgate(cluster.folder.path(), &[args, &["--admin", &admin]].concat());
+    support::assert_had_leader(&ended);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     (ended.status.code(), text(&ended.stdout), text(&ended.stderr))
 }
 
 fn with_key(cluster: &Cluster, node: usize, path: &str, key: &str) -> Response {
-    request(cluster.nodes[node].http, "GET", path, &[("x-api-key", key)], "").expect("the node runs")
+    until_decided(|| {
+        request(cluster.nodes[node].http, "GET", path, &[("x-api-key", key)], "").expect("the node runs")
+    })
 }
 
 #[test]
@@ -38,6 +43,7 @@ fn revoke() {
     let cluster = Cluster::start(3, GATEWAY);
     let (code, key, output) =
         command(&cluster, 0, &["key", "create", "ci", "--tenant", "acme", "--scope", "read"]);
+    assert_timing!(!output.contains(support::UNCONFIRMED), "{output}");
     assert!(code == Some(0) && key.starts_with("qg_"), "{key} {output}");
     for node in 0..3 {
         assert_eq!(with_key(&cluster, node, "/shop", &key).status, 200);
@@ -61,15 +67,13 @@ fn revoke() {
         let _end = Defer(|| stop.store(true, Ordering::SeqCst));
         let ask = |node| {
             let (mut before, mut after) = (0, 0);
-            while !stop.load(Ordering::SeqCst) || after < 10 {
+            while !stop.load(Ordering::SeqCst) || (is_revoked.load(Ordering::SeqCst) && after < 10) {
                 let began_after = is_revoked.load(Ordering::SeqCst);
                 let statuses = [
-                    cluster.get(node, "/shop", Some(&token)).status,
+                    cluster.decided(node, "/shop", &token).status,
                     with_key(&cluster, node, "/shop", &new).status,
                 ];
-                assert_invariant(!began_after || statuses == [401, 401], || {
-                    format!("node {node} answers {statuses:?}")
-                });
+                assert!(!began_after || statuses == [401, 401], "node {node} answers {statuses:?}");
                 if began_after { after += 1 } else { before += 1 }
             }
             before
@@ -77,36 +81,35 @@ fn revoke() {
         let asking: Vec<_> = (0..3).map(|node| scope.spawn(move || ask(node))).collect();
         let (code, _, output) = command(&cluster, 2, &["revoke", "--tenant", "acme"]);
         is_revoked.store(true, Ordering::SeqCst);
-        assert_eq!(code, Some(0), "{output}");
         stop.store(true, Ordering::SeqCst);
         let before: usize = asking.into_iter().map(|asking| asking.join().expect("no panic")).sum();
-        assert!(before > 0, "there was load");
+        assert_timing!(!output.contains(support::UNCONFIRMED), "{output}");
+        assert_eq!(code, Some(0), "{output}");
+        assert_timing!(before > 0, "the load started after the revocation");
     });
 
     // when the tenant gets a new token, then it is valid
     let begun = std::time::Instant::now();
     let token = loop {
         let token = cluster.token("acme", &["read"]);
-        if cluster.get(0, "/shop", Some(&token)).status == 200 {
+        if cluster.decided(0, "/shop", &token).status == 200 {
             break token;
         }
         assert!(begun.elapsed() < TIMEOUT, "a new token is refused");
         std::thread::sleep(std::time::Duration::from_millis(200));
     };
-    assert_eq!(cluster.get(1, "/shop", Some(&token)).status, 200);
+    assert_eq!(cluster.decided(1, "/shop", &token).status, 200);
 
     // when a node is paused during a revocation, then the command names it, and it accepts no token when it
     // resumes
     let still = (cluster.leader() + 1) % 3;
-    assert_eq!(cluster.get(still, "/shop", Some(&token)).status, 200);
+    assert_eq!(cluster.decided(still, "/shop", &token).status, 200);
     cluster.signal(still, rustix::process::Signal::STOP);
     let _goes_on = Defer(|| cluster.signal(still, rustix::process::Signal::CONT));
     let (code, _, output) = command(&cluster, (still + 1) % 3, &["revoke", "--issuer", "dev"]);
     cluster.signal(still, rustix::process::Signal::CONT);
     let answer = cluster.get(still, "/shop", Some(&token));
-    assert_invariant(matches!(answer.status, 401 | 503), || {
-        format!("the node that stood still answers {answer:?}")
-    });
+    assert!(matches!(answer.status, 401 | 503), "the node that stood still answers {answer:?}");
     let name = &cluster.nodes[still].name;
     assert!(code == Some(1) && output.contains(&format!("{name} has not confirmed it")), "{code:?} {output}");
 }

@@ -28,18 +28,14 @@ fn marks(cluster: &Cluster) -> Vec<usize> {
 }
 
 /// Waits until each node has logged all of `expected` since `marks`.
-fn wait_for_log(cluster: &Cluster, marks: &[usize], expected: impl Fn(usize) -> Vec<String>) {
-    let until = Instant::now() + TIMEOUT;
+fn wait_for_log(cluster: &Cluster, terms: &[u64], marks: &[usize], expected: impl Fn(usize) -> Vec<String>) {
     for (node, mark) in marks.iter().enumerate() {
         for expected in expected(node) {
-            while !cluster.log(node)[*mark..].contains(&expected) {
-                assert!(
-                    Instant::now() < until,
-                    "node {node} lacks {expected:?}:\n{}",
-                    &cluster.log(node)[*mark..]
-                );
-                std::thread::sleep(Duration::from_millis(50));
-            }
+            wait_until(&format!("node {node} logs {expected:?}"), || {
+                // Another leader uses other lanes.
+                cluster.assert_no_election(terms);
+                cluster.log(node)[*mark..].contains(&expected)
+            });
         }
     }
 }
@@ -96,16 +92,13 @@ fn certificates_and_their_ca_are_replaced_without_a_lost_leader_or_a_failed_requ
         // given three nodes under light load
         let cluster = Cluster::start(3, GATEWAY);
         let token = cluster.token("acme", &[]);
+        let before = cluster.terms();
         let leader = cluster.leader();
-        let terms = || -> Vec<u64> {
-            (0..3).map(|node| cluster.status(node)["term"].as_u64().expect("a term")).collect()
-        };
-        let before = terms();
         let stop = AtomicBool::new(false);
         let (asked, failed) = std::thread::scope(|scope| {
             let load = scope.spawn(|| cluster.send_load("/many", &token, &stop));
             let rotation =
-                std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| rotate(&cluster, leader)));
+                std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| rotate(&cluster, leader, &before)));
             stop.store(true, Ordering::SeqCst);
             let ended = load.join().expect("no panic");
             if let Err(panic) = rotation {
@@ -114,25 +107,26 @@ fn certificates_and_their_ca_are_replaced_without_a_lost_leader_or_a_failed_requ
             ended
         });
         // then no request failed, there was no election, and no connection was closed for its certificate
-        println!("{asked} requests, {} failed; terms {before:?} -> {:?}", failed.len(), terms());
-        assert!(asked > 0 && failed.is_empty(), "{} of {asked} failed: {failed:?}", failed.len());
-        assert_eq!(terms(), before, "no election");
+        println!("{asked} requests, {} failed; terms {before:?} -> {:?}", failed.len(), cluster.terms());
+        assert!(asked > 0, "there was load");
+        assert_none_failed(&failed);
+        cluster.assert_no_election(&before);
         for node in 0..3 {
             let log = cluster.log(node);
             assert!(!log.contains("is no longer valid"), "node {node}:\n{log}");
-            assert!(!log.contains("cannot reconnect to the peer"), "node {node}:\n{log}");
+            assert_timing!(!log.contains("cannot reconnect to the peer"), "node {node}:\n{log}");
         }
     });
 }
 
-fn rotate(cluster: &Cluster, leader: usize) {
+fn rotate(cluster: &Cluster, leader: usize, terms: &[u64]) {
     let names = ["node-1", "node-2", "node-3"];
     // when every node's certificate is renewed
     let began = Instant::now();
     let mark = marks(cluster);
     run_pki(cluster, &["pki", "--out", "pki", "--renew", "node-1", "node-2", "node-3"]);
-    wait_for_log(cluster, &mark, reloaded);
-    wait_for_log(cluster, &mark, reconnected(cluster, leader));
+    wait_for_log(cluster, terms, &mark, reloaded);
+    wait_for_log(cluster, terms, &mark, reconnected(cluster, leader));
     println!("new certificates: every lane made anew {:?} after the command", began.elapsed());
 
     // and the CA is replaced: first all nodes trust both
@@ -141,8 +135,8 @@ fn rotate(cluster: &Cluster, leader: usize) {
     let both = [std::fs::read(pki(cluster, "pki", "ca.pem")).expect("created"), new_ca.clone()].concat();
     let mark = marks(cluster);
     std::fs::write(pki(cluster, "pki", "ca.pem"), both).expect("written");
-    wait_for_log(cluster, &mark, reloaded);
-    wait_for_log(cluster, &mark, reconnected(cluster, leader));
+    wait_for_log(cluster, terms, &mark, reloaded);
+    wait_for_log(cluster, terms, &mark, reconnected(cluster, leader));
     // then each gets a certificate from the new one
     let mark = marks(cluster);
     for name in names {
@@ -150,13 +144,13 @@ fn rotate(cluster: &Cluster, leader: usize) {
             std::fs::copy(pki(cluster, "pki-2", &file), pki(cluster, "pki", &file)).expect("copied");
         }
     }
-    wait_for_log(cluster, &mark, reloaded);
-    wait_for_log(cluster, &mark, reconnected(cluster, leader));
+    wait_for_log(cluster, terms, &mark, reloaded);
+    wait_for_log(cluster, terms, &mark, reconnected(cluster, leader));
     // then no node trusts the old one
     let mark = marks(cluster);
     std::fs::write(pki(cluster, "pki", "ca.pem"), new_ca).expect("written");
-    wait_for_log(cluster, &mark, reloaded);
-    wait_for_log(cluster, &mark, reconnected(cluster, leader));
+    wait_for_log(cluster, terms, &mark, reloaded);
+    wait_for_log(cluster, terms, &mark, reconnected(cluster, leader));
     // and every connection is verified against it; nothing should happen, so there is no event to wait for
     std::thread::sleep(REVERIFIED_WITHIN);
 }

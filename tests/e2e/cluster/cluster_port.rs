@@ -156,9 +156,15 @@ impl Victim<'_> {
     }
 
     fn greet(mut tls: Tls, name: &str) -> Tls {
-        tls.write_all(&hello(name)).expect("sent");
+        let start = Instant::now();
         let mut head = [0; 12];
-        tls.read_exact(&mut head).expect("a response");
+        let greeted = tls.write_all(&hello(name)).and_then(|()| tls.read_exact(&mut head));
+        // The node allows two seconds, which began a little earlier.
+        assert_timing!(
+            greeted.is_ok() || start.elapsed() < Duration::from_secs(1),
+            "the hello was late: {greeted:?}"
+        );
+        greeted.expect("a response");
         assert_eq!(head[2], HELLO, "{name} was let in");
         let mut body = vec![0; head[4].into()];
         tls.read_exact(&mut body).expect("its rest");
@@ -221,11 +227,8 @@ fn abuse_of_the_cluster_port_is_logged_and_harmless() {
         let node_9 = certificate(&ca, &["node-9"], 2090);
         // Warm up the TLS buffers and allocator arenas first.
         drop(victim.greeted(&node_9, "node-9"));
-        let terms = || -> Vec<u64> {
-            (0..3).map(|node| cluster.status(node)["term"].as_u64().expect("a term")).collect()
-        };
         let (terms_before, descriptors_before, memory_before) =
-            (terms(), victim.descriptors(), victim.memory_kb());
+            (cluster.terms(), victim.descriptors(), victim.memory_kb());
         let stop = AtomicBool::new(false);
 
         let (asked, failed) = std::thread::scope(|scope| {
@@ -243,8 +246,9 @@ fn abuse_of_the_cluster_port_is_logged_and_harmless() {
         });
 
         // then no request failed, there was no election, and all resources were released
-        assert!(asked > 0 && failed.is_empty(), "{} of {asked} failed: {failed:?}", failed.len());
-        assert_eq!(terms(), terms_before, "no election");
+        assert!(asked > 0, "there was load");
+        assert_none_failed(&failed);
+        cluster.assert_no_election(&terms_before);
         let until = Instant::now() + TIMEOUT;
         let is_back = || {
             victim.descriptors() <= descriptors_before + 4

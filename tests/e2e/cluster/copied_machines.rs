@@ -2,7 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::support::{Cluster, assert_fails, gateway_with_stock, retry_on_stall};
+use crate::support::{
+    Cluster, TIMEOUT, assert_fails, assert_timing, gateway_with_stock, poll, retry_on_stall,
+};
 
 fn data(cluster: &Cluster, index: usize) -> PathBuf {
     cluster.folder.path().join("data").join(&cluster.nodes[index].name)
@@ -22,14 +24,12 @@ fn snapshot(cluster: &Cluster, index: usize) -> PathBuf {
     cluster.folder.path().join(format!("snapshot-{index}"))
 }
 
-/// Three nodes, with a snapshot of the second and the third.
-fn start_with_snapshots() -> Cluster {
-    let mut cluster = Cluster::start(3, &gateway_with_stock());
+/// Takes a snapshot of the second and the third node.
+fn take_snapshots(cluster: &mut Cluster) {
     for index in [1, 2] {
-        let to = snapshot(&cluster, index);
-        copy_data(&mut cluster, index, &to);
+        let to = snapshot(cluster, index);
+        copy_data(cluster, index, &to);
     }
-    cluster
 }
 
 fn revert(cluster: &mut Cluster, index: usize) {
@@ -57,10 +57,12 @@ fn a_reverted_follower_keeps_its_data_until_it_has_rejoined_with_a_new_id() {
 
 fn revert_a_follower() {
     // given a follower that has acknowledged entries since a snapshot of its machine, because the third node is down
-    let mut cluster = start_with_snapshots();
+    let mut cluster = Cluster::start(3, &gateway_with_stock());
+    take_snapshots(&mut cluster);
     let token = cluster.token("acme", &[]);
     cluster.terminate(0);
     cluster.wait_until_ready();
+    let term = cluster.term(cluster.leader());
     assert_eq!(cluster.decided(1, "/stock", &token).status, 200);
     let follower = 3 - cluster.leader();
     let old_id = cluster.status(follower)["node"]["raft_id"].as_u64().expect("an ID");
@@ -68,7 +70,9 @@ fn revert_a_follower() {
     revert(&mut cluster, follower);
     cluster.start_node(follower);
     // then it exits with a code that makes a service manager start it again
-    assert_eq!(cluster.wait_for_exit(follower, |_| {}).code(), Some(75), "{}", cluster.log(follower));
+    let exit = poll(TIMEOUT, || cluster.exit_status(follower));
+    assert_timing!(exit.is_ok() || cluster.term(3 - follower) == term, "there was an election");
+    assert_eq!(exit.expect("the follower exits").code(), Some(75));
     // and it keeps its data while the others have no majority, even if its file lists no peers
     cluster.edit_file(follower, |text| {
         let is_peer = |line: &&str| line.starts_with("  peers:") || line.starts_with("    node-");
@@ -89,10 +93,13 @@ fn revert_a_follower() {
 fn the_only_node_with_a_committed_change_exits_and_says_how_to_keep_it() {
     // After an election, the two histories could use the same term, and would look alike.
     retry_on_stall(|| {
-        let mut cluster = start_with_snapshots();
+        let mut cluster = Cluster::start(3, &gateway_with_stock());
+        let terms = cluster.terms();
+        take_snapshots(&mut cluster);
         for tenant in 0..20 {
             cluster.decided(0, "/stock", &cluster.token(&format!("tenant-{tenant}"), &[]));
         }
+        cluster.assert_no_election(&terms);
         cluster.kill(0);
         [1, 2].into_iter().for_each(|index| revert(&mut cluster, index));
         [1, 2].into_iter().for_each(|index| cluster.start_node(index));
@@ -118,18 +125,22 @@ fn start_second_machines() {
     // With a copy of the disk, it finds the member at the stored address.
     copy_data(&mut cluster, 2, &twin_data);
     cluster.start_node(twin);
-    assert_eq!(cluster.wait_for_exit(twin, |_| {}).code(), Some(2));
+    let exit = poll(TIMEOUT, || cluster.exit_status(twin));
+    assert_timing!(exit.is_ok(), "the member did not respond to its twin in time");
+    assert_eq!(exit.expect("the twin exits").code(), Some(2));
     assert!(cluster.log(twin).contains(&conflict), "{}", cluster.log(twin));
     // With an empty disk, the other members reject it, even while the member restarts.
     std::fs::remove_dir_all(twin_data).expect("removed");
     cluster.start_node(twin);
-    cluster.wait(twin, "/readyz", "rejected", |response| response.body.contains(&conflict));
+    let rejected = cluster.try_wait(twin, "/readyz", |response| response.body.contains(&conflict));
+    assert_timing!(rejected.is_ok(), "the member seemed to be down: {rejected:?}");
     for member in [0, 1] {
         cluster.wait(member, "/livez", "warning", |_| cluster.log(member).contains("a second machine"));
     }
     cluster.terminate(2);
     cluster.start_node(2);
-    cluster.wait(2, "/readyz/startup", "a voter", |response| response.status == 200);
+    let restarted = cluster.try_wait(2, "/readyz/startup", |response| response.status == 200);
+    assert_timing!(restarted.is_ok(), "the member was down long enough to be replaced: {restarted:?}");
     assert_eq!(cluster.status(2)["node"]["raft_id"], id);
     assert_eq!(cluster.admin(twin, "/readyz").status, 503);
 }

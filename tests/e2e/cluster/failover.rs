@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::{self, Cluster, Defer, GATEWAY, TIMEOUT};
+use crate::support::{self, Cluster, Defer, GATEWAY, TIMEOUT, assert_none_failed};
 
 /// Each sends about 4 requests per second, against a limit of 100.
 const TENANTS: usize = 12;
@@ -17,12 +17,12 @@ fn tenants_below_their_limit_are_served_when_the_leader_is_killed_or_paused() {
         let tokens: Vec<String> =
             (0..TENANTS).map(|number| cluster.token(&format!("tenant-{number}"), &[])).collect();
         let killed = cluster.leader();
-        assert_eq!(lose(&cluster, killed, Signal::KILL, &tokens), [""; 0]);
+        assert_none_failed(&lose(&cluster, killed, Signal::KILL, &tokens));
         cluster.kill(killed);
         cluster.start_node(killed);
         cluster.wait_until_ready();
         let stopped = cluster.leader();
-        assert_eq!(lose(&cluster, stopped, Signal::STOP, &tokens), [""; 0]);
+        assert_none_failed(&lose(&cluster, stopped, Signal::STOP, &tokens));
     });
 }
 

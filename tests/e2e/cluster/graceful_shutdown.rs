@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::{self, Cluster, GATEWAY, TIMEOUT, gateway_with_stock};
+use crate::support::{self, Cluster, GATEWAY, TIMEOUT, assert_timing, gateway_with_stock, until_decided};
 
 #[test]
 fn sigterm_makes_a_leader_transfer_leadership_and_return_its_leases() {
@@ -18,18 +18,18 @@ fn sigterm_makes_a_leader_transfer_leadership_and_return_its_leases() {
         let spent = cluster.hold_some_stock(leader, &token);
         // when it gets SIGTERM
         let ended = cluster.terminate(leader);
-        // then it exits with code 0 without a step timing out, and another node leads
+        // then it exits with code 0, and another node leads
         let log = cluster.log(leader);
         assert_eq!(ended.code(), Some(0), "{log}");
-        assert!(!log.contains("timed out"), "{log}");
         let heir = cluster.leader();
         assert_ne!(heir, leader);
         // and exactly the unspent tokens are available to the others
         let survivor = (0..3).find(|node| *node != leader).expect("two are left");
         let left = cluster.rest_of_stock(survivor, &token);
         let most = 100 + support::refilled(full, Duration::from_secs(60));
-        support::assert_invariant(spent + left <= most, || format!("{spent} and {left} of {most}"));
-        assert!((100..=most).contains(&(spent + left)), "{spent} spent before, {left} after, {most} at most");
+        support::assert_admitted(spent + left, 100..=most);
+        // and no step of the shutdown timed out
+        assert_timing!(!log.contains("timed out"), "{log}");
     });
 }
 
@@ -43,7 +43,8 @@ fn stop_a_leaving_node_that_cannot_be_removed(told_first: bool) {
     let (http, bearer) = (cluster.nodes[leaver].http, format!("Bearer {token}"));
     let served = cluster.upstream.served();
     let at_hand = std::thread::spawn(move || {
-        support::request(http, "GET", "/many/slow", &[("authorization", &bearer)], "")
+        let send = || support::request(http, "GET", "/many/slow", &[("authorization", &bearer)], "");
+        until_decided(|| format!("{:?}", send()))
     });
     let until = Instant::now() + TIMEOUT;
     while cluster.upstream.served() == served {
@@ -56,6 +57,7 @@ fn stop_a_leaving_node_that_cannot_be_removed(told_first: bool) {
     }
     let followed = cluster.cluster(leaver, &["leave", "--within", "2s"]);
     println!("{}", String::from_utf8_lossy(&followed.stderr));
+    support::assert_had_leader(&followed);
     cluster.wait(leaver, "/readyz", "leaving", |answer| answer.body.contains("leaving the cluster"));
     let until = Instant::now() + TIMEOUT;
     while !cluster.log(leaver).contains("stopping") {

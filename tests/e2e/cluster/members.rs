@@ -8,7 +8,10 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::support::{self, Cluster, GATEWAY, gateway_with_stock, quorumgate, request};
+use crate::support::{
+    self, Cluster, GATEWAY, assert_none_failed, assert_timing, gateway_with_stock, quorumgate, request,
+    until_decided, wait_until,
+};
 
 /// Of the quota `tight`.
 const RATE: f64 = 20.0;
@@ -99,17 +102,13 @@ impl Load {
         }
     }
 
-    fn stop(mut self, cluster: &Cluster) {
+    fn stop(mut self) {
         self.stop.store(true, Ordering::SeqCst);
         for thread in self.threads.drain(..) {
             thread.join().expect("no panic");
         }
         let failed = std::mem::take(&mut self.seen.lock().expect("no panic").failed);
-        let logs = |index: usize| format!("--- {}\n{}", cluster.nodes[index].name, cluster.log(index));
-        if !failed.is_empty() {
-            let logs: Vec<String> = (0..cluster.nodes.len()).map(logs).collect();
-            panic!("{} requests within the limit failed: {failed:#?}\n{}", failed.len(), logs.join("\n"));
-        }
+        assert_none_failed(&failed);
     }
 }
 
@@ -120,9 +119,8 @@ impl Drop for Load {
     }
 }
 
-/// Asserts that no interval admitted more than B + r·(1 + ε)·t. The total must also be close to the limit or
-/// the demand; otherwise the limit was not the constraint.
-fn never_more_than_the_limit(admitted: &mut [(Instant, Instant)], refused: usize) {
+/// Asserts that no interval admitted more than B + r·(1 + ε)·t.
+fn never_more_than_the_limit(admitted: &mut [(Instant, Instant)]) {
     admitted.sort_by_key(|(_, answered)| *answered);
     for (first, (from, _)) in admitted.iter().enumerate() {
         let mut count = 0.0;
@@ -130,16 +128,31 @@ fn never_more_than_the_limit(admitted: &mut [(Instant, Instant)], refused: usize
             if sent >= from {
                 count += 1.0;
                 let bound = BURST + RATE * (1.0 + EPSILON) * answered.duration_since(*from).as_secs_f64();
-                support::assert_invariant(count <= bound, || {
-                    format!("{count} admitted where {bound:.1} may be")
-                });
+                assert!(count <= bound, "{count} admitted where {bound:.1} may be");
             }
         }
     }
+}
+
+/// Checks the limit even if `test` fails, so that a timing failure cannot hide an over-admission.
+fn with_limit_check(test: impl FnOnce(Arc<Mutex<Seen>>)) {
+    let seen = Arc::<Mutex<Seen>>::default();
+    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| test(seen.clone())));
+    never_more_than_the_limit(&mut seen.lock().expect("no panic").admitted);
+    if let Err(panic) = result {
+        std::panic::resume_unwind(panic);
+    }
+}
+
+/// The total must be close to the limit or the demand; otherwise the limit was not the constraint.
+fn assert_utilization(admitted: &[(Instant, Instant)], refused: usize) {
     let whole = admitted[admitted.len() - 1].1.duration_since(admitted[0].0).as_secs_f64();
     let (found, bound) = (admitted.len() as f64, BURST + RATE * whole);
     let expected = bound.min(found + refused as f64);
-    assert!(found > expected / 2.0, "{found} admitted of {expected:.1} in {whole:.1} s, {refused} refused");
+    assert_timing!(
+        found > expected / 2.0,
+        "{found} admitted of {expected:.1} in {whole:.1} s, {refused} refused"
+    );
 }
 
 /// Checks the results after all clients have stopped.
@@ -152,14 +165,14 @@ fn check_results(seen: &Mutex<Seen>) {
         seen.admitted.len(),
         seen.refused
     );
-    assert!(seen.steady > 30 && seen.refused > 0, "there was load, and more than the limit");
-    never_more_than_the_limit(&mut seen.admitted, seen.refused);
+    never_more_than_the_limit(&mut seen.admitted);
+    assert_timing!(seen.steady > 30 && seen.refused > 0, "there was load, and more than the limit");
+    assert_utilization(&seen.admitted, seen.refused);
 }
 
 fn said(output: &Output) -> String {
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
-    text
+    support::ok(output);
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 fn voters(cluster: &Cluster, asked: usize) -> Vec<String> {
@@ -175,81 +188,85 @@ fn voters(cluster: &Cluster, asked: usize) -> Vec<String> {
 
 #[test]
 fn nodes_join_and_leave_under_load_without_errors() {
-    support::retry_on_stall(|| {
-        // given a cluster of one node
-        let mut cluster = Cluster::start(1, &gateway());
-        let seen = Arc::new(Mutex::new(Seen::default()));
-        let mut loads = std::collections::BTreeMap::new();
-        // when four more start in turn and become voters
-        for _ in 0..4 {
-            let index = cluster.add_node();
-            let text = said(&cluster.cluster(index, &["join"]));
-            let last = text.lines().last().unwrap_or_default();
-            assert_eq!(last, format!("node-{} is a voter", index + 1), "{text}");
-            cluster.wait_until_ready();
-            if index >= 2 {
-                loads.insert(index, Load::on(&cluster, index, &seen));
-            }
-        }
-        assert_eq!(voters(&cluster, 3).len(), 5);
-        // and every node has load for long enough that its leases adapt
-        loads.values().for_each(Load::settle);
-        let alone = cluster.cluster(2, &["leave", "node-9"]);
-        let why = String::from_utf8_lossy(&alone.stderr).into_owned();
-        assert!(!alone.status.success() && why.contains("there is no member node-9"), "{why}");
+    support::retry_on_stall(|| with_limit_check(join_and_leave));
+}
 
-        // and the first node, which leads, is removed through its own admin API
-        assert_eq!(cluster.leader(), 0);
-        let text = said(&cluster.cluster(0, &["leave"]));
-        assert!(text.contains("leave node-1") && text.ends_with("done\n"), "{text}");
-        assert_eq!(cluster.wait_for_exit(0, |_| ()).code(), Some(0), "{}", cluster.log(0));
-        // and another one through a different node
-        let text = said(&cluster.cluster(4, &["leave", "node-2"]));
-        assert!(text.ends_with("done\n"), "{text}");
-        assert_eq!(cluster.wait_for_exit(1, |_| ()).code(), Some(0), "{}", cluster.log(1));
-        // then the status shows three members
-        assert_eq!(voters(&cluster, 3), ["node-3", "node-4", "node-5"]);
-        let status = said(&cluster.cluster(4, &["status"]));
-        for part in ["node-3", "voter", "entries behind", "leader", "last      leave node-2: done"] {
-            assert!(status.contains(part), "{part} is missing in\n{status}");
-        }
-        let metrics = cluster.admin(3, "/metrics").body;
-        for line in ["quorumgate_voters 3", "quorumgate_membership_operation 0"] {
-            assert!(metrics.lines().any(|found| found == line), "{line} is missing");
-        }
-
-        // and when the leader gets SIGTERM
-        let leader = cluster.leader();
-        loads.remove(&leader).expect("it has clients").stop(&cluster);
-        assert_eq!(cluster.terminate(leader).code(), Some(0), "{}", cluster.log(leader));
-        let heir = cluster.leader();
-        assert_ne!(heir, leader);
-        cluster.start_node(leader);
+fn join_and_leave(seen: Arc<Mutex<Seen>>) {
+    // given a cluster of one node
+    let mut cluster = Cluster::start(1, &gateway());
+    let mut loads = std::collections::BTreeMap::new();
+    // when four more start in turn and become voters
+    for _ in 0..4 {
+        let index = cluster.add_node();
+        let text = said(&cluster.cluster(index, &["join"]));
+        let last = text.lines().last().unwrap_or_default();
+        assert_eq!(last, format!("node-{} is a voter", index + 1), "{text}");
         cluster.wait_until_ready();
-        // then tenants within their limit saw no error, and no limit was exceeded
-        for (_, load) in loads {
-            load.stop(&cluster);
+        if index >= 2 {
+            loads.insert(index, Load::on(&cluster, index, &seen));
         }
-        check_results(&seen);
+    }
+    wait_until("node-4 knows five voters", || voters(&cluster, 3).len() == 5);
+    // and every node has load for long enough that its leases adapt
+    loads.values().for_each(Load::settle);
+    support::assert_fails(&cluster.cluster(2, &["leave", "node-9"]), "there is no member node-9");
 
-        // and a removed node refuses to start on its disk, with exit code 2
-        for gone in [0, 1] {
-            cluster.start_node(gone);
-            assert_eq!(cluster.wait_for_exit(gone, |_| ()).code(), Some(2), "{}", cluster.log(gone));
-            assert!(cluster.log(gone).contains("was removed from cluster"), "{}", cluster.log(gone));
-        }
-        // and neither is a second process on a directory that is in use
-        let file = std::fs::read_to_string(cluster.folder.path().join("node-4.yaml")).expect("readable");
-        let node = &cluster.nodes[3];
-        let mut twin = file;
-        for address in [node.peers, node.http, node.admin] {
-            twin = twin.replace(&address.to_string(), &format!("127.0.0.1:{}", support::port()));
-        }
-        std::fs::write(cluster.folder.path().join("twin.yaml"), twin).expect("written");
-        let refused = quorumgate(cluster.folder.path(), &["run", "--config", "twin.yaml"]);
-        let why = String::from_utf8_lossy(&refused.stderr).into_owned();
-        assert!(refused.status.code() == Some(2) && why.contains("another process"), "{why}");
+    // and the first node, which leads, is removed through its own admin API
+    assert_timing!(cluster.leader() == 0, "there was an election");
+    let text = said(&cluster.cluster(0, &["leave"]));
+    assert!(text.contains("leave node-1") && text.ends_with("done\n"), "{text}");
+    assert_eq!(cluster.wait_for_exit(0, |_| ()).code(), Some(0), "{}", cluster.log(0));
+    let term = cluster.term(cluster.leader());
+    // and another one through a different node
+    let text = said(&cluster.cluster(4, &["leave", "node-2"]));
+    assert!(text.ends_with("done\n"), "{text}");
+    assert_eq!(cluster.wait_for_exit(1, |_| ()).code(), Some(0), "{}", cluster.log(1));
+    // then the status shows three members
+    wait_until("node-4 knows the remaining voters", || voters(&cluster, 3) == ["node-3", "node-4", "node-5"]);
+    let status = wait_until("the cluster is healthy", || {
+        let output = cluster.cluster(4, &["status"]);
+        if output.status.success() { Ok(said(&output)) } else { Err(output) }
     });
+    // A new leader does not know the operations that have finished.
+    assert_timing!(status.contains("leave node-2: done") || cluster.term(4) == term, "{status}");
+    for part in ["node-3", "voter", "entries behind", "leader", "last      leave node-2: done"] {
+        assert!(status.contains(part), "{part} is missing in\n{status}");
+    }
+    for line in ["quorumgate_voters 3", "quorumgate_membership_operation 0"] {
+        cluster.wait(3, "/metrics", line, |metrics| metrics.body.lines().any(|found| found == line));
+    }
+
+    // and when the leader gets SIGTERM
+    let leader = cluster.leader();
+    loads.remove(&leader).expect("it has clients").stop();
+    assert_eq!(cluster.terminate(leader).code(), Some(0), "{}", cluster.log(leader));
+    let heir = cluster.leader();
+    assert_ne!(heir, leader);
+    cluster.start_node(leader);
+    cluster.wait_until_ready();
+    // then tenants within their limit saw no error, and no limit was exceeded
+    for (_, load) in loads {
+        load.stop();
+    }
+    check_results(&seen);
+
+    // and a removed node refuses to start on its disk, with exit code 2
+    for gone in [0, 1] {
+        cluster.start_node(gone);
+        assert_eq!(cluster.wait_for_exit(gone, |_| ()).code(), Some(2), "{}", cluster.log(gone));
+        assert!(cluster.log(gone).contains("was removed from cluster"), "{}", cluster.log(gone));
+    }
+    // and neither is a second process on a directory that is in use
+    let file = std::fs::read_to_string(cluster.folder.path().join("node-4.yaml")).expect("readable");
+    let node = &cluster.nodes[3];
+    let mut twin = file;
+    for address in [node.peers, node.http, node.admin] {
+        twin = twin.replace(&address.to_string(), &format!("127.0.0.1:{}", support::port()));
+    }
+    std::fs::write(cluster.folder.path().join("twin.yaml"), twin).expect("written");
+    let refused = quorumgate(cluster.folder.path(), &["run", "--config", "twin.yaml"]);
+    let why = String::from_utf8_lossy(&refused.stderr).into_owned();
+    assert!(refused.status.code() == Some(2) && why.contains("another process"), "{why}");
 }
 
 #[test]
@@ -271,7 +288,7 @@ fn all_nodes_are_replaced_and_one_moves_under_load_without_errors() {
         let load = Load::on(&cluster, new, &seen);
         load.settle();
         loads.insert(new, load);
-        loads.remove(&old).expect("it has clients").stop(&cluster);
+        loads.remove(&old).expect("it has clients").stop();
         let (from, to) = (cluster.nodes[old].name.clone(), cluster.nodes[new].name.clone());
         let text = said(&cluster.cluster(new, &["replace", &from, &to]));
         // then the command prints each step, and the old node exits
@@ -284,7 +301,7 @@ fn all_nodes_are_replaced_and_one_moves_under_load_without_errors() {
     }
     // when the leader of the three new ones is stopped, and comes back at another address
     let mover = cluster.leader();
-    loads.remove(&mover).expect("it has clients").stop(&cluster);
+    loads.remove(&mover).expect("it has clients").stop();
     assert_eq!(cluster.terminate(mover).code(), Some(0), "{}", cluster.log(mover));
     let address = cluster.move_node(mover);
     cluster.start_node(mover);
@@ -305,13 +322,13 @@ fn all_nodes_are_replaced_and_one_moves_under_load_without_errors() {
     load.settle();
     loads.insert(mover, load);
     let third = (3..6).find(|index| *index != mover && *index != cluster.leader()).expect("one of three");
-    loads.remove(&third).expect("it has clients").stop(&cluster);
+    loads.remove(&third).expect("it has clients").stop();
     assert_eq!(cluster.terminate(third).code(), Some(0), "{}", cluster.log(third));
     // One node is down, and is named.
     let applied = cluster.apply(&gateway().replace("wait: 10s", "wait: 9s"));
     assert_eq!(applied.status.code(), Some(1), "{applied:?}");
     for (_, load) in loads {
-        load.stop(&cluster);
+        load.stop();
     }
     check_results(&seen);
 }
@@ -324,12 +341,13 @@ fn a_node_that_was_paused_during_its_removal_exits_without_disrupting_the_cluste
         let token = cluster.token("acme", &[]);
         let gone = (cluster.leader() + 1) % 3;
         let asked = (gone + 1) % 3;
-        assert_eq!(cluster.get(gone, "/many", Some(&token)).status, 200);
+        assert_eq!(cluster.decided(gone, "/many", &token).status, 200);
         cluster.signal(gone, rustix::process::Signal::STOP);
         // when it is removed, without a long wait
         let name = format!("node-{}", gone + 1);
         let text = said(&cluster.cluster(asked, &["leave", &name]));
-        assert!(text.contains("handing back leases") && text.ends_with("done\n"), "{text}");
+        assert!(text.ends_with("done\n"), "{text}");
+        assert_timing!(text.contains("handing back leases"), "the command missed a step: {text}");
         let before = cluster.status(asked);
         // and resumes
         cluster.signal(gone, rustix::process::Signal::CONT);
@@ -342,8 +360,11 @@ fn a_node_that_was_paused_during_its_removal_exits_without_disrupting_the_cluste
         );
         // and the others keep their leader and term
         let after = cluster.status(asked);
-        assert_eq!((&after["leader"], &after["term"]), (&before["leader"], &before["term"]));
-        assert_eq!(cluster.get(asked, "/many", Some(&token)).status, 200);
+        assert_timing!(
+            (&after["leader"], &after["term"]) == (&before["leader"], &before["term"]),
+            "from {before} to {after}"
+        );
+        assert_eq!(cluster.decided(asked, "/many", &token).status, 200);
         // and with an empty directory it rejoins under a new Raft ID
         std::fs::rename(cluster.folder.path().join("data").join(&name), cluster.folder.path().join("aside"))
             .expect("moved aside");
@@ -361,8 +382,11 @@ fn a_leaving_member_returns_unspent_tokens_and_finishes_its_requests() {
         let token = cluster.token("acme", &[]);
         let leader = cluster.leader();
         let (to, bearer) = (cluster.nodes[leader].http, format!("Bearer {}", cluster.token("patient", &[])));
-        let slow =
-            std::thread::spawn(move || request(to, "GET", "/many/slow", &[("authorization", &bearer)], ""));
+        let slow = std::thread::spawn(move || {
+            until_decided(|| {
+                request(to, "GET", "/many/slow", &[("authorization", &bearer)], "").expect("it was not cut")
+            })
+        });
         let until = Instant::now() + support::TIMEOUT;
         while cluster.upstream.served() < 1 {
             assert!(Instant::now() < until, "the request is not on its way");
@@ -376,11 +400,11 @@ fn a_leaving_member_returns_unspent_tokens_and_finishes_its_requests() {
         assert!(text.ends_with("done\n"), "{text}");
         assert_eq!(cluster.wait_for_exit(leader, |_| ()).code(), Some(0), "{}", cluster.log(leader));
         // then the request completed, although its upstream takes a second
-        assert_eq!(slow.join().expect("no panic").expect("it was not cut").status, 504);
+        assert_eq!(slow.join().expect("no panic").status, 504);
         // and exactly the unspent tokens are available to the others
         let survivor = (0..3).find(|node| *node != leader).expect("two are left");
         let left = cluster.rest_of_stock(survivor, &token);
         let most = 100 + support::refilled(full, Duration::from_secs(60));
-        assert!((100..=most).contains(&(spent + left)), "{spent} spent before, {left} after, {most} at most");
+        support::assert_admitted(spent + left, 100..=most);
     });
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::{self, Cluster, GATEWAY, TIMEOUT};
+use crate::support::{self, Cluster, GATEWAY, TIMEOUT, assert_timing};
 
 #[test]
 fn a_paused_follower_does_not_spend_expired_leases() {
@@ -14,7 +14,8 @@ fn a_paused_follower_does_not_spend_expired_leases() {
         // and there was always a leader, so requests were decided; a stall of this machine may leave one
         // undecided
         let undecided: usize = statuses.range(500..).map(|(_, count)| count).sum();
-        assert!(undecided * 100 <= statuses.values().sum::<usize>(), "{statuses:?}");
+        assert!(statuses.range(500..).all(|(status, _)| *status == 503), "{statuses:?}");
+        assert_timing!(undecided * 100 <= statuses.values().sum::<usize>(), "{statuses:?}");
     });
 }
 
@@ -71,9 +72,9 @@ fn pause(whom: impl Fn(usize) -> usize) -> BTreeMap<u16, usize> {
             .filter(|line| line.contains("quota-undecided"))
             .for_each(|line| println!("{line}"));
     }
-    support::assert_invariant(admitted as f64 <= bound, || format!("admitted {admitted}, bound {bound}"));
+    assert!(admitted as f64 <= bound, "admitted {admitted}, bound {bound}");
     let expected = bound.min(all.values().sum::<usize>() as f64);
-    assert!(admitted as f64 >= expected / 2.0, "the cluster served only {admitted} of {expected}");
+    assert_timing!(admitted as f64 >= expected / 2.0, "the cluster served only {admitted} of {expected}");
     // and the paused node serves again
     let until = Instant::now() + TIMEOUT;
     while send(paused, 1) != [200] {

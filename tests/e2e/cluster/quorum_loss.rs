@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::{self, Cluster, Defer, Response, TIMEOUT, request};
+use crate::support::{self, Cluster, Defer, Response, TIMEOUT, assert_timing, request};
 
 const RATE: f64 = 30.0;
 const BURST: f64 = 90.0;
@@ -19,7 +19,7 @@ const NODES: f64 = 3.0;
 
 /// Six routes, each with a bucket of its own: 30/s, B = 90. `slow` is for its `Retry-After`.
 const DOCUMENT: &str = "
-upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"], response_timeout: 5s}}
+upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"]}}
 issuers:
   dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
 quotas:
@@ -105,6 +105,7 @@ fn lose(
     let (phase, seen) = (AtomicU8::new(BEFORE), Mutex::new(Vec::new()));
     let addresses: Vec<SocketAddr> = cluster.nodes.iter().map(|node| node.http).collect();
     let mut times = None;
+    let mut inspection = Ok(());
     std::thread::scope(|scope| {
         let _end = Defer(|| phase.store(OVER, SeqCst));
         let load = |node: usize, route: &'static str, every_ms: u64, through_the_loss: bool| {
@@ -134,11 +135,12 @@ fn lose(
         let lost = Instant::now();
         let look_at = lost + Duration::from_secs(8);
         std::thread::sleep(look_at.saturating_duration_since(Instant::now()));
-        check_isolated(cluster);
+        inspection = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| check_isolated(cluster)));
         let end = lost + Duration::from_secs(seconds);
         std::thread::sleep(end.saturating_duration_since(Instant::now()));
-        others.iter().for_each(|node| back(cluster, *node));
+        // The first node that returns restores the quorum.
         let healed = Instant::now();
+        others.iter().for_each(|node| back(cluster, *node));
         phase.store(BEFORE, SeqCst);
         let until = healed + TIMEOUT;
         let exact = |seen: &Seen| seen.route == "public-deny" && seen.is_admitted() && seen.sent > healed;
@@ -150,7 +152,16 @@ fn lose(
         times = Some((lost, healed));
     });
     let (lost, healed) = times.expect("the scope has ended");
-    Outage { seen: seen.into_inner().expect("no panic"), survivor: addresses[survivor], lost, healed }
+    let outage =
+        Outage { seen: seen.into_inner().expect("no panic"), survivor: addresses[survivor], lost, healed };
+
+    // The bounds come first, so that a timing failure cannot hide an over-admission.
+    outage.print();
+    outage.check_bounds();
+    if let Err(panic) = inspection {
+        std::panic::resume_unwind(panic);
+    }
+    outage
 }
 
 impl Outage {
@@ -215,13 +226,46 @@ impl Outage {
         worst
     }
 
-    fn check(&self) {
-        let settled = self.lost + Duration::from_millis(6500);
+    /// The survivor's leases and view have expired by then.
+    fn settled(&self) -> Instant {
+        self.lost + Duration::from_millis(6500)
+    }
+
+    /// The survivor's admissions between [`Outage::settled`] and the heal.
+    fn admitted_alone(&self, route: &str) -> f64 {
+        self.between(route, self.settled(), self.healed).filter(|seen| seen.is_admitted()).count() as f64
+    }
+
+    /// The tokens that a local share gains in that time.
+    fn share(&self) -> f64 {
+        RATE / NODES * 1.001 * self.healed.duration_since(self.settled()).as_secs_f64()
+    }
+
+    fn check_bounds(&self) {
+        // `deny` keeps the exact bound and `local-share` the wider one.
+        for route in ["public-deny", "token-deny", "stale-deny"] {
+            assert!(self.over(route, 0.0) <= 0.0, "{route} is over its bound by {}", self.over(route, 0.0));
+        }
+        for route in ["public-share", "token-share", "stale-share"] {
+            assert!(self.over(route, 1.0) <= 0.0, "{route} is over its bound by {}", self.over(route, 1.0));
+        }
+
+        for route in ["public-deny", "stale-deny", "token-deny", "token-share"] {
+            assert_eq!(self.admitted_alone(route), 0.0, "{route} admits requests without a quorum");
+        }
+        for route in ["public-share", "stale-share"] {
+            let given = self.admitted_alone(route);
+            assert!(given <= BURST / NODES + self.share(), "{route}: {given} of a share of {}", self.share());
+        }
+    }
+
+    fn check_service(&self) {
+        let settled = self.settled();
         let all = |route: &str, expected: &[&str]| {
             for seen in self.between(route, settled, self.healed) {
                 assert!(expected.contains(&seen.what.as_str()), "{route}: wanted {expected:?}: {seen:?}");
             }
-            assert!(self.between(route, settled, self.healed).count() > 0, "{route} was asked");
+            assert_timing!(self.between(route, settled, self.healed).count() > 0, "{route} was asked");
         };
         // With `deny`, every request is undecided. A stale view rejects tokens whatever the quota says,
         // unless the route allows them.
@@ -242,42 +286,36 @@ impl Outage {
                 "a token of a share of 10/s comes within the second: {seen:?}"
             );
         }
-        // `deny` keeps the exact bound and `local-share` the wider one, and the share is used.
-        for route in ["public-deny", "token-deny", "stale-deny"] {
-            support::assert_invariant(self.over(route, 0.0) <= 0.0, || {
-                format!("{route} is over its bound by {}", self.over(route, 0.0))
-            });
-        }
-        for route in ["public-share", "token-share", "stale-share"] {
-            support::assert_invariant(self.over(route, 1.0) <= 0.0, || {
-                format!("{route} is over its bound by {}", self.over(route, 1.0))
-            });
-        }
+        // The share is used.
         for route in ["public-share", "stale-share"] {
-            let seconds = self.healed.duration_since(settled).as_secs_f64();
-            let given =
-                self.between(route, settled, self.healed).filter(|seen| seen.is_admitted()).count() as f64;
-            let share = RATE / NODES * 1.001 * seconds;
-            support::assert_invariant(given <= BURST / NODES + share, || {
-                format!("{route}: {given} of a share of {share}")
-            });
-            assert!(given >= share / 3.0, "{route}: only {given} of a share of {share}");
+            let given = self.admitted_alone(route);
+            assert_timing!(
+                given >= self.share() / 3.0,
+                "{route}: only {given} of a share of {}",
+                self.share()
+            );
         }
         // Afterwards, service is back to normal.
         for route in ROUTES {
             let after = self.seen.iter().filter(|seen| seen.route == route && seen.sent > self.healed);
-            assert!(after.filter(|seen| seen.is_admitted()).count() > 0, "{route} serves again");
+            assert_timing!(after.filter(|seen| seen.is_admitted()).count() > 0, "{route} serves again");
         }
     }
 }
 
 /// Checks what the survivor reports while it is alone.
 fn check_isolated(cluster: &Cluster, survivor: usize) {
+    // The share of 6/min with B = 3 is a burst of one, and two per minute.
+    let address = cluster.nodes[survivor].http;
+    let slow: Vec<Response> =
+        (0..2).map(|_| request(address, "GET", "/slow-share", &[], "").expect("it runs")).collect();
+    assert_eq!(what(&slow[1]), "503 quota-undecided");
+
     let readyz = cluster.admin(survivor, "/readyz");
     assert_eq!(readyz.status, 200, "{readyz:?}");
     let health = readyz.json();
     println!("readiness: {health}");
-    assert_eq!(health["status"], "degraded");
+    assert_timing!(health["status"] == "degraded", "the loss is not detected yet: {health}");
     assert_eq!(cluster.admin(survivor, "/readyz/tokens").status, 503);
     for (component, status) in [
         ("cluster", "degraded"),
@@ -286,7 +324,9 @@ fn check_isolated(cluster: &Cluster, survivor: usize) {
         ("configuration", "ready"),
         ("data-plane", "ready"),
     ] {
-        assert_eq!(health["components"][component]["status"], status, "{component}: {health}");
+        let found = &health["components"][component]["status"];
+        assert_timing!(found == status || found != "ready", "{component} is still ready: {health}");
+        assert_eq!(found, status, "{component}: {health}");
     }
     let metrics = cluster.admin(survivor, "/metrics").body;
     let value = |name: &str| -> f64 {
@@ -299,13 +339,9 @@ fn check_isolated(cluster: &Cluster, survivor: usize) {
     let (silent, age) = (value("quorumgate_ledger_silent_seconds "), value("quorumgate_view_age_seconds "));
     let shared = value("quorumgate_quota_local_share_total{quota=\"share\"} ");
     println!("ledger silent {silent} s, view {age} s old, {shared} from the share");
-    assert!(silent >= 2.5 && age >= 5.0 && shared >= 1.0);
+    assert!(age >= 5.0);
     assert_eq!(value("quorumgate_quota_local_share_total{quota=\"deny\"} "), 0.0);
-    // The share of 6/min with B = 3 is a burst of one, and two per minute.
-    let address = cluster.nodes[survivor].http;
-    let slow: Vec<Response> =
-        (0..2).map(|_| request(address, "GET", "/slow-share", &[], "").expect("it runs")).collect();
-    assert_eq!(what(&slow[1]), "503 quota-undecided");
+    assert_timing!(silent >= 2.5 && shared >= 1.0, "the local share is not in use yet");
     let wait: u64 = slow[1].header("retry-after").expect("it says when").parse().expect("whole seconds");
     assert!((2..=30).contains(&wait), "{slow:?}");
     println!("the slow share's Retry-After: {wait} s");
@@ -334,8 +370,7 @@ fn an_isolated_follower_follows_each_policy_while_the_others_are_paused() {
             |cluster, node| cluster.signal(node, Signal::CONT),
             |cluster| check_isolated(cluster, survivor),
         );
-        story.print();
-        story.check();
+        story.check_service();
         healed(&cluster, survivor);
     });
 }
@@ -348,8 +383,7 @@ fn an_isolated_leader_follows_each_policy_while_the_others_are_down() {
         let story = lose(&mut cluster, survivor, Cluster::kill, Cluster::start_node, |cluster| {
             check_isolated(cluster, survivor)
         });
-        story.print();
-        story.check();
+        story.check_service();
         healed(&cluster, survivor);
     });
 }

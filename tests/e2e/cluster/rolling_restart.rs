@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::{self, Cluster, Defer, GATEWAY, TIMEOUT, request};
+use crate::support::{self, Cluster, Defer, GATEWAY, TIMEOUT, assert_none_failed, assert_timing, request};
 
 /// Together, the clients send 400 requests per second.
 const CLIENTS: usize = 8;
@@ -16,6 +16,8 @@ const EACH_EVERY: Duration = Duration::from_millis(20);
 /// The load balancer's health check interval. The drain delay must cover it.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 const SETTINGS: &str = "limits: {drain_delay: 2s}\n";
+/// A health check that takes this long may miss the drain delay.
+const LATE: Duration = Duration::from_secs(1);
 /// The minimum number of requests in the test.
 const REQUESTS: usize = 5_000;
 
@@ -30,6 +32,7 @@ const REQUESTS: usize = 5_000;
 struct Balancer {
     nodes: Vec<Member>,
     requests: AtomicUsize,
+    was_late: AtomicBool,
 }
 
 struct Member {
@@ -45,14 +48,20 @@ impl Balancer {
             health: node.admin,
             is_in: AtomicBool::new(true),
         };
-        Self { nodes: cluster.nodes.iter().map(member).collect(), requests: AtomicUsize::new(0) }
+        Self {
+            nodes: cluster.nodes.iter().map(member).collect(),
+            requests: AtomicUsize::new(0),
+            was_late: AtomicBool::new(false),
+        }
     }
 
     fn check(&self, member: &Member, stop: &AtomicBool) {
         while !stop.load(SeqCst) {
+            let start = Instant::now();
             let answer = request(member.health, "GET", "/readyz", &[], "");
             member.is_in.store(answer.is_ok_and(|answer| answer.status == 200), SeqCst);
             std::thread::sleep(CHECK_EVERY);
+            self.was_late.fetch_or(start.elapsed() >= LATE, SeqCst);
         }
     }
 
@@ -178,7 +187,12 @@ fn a_rolling_restart_under_load_loses_no_request() {
         // then none has failed
         let rate = count as f64 / begun.elapsed().as_secs_f64();
         println!("{} of {count} requests failed, at {rate:.0} a second", failed.len());
-        assert!(failed.is_empty(), "{} of {count}: {:#?}", failed.len(), &failed[..failed.len().min(5)]);
+        let has_no_wrong_response =
+            failed.iter().all(|it| !it.contains("HTTP/1.1") || support::MayBeUndecided::is_undecided(it));
+        if has_no_wrong_response && balancer.was_late.load(SeqCst) {
+            assert_timing!(failed.is_empty(), "after a late health check: {}", failed[0]);
+        }
+        assert_none_failed(&failed);
     });
 }
 
@@ -197,7 +211,7 @@ fn nodes_that_stop_together_do_not_wait_for_each_other() {
             assert_eq!(ended.code(), Some(0), "{}", cluster.log(node));
         }
         let logs = (0..3).map(|node| cluster.log(node)).collect::<Vec<_>>().join("\n");
-        assert!(!logs.contains("transfer timed out") && !logs.contains("leases timed out"), "{logs}");
+        assert_timing!(!logs.contains("transfer timed out") && !logs.contains("leases timed out"), "{logs}");
     });
 }
 

@@ -10,7 +10,9 @@ use std::time::Instant;
 
 use serde_json::{Value, json};
 
-use crate::support::{self, Cluster, GATEWAY, TIMEOUT, assert_fails, ok, request};
+use crate::support::{
+    self, Cluster, GATEWAY, TIMEOUT, assert_fails, assert_timing, ok, request, until_decided,
+};
 
 /// Admin API responses that depend only on the replicated state.
 const KNOWN: [&str; 11] = [
@@ -30,6 +32,17 @@ const KNOWN: [&str; 11] = [
 const SETTINGS: &str = "debug: {snapshot_after_entries: 8}\n";
 /// From protocol 4, a backup is kept beside each data directory.
 const BACKUP: &str = "cluster.backup";
+
+/// The checks of the demo that a stall can fail.
+const DEMO_TIMING_FAILURES: [&str; 7] = [
+    "this machine is too slow",
+    "undecided although a leader was known",
+    "below its limit were rejected",
+    "that an ideal bucket admits",
+    "a node admitted nothing",
+    "first error: no response within",
+    "problem:stale-view",
+];
 
 fn kept() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/kept")
@@ -69,7 +82,7 @@ fn usage(cluster: &Cluster, total: u64) -> Vec<Value> {
 
 /// The node's response at `path`.
 fn told(cluster: &Cluster, path: &str) -> Value {
-    let answer = cluster.admin(0, path);
+    let answer = cluster.wait(0, path, "confirmed by a leader", |response| response.status != 503);
     assert_eq!(answer.status, 200, "{path}: {answer:?}");
     let mut told = serde_json::from_str(&answer.body).unwrap_or(Value::String(answer.body));
     if let Some(fields) = told.as_object_mut() {
@@ -217,69 +230,67 @@ fn a_node_opens_the_data_of_every_older_version() {
     if let Ok(name) = std::env::var("KEEP") {
         keep(&name);
     }
-    support::retry_on_stall(|| {
-        for version in std::fs::read_dir(kept()).expect("there are some") {
-            let version = version.expect("readable").path();
-            // given a node on the disk that an older version left when it was killed
-            let mut cluster = on_disk(&version);
-            cluster.start_node(0);
-            cluster.wait_until_ready();
-            // then its responses match those of the older version
-            let output = std::fs::read_to_string(version.join("said.json")).expect("it was kept");
-            let output: Value = serde_json::from_str(&output).expect("JSON");
-            for (path, before) in output["known"].as_object().expect("by path") {
-                let now = told(&cluster, path);
-                assert!(has_all(before, &now), "{}: {path}: {now:#}\nwanted {before:#}", version.display());
-            }
-            // and its key is valid, its log continues, and 4 of 5 tokens stay spent (one refills every 12
-            // minutes)
-            let has_accounts = output.get("usage").is_some();
-            ok(&cluster.apply(&if has_accounts { gateway_with_accounts() } else { gateway() }));
-            if let Some(key) = output["key"].as_str() {
-                let keyed = request(cluster.nodes[0].http, "GET", "/keyed", &[("x-api-key", key)], "");
-                let keyed = keyed.expect("the node runs");
-                assert_eq!(keyed.status, 200, "{keyed:?}");
-            }
-            let token = cluster.token("acme", &[]);
-            let admitted = (0..5).filter(|_| cluster.decided(0, "/hourly", &token).status == 200).count();
-            support::assert_invariant(admitted <= 1, || format!("{admitted} were admitted of one"));
+    for version in std::fs::read_dir(kept()).expect("there are some") {
+        let version = version.expect("readable").path();
+        // given a node on the disk that an older version left when it was killed
+        let mut cluster = on_disk(&version);
+        cluster.start_node(0);
+        cluster.wait_until_ready();
+        // then its responses match those of the older version
+        let output = std::fs::read_to_string(version.join("said.json")).expect("it was kept");
+        let output: Value = serde_json::from_str(&output).expect("JSON");
+        for (path, before) in output["known"].as_object().expect("by path") {
+            let now = told(&cluster, path);
+            assert!(has_all(before, &now), "{}: {path}: {now:#}\nwanted {before:#}", version.display());
         }
-    });
+        // and its key is valid, its log continues, and 4 of 5 tokens stay spent (one refills every 12
+        // minutes)
+        let has_accounts = output.get("usage").is_some();
+        ok(&cluster.apply(&if has_accounts { gateway_with_accounts() } else { gateway() }));
+        if let Some(key) = output["key"].as_str() {
+            let keyed = until_decided(|| {
+                request(cluster.nodes[0].http, "GET", "/keyed", &[("x-api-key", key)], "")
+                    .expect("the node runs")
+            });
+            assert_eq!(keyed.status, 200, "{keyed:?}");
+        }
+        let token = cluster.token("acme", &[]);
+        let admitted = (0..5).filter(|_| cluster.decided(0, "/hourly", &token).status == 200).count();
+        assert!(admitted <= 1, "{admitted} were admitted of one");
+    }
 }
 
 #[test]
 fn the_data_and_the_backup_of_protocol_4_keep_their_usage() {
-    support::retry_on_stall(|| {
-        // given a node on the disk of a node that was killed after 5 requests, each charged to two calendar quotas
-        let version = kept().join("protocol-4");
-        let mut cluster = on_disk(&version);
-        cluster.start_node(0);
-        cluster.wait_until_ready();
-        // then it has that usage, and continues from it
-        let output = std::fs::read_to_string(version.join("said.json")).expect("it was kept");
-        let output: Value = serde_json::from_str(&output).expect("JSON");
-        assert_eq!(Value::from(usage(&cluster, 2 * 5)), output["usage"]);
-        ok(&cluster.apply(&gateway_with_accounts()));
-        cluster.spend(1, "/paid", &cluster.token("acme", &[]));
-        let credit = |rows: Vec<Value>| {
-            let row = rows.into_iter().find(|row| row["quota"] == "credit").expect("it has usage");
-            [row["used"].clone(), row["granted"].clone()]
-        };
-        assert_eq!(credit(usage(&cluster, 2 * 6)), ["6", "10"]);
-        // and the backup from before the last 2 requests can be restored
-        cluster.kill(0);
-        std::fs::remove_dir_all(cluster.folder.path().join("data")).expect("removed");
-        let backup = version.join(BACKUP).display().to_string();
-        ok(&support::quorumgate(
-            cluster.folder.path(),
-            &["cluster", "restore", &backup, "--config", "node-1.yaml"],
-        ));
-        cluster.start_node(0);
-        cluster.wait_until_ready();
-        assert_eq!(credit(usage(&cluster, 2 * 3)), ["3", "10"]);
-        // and its rows say that usage may be missing
-        assert_eq!(told(&cluster, "/v1/usage?quota=credit")["usage"][0]["incomplete"], true);
-    });
+    // given a node on the disk of a node that was killed after 5 requests, each charged to two calendar quotas
+    let version = kept().join("protocol-4");
+    let mut cluster = on_disk(&version);
+    cluster.start_node(0);
+    cluster.wait_until_ready();
+    // then it has that usage, and continues from it
+    let output = std::fs::read_to_string(version.join("said.json")).expect("it was kept");
+    let output: Value = serde_json::from_str(&output).expect("JSON");
+    assert_eq!(Value::from(usage(&cluster, 2 * 5)), output["usage"]);
+    ok(&cluster.apply(&gateway_with_accounts()));
+    cluster.spend(1, "/paid", &cluster.token("acme", &[]));
+    let credit = |rows: Vec<Value>| {
+        let row = rows.into_iter().find(|row| row["quota"] == "credit").expect("it has usage");
+        [row["used"].clone(), row["granted"].clone()]
+    };
+    assert_eq!(credit(usage(&cluster, 2 * 6)), ["6", "10"]);
+    // and the backup from before the last 2 requests can be restored
+    cluster.kill(0);
+    std::fs::remove_dir_all(cluster.folder.path().join("data")).expect("removed");
+    let backup = version.join(BACKUP).display().to_string();
+    ok(&support::quorumgate(
+        cluster.folder.path(),
+        &["cluster", "restore", &backup, "--config", "node-1.yaml"],
+    ));
+    cluster.start_node(0);
+    cluster.wait_until_ready();
+    assert_eq!(credit(usage(&cluster, 2 * 3)), ["3", "10"]);
+    // and its rows say that usage may be missing
+    assert_eq!(told(&cluster, "/v1/usage?quota=credit")["usage"][0]["incomplete"], true);
 }
 
 #[test]
@@ -291,8 +302,12 @@ fn a_rolling_upgrade_and_downgrade_fail_no_request() {
         let done = support::quorumgate(Path::new(env!("CARGO_MANIFEST_DIR")), &args);
         let output = String::from_utf8_lossy(&done.stdout).into_owned();
         // then no request failed, and no limit was exceeded
-        support::assert_invariant(!output.contains("over the bound"), || output.clone());
-        assert!(done.status.success(), "{output}{}", String::from_utf8_lossy(&done.stderr));
+        assert!(!output.contains("over the bound"), "{output}");
+        let failures: Vec<&str> = output.lines().filter(|line| line.starts_with("FAILED")).collect();
+        let is_timing = |line: &&str| DEMO_TIMING_FAILURES.iter().any(|message| line.contains(message));
+        assert!(failures.iter().all(is_timing), "{output}");
+        assert_timing!(failures.is_empty(), "{output}");
+        support::ok(&done);
         assert_eq!(output.matches(" runs ").count(), 7, "{output}");
         assert!(output.contains("waited for the cluster") && output.contains("per-minute"), "{output}");
     });

@@ -17,7 +17,8 @@ fn assert_left(cluster: &Cluster, tenant: &str, left: usize) {
     let token = cluster.token(tenant, &["orders:read"]);
     let statuses = cluster.burst(left + 6, "/orders/1", &token);
     let admitted = statuses.get(&200).copied().unwrap_or(0);
-    support::assert_invariant(admitted <= left, || format!("{tenant} had {left} left, and got {statuses:?}"));
+    println!("{tenant} had {left} left, and got {statuses:?}");
+    support::assert_admitted(admitted, left..=left);
     assert_eq!(statuses, BTreeMap::from([(200, left), (429, 6)]), "{tenant}");
 }
 

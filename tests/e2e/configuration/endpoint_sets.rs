@@ -7,7 +7,10 @@ use api::endpoint_sets::{SET_ENDPOINTS_MAX, SetEndpoint, WriteEndpointSetsReques
 use serde_json::{Value, json};
 
 use crate::support::service::{Behavior, Service};
-use crate::support::{self, Cluster, GATEWAY, Response, TIMEOUT, loopback, ok, quorumgate, request};
+use crate::support::{
+    self, Cluster, GATEWAY, Response, TIMEOUT, assert_timing, loopback, ok, quorumgate, request,
+    until_decided,
+};
 
 const SHOP: &str = "
 upstreams: {shop: {endpoint_set: pods, response_timeout: 2m}}
@@ -28,7 +31,9 @@ fn write(cluster: &Cluster, node: usize, body: &Value) -> Response {
 
 fn set(cluster: &Cluster, node: usize, endpoints: &[SetEndpoint]) {
     let written = write(cluster, node, &json!({"sets": {"pods": endpoints}}));
-    assert_eq!(written.json()["unconfirmed"], json!([]), "{written:?}");
+    assert_timing!(![503, 504].contains(&written.status), "no leader: {written:?}");
+    assert_eq!(written.status, 200, "{written:?}");
+    assert_timing!(written.json()["unconfirmed"] == json!([]), "{written:?}");
 }
 
 fn post(node: SocketAddr, path: &str) -> String {
@@ -73,38 +78,33 @@ fn a_rollout_reaches_every_node_without_a_revision_and_lets_requests_finish() {
 
 #[test]
 fn a_missing_or_empty_set_gives_503_that_is_not_billed_and_a_backup_restores_the_set() {
-    support::retry_on_stall(|| {
-        let mut cluster = Cluster::start(1, SHOP);
-        let assert_unavailable = || {
-            let response = cluster.get(0, "/paid", None);
-            assert!(response.status == 503 && response.body.contains("no-endpoints"), "{response:?}");
-        };
-        let applied = cluster.apply(&SHOP.replace("2m", "3m"));
-        assert!(format!("{applied:?}").contains("There is no endpoint set pods"), "{applied:?}");
-        assert_unavailable();
-        set(&cluster, 0, &[]);
-        assert_unavailable();
-        // when it gets an endpoint, then the only credit is still there
-        let endpoint = format!("{}@eu-1a", pod("a").address);
-        ok(&cluster.run(&["endpoint-set", "set", "pods", &endpoint, &endpoint]));
-        assert_eq!(cluster.get(0, "/paid", None).body, "a");
-        assert_eq!(ok(&cluster.run(&["endpoint-set", "list"])), format!("pods\n  {endpoint}"));
-        assert!(cluster.admin(0, "/v1/audit").body.contains("eu-1a"));
-        // when it is removed after a backup, then a restore brings it back
-        ok(&cluster.cluster(0, &["backup", "a.backup"]));
-        let removed = cluster.run(&["endpoint-set", "remove", "pods"]);
-        assert!(format!("{removed:?}").contains("now respond with 503"), "{removed:?}");
-        assert_eq!(cluster.get(0, "/", None).status, 503);
-        cluster.kill(0);
-        std::fs::remove_dir_all(cluster.folder.path().join("data")).expect("removed");
-        ok(&quorumgate(
-            cluster.folder.path(),
-            &["cluster", "restore", "a.backup", "--config", "node-1.yaml"],
-        ));
-        cluster.start_node(0);
-        cluster.wait_until_ready();
-        assert_eq!(cluster.get(0, "/", None).body, "a");
-    });
+    let mut cluster = Cluster::start(1, SHOP);
+    let assert_unavailable = || {
+        let response = until_decided(|| cluster.get(0, "/paid", None));
+        assert!(response.status == 503 && response.body.contains("no-endpoints"), "{response:?}");
+    };
+    let applied = cluster.apply(&SHOP.replace("2m", "3m"));
+    assert!(format!("{applied:?}").contains("There is no endpoint set pods"), "{applied:?}");
+    assert_unavailable();
+    set(&cluster, 0, &[]);
+    assert_unavailable();
+    // when it gets an endpoint, then the only credit is still there
+    let endpoint = format!("{}@eu-1a", pod("a").address);
+    ok(&cluster.run(&["endpoint-set", "set", "pods", &endpoint, &endpoint]));
+    assert_eq!(until_decided(|| cluster.get(0, "/paid", None)).body, "a");
+    assert_eq!(ok(&cluster.run(&["endpoint-set", "list"])), format!("pods\n  {endpoint}"));
+    assert!(cluster.admin(0, "/v1/audit").body.contains("eu-1a"));
+    // when it is removed after a backup, then a restore brings it back
+    ok(&cluster.cluster(0, &["backup", "a.backup"]));
+    let removed = cluster.run(&["endpoint-set", "remove", "pods"]);
+    assert!(format!("{removed:?}").contains("now respond with 503"), "{removed:?}");
+    assert_eq!(cluster.get(0, "/", None).status, 503);
+    cluster.kill(0);
+    std::fs::remove_dir_all(cluster.folder.path().join("data")).expect("removed");
+    ok(&quorumgate(cluster.folder.path(), &["cluster", "restore", "a.backup", "--config", "node-1.yaml"]));
+    cluster.start_node(0);
+    cluster.wait_until_ready();
+    assert_eq!(cluster.get(0, "/", None).body, "a");
 }
 
 #[test]

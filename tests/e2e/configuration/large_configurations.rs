@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use crate::support::{self, Cluster, GATEWAY, assert_fails, ok};
+use crate::support::{self, Cluster, GATEWAY, assert_fails, ok, until_decided};
 
 /// [`GATEWAY`] with further upstreams, and with further routes of 16 kB each.
 fn enlarged(upstream_count: usize, route_count: usize) -> String {
@@ -28,7 +28,7 @@ fn a_configuration_above_the_size_of_a_peer_message_survives_a_restart_and_a_rol
         cluster.kill(2);
         cluster.wait_until_ready();
         // The exit code reports the stopped node.
-        drop(cluster.apply(&enlarged(1_001, 260)));
+        support::assert_had_leader(&cluster.apply(&enlarged(1_001, 260)));
         cluster.start_node(2);
         cluster.wait(2, "/v1/status", "revision 2", |response| response.json()["serving_revision"] == 2);
         cluster.wait_until_ready();
@@ -38,7 +38,10 @@ fn a_configuration_above_the_size_of_a_peer_message_survives_a_restart_and_a_rol
         assert!(stored.body.len() > 4 << 20, "{} bytes", stored.body.len());
         for (revision, status) in [("1", 404), ("2", 200)] {
             ok(&cluster.run(&["rollback", revision]));
-            assert_eq!([0, 1, 2].map(|node| cluster.get(node, "/r259", None).status), [status; 3]);
+            assert_eq!(
+                [0, 1, 2].map(|node| until_decided(|| cluster.get(node, "/r259", None)).status),
+                [status; 3]
+            );
         }
     });
 }
@@ -68,6 +71,6 @@ fn route_changes_neither_take_leased_tokens_nor_refill_a_bucket() {
         // then the tenant gets exactly its burst
         let total = spent + 40 + cluster.rest_of_stock(0, &token);
         let refilled = support::refilled(start, std::time::Duration::from_secs(60));
-        assert!((100..=100 + refilled).contains(&total), "{total} requests were admitted");
+        support::assert_admitted(total, 100..=100 + refilled);
     });
 }

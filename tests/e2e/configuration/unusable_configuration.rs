@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use crate::support::{self, Cluster, GATEWAY, OWN_SECRET, own_secret, quorumgate, request};
+use crate::support::{Cluster, GATEWAY, OWN_SECRET, own_secret, quorumgate, request};
 
 const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----
 MIIBbjCCAROgAwIBAgIUGK0IZxG5LTkIUlI5D8VQhqxf6yowCgYIKoZIzj0EAwIw
@@ -188,9 +188,7 @@ fn a_protected_route_rejects_anonymous_requests_once_apply_has_returned() {
         for _ in 0..3 {
             for node in 0..3 {
                 let answer = cluster.get(node, "/open", None);
-                support::assert_invariant(answer.status != 200, || {
-                    format!("round {round}, node {node}: {answer:?}")
-                });
+                assert!(answer.status != 200, "round {round}, node {node}: {answer:?}");
             }
         }
         assert!(applied.status.success(), "{applied:?}");

@@ -1,7 +1,7 @@
 //! CORS: preflights are handled before authentication and rate limiting, and pages can read every response,
 //! including errors.
 
-use crate::support::{self, Cluster, Response, request};
+use crate::support::{Cluster, Response, request, until_decided};
 
 const GATEWAY: &str = "
 upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"]}}
@@ -46,55 +46,46 @@ fn the_default_policy_applies_to_all_routes_and_to_404() {
 
 #[test]
 fn preflights_need_no_token_and_pages_can_read_errors() {
-    support::retry_on_stall(|| {
-        let cluster = Cluster::start(1, GATEWAY);
-        let ask = |method: &str, path: &str, headers: &[(&str, &str)]| -> Response {
-            request(cluster.nodes[0].http, method, path, headers, "").expect("the node runs")
-        };
-        let origin = ("origin", "https://shop.example");
-        let wants = |method: &'static str| {
-            [
-                origin,
-                ("access-control-request-method", method),
-                ("access-control-request-headers", "authorization"),
-            ]
-        };
+    let cluster = Cluster::start(1, GATEWAY);
+    let ask = |method: &str, path: &str, headers: &[(&str, &str)]| -> Response {
+        until_decided(|| request(cluster.nodes[0].http, method, path, headers, "").expect("the node runs"))
+    };
+    let origin = ("origin", "https://shop.example");
+    let wants = |method: &'static str| {
+        [
+            origin,
+            ("access-control-request-method", method),
+            ("access-control-request-headers", "authorization"),
+        ]
+    };
 
-        // when a browser sends a preflight, then it is allowed and not charged
-        for _ in 0..3 {
-            let answer = ask("OPTIONS", "/shop", &wants("PUT"));
-            assert_eq!(answer.status, 204, "{answer:?}");
-            assert_eq!(answer.header("access-control-allow-origin"), Some("https://shop.example"));
-            assert_eq!(answer.header("access-control-allow-methods"), Some("PUT"));
-            assert_eq!(answer.header("access-control-allow-headers"), Some("authorization"));
-        }
-        // but not for a method without a route
-        assert_eq!(ask("OPTIONS", "/shop", &wants("DELETE")).header("access-control-allow-origin"), None);
+    // when a browser sends a preflight, then it is allowed and not charged
+    for _ in 0..3 {
+        let answer = ask("OPTIONS", "/shop", &wants("PUT"));
+        assert_eq!(answer.status, 204, "{answer:?}");
+        assert_eq!(answer.header("access-control-allow-origin"), Some("https://shop.example"));
+        assert_eq!(answer.header("access-control-allow-methods"), Some("PUT"));
+        assert_eq!(answer.header("access-control-allow-headers"), Some("authorization"));
+    }
+    // but not for a method without a route
+    assert_eq!(ask("OPTIONS", "/shop", &wants("DELETE")).header("access-control-allow-origin"), None);
 
-        // when a request is rejected, then the page can read the reason and Retry-After
-        let token = format!("Bearer {}", cluster.token("acme", &[]));
-        let with_token = [origin, ("authorization", token.as_str())];
-        let answers = [
-            ask("GET", "/shop", &[origin]),
-            ask("GET", "/shop", &with_token),
-            ask("GET", "/shop", &with_token),
-        ];
-        assert_eq!(answers.each_ref().map(|answer| answer.status), [401, 200, 429]);
-        for answer in &answers {
-            assert_eq!(
-                answer.header("access-control-allow-origin"),
-                Some("https://shop.example"),
-                "{answer:?}"
-            );
-            let readable = answer.header("access-control-expose-headers").unwrap_or_default();
-            assert!(readable.contains("retry-after") && readable.contains("x-total"), "{readable}");
-            assert!(answer.header("vary").is_some_and(|vary| vary.contains("origin")), "{answer:?}");
-        }
+    // when a request is rejected, then the page can read the reason and Retry-After
+    let token = format!("Bearer {}", cluster.token("acme", &[]));
+    let with_token = [origin, ("authorization", token.as_str())];
+    let answers =
+        [ask("GET", "/shop", &[origin]), ask("GET", "/shop", &with_token), ask("GET", "/shop", &with_token)];
+    assert_eq!(answers.each_ref().map(|answer| answer.status), [401, 200, 429]);
+    for answer in &answers {
+        assert_eq!(answer.header("access-control-allow-origin"), Some("https://shop.example"), "{answer:?}");
+        let readable = answer.header("access-control-expose-headers").unwrap_or_default();
+        assert!(readable.contains("retry-after") && readable.contains("x-total"), "{readable}");
+        assert!(answer.header("vary").is_some_and(|vary| vary.contains("origin")), "{answer:?}");
+    }
 
-        // and other origins and other routes get no CORS headers
-        let stranger = ask("GET", "/shop", &[("origin", "https://evil.example")]);
-        assert_eq!((stranger.status, stranger.header("access-control-allow-origin")), (401, None));
-        let passed_on = ask("OPTIONS", "/other", &wants("GET"));
-        assert_eq!((passed_on.status, passed_on.header("access-control-allow-origin")), (200, None));
-    });
+    // and other origins and other routes get no CORS headers
+    let stranger = ask("GET", "/shop", &[("origin", "https://evil.example")]);
+    assert_eq!((stranger.status, stranger.header("access-control-allow-origin")), (401, None));
+    let passed_on = ask("OPTIONS", "/other", &wants("GET"));
+    assert_eq!((passed_on.status, passed_on.header("access-control-allow-origin")), (200, None));
 }

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
-use crate::support::{self, Cluster, GATEWAY, TIMEOUT};
+use crate::support::{Cluster, GATEWAY, TIMEOUT, until_decided};
 
 const ATTEMPTS: usize = 10;
 
@@ -53,33 +53,30 @@ fn an_early_response_reaches_a_client_that_is_still_sending() {
                   - {name: full, match: {path: /full}, upstream: hasty-one, access: public}\n";
     let gateway =
         GATEWAY.replace("upstreams:\n", &upstreams).replace("quotas:\n", quotas).replace("routes:\n", routes);
-    support::retry_on_stall(|| {
-        // given a gateway, and a quota that is spent
-        let cluster = Cluster::start(1, &gateway);
-        let to = cluster.nodes[0].http;
-        while cluster.get(0, "/spent", None).status != 429 {}
-        let scopeless = format!("authorization: Bearer {}\r\n", cluster.token("acme", &[]));
-        for (path, token, status, field) in [
-            ("/many", "", 401, "www-authenticate: bearer"),
-            ("/nowhere", "", 404, "x-request-id: "),
-            ("/orders", scopeless.as_str(), 405, "allow: get"),
-            ("/spent", "", 429, "retry-after: "),
-            ("/full", "", 413, "retry-after: 7"),
-        ] {
-            for _ in 0..ATTEMPTS {
-                // when it gets five megabytes at once, or twenty kilobytes slowly
-                let large = upload(to, path, token, 5, 1_000_000, Duration::ZERO);
-                let slow = upload(to, path, token, 20, 1_000, Duration::from_millis(10));
-                // then the client sees why it is refused
-                for answer in [large, slow] {
-                    let is_whole =
-                        answer.starts_with(&format!("http/1.1 {status} ")) && answer.contains(field);
-                    assert!(is_whole, "{path}: {answer:?}");
-                }
+    // given a gateway, and a quota that is spent
+    let cluster = Cluster::start(1, &gateway);
+    let to = cluster.nodes[0].http;
+    assert_eq!([(); 2].map(|()| until_decided(|| cluster.get(0, "/spent", None)).status), [200, 429]);
+    let scopeless = format!("authorization: Bearer {}\r\n", cluster.token("acme", &[]));
+    for (path, token, status, field) in [
+        ("/many", "", 401, "www-authenticate: bearer"),
+        ("/nowhere", "", 404, "x-request-id: "),
+        ("/orders", scopeless.as_str(), 405, "allow: get"),
+        ("/spent", "", 429, "retry-after: "),
+        ("/full", "", 413, "retry-after: 7"),
+    ] {
+        for _ in 0..ATTEMPTS {
+            // when it gets five megabytes at once, or twenty kilobytes slowly
+            let large = until_decided(|| upload(to, path, token, 5, 1_000_000, Duration::ZERO));
+            let slow = until_decided(|| upload(to, path, token, 20, 1_000, Duration::from_millis(10)));
+            // then the client sees why it is refused
+            for answer in [large, slow] {
+                let is_whole = answer.starts_with(&format!("http/1.1 {status} ")) && answer.contains(field);
+                assert!(is_whole, "{path}: {answer:?}");
             }
         }
-        // and one that is too large for this node
-        let large = upload(to, "/full", "", 20, 1_000_000, Duration::ZERO);
-        assert!(large.starts_with("http/1.1 413 ") && large.contains("body-too-large"), "{large}");
-    });
+    }
+    // and one that is too large for this node
+    let large = upload(to, "/full", "", 20, 1_000_000, Duration::ZERO);
+    assert!(large.starts_with("http/1.1 413 ") && large.contains("body-too-large"), "{large}");
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpSocket;
 
 use crate::support::service::{Behavior, Service};
-use crate::support::{self, Cluster, Response, ok};
+use crate::support::{self, Cluster, Response, ok, until_decided};
 
 const CHAT: &str = "/llm/v1/chat/completions";
 const COMPLETION: &str =
@@ -105,12 +105,17 @@ impl Setup {
     fn post_body(&self, key: &str, path: &str, body: &Value) -> (Response, Vec<String>) {
         let headers = [("x-api-key", key), ("openai-organization", "tenants"), ("true-client-ip", "tenants")];
         let body = body.to_string();
-        let response = support::request(self.cluster.nodes[0].http, "POST", path, &headers, &body);
-        (response.expect("the node runs"), std::mem::take(&mut self.requests.lock().expect("not poisoned")))
+        let response = until_decided(|| {
+            support::request(self.cluster.nodes[0].http, "POST", path, &headers, &body)
+                .expect("the node runs")
+        });
+        (response, std::mem::take(&mut self.requests.lock().expect("not poisoned")))
     }
 
     fn get(&self, path: &str, headers: &[(&str, &str)]) -> Response {
-        support::request(self.cluster.nodes[0].http, "GET", path, headers, "").expect("the node runs")
+        until_decided(|| {
+            support::request(self.cluster.nodes[0].http, "GET", path, headers, "").expect("the node runs")
+        })
     }
 
     fn expect_bill(&self, tenant: &str, models: &Value) {
@@ -123,23 +128,21 @@ impl Setup {
 
 #[test]
 fn requests_are_routed_by_model_and_fall_back() {
-    support::retry_on_stall(|| {
-        let setup = Setup::start();
-        only_the_model_that_served_is_billed(&setup);
-        plans_and_budgets_apply_to_fallbacks(&setup);
-        let key = setup.key("other");
-        each_api_has_its_own_models(&setup, &key);
-        a_response_that_has_begun_is_final(&setup, &key);
-        the_body_names_the_model_of_the_path(&setup, &key);
-        a_stored_file_has_no_fallback_at_another_upstream(&setup, &key);
-        a_stream_that_breaks_before_its_head_loses_only_cached_input(&setup);
-        a_free_model_serves_an_overdrawn_tenant(&setup);
+    let setup = Setup::start();
+    only_the_model_that_served_is_billed(&setup);
+    plans_and_budgets_apply_to_fallbacks(&setup);
+    let key = setup.key("other");
+    each_api_has_its_own_models(&setup, &key);
+    a_response_that_has_begun_is_final(&setup, &key);
+    the_body_names_the_model_of_the_path(&setup, &key);
+    a_stored_file_has_no_fallback_at_another_upstream(&setup, &key);
+    a_stream_that_breaks_before_its_head_loses_only_cached_input(&setup);
+    a_free_model_serves_an_overdrawn_tenant(&setup);
 
-        // After a 429, the fallback comes first.
-        let attempts = ["main/limited", "main/good"].map(|model| setup.post(&key, CHAT, model).1);
-        assert_eq!(attempts.each_ref().map(Vec::len), [2, 1]);
-        assert!(attempts[1][0].starts_with("SPARE"), "{attempts:?}");
-    });
+    // After a 429, the fallback comes first.
+    let attempts = ["main/limited", "main/good"].map(|model| setup.post(&key, CHAT, model).1);
+    assert_eq!(attempts.each_ref().map(Vec::len), [2, 1]);
+    assert!(attempts[1][0].starts_with("SPARE"), "{attempts:?}");
 }
 
 fn a_free_model_serves_an_overdrawn_tenant(setup: &Setup) {

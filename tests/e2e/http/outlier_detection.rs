@@ -1,7 +1,7 @@
 //! Outlier detection: endpoints that fail in different ways are ejected, and clients see no errors.
 
 use crate::support::service::{Behavior, Service};
-use crate::support::{self, Cluster, request};
+use crate::support::{self, Cluster, assert_timing, request};
 
 fn good() -> Behavior {
     Behavior::Respond("200 OK", String::new())
@@ -22,10 +22,12 @@ fn clients_see_no_errors_from_a_failing_endpoint() {
             let failing = Service::start(move |number, _| does(number));
             let endpoints =
                 [&healthy, &other, &failing].map(|it| format!("\"http://{}\"", it.address)).join(", ");
+            // A stall would make the healthy endpoints miss a short timeout too.
+            let timeout = if matches!(does(0), Behavior::Hang) { "200ms" } else { "60s" };
             let cluster = Cluster::start(
                 1,
                 &format!(
-                    "upstreams: {{shop: {{endpoints: [{endpoints}], response_timeout: 200ms}}}}\n\
+                    "upstreams: {{shop: {{endpoints: [{endpoints}], response_timeout: {timeout}}}}}\n\
                  routes: [{{name: shop, match: {{path: /}}, upstream: shop, access: public}}]\n"
                 ),
             );
@@ -33,6 +35,7 @@ fn clients_see_no_errors_from_a_failing_endpoint() {
             let ask = |count: usize| {
                 for _ in 0..count {
                     let answer = request(node.http, "GET", "/", &[], "").expect("the node runs");
+                    assert_timing!(answer.status != 504, "the retry timed out too: {answer:?}");
                     assert_eq!(answer.status, 200, "{answer:?}");
                 }
             };
@@ -45,7 +48,8 @@ fn clients_see_no_errors_from_a_failing_endpoint() {
             // then it gets no more requests for a while
             let before = failing.requests();
             ask(50);
-            assert!(failing.requests() <= before + 1, "{before} before, {} now", failing.requests());
+            // (The ejection can expire during a stall.)
+            assert_timing!(failing.requests() <= before + 1, "{before} before, {} now", failing.requests());
         }
     });
 }

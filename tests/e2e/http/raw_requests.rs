@@ -10,7 +10,7 @@ use crate::raw::recorder::Event;
 use crate::raw::sequence::{self, Sequence};
 use crate::raw::sequences;
 use crate::raw::{self, Harness};
-use crate::support;
+use crate::support::{self, assert_timing, wait_until};
 
 #[test]
 fn every_raw_request_has_its_expected_outcome_and_affects_no_other() {
@@ -34,15 +34,11 @@ fn the_outcome_is_the_same_byte_by_byte() {
 }
 
 fn expect_all(bench: &mut Harness, corpus: &[Case], piece: impl Fn(&[u8]) -> usize) {
-    let wrong: Vec<String> = corpus
+    let wrong: Vec<Mismatch> = corpus
         .iter()
-        .filter_map(|case| {
-            let wrong = bench.run(case, piece(&case.sent));
-            assert_no_smuggling(&case.name, &wrong);
-            (!wrong.is_empty()).then(|| format!("{}\n    {}", case.name, wrong.join("\n    ")))
-        })
+        .filter_map(|case| check(&case.name, case.depends_on_timing(), || bench.run(case, piece(&case.sent))))
         .collect();
-    assert!(wrong.is_empty(), "{} of {} went otherwise:\n{}", wrong.len(), corpus.len(), wrong.join("\n"));
+    assert_no_mismatch(&wrong);
 }
 
 #[test]
@@ -71,7 +67,7 @@ fn every_frame_sequence_has_its_expected_outcome_and_floods_leak_nothing() {
         let mut wrong = wrong_of(&mut bench, &others, A_FRAME);
         let before = bench.held();
         wrong.extend(wrong_of(&mut bench, &floods, A_FRAME));
-        assert!(wrong.is_empty(), "{} went otherwise:\n{}", wrong.len(), wrong.join("\n"));
+        assert_no_mismatch(&wrong);
         // and after the floods the node's resource usage is back to its baseline
         let until = Instant::now() + TIMEOUT;
         loop {
@@ -95,23 +91,55 @@ fn the_outcome_of_frames_is_the_same_byte_by_byte() {
             sequences::corpus().into_iter().filter(|case| case.bytes().len() < 1000).collect();
         assert!(corpus.len() >= 100, "{}", corpus.len());
         let wrong = wrong_of(&mut bench, &corpus, 1);
-        assert!(wrong.is_empty(), "{} went otherwise:\n{}", wrong.len(), wrong.join("\n"));
+        assert_no_mismatch(&wrong);
     });
 }
 
-fn wrong_of(bench: &mut Harness, corpus: &[Sequence], piece: usize) -> Vec<String> {
-    let wrong = corpus.iter().map(|case| (&case.name, bench.run_sequence(case, piece)));
-    let wrong = wrong.inspect(|(name, wrong)| assert_no_smuggling(name, wrong));
-    let wrong = wrong.filter(|(_, wrong)| !wrong.is_empty());
-    wrong.map(|(name, wrong)| format!("{name}\n    {}", wrong.join("\n    "))).collect()
+fn wrong_of(bench: &mut Harness, corpus: &[Sequence], piece: usize) -> Vec<Mismatch> {
+    corpus
+        .iter()
+        .filter_map(|case| check(&case.name, case.is_flood(), || bench.run_sequence(case, piece)))
+        .collect()
+}
+
+/// A case with an unexpected outcome.
+struct Mismatch {
+    report: String,
+    is_timing: bool,
+}
+
+/// Runs a case. A stall explains a mismatch only if the case races with the node, or took long enough for a
+/// timeout. It can keep a message from the upstream, but cannot add or change one.
+fn check(name: &str, is_race: bool, run: impl FnOnce() -> Vec<String>) -> Option<Mismatch> {
+    let start = Instant::now();
+    let wrong = run();
+    if wrong.is_empty() {
+        return None;
+    }
+    assert_no_smuggling(name, &wrong);
+
+    let has = |prefix: &str| wrong.iter().any(|why| why.starts_with(prefix));
+    // After a missing message, the later ones are compared with the wrong expectations.
+    let has_wrong_message = has("the upstream saw") && !has("the upstream did not see");
+    let is_timing = !has_wrong_message && (is_race || start.elapsed() >= NODE_TIMEOUT_MIN);
+    Some(Mismatch { report: format!("{name}\n    {}\n", wrong.join("\n    ")), is_timing })
+}
+
+/// The first mismatch decides on a retry, because its late messages reach the upstream during later cases.
+fn assert_no_mismatch(mismatches: &[Mismatch]) {
+    let report: String = mismatches.iter().map(|mismatch| mismatch.report.as_str()).collect();
+    assert!(mismatches.first().is_none_or(|mismatch| mismatch.is_timing), "unexpected outcomes:\n{report}");
+    assert_timing!(mismatches.is_empty(), "unexpected outcomes:\n{report}");
 }
 
 /// Whatever the timing, no upstream receives an invalid message, and no client another's response.
 fn assert_no_smuggling(name: &str, wrong: &[String]) {
     let fooled = |why: &String| why.contains("what is no message") || why.contains("was answered with");
-    support::assert_invariant(!wrong.iter().any(fooled), || format!("{name}: {wrong:?}"));
+    assert!(!wrong.iter().any(fooled), "{name}: {wrong:?}");
 }
 
+/// The shortest timeout of the nodes that run the corpus.
+const NODE_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// The largest single write.
 const A_FRAME: usize = 16 << 10;
 /// Longer than the node keeps any connection without a stream.
@@ -162,14 +190,16 @@ fn mutated_requests_reach_the_upstream_only_as_valid_messages_with_one_response_
             // then the upstream received one valid message per response, and possibly truncated ones
             let events = bench.recorder().take();
             let odd: Vec<_> = events.iter().filter(|event| matches!(event, Event::Odd { .. })).collect();
-            support::assert_invariant(odd.is_empty(), || format!("round {round}: {odd:?}"));
+            assert!(odd.is_empty(), "round {round}: {odd:?}");
             let whole = events.iter().filter(|event| matches!(event, Event::Whole(_))).count();
             let sent = damaged
                 .iter()
                 .zip(&answers)
                 .map(|(bytes, count)| format!("{count} {}\n", bytes.escape_ascii()));
             let (sent, answered) = (sent.collect::<String>(), answers.iter().sum::<usize>());
-            assert_eq!(whole, answered, "round {round}, the upstream saw {events:?} of\n{sent}");
+            assert!(answered <= whole, "round {round}, the upstream saw {events:?} of\n{sent}");
+            // A connection that times out loses the response to a forwarded request.
+            assert_timing!(answered == whole, "round {round}, the upstream saw {events:?} of\n{sent}");
         }
     });
 }
@@ -180,50 +210,49 @@ const BEHIND_ALL: u32 = 1001;
 
 #[test]
 fn mutated_frames_reach_the_upstream_only_as_valid_messages() {
-    support::retry_on_stall(|| {
-        let bench = Harness::impatient();
-        let corpus: Vec<_> = sequences::corpus().into_iter().filter(|case| !case.is_flood()).collect();
-        let mut seen = 0;
-        for round in 0..ROUNDS_OF_FRAMES {
-            // given mutated sequences of the corpus, each followed by a valid request
-            let damaged: Vec<Vec<u8>> = (0..DAMAGED)
-                .map(|number| {
-                    let mut chance = Rng::new(round * 1000 + number as u64);
-                    let (one, other) = (chance.pick(&corpus), chance.pick(&corpus));
-                    let damaged = one.damaged(other, &mut chance).bytes();
-                    if *chance.pick(&[true, true, false]) {
-                        damaged
-                    } else {
-                        mutated(&damaged, &other.bytes(), &mut chance)
-                    }
-                })
-                .collect();
-            // when all are sent at once, until the node closes
-            std::thread::scope(|scope| {
-                for bytes in &damaged {
-                    scope.spawn(|| {
-                        let mut talk = Http2Client::begun(bench.gateway(), A_FRAME);
-                        talk.send(bytes);
-                        talk.ask(BEHIND_ALL, "/end");
-                        talk.listen(|_| false);
-                        assert!(talk.heard.closed, "{}", bytes.escape_ascii());
-                    });
+    let bench = Harness::impatient();
+    let corpus: Vec<_> = sequences::corpus().into_iter().filter(|case| !case.is_flood()).collect();
+    let mut seen = 0;
+    for round in 0..ROUNDS_OF_FRAMES {
+        // given mutated sequences of the corpus, each followed by a valid request
+        let damaged: Vec<Vec<u8>> = (0..DAMAGED)
+            .map(|number| {
+                let mut chance = Rng::new(round * 1000 + number as u64);
+                let (one, other) = (chance.pick(&corpus), chance.pick(&corpus));
+                let damaged = one.damaged(other, &mut chance).bytes();
+                if *chance.pick(&[true, true, false]) {
+                    damaged
+                } else {
+                    mutated(&damaged, &other.bytes(), &mut chance)
                 }
-            });
-            // then the upstream received valid messages, and possibly truncated ones
-            let events = bench.recorder().take();
-            let odd: Vec<_> = events.iter().filter(|event| matches!(event, Event::Odd { .. })).collect();
-            support::assert_invariant(odd.is_empty(), || format!("round {round}: {odd:?}"));
-            seen += events.len();
-        }
-        assert!(seen >= 100, "{seen} messages came through");
-        println!("{seen} messages came through");
-        // and the node is healthy
-        assert_eq!(
-            answers(&bench, b"GET /end HTTP/1.1\r\nhost: api.example\r\nconnection: close\r\n\r\n"),
-            1
-        );
+            })
+            .collect();
+        // when all are sent at once, until the node closes
+        std::thread::scope(|scope| {
+            for bytes in &damaged {
+                scope.spawn(|| {
+                    let mut talk = Http2Client::begun(bench.gateway(), A_FRAME);
+                    talk.send(bytes);
+                    talk.ask(BEHIND_ALL, "/end");
+                    talk.listen(|_| false);
+                    assert!(talk.heard.closed, "{}", bytes.escape_ascii());
+                });
+            }
+        });
+        // then the upstream received valid messages, and possibly truncated ones
+        let events = bench.recorder().take();
+        let odd: Vec<_> = events.iter().filter(|event| matches!(event, Event::Odd { .. })).collect();
+        assert!(odd.is_empty(), "round {round}: {odd:?}");
+        seen += events.len();
+    }
+    assert!(seen >= 100, "{seen} messages came through");
+    println!("{seen} messages came through");
+    // and the node is healthy
+    let good = b"GET /end HTTP/1.1\r\nhost: api.example\r\nconnection: close\r\n\r\n";
+    let count = wait_until("a request beats the head timeout", || {
+        Some(answers(&bench, good)).filter(|count| *count > 0)
     });
+    assert_eq!(count, 1);
 }
 
 /// Counts the upstream responses that one client receives.

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::support::{self, Cluster, Response, TIMEOUT, Upstream, port, quorumgate, request};
+use crate::support::{Cluster, Response, TIMEOUT, Upstream, port, quorumgate, request, until_decided};
 
 /// How long the mirror may be silent.
 const SILENT: Duration = Duration::from_secs(60);
@@ -84,7 +84,7 @@ impl Upstreams {
 }
 
 fn ask(cluster: &Cluster, node: usize, path: &str, headers: &[(&str, &str)]) -> Response {
-    request(cluster.nodes[node].http, "GET", path, headers, "").expect("the node runs")
+    until_decided(|| request(cluster.nodes[node].http, "GET", path, headers, "").expect("the node runs"))
 }
 
 /// A development token of `tenant` with more claims.
@@ -104,136 +104,127 @@ fn came_from(answer: &Response, upstream: &Upstream) -> bool {
 
 #[test]
 fn routes_match_on_the_claims_of_valid_tokens_only() {
-    support::retry_on_stall(|| {
-        let upstreams = Upstreams::start();
-        let cluster = Cluster::start(3, &upstreams.gateway());
-        for node in 0..3 {
-            // when a token has one of the values, alone or in a list, then its route matches and charges the
-            // request
-            for claims in [&["plan=gold"][..], &["plan=silver", "plan=platinum"]] {
-                let bearer = token(&cluster, "acme", claims);
-                let answer = ask(&cluster, node, "/shop/1", &[("authorization", &bearer)]);
-                assert!(came_from(&answer, &upstreams.gold), "{claims:?}");
-                assert!(answer.header("ratelimit").is_some());
-            }
-            // and all others fall through to the public route: another plan, a forged token, no token
-            let other = token(&cluster, "acme", &["plan=silver"]);
-            let forged = format!("{}x", token(&cluster, "acme", &["plan=gold"]));
-            for headers in [vec![("authorization", other.as_str())], vec![("authorization", &forged)], vec![]]
-            {
-                let answer = ask(&cluster, node, "/shop/1", &headers);
-                assert!(came_from(&answer, &cluster.upstream), "{headers:?}");
-            }
+    let upstreams = Upstreams::start();
+    let cluster = Cluster::start(3, &upstreams.gateway());
+    for node in 0..3 {
+        // when a token has one of the values, alone or in a list, then its route matches and charges the
+        // request
+        for claims in [&["plan=gold"][..], &["plan=silver", "plan=platinum"]] {
+            let bearer = token(&cluster, "acme", claims);
+            let answer = ask(&cluster, node, "/shop/1", &[("authorization", &bearer)]);
+            assert!(came_from(&answer, &upstreams.gold), "{claims:?}");
+            assert!(answer.header("ratelimit").is_some());
         }
-        // and without another route, an invalid token gets 401, and a valid one with other claims 404
-        let only = upstreams.gateway().replace("match: {path: /shop}", "match: {path: /other}");
-        let applied = cluster.apply(&only);
-        assert!(applied.status.success(), "{}", String::from_utf8_lossy(&applied.stderr));
-        let silver = token(&cluster, "acme", &["plan=silver"]);
-        let answer = ask(&cluster, 0, "/shop/1", &[]);
-        assert_eq!(
-            (answer.status, answer.json()["type"].as_str()),
-            (401, Some("urn:quorumgate:problem:no-token"))
-        );
-        assert_eq!(ask(&cluster, 0, "/shop/1", &[("authorization", "Bearer a.b.c")]).status, 401);
-        assert_eq!(ask(&cluster, 0, "/shop/1", &[("authorization", &silver)]).status, 404);
-    });
+        // and all others fall through to the public route: another plan, a forged token, no token
+        let other = token(&cluster, "acme", &["plan=silver"]);
+        let forged = format!("{}x", token(&cluster, "acme", &["plan=gold"]));
+        for headers in [vec![("authorization", other.as_str())], vec![("authorization", &forged)], vec![]] {
+            let answer = ask(&cluster, node, "/shop/1", &headers);
+            assert!(came_from(&answer, &cluster.upstream), "{headers:?}");
+        }
+    }
+    // and without another route, an invalid token gets 401, and a valid one with other claims 404
+    let only = upstreams.gateway().replace("match: {path: /shop}", "match: {path: /other}");
+    cluster.activate(&only);
+    let silver = token(&cluster, "acme", &["plan=silver"]);
+    let answer = ask(&cluster, 0, "/shop/1", &[]);
+    assert_eq!(
+        (answer.status, answer.json()["type"].as_str()),
+        (401, Some("urn:quorumgate:problem:no-token"))
+    );
+    assert_eq!(ask(&cluster, 0, "/shop/1", &[("authorization", "Bearer a.b.c")]).status, 401);
+    assert_eq!(ask(&cluster, 0, "/shop/1", &[("authorization", &silver)]).status, 404);
 }
 
 #[test]
 fn every_node_sends_a_partition_to_its_upstream() {
-    support::retry_on_stall(|| {
-        let upstreams = Upstreams::start();
-        let cluster = Cluster::start(3, &upstreams.gateway());
-        for node in 0..3 {
-            // when a claim selects the partition
-            for (claims, upstream) in [
-                (&["region=eu"][..], Some(&upstreams.eu)),
-                (&["region=uk"], Some(&upstreams.eu)),
-                (&["region=us"], Some(&upstreams.us)),
-                (&["region=asia"], None),
-                (&["region=eu", "region=us"], None),
-                (&[], None),
-            ] {
-                let bearer = token(&cluster, "acme", claims);
-                let answer = ask(&cluster, node, "/accounts/1", &[("authorization", &bearer)]);
-                match upstream {
-                    Some(upstream) => assert!(came_from(&answer, upstream), "{claims:?}"),
-                    // then an unknown partition is rejected and not charged
-                    None => {
-                        let problem = answer.json();
-                        assert_eq!(
-                            (answer.status, problem["type"].as_str()),
-                            (404, Some("urn:quorumgate:problem:no-partition"))
-                        );
-                        assert_eq!(answer.header("ratelimit"), None);
-                    }
+    let upstreams = Upstreams::start();
+    let cluster = Cluster::start(3, &upstreams.gateway());
+    for node in 0..3 {
+        // when a claim selects the partition
+        for (claims, upstream) in [
+            (&["region=eu"][..], Some(&upstreams.eu)),
+            (&["region=uk"], Some(&upstreams.eu)),
+            (&["region=us"], Some(&upstreams.us)),
+            (&["region=asia"], None),
+            (&["region=eu", "region=us"], None),
+            (&[], None),
+        ] {
+            let bearer = token(&cluster, "acme", claims);
+            let answer = ask(&cluster, node, "/accounts/1", &[("authorization", &bearer)]);
+            match upstream {
+                Some(upstream) => assert!(came_from(&answer, upstream), "{claims:?}"),
+                // then an unknown partition is rejected and not charged
+                None => {
+                    let problem = answer.json();
+                    assert_eq!(
+                        (answer.status, problem["type"].as_str()),
+                        (404, Some("urn:quorumgate:problem:no-partition"))
+                    );
+                    assert_eq!(answer.header("ratelimit"), None);
                 }
             }
-            // and with a header, unknown partitions go to the default
-            for (region, upstream) in [("eu", &upstreams.eu), ("us", &upstreams.us), ("asia", &upstreams.us)]
-            {
-                assert!(
-                    came_from(&ask(&cluster, node, "/catalogue", &[("x-region", region)]), upstream),
-                    "{region}"
-                );
-            }
         }
-    });
+        // and with a header, unknown partitions go to the default
+        for (region, upstream) in [("eu", &upstreams.eu), ("us", &upstreams.us), ("asia", &upstreams.us)] {
+            assert!(
+                came_from(&ask(&cluster, node, "/catalogue", &[("x-region", region)]), upstream),
+                "{region}"
+            );
+        }
+    }
 }
 
 #[test]
 fn a_mirror_gets_the_same_requests_and_neither_delays_nor_fails_them() {
-    support::retry_on_stall(|| {
-        let upstreams = Upstreams::start();
-        // given a mirror that does not respond during the test, and a quota that does not refill during it
-        let gateway = upstreams.gateway().replace("timeout: 2s", &format!("timeout: {}s", SILENT.as_secs()));
-        let cluster = Cluster::start(1, &gateway.replace("limit: 100/s", "limit: {rate: 1/h, burst: 100}"));
-        let bearer = token(&cluster, "acme", &[]);
-        let post = |body: &str| {
-            let headers = [("authorization", bearer.as_str()), ("quorumgate-mirrored", "0")];
+    let upstreams = Upstreams::start();
+    // given a mirror that does not respond during the test, and a quota that does not refill during it
+    let gateway = upstreams.gateway().replace("timeout: 2s", &format!("timeout: {}s", SILENT.as_secs()));
+    let cluster = Cluster::start(1, &gateway.replace("limit: 100/s", "limit: {rate: 1/h, burst: 100}"));
+    let bearer = token(&cluster, "acme", &[]);
+    let post = |body: &str| {
+        let headers = [("authorization", bearer.as_str()), ("quorumgate-mirrored", "0")];
+        until_decided(|| {
             request(cluster.nodes[0].http, "POST", "/search?q=1", &headers, body).expect("the node runs")
-        };
-        // when requests are sent, one of them with a body above the mirror's limit
-        let begin = Instant::now();
-        let answers = ["first end", &format!("{} end", "x".repeat(1024)), "second end"].map(post);
-        // then their own upstream responds, without waiting for the mirror
-        assert!(begin.elapsed() < SILENT, "{:?}", begin.elapsed());
-        for answer in &answers {
-            assert!(
-                came_from(answer, &cluster.upstream) && !answer.body.contains("quorumgate-mirrored"),
-                "{}",
-                answer.body
-            );
-        }
-        // and the copies are not charged
-        assert!(answers[2].header("ratelimit").is_some_and(|it| it.contains("r=97")), "{:?}", answers[2]);
-        // and the mirror has seen the others, marked, with their bodies
-        upstreams.shadow.answers.store(true, Ordering::SeqCst);
-        let metrics = |outcome: &str, count: usize| {
-            let line = format!(
-                "quorumgate_mirrored_requests_total{{route=\"search\",outcome=\"{outcome}\"}} {count}\n"
-            );
-            cluster.wait(0, "/metrics", &line, |answer| answer.body.contains(&line));
-        };
-        metrics("5xx", 2);
-        metrics("too-large", 1);
-        let until = Instant::now() + TIMEOUT;
-        while upstreams.shadow.seen().len() < 2 {
-            assert!(Instant::now() < until, "{:?}", upstreams.shadow.seen());
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        let mut seen = upstreams.shadow.seen();
-        seen.sort_by_key(|text| text.ends_with("second end"));
-        for (seen, body) in seen.iter().zip(["first end", "second end"]) {
-            assert!(
-                seen.starts_with("POST /search?q=1 HTTP/1.1\r\n")
-                    && seen.ends_with(&format!("\r\n\r\n{body}")),
-                "{seen}"
-            );
-            assert!(seen.contains("quorumgate-mirrored: 1\r\n"), "{seen}");
-        }
-    });
+        })
+    };
+    // when requests are sent, one of them with a body above the mirror's limit
+    let begin = Instant::now();
+    let answers = ["first end", &format!("{} end", "x".repeat(1024)), "second end"].map(post);
+    // then their own upstream responds, without waiting for the mirror
+    assert!(begin.elapsed() < SILENT, "{:?}", begin.elapsed());
+    for answer in &answers {
+        assert!(
+            came_from(answer, &cluster.upstream) && !answer.body.contains("quorumgate-mirrored"),
+            "{}",
+            answer.body
+        );
+    }
+    // and the copies are not charged
+    assert!(answers[2].header("ratelimit").is_some_and(|it| it.contains("r=97")), "{:?}", answers[2]);
+    // and the mirror has seen the others, marked, with their bodies
+    upstreams.shadow.answers.store(true, Ordering::SeqCst);
+    let metrics = |outcome: &str, count: usize| {
+        let line =
+            format!("quorumgate_mirrored_requests_total{{route=\"search\",outcome=\"{outcome}\"}} {count}\n");
+        cluster.wait(0, "/metrics", &line, |answer| answer.body.contains(&line));
+    };
+    metrics("5xx", 2);
+    metrics("too-large", 1);
+    let until = Instant::now() + TIMEOUT;
+    while upstreams.shadow.seen().len() < 2 {
+        assert!(Instant::now() < until, "{:?}", upstreams.shadow.seen());
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    let mut seen = upstreams.shadow.seen();
+    seen.sort_by_key(|text| text.ends_with("second end"));
+    for (seen, body) in seen.iter().zip(["first end", "second end"]) {
+        assert!(
+            seen.starts_with("POST /search?q=1 HTTP/1.1\r\n") && seen.ends_with(&format!("\r\n\r\n{body}")),
+            "{seen}"
+        );
+        assert!(seen.contains("quorumgate-mirrored: 1\r\n"), "{seen}");
+    }
 }
 
 #[test]

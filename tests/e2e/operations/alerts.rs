@@ -137,18 +137,16 @@ fn slo_alert_counts_the_requests_of_all_nodes() {
 
 #[test]
 fn quota_usage_alert_fires_before_the_tenant_is_rate_limited() {
-    support::retry_on_stall(|| {
-        // given a tenant with a burst of 100 and a rate of one per minute
-        let cluster = Cluster::start(3, &gateway_with_stock());
-        let token = cluster.token("acme", &[]);
-        // when it has sent 90 of them, to all nodes
-        cluster.spend(90, "/stock", &token);
-        // then every node reports the alert
-        for node in [0, 1, 2] {
-            cluster.wait(node, "/v1/overview", "names the tenant", |answer| {
-                let alerts = answer.json()["troubles"].as_array().cloned().unwrap_or_default();
-                alerts.iter().any(|it| it["key"] == "tenant/acme/stock")
-            });
-        }
-    });
+    // given a tenant with a burst of 100 and a rate of one per minute
+    let cluster = Cluster::start(3, &gateway_with_stock());
+    let token = cluster.token("acme", &[]);
+    // when it has sent 90 of them, to all nodes
+    cluster.spend(90, "/stock", &token);
+    // then every node reports the alert
+    for node in [0, 1, 2] {
+        cluster.wait(node, "/v1/overview", "names the tenant", |answer| {
+            let alerts = answer.json()["troubles"].as_array().cloned().unwrap_or_default();
+            alerts.iter().any(|it| it["key"] == "tenant/acme/stock")
+        });
+    }
 }

@@ -4,8 +4,12 @@ use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
-use crate::support::{self, Cluster, Defer, GATEWAY, assert_fails, ok, quorumgate};
+use crate::support::{
+    self, Cluster, Defer, GATEWAY, TIMEOUT, assert_fails, assert_none_failed, assert_timing, ok, quorumgate,
+    wait_until,
+};
 
 /// Prepaid credit has one period, so the test does not depend on the date.
 fn gateway() -> String {
@@ -45,7 +49,7 @@ fn a_backup_under_load_restores_the_configuration_and_the_usage() {
             load.join().expect("no panic")
         });
         // then no request fails, the file is private, and the backup is audited
-        assert_eq!(failed, Vec::<String>::new());
+        assert_none_failed(&failed);
         let mode = std::fs::metadata(folder.join("a.backup")).expect("it was written").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
         cluster
@@ -54,7 +58,9 @@ fn a_backup_under_load_restores_the_configuration_and_the_usage() {
         assert_fails(&cluster.cluster(follower, &["backup", "a.backup"]), "already exists");
         ok(&cluster.cluster(follower, &["backup", "a.backup", "--force"]));
         // and the calendar runs, and is not set back without a reason
-        assert!(ok(&cluster.cluster(follower, &["calendar"])).contains("clock      node-3"));
+        wait_until("node-3 reports its clock", || {
+            ok(&cluster.cluster(follower, &["calendar"])).contains("clock      node-3")
+        });
         assert_fails(&cluster.cluster(follower, &["calendar", "--set-back"]), "not ahead");
 
         // when the nodes are running or have data, then nothing is restored
@@ -98,7 +104,8 @@ fn a_streamed_restore_names_what_it_undoes_and_never_becomes_a_second_cluster() 
         let folder = cluster.folder.path().to_owned();
         ok(&cluster.run(&["key", "create", "leaked"]));
         ok(&cluster.run(&["key", "create", "kept"]));
-        let backup = cluster.cluster(0, &["backup", "-"]).stdout;
+        let backup = cluster.cluster(0, &["backup", "-"]);
+        ok(&backup);
         ok(&cluster.run(&["key", "delete", "leaked"]));
         ok(&cluster.run(&["revoke", "--tenant", "acme"]));
         let restore = |args: &[&str]| {
@@ -106,13 +113,17 @@ fn a_streamed_restore_names_what_it_undoes_and_never_becomes_a_second_cluster() 
             command.args(["cluster", "restore", "-"]).args(args).current_dir(&folder);
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
             let mut child = command.spawn().expect("the binary was built");
-            child.stdin.take().expect("a pipe").write_all(&backup).expect("it reads everything");
+            child.stdin.take().expect("a pipe").write_all(&backup.stdout).expect("it reads everything");
             child.wait_with_output().expect("it exits")
         };
         // when a peer still runs, then nothing is restored
         cluster.kill(0);
         std::fs::rename(folder.join("data/node-1"), folder.join("old")).expect("moved");
-        assert_fails(&restore(&["--config", "node-1.yaml", "--force"]), "node-2 is running as a member");
+        let start = Instant::now();
+        let forced = restore(&["--config", "node-1.yaml", "--force"]);
+        let is_late = start.elapsed() >= Duration::from_secs(1);
+        assert_timing!(!(forced.status.success() && is_late), "the query of node-2 timed out: {forced:?}");
+        assert_fails(&forced, "node-2 is running as a member");
         // when it is restored on every stopped node, then the operator learns what comes back
         cluster.kill(1);
         std::fs::remove_dir_all(folder.join("data/node-2")).expect("removed");
@@ -127,7 +138,9 @@ fn a_streamed_restore_names_what_it_undoes_and_never_becomes_a_second_cluster() 
         cluster.start_node(0);
         cluster.wait(0, "/v1/audit", "recorded", |response| response.body.contains("cluster restore"));
         cluster.start_node(1);
-        assert_eq!(cluster.wait_for_exit(1, |_| {}).code(), Some(2));
+        let exit = support::poll(TIMEOUT, || cluster.exit_status(1));
+        assert_timing!(exit.is_ok(), "node-1 did not respond to the query of node-2 in time");
+        assert_eq!(exit.expect("node-2 exits").code(), Some(2));
         assert!(cluster.log(1).contains("peer node-1 belongs to another cluster"));
     });
 }

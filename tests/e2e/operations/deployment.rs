@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::fs;
 use std::process::Command;
 
-use crate::support::{self, Cluster, Defer, GATEWAY, assert_fails, ok};
+use crate::support::{self, Cluster, Defer, GATEWAY, assert_fails, assert_timing, ok};
 
 fn restart(cluster: &mut Cluster, index: usize) {
     assert!(cluster.terminate(index).success());
@@ -43,10 +43,14 @@ fn a_secret_is_used_or_rotated_only_once_every_node_has_it() {
         )
         .expect("written");
         fs::write(folder.join("echo.key"), "key").expect("written");
-        let apply = ["apply", "next.yaml", "--require-secrets"];
-        assert_fails(&cluster.run(&apply), "node-3 cannot read the secret file echo.key");
+        let apply = || {
+            let output = cluster.run(&["apply", "next.yaml", "--require-secrets"]);
+            assert_timing!(!format!("{output:?}").contains("has not reported its secrets"), "{output:?}");
+            output
+        };
+        assert_fails(&apply(), "node-3 cannot read the secret file echo.key");
         copy_to_third("echo.key");
-        assert!(ok(&cluster.run(&apply)).contains("revision 2 is active"));
+        assert!(ok(&apply()).contains("revision 2 is active"));
 
         // when only a majority has a replaced secret, then the restart continues with the old one active
         fs::write(folder.join("dev.secret"), "n".repeat(32)).expect("written");

@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::support::service::{Behavior, Service};
-use crate::support::{self, TIMEOUT, Upstream, loopback, port, request};
+use crate::support::{TIMEOUT, Upstream, loopback, port, request, until_decided};
 
 /// Stops the process when it is dropped.
 struct Dev {
@@ -34,7 +34,7 @@ impl Dev {
     }
 
     fn status(&self, method: &str, path: &str, body: &str) -> u16 {
-        request(self.listen, method, path, &[], body).expect("it listens").status
+        until_decided(|| request(self.listen, method, path, &[], body).expect("it listens")).status
     }
 }
 
@@ -48,26 +48,21 @@ impl Drop for Dev {
 
 #[test]
 fn dev_limits_a_service_from_its_first_minute() {
-    support::retry_on_stall(|| {
-        // given a service, and one command
-        let upstream = Upstream::start();
-        let dev = Dev::start(upstream.address, &["--limit", "5/min"]);
-        // when six requests arrive, then five are served and the sixth gets Retry-After
-        assert_eq!([(); 6].map(|()| dev.status("GET", "/", "")), [200, 200, 200, 200, 200, 429]);
-    });
+    // given a service, and one command
+    let upstream = Upstream::start();
+    let dev = Dev::start(upstream.address, &["--limit", "5/h"]);
+    // when six requests arrive, then five are served and the sixth gets Retry-After
+    assert_eq!([(); 6].map(|()| dev.status("GET", "/", "")), [200, 200, 200, 200, 200, 429]);
 }
 
 #[test]
 fn dev_puts_a_budget_in_front_of_a_model_server() {
-    support::retry_on_stall(|| {
-        // given a server that reports 300 tokens per request, and a budget of 700
-        let usage = r#"{"usage":{"prompt_tokens":290,"completion_tokens":10}}"#;
-        let server = Service::start(move |_, _| Behavior::Respond("200 OK", usage.to_owned()));
-        let dev =
-            Dev::start(server.address, &["--budget", "700", "--period", "never", "--model", "org/smol:1b"]);
-        // when three requests arrive, then the third does not fit
-        let body = r#"{"model":"org/smol:1b","max_tokens":10}"#;
-        assert_eq!([(); 3].map(|()| dev.status("POST", "/v1/chat/completions", body)), [200, 200, 429]);
-        assert_eq!(server.requests(), 2);
-    });
+    // given a server that reports 300 tokens per request, and a budget of 700
+    let usage = r#"{"usage":{"prompt_tokens":290,"completion_tokens":10}}"#;
+    let server = Service::start(move |_, _| Behavior::Respond("200 OK", usage.to_owned()));
+    let dev = Dev::start(server.address, &["--budget", "700", "--period", "never", "--model", "org/smol:1b"]);
+    // when three requests arrive, then the third does not fit
+    let body = r#"{"model":"org/smol:1b","max_tokens":10}"#;
+    assert_eq!([(); 3].map(|()| dev.status("POST", "/v1/chat/completions", body)), [200, 200, 429]);
+    assert_eq!(server.requests(), 2);
 }

@@ -1,52 +1,51 @@
 //! Every node explains a rejected request and reports cluster-wide statistics. Cross-origin pages cannot read them.
 
-use crate::support::{self, Cluster, GATEWAY, request};
+use crate::support::{Cluster, GATEWAY, request, wait_until};
 
 #[test]
 fn every_node_explains_a_rate_limited_request() {
-    support::retry_on_stall(|| {
-        let mut cluster = Cluster::start(3, GATEWAY);
-        let stdout = |output: std::process::Output| String::from_utf8_lossy(&output.stdout).into_owned();
-        // given a tenant over its limit at one node
-        let token = cluster.token("acme", &["orders:read"]);
-        let refused =
-            (0..20).map(|_| cluster.get(0, "/orders", Some(&token))).find(|answer| answer.status == 429);
-        let refused = refused.expect("the limit is five per minute");
-        let id = refused.header("x-request-id").expect("every response has one").to_owned();
-        assert_eq!(refused.json()["request_id"], id);
-        // then the others explain it, with its tenant
-        for node in [1, 2] {
-            let record = cluster.admin(node, &format!("/v1/requests/{id}")).json();
-            let found = ["node", "tenant", "route", "reason"]
-                .map(|key| record[key].as_str().unwrap_or_default().to_owned());
-            assert_eq!(found, ["node-1", "acme", "orders", "over-quota"]);
-            assert_eq!(
-                (&record["limits"][0]["quota"], &record["limits"][0]["left"]),
-                (&"five-a-minute".into(), &0.into())
-            );
-        }
-        let explanation = stdout(cluster.run(&["explain", &id]));
-        assert!(
-            explanation.contains("quota five-a-minute: 5/min, 0 left")
-                && explanation.contains("quorumgate tenant set"),
-            "{explanation}"
+    let mut cluster = Cluster::start(3, GATEWAY);
+    let stdout = |output: std::process::Output| String::from_utf8_lossy(&output.stdout).into_owned();
+    // given a tenant over its limit at one node
+    let token = cluster.token("acme", &["orders:read"]);
+    let refused = (0..20).map(|_| cluster.decided(0, "/orders", &token)).find(|answer| answer.status == 429);
+    let refused = refused.expect("the limit is five per minute");
+    let id = refused.header("x-request-id").expect("every response has one").to_owned();
+    assert_eq!(refused.json()["request_id"], id);
+    // then the others explain it, with its tenant
+    for node in [1, 2] {
+        let record =
+            cluster.wait(node, &format!("/v1/requests/{id}"), "explaining", |it| it.status == 200).json();
+        let found = ["node", "tenant", "route", "reason"]
+            .map(|key| record[key].as_str().unwrap_or_default().to_owned());
+        assert_eq!(found, ["node-1", "acme", "orders", "over-quota"]);
+        assert_eq!(
+            (&record["limits"][0]["quota"], &record["limits"][0]["left"]),
+            (&"five-a-minute".into(), &0.into())
         );
-        assert!(stdout(cluster.run(&["top"])).contains("acme"));
-        assert!(stdout(cluster.run(&["latency"])).contains("orders"));
-        let list = cluster.admin(2, "/v1/requests?tenant=acme&reason=over-quota").json();
-        assert!(
-            list["requests"].as_array().is_some_and(|all| all.iter().any(|it| it["id"] == id.as_str())),
-            "{list}"
-        );
-        // and for an unknown ID, the error lists what each node holds
-        let unknown = cluster.run(&["explain", &"0".repeat(32)]);
-        assert!(String::from_utf8_lossy(&unknown.stderr).contains("node-3 has 0 records"), "{unknown:?}");
-        // and a dead node does not block the overview
-        cluster.kill(2);
-        let all = cluster.admin(0, "/v1/overview").json();
-        let state = |node: usize| all["nodes"][node]["status"].as_str().unwrap_or_default().to_owned();
-        assert_eq!((state(1).as_str(), state(2).as_str()), ("ready", "silent"), "{all}");
+    }
+    let explanation = stdout(cluster.run(&["explain", &id]));
+    assert!(
+        explanation.contains("quota five-a-minute: 5/min, 0 left")
+            && explanation.contains("quorumgate tenant set"),
+        "{explanation}"
+    );
+    assert!(stdout(cluster.run(&["top"])).contains("acme"));
+    assert!(stdout(cluster.run(&["latency"])).contains("orders"));
+    cluster.wait(2, "/v1/requests?tenant=acme&reason=over-quota", "listing the request", |list| {
+        list.json()["requests"].as_array().is_some_and(|all| all.iter().any(|it| it["id"] == id.as_str()))
     });
+    // and for an unknown ID, the error lists what each node holds
+    wait_until("node-3 reports its records", || {
+        let unknown = cluster.run(&["explain", &"0".repeat(32)]);
+        String::from_utf8_lossy(&unknown.stderr).contains("node-3 has 0 records").then_some(()).ok_or(unknown)
+    });
+    // and a dead node does not block the overview
+    cluster.kill(2);
+    let all = cluster
+        .wait(0, "/v1/overview", "seeing node-2", |all| all.json()["nodes"][1]["status"] == "ready")
+        .json();
+    assert_eq!(all["nodes"][2]["status"], "silent", "{all}");
 }
 
 #[test]

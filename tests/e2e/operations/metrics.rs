@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::support::{self, Cluster, GATEWAY};
+use crate::support::{self, Cluster, GATEWAY, assert_timing};
 
 fn has_line(text: &str, line: &str) -> bool {
     text.lines().any(|found| found == line)
@@ -113,9 +113,13 @@ routes:
     });
     let before = read("waits_total", "ample");
 
-    assert_eq!(cluster.get(0, "/both", None).status, 200);
-
-    assert_eq!(read("waits_total", "ample"), before);
+    let response = cluster.get(0, "/both", None);
+    assert_timing!(response.status != 503, "{response:?}");
+    assert_eq!(response.status, 200);
+    assert_timing!(
+        read("waits_total", "ample") == before,
+        "the request waited for `ample`, whose lease may have expired"
+    );
     assert_eq!([read("waits_total", "scarce"), read("wait_seconds_count", "scarce")], [1.0, 1.0]);
     assert!(read("wait_seconds_sum", "scarce") > 0.0);
 }

@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use crate::support::{self, Cluster, GATEWAY, TIMEOUT, request};
+use crate::support::{self, Cluster, GATEWAY, TIMEOUT, assert_timing, request, wait_until};
 
 fn arm(cluster: &Cluster, index: usize, part: &str, times: u32) {
     let path = format!("/v1/test/panic/{part}/{times}");
-    let armed = request(cluster.nodes[index].admin, "POST", &path, &[], "").expect("the node runs");
-    assert_eq!(armed.status, 200, "{}", armed.body);
+    // A fatal panic can stop the node before it responds. Every caller waits for the panic.
+    if let Ok(armed) = request(cluster.nodes[index].admin, "POST", &path, &[], "") {
+        assert_eq!(armed.status, 200, "{}", armed.body);
+    }
 }
 
 /// Exercises every component: client requests, a peer connection and an admin request.
@@ -36,18 +38,23 @@ fn panic_in(cluster: &mut Cluster, index: usize, part: &str, times: usize, token
     let before = count(cluster);
     arm(cluster, index, part, u32::try_from(times).expect("few"));
     let mut seen = BTreeMap::new();
-    let until = Instant::now() + TIMEOUT;
-    while count(cluster) < before + times {
-        if let Some(status) = cluster.exit_status(index) {
-            println!("{part:<14} x{times}: clients saw {seen:?}, exit code {:?}", status.code());
-            return status.code();
+    let outcome = support::poll(TIMEOUT, || {
+        if count(cluster) >= before + times {
+            return Some(None);
         }
-        assert!(Instant::now() < until, "{part} did not panic\n{}", cluster.log(index));
+        if let Some(status) = cluster.exit_status(index) {
+            return Some(Some(status));
+        }
         traffic(cluster, index, token, &mut seen);
-    }
-    assert!(cluster.log(index).contains(&message), "{message}");
-    println!("{part:<14} x{times}: clients saw {seen:?}");
-    None
+        None
+    });
+    println!("{part:<14} x{times}: clients saw {seen:?}, exit status {outcome:?}");
+
+    // Some components run only on the leader.
+    assert_timing!(outcome.is_ok() || cluster.leader() == index, "{part} did not panic on a follower");
+    let exit = outcome.unwrap_or_else(|_| panic!("{part} did not panic"));
+    wait_until(&message, || cluster.log(index).contains(&message));
+    exit.and_then(|status| status.code())
 }
 
 #[test]

@@ -31,9 +31,7 @@ fn one_in_thirty_seconds_admits_exactly_one_over_two_nodes() {
 /// `refilled` more.
 fn exactly(expected: usize, asked: usize, counts: &BTreeMap<u16, usize>, refilled: usize) {
     let admitted = counts.get(&200).copied().unwrap_or(0);
-    support::assert_invariant(admitted <= expected + refilled, || {
-        format!("{counts:?}, and {refilled} came meanwhile")
-    });
-    let right = |more| *counts == BTreeMap::from([(200, expected + more), (429, asked - expected - more)]);
-    assert!((0..=refilled).any(right), "{counts:?}, and {refilled} came meanwhile");
+    assert!(counts.keys().all(|status| [200, 429].contains(status)), "{counts:?}");
+    support::assert_admitted(admitted, expected..=expected + refilled);
+    assert_eq!(*counts, BTreeMap::from([(200, admitted), (429, asked - admitted)]));
 }

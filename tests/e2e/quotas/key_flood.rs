@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use auth::jwt::mint::{Grant, mint};
 use socket2::{Domain, Socket, Type};
 
-use crate::support::{self, Cluster, Defer, TIMEOUT};
+use crate::support::{self, Cluster, Defer, TIMEOUT, assert_timing};
 
 const DOCUMENT: &str = "
 upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"], response_timeout: 5s}}
@@ -128,9 +128,9 @@ fn a_flood_of_new_keys_harms_no_tenant_and_leaves_no_state() {
         let good = |statuses: &[u16]| statuses.iter().filter(|status| **status == 200).count();
         println!("admitted {} of the flood, {} of {} of the tenant", good(&flooded), good(&seen), seen.len());
         assert!(flooded.len() > 100 && most.0 > 10, "this was no flood");
-        assert!(!seen.contains(&429), "{seen:?}");
+        assert!(seen.iter().all(|status| [200, 503, 504].contains(status)), "{seen:?}");
         // A stall of this machine may leave one undecided.
-        assert!(good(&seen) * 100 >= seen.len() * 98, "{seen:?}");
+        assert_timing!(good(&seen) * 100 >= seen.len() * 98, "{seen:?}");
         // and afterwards the lease cells are dropped, and a few ordinary requests clean up the ledger
         let until = Instant::now() + TIMEOUT;
         loop {

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::support::service::{Behavior, Service};
-use crate::support::{self, Cluster, assert_fails, ok};
+use crate::support::{self, Cluster, assert_fails, ok, until_decided};
 
 const COMPLETION: &str = r#"{"choices":[],"usage":{"prompt_tokens":900,"completion_tokens":100,"prompt_tokens_details":{"cached_tokens":900}}}"#;
 
@@ -33,32 +33,30 @@ fn run(cluster: &Cluster, command: &str) -> String {
 fn call(cluster: &Cluster, key: &str, route: &str, model: &str, prompt_bytes: usize) -> u16 {
     let body = json!({"model": model, "messages": [{"role": "user", "content": "a".repeat(prompt_bytes)}]});
     let path = format!("/{route}/chat/completions");
-    let response =
-        support::request(cluster.nodes[0].http, "POST", &path, &[("x-api-key", key)], &body.to_string());
-    response.expect("the node runs").status
+    let send =
+        || support::request(cluster.nodes[0].http, "POST", &path, &[("x-api-key", key)], &body.to_string());
+    until_decided(|| send().expect("the node runs")).status
 }
 
 #[test]
 fn budgets_apply_to_single_keys_and_models() {
-    support::retry_on_stall(|| {
-        let provider = Service::start(|_, request| match request.contains(r#""busy""#) {
-            true => Behavior::Respond("503 Service Unavailable", "{}".to_owned()),
-            false => Behavior::Respond("200 OK", COMPLETION.to_owned()),
-        });
-        let cluster = Cluster::start_with(1, support::GATEWAY, "");
-        let gateway = GATEWAY
-            .replace("@PROVIDER@", &provider.address.to_string())
-            .replace("@LLM@", "upstream: provider, access: {api_keys: true}, meter: {api: openai-chat}");
-        ok(&cluster.apply(&gateway));
-        a_key_has_its_own_limits_and_models(&cluster);
-        wrong_settings_are_rejected(&cluster);
-        let key = run(&cluster, "key create other --tenant acme");
-        a_fallback_and_a_pattern_count_under_the_model_that_serves(&cluster, &key);
-        a_prompt_that_fits_a_rate_limit_passes(&cluster, &key);
-
-        let applied = cluster.apply(&gateway.replace("key-rate", "renamed"));
-        assert!(format!("{applied:?}").contains("For 1 API key (ci)"), "{applied:?}");
+    let provider = Service::start(|_, request| match request.contains(r#""busy""#) {
+        true => Behavior::Respond("503 Service Unavailable", "{}".to_owned()),
+        false => Behavior::Respond("200 OK", COMPLETION.to_owned()),
     });
+    let cluster = Cluster::start_with(1, support::GATEWAY, "");
+    let gateway = GATEWAY
+        .replace("@PROVIDER@", &provider.address.to_string())
+        .replace("@LLM@", "upstream: provider, access: {api_keys: true}, meter: {api: openai-chat}");
+    ok(&cluster.apply(&gateway));
+    a_key_has_its_own_limits_and_models(&cluster);
+    wrong_settings_are_rejected(&cluster);
+    let key = run(&cluster, "key create other --tenant acme");
+    a_fallback_and_a_pattern_count_under_the_model_that_serves(&cluster, &key);
+    a_prompt_that_fits_a_rate_limit_passes(&cluster, &key);
+
+    let applied = cluster.apply(&gateway.replace("key-rate", "renamed"));
+    assert!(format!("{applied:?}").contains("For 1 API key (ci)"), "{applied:?}");
 }
 
 fn a_key_has_its_own_limits_and_models(cluster: &Cluster) {

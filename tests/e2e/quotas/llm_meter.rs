@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use serde_json::{Value, json};
 
 use crate::support::service::{Behavior, Service};
-use crate::support::{self, Cluster, Response, assert_fails, ok};
+use crate::support::{self, Cluster, Response, assert_fails, ok, until_decided};
 
 const PROVIDER_KEY: &str = "provider-key-one";
 const ROTATED_KEY: &str = "provider-key-two";
@@ -90,7 +90,9 @@ impl Setup {
     }
 
     fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Response {
-        support::request(self.cluster.nodes[0].http, method, path, headers, body).expect("the node runs")
+        until_decided(|| {
+            support::request(self.cluster.nodes[0].http, method, path, headers, body).expect("the node runs")
+        })
     }
 
     fn call(&self, method: &str, path: &str, body: &str) -> Response {
@@ -115,23 +117,21 @@ impl Setup {
 
 #[test]
 fn a_metered_route_bills_the_reported_usage_and_hides_the_providers_key() {
-    support::retry_on_stall(|| {
-        let setup = Setup::start();
-        invalid_requests_never_reach_the_provider(&setup);
-        a_completion_is_billed_and_reported(&setup);
-        geminis_key_locations_are_accepted_and_replaced(&setup);
-        the_credential_follows_its_file(&setup);
+    let setup = Setup::start();
+    invalid_requests_never_reach_the_provider(&setup);
+    a_completion_is_billed_and_reported(&setup);
+    geminis_key_locations_are_accepted_and_replaced(&setup);
+    the_credential_follows_its_file(&setup);
 
-        // The provider's keys are nowhere else.
-        let Setup { cluster, copies, collector, .. } = &setup;
-        setup.wait_until("mirrored", || !copies.all().is_empty());
-        let mut outputs = vec![setup.access_log(), cluster.log(0), ok(&cluster.run(&["show"]))];
-        outputs.extend(["/metrics", "/v1/requests"].map(|path| cluster.admin(0, path).body));
-        outputs.extend(copies.all().into_iter().chain(collector.all()));
-        for output in outputs {
-            assert!(!output.contains("provider-key"), "{output}");
-        }
-    });
+    // The provider's keys are nowhere else.
+    let Setup { cluster, copies, collector, .. } = &setup;
+    setup.wait_until("mirrored", || !copies.all().is_empty());
+    let mut outputs = vec![setup.access_log(), cluster.log(0), ok(&cluster.run(&["show"]))];
+    outputs.extend(["/metrics", "/v1/requests"].map(|path| cluster.admin(0, path).body));
+    outputs.extend(copies.all().into_iter().chain(collector.all()));
+    for output in outputs {
+        assert!(!output.contains("provider-key"), "{output}");
+    }
 }
 
 fn invalid_requests_never_reach_the_provider(setup: &Setup) {

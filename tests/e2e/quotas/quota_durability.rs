@@ -2,7 +2,7 @@
 //!
 //! `at_most: 10 in any 1h` is a bucket of 5 that gains 5 in an hour, so within these minutes it admits 5 and not one more.
 
-use crate::support::{self, Cluster, GATEWAY, Response};
+use crate::support::{self, Cluster, GATEWAY, Response, assert_none_failed};
 
 #[test]
 fn a_spent_quota_stays_spent_over_kills_of_every_node() {
@@ -42,11 +42,7 @@ fn nine_more_admit_at_most_one(cluster: &Cluster, token: &str) {
     let after: Vec<Response> = (0..9).map(|number| cluster.get(number % 3, "/hourly", Some(token))).collect();
     let statuses: Vec<u16> = after.iter().map(|answer| answer.status).collect();
     let admitted = statuses.iter().filter(|status| **status == 200).count();
-    support::assert_invariant(admitted <= 1, || {
-        format!("admitted {admitted} of the one token left: {statuses:?}")
-    });
-    let undecided = after.iter().position(|answer| ![200, 429].contains(&answer.status));
-    if let Some(number) = undecided {
-        panic!("{statuses:?}\n{:?}\n{}", after[number], cluster.log(number % 3));
-    }
+    assert!(admitted <= 1, "admitted {admitted} of the one token left: {statuses:?}");
+    let failed = after.iter().filter(|answer| ![200, 429].contains(&answer.status));
+    assert_none_failed(&Vec::from_iter(failed.map(|answer| format!("{answer:?}"))));
 }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, GATEWAY, assert_fails, ok, request};
+use crate::support::{Cluster, GATEWAY, assert_fails, assert_timing, ok, request};
 
 #[test]
 fn a_tenants_limit_is_changed_without_a_new_configuration() {
@@ -70,8 +70,9 @@ fn a_tenants_limit_is_changed_without_a_new_configuration() {
     assert_eq!(limits(&cluster, 2, "acme"), "{\"burst\":2,\"rate\":\"1/min\"}");
 }
 
-/// Sends each body to another node at the same time, and returns the sorted statuses.
-fn patch_together(cluster: &Cluster, path: &str, bodies: &[Value]) -> Vec<u16> {
+/// Sends each body to another node at the same time, and compares the sorted statuses.
+#[track_caller]
+fn assert_concurrent_patches(cluster: &Cluster, path: &str, bodies: &[Value], expected: [u16; 3]) {
     let mut statuses: Vec<u16> = std::thread::scope(|scope| {
         let send = |(admin, body): (_, &Value)| {
             let body = body.to_string();
@@ -81,7 +82,11 @@ fn patch_together(cluster: &Cluster, path: &str, bodies: &[Value]) -> Vec<u16> {
         threads.into_iter().map(|thread| thread.join().expect("no panic")).collect()
     });
     statuses.sort_unstable();
-    statuses
+
+    let accepted = |statuses: &[u16]| statuses.iter().filter(|status| **status == 200).count();
+    assert!(accepted(&statuses) <= accepted(&expected), "{statuses:?}, expected {expected:?}");
+    assert_timing!(!statuses.contains(&503) && !statuses.contains(&504), "no leader: {statuses:?}");
+    assert_eq!(statuses, expected);
 }
 
 #[test]
@@ -98,7 +103,7 @@ fn simultaneous_updates_through_different_nodes_are_merged_or_rejected_but_never
                 json!({"limits": {"q": 5}}),
                 json!({"billing_anchor": "2026-01-31"}),
             ];
-            assert_eq!(patch_together(&cluster, path, &set), [200; 3]);
+            assert_concurrent_patches(&cluster, path, &set, [200; 3]);
             assert_eq!(
                 read()["record"],
                 json!({"plan": "gold", "limits": {"q": "5"}, "billing_anchor": "2026-01-31"})
@@ -106,15 +111,15 @@ fn simultaneous_updates_through_different_nodes_are_merged_or_rejected_but_never
             // and of three updates of the same version, one succeeds
             let conditional = format!("{path}?expected={}", read()["version"].as_str().expect("a version"));
             let raises = [6, 6, 7].map(|limit| json!({"limits": {"q": limit}}));
-            assert_eq!(patch_together(&cluster, &conditional, &raises), [200, 409, 409]);
+            assert_concurrent_patches(&cluster, &conditional, &raises, [200, 409, 409]);
             // and null removes a setting
             let remove =
                 [json!({"plan": null}), json!({"limits": {"q": null}}), json!({"billing_anchor": null})];
-            assert_eq!(patch_together(&cluster, path, &remove), [200; 3]);
+            assert_concurrent_patches(&cluster, path, &remove, [200; 3]);
             assert_eq!(read()["record"], json!({}));
         }
         let invalid = [json!({}), json!({"pln": "gold"}), json!({"limits": {"typo": null}})];
-        assert_eq!(patch_together(&cluster, path, &invalid), [422; 3]);
+        assert_concurrent_patches(&cluster, path, &invalid, [422; 3]);
 
         let shown = ok(&cluster.run(&["tenant", "show", "acme"]));
         let (_, version) = shown.split_once("version ").expect("a version");

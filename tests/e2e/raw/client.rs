@@ -65,7 +65,7 @@ impl Client {
     pub fn rest(&mut self) -> Option<Vec<u8>> {
         let mut piece = [0; 4096];
         loop {
-            match self.stream.read(&mut piece) {
+            match read_uninterrupted(&self.stream, &mut piece) {
                 Ok(0) => return Some(std::mem::take(&mut self.got)),
                 Ok(read) => self.got.extend_from_slice(&piece[..read]),
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
@@ -79,8 +79,18 @@ impl Client {
     /// Returns whether more bytes arrived.
     fn read(&mut self) -> bool {
         let mut piece = [0; 4096];
-        let read = self.stream.read(&mut piece).unwrap_or(0);
+        let read = read_uninterrupted(&self.stream, &mut piece).unwrap_or(0);
         self.got.extend_from_slice(&piece[..read]);
         read > 0
+    }
+}
+
+/// A read with a timeout is interrupted when the process is paused and resumed.
+pub fn read_uninterrupted(mut stream: &TcpStream, buffer: &mut [u8]) -> std::io::Result<usize> {
+    loop {
+        match stream.read(buffer) {
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            result => return result,
+        }
     }
 }

@@ -1,10 +1,11 @@
 //! An HTTP/2 client that sends raw frames and records what it receives.
 
 use std::collections::BTreeMap;
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
+use super::client::read_uninterrupted;
 use super::frames::{self, Frame, Kind, PREFACE};
 use super::sequence::{Event, Expected, plain};
 
@@ -158,7 +159,7 @@ impl Http2Client {
     /// Returns whether bytes arrived.
     fn read(&mut self) -> bool {
         let mut piece = [0; 16 << 10];
-        match self.stream.read(&mut piece) {
+        match read_uninterrupted(&self.stream, &mut piece) {
             Ok(0) => self.heard.closed = true,
             Ok(read) => {
                 self.got.extend_from_slice(&piece[..read]);

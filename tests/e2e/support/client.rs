@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use super::TIMEOUT;
+use super::{TIMEOUT, wait_until};
 
 /// A listener with a full backlog accepts only the third SYN, after three seconds, or the fourth.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -28,6 +28,33 @@ impl Response {
     pub fn json(&self) -> serde_json::Value {
         serde_json::from_str(&self.body).unwrap_or_else(|error| panic!("{error} in {:?}", self.body))
     }
+}
+
+/// A parsed or raw response.
+pub trait MayBeUndecided: std::fmt::Debug {
+    /// Whether the node rejected the request because the leader's quota decision or view lease was late.
+    fn is_undecided(&self) -> bool;
+}
+
+impl MayBeUndecided for String {
+    fn is_undecided(&self) -> bool {
+        self.contains("problem:quota-undecided") || self.contains("problem:stale-view")
+    }
+}
+
+impl MayBeUndecided for Response {
+    fn is_undecided(&self) -> bool {
+        self.status == 503 && self.body.is_undecided()
+    }
+}
+
+/// Repeats a request until the node decides on it. An undecided request consumes no quota.
+#[track_caller]
+pub fn until_decided<R: MayBeUndecided>(mut send: impl FnMut() -> R) -> R {
+    wait_until("the request is decided", || {
+        let response = send();
+        if response.is_undecided() { Err(response) } else { Ok(response) }
+    })
 }
 
 /// Sends one request on a new connection.

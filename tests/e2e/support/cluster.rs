@@ -8,7 +8,10 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
-use super::{Response, TIMEOUT, Upstream, loopback, ok, port, quorumgate, request};
+use super::{
+    Response, TIMEOUT, Upstream, assert_timing, has_timed_out, loopback, ok, poll, port, quorumgate, request,
+    until_decided, wait_until,
+};
 
 /// An environment variable that has a different value in each node's process.
 pub const OWN_SECRET: &str = "QUORUMGATE_OWN_SECRET";
@@ -107,9 +110,14 @@ impl Cluster {
         for index in 0..count {
             cluster.wait(index, "/livez", "live", |response| response.status == 200);
         }
-        let admin = cluster.nodes[0].admin.to_string();
-        let initialized = quorumgate(cluster.folder.path(), &["cluster", "init", "--admin", &admin]);
-        assert!(initialized.status.success(), "{}", String::from_utf8_lossy(&initialized.stderr));
+        // A stalled peer makes the command fail before it creates anything.
+        let initialized = wait_until("every peer responds to `cluster init`", || {
+            let output = cluster.cluster(0, &["init"]);
+            let is_peer_late =
+                String::from_utf8_lossy(&output.stderr).contains("cannot determine whether peer");
+            if is_peer_late && !output.status.success() { Err(output) } else { Ok(output) }
+        });
+        ok(&initialized);
         for index in 0..count {
             cluster.wait(index, "/v1/status", "one of all the voters", |response| {
                 let status: serde_json::Value = serde_json::from_str(&response.body).unwrap_or_default();
@@ -117,8 +125,7 @@ impl Cluster {
                 members.len() == count && members.iter().all(|member| member["voter"] == true)
             });
         }
-        let applied = cluster.apply(gateway);
-        assert!(applied.status.success(), "{}", String::from_utf8_lossy(&applied.stderr));
+        cluster.activate(gateway);
         cluster.wait_until_ready();
         cluster
     }
@@ -270,6 +277,22 @@ impl Cluster {
         quorumgate(self.folder.path(), &["apply", "--admin", &running.admin.to_string(), "gateway.yaml"])
     }
 
+    /// Applies `gateway`, even across an election, and waits until every node serves it. All nodes must run.
+    pub fn activate(&self, gateway: &str) {
+        let serving = |index: usize| self.status(index)["serving_revision"].as_u64().unwrap_or(0);
+        let before = serving(0);
+        wait_until("the configuration is active", || {
+            // A change that timed out may still have been committed.
+            if serving(0) > before {
+                return (0..self.nodes.len()).all(|index| serving(index) > before);
+            }
+
+            let applied = self.apply(gateway);
+            assert!(applied.status.success() || has_timed_out(&applied), "{applied:?}");
+            applied.status.success()
+        });
+    }
+
     /// Edits the configuration of a stopped node.
     pub fn edit_file(&self, index: usize, edit: impl FnOnce(String) -> String) {
         let file = &self.nodes[index].file;
@@ -308,22 +331,10 @@ impl Cluster {
     /// Sends `count` concurrent requests, round-robin over all nodes, and counts the statuses. A request
     /// whose quota is undecided is retried.
     pub fn burst(&self, count: usize, path: &str, token: &str) -> std::collections::BTreeMap<u16, usize> {
-        let bearer = format!("Bearer {token}");
         let statuses: Vec<u16> = std::thread::scope(|scope| {
             let threads: Vec<_> = (0..count)
                 .map(|number| {
-                    let to = self.nodes[number % self.nodes.len()].http;
-                    let bearer = bearer.as_str();
-                    scope.spawn(move || {
-                        let until = Instant::now() + TIMEOUT;
-                        loop {
-                            let headers = [("authorization", bearer)];
-                            let response = request(to, "GET", path, &headers, "").expect("the node runs");
-                            if !response.body.contains("quota-undecided") || Instant::now() > until {
-                                return response.status;
-                            }
-                        }
-                    })
+                    scope.spawn(move || self.decided(number % self.nodes.len(), path, token).status)
                 })
                 .collect();
             threads.into_iter().map(|thread| thread.join().expect("no panic")).collect()
@@ -352,16 +363,9 @@ impl Cluster {
         (count, failed)
     }
 
-    /// Retries a request until its quota is decided. An undecided request consumes no quota.
+    /// Sends a GET request with [`until_decided`].
     pub fn decided(&self, index: usize, path: &str, token: &str) -> Response {
-        let until = Instant::now() + TIMEOUT;
-        loop {
-            let response = self.get(index, path, Some(token));
-            if !response.body.contains("quota-undecided") {
-                return response;
-            }
-            assert!(Instant::now() < until, "undecided: {response:?}\n{}", self.log(index));
-        }
+        until_decided(|| self.get(index, path, Some(token)))
     }
 
     /// Consumes `count` tokens, round-robin over all nodes.
@@ -397,6 +401,21 @@ impl Cluster {
         request(self.nodes[index].admin, "GET", "/v1/status", &[], "").expect("the node runs").json()
     }
 
+    pub fn term(&self, index: usize) -> u64 {
+        self.status(index)["term"].as_u64().expect("a term")
+    }
+
+    pub fn terms(&self) -> Vec<u64> {
+        (0..self.nodes.len()).map(|index| self.term(index)).collect()
+    }
+
+    /// Marks it as timing if the terms differ from `before`.
+    #[track_caller]
+    pub fn assert_no_election(&self, before: &[u64]) {
+        let terms = self.terms();
+        assert_timing!(terms == before, "an election changed the terms from {before:?} to {terms:?}");
+    }
+
     /// Waits until every running node is ready and sees a leader.
     pub fn wait_until_ready(&self) {
         for index in 0..self.nodes.len() {
@@ -410,18 +429,27 @@ impl Cluster {
         }
     }
 
-    pub fn wait(&self, index: usize, path: &str, what: &str, holds: impl Fn(&Response) -> bool) {
-        let until = Instant::now() + TIMEOUT;
-        let mut last = String::new();
-        while Instant::now() < until {
-            match request(self.nodes[index].admin, "GET", path, &[], "") {
-                Ok(response) if holds(&response) => return,
-                Ok(response) => last = response.body,
-                Err(error) => last = error.to_string(),
-            }
-            std::thread::sleep(Duration::from_millis(50));
+    /// Waits until the admin API's response at `path` satisfies `holds`, and returns that response.
+    #[track_caller]
+    pub fn wait(&self, index: usize, path: &str, what: &str, holds: impl Fn(&Response) -> bool) -> Response {
+        match self.try_wait(index, path, holds) {
+            Ok(response) => response,
+            Err(last) => panic!("{} was not {what} in time; last: {last}", self.nodes[index].name),
         }
-        panic!("{} was not {what} in time; last: {last}\n{}", self.nodes[index].name, self.log(index));
+    }
+
+    /// Like [`Cluster::wait`], for a caller that handles the timeout.
+    pub fn try_wait(
+        &self,
+        index: usize,
+        path: &str,
+        holds: impl Fn(&Response) -> bool,
+    ) -> Result<Response, String> {
+        poll(TIMEOUT, || match request(self.nodes[index].admin, "GET", path, &[], "") {
+            Ok(response) if holds(&response) => Ok(response),
+            Ok(response) => Err(response.body),
+            Err(error) => Err(error.to_string()),
+        })
     }
 
     pub fn leader(&self) -> usize {
@@ -449,6 +477,12 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            for (index, node) in self.nodes.iter().enumerate() {
+                println!("--- log of {}\n{}", node.name, self.log(index));
+            }
+        }
+
         for node in &mut self.nodes {
             if let Some(mut child) = node.child.take() {
                 // It may have exited already.

@@ -1,10 +1,12 @@
 //! Repeats a test that a stall of the machine has invalidated.
 
 use std::io::Write;
+use std::ops::RangeInclusive;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use super::Defer;
+use super::{Defer, MayBeUndecided};
 
 /// A delay of a thread, a CPU or a disk write that counts as a stall. A quota request may time out after 250
 /// ms, and a leader that is silent for 350 ms may be replaced. On a busy machine, a node needs several time
@@ -12,48 +14,72 @@ use super::Defer;
 const STALL_THRESHOLD: Duration = Duration::from_millis(100);
 const ATTEMPTS: usize = 3;
 
-/// Runs a test that asserts the absence of elections, undecided requests or late responses. A stalled machine
-/// legitimately causes all of these, so an attempt that fails during a stall is retried. A failure without a
-/// stall is final, and so is a violation of [`assert_invariant`].
+/// Starts the panic message of a failure that a stall can cause.
+pub const TIMING_MARK: &str = "timing: ";
+
+/// Like `assert!`, for a condition that a stall can break, such as the absence of an election.
+///
+/// Never use it for an upper bound on admissions. It ends the attempt, so check such bounds first.
+macro_rules! assert_timing {
+    ($holds:expr, $($message:tt)+) => {
+        assert!($holds, "{}{}", $crate::support::TIMING_MARK, format_args!($($message)+))
+    };
+}
+pub(crate) use assert_timing;
+
+/// Too many admissions are a final failure. Too few are marked as timing, because the tokens of a lease that
+/// expires during a stall count as spent.
+#[track_caller]
+pub fn assert_admitted(admitted: usize, expected: RangeInclusive<usize>) {
+    assert!(admitted <= *expected.end(), "{admitted} requests were admitted, expected {expected:?}");
+    assert_timing!(
+        admitted >= *expected.start(),
+        "only {admitted} requests were admitted, expected {expected:?}"
+    );
+}
+
+/// `failures` has the response body or the error of each failed request. They are marked as timing only if
+/// all of them are undecided requests.
+#[track_caller]
+pub fn assert_none_failed(failures: &[String]) {
+    let count = failures.len();
+    let wrong: Vec<_> = failures.iter().filter(|failure| !failure.is_undecided()).take(5).collect();
+    assert!(wrong.is_empty(), "{count} requests failed, including {wrong:#?}");
+    assert_timing!(count == 0, "{count} requests were undecided, including {}", failures[0]);
+}
+
+/// Runs a test, and repeats it if it failed an [`assert_timing`] while the machine stalled. Every other
+/// failure is final.
 pub fn retry_on_stall(attempt: impl Fn()) {
+    retry(|| run_monitored(&attempt), wait_until_stable);
+}
+
+/// `attempt` returns its outcome and the longest stall during it.
+fn retry(attempt: impl Fn() -> (std::thread::Result<()>, Duration), before_retry: impl Fn()) {
     for number in 1..=ATTEMPTS {
-        let stop = AtomicBool::new(false);
-        let (result, stall) = std::thread::scope(|scope| {
-            let _end = Defer(|| stop.store(true, Ordering::SeqCst));
-            let monitors =
-                [scope.spawn(|| measure_cpu_stall(&stop)), scope.spawn(|| measure_disk_stall(&stop))];
-            let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(&attempt));
-            stop.store(true, Ordering::SeqCst);
-            (result, monitors.map(|watch| watch.join().expect("no panic")).into_iter().max())
-        });
-        let stall = stall.unwrap_or_default();
-        match result {
-            Ok(()) => return println!("longest stall: {stall:?}"),
-            Err(panic)
-                if stall >= STALL_THRESHOLD
-                    && number < ATTEMPTS
-                    && !is_invariant_violation(panic.as_ref()) =>
-            {
-                println!("attempt {number} failed during a stall of {stall:?}, retrying");
-                wait_until_stable();
-            }
-            Err(panic) => {
-                println!("attempt {number} failed; longest stall: {stall:?}");
-                std::panic::resume_unwind(panic);
-            }
+        let (result, stall) = attempt();
+        println!("longest stall of attempt {number}: {stall:?}");
+        let Err(panic) = result else { return };
+
+        let is_timing = panic.downcast_ref::<String>().is_some_and(|why| why.starts_with(TIMING_MARK));
+        if !is_timing || stall < STALL_THRESHOLD || number == ATTEMPTS {
+            resume_unwind(panic);
         }
+        before_retry();
     }
 }
 
-const INVARIANT_PREFIX: &str = "invariant violated: ";
+fn run_monitored(attempt: impl Fn()) -> (std::thread::Result<()>, Duration) {
+    let stop = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let stop_monitors = Defer(|| stop.store(true, Ordering::SeqCst));
+        let cpu = scope.spawn(|| measure_cpu_stall(&stop));
+        let disk = scope.spawn(|| measure_disk_stall(&stop));
 
-/// Asserts an invariant that holds even during a stall, such as a rate limit or the isolation of tenants.
-pub fn assert_invariant(holds: bool, why: impl Fn() -> String) {
-    assert!(holds, "{INVARIANT_PREFIX}{}", why());
-}
-
-fn is_invariant_violation(panic: &(dyn std::any::Any + Send)) -> bool {
-    panic.downcast_ref::<String>().is_some_and(|why| why.starts_with(INVARIANT_PREFIX))
+        let result = catch_unwind(AssertUnwindSafe(attempt));
+        drop(stop_monitors);
+        (result, cpu.join().expect("no panic").max(disk.join().expect("no panic")))
+    })
 }
 
 /// Waits for two seconds without a stall, for at most a minute.
@@ -108,4 +134,56 @@ fn measure_disk_stall(stop: &AtomicBool) -> Duration {
         worst = worst.max(start.elapsed());
     }
     worst
+}
+
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    /// Runs `test` as if each attempt had this stall. Returns the number of attempts, as an error if the
+    /// last one failed.
+    fn attempts(stall: Duration, test: impl Fn(usize)) -> Result<usize, usize> {
+        let count = Cell::new(0);
+        let attempt = || {
+            count.set(count.get() + 1);
+            (run_monitored(|| test(count.get())).0, stall)
+        };
+        match catch_unwind(AssertUnwindSafe(|| retry(attempt, || ()))) {
+            Ok(()) => Ok(count.get()),
+            Err(_) => Err(count.get()),
+        }
+    }
+
+    #[test]
+    fn an_unmarked_failure_is_not_repeated() {
+        assert_eq!(attempts(STALL_THRESHOLD, |number| assert_eq!(number, 2)), Err(1));
+        assert_eq!(attempts(STALL_THRESHOLD, |_| panic!("a literal")), Err(1));
+        assert_eq!(attempts(STALL_THRESHOLD, |_| panic!("a log with {TIMING_MARK}")), Err(1));
+    }
+
+    #[test]
+    fn a_marked_failure_is_repeated_only_after_a_stall_and_at_most_twice() {
+        let passes_at = |passing: usize| move |number: usize| assert_timing!(number == passing, "late");
+        assert_eq!(attempts(STALL_THRESHOLD, passes_at(2)), Ok(2));
+        assert_eq!(attempts(STALL_THRESHOLD / 2, passes_at(2)), Err(1));
+        assert_eq!(attempts(STALL_THRESHOLD, passes_at(4)), Err(3));
+    }
+
+    #[test]
+    fn too_many_admissions_are_never_repeated() {
+        let admitting = |counts: [usize; 3]| {
+            attempts(STALL_THRESHOLD, |number| assert_admitted(counts[number - 1], 5..=5))
+        };
+        assert_eq!(admitting([6, 5, 5]), Err(1));
+        assert_eq!(admitting([4, 6, 5]), Err(2));
+        assert_eq!(admitting([4, 5, 5]), Ok(2));
+    }
+
+    #[test]
+    fn an_undecided_request_does_not_excuse_another_failure() {
+        let failures = ["503 urn:quorumgate:problem:quota-undecided", "connection reset"].map(str::to_owned);
+        assert_eq!(attempts(STALL_THRESHOLD, |_| assert_none_failed(&failures[..1])), Err(3));
+        assert_eq!(attempts(STALL_THRESHOLD, |_| assert_none_failed(&failures)), Err(1));
+    }
 }
