@@ -4,7 +4,6 @@ mod client;
 mod cluster;
 mod command;
 mod ports;
-pub mod service;
 pub mod signer;
 mod stall;
 mod upstream;

@@ -2,24 +2,22 @@
 //! provider is down.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 
 use crate::support::signer::Signer;
-use crate::support::{self, Cluster, Response, TIMEOUT, assert_timing};
+use crate::support::{self, Behavior, Cluster, Response, Upstream, assert_timing, wait_until};
 
 /// An OpenID provider's discovery and JWKS endpoints.
 struct Provider {
-    address: SocketAddr,
     state: Arc<Mutex<State>>,
 }
 
 #[derive(Default)]
 struct State {
+    issuer: String,
     /// None: the provider is down.
     keys: Option<Vec<serde_json::Value>>,
     fetched_at: Vec<Instant>,
@@ -27,36 +25,25 @@ struct State {
 
 impl Provider {
     fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let address = listener.local_addr().expect("an address");
         let state = Arc::<Mutex<State>>::default();
         let shared = state.clone();
-        let issuer = format!("http://{address}");
-        std::thread::spawn(move || {
-            for mut stream in listener.incoming().flatten() {
-                let mut head = Vec::new();
-                let mut byte = [0];
-                while !head.ends_with(b"\r\n\r\n") && stream.read(&mut byte).is_ok_and(|read| read == 1) {
-                    head.push(byte[0]);
-                }
-                let mut state = shared.lock().expect("no panic");
-                let Some(keys) = state.keys.clone() else { continue };
-                let body = if head.starts_with(b"GET /.well-known/openid-configuration ") {
-                    json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys")}).to_string()
-                } else {
-                    state.fetched_at.push(Instant::now());
-                    json!({"keys": keys}).to_string()
-                };
-                let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
-                // The gateway may have closed the connection.
-                let _ = stream.write_all(response.as_bytes());
-            }
+        let server = Upstream::scripted(move |_, request| {
+            let mut state = shared.lock().expect("no panic");
+            let Some(keys) = state.keys.clone() else { return Behavior::Close };
+            let body = if request.starts_with("GET /.well-known/openid-configuration ") {
+                json!({"issuer": state.issuer, "jwks_uri": format!("{}/keys", state.issuer)})
+            } else {
+                state.fetched_at.push(Instant::now());
+                json!({"keys": keys})
+            };
+            Behavior::Respond("200 OK", body.to_string())
         });
-        Self { address, state }
+        state.lock().expect("no panic").issuer = format!("http://{}", server.address);
+        Self { state }
     }
 
     fn issuer(&self) -> String {
-        format!("http://{}", self.address)
+        self.state.lock().expect("no panic").issuer.clone()
     }
 
     fn publish(&self, signers: &[&Signer]) {
@@ -179,9 +166,7 @@ fn follow_a_provider() {
     // (A refresh before the configuration was applied fetches nothing, so the fetch of `apply` counts too.)
     let is_throttled =
         || provider.fetched_at().last().is_some_and(|at| at.elapsed() < Duration::from_secs(10));
-    while is_throttled() {
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait_until("the JWKS may be refreshed", || !is_throttled());
     provider.publish(&[&old, &new]);
     let follower = (cluster.leader() + 1) % 3;
     let first = get(&cluster, follower, &new);
@@ -191,11 +176,10 @@ fn follow_a_provider() {
 
     // when key IDs are forged, then the whole cluster fetches the JWKS at most every 10 s
     let fetches = provider.fetched_at().len();
-    let begun = Instant::now();
-    while provider.fetched_at().len() < fetches + 2 {
-        assert!(begun.elapsed() < TIMEOUT, "the JWKS is no longer refreshed");
+    wait_until("the JWKS is refreshed twice", || {
         (0..3).for_each(|node| assert_eq!(get(&cluster, node, &forged).status, 401));
-    }
+        provider.fetched_at().len() >= fetches + 2
+    });
     let of_leader = &provider.fetched_at()[1..];
     let gaps: Vec<Duration> = of_leader.windows(2).map(|pair| pair[1] - pair[0]).collect();
     // A new leader fetches at once, and a delayed fetch shortens the next gap.

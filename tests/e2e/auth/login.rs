@@ -5,9 +5,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
-use crate::support::service::{Behavior, Service};
 use crate::support::signer::Signer;
-use crate::support::{Cluster, GATEWAY, Response, assert_fails, ok, request};
+use crate::support::{Behavior, Cluster, GATEWAY, Response, Upstream, assert_fails, ok, request, wait_until};
 
 /// Serves two issuers, `/main` and `/guests`, with one key.
 struct Provider {
@@ -25,7 +24,7 @@ impl Provider {
         let renewals_at_guests = Arc::new(Mutex::new(0));
         let renewals = Mutex::new(0);
         let signer = Signer::new("k");
-        let service = Service::start({
+        let service = Upstream::scripted({
             let url = url.clone();
             let claims = claims.clone();
             let renewals_at_guests = renewals_at_guests.clone();
@@ -72,11 +71,11 @@ impl Provider {
 struct Site {
     provider: Provider,
     /// Responds with the request that it has received.
-    upstream: Service,
+    upstream: Upstream,
     cluster: Cluster,
 }
 
-fn gateway(provider: &Provider, upstream: &Service, leeway: &str) -> String {
+fn gateway(provider: &Provider, upstream: &Upstream, leeway: &str) -> String {
     let issuer = |name| {
         format!(
             "{name}: {{issuer: \"{}/{name}\", audiences: [api, web], leeway: {leeway}, \
@@ -112,20 +111,18 @@ fn cookies(response: &Response) -> String {
 impl Site {
     fn start(nodes: usize) -> Self {
         let provider = Provider::start();
-        let upstream = Service::start(|_, request| Behavior::Respond("200 OK", request.to_owned()));
+        let upstream = Upstream::scripted(|_, request| Behavior::Respond("200 OK", request.to_owned()));
         let cluster = Cluster::start(nodes, &gateway(&provider, &upstream, "30s"));
         Self { provider, upstream, cluster }
     }
 
     /// Repeats a request while the node cannot decide on it.
     fn get(&self, node: usize, path: &str, headers: &[(&str, &str)]) -> Response {
-        let response = std::cell::RefCell::new(None);
-        self.cluster.wait(node, "/livez", "able to decide", |_| {
-            let answer =
+        wait_until("the node can decide", || {
+            let response =
                 request(self.cluster.nodes[node].http, "GET", path, headers, "").expect("the node runs");
-            response.borrow_mut().insert(answer).status != 503
-        });
-        response.into_inner().expect("a response")
+            if response.status == 503 { Err(response) } else { Ok(response) }
+        })
     }
 
     fn status(&self, node: usize, path: &str, session: &str) -> u16 {

@@ -8,10 +8,9 @@ mod stored_yaml;
 mod teams;
 
 use std::process::{Command, Output};
-use std::time::Instant;
 
 use crate::support::signer::Signer;
-use crate::support::{self, Cluster, GATEWAY, TIMEOUT, assert_fails, ok, port, request};
+use crate::support::{self, Cluster, GATEWAY, assert_fails, ok, port, request, wait_until};
 
 /// Enables the remote admin listener of the only node, and returns its port. `https_keys` is appended to
 /// `admin.https`, and `settings` to the node configuration.
@@ -190,10 +189,7 @@ fn a_certificate_or_an_oidc_token_is_limited_by_the_operators_role() {
     assert_fails(&remote(&cluster, https, &token("shop-team"), &["history"]), "No valid operator token");
     let forged = platform.rsplit_once('.').expect("three parts").0.to_owned() + ".AAAA";
     assert_fails(&remote(&cluster, https, &forged, &["history"]), "the token is not valid here");
-    let start = Instant::now();
-    while with_certificate("people/eve", &["history"]).status.success() {
-        assert!(start.elapsed() < TIMEOUT, "the operator did not expire");
-    }
+    wait_until("the operator expires", || !with_certificate("people/eve", &["history"]).status.success());
     assert_fails(&with_certificate("people/eve", &["history"]), "no operator has the certificate \"eve\"");
     // and the list and the audit trail show the credentials
     let list = ok(&cluster.run(&["operator", "list"]));

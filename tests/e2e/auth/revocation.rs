@@ -6,7 +6,7 @@ mod coverage;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::support::{
-    self, Cluster, Defer, Response, TIMEOUT, assert_timing, quorumgate, request, until_decided,
+    self, Cluster, Defer, Response, assert_timing, quorumgate, request, until_decided, wait_until,
 };
 
 const GATEWAY: &str = "
@@ -89,15 +89,10 @@ fn revoke() {
     });
 
     // when the tenant gets a new token, then it is valid
-    let begun = std::time::Instant::now();
-    let token = loop {
+    let token = wait_until("a new token is accepted", || {
         let token = cluster.token("acme", &["read"]);
-        if cluster.decided(0, "/shop", &token).status == 200 {
-            break token;
-        }
-        assert!(begun.elapsed() < TIMEOUT, "a new token is refused");
-        std::thread::sleep(std::time::Duration::from_millis(200));
-    };
+        (cluster.decided(0, "/shop", &token).status == 200).then_some(token)
+    });
     assert_eq!(cluster.decided(1, "/shop", &token).status, 200);
 
     // when a node is paused during a revocation, then the command names it, and it accepts no token when it

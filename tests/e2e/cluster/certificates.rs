@@ -61,22 +61,13 @@ fn reconnected(cluster: &Cluster, leader: usize) -> impl Fn(usize) -> Vec<String
 
 /// Waits until the `certificate` component of `/readyz` on `node` is `expected`, and returns it.
 fn wait_for_certificate(cluster: &Cluster, node: usize, status: &str, expected: &str) -> String {
-    let mut message = String::new();
-    let until = Instant::now() + TIMEOUT;
-    while Instant::now() < until {
+    wait_until(&format!("the certificate is {status} with {expected:?}"), || {
         let readyz = cluster.admin(node, "/readyz");
         assert_eq!(readyz.status, 200, "a certificate takes no node out: {}", readyz.body);
         let certificate = readyz.json()["components"]["certificate"].clone();
-        message = certificate.to_string();
-        if certificate["status"] == status && message.contains(expected) {
-            return message;
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    panic!(
-        "node {node} says {message} of its certificate, wanted {status} with {expected:?}\n{}",
-        cluster.log(node)
-    );
+        let message = certificate.to_string();
+        if certificate["status"] == status && message.contains(expected) { Ok(message) } else { Err(message) }
+    })
 }
 
 fn expires_in(cluster: &Cluster, node: usize) -> Duration {

@@ -175,19 +175,13 @@ impl Victim<'_> {
     /// that line.
     fn logs(&self, expected: &str, attack: impl Fn()) -> String {
         let from = self.cluster.log(self.index).len();
-        let until = Instant::now() + TIMEOUT;
-        while Instant::now() < until {
+        wait_until(&format!("the node logs {expected:?}"), || {
             attack();
-            let look_until = Instant::now() + Duration::from_secs(1);
-            while Instant::now() < look_until {
+            poll(Duration::from_secs(1), || {
                 let log = self.cluster.log(self.index);
-                if let Some(line) = log[from..].lines().find(|line| line.contains(expected)) {
-                    return line.to_owned();
-                }
-                std::thread::sleep(Duration::from_millis(20));
-            }
-        }
-        panic!("{expected:?} was not logged:\n{}", &self.cluster.log(self.index)[from..]);
+                log[from..].lines().find(|line| line.contains(expected)).map(str::to_owned)
+            })
+        })
     }
 
     fn descriptors(&self) -> usize {
@@ -249,14 +243,12 @@ fn abuse_of_the_cluster_port_is_logged_and_harmless() {
         assert!(asked > 0, "there was load");
         assert_none_failed(&failed);
         cluster.assert_no_election(&terms_before);
-        let until = Instant::now() + TIMEOUT;
         let is_back = || {
             victim.descriptors() <= descriptors_before + 4
                 && victim.memory_kb() <= memory_before + MEMORY_SLACK_KB
         };
-        while !is_back() && Instant::now() < until {
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        // The assertions below report what was not released.
+        let _ = poll(TIMEOUT, is_back);
         let (descriptors, memory) = (victim.descriptors(), victim.memory_kb());
         println!(
             "{asked} requests, none failed; descriptors {descriptors_before} -> {descriptors}, \

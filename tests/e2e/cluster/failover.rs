@@ -1,11 +1,11 @@
 //! Failover is invisible to tenants below their limits: their requests wait for the new leader.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::support::{self, Cluster, Defer, GATEWAY, TIMEOUT, assert_none_failed};
+use crate::support::{self, Cluster, Defer, GATEWAY, assert_none_failed, wait_until};
 
 /// Each sends about 4 requests per second, against a limit of 100.
 const TENANTS: usize = 12;
@@ -43,16 +43,9 @@ fn lose(cluster: &Cluster, leader: usize, signal: Signal, tokens: &[String]) -> 
         }
         failed
     };
-    let wait = |what: &str, holds: &dyn Fn() -> bool| {
-        let until = Instant::now() + TIMEOUT;
-        while !holds() {
-            assert!(Instant::now() < until, "not in time: {what}");
-            std::thread::sleep(Duration::from_millis(10));
-        }
-    };
     let a_few_more = || {
         let enough = answers.load(SeqCst) + 4 * tokens.len();
-        wait("a few more answers", &|| answers.load(SeqCst) >= enough);
+        wait_until("more responses arrive", || answers.load(SeqCst) >= enough);
     };
     std::thread::scope(|scope| {
         let _end = Defer(|| stop.store(true, SeqCst));
@@ -64,7 +57,9 @@ fn lose(cluster: &Cluster, leader: usize, signal: Signal, tokens: &[String]) -> 
             .collect();
         a_few_more();
         cluster.signal(leader, signal);
-        wait("a successor", &|| others.iter().any(|node| cluster.status(*node)["role"] == "leader"));
+        wait_until("another node leads", || {
+            others.iter().any(|node| cluster.status(*node)["role"] == "leader")
+        });
         a_few_more();
         stop.store(true, SeqCst);
         clients.into_iter().flat_map(|client| client.join().expect("no panic")).collect()

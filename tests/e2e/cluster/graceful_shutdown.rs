@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::{self, Cluster, GATEWAY, TIMEOUT, assert_timing, gateway_with_stock, until_decided};
+use crate::support::{self, Cluster, GATEWAY, assert_timing, gateway_with_stock, until_decided, wait_until};
 
 #[test]
 fn sigterm_makes_a_leader_transfer_leadership_and_return_its_leases() {
@@ -46,11 +46,7 @@ fn stop_a_leaving_node_that_cannot_be_removed(told_first: bool) {
         let send = || support::request(http, "GET", "/many/slow", &[("authorization", &bearer)], "");
         until_decided(|| format!("{:?}", send()))
     });
-    let until = Instant::now() + TIMEOUT;
-    while cluster.upstream.served() == served {
-        assert!(Instant::now() < until, "the request did not come through");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait_until("the request reaches the upstream", || cluster.upstream.served() != served);
     // when it is told to stop and to leave, and the other nodes die before it has finished
     if told_first {
         cluster.signal(leaver, Signal::TERM);
@@ -59,11 +55,7 @@ fn stop_a_leaving_node_that_cannot_be_removed(told_first: bool) {
     println!("{}", String::from_utf8_lossy(&followed.stderr));
     support::assert_had_leader(&followed);
     cluster.wait(leaver, "/readyz", "leaving", |answer| answer.body.contains("leaving the cluster"));
-    let until = Instant::now() + TIMEOUT;
-    while !cluster.log(leaver).contains("stopping") {
-        assert!(Instant::now() < until, "{}", cluster.log(leaver));
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait_until("the node is stopping", || cluster.log(leaver).contains("stopping"));
     others.into_iter().for_each(|other| cluster.kill(other));
     cluster.signal(leaver, Signal::TERM);
     cluster.upstream.release_slow_requests();

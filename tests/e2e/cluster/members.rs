@@ -95,11 +95,7 @@ impl Load {
 
     /// Waits until the node's leases have adapted to this load.
     fn settle(&self) {
-        let until = Instant::now() + support::TIMEOUT;
-        while self.steady.load(Ordering::SeqCst) < 12 {
-            assert!(Instant::now() < until, "the clients are not answered");
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        wait_until("the clients get responses", || self.steady.load(Ordering::SeqCst) >= 12);
     }
 
     fn stop(mut self) {
@@ -387,11 +383,7 @@ fn a_leaving_member_returns_unspent_tokens_and_finishes_its_requests() {
                 request(to, "GET", "/many/slow", &[("authorization", &bearer)], "").expect("it was not cut")
             })
         });
-        let until = Instant::now() + support::TIMEOUT;
-        while cluster.upstream.served() < 1 {
-            assert!(Instant::now() < until, "the request is not on its way");
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        wait_until("the request reaches the upstream", || cluster.upstream.served() >= 1);
         let full = Instant::now();
         let spent = cluster.hold_some_stock(leader, &token);
         // when it leaves

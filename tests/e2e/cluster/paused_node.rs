@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::{self, Cluster, GATEWAY, TIMEOUT, assert_timing};
+use crate::support::{self, Cluster, GATEWAY, assert_timing, wait_until};
 
 #[test]
 fn a_paused_follower_does_not_spend_expired_leases() {
@@ -76,10 +76,6 @@ fn pause(whom: impl Fn(usize) -> usize) -> BTreeMap<u16, usize> {
     let expected = bound.min(all.values().sum::<usize>() as f64);
     assert_timing!(admitted as f64 >= expected / 2.0, "the cluster served only {admitted} of {expected}");
     // and the paused node serves again
-    let until = Instant::now() + TIMEOUT;
-    while send(paused, 1) != [200] {
-        assert!(Instant::now() < until, "{}", cluster.log(paused));
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait_until("the resumed node serves", || send(paused, 1) == [200]);
     meanwhile
 }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::{self, Cluster, Defer, Response, TIMEOUT, assert_timing, request};
+use crate::support::{self, Cluster, Defer, Response, assert_timing, request, wait_until};
 
 const RATE: f64 = 30.0;
 const BURST: f64 = 90.0;
@@ -142,11 +142,8 @@ fn lose(
         let healed = Instant::now();
         others.iter().for_each(|node| back(cluster, *node));
         phase.store(BEFORE, SeqCst);
-        let until = healed + TIMEOUT;
         let exact = |seen: &Seen| seen.route == "public-deny" && seen.is_admitted() && seen.sent > healed;
-        while !seen.lock().expect("no panic").iter().any(exact) && Instant::now() < until {
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        wait_until("the leader decides again", || seen.lock().expect("no panic").iter().any(exact));
         std::thread::sleep(Duration::from_secs(4));
         phase.store(OVER, SeqCst);
         times = Some((lost, healed));
@@ -410,12 +407,10 @@ fn a_node_that_fails_closed_and_restarts_alone_serves_its_last_revision_after_a_
     let token = cluster.token("acme", &[]);
     let applied = |cluster: &Cluster| cluster.status(0)["applied_index"].as_u64().unwrap_or(0);
     let document = applied(&cluster);
-    let until = Instant::now() + TIMEOUT;
-    while applied(&cluster) < document + 4 {
+    wait_until("the log has grown", || {
         cluster.get(1, "/public-deny/1", None);
-        assert!(Instant::now() < until, "{}", cluster.log(0));
-        std::thread::sleep(Duration::from_millis(50));
-    }
+        applied(&cluster) >= document + 4
+    });
     (0..3).for_each(|node| cluster.kill(node));
     let begun = Instant::now();
     cluster.start_node(0);
@@ -423,16 +418,12 @@ fn a_node_that_fails_closed_and_restarts_alone_serves_its_last_revision_after_a_
         answer.status == 503 && answer.body.contains("not confirmed by a leader")
     });
     // when it gets requests from startup on
-    let until = begun + 2 * TIMEOUT;
-    let first = loop {
-        match cluster.try_get(0, "/free", None) {
-            Ok(answer) => break answer,
-            // then its port is closed while it waits
-            Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused, "{error}"),
-        }
-        assert!(Instant::now() < until, "{}", cluster.log(0));
-        std::thread::sleep(Duration::from_millis(100));
-    };
+    let first = wait_until("the port opens", || {
+        // then its port is closed while it waits
+        cluster
+            .try_get(0, "/free", None)
+            .inspect_err(|error| assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused, "{error}"))
+    });
     // and it serves the revision on its disk, no sooner than 30 s after startup
     assert_eq!(what(&first), "200");
     assert!(begun.elapsed() >= Duration::from_secs(30), "{:?}", begun.elapsed());

@@ -1,6 +1,6 @@
 //! Recovery after a majority of the disks is lost, with the commands of `docs/operate/backup.md`.
 
-use crate::support::{self, Cluster, GATEWAY, quorumgate};
+use crate::support::{Cluster, GATEWAY, quorumgate, wait_until};
 
 fn run(cluster: &Cluster, args: &[&str]) -> (bool, String) {
     let output = quorumgate(cluster.folder.path(), args);
@@ -72,10 +72,8 @@ fn one_disk_of_three_recovers_the_configuration_and_quota_usage() {
     cluster.start_node(1);
     // then it is rejected, and its log says why and what to do
     cluster.wait(1, "/readyz", "unready", |answer| answer.status == 503);
-    let until = std::time::Instant::now() + support::TIMEOUT;
-    while !cluster.log(1).contains("start the node of the old cluster with an empty data directory") {
-        assert!(std::time::Instant::now() < until, "{}", cluster.log(1));
-        std::thread::sleep(std::time::Duration::from_millis(50));
-    }
+    wait_until("the node logs what to do", || {
+        cluster.log(1).contains("start the node of the old cluster with an empty data directory")
+    });
     assert_eq!(cluster.status(0)["members"].as_array().map(Vec::len), Some(3));
 }

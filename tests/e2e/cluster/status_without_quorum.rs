@@ -1,8 +1,6 @@
 //! A node without a quorum reports that and the age of its view, and rejects changes.
 
-use std::time::{Duration, Instant};
-
-use crate::support::{Cluster, TIMEOUT};
+use crate::support::{Cluster, wait_until};
 
 const GATEWAY: &str = "
 upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"]}}
@@ -11,16 +9,11 @@ routes: [{name: open, match: {path: /open}, upstream: echo, access: public}]
 
 /// Runs `cluster status` until it exits with `code`, and returns its output.
 fn wait_for_status(cluster: &Cluster, node: usize, code: i32) -> String {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
+    wait_until(&format!("`cluster status` exits with {code}"), || {
         let run = cluster.cluster(node, &["status"]);
         let output = String::from_utf8_lossy(&run.stdout).into_owned();
-        if run.status.code() == Some(code) {
-            return output;
-        }
-        assert!(Instant::now() < deadline, "never exited with {code}: {output}\n{}", cluster.log(node));
-        std::thread::sleep(Duration::from_millis(100));
-    }
+        if run.status.code() == Some(code) { Ok(output) } else { Err(output) }
+    })
 }
 
 fn metric(cluster: &Cluster, node: usize, name: &str) -> String {

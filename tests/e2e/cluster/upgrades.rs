@@ -6,12 +6,11 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 use serde_json::{Value, json};
 
 use crate::support::{
-    self, Cluster, GATEWAY, TIMEOUT, assert_fails, assert_timing, ok, request, until_decided,
+    self, Cluster, GATEWAY, assert_fails, assert_timing, ok, request, until_decided, wait_until,
 };
 
 /// Admin API responses that depend only on the replicated state.
@@ -186,17 +185,19 @@ fn keep(name: &str) {
         done.push(ok(&cluster.run(args)));
     }
     let data = cluster.folder.path().join("data/node-1");
-    let begun = Instant::now();
     let has_snapshot = || {
         std::fs::read_dir(&data)
             .expect("it is there")
             .any(|entry| entry.expect("readable").file_name().to_string_lossy().contains("snapshot"))
     };
-    while !has_snapshot() {
-        assert!(begun.elapsed() < TIMEOUT, "{}", cluster.log(0));
+    wait_until("there is a snapshot", || {
+        if has_snapshot() {
+            return true;
+        }
         ok(&cluster.run(&["key", "create", "passing"]));
         ok(&cluster.run(&["key", "delete", "passing"]));
-    }
+        false
+    });
     ok(&cluster.run(&["cluster", "backup", BACKUP]));
     change_billing(&cluster, "umbrella");
     add_credentials(&cluster, "in-log");

@@ -2,9 +2,9 @@
 //! others serve.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::support::{self, Cluster, Defer, GATEWAY, TIMEOUT, assert_timing};
+use crate::support::{self, Cluster, Defer, GATEWAY, assert_timing, wait_until};
 
 #[test]
 fn a_wiped_node_rejoins_from_a_snapshot_without_failing_requests() {
@@ -48,10 +48,7 @@ fn a_wiped_node_rejoins_from_a_snapshot_without_failing_requests() {
                 })
                 .collect();
             let at = applied(&cluster);
-            let until = Instant::now() + TIMEOUT;
-            while applied(&cluster) < at + 48 && Instant::now() < until {
-                std::thread::sleep(Duration::from_millis(50));
-            }
+            wait_until("the log has grown by three snapshots", || applied(&cluster) >= at + 48);
             std::fs::remove_dir_all(&data).expect("removed");
             cluster.start_node(wiped);
             cluster.wait_until_ready();

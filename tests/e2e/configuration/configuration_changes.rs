@@ -2,9 +2,8 @@
 //! preserved.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
 
-use crate::support::{self, Cluster, Defer, GATEWAY, TIMEOUT, ok};
+use crate::support::{self, Cluster, Defer, GATEWAY, ok, wait_until};
 
 /// A configuration in which `/orders` has this limit per 30 days, and a plan with 40.
 fn monthly(tokens: u64) -> String {
@@ -122,11 +121,7 @@ fn a_watched_directory_is_applied_when_its_yaml_or_a_key_file_changes() {
     let error_count = || {
         std::fs::read_to_string(folder.join("stderr")).expect("readable").matches("found \"lots\"").count()
     };
-    let start = Instant::now();
-    while error_count() == 0 {
-        assert!(start.elapsed() < TIMEOUT, "no error was reported");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait_until("the error is reported", || error_count() != 0);
     // when it is fixed, and only the key file differs, then that is applied too
     write(&text);
     key_of("ca.pem");

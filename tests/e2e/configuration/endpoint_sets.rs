@@ -6,10 +6,9 @@ use std::sync::{Mutex, mpsc};
 use api::endpoint_sets::{SET_ENDPOINTS_MAX, SetEndpoint, WriteEndpointSetsRequest};
 use serde_json::{Value, json};
 
-use crate::support::service::{Behavior, Service};
 use crate::support::{
-    self, Cluster, GATEWAY, Response, TIMEOUT, assert_timing, loopback, ok, quorumgate, request,
-    until_decided,
+    self, Behavior, Cluster, GATEWAY, Response, TIMEOUT, Upstream, assert_timing, loopback, ok, quorumgate,
+    request, until_decided,
 };
 
 const SHOP: &str = "
@@ -20,8 +19,8 @@ routes:
   - {name: paid, match: {path: /paid}, upstream: shop, access: public, quotas: credit}
 ";
 
-fn pod(name: &'static str) -> Service {
-    Service::start(move |_, _| Behavior::Respond("200 OK", name.to_owned()))
+fn pod(name: &'static str) -> Upstream {
+    Upstream::responding(name)
 }
 
 fn write(cluster: &Cluster, node: usize, body: &Value) -> Response {
@@ -47,7 +46,7 @@ fn a_rollout_reaches_every_node_without_a_revision_and_lets_requests_finish() {
         let (arrive, arrived) = mpsc::channel();
         let (release, released) = mpsc::channel::<()>();
         let released = Mutex::new(released);
-        let old = Service::start(move |_, request| {
+        let old = Upstream::scripted(move |_, request| {
             if request.starts_with("POST /slow") {
                 arrive.send(()).ok();
                 released.lock().expect("not poisoned").recv().ok();

@@ -1,13 +1,12 @@
 //! An imported decK file serves requests as Kong did.
 
-use crate::support::service::{Behavior, Service};
-use crate::support::{Cluster, Response, assert_fails, ok, quorumgate, request};
+use crate::support::{Behavior, Cluster, Response, Upstream, assert_fails, ok, quorumgate, request};
 
 const KONG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/import/kong.yaml");
 
 /// The upstream responds with the request that it received.
 fn start() -> Cluster {
-    let echo = Service::start(|_, request| Behavior::Respond("200 OK", request.to_owned()));
+    let echo = Upstream::scripted(|_, request| Behavior::Respond("200 OK", request.to_owned()));
     let gateway = ok(&quorumgate(".".as_ref(), &["import", "kong", KONG]));
     Cluster::start(1, &gateway.replace("127.0.0.1:9000", &echo.address.to_string()))
 }

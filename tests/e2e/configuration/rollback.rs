@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 use std::process::Output;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::support::{Cluster, GATEWAY, TIMEOUT, request};
+use crate::support::{Cluster, GATEWAY, request, wait_until};
 
 fn stdout(output: &Output) -> String {
     assert!(output.status.success(), "{output:?}");
@@ -98,14 +98,13 @@ fn an_unconfirmed_change_is_rolled_back_despite_repeated_restarts() {
     write(&cluster, "wrong.yaml", &GATEWAY.replace("limit: 5/min", "limit: 1/min"));
     stdout(&cluster.run(&["apply", "wrong.yaml", "--confirm-within", "6s"]));
     // when the node keeps crashing, then the change is still rolled back
-    let deadline = Instant::now() + TIMEOUT;
-    while cluster.status(0)["revision"] != 3 {
-        assert!(Instant::now() < deadline, "no rollback:\n{}", cluster.log(0));
+    wait_until("the change is rolled back", || {
         cluster.kill(0);
         cluster.start_node(0);
         cluster.leader();
         std::thread::sleep(Duration::from_secs(1));
-    }
+        cluster.status(0)["revision"] == 3
+    });
     assert!(stdout(&cluster.run(&["diff", "1", "3"])).contains("No differences"));
 }
 

@@ -3,8 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use crate::support::service::{Behavior, Service};
-use crate::support::{Cluster, Response, TIMEOUT, assert_fails, ok, quorumgate, request};
+use crate::support::{Behavior, Cluster, Response, TIMEOUT, Upstream, assert_fails, ok, quorumgate, request};
 
 const EMPTY: &str = "{upstreams: {}, routes: []}";
 
@@ -51,7 +50,7 @@ fn post(cluster: &Cluster, node: usize, tenant: &str, path: &str, body: &str) ->
 fn invalid_requests_are_rejected_before_they_are_charged_or_only_reported() {
     // given an enforced contract, and an upstream that returns what it receives
     let cluster = Cluster::start_with(1, EMPTY, "access_log: {file: access.log}\n");
-    let service = Service::start(|_, request| Behavior::Respond("200 OK", request.to_owned()));
+    let service = Upstream::scripted(|_, request| Behavior::Respond("200 OK", request.to_owned()));
     write_contract(&cluster, 5);
     ok(&cluster.apply(&GATEWAY.replace("@UPSTREAM@", &service.address.to_string())));
     // when requests violate it, then none reaches the upstream
@@ -68,7 +67,7 @@ fn invalid_requests_are_rejected_before_they_are_charged_or_only_reported() {
     let invalid = post(&cluster, 0, "acme", "/v1/orders", r#"{"count": 6}"#);
     assert_eq!(invalid.json()["errors"][0]["pointer"], "/count");
     assert_eq!(cluster.get(0, "/v1/orders", Some(&cluster.token("acme", &[]))).header("allow"), Some("POST"));
-    assert_eq!(service.requests(), 0);
+    assert_eq!(service.served(), 0);
     // and a valid one arrives unchanged, and costs what its operation does
     let valid = "{ \"count\":\t5.0 }";
     assert!(post(&cluster, 0, "acme", "/v1/orders", valid).body.ends_with(valid));
@@ -196,7 +195,7 @@ components:
 fn each_operation_gets_the_credentials_and_the_settings_that_it_declares() {
     // given a route for tokens, API keys and anonymous callers, with one operation in report mode
     let cluster = Cluster::start_with(1, EMPTY, "");
-    let service = Service::start(|_, request| Behavior::Respond("200 OK", request.to_owned()));
+    let service = Upstream::scripted(|_, request| Behavior::Respond("200 OK", request.to_owned()));
     std::fs::write(cluster.folder.path().join("orders.yaml"), SECURED).expect("written");
     let settings = "allow_anonymous: true, operations: {refund: {mode: report, multi_segment: path}}";
     let gateway = GATEWAY

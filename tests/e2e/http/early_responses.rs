@@ -2,31 +2,12 @@
 //! the upstream.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use crate::support::{Cluster, GATEWAY, TIMEOUT, until_decided};
+use crate::support::{Cluster, GATEWAY, TIMEOUT, Upstream, until_decided};
 
 const ATTEMPTS: usize = 10;
-
-/// Rejects every request after its headers, and closes the connection without reading the body.
-fn hasty_upstream() -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let at = listener.local_addr().expect("bound");
-    std::thread::spawn(move || {
-        for mut stream in listener.incoming().flatten() {
-            let (mut head, mut byte) = (Vec::new(), [0]);
-            while !head.ends_with(b"\r\n\r\n") && stream.read(&mut byte).is_ok_and(|count| count > 0) {
-                head.push(byte[0]);
-            }
-            // The gateway may have closed the connection.
-            let _ = stream.write_all(
-                b"HTTP/1.1 413 Payload Too Large\r\nretry-after: 7\r\ncontent-length: 4\r\n\r\nfull",
-            );
-        }
-    });
-    at
-}
 
 /// Sends a POST in pieces, and only then reads the response.
 fn upload(to: SocketAddr, path: &str, token: &str, pieces: usize, piece: usize, every: Duration) -> String {
@@ -47,7 +28,8 @@ fn upload(to: SocketAddr, path: &str, token: &str, pieces: usize, piece: usize, 
 
 #[test]
 fn an_early_response_reaches_a_client_that_is_still_sending() {
-    let upstreams = format!("upstreams:\n  hasty-one: {{endpoints: [\"http://{}\"]}}\n", hasty_upstream());
+    let hasty = Upstream::responding_early("413 Payload Too Large\r\nretry-after: 7", "full");
+    let upstreams = format!("upstreams:\n  hasty-one: {{endpoints: [\"http://{}\"]}}\n", hasty.address);
     let quotas = "quotas:\n  none-left: {key: route, limit: 1/1h}\n";
     let routes = "routes:\n  - {name: spent, match: {path: /spent}, upstream: echo, access: public, quotas: [none-left]}\n  \
                   - {name: full, match: {path: /full}, upstream: hasty-one, access: public}\n";

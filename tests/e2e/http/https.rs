@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
@@ -17,7 +17,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 
-use crate::support::{self, Cluster, Defer, TIMEOUT, port, quorumgate};
+use crate::support::{self, Cluster, Defer, port, quorumgate, wait_until};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
@@ -177,29 +177,22 @@ fn certificates_are_rotated_under_load_without_a_failed_request() {
         let _end = Defer(|| stop.store(true, Ordering::SeqCst));
         let threads: Vec<_> = ways.iter().map(|way| scope.spawn(|| load(way, &begun, &stop))).collect();
         // Wait until all have seen the first certificate, because the node can reload at any moment.
-        let until = Instant::now() + TIMEOUT;
-        while begun.load(Ordering::SeqCst) < ways.len() {
-            assert!(Instant::now() < until, "not every way is served\n{}", cluster.log(0));
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        wait_until("every client is served", || begun.load(Ordering::SeqCst) >= ways.len());
         for swap in 1..=swaps {
             // when the certificate is renewed, again and again
             let done = quorumgate(folder, &["pki", "--out", "pki", "--renew", "node-1"]);
             assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
-            let until = Instant::now() + TIMEOUT;
             let message = "reloaded the listener certificate files";
-            while cluster.log(0).matches(message).count() < swap {
-                assert!(Instant::now() < until, "swap {swap}\n{}", cluster.log(0));
-                std::thread::sleep(Duration::from_millis(50));
-            }
+            wait_until(&format!("certificate {swap} is loaded"), || {
+                cluster.log(0).matches(message).count() >= swap
+            });
             // and there is an invalid file between two renewals
             let certificate = pem(folder, "node-1.pem");
             std::fs::write(folder.join("pki/node-1.pem"), "half a certif").expect("written");
             let refused = "rejected the new listener certificate files";
-            while cluster.log(0).matches(refused).count() < swap {
-                assert!(Instant::now() < until, "swap {swap}\n{}", cluster.log(0));
-                std::thread::sleep(Duration::from_millis(50));
-            }
+            wait_until(&format!("invalid file {swap} is rejected"), || {
+                cluster.log(0).matches(refused).count() >= swap
+            });
             std::fs::write(folder.join("pki/node-1.pem"), certificate).expect("written");
         }
         std::thread::sleep(Duration::from_millis(200));

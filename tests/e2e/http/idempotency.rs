@@ -5,15 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::support::service::{Behavior, Service};
-use crate::support::{Cluster, Response, request};
+use crate::support::{Behavior, Cluster, Response, Upstream, request};
 
 /// How often the service received each key.
 type Paid = Arc<Mutex<BTreeMap<String, usize>>>;
 
-fn service(paid: &Paid) -> Service {
+fn service(paid: &Paid) -> Upstream {
     let paid = paid.clone();
-    Service::start(move |number, text| {
+    Upstream::scripted(move |number, text| {
         let key = text.lines().find_map(|line| line.strip_prefix("idempotency-key: ")).unwrap_or("none");
         *paid.lock().expect("no panic").entry(key.to_owned()).or_default() += 1;
         // Long enough for the duplicates to arrive in the meantime.
@@ -22,7 +21,7 @@ fn service(paid: &Paid) -> Service {
     })
 }
 
-fn gateway(service: &Service) -> String {
+fn gateway(service: &Upstream) -> String {
     format!(
         "upstreams: {{bank: {{endpoints: [\"http://{}\"], response_timeout: 10s, body_idle_timeout: 1s}}}}\n\
          routes:\n  - {{name: pay, match: {{path: /pay}}, upstream: bank, access: public, idempotency_keys: {{}}}}\n",

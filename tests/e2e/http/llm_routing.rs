@@ -5,8 +5,7 @@ use std::sync::{Arc, Mutex};
 use serde_json::{Value, json};
 use tokio::net::TcpSocket;
 
-use crate::support::service::{Behavior, Service};
-use crate::support::{self, Cluster, Response, ok, until_decided};
+use crate::support::{self, Behavior, Cluster, Response, Upstream, ok, until_decided};
 
 const CHAT: &str = "/llm/v1/chat/completions";
 const COMPLETION: &str =
@@ -79,7 +78,7 @@ impl Setup {
         gateway = gateway.replace("@DOWN@", &down.local_addr().expect("an address").to_string());
         for name in ["MAIN", "SPARE"] {
             let requests = requests.clone();
-            let service = Service::start(move |_, request| {
+            let service = Upstream::scripted(move |_, request| {
                 requests.lock().expect("not poisoned").push(format!("{name} {request}"));
                 let body: Value =
                     serde_json::from_str(request.lines().last().unwrap_or_default()).expect("JSON");

@@ -1,7 +1,6 @@
 //! Outlier detection: endpoints that fail in different ways are ejected, and clients see no errors.
 
-use crate::support::service::{Behavior, Service};
-use crate::support::{self, Cluster, assert_timing, request};
+use crate::support::{self, Behavior, Cluster, Upstream, assert_timing, request};
 
 fn good() -> Behavior {
     Behavior::Respond("200 OK", String::new())
@@ -18,8 +17,8 @@ fn clients_see_no_errors_from_a_failing_endpoint() {
         let sicknesses: [fn(usize) -> Behavior; 4] =
             [|_| bad(), |_| Behavior::Close, |_| Behavior::Hang, half];
         for does in sicknesses {
-            let (healthy, other) = (Service::start(|_, _| good()), Service::start(|_, _| good()));
-            let failing = Service::start(move |number, _| does(number));
+            let (healthy, other) = (Upstream::scripted(|_, _| good()), Upstream::scripted(|_, _| good()));
+            let failing = Upstream::scripted(move |number, _| does(number));
             let endpoints =
                 [&healthy, &other, &failing].map(|it| format!("\"http://{}\"", it.address)).join(", ");
             // A stall would make the healthy endpoints miss a short timeout too.
@@ -46,10 +45,10 @@ fn clients_see_no_errors_from_a_failing_endpoint() {
                 answer.body.contains(&down)
             });
             // then it gets no more requests for a while
-            let before = failing.requests();
+            let before = failing.served();
             ask(50);
             // (The ejection can expire during a stall.)
-            assert_timing!(failing.requests() <= before + 1, "{before} before, {} now", failing.requests());
+            assert_timing!(failing.served() <= before + 1, "{before} before, {} now", failing.served());
         }
     });
 }

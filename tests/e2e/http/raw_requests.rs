@@ -69,17 +69,14 @@ fn every_frame_sequence_has_its_expected_outcome_and_floods_leak_nothing() {
         wrong.extend(wrong_of(&mut bench, &floods, A_FRAME));
         assert_no_mismatch(&wrong);
         // and after the floods the node's resource usage is back to its baseline
-        let until = Instant::now() + TIMEOUT;
-        loop {
+        let after = support::poll(TIMEOUT, || {
             let after = bench.held();
-            if after.descriptors <= before.descriptors + SLACK
-                && after.resident_kib <= before.resident_kib + SLACK_KIB
-            {
-                return println!("before the floods {before:?}, after them {after:?}");
-            }
-            assert!(Instant::now() < until, "before {before:?}, after {after:?}");
-            std::thread::sleep(Duration::from_millis(200));
-        }
+            let is_back = after.descriptors <= before.descriptors + SLACK
+                && after.resident_kib <= before.resident_kib + SLACK_KIB;
+            if is_back { Ok(after) } else { Err(after) }
+        });
+        println!("before the floods {before:?}, after them {after:?}");
+        assert!(after.is_ok(), "the floods leaked resources");
     });
 }
 

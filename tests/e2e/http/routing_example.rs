@@ -1,13 +1,10 @@
 //! Exercises each route of `config/examples/routing.yaml`: claims, partitions, mirrors, versions and feature
 //! flags.
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use crate::support::{Cluster, Response, TIMEOUT, Upstream, port, quorumgate, request, until_decided};
+use crate::support::{Behavior, Cluster, Response, Upstream, quorumgate, request, until_decided, wait_until};
 
 /// How long the mirror may be silent.
 const SILENT: Duration = Duration::from_secs(60);
@@ -17,59 +14,21 @@ struct Upstreams {
     gold: Upstream,
     eu: Upstream,
     us: Upstream,
-    shadow: Shadow,
-}
-
-/// An upstream that records requests, and responds with an error when it is released.
-struct Shadow {
-    address: SocketAddr,
-    seen: Arc<Mutex<Vec<String>>>,
-    answers: Arc<AtomicBool>,
-}
-
-impl Shadow {
-    fn start() -> Self {
-        let address = SocketAddr::from(([127, 0, 0, 1], port()));
-        let listener = TcpListener::bind(address).expect("the port was free a moment ago");
-        let seen: Arc<Mutex<Vec<String>>> = Arc::default();
-        let keep = seen.clone();
-        let answers = Arc::<AtomicBool>::default();
-        let message = answers.clone();
-        // Runs until the test process exits.
-        std::thread::spawn(move || {
-            for mut stream in listener.incoming().flatten() {
-                let (keep, message) = (keep.clone(), message.clone());
-                std::thread::spawn(move || {
-                    let (mut text, mut piece) = (String::new(), [0; 4096]);
-                    // Every request body in these tests has this ending.
-                    while !text.ends_with("end") {
-                        match stream.read(&mut piece) {
-                            Ok(read) if read > 0 => text += &String::from_utf8_lossy(&piece[..read]),
-                            _ => return,
-                        }
-                    }
-                    keep.lock().expect("no panic").push(text);
-                    while !message.load(Ordering::SeqCst) {
-                        std::thread::sleep(Duration::from_millis(20));
-                    }
-                    // The gateway may have closed the connection.
-                    let _ = stream
-                        .write_all(b"HTTP/1.1 500 No\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
-                });
-            }
-        });
-        Self { address, seen, answers }
-    }
-
-    fn seen(&self) -> Vec<String> {
-        self.seen.lock().expect("no panic").clone()
-    }
+    /// Responds with an error once `shadow_release` is set.
+    shadow: Upstream,
+    shadow_release: Arc<OnceLock<()>>,
 }
 
 impl Upstreams {
     fn start() -> Self {
         let [gold, eu, us] = [(); 3].map(|()| Upstream::start());
-        Self { gold, eu, us, shadow: Shadow::start() }
+        let shadow_release = Arc::<OnceLock<()>>::default();
+        let released = shadow_release.clone();
+        let shadow = Upstream::scripted(move |_, _| {
+            released.wait();
+            Behavior::Respond("500 No", String::new())
+        });
+        Self { gold, eu, us, shadow, shadow_release }
     }
 
     /// The example, with the addresses of these upstreams.
@@ -203,7 +162,7 @@ fn a_mirror_gets_the_same_requests_and_neither_delays_nor_fails_them() {
     // and the copies are not charged
     assert!(answers[2].header("ratelimit").is_some_and(|it| it.contains("r=97")), "{:?}", answers[2]);
     // and the mirror has seen the others, marked, with their bodies
-    upstreams.shadow.answers.store(true, Ordering::SeqCst);
+    upstreams.shadow_release.get_or_init(|| ());
     let metrics = |outcome: &str, count: usize| {
         let line =
             format!("quorumgate_mirrored_requests_total{{route=\"search\",outcome=\"{outcome}\"}} {count}\n");
@@ -211,12 +170,8 @@ fn a_mirror_gets_the_same_requests_and_neither_delays_nor_fails_them() {
     };
     metrics("5xx", 2);
     metrics("too-large", 1);
-    let until = Instant::now() + TIMEOUT;
-    while upstreams.shadow.seen().len() < 2 {
-        assert!(Instant::now() < until, "{:?}", upstreams.shadow.seen());
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    let mut seen = upstreams.shadow.seen();
+    wait_until("the mirror has both requests", || upstreams.shadow.served() >= 2);
+    let mut seen = upstreams.shadow.requests();
     seen.sort_by_key(|text| text.ends_with("second end"));
     for (seen, body) in seen.iter().zip(["first end", "second end"]) {
         assert!(

@@ -1,9 +1,8 @@
 //! One caller cannot exhaust the idempotency store for the others; operators see it coming and can free it.
 
-use crate::support::service::{Behavior, Service};
-use crate::support::{Cluster, ok, request};
+use crate::support::{Behavior, Cluster, Upstream, ok, request};
 
-fn gateway(upstream: &Service) -> String {
+fn gateway(upstream: &Upstream) -> String {
     format!(
         "upstreams: {{big: {{endpoints: [\"http://{}\"]}}}}\nroutes:\n\
          - {{name: flooded, match: {{path: /flooded}}, upstream: big, access: public, idempotency_keys: {{}}}}\n\
@@ -14,7 +13,7 @@ fn gateway(upstream: &Service) -> String {
 
 #[test]
 fn a_full_share_of_the_idempotency_store_spares_others_raises_an_alert_and_can_be_purged() {
-    let upstream = Service::start(|_, _| Behavior::Respond("200 OK", "x".repeat(65_000)));
+    let upstream = Upstream::scripted(|_, _| Behavior::Respond("200 OK", "x".repeat(65_000)));
     let cluster = Cluster::start(1, &gateway(&upstream));
     let post = |path: &str, key: &str| {
         request(cluster.nodes[0].http, "POST", path, &[("idempotency-key", key)], "x").expect("the node runs")

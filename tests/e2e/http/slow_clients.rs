@@ -2,7 +2,7 @@
 //! and nothing leaks.
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -70,45 +70,15 @@ const KINDS: [Kind; 8] = [
 
 /// Responds with one piece after the request body has ended. Under `/big`, it sends more than the socket
 /// buffers hold.
-fn upstream() -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let at = listener.local_addr().expect("bound");
-    std::thread::spawn(move || {
-        for stream in listener.incoming().flatten() {
-            std::thread::spawn(move || serve(stream));
-        }
-    });
-    at
-}
-
-fn serve(mut stream: TcpStream) {
-    let mut came = Vec::new();
-    let mut piece = [0; 4096];
-    loop {
-        while let Some(end) = came.windows(4).position(|four| four == b"\r\n\r\n") {
-            let head = String::from_utf8_lossy(&came[..end + 4]).to_lowercase();
-            let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-            let whole = end + 4 + length.unwrap_or(0);
-            if came.len() < whole {
-                break;
-            }
-            came.drain(..whole);
-            let pieces = if head.contains(" /big ") { BIG_PIECES } else { 1 };
-            let size = pieces * PIECE.len();
-            let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: {size}\r\n\r\n");
-            let mut output = stream.write_all(answer.as_bytes());
-            for _ in 0..pieces {
-                output = output.and_then(|()| stream.write_all(&PIECE));
-            }
-            if output.is_err() {
-                return;
-            }
-        }
-        match stream.read(&mut piece) {
-            Ok(0) | Err(_) => return,
-            Ok(count) => came.extend_from_slice(&piece[..count]),
-        }
-    }
+fn upstream() -> Upstream {
+    Upstream::scripted(|_, request| {
+        let pieces = if request.contains(" /big ") { BIG_PIECES } else { 1 };
+        let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", pieces * PIECE.len());
+        Behavior::Stream(Box::new(move |mut stream| {
+            stream.write_all(head.as_bytes())?;
+            (0..pieces).try_for_each(|_| stream.write_all(&PIECE))
+        }))
+    })
 }
 
 /// Opens all clients of a kind, and waits until each is closed. Returns the first and last closing times.
@@ -188,7 +158,7 @@ fn slow_clients_are_closed_in_time_and_do_not_affect_others() {
     let gateway = format!(
         "upstreams: {{service: {{endpoints: [\"http://{}\"], connections_max: 2000, response_timeout: 60s}}}}\n\
          routes: [{{name: all, match: {{path: /}}, upstream: service, access: public}}]\n",
-        upstream()
+        upstream().address
     );
     let https = loopback(port());
     let settings = format!(
@@ -230,12 +200,10 @@ fn slow_clients_are_closed_in_time_and_do_not_affect_others() {
     assert!(during.len() > 20, "others were served meanwhile: {}", during.len());
     let requests = during.len();
     println!("others: {requests} requests, p99 {:.1?} (calm: {:.1?})", p99(during), p99(calm));
-    let until = Instant::now() + TIMEOUT;
     // The clients that do not read are still open, so the node closed their connections.
-    while descriptors(&cluster) > before + 4 {
-        assert!(Instant::now() < until, "{} descriptors, {before} before", descriptors(&cluster));
-        std::thread::sleep(POLL_INTERVAL);
-    }
+    wait_until(&format!("the node is back to about {before} descriptors"), || {
+        descriptors(&cluster) <= before + 4
+    });
     drop(unread);
 }
 
@@ -256,15 +224,11 @@ fn idle_connections_need_little_memory_and_give_it_back() {
     connections().take(CONNECTIONS).for_each(drop);
     let before_kib = cluster.memory_kib(0);
     let falls_to = |bytes_each: usize| {
-        let until = Instant::now() + TIMEOUT;
-        loop {
+        let found = wait_until(&format!("a connection needs at most {bytes_each} bytes"), || {
             let found = (cluster.memory_kib(0).saturating_sub(before_kib) << 10) / CONNECTIONS;
-            if found <= bytes_each {
-                return println!("{found} bytes for each connection");
-            }
-            assert!(Instant::now() < until, "{found} bytes for each connection, wanted {bytes_each}");
-            std::thread::sleep(POLL_INTERVAL);
-        }
+            if found <= bytes_each { Ok(found) } else { Err(found) }
+        });
+        println!("{found} bytes for each connection");
     };
     // when many clients keep their connections open after a response
     let clients: Vec<TcpStream> = connections().take(CONNECTIONS).collect();

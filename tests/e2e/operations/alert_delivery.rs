@@ -1,32 +1,14 @@
 //! A message that an alert receiver or a trace collector rejects, or accepts slowly, does not block later ones.
 
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::support::service::{Behavior, Service};
-use crate::support::{Cluster, GATEWAY, ok};
+use crate::support::{Behavior, Cluster, GATEWAY, Upstream, ok};
 
-/// A service that records its requests.
-struct Receiver {
-    service: Service,
-    requests: Arc<Mutex<Vec<String>>>,
-}
-
-impl Receiver {
-    /// - `respond`: the status for a request that contains `marker`. All others get 200.
-    fn start(marker: &'static str, respond: fn() -> &'static str) -> Self {
-        let requests = Arc::<Mutex<Vec<String>>>::default();
-        let recorded = requests.clone();
-        let service = Service::start(move |_, request| {
-            recorded.lock().expect("no panic").push(request.to_owned());
-            Behavior::Respond(if request.contains(marker) { respond() } else { "200 OK" }, String::new())
-        });
-        Self { service, requests }
-    }
-
-    fn count(&self, text: &str) -> usize {
-        self.requests.lock().expect("no panic").iter().filter(|request| request.contains(text)).count()
-    }
+/// `respond` returns the status for a request that contains `marker`. All others get 200.
+fn start_receiver(marker: &'static str, respond: fn() -> &'static str) -> Upstream {
+    Upstream::scripted(move |_, request| {
+        Behavior::Respond(if request.contains(marker) { respond() } else { "200 OK" }, String::new())
+    })
 }
 
 /// A configuration with these upstreams, whose only endpoint is down.
@@ -44,14 +26,14 @@ fn with_unhealthy(names: &[&str]) -> String {
 #[test]
 fn an_alert_that_is_rejected_failing_or_accepted_slowly_does_not_block_the_next() {
     // given three receivers that reject, fail or delay the first alert
-    let rejecting = Receiver::start("upstream/first", || "400 Bad Request");
-    let failing = Receiver::start("upstream/first", || "500 Internal Server Error");
-    let slow = Receiver::start("upstream/first", || {
+    let rejecting = start_receiver("upstream/first", || "400 Bad Request");
+    let failing = start_receiver("upstream/first", || "500 Internal Server Error");
+    let slow = start_receiver("upstream/first", || {
         std::thread::sleep(Duration::from_secs(6));
         "200 OK"
     });
     let receivers = [&rejecting, &failing, &slow];
-    let urls = receivers.map(|receiver| format!("{{url: \"http://{}/\"}}", receiver.service.address));
+    let urls = receivers.map(|receiver| format!("{{url: \"http://{}/\"}}", receiver.address));
     let cluster =
         Cluster::start_with(1, &with_unhealthy(&["first"]), &format!("alerts: [{}]\n", urls.join(", ")));
     let all_have = |key: &str| receivers.iter().all(|receiver| receiver.count(key) > 0);
@@ -69,9 +51,8 @@ fn an_alert_that_is_rejected_failing_or_accepted_slowly_does_not_block_the_next(
 
 #[test]
 fn spans_that_the_collector_rejects_are_not_sent_again() {
-    let collector = Receiver::start("GET /rare", || "400 Bad Request");
-    let settings =
-        format!("traces: {{url: \"http://{}/v1/traces\", share: 100%}}\n", collector.service.address);
+    let collector = start_receiver("GET /rare", || "400 Bad Request");
+    let settings = format!("traces: {{url: \"http://{}/v1/traces\", share: 100%}}\n", collector.address);
     let cluster = Cluster::start_with(1, GATEWAY, &settings);
     for route in ["rare", "many"] {
         cluster.get(0, &format!("/{route}"), None);

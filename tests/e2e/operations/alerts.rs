@@ -7,8 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-use crate::support::service::{Behavior, Service};
-use crate::support::{self, Cluster, GATEWAY, gateway_with_stock, ok};
+use crate::support::{self, Behavior, Cluster, GATEWAY, Upstream, gateway_with_stock, ok};
 
 const SECRET: &str = "a-test-secret-that-protects-nothing-at-all";
 
@@ -41,7 +40,7 @@ fn unreachable_node_alert_fires_and_resolves_despite_receiver_errors() {
     // given a receiver that fails its first two requests
     let received = Arc::<Mutex<Vec<String>>>::default();
     let recorded = received.clone();
-    let receiver = Service::start(move |number, request| {
+    let receiver = Upstream::scripted(move |number, request| {
         if number < 2 {
             return Behavior::Respond("503 Busy", String::new());
         }

@@ -2,8 +2,7 @@
 //! `--output json`.
 
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
@@ -12,7 +11,7 @@ use api::monitoring::{Events, FailedRequests, Overview, Upstreams, Versions};
 use clap::CommandFactory;
 use serde_json::json;
 
-use crate::support::{self, Cluster, quorumgate};
+use crate::support::{self, Behavior, Cluster, Upstream, quorumgate};
 
 /// The exit code that shells report for SIGPIPE.
 const READER_GONE: i32 = 141;
@@ -30,35 +29,13 @@ routes: [{name: open, match: {path: /open}, upstream: a, access: public}]
 
 /// A mock node that reports success for every request.
 fn mock_node() -> SocketAddr {
-    let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
-    let address = listener.local_addr().expect("it is bound");
-    std::thread::spawn(move || listener.incoming().flatten().for_each(respond));
-    address
-}
-
-fn respond(mut stream: TcpStream) {
-    let mut lines = BufReader::new(stream.try_clone().expect("a second handle"));
-    let mut first = String::new();
-    let mut length = 0;
-    let mut line = String::new();
-    while lines.read_line(&mut line).is_ok_and(|read| read > 2) {
-        if first.is_empty() {
-            first.clone_from(&line);
-        }
-        if let Some(value) = line.to_ascii_lowercase().strip_prefix("content-length:") {
-            length = value.trim().parse().expect("a number");
-        }
-        line.clear();
-    }
-    let mut body = vec![0; length];
-    // The client may disconnect early.
-    let _ = lines.read_exact(&mut body);
-    let status =
-        if first.contains("/leave") || first.contains("/replace") { "202 Accepted" } else { "200 OK" };
-    let body = response_body(&first);
-    let response =
-        format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}", body.len());
-    let _ = stream.write_all(response.as_bytes());
+    let node = Upstream::scripted(|_, request| {
+        let line = request.lines().next().unwrap_or_default();
+        let status =
+            if line.contains("/leave") || line.contains("/replace") { "202 Accepted" } else { "200 OK" };
+        Behavior::Respond(status, response_body(line))
+    });
+    node.address
 }
 
 fn response_body(request_line: &str) -> String {

@@ -2,10 +2,8 @@
 
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
-use crate::support::service::{Behavior, Service};
-use crate::support::{TIMEOUT, Upstream, loopback, port, request, until_decided};
+use crate::support::{Upstream, loopback, port, request, until_decided, wait_until};
 
 /// Stops the process when it is dropped.
 struct Dev {
@@ -25,11 +23,9 @@ impl Dev {
             .spawn()
             .expect("the binary was built");
         let dev = Self { process, listen };
-        let until = Instant::now() + TIMEOUT;
-        while request(admin, "GET", "/readyz", &[], "").map_or(true, |answer| answer.status != 200) {
-            assert!(Instant::now() < until, "dev was not ready in time");
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        wait_until("dev is ready", || {
+            request(admin, "GET", "/readyz", &[], "").is_ok_and(|response| response.status == 200)
+        });
         dev
     }
 
@@ -59,10 +55,10 @@ fn dev_limits_a_service_from_its_first_minute() {
 fn dev_puts_a_budget_in_front_of_a_model_server() {
     // given a server that reports 300 tokens per request, and a budget of 700
     let usage = r#"{"usage":{"prompt_tokens":290,"completion_tokens":10}}"#;
-    let server = Service::start(move |_, _| Behavior::Respond("200 OK", usage.to_owned()));
+    let server = Upstream::responding(usage);
     let dev = Dev::start(server.address, &["--budget", "700", "--period", "never", "--model", "org/smol:1b"]);
     // when three requests arrive, then the third does not fit
     let body = r#"{"model":"org/smol:1b","max_tokens":10}"#;
     assert_eq!([(); 3].map(|()| dev.status("POST", "/v1/chat/completions", body)), [200, 200, 429]);
-    assert_eq!(server.requests(), 2);
+    assert_eq!(server.served(), 2);
 }

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
 
 use crate::support::{self, Cluster, GATEWAY, TIMEOUT, assert_timing, request, wait_until};
 
@@ -74,21 +73,18 @@ fn restartable_components_leave_the_node_serving() {
                 arm(&cluster, index, part, 1);
                 let rate = 200 + others;
                 assert!(cluster.apply(&GATEWAY.replace("100/s", &format!("{rate}/s"))).status.success());
-                let until = Instant::now() + TIMEOUT;
-                while !cluster.log(index).contains(&format!("{part} was told to panic")) {
-                    assert!(Instant::now() < until, "{part} did not panic\n{}", cluster.log(index));
-                    std::thread::sleep(Duration::from_millis(20));
-                }
+                wait_until(&format!("{part} panics"), || {
+                    cluster.log(index).contains(&format!("{part} was told to panic"))
+                });
             } else {
                 let code = panic_in(&mut cluster, index, part, 2, &token);
                 assert_eq!(code, None, "{part} stopped the node\n{}", cluster.log(index));
             }
             // then the node is ready, and serves
             cluster.wait_until_ready();
-            let until = Instant::now() + TIMEOUT;
-            while cluster.try_get(index, "/many", Some(&token)).map_or(0, |response| response.status) != 200 {
-                assert!(Instant::now() < until, "{part}: no response\n{}", cluster.log(index));
-            }
+            wait_until(&format!("the node serves after the panic of {part}"), || {
+                cluster.try_get(index, "/many", Some(&token)).map_or(0, |response| response.status) == 200
+            });
             others += cluster.upstream.served() - begun;
         }
     }
@@ -115,11 +111,7 @@ fn restarting_the_auth_actor_or_a_background_job_loses_no_limit_and_no_configura
         // then the supervisor restarts it, and the revision is still active
         let message = format!("{part} was told to panic");
         let is_restart = |line: &str| line.contains("restarting it") && line.contains(&message);
-        let until = Instant::now() + TIMEOUT;
-        while !cluster.log(0).lines().any(is_restart) {
-            assert!(Instant::now() < until, "{part} was not restarted\n{}", cluster.log(0));
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        wait_until(&format!("{part} is restarted"), || cluster.log(0).lines().any(is_restart));
         assert_eq!(cluster.status(0)["revision"], round + 2, "{part}");
     }
     // and the tenant has exactly one token left

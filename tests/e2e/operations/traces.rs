@@ -1,28 +1,16 @@
 //! A trace links client, gateway and service. The client's sampling decision takes precedence over the sample
 //! rate.
 
-use std::sync::{Arc, Mutex};
-
 use serde_json::Value;
 
-use crate::support::service::{Behavior, Service};
-use crate::support::{self, Cluster, GATEWAY};
+use crate::support::{self, Cluster, GATEWAY, Upstream};
 
 const TRACE: &str = "0c5e77a1d2b34f60918a2b3c4d5e6f7c";
 const CLIENT: &str = "b1e2d3c4f5a69781";
 
-/// A service that records its requests.
-fn listening(requests: &Arc<Mutex<Vec<String>>>) -> Service {
-    let received = requests.clone();
-    Service::start(move |_, request| {
-        received.lock().expect("not poisoned").push(request.to_owned());
-        Behavior::Respond("200 OK", "{}".to_owned())
-    })
-}
-
 /// All spans that the collector has.
-fn spans(collected: &Mutex<Vec<String>>) -> Vec<Value> {
-    let messages = collected.lock().expect("not poisoned");
+fn spans(collector: &Upstream) -> Vec<Value> {
+    let messages = collector.requests();
     let spans = |message: &String| {
         let body = message.split_once("\r\n\r\n").map(|(_, body)| body).unwrap_or_default();
         let message: Value = serde_json::from_str(body).expect("JSON");
@@ -34,8 +22,8 @@ fn spans(collected: &Mutex<Vec<String>>) -> Vec<Value> {
 #[test]
 fn a_trace_joins_client_gateway_and_service() {
     // given a service, a collector, and a node with a sample rate of 100 %
-    let (asked, collected) = <(Arc<Mutex<Vec<String>>>, Arc<Mutex<Vec<String>>>)>::default();
-    let (service, collector) = (listening(&asked), listening(&collected));
+    let service = Upstream::responding("{}");
+    let collector = Upstream::responding("{}");
     let settings = format!("traces: {{url: \"http://{}/v1/traces\", share: 100%}}\n", collector.address);
     let gateway = GATEWAY.replace("@UPSTREAM@", &service.address.to_string());
     // A repeated request would add spans, so each one outlasts a stall instead.
@@ -57,10 +45,10 @@ fn a_trace_joins_client_gateway_and_service() {
     get(Some(&format!("00-{}-{CLIENT}-00", TRACE.replace('0', "1"))));
     let own = get(Some("00-nonsense"));
     let expected = |all: &[Value]| all.iter().filter(|span| span["kind"] == 2).count() == 2;
-    cluster.wait(0, "/livez", "collected", |_| expected(&spans(&collected)));
+    cluster.wait(0, "/livez", "collected", |_| expected(&spans(&collector)));
     // then the gateway's span is a child of the client's, and the service's parent is the gateway's
     // attempt
-    let all = spans(&collected);
+    let all = spans(&collector);
     let of = |trace: &str| -> Vec<&Value> { all.iter().filter(|span| span["traceId"] == trace).collect() };
     let joined = of(TRACE);
     let names: Vec<&str> = joined.iter().filter_map(|span| span["name"].as_str()).collect();
@@ -75,7 +63,7 @@ fn a_trace_joins_client_gateway_and_service() {
     assert_eq!(joined[0]["parentSpanId"], CLIENT);
     assert!(joined[1..].iter().all(|span| span["parentSpanId"] == joined[0]["spanId"]), "{joined:?}");
     let reported: Vec<String> = {
-        let asked = asked.lock().expect("not poisoned");
+        let asked = service.requests();
         let parent = |request: &String| {
             request.lines().find_map(|line| line.strip_prefix("traceparent: ").map(str::to_owned))
         };

@@ -1,12 +1,12 @@
 //! Calendar quotas and concurrency limits are exact across real nodes.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::io::{BufReader, Read, Write};
+use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant, SystemTime};
 
-use crate::support::{Cluster, Response, TIMEOUT, ok};
+use crate::support::{Behavior, Cluster, Response, TIMEOUT, Upstream, ok, read_head, wait_until};
 
 const ISSUERS: &str = "issuers:
   dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}";
@@ -43,14 +43,6 @@ fn problem_of(response: &Response) -> String {
         .and_then(|urn| urn.rsplit(':').next())
         .expect("a problem type")
         .to_owned()
-}
-
-fn wait_until(what: &str, holds: impl Fn() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }
 
 /// A time zone in which it is about noon, so that no period ends during the test.
@@ -135,29 +127,14 @@ fn count_open(streams: &mut Vec<TcpStream>) -> usize {
     streams.len()
 }
 
-/// `None`: the connection closed first.
-fn read_head(stream: &TcpStream) -> Option<String> {
-    let mut reader = BufReader::with_capacity(1, stream);
-    let mut head = String::new();
-    while !head.ends_with("\r\n\r\n") {
-        reader.read_line(&mut head).ok().filter(|read| *read > 0)?;
-    }
-    Some(head)
-}
-
 impl StreamingUpstream {
     fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let upstream = Self {
-            address: listener.local_addr().expect("an address"),
-            open: Arc::default(),
-            open_max: Arc::default(),
-        };
-        let open = upstream.open.clone();
-        let open_max = upstream.open_max.clone();
-        let serve = move |mut stream: TcpStream| {
-            let Some(head) = read_head(&stream) else { return };
-            let response = if head.contains("websocket") {
+        let streams = Arc::<parking_lot::Mutex<Vec<TcpStream>>>::default();
+        let streams_max = Arc::<AtomicUsize>::default();
+        let open = streams.clone();
+        let open_max = streams_max.clone();
+        let serve = move |mut stream: TcpStream, is_websocket: bool| {
+            let response = if is_websocket {
                 "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n"
             } else {
                 "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n1\r\n.\r\n"
@@ -169,13 +146,12 @@ impl StreamingUpstream {
             open.push(stream);
             open_max.fetch_max(count_open(&mut open), SeqCst);
         };
-        std::thread::spawn(move || {
-            for stream in listener.incoming().flatten() {
-                let serve = serve.clone();
-                std::thread::spawn(move || serve(stream));
-            }
+        let server = Upstream::scripted(move |_, request| {
+            let serve = serve.clone();
+            let is_websocket = request.contains("websocket");
+            Behavior::Hijack(Box::new(move |stream| serve(stream, is_websocket)))
         });
-        upstream
+        Self { address: server.address, open: streams, open_max: streams_max }
     }
 
     fn open(&self) -> usize {
@@ -190,7 +166,7 @@ fn try_open(to: SocketAddr, token: &str, headers: &str) -> Result<TcpStream, Str
     let request =
         format!("GET /stream HTTP/1.1\r\nhost: a\r\nauthorization: Bearer {token}\r\n{headers}\r\n");
     stream.write_all(request.as_bytes()).expect("the node reads");
-    let mut response = read_head(&stream).expect("a response");
+    let mut response = read_head(BufReader::with_capacity(1, &stream)).expect("a response");
     if response.starts_with("HTTP/1.1 200") || response.starts_with("HTTP/1.1 101") {
         return Ok(stream);
     }
@@ -201,14 +177,7 @@ fn try_open(to: SocketAddr, token: &str, headers: &str) -> Result<TcpStream, Str
 }
 
 fn open(to: SocketAddr, token: &str, headers: &str) -> TcpStream {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match try_open(to, token, headers) {
-            Ok(stream) => return stream,
-            Err(rejection) => assert!(Instant::now() < deadline, "{rejection}"),
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait_until("the request gets a slot", || try_open(to, token, headers))
 }
 
 #[test]

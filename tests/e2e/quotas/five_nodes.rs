@@ -3,9 +3,7 @@
 //! The limits refill slowly, so these tests count requests and need no spare CPU. The simulator's scenarios check utilization and
 //! latency in the same situations.
 
-use std::time::Instant;
-
-use crate::support::{self, Cluster, gateway_with_stock};
+use crate::support::{Cluster, gateway_with_stock, wait_until};
 
 const NODES: usize = 5;
 
@@ -39,16 +37,15 @@ fn a_tenant_that_swings_to_one_node_finds_its_tokens_there() {
     // given a burst of 100, of which every node has used some and another node than the first holds some
     let cluster = start();
     let token = cluster.token("acme", &[]);
-    let full = Instant::now();
     // Only one node is certain to get a lease, because all leases of a slow bucket share one cap.
     let spent = cluster.hold_some_stock(1, &token) + NODES;
     cluster.spend(NODES, "/stock", &token);
     // when all further requests go to the first node
     let mut admitted = spent;
-    while admitted < 100 {
-        assert!(full.elapsed() < support::TIMEOUT, "only {admitted} of 100 were admitted");
+    wait_until("100 requests are admitted", || {
         admitted += cluster.rest_of_stock(0, &token);
-    }
+        if admitted >= 100 { Ok(()) } else { Err(admitted) }
+    });
     // then it gets the whole rest, and no more
     assert_eq!(admitted, 100);
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use auth::jwt::mint::{Grant, mint};
 use socket2::{Domain, Socket, Type};
 
-use crate::support::{self, Cluster, Defer, TIMEOUT, assert_timing};
+use crate::support::{self, Cluster, Defer, TIMEOUT, assert_timing, wait_until};
 
 const DOCUMENT: &str = "
 upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"], response_timeout: 5s}}
@@ -132,17 +132,15 @@ fn a_flood_of_new_keys_harms_no_tenant_and_leaves_no_state() {
         // A stall of this machine may leave one undecided.
         assert_timing!(good(&seen) * 100 >= seen.len() * 98, "{seen:?}");
         // and afterwards the lease cells are dropped, and a few ordinary requests clean up the ledger
-        let until = Instant::now() + TIMEOUT;
-        loop {
+        wait_until("the state of the flood is dropped", || {
             let cells: Vec<u64> =
                 (0..3).map(|node| gauge(&cluster, node, "quorumgate_lease_cells")).collect();
             let buckets = gauge(&cluster, 0, "quorumgate_ledger_buckets");
             if cells.iter().all(|cells| *cells <= 1) && buckets <= 1 {
-                break;
+                return Ok(());
             }
-            assert!(Instant::now() < until, "{cells:?} cells, {buckets} buckets are left");
             (0..3).for_each(|node| drop(cluster.get(node, "/normal/1", Some(&normal))));
-            std::thread::sleep(Duration::from_millis(20));
-        }
+            Err(format!("{cells:?} cells, {buckets} buckets"))
+        });
     });
 }

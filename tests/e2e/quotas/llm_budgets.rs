@@ -2,8 +2,7 @@
 
 use serde_json::json;
 
-use crate::support::service::{Behavior, Service};
-use crate::support::{self, Cluster, assert_fails, ok, until_decided};
+use crate::support::{self, Behavior, Cluster, Upstream, assert_fails, ok, until_decided};
 
 const COMPLETION: &str = r#"{"choices":[],"usage":{"prompt_tokens":900,"completion_tokens":100,"prompt_tokens_details":{"cached_tokens":900}}}"#;
 
@@ -40,7 +39,7 @@ fn call(cluster: &Cluster, key: &str, route: &str, model: &str, prompt_bytes: us
 
 #[test]
 fn budgets_apply_to_single_keys_and_models() {
-    let provider = Service::start(|_, request| match request.contains(r#""busy""#) {
+    let provider = Upstream::scripted(|_, request| match request.contains(r#""busy""#) {
         true => Behavior::Respond("503 Service Unavailable", "{}".to_owned()),
         false => Behavior::Respond("200 OK", COMPLETION.to_owned()),
     });

@@ -1,11 +1,8 @@
 //! A metered route with a provider's credential: what the provider receives, what is billed, and what operators see.
 
-use std::sync::{Arc, Mutex};
-
 use serde_json::{Value, json};
 
-use crate::support::service::{Behavior, Service};
-use crate::support::{self, Cluster, Response, assert_fails, ok, until_decided};
+use crate::support::{self, Cluster, Response, Upstream, assert_fails, ok, until_decided, wait_until};
 
 const PROVIDER_KEY: &str = "provider-key-one";
 const ROTATED_KEY: &str = "provider-key-two";
@@ -32,54 +29,28 @@ routes:
   - {name: plain, match: {path: /plain}, upstream: provider, access: public, mirror: {upstream: copies, share: 100%}}
 "#;
 
-/// A service that records its requests.
-struct Recording {
-    service: Service,
-    requests: Arc<Mutex<Vec<String>>>,
-}
-
-impl Recording {
-    fn start(body: &'static str) -> Self {
-        let requests = Arc::<Mutex<Vec<String>>>::default();
-        let recorded = requests.clone();
-        let service = Service::start(move |_, request| {
-            recorded.lock().expect("not poisoned").push(request.to_owned());
-            Behavior::Respond("200 OK", body.to_owned())
-        });
-        Self { service, requests }
-    }
-
-    fn all(&self) -> Vec<String> {
-        self.requests.lock().expect("not poisoned").clone()
-    }
-
-    fn last(&self) -> String {
-        self.all().pop().unwrap_or_default()
-    }
-}
-
 struct Setup {
     cluster: Cluster,
-    provider: Recording,
-    copies: Recording,
-    collector: Recording,
+    provider: Upstream,
+    copies: Upstream,
+    collector: Upstream,
     /// The tenant's API key.
     key: String,
 }
 
 impl Setup {
     fn start() -> Self {
-        let provider = Recording::start(COMPLETION);
-        let copies = Recording::start("");
-        let collector = Recording::start("{}");
+        let provider = Upstream::responding(COMPLETION);
+        let copies = Upstream::responding("");
+        let collector = Upstream::responding("{}");
         let settings = format!(
             "access_log: {{file: access.log}}\ntraces: {{url: \"http://{}/v1/traces\", share: 100%}}\n",
-            collector.service.address
+            collector.address
         );
         let cluster = Cluster::start_with(1, support::GATEWAY, &settings);
         let gateway = GATEWAY
-            .replace("@PROVIDER@", &provider.service.address.to_string())
-            .replace("@COPIES@", &copies.service.address.to_string());
+            .replace("@PROVIDER@", &provider.address.to_string())
+            .replace("@COPIES@", &copies.address.to_string());
         assert_fails(&cluster.apply(&gateway), "provider.key");
         std::fs::write(cluster.folder.path().join("provider.key"), format!("{PROVIDER_KEY}\n"))
             .expect("written");
@@ -98,10 +69,6 @@ impl Setup {
     fn call(&self, method: &str, path: &str, body: &str) -> Response {
         let authorization = format!("Bearer {}", self.key);
         self.send(method, path, &[("authorization", &authorization), ("accept-encoding", "gzip")], body)
-    }
-
-    fn wait_until(&self, what: &str, holds: impl Fn() -> bool) {
-        self.cluster.wait(0, "/livez", what, |_| holds());
     }
 
     fn access_log(&self) -> String {
@@ -125,10 +92,10 @@ fn a_metered_route_bills_the_reported_usage_and_hides_the_providers_key() {
 
     // The provider's keys are nowhere else.
     let Setup { cluster, copies, collector, .. } = &setup;
-    setup.wait_until("mirrored", || !copies.all().is_empty());
+    wait_until("mirrored", || !copies.requests().is_empty());
     let mut outputs = vec![setup.access_log(), cluster.log(0), ok(&cluster.run(&["show"]))];
     outputs.extend(["/metrics", "/v1/requests"].map(|path| cluster.admin(0, path).body));
-    outputs.extend(copies.all().into_iter().chain(collector.all()));
+    outputs.extend(copies.requests().into_iter().chain(collector.requests()));
     for output in outputs {
         assert!(!output.contains("provider-key"), "{output}");
     }
@@ -155,7 +122,7 @@ fn invalid_requests_never_reach_the_provider(setup: &Setup) {
     }
     let encoded = setup.send("POST", CHAT, &[("x-api-key", &setup.key), ("content-encoding", "gzip")], "{}");
     assert!(encoded.status == 400 && encoded.body.contains("Content-Encoding"), "{encoded:?}");
-    assert_eq!(setup.provider.all(), [""; 0]);
+    assert_eq!(setup.provider.requests(), [""; 0]);
 }
 
 fn a_completion_is_billed_and_reported(setup: &Setup) {
@@ -165,7 +132,7 @@ fn a_completion_is_billed_and_reported(setup: &Setup) {
     assert_eq!((response.status, response.body.as_str()), (200, COMPLETION));
 
     // then the provider gets its own key and the lowered maximum
-    let sent = setup.provider.last();
+    let sent = setup.provider.requests().pop().expect("a request");
     assert!(
         sent.contains(&format!("authorization: Bearer {PROVIDER_KEY}\r\n")) && !sent.contains(&setup.key)
     );
@@ -181,7 +148,7 @@ fn a_completion_is_billed_and_reported(setup: &Setup) {
     }
 
     // and the access log, `explain`, the metrics and the trace agree
-    setup.wait_until("logged", || setup.access_log().contains("\"model\":\"small\""));
+    wait_until("logged", || setup.access_log().contains("\"model\":\"small\""));
     let log = setup.access_log();
     let line = log.lines().find(|line| line.contains("\"model\":\"small\"")).expect("a line");
     let line: Value = serde_json::from_str(line).expect("JSON");
@@ -203,7 +170,7 @@ fn a_completion_is_billed_and_reported(setup: &Setup) {
         assert!(metrics.contains(&sample), "{sample} is missing in {metrics}");
     }
     let attribute = json!({"key": "gen_ai.usage.output_tokens", "value": {"intValue": "5"}}).to_string();
-    setup.wait_until("traced", || setup.collector.all().concat().contains(&attribute));
+    wait_until("traced", || setup.collector.requests().concat().contains(&attribute));
 }
 
 fn geminis_key_locations_are_accepted_and_replaced(setup: &Setup) {
@@ -211,7 +178,7 @@ fn geminis_key_locations_are_accepted_and_replaced(setup: &Setup) {
     let in_header = setup.send("POST", path, &[("x-goog-api-key", &setup.key), ("api-key", "other")], "{}");
     let in_query = setup.send("POST", &format!("{path}?key={}", setup.key), &[], "{}");
     assert_eq!((in_header.status, in_query.status), (200, 200));
-    for sent in setup.provider.all().iter().rev().take(2) {
+    for sent in setup.provider.requests().iter().rev().take(2) {
         assert!(sent.contains(&format!("x-goog-api-key: {PROVIDER_KEY}\r\n")), "{sent}");
         assert!(!sent.contains(&setup.key) && !sent.contains("\napi-key"), "{sent}");
     }
@@ -221,15 +188,18 @@ fn the_credential_follows_its_file(setup: &Setup) {
     let file = setup.cluster.folder.path().join("provider.key");
     let get = || setup.send("GET", "/plain", &[("authorization", "Bearer forged")], "");
     std::fs::write(&file, ROTATED_KEY).expect("written");
-    setup.wait_until("rotated", || get().status == 200 && setup.provider.last().contains(ROTATED_KEY));
+    wait_until("rotated", || get().status == 200 && setup.provider.count(ROTATED_KEY) > 0);
 
     std::fs::remove_file(&file).expect("removed");
-    let rejected = Mutex::new(None);
-    setup.wait_until("missing", || rejected.lock().expect("not poisoned").insert(get()).status == 503);
-    let rejected = rejected.into_inner().expect("not poisoned").expect("a response");
+    let rejected =
+        wait_until("the credential is missing", || Some(get()).filter(|response| response.status == 503));
     assert!(!rejected.body.contains("provider.key"), "{rejected:?}");
     assert!(setup.explain(&rejected).contains("provider.key: there is no such file"));
     assert!(
-        setup.provider.all().iter().all(|sent| sent.contains("provider-key-") && !sent.contains("forged"))
+        setup
+            .provider
+            .requests()
+            .iter()
+            .all(|sent| sent.contains("provider-key-") && !sent.contains("forged"))
     );
 }

@@ -1,9 +1,6 @@
 //! Which bucket counts a request, and which header values the gateway's decisions read.
 
-use std::time::Instant;
-
-use crate::support::service::{Behavior, Service};
-use crate::support::{Cluster, Response, TIMEOUT, ok, quorumgate, request};
+use crate::support::{Behavior, Cluster, Response, Upstream, ok, quorumgate, request, wait_until};
 
 const ISSUERS: &str = "
 issuers:
@@ -31,8 +28,8 @@ fn remaining(response: &Response) -> u64 {
 }
 
 /// A forward auth service that takes the user from a cookie.
-fn forward_auth() -> Service {
-    Service::start(|_, head| {
+fn forward_auth() -> Upstream {
+    Upstream::scripted(|_, head| {
         let status =
             if head.contains("user=ann") { "200 OK\r\nx-user: ann" } else { "200 OK\r\nx-user: bob" };
         Behavior::Respond(status, String::new())
@@ -40,8 +37,8 @@ fn forward_auth() -> Service {
 }
 
 /// An upstream that responds with its name and the request's head.
-fn named(name: &'static str) -> Service {
-    Service::start(move |_, head| Behavior::Respond("200 OK", format!("{name}\n{head}")))
+fn named(name: &'static str) -> Upstream {
+    Upstream::scripted(move |_, head| Behavior::Respond("200 OK", format!("{name}\n{head}")))
 }
 
 #[test]
@@ -153,17 +150,15 @@ routes: [{{name: api, match: {{path: /}}, upstream: echo, access: {{issuers: [de
     cluster.edit_file(0, |text| text.replace("  protocol_max: 3\n", ""));
     cluster.start_node(0);
     cluster.wait_until_ready();
-    let deadline = Instant::now() + TIMEOUT;
-    for probe in 0.. {
+    let mut probe = 0;
+    wait_until("each issuer has its own buckets", || {
+        probe += 1;
         let [_, second] = ["quorumgate-dev", "partner"].map(|issuer| {
             let token = bearer(&cluster, issuer, &format!("probe-{probe}"));
             remaining(&get(&cluster, "/", &[("authorization", &token)]))
         });
-        if second == 4 {
-            break;
-        }
-        assert!(Instant::now() < deadline, "issuers still share buckets\n{}", cluster.log(0));
-    }
+        second == 4
+    });
     // then each of them has the 2 tokens that were left
     for (name, value) in &credentials {
         assert_eq!([(); 3].map(|()| get(&cluster, "/", &[(name, value)]).status), [200, 200, 429], "{name}");

@@ -4,7 +4,7 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::message::{self, Message, Reading};
 
@@ -51,11 +51,9 @@ impl Recorder {
     /// Waits until no message is in progress, and returns the events since the last call.
     pub fn take(&self) -> Vec<Event> {
         let (book, changed) = &*self.0;
-        let until = Instant::now() + TIMEOUT;
-        let mut book = book.lock().expect("no panic");
-        while book.unfinished > 0 && Instant::now() < until {
-            book = changed.wait_timeout(book, Duration::from_millis(100)).expect("no panic").0;
-        }
+        let book = book.lock().expect("no panic");
+        let (mut book, _) =
+            changed.wait_timeout_while(book, TIMEOUT, |book| book.unfinished > 0).expect("no panic");
         assert_eq!(book.unfinished, 0, "a message at the upstream never ends");
         std::mem::take(&mut book.events)
     }

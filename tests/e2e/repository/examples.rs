@@ -3,9 +3,8 @@
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
-use crate::support::{TIMEOUT, quorumgate, request};
+use crate::support::{quorumgate, request, wait_until};
 
 /// Every address that the example files and the echo upstream use.
 const PORTS: [u16; 10] = [7101, 7102, 7103, 8101, 8102, 8103, 9000, 9101, 9102, 9103];
@@ -137,11 +136,7 @@ fn wait_until_it_listens(args: &[&str]) {
         }
         _ => 9000,
     };
-    let until = Instant::now() + TIMEOUT;
-    while std::net::TcpStream::connect(("127.0.0.1", port)).is_err() {
-        assert!(Instant::now() < until, "{args:?} does not listen on {port}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait_until(&format!("{args:?} listens on {port}"), || std::net::TcpStream::connect(("127.0.0.1", port)));
 }
 
 /// `is_open`: the node has reported that it serves. Other nodes refuse connections until they have joined.
@@ -150,21 +145,13 @@ fn expect_200(url: &str, token: &str, is_open: bool) {
     let (address, path) = address.split_once('/').expect("the URL has a path");
     let address: SocketAddr = address.parse().expect("an address");
     let bearer = format!("Bearer {token}");
-    let until = Instant::now() + TIMEOUT;
-    loop {
-        let answer = match request(address, "GET", &format!("/{path}"), &[("authorization", &bearer)], "") {
-            Ok(answer) => answer,
-            Err(error) => {
-                assert!(!is_open && Instant::now() < until, "{url}: {error}");
-                std::thread::sleep(Duration::from_millis(50));
-                continue;
-            }
-        };
-        if answer.status == 200 {
-            assert!(answer.header("ratelimit").is_some(), "{answer:?}");
-            return;
+    let answer = wait_until(&format!("{url} is served"), || {
+        match request(address, "GET", &format!("/{path}"), &[("authorization", &bearer)], "") {
+            Ok(answer) if answer.status == 503 => Err(answer.body),
+            Ok(answer) => Ok(answer),
+            Err(error) if is_open => panic!("{url}: {error}"),
+            Err(error) => Err(error.to_string()),
         }
-        assert!(answer.status == 503 && Instant::now() < until, "{url}: {answer:?}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    });
+    assert!(answer.status == 200 && answer.header("ratelimit").is_some(), "{url}: {answer:?}");
 }

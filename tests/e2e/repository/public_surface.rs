@@ -10,12 +10,12 @@ mod released;
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use message::rejection::ProblemType;
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, GATEWAY, TIMEOUT, request};
+use crate::support::{self, Cluster, GATEWAY, TIMEOUT, request, wait_until};
 
 const RECORD_FOR: Duration = Duration::from_secs(15);
 
@@ -137,11 +137,10 @@ fn add_metrics(cluster: &Cluster, found: &mut BTreeSet<String>) {
 
 /// Reports and metrics lag behind the traffic. Repeats `observe` until it returns that nothing is missing, or for a fixed time when a
 /// release is recorded.
-fn observe_until_complete(mut observe: impl FnMut() -> bool) {
-    let until = Instant::now() + if released::recording().is_some() { RECORD_FOR } else { TIMEOUT };
-    while !observe() && Instant::now() < until {
-        std::thread::sleep(Duration::from_millis(200));
-    }
+fn observe_until_complete(observe: impl FnMut() -> bool) {
+    let timeout = if released::recording().is_some() { RECORD_FOR } else { TIMEOUT };
+    // The caller reports what is missing.
+    let _ = support::poll(timeout, observe);
 }
 
 /// Routes whose traffic makes the metrics and reports of optional features appear.
@@ -219,10 +218,10 @@ fn released_response_fields_and_metrics_appear() {
         released::recording().is_none() && missing.iter().all(|name| name.starts_with(LEAVE))
     });
     // It is rejected during an election.
-    let until = Instant::now() + TIMEOUT;
-    while !fields.contains(LEAVE) && Instant::now() < until {
+    wait_until("the leave operation starts", || {
         call(&cluster, LEAVE, &json!({"node": "node-3"}).to_string(), &mut fields);
-    }
+        fields.contains(LEAVE)
+    });
     // then
     released::assert_kept(root(), "responses", &fields);
     released::assert_kept(root(), "metrics", &metrics);

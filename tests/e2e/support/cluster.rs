@@ -207,15 +207,13 @@ impl Cluster {
 
     /// Waits until a process exits, calling `meanwhile` repeatedly.
     pub fn wait_for_exit(&mut self, index: usize, meanwhile: impl Fn(&Self)) -> std::process::ExitStatus {
-        let until = Instant::now() + TIMEOUT;
-        while Instant::now() < until {
-            if let Some(status) = self.exit_status(index) {
-                return status;
+        wait_until(&format!("{} exits", self.nodes[index].name), || {
+            let status = self.exit_status(index);
+            if status.is_none() {
+                meanwhile(self);
             }
-            meanwhile(self);
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        panic!("{} did not exit in time\n{}", self.nodes[index].name, self.log(index));
+            status
+        })
     }
 
     fn start_as(&mut self, index: usize, mut command: Command) {
@@ -453,20 +451,15 @@ impl Cluster {
     }
 
     pub fn leader(&self) -> usize {
-        let until = Instant::now() + TIMEOUT;
-        while Instant::now() < until {
-            let running = (0..self.nodes.len()).filter(|index| self.nodes[*index].child.is_some());
+        wait_until("there is a leader", || {
+            let mut running = (0..self.nodes.len()).filter(|index| self.nodes[*index].child.is_some());
             // A process that was started a moment ago does not listen yet.
             let leads = |index: &usize| {
                 request(self.nodes[*index].admin, "GET", "/v1/status", &[], "")
                     .is_ok_and(|response| response.json()["role"] == "leader")
             };
-            if let Some(leader) = running.into_iter().find(leads) {
-                return leader;
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        }
-        panic!("no leader in time");
+            running.find(leads)
+        })
     }
 
     pub fn log(&self, index: usize) -> String {
@@ -490,6 +483,7 @@ impl Drop for Cluster {
                 let _ = child.wait();
             }
         }
+        self.upstream.stop();
     }
 }
 

@@ -6,8 +6,7 @@ use std::sync::{Arc, Mutex};
 use serde_json::{Value, json};
 
 use super::{enable_remote_admin, remote, wait_for_audit};
-use crate::support::service::{Behavior, Service};
-use crate::support::{Cluster, assert_fails, ok};
+use crate::support::{Behavior, Cluster, Upstream, assert_fails, ok};
 
 const GATEWAY: &str = "
 upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"]}}
@@ -40,7 +39,7 @@ fn a_billing_system_reads_usage_grants_credit_and_gets_webhooks() {
     // given a webhook receiver that fails once, and an operator with the role billing
     let events = Arc::<Mutex<Vec<Value>>>::default();
     let recorded = events.clone();
-    let receiver = Service::start(move |number, request| {
+    let receiver = Upstream::scripted(move |number, request| {
         let (head, body) = request.split_once("\r\n\r\n").expect("a head");
         let event: Value = serde_json::from_str(body).expect("JSON");
         let id = format!("webhook-id: {}", event["id"].as_str().expect("an ID"));

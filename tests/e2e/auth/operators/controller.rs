@@ -2,10 +2,9 @@
 
 use std::fs;
 use std::process::Output;
-use std::time::Instant;
 
 use super::{enable_remote_admin, remote, wait_for_audit};
-use crate::support::{Cluster, GATEWAY, TIMEOUT, assert_fails, ok, port, quorumgate};
+use crate::support::{Cluster, GATEWAY, assert_fails, ok, port, quorumgate, wait_until};
 
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 const WRONG_TOKEN: &str = "admin.controller.token_file";
@@ -44,10 +43,9 @@ impl Managed {
     }
 
     fn wait_for_access(&self, token: &str, expected: bool) {
-        let deadline = Instant::now() + TIMEOUT;
-        while self.call(token, &["history"]).status.success() != expected {
-            assert!(Instant::now() < deadline, "the token file was not reloaded");
-        }
+        wait_until("the token file is reloaded", || {
+            self.call(token, &["history"]).status.success() == expected
+        });
     }
 
     fn set_token(&self, token: &str) {

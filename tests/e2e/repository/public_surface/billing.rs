@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::json;
 
 use super::{add_metrics, call, observe_until_complete, released, root};
-use crate::support::service::{Behavior, Service};
-use crate::support::{self, Cluster, ok, request};
+use crate::support::{self, Cluster, Upstream, ok, request};
 
 const GATEWAY: &str = "
 upstreams: {provider: {endpoints: 'http://@PROVIDER@'}}
@@ -52,7 +51,7 @@ const READS: [&str; 11] = [
 #[test]
 fn released_billing_fields_and_metrics_appear() {
     // given a node with each kind of quota, a grant and a reset
-    let provider = Service::start(|_, _| Behavior::Respond("200 OK", COMPLETION.to_owned()));
+    let provider = Upstream::responding(COMPLETION);
     let cluster = Cluster::start(1, support::GATEWAY);
     std::fs::write(cluster.folder.path().join("orders.yaml"), CONTRACT).expect("written");
     ok(&cluster.apply(&GATEWAY.replace("@PROVIDER@", &provider.address.to_string())));
