@@ -162,6 +162,10 @@ fn fields_at(flags: u8, payload: &[u8], length: usize) -> Option<usize> {
     let block_start = pad_length_bytes + priority_bytes;
 
     let mut at = block_start.min(length);
+    if payload.len() < at {
+        return None;
+    }
+
     while at < length.min(block_start + SIZES_BYTES_MAX) {
         let first = payload.get(at)?;
         let is_size_update = first >> 5 == 0b001;
