@@ -4,6 +4,8 @@ use config::response::{Coding, Compression};
 use http::StatusCode;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 
+use crate::header_values;
+
 const DEFAULT_TYPES: [&str; 9] = [
     "text/*",
     "application/json",
@@ -173,8 +175,7 @@ fn weaken_etag(headers: &mut HeaderMap) {
 
 /// The items of a comma-separated header.
 fn items(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
-    let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).map(str::trim)
+    headers.get_all(name).into_iter().flat_map(header_values::items)
 }
 
 fn has_item(headers: &HeaderMap, name: HeaderName, wanted: &str) -> bool {

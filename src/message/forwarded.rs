@@ -125,11 +125,10 @@ fn extend(headers: &mut HeaderMap, caller: &Caller) {
     }
 }
 
-/// The items of a list header, last first. A value that is not text counts as one invalid item.
+/// The items of a list header, last first.
 fn from_the_right<'h>(headers: &'h HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'h str> {
     let fields: smallvec::SmallVec<[&HeaderValue; 4]> = headers.get_all(name).iter().collect();
-    let texts = fields.into_iter().rev().map(|field| field.to_str().unwrap_or("?"));
-    texts.flat_map(|text| text.rsplit(',').map(str::trim))
+    fields.into_iter().rev().flat_map(|field| header_values::items(field).rev())
 }
 
 /// The value of a parameter in a `Forwarded` element, without quotes. Commas and semicolons inside quotes are not supported:
@@ -173,6 +172,13 @@ mod tests {
             headers.append(*name, value.parse().expect("a value"));
         }
         headers
+    }
+
+    #[test]
+    fn a_client_cannot_hide_its_address_behind_a_non_ascii_byte() {
+        // The client sends the first item, and the load balancer appends the second one.
+        let sent = headers(&[("x-forwarded-for", "é, 203.0.113.1")]);
+        assert_eq!(client(&sent, &caller("10.0.0.1")).to_string(), "203.0.113.1");
     }
 
     #[test]

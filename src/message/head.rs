@@ -18,8 +18,8 @@ use super::proxy_headers::ProxyHeaders;
 use super::received::{Arrival, plain_length};
 use super::request_id::X_REQUEST_ID;
 use super::{forwarded, grpc, max_forwards, trace_context};
-use crate::paths;
 use crate::rejection::Rejection;
+use crate::{header_values, paths};
 
 /// Headers that are not allowed in trailers, because they control framing, routing, authorization or caching (RFC 9110
 /// section 6.5.1).
@@ -69,9 +69,8 @@ fn strip_named_by_connection(headers: &mut HeaderMap) {
     let named: SmallVec<[HeaderName; 4]> = headers
         .get_all(header::CONNECTION)
         .iter()
-        .filter_map(|field| field.to_str().ok())
-        .flat_map(|field| field.split(','))
-        .filter_map(|name| name.trim().parse().ok())
+        .flat_map(header_values::items)
+        .filter_map(|name| name.parse().ok())
         // A proxy may pass on the client's `Connection`, which could name `x-forwarded-for` to hide the
         // client's address.
         .filter(|name| headers.contains_key(name) && !forwarded::is_forwarding_header(name))
@@ -163,8 +162,8 @@ pub fn clean_client_trailers(trailers: &mut HeaderMap) {
 
 /// Whether the client accepts trailers.
 pub fn accepts_trailers(headers: &HeaderMap) -> bool {
-    let codings = headers.get_all(header::TE).iter().filter_map(|field| field.to_str().ok());
-    codings.flat_map(|field| field.split(',')).any(|coding| coding.trim().eq_ignore_ascii_case("trailers"))
+    let mut codings = headers.get_all(header::TE).iter().flat_map(header_values::items);
+    codings.any(|coding| coding.eq_ignore_ascii_case("trailers"))
 }
 
 /// Tells an HTTP/2 upstream that the gateway accepts trailers.

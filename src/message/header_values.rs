@@ -1,4 +1,4 @@
-//! Creates header values without one allocation for each.
+//! Splits header values into items, and creates header values without one allocation for each.
 //!
 //! Values are written to a thread-local buffer and share its memory. Each value keeps up to 4 KiB alive, so only a few
 //! may outlive their requests.
@@ -24,6 +24,18 @@ static DIGIT_PAIRS: [[u8; 2]; 256] = {
 
 thread_local! {
     static BUFFER: RefCell<BytesMut> = RefCell::new(BytesMut::new());
+}
+
+/// What [`items`] returns for an item that is not ASCII. It is not a token, an address or a header name.
+pub const INVALID_ITEM: &str = "?";
+
+/// The trimmed items of a comma-separated value. Each item is decoded separately, because a client and a proxy
+/// may have written different parts of one value: `é, 203.0.113.1` still ends with an address.
+pub fn items(value: &HeaderValue) -> impl DoubleEndedIterator<Item = &str> {
+    value.as_bytes().split(|byte| *byte == b',').map(|item| match str::from_utf8(item.trim_ascii()) {
+        Ok(text) if text.is_ascii() => text,
+        _ => INVALID_ITEM,
+    })
 }
 
 /// The value that `write` produces. `None`: it is not a valid header value.

@@ -6,6 +6,7 @@ use http::{StatusCode, Version};
 use hyper::ext::Protocol;
 
 use super::websocket::{Handshake, NONCE_BYTES};
+use crate::header_values;
 
 /// An upgrade that the client requests and its route permits. The upstream always gets it over HTTP/1.1.
 #[derive(Clone, Debug)]
@@ -114,8 +115,7 @@ impl Upgrade {
 
 /// The items of a list header.
 fn listed<'h>(headers: &'h HeaderMap, name: &header::HeaderName) -> impl Iterator<Item = &'h str> {
-    let texts = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
-    texts.flat_map(|text| text.split(',')).map(str::trim).filter(|item| !item.is_empty())
+    headers.get_all(name).iter().flat_map(header_values::items).filter(|item| !item.is_empty())
 }
 
 #[cfg(test)]

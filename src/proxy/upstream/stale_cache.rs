@@ -14,6 +14,7 @@ use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Response, StatusCode};
 use message::header_values;
+use message::header_values::INVALID_ITEM;
 use message::rejection::{Fault, Rejection};
 use parking_lot::Mutex;
 use router::RouteRule;
@@ -332,7 +333,8 @@ impl CacheAccess {
         *response.headers_mut() = entry.headers;
         let headers = response.headers_mut();
         let upstream_age = headers.get(header::AGE).and_then(|age| age.to_str().ok()?.parse::<u64>().ok());
-        headers.insert(header::AGE, HeaderValue::from(upstream_age.unwrap_or(0) + age.as_secs()));
+        headers
+            .insert(header::AGE, HeaderValue::from(upstream_age.unwrap_or(0).saturating_add(age.as_secs())));
         headers.insert(CACHE_STATUS, HeaderValue::from_static("quorumgate; fwd=stale; detail=last-good"));
         Some(response)
     }
@@ -358,10 +360,8 @@ impl CacheAccess {
 
 /// Whether the response may be stored and served stale.
 fn is_storable(headers: &HeaderMap) -> bool {
-    let directives = |name| {
-        let values = headers.get_all(name).iter().map(|value| value.to_str().unwrap_or("*"));
-        values.flat_map(|value| value.split(',')).map(|word| word.trim().to_ascii_lowercase())
-    };
+    let directives =
+        |name| headers.get_all(name).iter().flat_map(header_values::items).map(str::to_ascii_lowercase);
     let is_forbidden = |word: String| {
         matches!(
             word.split('=').next(),
@@ -370,8 +370,8 @@ fn is_storable(headers: &HeaderMap) -> bool {
     };
 
     !headers.contains_key(header::SET_COOKIE)
-        && !directives(header::CACHE_CONTROL).any(is_forbidden)
-        && !directives(header::VARY).any(|name| name == "*" || is_unkeyed(&name))
+        && !directives(header::CACHE_CONTROL).any(|word| word == INVALID_ITEM || is_forbidden(word))
+        && !directives(header::VARY).any(|name| name == "*" || name == INVALID_ITEM || is_unkeyed(&name))
 }
 
 /// A response that is being stored while it streams to the client.
@@ -421,6 +421,18 @@ mod tests {
         let cache = cache.0.lock();
         assert_eq!([cache.by_age.len(), cache.by_expiry.len()], [3, 3]);
         cache.by_key.keys().map(|key| key.resource[0]).collect()
+    }
+
+    #[test]
+    fn a_non_ascii_byte_does_not_make_a_private_response_storable() {
+        for (name, value) in [
+            (header::CACHE_CONTROL, "no-store, é"),
+            (header::CACHE_CONTROL, "private=é"),
+            (header::VARY, "é"),
+        ] {
+            let headers = HeaderMap::from_iter([(name, value.parse().expect("a valid value"))]);
+            assert!(!is_storable(&headers), "{value}");
+        }
     }
 
     #[test]

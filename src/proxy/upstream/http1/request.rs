@@ -10,6 +10,7 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http_body::{Body, Frame};
 use message::body::ClientBody;
 use message::head::is_connection_auth;
+use message::header_values;
 use message::proxy_headers::ProxyHeaders;
 use message::received::Arrival;
 use tokio::io::AsyncWrite;
@@ -224,6 +225,6 @@ fn encode_header(out: &mut Vec<u8>, name: &str, value: &[u8]) {
 }
 
 fn announced_trailers(headers: &HeaderMap) -> Vec<HeaderName> {
-    let lists = headers.get_all(header::TRAILER).iter().filter_map(|value| value.to_str().ok());
-    lists.flat_map(|list| list.split(',')).filter_map(|name| name.trim().parse().ok()).collect()
+    let names = headers.get_all(header::TRAILER).iter().flat_map(header_values::items);
+    names.filter_map(|name| name.parse().ok()).collect()
 }
