@@ -26,8 +26,8 @@ use tokio::sync::{mpsc, watch};
 use world::World;
 
 use super::descriptors::DescriptorBudget;
-use super::renewal_leader::query_leader;
 use super::replicated::ReplicatedLedger;
+use super::session_renewal::query_leader;
 
 /// Handles to the shared services. Cheap to clone. They stay valid when the actor behind them is restarted.
 #[derive(Clone)]

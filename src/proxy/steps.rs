@@ -9,7 +9,7 @@ mod buffering;
 mod charging;
 mod contract;
 mod contract_security;
-mod meter;
+mod llm_meter;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ pub use self::authentication::{PendingAuthentication, RouteLogin};
 use self::charging::Charging;
 pub use self::charging::{Charges, ModelCharges, PaidCharges, Receipt};
 pub use self::contract::Validated;
-pub use self::meter::{Estimated, LlmRequest};
+pub use self::llm_meter::{Estimated, LlmRequest};
 
 /// The services that the steps consult.
 pub struct StepServices {

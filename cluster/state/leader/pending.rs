@@ -116,6 +116,7 @@ impl PendingBatch {
             BatchOutcome::UnknownSession => {
                 return (self.ticket, Reply::Batch(Err(LeaseError::UnknownSession)));
             }
+            // The ledger has already applied this batch or a later one. `NotLeader` makes the gateway send a new one.
             BatchOutcome::Stale => return (self.ticket, Reply::Batch(Err(LeaseError::NotLeader))),
         };
 
@@ -149,9 +150,10 @@ impl PendingItem {
             return;
         }
 
-        // If the leader expected to serve all waiters, the reply has no retry time yet.
-        let held = if outcome.keep { self.held } else { 0 };
-        let has_waiters_left = held.saturating_add(outcome.grant) < self.need;
+        // If the leader expected to serve all waiters, the reply has no retry time yet. `hold` tells the gateway
+        // to keep the remaining waiters queued until the retry, instead of rejecting them.
+        let tokens_kept = if outcome.keep { self.held } else { 0 };
+        let has_waiters_left = tokens_kept.saturating_add(outcome.grant) < self.need;
         if has_waiters_left && granted.retry_after_ns == 0 {
             granted.retry_after_ns = RETRY_SOON.retry_after_ns;
             granted.hold = RETRY_SOON.hold;

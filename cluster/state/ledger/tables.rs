@@ -249,6 +249,8 @@ impl Tables {
                 if !table.has_same_limit_as(previous, key) {
                     limit_change::apply(key, bucket, previous, table, tally);
                 }
+                // A table is also added when a node stops reporting, and its permit to draw expires. The node
+                // may have spent its whole draw, so the bucket is charged for it.
                 if !table.expired.is_empty() && holds(Rule::ExpiredPermitIsCharged) {
                     self.charge_expired_permits(key, bucket, table, tally);
                 }

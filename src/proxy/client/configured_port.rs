@@ -40,7 +40,7 @@ impl ConfiguredPort {
     }
 
     /// Marks `caller` as a client of this listener.
-    pub(super) fn attach(&self, caller: &mut Caller, server_name: Option<Box<str>>) {
+    pub(super) fn record_in(&self, caller: &mut Caller, server_name: Option<Box<str>>) {
         let port = self.id.port;
         let client = caller.peer.ip().to_canonical();
         let public_port = self.routes.read_listener(&self.id, client, Listener::client_port).unwrap_or(port);

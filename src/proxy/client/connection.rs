@@ -217,6 +217,7 @@ async fn open(
     let timed = WriteTimeout::new(stream, limits.body_idle_timeout).with_min_rate(limits.body_rate_min);
     stream = Box::new(timed);
 
+    // A listener of the gateway configuration, unlike one of the node file, changes while the node runs.
     if let Some(port) = &entrance.configured {
         entrance.tls = port.acceptor(peer.ip());
     }
@@ -247,7 +248,8 @@ async fn open(
         stream = secured.stream;
     }
     if let Some(port) = &entrance.configured {
-        port.attach(&mut caller, server_name);
+        // Routing needs the listener's name and the TLS server name.
+        port.record_in(&mut caller, server_name);
     }
     let caller = Arc::new(caller);
 

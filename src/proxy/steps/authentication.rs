@@ -259,6 +259,7 @@ impl Routed {
         let credential = |places: &[CredentialLocation]| self.credential(places);
         let identity =
             services.tokens.authenticate(&self.rule.access, credential, verification, certificate, now)?;
+        // Only a public route yields `None`. A missing credential is an error, which the caller may waive.
         let Some(identity) = identity else { return Ok(None) };
 
         if identity.is_id_token {

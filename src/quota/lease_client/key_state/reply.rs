@@ -86,7 +86,8 @@ impl KeyState {
                 self.issued += reply.grant;
             }
             (_, Some(_)) => self.replace_lease(reply.lid, reply.grant, deadline),
-            // Neither side has a lease, so there is nothing to replace.
+            // The ledger sends a TTL only with a lease ID. Any other reply is treated like one without a TTL,
+            // except that a lease of this node ends.
             (None, None) if reply.keep && item.held > 0 => {}
             (_, None) => self.replace_lease(None, 0, BootNs(0)),
         }
