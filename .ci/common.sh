@@ -40,7 +40,7 @@ conda_forge() {
 
 # Builds target/optimized/debug/quorumgate-simulation: our crates with light optimization, and the libraries that `cargo test` has built.
 optimized_build() {
-    CARGO_PROFILE_DEV_OPT_LEVEL=1 CARGO_BUILD_BUILD_DIR=target \
+    CARGO_PROFILE_DEV_OPT_LEVEL=1 CARGO_PROFILE_DEV_CODEGEN_UNITS=1 CARGO_BUILD_BUILD_DIR=target \
         cargo build --workspace --bin quorumgate-simulation --target-dir target/optimized
 }
 
