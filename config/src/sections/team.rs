@@ -7,6 +7,7 @@ use ipnet::IpNet;
 use crate::declare::section;
 use crate::flag::FlagName;
 use crate::host::{parse_host, parse_network};
+use crate::http::parse_header_name;
 use crate::identity::parse_client_name;
 use crate::ids::{ContractName, IssuerName, QuotaName, TeamName, UpstreamName};
 use crate::kind::{DurationIn, Kind, any_text, name, text, texts};
@@ -29,6 +30,8 @@ section! {
         flags: Vec<FlagName> = texts(name(FlagName::parse), 256).or_empty("only its own"),
         /// Other contracts that its routes may validate against.
         contracts: Vec<ContractName> = texts(name(ContractName::parse), 256).or_empty("only its own"),
+        /// Headers whose edits in `route_defaults` its routes may ignore or override.
+        headers: Vec<String> = texts(text(parse_header_name), 256).or_empty("none").since(9),
         /// Hosts on which the team may take over the paths below `/TEAM` from a broader route that names the
         /// host.
         hosts: Vec<String> = texts(text(parse_host), 256).or_empty("none"),

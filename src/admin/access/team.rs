@@ -3,6 +3,7 @@
 //! A team owns the names `TEAM` and `TEAM-…`, unless a team with a longer name does, and the paths below `/TEAM`. The section `teams` of
 //! the active configuration grants it more. Only what a change adds, modifies or removes is checked, so whatever an owner has set up stays valid.
 
+mod default_headers;
 mod overlap;
 mod protections;
 mod references;
@@ -81,6 +82,16 @@ pub enum Violation {
          allow that with teams.{team}.quotas."
     )]
     RefundsDefaultQuota { team: TeamName, route: RouteName, quota: QuotaName },
+    #[error(
+        "Route \"{route}\" cannot change the header {header:?}, because the quota \"{quota}\" of `route_defaults` counts by it. An \
+         owner can allow that with teams.{team}.quotas."
+    )]
+    ChangesDefaultQuotaKey { team: TeamName, route: RouteName, quota: QuotaName, header: String },
+    #[error(
+        "Route \"{route}\" cannot ignore or override what `route_defaults` does to the header {header:?}. An owner can allow that \
+         with teams.{team}.headers."
+    )]
+    OverridesDefaultHeader { team: TeamName, route: RouteName, header: String },
     #[error("Team \"{team}\" would have {used} {what}. The limit for one team is {max}.")]
     ShareExceeded { team: TeamName, what: &'static str, used: usize, max: usize },
 }
@@ -161,6 +172,7 @@ impl Scope {
             protections::check_unlocked(self, replaced)?;
         }
         protections::check_default_quotas(self, &before.routes, &routes)?;
+        default_headers::check(self, &before, &routes)?;
         protections::check_credentials(self, &before, &after)?;
         overlap::check(self, &before, &routes)
     }

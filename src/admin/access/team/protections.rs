@@ -35,18 +35,21 @@ pub fn check_unlocked(scope: &Scope, route: &Route) -> Result<(), Violation> {
     }
 }
 
+/// The route that `new` replaces, if both match the same requests.
+pub fn predecessor<'a>(before: &'a [Route], new: &Route) -> Option<&'a Route> {
+    before
+        .iter()
+        .find(|old| old.name == new.name && old.matches == new.matches && old.priority == new.priority)
+}
+
 /// A new or modified route must charge the default quotas, unless an owner has exempted its requests.
 pub fn check_default_quotas(scope: &Scope, before: &[Route], changed: &[&Route]) -> Result<(), Violation> {
     for charge in &scope.default_charges {
         if scope.owns(charge.quota.as_str()) || scope.grants.quotas.contains(&charge.quota) {
             continue;
         }
-        let predecessor = |new: &Route| {
-            before.iter().find(|old| {
-                old.name == new.name && old.matches == new.matches && old.priority == new.priority
-            })
-        };
-        let was_exempt = |new: &Route| predecessor(new).is_some_and(|old| !old.charges.contains(charge));
+        let was_exempt =
+            |new: &Route| predecessor(before, new).is_some_and(|old| !old.charges.contains(charge));
         if let Some(route) =
             changed.iter().find(|route| !route.charges.contains(charge) && !was_exempt(route))
         {
@@ -57,7 +60,7 @@ pub fn check_default_quotas(scope: &Scope, before: &[Route], changed: &[&Route])
             });
         }
         let changes_refunds = |new: &Route| {
-            let old = predecessor(new);
+            let old = predecessor(before, new);
             new.refund_on.as_ref().is_some_and(|statuses| !statuses.is_empty())
                 && old.is_none_or(|old| old.refund_on != new.refund_on)
         };

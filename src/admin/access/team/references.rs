@@ -190,12 +190,12 @@ fn normalized(host: &str) -> String {
 
 /// Where the value of an identity header comes from.
 #[derive(PartialEq)]
-enum Origin<'a> {
+pub enum Origin<'a> {
     Credential(&'a IdentityPart),
     ForwardAuth(&'a UpstreamName, &'a str),
 }
 
-fn identity_headers(route: &Route) -> impl Iterator<Item = (&String, Origin<'_>)> {
+pub fn identity_headers(route: &Route) -> impl Iterator<Item = (&String, Origin<'_>)> {
     let from_credential = route.access.token().into_iter().flat_map(|access| &access.identity_headers);
     let from_forward_auth = route.forward_auth.iter().flat_map(|forward_auth| {
         let origin = move || Origin::ForwardAuth(&forward_auth.upstream, &forward_auth.path);
@@ -267,6 +267,6 @@ fn identity_conflicts(split: &Split) -> Vec<(&RouteName, &UpstreamName, &String)
 }
 
 /// Many services read `x_user` as `x-user`.
-fn is_same_header(a: &str, b: &str) -> bool {
+pub fn is_same_header(a: &str, b: &str) -> bool {
     lookalike_of(a).as_deref().unwrap_or(a) == lookalike_of(b).as_deref().unwrap_or(b)
 }

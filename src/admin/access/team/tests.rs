@@ -81,6 +81,69 @@ fn a_team_inherits_default_quotas_and_needs_a_grant_to_drop_them() {
     assert_verdict(&granted, &with(&granted, "quotas: []"), "");
 }
 
+const DEFAULT_HEADERS: &str = "route_defaults: {headers: {request: {remove: x-staff, set: {x-zone: public}}, \
+                               response: {always: {x-frame-options: DENY}}}}\n";
+
+fn with_public_route(before: &str, keys: &str) -> String {
+    with_route(before, &format!("match: {{path: /pay}}, access: public, {keys}"))
+}
+
+#[test]
+fn a_team_needs_a_grant_to_override_default_headers() {
+    let active = format!("{DEFAULT_HEADERS}{}", with_grants("upstreams: shop"));
+    let granted =
+        active.replace("upstreams: shop", "upstreams: shop, headers: [x-staff, X-Zone, x-frame-options]");
+    for (keys, expected) in [
+        ("respond: {status: 200}", ""),
+        ("upstream: shop, headers: {request: {set: {x-other: a}}}", ""),
+        ("upstream: pay, headers: {request: {remove: x-zone}}", ""),
+        ("upstream: shop, ignore_defaults: headers", "teams.pay.headers"),
+        ("upstream: shop, headers: {request: {remove: x-zone}}", "x-zone"),
+        ("upstream: shop, headers: {request: {add: {x-zone: internal}}}", "x-zone"),
+        ("upstream: shop, headers: {request: {set: {x_staff: a}}}", "x-staff"),
+        ("upstream: pay, headers: {response: {remove: x-frame-options}}", "x-frame-options"),
+        ("upstream: pay, headers: {response: {set: {x-frame-options: a}}}", "x-frame-options"),
+    ] {
+        assert_verdict(&active, &with_public_route(&active, keys), expected);
+        assert_verdict(&granted, &with_public_route(&granted, keys), "");
+    }
+}
+
+#[test]
+fn an_exception_from_default_headers_does_not_extend_to_other_requests_or_upstreams() {
+    let active = format!("{DEFAULT_HEADERS}{}", with_grants("upstreams: shop"));
+    let exempt = with_public_route(&active, "upstream: pay, ignore_defaults: headers");
+    for (from, to, expected) in [
+        ("upstream: pay", "upstream: pay, timeout: 1s", ""),
+        ("upstream: pay", "upstream: shop", "teams.pay.headers"),
+        ("path: /pay", "path: /pay/other", "teams.pay.headers"),
+    ] {
+        assert_verdict(&exempt, &exempt.replace(from, to), expected);
+    }
+}
+
+#[test]
+fn a_team_needs_a_grant_to_choose_the_key_of_a_default_quota() {
+    let configuration = |grants: &str| {
+        let text = with_grants(grants).replace("shop: {key: all", "shop: {key: {header: x-user}");
+        format!("route_defaults: {{quotas: shop}}\n{text}")
+    };
+    let active = configuration("issuers: main");
+    let granted = configuration("issuers: main, quotas: shop");
+    for (keys, expected) in [
+        ("access: public, headers: {request: {remove: x-user}}", ""),
+        ("access: {issuers: main, identity_headers: {x-user: client}}", ""),
+        ("access: {issuers: main, identity_headers: {x-user: {claim: jti}}}", "counts by it"),
+        ("access: public, headers: {request: {set: {x-user: {template: '{request_id}'}}}}", "counts by it"),
+        ("access: public, headers: {request: {add: {x_user: a}}}", "counts by it"),
+        ("access: public, forward_auth: {upstream: pay, path: /a, copy_headers: x-user}", "counts by it"),
+    ] {
+        let keys = format!("match: {{path: /pay}}, upstream: pay, {keys}");
+        assert_verdict(&active, &with_route(&active, &keys), expected);
+        assert_verdict(&granted, &with_route(&granted, &keys), "");
+    }
+}
+
 #[test]
 fn every_foreign_reference_needs_a_grant() {
     let split = "split: {by: request, branches: [{upstream: pay, weight: 1}, {upstream: shop, weight: 1}]}";
