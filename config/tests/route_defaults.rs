@@ -126,6 +126,28 @@ fn each_problem_is_reported_once_with_its_remedy() {
 }
 
 #[test]
+fn default_request_headers_that_reach_a_provider_cause_a_warning() {
+    let base = "upstreams: {a: {endpoints: 'http://a'}, paid: {endpoints: 'https://b', credential: {file: key}}}\n\
+                models: {m: {max_input_tokens: 1000, max_output_tokens: 100}}\n\
+                route_defaults: {headers: {request: {set: {x-a: a}, add: {x-b: b}, remove: x-c}}}";
+    for (keys, expected) in [
+        ("upstream: a", None),
+        ("upstream: a, meter: {api: openai-chat}", Some("x-a, x-b.")),
+        ("upstream: a, mirror: {upstream: paid, share: 1%}", Some("x-a, x-b.")),
+        ("upstream: paid, headers: {request: {remove: x-a}}", Some("x-b.")),
+        ("upstream: paid, headers: {request: {add: {x-a: a, x-b: b}}}", Some("x-a.")),
+        ("upstream: paid, headers: {request: {set: {x-a: a}, remove: x-b}}", None),
+        ("upstream: paid, ignore_defaults: headers", None),
+    ] {
+        let text =
+            format!("{base}\nroutes: [{{name: r, match: {{path: /}}, access: {{api_keys: true}}, {keys}}}]");
+        let warnings = parse(&text).expect(keys).warnings;
+        let warning = warnings.iter().find(|warning| warning.found.contains("`route_defaults`"));
+        assert_eq!(warning.and_then(|warning| warning.found.rsplit(": ").next()), expected, "{keys}");
+    }
+}
+
+#[test]
 fn copies_of_long_headers_are_bounded() {
     let route = |index| {
         format!("- {{name: r{index}, match: {{path: /{index}}}, respond: {{status: 200}}, access: public}}\n")

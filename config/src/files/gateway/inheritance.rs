@@ -1,12 +1,13 @@
 //! Applies `route_defaults` to the routes of a file, and explains diagnostics about values that a route does not spell out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::configuration::{GatewayConfiguration, PartialConfiguration};
 use crate::diagnostic::Diagnostic;
 use crate::findings::{Findings, ValuePath};
+use crate::headers::Edits;
 use crate::route::Route;
-use crate::route_defaults::RouteDefaults;
+use crate::route_defaults::{DefaultKey, RouteDefaults};
 use crate::section::{Partial, Section, names};
 use crate::units::show_duration;
 use crate::upstream::Upstream;
@@ -25,6 +26,7 @@ pub(super) fn apply(configuration: &mut PartialConfiguration, findings: &mut Fin
     let mut header_bytes = 0;
     for (index, route) in configuration.routes.iter_mut().enumerate() {
         let path = routes.index(index);
+        check_provider_headers(route, &defaults.headers.request, &configuration.upstreams, &path, findings);
         let keys = defaults.apply(route);
         if keys.contains(&"timeout") {
             check_timeout(route, &configuration.upstreams, &path.key("timeout"), findings);
@@ -61,6 +63,53 @@ fn remove_unknown_quotas(
             findings.unknown(&section.key("quotas").index(index), charge.quota.as_str(), "a quota", known());
         }
     }
+}
+
+/// Warns if a route would inherit request headers and send them to what is probably a third party.
+///
+/// The headers are still sent, because the upstream may be an internal service that requires them. `route` has only its own edits.
+fn check_provider_headers(
+    route: &Partial<Route>,
+    defaults: &Edits,
+    upstreams: &[Partial<Upstream>],
+    path: &ValuePath<'_>,
+    findings: &mut Findings<'_>,
+) {
+    if route.ignore_defaults.as_ref().is_some_and(|keys| keys.contains(&DefaultKey::Headers)) {
+        return;
+    }
+    let Some(provider) = describe_provider(route, upstreams) else { return };
+
+    let no_edits = Edits::default();
+    let own = route.headers.as_ref().map_or(&no_edits, |headers| &headers.request);
+    let added = defaults.add.keys().filter(|name| !own.add.contains_key(*name));
+    let mut inherited: BTreeSet<&String> = defaults.set.keys().chain(added).collect();
+    inherited.retain(|&name| !own.remove.contains(name) && !own.set.contains_key(name));
+    if inherited.is_empty() {
+        return;
+    }
+
+    let names = Vec::from_iter(inherited.into_iter().map(String::as_str)).join(", ");
+    let sentence = format!("The route sends request headers of `route_defaults` to {provider}: {names}.");
+    let help = format!(
+        "to withhold them, give the route `headers: {{request: {{remove: [{names}]}}}}`; to send them, set them on the route itself"
+    );
+    findings.warning(&path.key("headers"), sentence, &help);
+}
+
+/// The probable third party among the route's upstreams, as a warning names it.
+fn describe_provider(route: &Partial<Route>, upstreams: &[Partial<Upstream>]) -> Option<String> {
+    let action = route.action.as_ref().filter(|action| action.upstreams().next().is_some())?;
+    if route.meter.iter().flatten().any(|meter| meter.is_llm()) {
+        return Some("an LLM provider".to_owned());
+    }
+
+    let mirror = route.mirror.iter().flatten().map(|mirror| &mirror.upstream);
+    let name = action.upstreams().chain(mirror).find(|&name| {
+        let position = upstreams.binary_search_by(|it| it.name.as_ref().cmp(&Some(name)));
+        position.is_ok_and(|position| matches!(upstreams[position].credential, Some(Some(_))))
+    })?;
+    Some(format!("upstream \"{name}\", which has a `credential` and may be a third party"))
 }
 
 /// Warns if the inherited timeout cuts short a route that is known to be slow.
