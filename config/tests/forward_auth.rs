@@ -27,3 +27,12 @@ fn a_login_url_has_known_placeholders_in_its_query_only() {
         assert!(!is_valid(bad), "{bad}");
     }
 }
+
+#[test]
+fn a_decision_by_a_header_with_a_literal_value_gets_a_warning() {
+    for (name, count) in [("x-org", 1), ("x-api-key", 0)] {
+        let settings =
+            format!("path: /verify, cache_by: [{name}]}}, headers: {{request: {{set: {{{name}: a}}}}");
+        assert_eq!(warnings(&settings).map(|paths| paths.len()), Some(count), "{name}");
+    }
+}

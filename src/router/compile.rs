@@ -358,7 +358,7 @@ impl Compiler<'_> {
         let forward_auth = match &route.forward_auth {
             Some(forward_auth) => {
                 let rule = ForwardAuthRule::compile(forward_auth, upstream(&forward_auth.upstream)?)?;
-                Some(rule.removing(self.trusted.by(&forward_auth.upstream))?)
+                Some(rule.with_edits_of(route)?.removing(self.trusted.by(&forward_auth.upstream))?)
             }
             None => None,
         };

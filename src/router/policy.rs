@@ -24,6 +24,7 @@ pub mod decision_headers;
 pub mod direct;
 pub mod flags;
 pub mod forward_auth;
+mod forward_auth_edits;
 pub mod ip_restriction;
 pub mod lifecycle;
 pub mod mirror;

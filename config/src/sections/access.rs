@@ -179,6 +179,14 @@ section! {
     }
 }
 
+impl ForwardAuth {
+    /// Whether the service gets the client's value of this header even if the route replaces it for the upstream.
+    pub fn is_credential_header(name: &str) -> bool {
+        let suffixes = ["authorization", "cookie", "api-key", "apikey", "token", "secret", "password"];
+        suffixes.iter().any(|suffix| name.ends_with(suffix))
+    }
+}
+
 fn parse_login_url(text: &str) -> Result<String, Expected> {
     let host = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
     let has_start = match host {

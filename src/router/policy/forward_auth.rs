@@ -6,6 +6,7 @@ use std::sync::Arc;
 use auth::{AccessRule, CallerId, Identity, caller_id};
 use bytes::Bytes;
 use config::access::{CredentialLocation, ForwardAuth};
+use config::route::Route;
 use config::upstream::Upstream;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
@@ -19,6 +20,7 @@ use message::{credential, forwarded, head, paths};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use world::BoxFuture;
 
+use super::forward_auth_edits::ForwardAuthEdits;
 use crate::RouteRule;
 use crate::error::RouteError;
 
@@ -99,6 +101,7 @@ pub struct ForwardAuthRule {
     copied: Box<[HeaderName]>,
     /// Removes the client's headers that the service would trust as the gateway's.
     untrusted: HeaderEdits,
+    edits: ForwardAuthEdits,
     /// Whether `cache_by` alone cannot separate callers: it is empty, or names a header that is not the client's to send.
     needs_default_cache_by: bool,
 }
@@ -118,7 +121,23 @@ impl ForwardAuthRule {
                 .iter()
                 .any(|name| forward_auth.copy_headers.contains(name) || is_withheld(name));
         let untrusted = HeaderEdits::default();
-        Ok(Self { settings: forward_auth.clone(), upstream, path, copied, untrusted, needs_default_cache_by })
+        Ok(Self {
+            settings: forward_auth.clone(),
+            upstream,
+            path,
+            copied,
+            untrusted,
+            edits: ForwardAuthEdits::default(),
+            needs_default_cache_by,
+        })
+    }
+
+    /// Keeps the service from deciding on a client's value that `route` replaces.
+    pub(crate) fn with_edits_of(mut self, route: &Route) -> Result<Self, RouteError> {
+        let edits = ForwardAuthEdits::compile(route)?;
+        self.needs_default_cache_by |= self.settings.cache_by.iter().any(|name| edits.replaces(name));
+        self.edits = edits;
+        Ok(self)
     }
 
     /// Withholds the client's headers with these names from the service.
@@ -157,6 +176,8 @@ impl ForwardAuthRule {
         let headers = &mut parts.headers;
         head::remove_sessions(headers);
         head::strip_hop_by_hop(headers);
+        // The edits come before the removals, so that a path capture cannot fill a header that the service trusts.
+        self.edits.apply(headers, received.variables().map(AsRef::as_ref));
         let caller = &received.arrival().caller;
         head::remove(headers, |name| {
             is_withheld(name.as_str()) || (forwarded::is_forwarding_header(name) && !caller.is_trusted)
@@ -213,7 +234,11 @@ impl ForwardAuthRule {
             CredentialLocation::Authorization | CredentialLocation::Query(_) => "authorization",
         });
         let request_line = [METHOD, TARGET, HOST, PROTO];
-        let set_by_gateway = request_line.iter().chain(rule.identity_headers.names()).map(HeaderName::as_str);
+        let set_by_gateway = request_line
+            .iter()
+            .chain(rule.identity_headers.names())
+            .chain(self.edits.keyed_names())
+            .map(HeaderName::as_str);
         let by = self.settings.cache_by.iter().map(String::as_str);
         let default =
             ["authorization", "cookie", REAL_IP_NAME].into_iter().filter(|_| self.needs_default_cache_by);

@@ -1,6 +1,7 @@
 //! Validates a route's action against the rest of the route.
 
 use super::names::{Names, texts};
+use crate::access::ForwardAuth;
 use crate::action::{Action, NewPath, Partition, PartitionBy, SplitBy};
 use crate::findings::{Findings, ValuePath};
 use crate::path::Path;
@@ -67,6 +68,16 @@ pub(super) fn check(
             let sentence = "oauth2-proxy evaluates every request as a GET, so a `--skip-auth-route` for GET opens all \
                             methods. Set `preserve_method: true`.";
             findings.key_warning(&path.key("path"), sentence.to_owned());
+        }
+        for (name, value) in route.headers.iter().flat_map(|headers| &headers.request.set) {
+            let is_withheld = value.template().is_none() && !ForwardAuth::is_credential_header(name);
+            if is_withheld && permission.cache_by.contains(name) {
+                let sentence = format!(
+                    "The route sets `{name}` to a literal value, which the forward auth service does not receive. Pass a constant \
+                     in the query of `forward_auth.path`, or move an upstream's secret to that upstream's `credential`."
+                );
+                findings.key_warning(&path.key("cache_by"), sentence);
+            }
         }
     }
     if let Some(Some(mirror)) = &route.mirror {

@@ -102,3 +102,37 @@ async fn only_a_well_formed_request_id_of_a_trusted_proxy_is_kept() {
         assert_eq!(values(&client.seen().concat(), "x-request-id"), [id, id], "forward auth and upstream");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn forward_auth_gets_no_replaced_value_except_a_credential() {
+    for (edits, name, expected) in [
+        ("set: {x-org: {template: '{item}'}}", "x-org", "globex"),
+        ("set: {x_org: {template: '{item}'}}", "x-org", "globex"),
+        ("add: {x-org: {template: '{item}'}}", "x-org", "acme,globex"),
+        ("remove: [x-org], add: {x-org: {template: '{item}'}}", "x-org", "globex"),
+        ("remove: [x-org]", "x-org", "acme"),
+        ("set: {x-org: globex}", "x-org", ""),
+        ("set: {x-org: acme}", "x-org", "acme"),
+        ("set: {x-api-key: internal}", "x-api-key", "acme"),
+    ] {
+        let rule = route_with(&format!(
+            "access: public, forward_auth: {{upstream: gate, path: /check}}, headers: {{request: {{{edits}}}}}"
+        ));
+        let mut client = Client::connect_to(|_, _| UpstreamAction::Respond(OK), rule).await;
+        client.request(&format!("GET /v1/globex HTTP/1.1\r\nhost: api.test\r\n{name}: acme\r\n\r\n")).await;
+        assert_eq!(values(&client.seen()[0], name).join(","), expected, "{edits}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn approvals_cached_by_a_replaced_header_are_not_shared_between_callers() {
+    let rule = route_with(
+        "access: public, forward_auth: {upstream: gate, path: /check, cache_for: 1m, cache_by: [x-org]}, \
+         headers: {request: {set: {x-org: {template: '{route}'}, x-trace: {template: '{request_id}'}}}}",
+    );
+    let mut client = Client::connect_to(|_, _| UpstreamAction::Respond(OK), rule).await;
+    for user in ["ann", "ann", "bob"] {
+        client.request(&get(&format!("cookie: sid={user}\r\n"))).await;
+    }
+    assert_eq!(client.seen().iter().filter(|it| it.starts_with("GET /check")).count(), 2);
+}
