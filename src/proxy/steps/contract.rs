@@ -170,7 +170,8 @@ impl Authenticated {
 
         let received = &self.limited.routed.received;
         let tolerated = &contract.settings.tolerate;
-        if let Err(rejection) = call.check_parameters(received, tolerated, |name| contract.is_supplied(name))
+        if let Err(rejection) =
+            call.check_parameters(received, tolerated, |name| contract.is_supplied(name, received))
         {
             return Ok(Err(rejection));
         }

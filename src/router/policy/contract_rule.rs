@@ -137,6 +137,8 @@ pub struct ContractRule {
     paths: Option<PathTree>,
     /// The request headers that the route sets.
     supplied_headers: Vec<String>,
+    /// The request headers to which the route adds a value, beside the client's.
+    appended_headers: Vec<String>,
 }
 
 impl ContractRule {
@@ -178,9 +180,18 @@ impl ContractRule {
         let policy = |access| SecurityPolicy::new(&served.compiled.schemes, access, &settings.schemes);
         let security = route.access.token().map(policy).unwrap_or_default();
         let edits = &route.headers.request;
-        let supplied_headers =
-            edits.set.keys().chain(edits.add.keys()).chain(identity_headers(route)).cloned().collect();
-        Ok(Self { settings: settings.clone(), served, security, variants, paths, supplied_headers })
+        let (mut supplied_headers, appended_headers): (Vec<String>, Vec<String>) =
+            edits.add.keys().cloned().partition(|name| edits.remove.contains(name));
+        supplied_headers.extend(edits.set.keys().chain(identity_headers(route)).cloned());
+        Ok(Self {
+            settings: settings.clone(),
+            served,
+            security,
+            variants,
+            paths,
+            supplied_headers,
+            appended_headers,
+        })
     }
 
     /// # Errors
@@ -203,12 +214,14 @@ impl ContractRule {
         self.variants.get(&(cost, is_anonymous)).or_else(|| self.variants.get(&(cost, false)))
     }
 
-    /// Whether the upstream gets this header from the gateway, whatever the client sends.
-    pub fn is_supplied(&self, name: &str) -> bool {
+    /// Whether the upstream gets this header from the gateway alone.
+    pub fn is_supplied(&self, name: &str, request: &Received) -> bool {
         name == X_REQUEST_ID
             || name.starts_with("x-forwarded-")
             || name.starts_with("quorumgate-")
             || self.supplied_headers.iter().any(|supplied| supplied == name)
+            || (self.appended_headers.iter().any(|appended| appended == name)
+                && !request.headers().contains_key(name))
     }
 }
 
