@@ -32,6 +32,9 @@ enum ImportSource {
         /// Store the consumers' API keys in the cluster, instead of printing the configuration.
         #[arg(long)]
         create_keys: bool,
+        /// Make the routes accept only the API keys of this file's workspace. Use it both with and without --create-keys.
+        #[arg(long)]
+        isolate_workspace: bool,
         #[command(flatten)]
         admin: AdminArgs,
     },
@@ -70,8 +73,10 @@ struct KeyReport {
 impl Import {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
         match self.source {
-            ImportSource::Kong { file, create_keys, admin } => {
-                let (imported, keys) = kong::import(&read(&file)?)?;
+            ImportSource::Kong { file, create_keys, isolate_workspace, admin } => {
+                let file = read(&file)?;
+                let (imported, keys) =
+                    if isolate_workspace { kong::import_isolated(&file)? } else { kong::import(&file)? };
                 if create_keys {
                     print_warnings(&imported);
                     return store_keys(keys, admin, format).await;

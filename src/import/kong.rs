@@ -18,23 +18,42 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use self::consumers::Consumer;
 pub use self::consumers::ImportedKey;
+use self::consumers::{Consumer, scope_of};
 use self::entities::Entities;
 use crate::names::UniqueNames;
 use crate::source::{Item, Result};
 use crate::{Imported, Note, SourceFile, output};
+
+const DEFAULT_WORKSPACE: &str = "default";
 
 /// Returns the configuration, and the API keys, which the cluster stores separately.
 ///
 /// # Errors
 /// If a value has the wrong type, or refers to an entity that is not in the file.
 pub fn import(file: &SourceFile) -> Result<(Imported, Vec<ImportedKey>)> {
+    convert(file, None)
+}
+
+/// Like [`import`], but the keys get a scope that names the file's workspace, and the routes require it.
+///
+/// This is not the default, because the scopes of a stored key cannot change: the routes reject keys from a plain import.
+///
+/// # Errors
+/// See [`import`].
+pub fn import_isolated(file: &SourceFile) -> Result<(Imported, Vec<ImportedKey>)> {
+    let workspace = file.root().get("_workspace").text()?.unwrap_or(DEFAULT_WORKSPACE);
+    // No scope of an ACL group has a `!` in the middle.
+    convert(file, Some(format!("workspace!{}", scope_of(workspace))))
+}
+
+fn convert(file: &SourceFile, workspace_scope: Option<String>) -> Result<(Imported, Vec<ImportedKey>)> {
     let root = file.root();
     let mut warnings = Vec::new();
     let entities = Entities::read(&root, &mut warnings)?;
     let mut converter = Converter {
         entities: &entities,
+        workspace_scope,
         consumers: Vec::new(),
         document: json!({}),
         names: BTreeMap::new(),
@@ -49,6 +68,8 @@ pub fn import(file: &SourceFile) -> Result<(Imported, Vec<ImportedKey>)> {
 
 struct Converter<'a> {
     entities: &'a Entities<'a>,
+    /// The scope that every key has, and that every route with key-auth requires.
+    workspace_scope: Option<String>,
     /// In the order of `entities.consumers`.
     consumers: Vec<Consumer<'a>>,
     document: Value,
@@ -69,6 +90,22 @@ struct Draft {
 impl Converter<'_> {
     fn warn(&mut self, item: &Item<'_>, message: impl Into<String>) {
         self.warnings.push(item.note(message));
+    }
+
+    /// Kong accepts a key only in its own workspace, whereas a cluster has one set of keys.
+    fn warn_of_shared_keys(&mut self) {
+        let workspace = self.entities.root.get("_workspace");
+        let is_default = workspace.is_null() || matches!(workspace.text(), Ok(Some(DEFAULT_WORKSPACE)));
+        if is_default || self.workspace_scope.is_some() {
+            return;
+        }
+
+        self.warn(
+            &workspace,
+            "API keys are valid in the whole cluster, so imported workspaces accept each other's keys. To keep them apart, \
+             import the configuration and the keys of every workspace with --isolate-workspace. If the keys are already \
+             stored, first delete them with `quorumgate key delete`.",
+        );
     }
 
     fn name(&mut self, section: &'static str, wanted: &str) -> String {

@@ -231,3 +231,30 @@ fn a_model_list_keeps_its_accounts_prices_and_fallbacks() {
     let guarded = file(&format!("{list}guardrails: [{{guardrail_name: pii}}]"));
     assert!(is_closed(&litellm::import(&guarded, None, &[], |_| None).expect("it converts")));
 }
+
+fn workspace(name: &str) -> SourceFile {
+    file(&format!(
+        "_format_version: '3.0'
+_workspace: {name}
+services: [{{name: s, url: 'http://s.test', routes: [{{name: r, paths: [/a]}}]}}]
+plugins: [{{name: key-auth}}]
+consumers: [{{username: ann, keyauth_credentials: [{{key: a-key-of-more-than-20-bytes}}]}}]"
+    ))
+}
+
+#[test]
+fn an_isolated_workspace_requires_a_scope_that_only_its_keys_have() {
+    for (name, scope) in [("shop", "workspace!shop"), ("null", "workspace!default")] {
+        let (imported, keys) = kong::import_isolated(&workspace(name)).expect("it converts");
+        assert!(!is_closed(&imported));
+        assert_has(&imported, &[&format!("scopes: [{scope:?}]")]);
+        assert_eq!(keys[0].scopes, [scope]);
+    }
+}
+
+#[test]
+fn a_workspace_that_is_not_isolated_accepts_stored_keys_and_gets_a_warning() {
+    let (imported, keys) = kong::import(&workspace("shop")).expect("it converts");
+    assert_has(&imported, &["--isolate-workspace"]);
+    assert!(keys[0].scopes.is_empty() && !imported.text.contains("scopes"));
+}

@@ -116,11 +116,13 @@ impl<'a> Converter<'a> {
             }
         }
         // A route can only require scopes, so the keys outside the denied groups get a scope that says so.
-        let required = distinct(acl.deny.iter().map(|group| format!("!{}", scope_of(group))));
+        let mut required = distinct(acl.deny.iter().map(|group| format!("!{}", scope_of(group))));
         for consumer in self.consumers.iter_mut().filter(|it| !required.is_empty() && acl.admits(&it.groups))
         {
             consumer.scopes.extend(required.iter().cloned());
         }
+        required.extend(self.workspace_scope.clone());
+        self.warn_of_shared_keys();
         Ok(json!({
             "api_keys": true,
             "credential_from": credential_from(locations, config, draft),

@@ -76,7 +76,7 @@ impl<'a> Converter<'a> {
             let groups =
                 acls[index].iter().map(|acl| acl.get("group").required_text()).collect::<Result<Vec<_>>>()?;
             let mut consumer = Consumer {
-                scopes: groups.iter().copied().map(scope_of).collect(),
+                scopes: groups.iter().copied().map(scope_of).chain(self.workspace_scope.clone()).collect(),
                 groups,
                 ..Consumer::default()
             };
@@ -98,6 +98,7 @@ impl<'a> Converter<'a> {
         } else if secret.matches('.').count() == 2 || !secret.bytes().all(|byte| byte.is_ascii_graphic()) {
             self.warn(&key, "The key is left out: an API key must be visible ASCII, and must not have three parts like a JWT.");
         } else {
+            self.warn_of_shared_keys();
             let name = self.name("keys", tenant);
             if secret.len() < 20 {
                 self.warn(&key, format!("The key is short enough to be guessed. Replace it with `quorumgate key rotate {name}`."));
