@@ -13,6 +13,7 @@ use api::{Call, Reply};
 use gateway_io::os::signals;
 use http::StatusCode;
 use loader::input::Input;
+use loader::suppression::{self, Suppressions};
 use loader::{LoadError, Loaded, load, load_input};
 use router::content_id::content_id;
 
@@ -147,7 +148,7 @@ impl ChangeArgs {
 enum ApplyError {
     #[error(transparent)]
     Load(#[from] LoadError),
-    #[error("There are warnings, and --deny-warnings is set. Nothing was changed.\n{}", .0.trim_end())]
+    #[error("There are warnings, and --deny-warnings is set. Nothing was changed.\n{}\n{}", .0.trim_end(), suppression::HELP)]
     Warnings(String),
     #[error("--watch requires a file or a directory, not standard input.")]
     WatchingStdin,
@@ -224,7 +225,7 @@ impl Apply {
             return Ok(());
         }
         let reply = client::send(self.admin.address, &api::config::plan(source), CHANGE_TIMEOUT).await;
-        deny_warnings(&reply.map_err(ApplyError::NotSent)?.value)
+        deny_warnings(source, &reply.map_err(ApplyError::NotSent)?.value)
     }
 
     async fn apply_initial(&self, file: &Path, format: Format) -> Result<ExitCode, CommandError> {
@@ -308,7 +309,7 @@ async fn plan(node: AdminAddress, args: &SourceArgs, format: Format) -> Result<E
     let source = args.load_for(node).await?.print_warnings();
     let reply = client::send(node, &api::config::plan(&source), CHANGE_TIMEOUT).await?;
     if args.deny_warnings {
-        deny_warnings(&reply.value)?;
+        deny_warnings(&source, &reply.value)?;
     }
     print_plan(format, &reply)
 }
@@ -333,9 +334,12 @@ pub fn print_plan(format: Format, reply: &Reply<ConfigPlan>) -> Result<ExitCode,
     Ok(ExitCode::SUCCESS)
 }
 
-fn deny_warnings(plan: &ConfigPlan) -> Result<(), ApplyError> {
-    let lines: String = plan.warnings.iter().map(|warning| format!("warning: {warning}\n")).collect();
-    let lines = lines + overridden_lines(&plan.tenants_with_records).trim_start();
+fn deny_warnings(source: &ConfigSource, plan: &ConfigPlan) -> Result<(), ApplyError> {
+    let suppressions = Suppressions::read(source.text.as_deref().unwrap_or_default(), &[]);
+    let overridden = overridden_lines(&plan.tenants_with_records);
+    let warnings = plan.warnings.iter().map(String::as_str).chain(overridden.trim_start().lines());
+    let labeled = warnings.filter_map(|warning| suppressions.label("", warning));
+    let lines: String = labeled.map(|warning| format!("warning: {warning}\n")).collect();
     if lines.is_empty() { Ok(()) } else { Err(ApplyError::Warnings(lines)) }
 }
 

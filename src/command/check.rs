@@ -7,6 +7,7 @@ use auth::tls::files::CertificateStore;
 use cluster::credentials;
 use config::diagnostic::{Severity, render, render_at};
 use loader::input::Input;
+use loader::suppression::{self, Suppressions};
 use loader::validation::{self, Secrets};
 use serde::Serialize;
 
@@ -61,8 +62,10 @@ impl FileReport {
         let secrets = if args.deny_warnings { Secrets::Optional } else { Secrets::Here };
         match validate(path, &args.overlays, secrets) {
             Validation::Valid { warnings } if args.deny_warnings && !warnings.is_empty() => {
-                let messages =
-                    format!("{warnings}{file}: error: there are warnings, and --deny-warnings is set\n");
+                let messages = format!(
+                    "{warnings}{file}: error: there are warnings, and --deny-warnings is set\n  {}\n",
+                    suppression::HELP
+                );
                 Self { file, is_valid: false, messages }
             }
             Validation::Valid { warnings } => Self { file, is_valid: true, messages: warnings },
@@ -123,7 +126,8 @@ fn validate_node(folder: &Path, name: &str, text: &str) -> Validation {
             errors += &error_at(&format!("listeners.{listener}.client_ca"), &error);
         }
     }
-    let mut warnings = render(name, text, &checked.warnings);
+    let suppressions = Suppressions::read(text, &[]);
+    let mut warnings = render(name, text, &suppressions.apply(checked.warnings));
     let quota_service = node.quota_service.as_ref().and_then(|service| service.https());
     let controller = node.admin_controller.as_ref().map(|controller| controller.https());
     for (path, https) in [
@@ -131,8 +135,10 @@ fn validate_node(folder: &Path, name: &str, text: &str) -> Validation {
         ("admin.controller", &controller),
         ("quota_service.tls", &quota_service),
     ] {
-        if let Some(Err(error)) = https.as_ref().map(|https| CertificateStore::read(&world, https)) {
-            warnings += &render_at(name, text, Severity::Warning, path, &error.to_string());
+        if let Some(Err(error)) = https.as_ref().map(|https| CertificateStore::read(&world, https))
+            && let Some(message) = suppressions.label(path, &error.to_string())
+        {
+            warnings += &render_at(name, text, Severity::Warning, path, &message);
         }
     }
     if errors.is_empty() { Validation::Valid { warnings } } else { Validation::Invalid { errors } }

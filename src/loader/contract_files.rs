@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use config::diagnostic::Severity;
+use config::diagnostic::{DIAGNOSTICS_MAX, Severity};
 use config::gateway::GatewayConfiguration;
 use gateway_io::bounded_read;
 use gateway_io::unusable::Unusable;
@@ -11,6 +11,8 @@ use openapi::contract::CompiledContract;
 use openapi::contract::store::ContractSet;
 use openapi::{Bundle, Finding, Findings};
 use state::contracts::ContractStore;
+
+use crate::suppression::Suppressions;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ContractError {
@@ -45,6 +47,20 @@ impl ContractFile {
         }
     }
 
+    /// Like [`Suppressions::apply`], for the warnings of the contract `name`.
+    fn suppress(&mut self, name: &str, suppressions: &Suppressions) {
+        if self.warnings.len() > DIAGNOSTICS_MAX {
+            return;
+        }
+        self.warnings.retain_mut(|finding| {
+            // A finding stands for its repetitions too, so another repetition changes its ID.
+            let place = format!("contracts.{name}#{}+{}", finding.pointer, finding.repeats);
+            let Some(message) = suppressions.label(&place, &finding.message) else { return false };
+            finding.message = message;
+            true
+        });
+    }
+
     /// What is not validated, with its positions.
     pub fn warnings(&self) -> String {
         self.bundle.render(Severity::Warning, &self.warnings)
@@ -64,7 +80,12 @@ pub struct ContractFiles {
 impl ContractFiles {
     /// Reads the documents relative to `folder`, and fills in their hashes. Finding the positions of warnings takes time, so they are
     /// optional for a document without mistakes.
-    pub fn read(configuration: &mut GatewayConfiguration, folder: &Path, has_warnings: bool) -> Self {
+    pub fn read(
+        configuration: &mut GatewayConfiguration,
+        folder: &Path,
+        has_warnings: bool,
+        suppressions: &Suppressions,
+    ) -> Self {
         let mut files = Self::default();
         for contract in &mut configuration.contracts {
             match ContractFile::read(&folder.join(&contract.file)) {
@@ -73,6 +94,7 @@ impl ContractFiles {
                     if contract.publish.is_some() {
                         file.compiled.text = file.bundle.ordered_json();
                     }
+                    file.suppress(contract.name.as_str(), suppressions);
                     files.warnings.extend((has_warnings || file.has_mistakes).then(|| file.warnings()));
                     contract.sha256 = Some(files.compiled.insert(file.compiled));
                 }

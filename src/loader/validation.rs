@@ -5,13 +5,15 @@ use std::path::Path;
 
 use api::config::ConfigSource;
 use auth::secrets::{self, Secret};
-use config::diagnostic::{Severity, locate, render, render_all_at};
+use config::diagnostic::{Diagnostic, Severity, locate, render, render_all_at};
 use config::identity::{KeyMaterial, SecretSource};
 use gateway_io::bounded_read;
 use gateway_io::unusable::Unusable;
 use router::compile::prepare;
+use router::matching::lint;
 
 use super::contract_files::ContractFiles;
+use super::suppression::Suppressions;
 
 /// Where the secrets of a gateway configuration are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,24 +67,33 @@ pub fn validate_without(
         }
         ValidationError::Invalid { diagnostics: render(name, text, &errors) }
     })?;
-    let conflicts =
-        locate(text, router::matching::lint::warnings(&checked.value.listeners, &checked.value.routes));
-    let mut warnings = render(name, text, &[conflicts, checked.warnings].concat());
     let mut document = checked.value;
+    let suppressions = Suppressions::read(text, &document.routes);
+    let is_suppressed = |warning: &Diagnostic| suppressions.contains(warning);
+    let conflicts =
+        locate(text, lint::warnings_except(&document.listeners, &document.routes, &is_suppressed));
+    let mut warnings = render(name, text, &suppressions.apply([conflicts, checked.warnings].concat()));
     let report = |severity, problems: &[Unusable]| {
         render_all_at(name, text, severity, problems.iter().map(|it| (it.path.as_str(), it.why.as_str())))
     };
-    warnings += &report(Severity::Warning, stored);
+    let warn = |problems: &[Unusable]| {
+        let label = |it: &Unusable| {
+            Some(Unusable { path: it.path.clone(), why: suppressions.label(&it.path, &it.why)? })
+        };
+        let labeled: Vec<Unusable> = problems.iter().filter_map(label).collect();
+        report(Severity::Warning, &labeled)
+    };
+    warnings += &warn(stored);
     let is_required = |problem: &Unusable| stored.iter().all(|file| file.path != problem.path);
-    let mut contracts = ContractFiles::read(&mut document, folder, secrets != Secrets::Elsewhere);
+    let mut contracts =
+        ContractFiles::read(&mut document, folder, secrets != Secrets::Elsewhere, &suppressions);
     contracts.unreadable.retain(is_required);
     if !contracts.errors.is_empty() || !contracts.unreadable.is_empty() {
         let diagnostics = report(Severity::Error, &contracts.unreadable) + &contracts.errors;
         return Err(ValidationError::Invalid { diagnostics });
     }
     warnings += &contracts.warnings;
-    warnings +=
-        &report(Severity::Warning, &router::policy::contract_lint::warnings(&document, &contracts.compiled));
+    warnings += &warn(&router::policy::contract_lint::warnings(&document, &contracts.compiled));
     let folder = std::path::absolute(folder.join("."))
         .map_err(|source| ValidationError::BaseDirectory { name: name.to_owned(), source })?;
     let read_file = |file: &str| bounded_read::bytes(folder.join(file));
@@ -124,7 +135,7 @@ pub fn validate_without(
             missing.push(Unusable::of_credential(&upstream.name, describe_absent(&credential.source)));
         }
     }
-    warnings += &report(Severity::Warning, &missing);
+    warnings += &warn(&missing);
     let unread = secrets::resolve_public_files(&mut document, read_file);
     debug_assert!(!unread.iter().any(is_required), "these files were read above");
     let contracts = contracts.compiled.documents().map(|(_, text)| text.to_owned()).collect();

@@ -68,7 +68,7 @@ pub struct Finding {
     pub pointer: String,
     pub message: String,
     /// The number of other places with the same warning.
-    repeats: usize,
+    pub repeats: usize,
 }
 
 /// The diagnostics of one document, up to the number that is shown.

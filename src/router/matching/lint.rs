@@ -8,10 +8,11 @@ mod detours;
 mod example;
 mod ordered;
 mod protection;
+mod reverse_rewrite;
 mod subject;
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use config::action::Action;
 use config::diagnostic::{DIAGNOSTICS_MAX, Diagnostic};
@@ -37,12 +38,24 @@ pub fn warnings(listeners: &[Listener], routes: &[Route]) -> Vec<Diagnostic> {
     Analysis::new(listeners, routes, STEPS_MAX).run()
 }
 
+/// Like [`warnings`], but continues past a suppressed warning, which therefore does not hide the route's next one.
+pub fn warnings_except(
+    listeners: &[Listener],
+    routes: &[Route],
+    is_suppressed: &dyn Fn(&Diagnostic) -> bool,
+) -> Vec<Diagnostic> {
+    let mut analysis = Analysis::new(listeners, routes, STEPS_MAX);
+    analysis.is_suppressed = is_suppressed;
+    analysis.run()
+}
+
 struct Analysis<'a> {
     subjects: Vec<Subject<'a>>,
     /// Its values are indexes in `subjects`.
     table: Table<usize>,
     rewriters: detours::Rewriters<'a>,
     steps_left: Cell<usize>,
+    is_suppressed: &'a dyn Fn(&Diagnostic) -> bool,
 }
 
 impl<'a> Analysis<'a> {
@@ -58,6 +71,7 @@ impl<'a> Analysis<'a> {
             table,
             rewriters: detours::rewriters(routes),
             steps_left: Cell::new(steps),
+            is_suppressed: &|_: &Diagnostic| false,
         }
     }
 
@@ -104,6 +118,11 @@ impl<'a> Analysis<'a> {
         incomplete.into_iter().chain(found.into_values()).collect()
     }
 
+    /// `None` if the warning is suppressed.
+    fn report(&self, warning: Diagnostic) -> Option<Diagnostic> {
+        (!(self.is_suppressed)(&warning)).then_some(warning)
+    }
+
     fn spend(&self, steps: usize) {
         self.steps_left.set(self.steps_left.get().saturating_sub(steps));
     }
@@ -139,7 +158,9 @@ impl<'a> Analysis<'a> {
         if let Some(missing) = protection::missing(subject.route, winner.route) {
             sentence += &format!(" Route {winner} {missing}.");
         }
-        Some(subject.warning(sentence, format!("{}, or remove route {subject}", outrank(subject, priority))))
+        self.report(
+            subject.warning(sentence, format!("{}, or remove route {subject}", outrank(subject, priority))),
+        )
     }
 
     /// Warns of a regular expression that never wins on some host, because of that host's route for the prefix around it.
@@ -161,7 +182,7 @@ impl<'a> Analysis<'a> {
             let sentence =
                 format!("Route {subject} loses to a wider route on the host {}. {loss}", example.host);
             let help = format!("{}, or limit its `match.hosts` to other hosts", outrank(subject, *priority));
-            Some(subject.warning(sentence, help))
+            self.report(subject.warning(sentence, help))
         })
     }
 
@@ -177,16 +198,20 @@ impl<'a> Analysis<'a> {
             return None;
         }
         let examples = || Example::all(subject, subject, &below).take_while(|_| !self.is_exhausted());
-        let exposed = examples().find_map(|example| {
-            let winner = self.winner(&example)?;
+        let mut winners = BTreeSet::new();
+        let exposed = examples().filter_map(|example| {
+            let winner = self.winner(&example).filter(|winner| winners.insert(winner.index))?;
             let missing = protection::missing(subject.route, winner.route)?;
             Some(format!("{example} goes to route {winner}, which {missing}"))
         });
-        let outcome = match exposed {
-            Some(outcome) => outcome,
-            None if regex.ends_with('/') => format!("{} does not match route {subject}", examples().next()?),
-            None => return None,
-        };
+        let mut outcomes: Vec<String> = exposed.collect();
+        if outcomes.is_empty() {
+            if !regex.ends_with('/') {
+                return None;
+            }
+            outcomes.push(format!("{} does not match route {subject}", examples().next()?));
+        }
+
         let covers = |suffix: &&str| {
             PathPattern::parse(&format!("{regex}{suffix}")).is_ok_and(|it| it.is_match(&below[0]))
         };
@@ -194,10 +219,13 @@ impl<'a> Analysis<'a> {
             Some(suffix) => format!("append `{suffix}`"),
             None => "end each alternative with `.*`".to_owned(),
         };
-        Some(subject.warning(
-            format!("A regular expression must match the whole path, so {outcome}."),
-            format!("{fix} to match the paths below it too, or append `$` if this is intended"),
-        ))
+        let report = |outcome: String| {
+            self.report(subject.warning(
+                format!("A regular expression must match the whole path, so {outcome}."),
+                format!("{fix} to match the paths below it too, or append `$` if this is intended"),
+            ))
+        };
+        outcomes.into_iter().find_map(report)
     }
 
     /// Warns of a redirect whose target the same route redirects again.
@@ -231,7 +259,7 @@ impl<'a> Analysis<'a> {
         } else {
             "add `scheme: http` to `match`"
         };
-        Some(subject.warning(
+        self.report(subject.warning(
             format!("Route {subject} matches its own target, so {first} is redirected forever."),
             help,
         ))
@@ -291,7 +319,9 @@ impl<'a> Analysis<'a> {
             help += &format!("; if this is intended, {}", outrank(open, protected.route.priority));
         }
         let sentence = format!("Route {protected} can be bypassed through route {open}, which {missing}.");
-        Some(protected.warning(format!("{sentence} {}", describe_loss(&example, open, protected)), help))
+        self.report(
+            protected.warning(format!("{sentence} {}", describe_loss(&example, open, protected)), help),
+        )
     }
 }
 

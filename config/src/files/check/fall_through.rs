@@ -111,11 +111,27 @@ fn check_restriction(restriction: Restriction, routes: &[Candidate<'_>], finding
         others.sort_by_key(|other| {
             Reverse((other.priority, other.matches.path.segments().count(), !other.matches.hosts.is_empty()))
         });
-        let mut reached = others.into_iter().take_while(|other| !other.is_alternative_to(route));
-        if let Some(other) = reached.find(|other| other.forwards()) {
+        let reached = others.into_iter().take_while(|other| !other.is_alternative_to(route));
+        for other in reached.filter(|other| other.forwards()) {
             restriction.warn(route, other, findings);
+            if takes_all_requests(other.matches, route.matches) {
+                break;
+            }
         }
     }
+}
+
+/// Whether `wider` leaves none of the requests that fall through from `own` to further routes.
+fn takes_all_requests(wider: &Match, own: &Match) -> bool {
+    (wider.hosts.is_empty() || wider.hosts == own.hosts)
+        && (wider.methods.is_empty() || wider.methods == own.methods)
+        && (wider.scheme.is_none() || wider.scheme == own.scheme)
+        && wider.listeners.is_empty()
+        && wider.sources.is_empty()
+        && wider.headers.is_empty()
+        && wider.query.is_empty()
+        && wider.cookies.is_empty()
+        && wider.claims.is_empty()
 }
 
 fn check_https_redirects(routes: &[Candidate<'_>], findings: &mut Findings<'_>) {
@@ -137,7 +153,7 @@ fn check_https_redirects(routes: &[Candidate<'_>], findings: &mut Findings<'_>) 
                 && other.shares_a_listener(redirect)
                 && covering_paths(&other.matches.path).contains(&prefix)
         };
-        if let Some(other) = routes.iter().zip(&mut budget).map(|(other, _)| other).find(takes_precedence) {
+        for other in routes.iter().zip(&mut budget).map(|(other, _)| other).filter(takes_precedence) {
             let sentence = format!(
                 "Route {} is more specific than this redirect, so it still serves plain HTTP. \
                  Give the redirect a higher `priority`.",

@@ -12,29 +12,40 @@ use message::paths;
 
 use super::example::Example;
 use super::subject::Subject;
-use super::{Analysis, protection};
+use super::{Analysis, EXAMPLE_STEPS, protection, reverse_rewrite};
 
-/// The indexes of the routes that replace their prefix, by upstream and new prefix. A prefix has no trailing `/`.
+/// The indexes of the routes that rewrite paths, by upstream and new prefix. A prefix has no trailing `/`.
 pub(super) type Rewriters<'a> = BTreeMap<(&'a UpstreamName, String), Vec<usize>>;
 
 pub(super) fn rewriters(routes: &[Route]) -> Rewriters<'_> {
     let mut found = Rewriters::new();
     for (index, route) in routes.iter().enumerate() {
-        let prefix = literal_prefix(&route.matches.path);
-        let new =
-            match (route.rewrite.as_ref().and_then(|rewrite| rewrite.path.as_ref()), &route.matches.path) {
-                (Some(NewPath::Template(template)), _) => match template.path() {
-                    [Part::Literal(new), Part::Placeholder { .. }] => new.clone(),
-                    _ => continue,
-                },
-                (_, Path::Prefix(_)) => forwarded_path(route, &prefix),
-                _ => continue,
-            };
-        for upstream in route.upstreams().filter(|_| new != prefix) {
+        let Some(new) = new_prefix(route) else { continue };
+        for upstream in route.upstreams() {
             found.entry((upstream, new.trim_end_matches('/').to_owned())).or_default().push(index);
         }
     }
     found
+}
+
+/// The whole segments with which every rewritten path begins.
+fn new_prefix(route: &Route) -> Option<String> {
+    match (template(route), &route.matches.path) {
+        ([Part::Literal(first), _, ..], _) => Some(first.rsplit_once('/')?.0.to_owned()),
+        ([], Path::Prefix(prefix)) => {
+            let new = forwarded_path(route, prefix);
+            (new != *prefix).then_some(new)
+        }
+        _ => None,
+    }
+}
+
+/// The path of the route's rewrite template. Empty if it has none.
+fn template(route: &Route) -> &[Part] {
+    match route.rewrite.as_ref().and_then(|rewrite| rewrite.path.as_ref()) {
+        Some(NewPath::Template(template)) => template.path(),
+        _ => &[],
+    }
 }
 
 /// What precedes the first capture or wildcard.
@@ -66,7 +77,7 @@ impl Analysis<'_> {
         let open = self.winner(&example).filter(|open| open.route.matches.scheme.is_none())?;
         let missing = protection::missing(protected.route, open.route)?;
         open.route.upstreams().find(|upstream| protected.route.upstreams().any(|own| own == *upstream))?;
-        Some(protected.warning(
+        self.report(protected.warning(
             format!(
                 "Route {protected} matches only HTTPS, so {example} goes to route {open}, which {missing}."
             ),
@@ -78,7 +89,7 @@ impl Analysis<'_> {
     pub(super) fn open_through_rewrite(&self, protected: &Subject<'_>) -> Option<Diagnostic> {
         let target = forwarded_path(protected.route, protected.paths.first()?);
         for (at, _) in target.trim_end_matches('/').match_indices('/') {
-            let (prefix, rest) = target.split_at(at);
+            let prefix = &target[..at];
             let lists = protected
                 .route
                 .upstreams()
@@ -87,31 +98,69 @@ impl Analysis<'_> {
                 lists.flatten().map(|index| &self.subjects[*index]).take_while(|_| !self.is_exhausted())
             {
                 self.spend(1);
-                let listeners = protection::missing_listeners(protected.route, open.route);
-                let Some(missing) = protection::missing(protected.route, open.route).or(listeners) else {
-                    continue;
-                };
-                // A request on another listener cannot meet the conditions of the protected route.
-                let conditions = if listeners.is_some() { open } else { protected };
-                let path =
-                    format!("{}{rest}", literal_prefix(&open.route.matches.path).trim_end_matches('/'));
-                self.spend(super::EXAMPLE_STEPS);
-                let Some(example) = Example::all(conditions, open, std::slice::from_ref(&path)).next() else {
-                    continue;
-                };
-                if forwarded_path(open.route, &path) == target
-                    && self.winner(&example).is_some_and(|winner| winner.index == open.index)
-                {
-                    return Some(protected.warning(
-                        format!(
-                            "Route {protected} can be bypassed through route {open}, which {missing}. For example, {example} \
-                             reaches the same upstream as {target}."
-                        ),
-                        format!("add a route that protects or rejects {path}"),
-                    ));
+                if let Some(warning) = self.detour(protected, open, prefix) {
+                    return Some(warning);
                 }
             }
         }
         None
+    }
+
+    /// Warns if `open`, whose rewritten paths begin with `new_prefix`, reaches a path of `protected`.
+    fn detour(&self, protected: &Subject<'_>, open: &Subject<'_>, new_prefix: &str) -> Option<Diagnostic> {
+        let listeners = protection::missing_listeners(protected.route, open.route);
+        let missing = protection::missing(protected.route, open.route).or(listeners)?;
+        // A request on another listener cannot meet the conditions of the protected route.
+        let conditions = if listeners.is_some() { open } else { protected };
+        let template = template(open.route);
+        let old_prefix = literal_prefix(&open.route.matches.path);
+
+        for target in self.targets(protected, template) {
+            let Some(rest) = target.strip_prefix(new_prefix) else { continue };
+            let mut paths = vec![format!("{}{rest}", old_prefix.trim_end_matches('/'))];
+            paths.extend(reverse_rewrite::request_paths(open, template, &target));
+            self.spend(EXAMPLE_STEPS * paths.len());
+
+            // An unchanged path is a matter of precedence, which `bypass` checks.
+            paths.retain(|path| *path != target && forwarded_path(open.route, path) == target);
+            let Some(example) = paths.iter().find_map(|path| self.request_to(open, conditions, path)) else {
+                continue;
+            };
+            return self.report(protected.warning(
+                format!(
+                    "Route {protected} can be bypassed through route {open}, which {missing}. For example, {example} \
+                     reaches the same upstream as {target}."
+                ),
+                format!("add a route that protects or rejects {}", example.path),
+            ));
+        }
+        None
+    }
+
+    /// Upstream paths of `protected`. For `/admin` and the template `/{page*}.php`, they include `/admin/x.php`.
+    fn targets(&self, protected: &Subject<'_>, template: &[Part]) -> Vec<String> {
+        let Some(first) = protected.paths.first() else { return Vec::new() };
+        let mut paths = vec![first.clone()];
+        if let [_, .., Part::Literal(suffix)] = template {
+            let below = ["", "/x"].map(|name| format!("{}{name}{suffix}", first.trim_end_matches('/')));
+            let is_protected = |path: &String| {
+                path.starts_with('/') && self.request_to(protected, protected, path).is_some()
+            };
+            paths.extend(below.into_iter().filter(is_protected));
+        }
+        paths.iter().map(|path| forwarded_path(protected.route, path)).collect()
+    }
+
+    /// A request for `path` that meets the conditions of both routes, if `subject` gets it.
+    fn request_to<'e>(
+        &self,
+        subject: &'e Subject<'_>,
+        other: &'e Subject<'_>,
+        path: &str,
+    ) -> Option<Example<'e>> {
+        let paths = if subject.paths.is_empty() { &other.paths } else { &subject.paths };
+        let mut example = Example::all(other, subject, paths).next()?;
+        example.path = path.to_owned();
+        (self.winner(&example)?.index == subject.index).then_some(example)
     }
 }

@@ -1,41 +1,73 @@
 //! Compares how well two routes are protected, and recognizes deliberate exceptions.
 
+use std::fmt;
+
 use config::access::TokenAccess;
 use config::action::Action;
 use config::route::{Match, Route};
 
 use super::subject::Subject;
 
-/// What `other` lacks of the protection of `route`, as the predicate of a sentence. A route without an upstream exposes nothing.
-pub(super) fn missing(route: &Route, other: &Route) -> Option<&'static str> {
+/// The protections that a route lacks, displayed as the predicate of a sentence. It names all of them, so that a suppressed warning
+/// returns when the route loses another.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Missing {
+    reachability: Option<&'static str>,
+    forward_auth: Option<&'static str>,
+    access: [Option<&'static str>; 3],
+}
+
+impl Missing {
+    fn reachable(predicate: &'static str) -> Self {
+        Self { reachability: Some(predicate), ..Self::default() }
+    }
+
+    fn predicates(self) -> impl Iterator<Item = &'static str> {
+        [self.reachability, self.forward_auth].into_iter().chain(self.access).flatten()
+    }
+}
+
+impl fmt::Display for Missing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.predicates().collect::<Vec<_>>().join(" and "))
+    }
+}
+
+/// What `other` lacks of the protection of `route`. A route without an upstream exposes nothing.
+pub(super) fn missing(route: &Route, other: &Route) -> Option<Missing> {
     if matches!(other.action, Action::Redirect(_) | Action::Respond(_) | Action::Usage(_)) {
         return None;
     }
     if is_blocking(route) {
-        return Some("forwards the request instead of rejecting it");
+        return Some(Missing::reachable("forwards the request instead of rejecting it"));
     }
-    if route.ip_restriction.is_some() && other.ip_restriction.is_none() && other.matches.sources.is_empty() {
-        return Some("has no `ip_restriction`");
-    }
-    if route.forward_auth.is_some() && other.forward_auth.is_none() {
-        return Some("has no `forward_auth`");
-    }
-    match (route.access.token()?, other.access.token()) {
-        (_, None) => other.forward_auth.is_none().then_some("requires no credential"),
-        (access, Some(other)) => missing_access(access, other),
-    }
+
+    let lacks_restriction =
+        route.ip_restriction.is_some() && other.ip_restriction.is_none() && other.matches.sources.is_empty();
+    let lacks_forward_auth = route.forward_auth.is_some() && other.forward_auth.is_none();
+    let missing = Missing {
+        reachability: lacks_restriction.then_some("has no `ip_restriction`"),
+        forward_auth: lacks_forward_auth.then_some("has no `forward_auth`"),
+        access: match (route.access.token(), other.access.token()) {
+            (None, _) => [None; 3],
+            (Some(_), None) => [other.forward_auth.is_none().then_some("requires no credential"), None, None],
+            (Some(access), Some(other)) => missing_access(access, other),
+        },
+    };
+    missing.predicates().next().is_some().then_some(missing)
 }
 
 /// Like [`missing`], for a route that only its listeners protect.
-pub(super) fn missing_listeners(route: &Route, other: &Route) -> Option<&'static str> {
+pub(super) fn missing_listeners(route: &Route, other: &Route) -> Option<Missing> {
     let is_open = other.access.token().is_none()
         && other.forward_auth.is_none()
         && other.ip_restriction.is_none()
         && other.matches.sources.is_empty();
-    (is_open && !route.matches.has_listeners_of(&other.matches)).then_some("serves other listeners")
+    (is_open && !route.matches.has_listeners_of(&other.matches))
+        .then(|| Missing::reachable("serves other listeners"))
 }
 
-fn missing_access(access: &TokenAccess, other: &TokenAccess) -> Option<&'static str> {
+fn missing_access(access: &TokenAccess, other: &TokenAccess) -> [Option<&'static str>; 3] {
     let has_more_credentials = (other.api_keys && !access.api_keys)
         || (other.client_certificates && !access.client_certificates)
         || other.issuers.iter().any(|issuer| !access.issuers.contains(issuer));
@@ -45,13 +77,12 @@ fn missing_access(access: &TokenAccess, other: &TokenAccess) -> Option<&'static 
     let has_claim = |(name, values): (&String, &Vec<String>)| {
         other.claims.get(name).is_some_and(|it| is_subset(it, values))
     };
-    if has_more_credentials {
-        Some("accepts other credentials")
-    } else if !has_any_scope || !is_subset(&access.scopes, &other.scopes) {
-        Some("does not require the same scopes")
-    } else {
-        (!access.claims.iter().all(has_claim)).then_some("does not require the same claims")
-    }
+    [
+        has_more_credentials.then_some("accepts other credentials"),
+        (!has_any_scope || !is_subset(&access.scopes, &other.scopes))
+            .then_some("does not require the same scopes"),
+        (!access.claims.iter().all(has_claim)).then_some("does not require the same claims"),
+    ]
 }
 
 fn is_subset(inner: &[String], outer: &[String]) -> bool {

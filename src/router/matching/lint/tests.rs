@@ -133,6 +133,31 @@ fn a_detour_to_a_protected_path_is_reported_until_it_is_closed() {
 }
 
 #[test]
+fn a_template_that_builds_a_protected_path_is_reported_until_it_is_closed() {
+    for (protected, matches, template, path) in [
+        ("/admin.php", "template: '/{page}'", "/{page}.php", "/admin"),
+        ("/admin.php", "template: '/p/{page}/view'", "/{page}.php?a=b", "/p/admin/view"),
+        ("/admin.php", "regex: '/p/(?<page>[a-z]+)[.]html'", "/{page}.php", "/p/admin.html"),
+        ("/app/do-admin", "template: '/p/{a}/{b}'", "/{b}/do-{a}", "/p/admin/app"),
+        ("/admin", "template: '/p/{page*}'", "/{page*}.php", "/p/admin/x"),
+    ] {
+        let protected = format!("{protected}; KEY");
+        let open = format!("{{{matches}}}; rewrite: {{template: '{template}'}}");
+        assert_warns(&[&protected, &open], &["can be bypassed", &format!("any.example{path}`")]);
+        assert_eq!(warnings(&[], &routes(&[&protected, &open, &format!("{path}; BLOCK")])), []);
+    }
+
+    let narrow = "{regex: '/p/(?<page>home|about)'}; rewrite: {template: '/{page}.php'}";
+    assert_eq!(warnings(&[], &routes(&["/admin.php; KEY", narrow])), []);
+}
+
+#[test]
+fn a_warning_names_every_missing_protection() {
+    let lines = ["/admin; KEY, ip_restriction: {allow: 10.0.0.0/8}", "/v1; strip_prefix: true"];
+    assert_warns(&lines, &["has no `ip_restriction` and requires no credential"]);
+}
+
+#[test]
 fn a_detour_from_another_listener_is_reported() {
     let internal = "/admin, listeners: [internal]";
     for open in ["/v1; strip_prefix: true", "/v1, listeners: [https]; strip_prefix: true"] {
