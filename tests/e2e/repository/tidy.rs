@@ -75,7 +75,7 @@ fn every_test_file_belongs_to_a_test_binary() {
     for package in [".", "config", "cluster", "simulation"].map(|folder| root().join(folder)) {
         let manifest = fs::read_to_string(package.join("Cargo.toml")).expect("a readable file");
         let tests = package.join("tests");
-        let other_targets = ["bench", "features", "fuzz", "loom"].map(|folder| tests.join(folder));
+        let other_targets = ["bench", "fuzz", "loom", "unified_features"].map(|folder| tests.join(folder));
         for file in files(&tests, "rs") {
             if other_targets.iter().any(|folder| file.starts_with(folder)) {
                 continue;
