@@ -48,7 +48,7 @@ impl std::fmt::Debug for JwksRefresh {
 }
 
 impl JwksRefresh {
-    /// - `active`: see [`router::Routes::active_keys_revision`].
+    /// - `active`: see `router::Routes::active_keys_revision`.
     pub fn new(world: World, active: watch::Receiver<Revision>, trigger: Trigger) -> Self {
         Self {
             world,

@@ -340,7 +340,7 @@ impl Settlement {
     }
 }
 
-/// Delays the release of a cancelled request's concurrency slots by [`SLOT_RELEASE_DELAY`].
+/// Delays the release of a cancelled request's concurrency slots by `SLOT_RELEASE_DELAY`.
 impl Drop for Settlement {
     fn drop(&mut self) {
         if !self.is_cancelled {
