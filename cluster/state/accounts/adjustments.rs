@@ -97,7 +97,7 @@ impl Accounts {
         clamp_to_u64(target - remaining)
     }
 
-    /// Takes back the part of a grant that is neither spent nor leased. A repeat returns the first result.
+    /// Voids the part of a grant that is neither spent nor leased. A repeat returns the first result.
     pub(super) fn void(&mut self, quota: LimitId, id: &str) -> Result<Adjusted, AdjustError> {
         let id = AdjustmentId::of(quota, id);
         let mut receipt = self.receipts.get(id).cloned().ok_or(AdjustError::UnknownGrant)?;
@@ -112,7 +112,7 @@ impl Accounts {
             return Err(AdjustError::Expired);
         }
 
-        // Nodes may already have spent their leases, so leased amounts cannot be taken back.
+        // Nodes may already have spent their leases, so leased amounts cannot be voided.
         let amount = self.unspent_of_grant(&receipt, Leases::CountAsSpent);
         self.change_granted(account, |granted| granted - amount);
 

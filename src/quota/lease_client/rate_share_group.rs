@@ -57,7 +57,7 @@ impl LeaseClient {
         }
     }
 
-    /// Opens a granted rate share for requests. `None`: the ledger has denied the share, or taken it back.
+    /// Opens a granted rate share for requests. `None`: the ledger has denied the share, or recalled it.
     fn apply_rate_share_grant(&mut self, key: Key, grant: Option<ShareGrant>, now: BootNs) {
         let Some(state) = self.keys.get_mut(&key) else { return };
         self.dirty.insert(key);

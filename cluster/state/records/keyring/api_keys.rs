@@ -203,7 +203,8 @@ impl Keyring {
         if count >= Self::KEYS_MAX {
             return Err(KeyringError::KeysFull);
         }
-        if let Some(tenant) = key.tenant.as_ref().filter(|_| protocol.supports(Feature::TenantBounds))
+        if protocol.supports(Feature::TenantBounds)
+            && let Some(tenant) = &key.tenant
             && !is_within_share(self.api_keys.count_of(tenant), count as u64, Self::KEYS_MAX as u64)
         {
             return Err(KeyringError::KeyShareFull(tenant.clone()));

@@ -223,7 +223,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Frames<S> {
                 return Poll::Ready(Ok(()));
             }
 
-            // The rest is taken back out of `buf`. An empty read would mean EOF, so in that case loop again.
+            // The rest is removed from `buf`. An empty read would mean EOF, so in that case loop again.
             self.held.extend_from_slice(&bytes[passed..]);
             self.parse_held();
             buf.set_filled(before + passed);
