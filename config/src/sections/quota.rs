@@ -119,6 +119,17 @@ pub enum OnCrash {
     Forgive,
 }
 
+/// Whether a calendar quota admits a request whose reservation exceeds what is left.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Overdraft {
+    /// The whole reservation must fit.
+    #[default]
+    None,
+    /// A request is admitted while anything is unreserved, so the cluster exceeds the limit by at most one request.
+    OneRequest,
+}
+
 /// The three kinds of quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QuotaKind {
@@ -166,6 +177,9 @@ section! {
         /// Whether the amount that a crashed node may have spent counts against the limit (`deduct`), or can be spent
         /// again (`forgive`). It is never billed. Requires a `period`.
         on_crash: OnCrash = Words(&[("deduct", OnCrash::Deduct), ("forgive", OnCrash::Forgive)]).or("deduct").since(4),
+        /// `one-request` admits a request while any part of the limit is unreserved. The whole limit can then be used, and
+        /// the cluster exceeds it by at most one request. With `none`, the whole reservation must fit. Requires a `period`.
+        overdraft: Overdraft = Words(&[("none", Overdraft::None), ("one-request", Overdraft::OneRequest)]).or("none").since(9),
         /// The number of past periods whose usage is kept. Requires a `period`.
         keep_periods: u32 = Number(1..=400).or("1").since(4),
         /// Percentages of the limit, or of a soft limit's included amount, at which a webhook is sent. Requires a `period`.
@@ -271,6 +285,10 @@ impl Quota {
     /// Whether it is a calendar quota whose keys a client can invent. It only counts in the current period.
     pub fn is_fixed_window(&self) -> bool {
         self.period.is_some() && self.key.iter().any(KeyPart::is_client_controlled)
+    }
+
+    pub fn has_overdraft(&self) -> bool {
+        self.overdraft == Overdraft::OneRequest
     }
 
     /// Whether it is a calendar quota with usage rows, grants and webhooks.

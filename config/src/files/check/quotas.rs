@@ -139,6 +139,7 @@ fn check_without_period(
         ("period", quota.period.flatten().is_some()),
         ("time_zone", quota.time_zone.is_some()),
         ("on_crash", quota.on_crash.is_some()),
+        ("overdraft", quota.overdraft.is_some()),
         ("keep_periods", quota.keep_periods.is_some()),
         ("notify_at", quota.notify_at.is_some()),
         ("notify_final", quota.notify_final == Some(true)),
