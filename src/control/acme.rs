@@ -1,7 +1,7 @@
 //! The cluster's ACME client (RFC 8555). It runs on the leader, and keeps all of its progress in the replicated state.
 //!
 //! ```text
-//! schedule   what is due, backoff and renewal times; pure
+//! renewal    what is due, backoff and renewal times; pure
 //! transport  the library's HTTP client
 //! account    creates and loads the account
 //! order      one host's order, and its renewal information
@@ -115,11 +115,11 @@ impl Round<'_> {
                 let results =
                     join_all(tasks.into_iter().map(|(host, task)| order::run(self, &account, host, task)))
                         .await;
-                let failure = results.into_iter().filter_map(Result::err).max_by_key(AcmeError::retry_after);
-                if failure.as_ref().is_some_and(AcmeError::is_account_unknown) {
+                let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+                if errors.iter().any(AcmeError::is_account_lost) {
                     client.accounts.retain(|known| *known != account);
                 }
-                failure
+                errors.into_iter().max_by_key(AcmeError::retry_after)
             }
             Err(error) => Some(error),
         };
@@ -131,7 +131,10 @@ impl Round<'_> {
                     error = error.summary(),
                     "pausing all requests to the ACME CA"
                 );
-                client.backoff.attempts = self.schedule.client.backoff.attempts + 1;
+                // With many new hosts, every round ends at the account's limit. A growing pause would delay renewals.
+                let earlier_attempts =
+                    if error.is_brief_rate_limit() { 0 } else { self.schedule.client.backoff.attempts };
+                client.backoff.attempts = earlier_attempts + 1;
                 renewal::fail(&mut client.backoff, &error, renewal::CLIENT_DELAY_MAX, self.now());
             }
             None if client.backoff == Backoff::default() => return Ok(()),

@@ -86,6 +86,8 @@ pub enum CaFault {
     Resets,
     /// Makes a change, and responds late.
     Crawls,
+    /// Deactivates, for good, each account that places an order.
+    Deactivates,
 }
 
 /// What happens to non-voters.

@@ -45,12 +45,13 @@ const PROVIDER_FAULTS: [(&str, ProviderFault); 5] = [
     ("forgets", ProviderFault::Forgets),
 ];
 
-pub(super) const CA_FAULTS: [(&str, CaFault); 5] = [
+pub(super) const CA_FAULTS: [(&str, CaFault); 6] = [
     ("fails", CaFault::Fails),
     ("limits", CaFault::Limits),
     ("rejects", CaFault::Rejects),
     ("resets", CaFault::Resets),
     ("crawls", CaFault::Crawls),
+    ("deactivates", CaFault::Deactivates),
 ];
 
 const IS_ADDED: [(&str, bool); 2] = [("added", true), ("removed", false)];
@@ -99,7 +100,7 @@ pub(super) fn usage(name: &str) -> &'static str {
         "tenant" => "TENANT plan PLAN|schedule PLAN|unschedule|limit QUOTA COUNT|anchor DATE|suspend|resume",
         "scale" => "to COUNT (0 to 25)",
         "non-voters" => "COUNT killed|lost|paused|isolated",
-        "ca" => "fails|limits|rejects|resets|crawls",
+        "ca" => "fails|limits|rejects|resets|crawls|deactivates",
         "certificate" => "NUMBER added|removed",
         "provider" => "refuses|hangs|fails|garbage|forgets",
         "rolling-restart" | "new-key" | "revision" | "rollout" | "join" => "",

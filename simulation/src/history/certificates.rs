@@ -32,6 +32,10 @@ pub enum CertificateEvent {
         host: String,
         for_ms: u64,
     },
+    /// The CA rejected a request of a deactivated account.
+    AccountRejected {
+        account: usize,
+    },
     /// The CA suggested a renewal within this time.
     RenewalSuggested {
         host: String,

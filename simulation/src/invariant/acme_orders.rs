@@ -6,13 +6,14 @@
 //! 4. In a healthy cluster, every node responds to a challenge.
 //! 5. If the CA is healthy too, a renewal starts in the suggested window, and names the certificate that it replaces.
 //! 6. After the recovery, an order that is due makes progress.
+//! 7. A healthy cluster makes no second attempt with a deactivated account.
 //!
 //! A paused leader may send one late order, so each pause excuses one. Source: `docs/guides/acme.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Invariant, Verdict};
-use crate::faults::{Fault, FaultKind};
+use crate::faults::{CaFault, Fault, FaultKind};
 use crate::history::certificates::CertificateEvent;
 use crate::history::event::Event;
 use crate::history::recorder::Counts;
@@ -33,6 +34,8 @@ pub struct AcmeOrders {
     hosts: BTreeMap<String, HostOrders>,
     has_had_failures: bool,
     has_had_ca_faults: bool,
+    /// When the CA first rejected each deactivated account.
+    rejected_accounts: BTreeMap<usize, TrueNs>,
     has_converged: bool,
     /// Since when an order has been due without any request to the CA.
     stalled_since: Option<TrueNs>,
@@ -70,12 +73,13 @@ impl AcmeOrders {
     }
 
     fn is_flawless(&self) -> bool {
-        !self.has_had_failures && !self.has_had_ca_faults
+        !self.has_had_failures && !self.has_had_ca_faults && self.rejected_accounts.is_empty()
     }
 
     fn fault_began(&mut self, at: TrueNs, kind: &FaultKind) {
         match kind {
             FaultKind::Revision | FaultKind::Certificate { .. } | FaultKind::Slow { by_ms: ..=150, .. } => {}
+            FaultKind::Ca { fault: CaFault::Deactivates } => {}
             FaultKind::Ca { .. } => self.has_had_ca_faults = true,
             _ => {
                 self.has_had_failures = true;
@@ -107,6 +111,17 @@ impl AcmeOrders {
         }
     }
 
+    fn account_rejected(&mut self, at: TrueNs, account: usize) -> Verdict {
+        // Its orders cannot be continued.
+        self.hosts.values_mut().for_each(|orders| orders.is_open = false);
+
+        let first = *self.rejected_accounts.entry(account).or_insert(at);
+        if first + STALL_NS < at && !self.has_had_failures && !self.has_had_ca_faults {
+            return Err(format!("the cluster still uses the deactivated account {account}"));
+        }
+        Ok(())
+    }
+
     fn listed(&mut self, at: TrueNs, is_due: bool) -> Verdict {
         self.stalled_since = (is_due && self.has_converged).then(|| self.stalled_since.unwrap_or(at));
         if self.stalled_since.is_some_and(|since| since + STALL_NS < at) {
@@ -127,6 +142,7 @@ impl AcmeOrders {
                 *self.counts.entry("ACME orders".to_owned()).or_default() += 1;
                 return self.ordered(at, host, *replaces);
             }
+            CertificateEvent::AccountRejected { account } => return self.account_rejected(at, *account),
             CertificateEvent::OrderFetched { host } => self.host(host).is_open = true,
             CertificateEvent::OrderInvalid { host } => self.host(host).is_open = false,
             CertificateEvent::Downloaded { host, .. } => {

@@ -63,6 +63,8 @@ pub struct CaState {
     pub faults: Vec<(CaFault, TrueNs)>,
     /// The thumbprint of each account's key.
     accounts: Vec<String>,
+    /// Indexes into `accounts`.
+    deactivated: Vec<usize>,
     orders: Vec<CaOrder>,
 }
 
@@ -137,6 +139,16 @@ impl Ca {
         self.record(CertificateEvent::Requested);
         let fault = self.fault();
         let path = &head.uri.path()[1..];
+        let account = header["kid"].as_str().and_then(|url| url.rsplit('/').next()?.parse::<usize>().ok());
+        if fault == Some(CaFault::Deactivates) && path == "newOrder" {
+            self.state().deactivated.extend(account);
+        }
+        if let Some(account) = account.filter(|account| self.state().deactivated.contains(account)) {
+            self.record(CertificateEvent::AccountRejected { account });
+            return Ok(problem(403, "unauthorized"));
+        }
+
+        let thumbprint = account.map(|account| self.state().accounts[account].clone()).unwrap_or_default();
         let response = match path.split_once('/').unwrap_or((path, "")) {
             _ if fault == Some(CaFault::Fails) => problem(503, "serverInternal"),
             ("directory", _) => {
@@ -146,10 +158,11 @@ impl Ca {
             }
             ("newNonce", _) => reply(200, None, ""),
             ("newAccount", _) => self.new_account(&header["jwk"]),
-            ("newOrder", _) => self.new_order(&header, &payload),
+            ("account", _) => reply(200, None, json!({"status": "valid"})),
+            ("newOrder", _) => self.new_order(thumbprint, &payload),
             ("renewalInfo", id) => self.renewal_info(id),
             (resource, number) => {
-                self.of_order(resource, number.parse().expect("a URL of this CA"), &payload)
+                self.of_order(resource, number.parse().expect("a URL of this CA"), &thumbprint, &payload)
             }
         };
         // These faults affect the requests that change something.
@@ -170,7 +183,7 @@ impl Ca {
         reply(201, Some(("location", url)), json!({"status": "valid"}))
     }
 
-    fn new_order(&self, header: &Value, payload: &Value) -> Reply {
+    fn new_order(&self, thumbprint: String, payload: &Value) -> Reply {
         let host = payload["identifiers"][0]["value"].as_str().expect("an order has a host").to_owned();
         let replaces = payload["replaces"].clone();
         self.record(CertificateEvent::Ordered { host: host.clone(), replaces: !replaces.is_null() });
@@ -178,19 +191,18 @@ impl Ca {
             self.record(CertificateEvent::RateLimited { host, for_ms: RETRY_AFTER_S * 1_000 });
             return problem(429, "rateLimited");
         }
-        let account = header["kid"].as_str().and_then(|url| url.rsplit('/').next()?.parse::<usize>().ok());
         let mut state = self.state();
-        let thumbprint = state.accounts[account.expect("an account of this CA")].clone();
         let order = CaOrder { host, thumbprint, replaces, challenge: "pending", certificate: None };
         let response = order.reply(201, state.orders.len());
         state.orders.push(order);
         response
     }
 
-    fn of_order(&self, resource: &str, number: usize, payload: &Value) -> Reply {
+    fn of_order(&self, resource: &str, number: usize, thumbprint: &str, payload: &Value) -> Reply {
         let order = &mut self.state().orders[number];
         let host = order.host.clone();
         match (resource, &order.certificate) {
+            _ if order.thumbprint != thumbprint => problem(403, "unauthorized"),
             ("order", _) => {
                 if order.status() == "pending" {
                     self.record(CertificateEvent::OrderFetched { host });

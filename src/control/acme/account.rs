@@ -70,6 +70,14 @@ pub(super) async fn register(round: &Round<'_>, client: &mut AcmeClient) -> Resu
     Ok(account)
 }
 
+/// A CA responds with `unauthorized` for a deactivated account (RFC 8555, section 7.3.6), but also for a host that the
+/// account may not order. An update that changes nothing distinguishes the two.
+pub(super) async fn is_deactivated(session: &Account, account: &AcmeAccount) -> bool {
+    let contact = account.email.as_ref().map(|email| format!("mailto:{email}"));
+    let update = session.update_contacts(contact.as_deref().as_slice()).await;
+    update.is_err_and(|error| AcmeError::from(error).is_unauthorized())
+}
+
 /// Fetches the CA's directory.
 pub(super) async fn load(transport: &Transport, account: &AcmeAccount) -> Result<Account, AcmeError> {
     let AcmeAccount { url, key, directory, .. } = account.clone();

@@ -11,8 +11,8 @@ use instant_acme::Problem;
 use state::proposal::ProposeError;
 
 const SUMMARY_CHARS_MAX: usize = 500;
-/// A CA does not say whether a rate limit applies to the host or to the account. A host's limit can last for days, so the other hosts
-/// wait only this long before they find out.
+/// A CA does not say in a standard way what a rate limit counts. At Let's Encrypt, the limits of an account or an address admit
+/// the next request within this time, whereas those of a domain last from 12 minutes to days.
 const SHARED_RATE_LIMIT_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
@@ -25,6 +25,8 @@ pub enum AcmeError {
     Invalid(Option<Box<Problem>>),
     #[error("the CA has not completed the order yet")]
     Pending { retry_after: Option<Duration> },
+    #[error("the CA has deactivated the account, so the cluster creates a new one")]
+    AccountDeactivated,
     #[error("the CA offers no HTTP-01 challenge")]
     NoChallenge,
     #[error("the CA's URL {0:?} is not valid, or does not use HTTPS")]
@@ -91,8 +93,17 @@ impl AcmeError {
         matches!(self, Self::Status { problem: Some(problem), .. } if kind(problem) == Some(name))
     }
 
-    pub fn is_account_unknown(&self) -> bool {
-        self.has_kind("accountDoesNotExist")
+    /// Whether the account must be replaced.
+    pub fn is_account_lost(&self) -> bool {
+        self.has_kind("accountDoesNotExist") || matches!(self, Self::AccountDeactivated)
+    }
+
+    pub fn is_unauthorized(&self) -> bool {
+        self.has_kind("unauthorized")
+    }
+
+    pub fn is_brief_rate_limit(&self) -> bool {
+        self.is_rate_limit() && self.retry_after().is_some_and(|delay| delay <= SHARED_RATE_LIMIT_MAX)
     }
 
     fn is_rate_limit(&self) -> bool {
@@ -109,18 +120,15 @@ impl AcmeError {
         }
     }
 
-    /// The error of one host as it applies to all hosts, if it does.
-    pub fn for_all_hosts(self) -> Option<Self> {
-        let is_rate_limit = self.is_rate_limit();
+    /// Whether an error in one host's order would also fail the others.
+    pub fn affects_all_hosts(&self) -> bool {
         match self {
             Self::Status { status: StatusCode::SERVICE_UNAVAILABLE, .. }
+            // Without a problem document, it comes from a proxy in front of the CA, which counts all requests.
+            | Self::Status { status: StatusCode::TOO_MANY_REQUESTS, problem: None, .. }
             | Self::Unreachable(_)
-            | Self::Commit(_) => Some(self),
-            Self::Status { status, problem, retry_after } if is_rate_limit => {
-                let retry_after = retry_after.map(|delay| delay.min(SHARED_RATE_LIMIT_MAX));
-                Some(Self::Status { status, problem, retry_after })
-            }
-            _ => self.is_account_unknown().then_some(self),
+            | Self::Commit(_) => true,
+            _ => self.is_brief_rate_limit() || self.is_account_lost(),
         }
     }
 }

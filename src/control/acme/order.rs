@@ -37,14 +37,20 @@ pub(super) async fn run(
     task: Task,
 ) -> Result<(), AcmeError> {
     let transport = Transport::new(round.http, round.schedule.settings);
-    let account = account::load(&transport, account).await?;
+    let session = account::load(&transport, account).await?;
     let progress = round.schedule.progress(host).into_owned();
-    let mut attempt = Attempt { round, transport, account, host, progress };
+    let mut attempt = Attempt { round, transport, account: session, host, progress };
     let result = match task {
         Task::Order => attempt.order().await,
         Task::CheckRenewal => attempt.check_renewal().await,
     };
-    result.err().and_then(AcmeError::for_all_hosts).map_or(Ok(()), Err)
+    match result {
+        Err(error) if error.is_unauthorized() && account::is_deactivated(&attempt.account, account).await => {
+            Err(AcmeError::AccountDeactivated)
+        }
+        Err(error) if error.affects_all_hosts() => Err(error),
+        _ => Ok(()),
+    }
 }
 
 struct Attempt<'a> {
@@ -182,8 +188,12 @@ impl Attempt<'_> {
                 renewal::follow_window(renewal, *window, certificate, u64::from_le_bytes(random));
             }
         }
-        self.save(None).await?;
-        window.map(drop)
+
+        // Renewal information is optional, so its failure delays only the next check.
+        if let Err(error) = window {
+            info!(host = self.host, error = error.summary(), "cannot fetch the renewal information");
+        }
+        self.save(None).await
     }
 
     /// `None` if the CA does not support renewal information.

@@ -132,25 +132,24 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_rate_limit_delays_its_host_in_full_and_the_others_for_a_minute() {
+    async fn a_long_rate_limit_delays_only_its_host_and_a_brief_one_delays_all() {
         let head = "429 Too Many Requests\r\ndate: Thu, 01 Jan 2026 00:00:00 GMT\r\nretry-after: Fri, 02 Jan 2026 00:00:00 GMT";
         let error =
             error_after(head, r#"{"type": "urn:ietf:params:acme:error:rateLimited", "detail": "too many"}"#)
                 .await;
         assert_eq!(error.summary(), "the CA responded with 429 Too Many Requests: rateLimited: too many");
         assert_eq!(error.retry_after(), Some(Duration::from_secs(86_400)));
-        assert_eq!(
-            error.for_all_hosts().and_then(|error| error.retry_after()),
-            Some(Duration::from_secs(60))
-        );
+        assert!(!error.affects_all_hosts());
+        let problem = r#"{"type": "urn:ietf:params:acme:error:rateLimited"}"#;
+        assert!(error_after("429 Too Many Requests\r\nretry-after: 36", problem).await.affects_all_hosts());
     }
 
     #[tokio::test]
     async fn a_maintenance_page_delays_all_hosts_for_a_bounded_time() {
         let error =
             error_after("503 Service Unavailable\r\nretry-after: 18446744073709551615", "<html>").await;
-        assert!(error.is_transient());
-        assert_eq!(error.for_all_hosts().and_then(|error| error.retry_after()), Some(RETRY_AFTER_MAX));
+        assert!(error.is_transient() && error.affects_all_hosts());
+        assert_eq!(error.retry_after(), Some(RETRY_AFTER_MAX));
     }
 
     #[tokio::test]
