@@ -1,5 +1,8 @@
 //! `/v1/certificates`: adds, lists, removes and renews stored certificates.
 
+mod inventory;
+mod replacement;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -8,15 +11,15 @@ use api::certificates::{
     PutCertificateRequest, RenewCertificateRequest,
 };
 use api::rfc3339;
-use auth::tls::stored::{self, CertificateScope, InvalidCertificate, fingerprint};
+use auth::tls::stored::{self, CertificateScope, InvalidCertificate};
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use config::gateway::GatewayConfiguration;
 use control::acme::Schedule;
 use control::clocks::TimeRange;
-use state::certificates::{CertificateChange, StoredCertificate, StoredCertificates};
-use world::UnixMs;
+use state::certificates::{CertificateChange, StoredCertificate};
 
+use self::inventory::Inventory;
 use super::extract::JsonBody;
 use super::offload::Lane;
 use super::rejection::AdminRejection;
@@ -28,7 +31,7 @@ const NAMED_HOSTS_MAX: usize = 5;
 enum InvalidRequest {
     /// The parser's own message could quote the key.
     #[error(
-        "The body must be a JSON object with the strings `chain` and `key`, and optionally one of the booleans `default` and `listeners_only`."
+        "The body must be a JSON object with the strings `chain` and `key`, and optionally the booleans `force` and one of `default` and `listeners_only`."
     )]
     Body,
     #[error(transparent)]
@@ -41,21 +44,32 @@ pub async fn put(
     body: String,
 ) -> Result<Json<CertificateChanged>, AdminRejection> {
     let now = time::now(&admin).await?;
-    let work = move || validate(&name, &body, now).map_err(AdminRejection::invalid);
-    let certificate = Arc::new(admin.offload.run(Lane::Configuration, work).await?);
-    let mut warnings = put_warnings(&admin.replica.view().certificates, &certificate);
+    let stored = admin.replica.view().certificates.clone();
+    let work = move || {
+        let request =
+            serde_json::from_str(&body).map_err(|_| AdminRejection::invalid(InvalidRequest::Body))?;
+        let certificate = validate(&name, &request, now).map_err(AdminRejection::invalid)?;
+        let mut warnings = replacement::host_warnings(&stored, &certificate);
+        let chain = replacement::check_chain(&stored, &certificate, request.force, now.earliest);
+        warnings.extend(chain.map_err(AdminRejection::invalid)?);
+        Ok((Arc::new(certificate), warnings))
+    };
+    let (certificate, mut warnings) = admin.offload.run(Lane::Configuration, work).await?;
     if !certificate.hosts.is_empty() && listeners_with(&admin, &certificate.name).is_none() {
         warnings.extend(listener_warning(&admin));
     }
     // Proposed even if it seems unchanged, because this node's view may lag.
     let unconfirmed = commit(&admin, CertificateChange::Put(certificate.clone())).await?;
-    let certificate = info(&certificate);
+    let certificate = Inventory::of(&admin).info(&certificate);
     tracing::info!(name = certificate.name, sha256 = certificate.fingerprint, "stored a certificate");
     Ok(Json(CertificateChanged { certificate, warnings, unconfirmed }))
 }
 
-fn validate(name: &str, body: &str, now: TimeRange) -> Result<StoredCertificate, InvalidRequest> {
-    let request: PutCertificateRequest = serde_json::from_str(body).map_err(|_| InvalidRequest::Body)?;
+fn validate(
+    name: &str,
+    request: &PutCertificateRequest,
+    now: TimeRange,
+) -> Result<StoredCertificate, InvalidRequest> {
     let scope = match (request.default, request.listeners_only) {
         (false, false) => CertificateScope::OwnHosts,
         (true, false) => CertificateScope::Default,
@@ -63,24 +77,6 @@ fn validate(name: &str, body: &str, now: TimeRange) -> Result<StoredCertificate,
         (true, true) => return Err(InvalidRequest::Body),
     };
     Ok(stored::validate(name, &request.chain, &request.key, scope, now.earliest..=now.latest)?)
-}
-
-fn put_warnings(stored: &StoredCertificates, new: &StoredCertificate) -> Vec<String> {
-    let previous = stored.get(&new.name).into_iter().flat_map(|previous| &previous.hosts);
-    let dropped = some_of(previous.filter(|host| !new.hosts.contains(host)))
-        .map(|hosts| format!("The replaced certificate was also served for {hosts}. The new one is not."));
-    let shared = new.hosts.iter().find_map(|host| {
-        let other = stored.of_host(host).iter().find(|other| other.name != new.name)?;
-        Some(format!(
-            "Certificate {} also has the name {host}. Clients get the one that was issued last.",
-            other.name
-        ))
-    });
-    let was_listeners_only = stored.get(&new.name).is_some_and(|previous| previous.hosts.is_empty());
-    let widened = some_of(new.hosts.iter().filter(|_| was_listeners_only)).map(|hosts| {
-        format!("The replaced certificate was only for `listeners`. The new one is also served on `https`, for {hosts}.")
-    });
-    dropped.into_iter().chain(shared).chain(widened).collect()
 }
 
 /// The listeners of the active revision that name a certificate. `None` if there is none.
@@ -112,12 +108,16 @@ pub fn acme_warnings(
     let [old, new] =
         [before, after].map(|it| BTreeSet::from_iter(it.acme.iter().flat_map(|acme| &acme.hosts)));
     let removed = some_of(old.difference(&new).copied()).map(|hosts| {
-        format!("ACME stops renewing the certificates of {hosts}. They are served until they expire.")
+        format!("ACME stops renewing the certificates of {hosts}. Until they expire, they are served only if no other certificate has the host.")
     });
     let [old_ca, new_ca] = [before, after].map(|it| it.acme.as_ref().map(|acme| acme.directory_url()));
     let moved = some_of(old.intersection(&new).copied().filter(|_| old_ca != new_ca)).map(|hosts| {
         format!("acme.directory changes, so the new CA's certificates replace those of {hosts}.")
     });
+    let staging = match new_ca {
+        Some(ca) if ca.contains("staging") => staging_warning(admin, new.difference(&old).copied()),
+        _ => None,
+    };
     let no_http = (!admin.serves_http).then(|| {
         format!(
             "{} has no HTTP listener for the CA's challenges. Set http.listen in its node file.",
@@ -125,7 +125,18 @@ pub fn acme_warnings(
         )
     });
     let listeners = no_http.into_iter().chain(listener_warning(admin)).filter(|_| !new.is_empty());
-    removed.into_iter().chain(moved).chain(listeners).collect()
+    removed.into_iter().chain(moved).chain(staging).chain(listeners).collect()
+}
+
+fn staging_warning<'a>(admin: &AdminState, added: impl Iterator<Item = &'a String>) -> Option<String> {
+    let inventory = Inventory::of(admin);
+    let has_other = |host: &&String| {
+        inventory.served(host).is_some_and(|name| name != StoredCertificate::acme_name(host))
+    };
+    let hosts = some_of(added.filter(has_other))?;
+    Some(format!(
+        "Clients do not trust a staging CA, and its certificates will replace those of {hosts}. Try it on a host without users."
+    ))
 }
 
 /// Lists the first few names. `None` if there is none.
@@ -160,7 +171,7 @@ pub async fn delete(
         format!("These listeners still name the certificate, so their handshakes may fail: {listeners}.")
     });
     Ok(Json(CertificateChanged {
-        certificate: info(removed),
+        certificate: Inventory::of(&admin).info(removed),
         warnings: Vec::from_iter(warning),
         unconfirmed,
     }))
@@ -185,7 +196,8 @@ pub async fn renew(
     let warning = next_attempt
         .map(|at| format!("The order waits until {}, as the CA's Retry-After requires.", rfc3339(at)));
     let acme = AcmeStatus { next_attempt_ms: next_attempt.map(|at| at.0), error: None };
-    let certificate = CertificateInfo { acme: Some(acme), ..acme_info(&schedule, host, now) };
+    let certificate =
+        CertificateInfo { acme: Some(acme), ..Inventory::of(&admin).acme_info(&schedule, host) };
     Ok(Json(CertificateChanged { certificate, warnings: Vec::from_iter(warning), unconfirmed: Vec::new() }))
 }
 
@@ -206,38 +218,14 @@ pub async fn list(
     let listed: BTreeSet<String> = hosts.map(|host| StoredCertificate::acme_name(host)).collect();
     let names = view.certificates.all().map(|certificate| &certificate.name).chain(&listed);
     let names: BTreeSet<&String> = names.filter(|name| Some(*name) > query.after.as_ref()).collect();
-    let now = admin.world.clock.wall();
+    let inventory = Inventory::of(&admin);
     let describe = |name: &String| match schedule.as_ref().filter(|_| listed.contains(name)) {
-        Some(schedule) => Some(acme_info(schedule, StoredCertificate::acme_host(name)?, now)),
-        None => Some(info(view.certificates.get(name)?)),
+        Some(schedule) => Some(inventory.acme_info(schedule, StoredCertificate::acme_host(name)?)),
+        None => Some(inventory.info(view.certificates.get(name)?)),
     };
     let page_size = query.limit.unwrap_or_default().get();
     Json(CertificateList {
         is_more: names.len() > page_size,
         certificates: names.into_iter().take(page_size).filter_map(describe).collect(),
     })
-}
-
-fn info(certificate: &StoredCertificate) -> CertificateInfo {
-    CertificateInfo {
-        name: certificate.name.clone(),
-        hosts: certificate.hosts.clone(),
-        fingerprint: Some(fingerprint(certificate.chain.first())),
-        chain_fingerprint: Some(fingerprint(&certificate.chain)),
-        expires_ms: Some(certificate.not_after.0),
-        acme: None,
-    }
-}
-
-fn acme_info(schedule: &Schedule<'_>, host: &str, now: UnixMs) -> CertificateInfo {
-    let next_attempt = Some(schedule.order_at(host, now)).filter(|at| *at > now);
-    CertificateInfo {
-        name: StoredCertificate::acme_name(host),
-        hosts: vec![host.to_owned()],
-        acme: Some(AcmeStatus {
-            next_attempt_ms: next_attempt.map(|at| at.0),
-            error: schedule.error(host, now),
-        }),
-        ..schedule.stored.acme_certificate(host).map(|certificate| info(certificate)).unwrap_or_default()
-    }
 }

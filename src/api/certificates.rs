@@ -1,5 +1,7 @@
 //! `/v1/certificates`: the TLS certificates that the cluster stores. No response contains a private key.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -58,6 +60,12 @@ pub struct CertificateInfo {
     pub chain_fingerprint: Option<String>,
     /// In Unix milliseconds.
     pub expires_ms: Option<u64>,
+    /// The CA that signed the server's certificate, such as `C=US, O=Let's Encrypt, CN=R11`.
+    pub issuer: Option<String>,
+    /// The hosts for which this node serves another certificate, with the name or the file of that certificate.
+    pub superseded_by: BTreeMap<String, String>,
+    /// Whether it is from ACME, and its host or its CA is no longer configured. Every other valid certificate then takes precedence.
+    pub is_retired: bool,
     /// Null unless `acme.hosts` lists the host.
     pub acme: Option<AcmeStatus>,
 }
@@ -85,6 +93,9 @@ pub struct PutCertificateRequest {
     /// Whether to serve it only where the configuration's `listeners` name it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub listeners_only: bool,
+    /// Whether a chain with a missing or expired intermediate certificate may replace a working one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]

@@ -4,8 +4,10 @@
 //! Sessions are resumed with tickets of this process, but not if client certificates are used, because a resumed session
 //! would skip their verification.
 
+pub mod chain;
 pub mod files;
 mod handshakes;
+pub mod selection;
 mod sni;
 pub mod stored;
 #[cfg(test)]
@@ -38,6 +40,7 @@ use world::{Clock, Stream, UnixMs};
 use x509_parser::extensions::GeneralName;
 
 use self::handshakes::HandshakeSlots;
+use self::selection::{FileCertificate, FileCertificates};
 use self::sni::{CertificateResolver, StoredSlot};
 use crate::{PeerCertificate, certificate};
 
@@ -99,6 +102,7 @@ pub struct ActiveTls {
     pub expires: UnixMs,
     /// When the certificate in each file expires.
     pub expiries: BTreeMap<PathBuf, UnixMs>,
+    pub files: Arc<FileCertificates>,
 }
 
 /// A listener's TLS settings. Cheap to clone. Open connections keep the configuration that they began with.
@@ -329,7 +333,7 @@ pub(crate) fn compile(
 ) -> Result<ActiveTls, TlsError> {
     let provider = Arc::new(provider::default_provider());
     let mut expiries = BTreeMap::new();
-    let mut keys = Vec::new();
+    let mut files = FileCertificates::default();
     for (paths, [certificate, key]) in file.certificates.iter().zip(&pem.certificates) {
         let chain = certificates(&paths.certificate, certificate)?;
         let key = private_key_pem(key).map_err(|error| file_error(&paths.key, error))?;
@@ -337,6 +341,9 @@ pub(crate) fn compile(
             PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| file_error(&paths.key, error))?;
         let (names, until) = read(&paths.certificate, &chain[0])?;
         expiries.insert(paths.certificate.clone(), until);
+        if let Some(defect) = chain::defect(chain.iter().map(AsRef::as_ref), [], clock.wall()) {
+            tracing::warn!(file = %paths.certificate.display(), "{defect}");
+        }
         let key = CertifiedKey::from_der(chain, key, &provider);
         let key = key.map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => {
@@ -344,9 +351,19 @@ pub(crate) fn compile(
             }
             error => file_error(&paths.key, error),
         })?;
-        keys.push((names, Arc::new(key)));
+        files.add(
+            names,
+            FileCertificate { path: paths.certificate.clone(), expires: until, key: Arc::new(key) },
+        );
     }
-    let names = CertificateResolver::new(keys, stored.clone(), file.strict, clock.clone());
+
+    let files = Arc::new(files);
+    let names = CertificateResolver {
+        files: files.clone(),
+        stored: stored.clone(),
+        is_strict: file.strict,
+        clock: clock.clone(),
+    };
     let builder = server_builder(provider.clone(), file.min_version, clock)?;
     let mut server = match (&file.client_ca, &pem.client_ca) {
         (Some(path), Some(pem)) => {
@@ -364,7 +381,7 @@ pub(crate) fn compile(
     };
     server.alpn_protocols = vec![H2.to_vec(), HTTP11.to_vec()];
     let expires = expiries.values().copied().min().unwrap_or(UnixMs(u64::MAX));
-    Ok(ActiveTls { server: Arc::new(server), expires, expiries })
+    Ok(ActiveTls { server: Arc::new(server), expires, expiries, files })
 }
 
 fn server_builder(

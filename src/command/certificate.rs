@@ -41,6 +41,9 @@ enum CertificateCommand {
         /// Serve it only where the configuration's `listeners` name it.
         #[arg(long, conflicts_with = "default")]
         listeners_only: bool,
+        /// Replace a working chain even if the new one has a missing or expired intermediate certificate.
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         admin: AdminArgs,
     },
@@ -68,12 +71,13 @@ enum CertificateCommand {
 impl Certificate {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
         match self.command {
-            CertificateCommand::Add { name, certificate, key, default, listeners_only, admin } => {
+            CertificateCommand::Add { name, certificate, key, default, listeners_only, force, admin } => {
                 let request = PutCertificateRequest {
                     chain: read(&certificate)?,
                     key: read(&key)?,
                     default,
                     listeners_only,
+                    force,
                 };
                 change(admin, &PUT_CERTIFICATE.with_body(&request).path(&name), "Stored", format).await
             }
@@ -146,13 +150,29 @@ fn describe(certificate: &CertificateInfo) -> String {
         Some((fingerprint, expires)) => format!("sha256 {fingerprint:.16}  expires {}", print::date(expires)),
         None => "not issued yet".to_owned(),
     };
+    if let Some(issuer) = &certificate.issuer {
+        text += &format!("  issuer {issuer:?}  {}", standing(certificate));
+    }
     if let Some(acme) = &certificate.acme {
         text += &acme
             .next_attempt_ms
             .map_or("  ordering".to_owned(), |at| format!("  next order {}", print::date(at)));
         text.extend(acme.error.iter().map(|error| format!("\n  last error: {error}")));
     }
+    for (host, other) in &certificate.superseded_by {
+        text += &format!("\n  clients of {host} get {other}");
+    }
     text + "\n"
+}
+
+fn standing(certificate: &CertificateInfo) -> String {
+    let served = match certificate.superseded_by.len() {
+        0 if certificate.hosts.is_empty() => "served where a listener names it",
+        0 => "served",
+        count if count < certificate.hosts.len() => "served for some hosts",
+        _ => "not served",
+    };
+    if certificate.is_retired { format!("{served}, retired") } else { served.to_owned() }
 }
 
 #[cfg(test)]

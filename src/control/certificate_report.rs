@@ -2,6 +2,7 @@
 
 use api::monitoring::{Alert, AlertRule};
 use api::rfc3339;
+use auth::tls::selection::ActiveAcme;
 use config::node::Severity;
 use state::certificates::StoredCertificate;
 use state::view::View;
@@ -49,9 +50,14 @@ impl Findings {
 impl CertificateReport {
     pub fn of(view: &View, now: UnixMs) -> Self {
         let mut all: Vec<&StoredCertificate> = view.certificates.all().map(AsRef::as_ref).collect();
+        let count = all.len();
+        // The certificate of a host that was removed from `acme.hosts` is meant to expire.
+        let acme = ActiveAcme::of(view);
+        all.retain(|certificate| !acme.is_unlisted(certificate));
+
         all.sort_unstable_by_key(|certificate| certificate.not_after);
         let first_to_expire = all.iter().take(LISTED_MAX).map(|it| (it.not_after, it.name.clone())).collect();
-        let mut report = Self { count: all.len(), first_to_expire, ..Self::default() };
+        let mut report = Self { count, first_to_expire, ..Self::default() };
         for certificate in all {
             // A certificate for six days must not alert before its renewal is due.
             let period_ms = WARNING_PERIOD_MS.min(certificate.lifetime_ms() / 4);

@@ -68,8 +68,8 @@ impl<'a> Certificates<'a> {
             let request = PutCertificateRequest {
                 chain: certificate.chain.clone(),
                 key: certificate.key.clone(),
-                default: false,
                 listeners_only: true,
+                ..Default::default()
             };
             (name, certificate, admin.change(PUT_CERTIFICATE.with_body(&request).path(name)).await)
         });

@@ -17,10 +17,12 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use state::blob::Blob;
 use state::certificates::{CertificateChange, StoredCertificate, StoredCertificates};
+use state::ids::Revision;
 use state::view::View;
 use tokio::sync::watch;
 use world::UnixMs;
 
+use super::selection::ActiveAcme;
 use super::{dns_names, unix_ms};
 
 /// Why a certificate cannot be stored. Never quotes the input, which may contain a private key.
@@ -187,6 +189,8 @@ pub struct StoredKeys {
     views: watch::Receiver<Arc<View>>,
     /// By the address of the record, which the weak pointer keeps unique.
     parsed: Mutex<HashMap<usize, ParsedKey>>,
+    /// Indexed once per revision.
+    acme: Mutex<(Option<Revision>, Arc<ActiveAcme>)>,
 }
 
 struct ParsedKey {
@@ -196,7 +200,17 @@ struct ParsedKey {
 
 impl StoredKeys {
     pub fn new(views: watch::Receiver<Arc<View>>) -> Arc<Self> {
-        Arc::new(Self { views, parsed: Mutex::default() })
+        Arc::new(Self { views, parsed: Mutex::default(), acme: Mutex::default() })
+    }
+
+    pub(super) fn acme(&self) -> Arc<ActiveAcme> {
+        let view = self.views.borrow().clone();
+        let (revision, acme) = &mut *self.acme.lock();
+        if *revision != Some(view.revision) {
+            *revision = Some(view.revision);
+            *acme = Arc::new(ActiveAcme::of(&view));
+        }
+        acme.clone()
     }
 
     pub(super) fn certificates(&self) -> Arc<StoredCertificates> {

@@ -72,8 +72,12 @@ impl ListenerTls {
         let SharedTls { keys, clock, slots, handshake_timeout, .. } = self.shared.clone();
         let mut server = self.server.clone();
         server.cert_resolver = Arc::new(VirtualHostResolver { names, keys, clock });
-        let active =
-            ActiveTls { server: Arc::new(server), expires: UnixMs(u64::MAX), expiries: BTreeMap::new() };
+        let active = ActiveTls {
+            server: Arc::new(server),
+            expires: UnixMs(u64::MAX),
+            expiries: BTreeMap::new(),
+            files: Arc::default(),
+        };
         TlsAcceptor {
             active: watch::channel(Arc::new(active)).1,
             slots,

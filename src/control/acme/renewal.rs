@@ -134,7 +134,12 @@ impl<'a> Schedule<'a> {
         if !is_in_progress {
             progress.version += 1;
             progress.backoff.until = UnixMs(0);
-            progress.renewal = None;
+            // The record stays, because it names the CA of the present certificate.
+            if let Some(renewal) = &mut progress.renewal {
+                renewal.at = UnixMs(0);
+                renewal.is_suggested = false;
+                renewal.check_at = UnixMs(u64::MAX);
+            }
             progress.order = None;
             changes.push(CertificateChange::AcmeHost {
                 host: host.to_owned(),

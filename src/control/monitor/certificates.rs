@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use api::monitoring::{Alert, AlertRule, ListenerCertificate, NodeOverview};
 use auth::tls::ActiveTls;
+use auth::tls::selection::FileCertificates;
 use config::node::Severity;
 use tokio::sync::watch;
 
@@ -22,6 +23,12 @@ pub struct TlsListener {
 }
 
 impl Monitor {
+    /// The certificates of `https.certificates` in this node's file.
+    pub fn file_certificates(&self) -> Arc<FileCertificates> {
+        let https = self.node.tls_listeners.iter().find(|listener| listener.name == "https");
+        https.map(|listener| listener.active.borrow().files.clone()).unwrap_or_default()
+    }
+
     pub(super) fn listener_certificates(&self) -> Vec<ListenerCertificate> {
         let now = self.node.world.clock.wall();
         let mut certificates = Vec::new();

@@ -3,6 +3,7 @@
 use std::net::TcpStream;
 use std::sync::Arc;
 
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
@@ -58,4 +59,42 @@ fn an_added_certificate_is_served_at_once_is_restored_from_a_backup_and_never_sh
     cluster.start_node(0);
     cluster.wait_until_ready();
     assert!(is_served());
+}
+
+#[test]
+fn a_chain_without_its_intermediate_replaces_a_working_one_only_by_force() {
+    // given a certificate of an intermediate CA
+    let key = || KeyPair::generate().expect("a key");
+    let ca = |name: &str| {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params
+    };
+    let root = CertifiedIssuer::self_signed(ca("root"), key()).expect("signed");
+    let middle = CertifiedIssuer::signed_by(ca("middle"), key(), &root).expect("signed");
+    let leaf = CertificateParams::new(["a.test".to_owned()]).expect("a name");
+    let leaf = CertifiedIssuer::signed_by(leaf, key(), &middle).expect("signed");
+
+    let https = port();
+    let cluster = Cluster::start_with(1, GATEWAY, &format!("https: {{listen: \"127.0.0.1:{https}\"}}\n"));
+    let add = |arguments: &[&str], intermediates: &str| {
+        let pem = leaf.key().serialize_pem() + &leaf.pem() + intermediates;
+        std::fs::write(cluster.folder.path().join("a.pem"), pem).expect("written");
+        cluster
+            .run(&[&["certificate", "add", "--certificate", "a.pem", "--key", "a.pem"], arguments].concat())
+    };
+    ok(&add(&["shop"], &middle.pem()));
+
+    // when it is added alone, under any name, then the working chain stays
+    for name in ["shop", "renewed"] {
+        assert_fails(&add(&[name], ""), "lacks the intermediate certificate \"CN=middle\"");
+    }
+    assert!(is_verified(&root.pem(), https, "a.test"));
+
+    // when that is forced, then the list shows which certificate clients get
+    ok(&add(&["renewed", "--force"], ""));
+    assert!(!is_verified(&root.pem(), https, "a.test"));
+    let list = ok(&cluster.run(&["certificate", "list"]));
+    assert!(list.ends_with("issuer \"CN=middle\"  not served\n  clients of a.test get renewed\n"), "{list}");
 }

@@ -1,3 +1,4 @@
+use auth::tls::selection::{ActiveAcme, Candidate, Selection};
 use config::ids::NodeName;
 use state::State;
 use state::command::{Command, Member};
@@ -156,4 +157,29 @@ fn a_failed_renewal_alerts_at_once_and_becomes_critical_before_the_expiry() {
     assert_eq!(alerts(&cluster, 60), ["Warning acme"]);
     assert_eq!(alerts(&cluster, 70), ["Warning stored-certificate", "Warning acme"]);
     assert_eq!(alerts(&cluster, 84), ["Critical stored-certificate", "Warning acme"]);
+    cluster.configure("", "staging");
+    assert!(alerts(&cluster, 84).is_empty());
+}
+
+#[test]
+fn a_certificate_whose_host_or_ca_was_removed_is_only_the_last_resort() {
+    let served = |cluster: &Cluster, number| {
+        let acme = ActiveAcme::of(&cluster.view);
+        let stored = Some((cluster.view.certificates.as_ref(), &acme));
+        match (Selection { stored, files: &Default::default(), now: day(number) }).candidates("www.a")[0] {
+            Candidate::Stored(certificate) => certificate.name.clone(),
+            Candidate::File(file) => panic!("{file:?}"),
+        }
+    };
+    let mut cluster = Cluster::with_hosts("www.a");
+    let bought = StoredCertificate { name: "bought".to_owned(), not_after: day(30), ..certificate("*.a") };
+    cluster.apply(CertificateChange::Put(bought.into()));
+    cluster.attempt("www.a", None, day(0));
+    cluster.schedule().renew_now("www.a").into_iter().for_each(|change| cluster.apply(change));
+    assert_eq!(served(&cluster, 1), "acme:www.a");
+
+    for (hosts, ca) in [("", "staging"), ("www.a", "production")] {
+        cluster.configure(hosts, ca);
+        assert_eq!([1, 31].map(|number| served(&cluster, number)), ["bought", "acme:www.a"]);
+    }
 }
