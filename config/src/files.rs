@@ -4,6 +4,7 @@ pub mod alias;
 pub(crate) mod check;
 pub mod gateway;
 pub(crate) mod lint;
+mod misplaced_keys;
 pub mod node;
 mod since_protocol;
 pub(crate) mod spelling;

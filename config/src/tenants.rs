@@ -89,7 +89,7 @@ fn read(
 ) -> Parsed<Vec<Tenant>> {
     let partial =
         PartialConfiguration::with_tenants_of(configuration, &ConfigValue::root(tree), &mut diagnostics);
-    let Diagnostics { list: mut diagnostics, left_out } = diagnostics;
+    let Diagnostics { list: mut diagnostics, left_out, .. } = diagnostics;
     let mut findings = Findings::in_file(tree, left_out);
     check(&partial, &mut findings);
     // The other sections were validated when they were applied.

@@ -150,3 +150,29 @@ fn an_error_in_a_generated_body_has_no_position() {
     assert_eq!(report("tenants: {a: {plan: b}}"), "tenants.a.plan: found \"b\", expected the name of a plan");
     assert!(report("tenants:\n  a: {plan: b}").starts_with("f:2:13: error: "));
 }
+
+#[test]
+fn an_upgrade_that_no_client_requests_is_a_warning() {
+    let cases = [
+        ["upgrades: [@]", "websockets", "write `websocket`", "websocket"],
+        ["upgrades: [@]", "Web-Socket", "write `websocket`", "WebSocket"],
+        ["upgrades: [@]", "wss", "write `websocket`", "tcp"],
+        ["upgrades: [@]", "grpc", "protocol: http2", "spdy/3.1"],
+    ];
+    assert_advice("warning", of_route, &cases);
+}
+
+#[test]
+fn a_misplaced_key_gets_its_section() {
+    for (report, help) in [
+        (of_route("retries_max: 1"), "`retries_max` belongs in `upstreams.NAME`"),
+        (of_route("methods: [GET]"), "`methods` belongs in `routes[].match`"),
+        (of_route("route_defaults: {}"), "belongs at the top level"),
+        (of_route("header_bytes_max: 1MiB"), "belongs in `limits` of the node file"),
+        (of_node("upstreams: {}"), "of the gateway configuration"),
+        (of_node("head_timeout: 1s"), "belongs in `limits`"),
+    ] {
+        assert!(report.contains(help), "{report}");
+    }
+    assert!(!of_route("colour: red").contains("belongs"));
+}

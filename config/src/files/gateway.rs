@@ -4,6 +4,7 @@ mod inheritance;
 mod pattern_count;
 mod route_syntax;
 
+use super::misplaced_keys::{self, FileKind};
 use crate::check::check;
 use crate::configuration::PartialConfiguration;
 use crate::diagnostic::{DIAGNOSTICS_MAX, Diagnostic, Expected, Parsed, Position, Severity, conclude};
@@ -29,7 +30,8 @@ pub fn parse(text: &str) -> Parsed<GatewayConfiguration> {
     route_syntax::normalize(&mut tree, &mut diagnostics.list);
     let mut partial = PartialConfiguration::read(&ConfigValue::root(&tree), &mut diagnostics);
     partial.fill_in_costs();
-    let Diagnostics { list: mut diagnostics, left_out } = diagnostics;
+    misplaced_keys::add_help(FileKind::Gateway, &mut diagnostics);
+    let Diagnostics { list: mut diagnostics, left_out, .. } = diagnostics;
     let mut findings = Findings::in_file(&tree, left_out);
     quorum_loss::apply(&mut partial, &tree, &mut findings);
     let inherited = inheritance::apply(&mut partial, &mut findings);

@@ -27,6 +27,7 @@ pub use self::telemetry::{AccessLogFile, AccessLogFormat, LogFile, TracesFile};
 use self::values::FilePath;
 pub use self::values::parse_host_port;
 pub use self::webhooks::{AlertFormat, AlertsFile, Severity, UsageWebhookFile};
+use super::misplaced_keys::{self, FileKind};
 use crate::declare::section;
 use crate::diagnostic::{Parsed, conclude};
 use crate::ids::{ListenerName, NodeName};
@@ -58,6 +59,7 @@ pub fn parse_in(text: &str, folder: &Path, environment: Environment<'_>) -> Pars
     let mut diagnostics = Diagnostics::default();
     alias::normalize(&mut tree, &keys(), &mut diagnostics);
     let partial = NodeSections::read(&ConfigValue::root_in(&tree, folder), &mut diagnostics);
+    misplaced_keys::add_help(FileKind::Node, &mut diagnostics);
     variables::check(&written, Expansion::Environment, &mut diagnostics.list);
     let file = NodeSections::complete(partial).ok().map(|sections| sections.into_file(folder));
     diagnostics.list.extend(file.iter().flat_map(|file| lint::node(&tree, file)));

@@ -30,6 +30,8 @@ pub struct Diagnostics {
     pub list: Vec<Diagnostic>,
     /// Invalid items that were dropped from their lists: the list's path and the item's index.
     pub(crate) left_out: BTreeSet<(String, usize)>,
+    /// The unknown keys that resemble no key of their section, by their paths.
+    pub(crate) unknown_keys: BTreeMap<String, String>,
 }
 
 impl Diagnostics {
@@ -181,8 +183,11 @@ impl<'a> ConfigValue<'a> {
                 fields.values.insert(key, value);
             } else if !is_full(&diagnostics.list) {
                 let wanted = format!("one of {}", known.join(", "));
-                value.report_key(diagnostics, format!("the unknown key {}", quote(key)), wanted).help =
-                    nearest(key, known.iter().copied());
+                let help = nearest(key, known.iter().copied());
+                if help.is_none() && key.len() <= PATH_KEY_CHARS_MAX {
+                    diagnostics.unknown_keys.insert(value.path.clone(), key.to_owned());
+                }
+                value.report_key(diagnostics, format!("the unknown key {}", quote(key)), wanted).help = help;
             }
         }
         Some(fields)

@@ -1,6 +1,7 @@
 //! Values that have a special meaning in another proxy, but are taken literally here.
 
 use crate::findings::{Findings, ValuePath};
+use crate::reader::nearest;
 use crate::template::Variable;
 use crate::web_url::WebUrl;
 use crate::yaml::{Node, Value};
@@ -14,6 +15,7 @@ type Rule = (&'static str, fn(&str) -> Warning);
 
 pub(super) const GATEWAY: &[Rule] = &[
     ("routes|route_defaults.body_bytes_max", body_limit),
+    ("routes|route_defaults.upgrades", upgrade_protocol),
     ("routes.match.hosts", catch_all_host),
     ("routes.match.path", regex_as_path),
     ("routes.match.path.prefix|exact", regex_as_path),
@@ -92,6 +94,21 @@ fn body_limit(text: &str) -> Warning {
         }
         _ => None,
     }
+}
+
+/// Any token is a valid protocol, so only likely mistakes get a warning.
+fn upgrade_protocol(text: &str) -> Warning {
+    const NO_CLIENT: &str = "Clients do not send this name in `Upgrade`, so it allows no upgrade.";
+    let help = match text.to_ascii_lowercase().as_str() {
+        "websocket" => return None,
+        "ws" | "wss" | "socket.io" | "socketio" | "upgrade" | "all" | "any" => "write `websocket`",
+        "spdy" => "write `spdy/3.1`",
+        "grpc" | "http2" => "for gRPC and HTTP/2, set `protocol: http2` on the upstream",
+        "sse" => "server-sent events need no upgrade",
+        other if nearest(other, ["websocket"]).is_some() => "write `websocket`",
+        _ => return None,
+    };
+    Some((NO_CLIENT, help))
 }
 
 fn catch_all_host(text: &str) -> Warning {
