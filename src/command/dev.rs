@@ -1,15 +1,17 @@
 //! `quorumgate dev`: a single node in front of a local service, without a node file.
 
+mod reload;
+
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use ::openapi::import;
-use api::config::ConfigSource;
 use config::gateway::GatewayConfiguration;
 use config::meter::Api;
 use gateway_io::say;
+use loader::Loaded;
 use loader::input::Input;
 use loader::validation::{Secrets, validate};
 use serde_json::json;
@@ -29,20 +31,23 @@ const METERED_ROUTES: [(Api, &str); 4] = [
     (Api::Anthropic, "/v1/messages"),
 ];
 
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct Dev {
     /// The URL of your service, such as `http://127.0.0.1:3000`.
     #[arg(long, value_name = "URL", required_unless_present_any = ["openapi", "config"])]
     upstream: Option<String>,
-    /// A gateway configuration to serve, instead of one that the other flags describe.
+    /// A gateway configuration to serve, instead of one that the other flags describe. It is reloaded when it changes.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["upstream", "openapi", "limit", "budget"])]
     config: Option<PathBuf>,
     /// An OpenAPI document to enforce and publish, as configured by `openapi import`. Without --upstream, its first server is used.
     #[arg(long, value_name = "FILE", conflicts_with = "budget")]
     openapi: Option<String>,
-    /// The rate limit per client address, such as `100/s` or `5/min`.
-    #[arg(long, value_name = "RATE", required_unless_present_any = ["budget", "openapi", "config"])]
+    /// The rate limit per client address, such as `100/s` or `5/min`. Without it, there is none.
+    #[arg(long, value_name = "RATE")]
     limit: Option<String>,
+    /// Sets `route_defaults.profile`. `transparent` passes requests through, with their `Host`, WebSockets, large bodies and slow responses.
+    #[arg(long, value_parser = ["strict", "transparent"])]
+    profile: Option<String>,
     /// A token budget for a model server with OpenAI's or Anthropic's API. All clients share it.
     #[arg(long, value_name = "TOKENS", requires = "model")]
     budget: Option<u64>,
@@ -70,10 +75,10 @@ impl Dev {
     /// Runs until Ctrl-C.
     pub async fn run(self) -> Result<ExitCode, CommandError> {
         let input = self.config.as_ref().map(|path| Input::load(path)).transpose()?;
-        let source = match &input {
-            Some(input) => from_file(input)?,
-            None => self.configuration()?,
-        };
+        let loaded = self.load(input.as_ref())?;
+        print::notice(&loaded.warnings);
+        let source = &loaded.source;
+
         let folder = tempfile::Builder::new()
             .prefix("quorumgate-dev-")
             .tempdir()
@@ -98,7 +103,7 @@ impl Dev {
         let set_up = async {
             wait_until_live(self.admin).await?;
             cluster::bootstrap(self.admin).await?;
-            apply::apply(self.admin, &source, &apply::ChangeArgs::first()).await?;
+            apply::apply(self.admin, source, &apply::ChangeArgs::first()).await?;
             let summary = match &self.config {
                 Some(path) => format!(
                     "http://{} serves {}\nConsole: http://{}/",
@@ -109,6 +114,9 @@ impl Dev {
                 None => self.contract_summary(&source.document).unwrap_or_else(|| self.summary()),
             };
             say!("{summary}");
+            if self.has_files() {
+                reload::watch(&self, loaded.source.clone()).await?;
+            }
             Ok::<(), CommandError>(())
         };
         // There are no certificates to reload, so SIGHUP terminates it like any other foreground command.
@@ -130,7 +138,8 @@ impl Dev {
         let upstream = self.upstream.as_deref().unwrap_or_default();
         let rate = self.limit.iter().map(|limit| format!("{limit} per client address"));
         let budget = self.budget.map(|tokens| format!("a budget of {tokens} tokens (period: {period})"));
-        let limits = rate.chain(budget).collect::<Vec<_>>().join(", ");
+        let profile = format!("profile {}", self.profile.as_deref().unwrap_or("strict"));
+        let settings = rate.chain(budget).chain([profile]).collect::<Vec<_>>().join(", ");
         let hints = match self.model.first() {
             Some(model) => {
                 let body = json!({"model": model, "messages": [{"role": "user", "content": "Hello"}]});
@@ -143,7 +152,9 @@ impl Dev {
                 "Try it:  curl -i http://{listen}/\nStatus:  quorumgate cluster status --admin {admin}"
             ),
         };
-        format!("http://{listen} -> {upstream}, {limits}\n{hints}")
+        format!(
+            "http://{listen} -> {upstream}, {settings}\n{hints}\nErrors:  quorumgate explain --admin {admin}"
+        )
     }
 
     /// `None` without --openapi.
@@ -166,9 +177,12 @@ impl Dev {
 
     fn configuration_text(&self) -> String {
         let mut text = format!(
-            "upstreams:\n  service: {{endpoints: [{:?}]}}\nquotas:\n",
+            "upstreams:\n  service: {{endpoints: [{:?}]}}\n",
             self.upstream.as_deref().unwrap_or_default()
         );
+        if self.limit.is_some() || self.budget.is_some() {
+            text += "quotas:\n";
+        }
         let mut quotas = Vec::new();
         if let Some(limit) = &self.limit {
             text += &format!("  per-address: {{key: address, limit: {limit:?}}}\n");
@@ -207,32 +221,55 @@ impl Dev {
         text
     }
 
-    fn configuration(&self) -> Result<ConfigSource, CommandError> {
+    /// Whether the configuration comes from files that can be read again.
+    fn has_files(&self) -> bool {
+        let path = self.config.as_deref().or(self.openapi.as_deref().map(Path::new));
+        path.is_some_and(|path| path != Path::new("-") && (path.is_file() || path.is_dir()))
+    }
+
+    /// Validates `file`, which is that of --config, or else the configuration that the other flags describe.
+    fn load(&self, file: Option<&Input>) -> Result<Loaded, CommandError> {
+        if let Some(file) = file {
+            return from_input(file, self.profile.as_deref());
+        }
+
         let text = match &self.openapi {
-            Some(file) => openapi::configuration(&import::Options {
-                file,
-                upstream: self.upstream.as_deref(),
-                issuer: None,
-                limit: self.limit.as_deref(),
-                publishes: true,
-            })?,
+            Some(file) => {
+                let options = import::Options {
+                    file,
+                    upstream: self.upstream.as_deref(),
+                    issuer: None,
+                    limit: self.limit.as_deref(),
+                    publishes: true,
+                };
+                // Validation reports the same warnings.
+                openapi::configuration(&options, |_| ())?
+            }
             None => self.configuration_text(),
         };
-        let (source, warnings) = validate("dev", Path::new(""), &text, Secrets::Here)?;
-        print::notice(&warnings);
-        Ok(source)
+        let input = Input { name: "dev".to_owned(), folder: PathBuf::new(), text, warnings: String::new() };
+        from_input(&input, self.profile.as_deref())
     }
 }
 
 /// Leaves out `acme`, because failed orders for a production host count against the CA's rate limits.
-fn from_file(input: &Input) -> Result<ConfigSource, CommandError> {
-    let (mut source, warnings) = validate(&input.name, &input.folder, &input.text, Secrets::Here)?;
-    print::notice(&format!("{}{warnings}", input.warnings));
+fn from_input(input: &Input, profile: Option<&str>) -> Result<Loaded, CommandError> {
+    let mut text = input.text.clone();
+    if let Some(profile) = profile {
+        config::yaml::overlay::append(
+            &mut text,
+            "--profile",
+            &format!("route_defaults: {{profile: {profile}}}\n"),
+        );
+    }
+
+    let (mut source, mut warnings) = validate(&input.name, &input.folder, &text, Secrets::Here)?;
+    warnings.insert_str(0, &input.warnings);
     if source.document.acme.take().is_some() {
         source.text = None;
-        print::notice("warning: `acme` is ignored, because `dev` serves only plain HTTP.\n");
+        warnings += "warning: `acme` is ignored, because `dev` serves only plain HTTP.\n";
     }
-    Ok(source)
+    Ok(Loaded { source, warnings })
 }
 
 /// A free loopback address for the cluster listener, which a node needs even if it has no peers.
@@ -265,7 +302,7 @@ mod tests {
             text: text.into(),
             warnings: String::new(),
         };
-        let source = from_file(&input).expect("valid");
+        let source = from_input(&input, None).expect("valid").source;
         assert_eq!((source.document.acme, source.text), (None, None));
     }
 }

@@ -76,7 +76,7 @@ impl Openapi {
                     issuer: issuer.as_deref(),
                     ..Default::default()
                 };
-                let text = configuration(&options)?;
+                let text = configuration(&options, gateway_io::print::notice)?;
                 print::result(format, &ImportResult { text: &text }, &text)?;
             }
             Action::Diff { old, new } => return compare(&old, &new, format),
@@ -92,9 +92,9 @@ impl Openapi {
 }
 
 /// The gateway configuration for a document, as YAML.
-pub fn configuration(options: &import::Options<'_>) -> Result<String, CommandError> {
+pub fn configuration(options: &import::Options<'_>, warn: fn(&str)) -> Result<String, CommandError> {
     let file = ContractFile::read(Path::new(options.file))?;
-    gateway_io::print::notice(&file.warnings());
+    warn(&file.warnings());
     let text = import::configuration(&Api::read(&file.bundle.document, &mut Findings::default()), options);
     // The URL of a server, or an option, may not be valid in a configuration.
     let mut configuration = config::gateway::parse(&text)
@@ -103,7 +103,7 @@ pub fn configuration(options: &import::Options<'_>) -> Result<String, CommandErr
     let mut contracts = openapi::contract::store::ContractSet::default();
     configuration.contracts[0].sha256 = Some(contracts.insert(file.compiled));
     for warning in router::policy::contract_lint::warnings(&configuration, &contracts) {
-        gateway_io::print::notice(&format!("warning: {}\n", warning.why));
+        warn(&format!("warning: {}\n", warning.why));
     }
     Ok(text)
 }
