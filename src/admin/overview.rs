@@ -12,6 +12,8 @@ use state::ids::{RaftId, Revision};
 use state::view::View;
 
 use super::AdminState;
+use super::access::Principal;
+use super::access::authorization::hide_foreign_paths;
 
 const STREAM_INTERVAL: Duration = Duration::from_secs(2);
 /// A stream closes after this time and the client reconnects. That authenticates the operator again, and happens before the
@@ -20,20 +22,23 @@ const STREAM_LIFETIME: Duration = Duration::from_secs(50);
 
 pub async fn show(
     State(state): State<Arc<AdminState>>,
+    principal: Principal,
     Query(query): Query<OverviewQuery>,
 ) -> Json<Overview> {
-    Json(state.monitor.overview(&query).await)
+    Json(overview_for(&state, &principal, &query).await)
 }
 
 /// Sends the overview every two seconds, and immediately when the leader, the revision or the number of members changes.
 pub async fn live(
     State(state): State<Arc<AdminState>>,
+    principal: Principal,
     Query(query): Query<OverviewQuery>,
 ) -> Sse<impl Stream<Item = Result<Event, axum::Error>>> {
     let views = state.replica.views();
     let deadline = state.world.clock.boot().plus(STREAM_LIFETIME);
-    let events =
-        stream::unfold((state, views, None, query), move |(state, mut views, sent, query)| async move {
+    let events = stream::unfold(
+        (state, views, None, query, principal),
+        move |(state, mut views, sent, query, principal)| async move {
             if state.world.clock.boot() >= deadline {
                 return None;
             }
@@ -48,10 +53,17 @@ pub async fn live(
                 }
             }
             let sent = Some(urgent_state(&views.borrow_and_update()));
-            let event = Event::default().json_data(state.monitor.overview(&query).await);
-            Some((event, (state, views, sent, query)))
-        });
+            let event = Event::default().json_data(overview_for(&state, &principal, &query).await);
+            Some((event, (state, views, sent, query, principal)))
+        },
+    );
     Sse::new(events)
+}
+
+async fn overview_for(state: &AdminState, principal: &Principal, query: &OverviewQuery) -> Overview {
+    let mut overview = state.monitor.overview(query).await;
+    hide_foreign_paths(principal, &state.replica.view(), &mut overview.requests);
+    overview
 }
 
 /// The parts of the view whose change is sent immediately.

@@ -1,9 +1,10 @@
-//! `quorumgate explain`: how one request was handled, or a tenant's recent failed and rejected requests.
+//! `quorumgate explain`: how one request was handled, or the recent failed and rejected requests.
 
 use std::process::ExitCode;
 
 use api::monitoring::{
     EXPLAIN, FAILED_REQUESTS, FailedRequests, MeteredUsage, QuotaCharge, RequestRecord, RequestsQuery,
+    SettingEffect,
 };
 use config::ids::TenantId;
 
@@ -14,13 +15,12 @@ use crate::command::error::CommandError;
 
 /// The status that is recorded when the client disconnects before the response.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
-/// The requests of a tenant that the text output explains.
+/// The requests of a list that the text output explains.
 const EXPLAINED_MAX: usize = 10;
 
 #[derive(Debug, clap::Args)]
 pub struct Explain {
-    /// The request ID, from the `x-request-id` response header.
-    #[arg(required_unless_present = "tenant")]
+    /// The request ID, from the `x-request-id` response header. Without it, the most recent failed and rejected requests are explained.
     request: Option<String>,
     /// Explain this tenant's most recent failed and rejected requests instead.
     #[arg(long, value_parser = tenant_id, conflicts_with = "request")]
@@ -59,8 +59,7 @@ fn explain_recent(failed: &FailedRequests) -> String {
     let newest = failed.requests.iter().take(EXPLAINED_MAX);
     let mut parts: Vec<String> = newest.map(|record| format!("{}: {}", record.id, explain(record))).collect();
     if parts.is_empty() {
-        parts
-            .push("No failed or rejected request of this tenant was recorded in the last hour.\n".to_owned());
+        parts.push("No failed or rejected request was recorded in the last hour.\n".to_owned());
     }
     if failed.requests.len() > EXPLAINED_MAX {
         parts.push(format!("`--output json` lists {} more.\n", failed.requests.len() - EXPLAINED_MAX));
@@ -75,6 +74,14 @@ fn charge_line(QuotaCharge { quota, unit, reserved, used, lost, usage_id }: &Quo
     let lost = if lost == "0" { String::new() } else { format!(", lost {lost} (not billed)") };
     let row = usage_id.as_ref().map(|id| format!(", in usage row {id}")).unwrap_or_default();
     format!("quota {quota}: reserved {reserved} {unit}, charged {used}{lost}{row}")
+}
+
+fn setting_lines(
+    SettingEffect { key, value, is_in_node_file, is_cause, effect, .. }: &SettingEffect,
+) -> String {
+    let label = if *is_cause { "caused by" } else { "affected by" };
+    let file = if *is_in_node_file { " (node file)" } else { "" };
+    format!("{label} {key}: {value}{file}\n    {effect}")
 }
 
 fn usage_line(usage: &MeteredUsage) -> String {
@@ -92,8 +99,9 @@ fn explain(record: &RequestRecord) -> String {
     let optional = |prefix: &str, value: &Option<String>| {
         value.as_ref().map(|value| format!("{prefix}{value}")).unwrap_or_default()
     };
+    let path = record.path.as_deref().unwrap_or("request");
     let mut lines = vec![
-        format!("{method} request answered with {status} by {node} on {}", print::date(record.ended_ms)),
+        format!("{method} {path} answered with {status} by {node} on {}", print::date(record.ended_ms)),
         format!(
             "from {address}{}{}",
             optional(", tenant ", &record.tenant),
@@ -109,6 +117,7 @@ fn explain(record: &RequestRecord) -> String {
     if let Some(reason) = &record.reason {
         lines.push(format!("{reason}{}", optional(": ", &record.why)));
     }
+    lines.extend(record.settings.iter().map(setting_lines));
     let reported = record.violation.as_ref().filter(|_| record.violation != record.why);
     lines.extend(
         reported.map(|violation| format!("violates the contract, which is in report mode: {violation}")),

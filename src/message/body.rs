@@ -33,6 +33,9 @@ pub enum BodyError {
     /// The sender sent nothing for too long, or was too slow.
     #[error("timed out reading the body")]
     TimedOut,
+    /// A response was aborted because its upstream stopped reading the request body.
+    #[error("timed out sending the request body")]
+    UploadStalled,
     #[error("invalid chunked encoding")]
     Malformed,
     #[error("the connection failed before the end of the body")]
@@ -44,7 +47,7 @@ impl From<BodyError> for Rejection {
     fn from(error: BodyError) -> Self {
         match error {
             BodyError::TooLarge { bytes_max } => Self::BodyTooLarge { bytes_max },
-            BodyError::TimedOut => Self::BodyTooSlow,
+            BodyError::TimedOut | BodyError::UploadStalled => Self::BodyTooSlow,
             BodyError::Malformed => Self::Malformed { why: "the body has an invalid chunked encoding" },
             BodyError::Broken => Self::ClientGone,
         }

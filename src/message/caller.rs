@@ -76,6 +76,8 @@ pub struct Caller {
     pub port_field: HeaderValue,
     /// Set if it connected to the quota service: the tokens that its calls need.
     pub quota_service: Option<Arc<ServiceTokens>>,
+    /// Set when its HTTP/1.1 connection is closed because it does not read a response.
+    pub has_stopped_reading: AtomicBool,
 }
 
 impl Caller {
@@ -95,6 +97,7 @@ impl Caller {
             address_field: field.expect("an address is a field value"),
             port_field: HeaderValue::from(port),
             quota_service: None,
+            has_stopped_reading: AtomicBool::new(false),
         }
     }
 

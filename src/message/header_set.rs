@@ -35,6 +35,7 @@ impl HeaderSet {
     pub const GRPC: Self = Self(1 << 9);
     pub const CONTENT_TYPE: Self = Self(1 << 10);
     pub const ORIGIN: Self = Self(1 << 11);
+    pub const UPGRADE: Self = Self(1 << 12);
 
     pub fn of(headers: &HeaderMap) -> Self {
         headers.keys().fold(Self::default(), |set, name| set | Self::of_name(name))
@@ -51,8 +52,8 @@ impl HeaderSet {
             | "proxy-connection"
             | "proxy-authentication-info"
             | "proxy-authenticate"
-            | "te"
-            | "upgrade" => Self::HOP_BY_HOP,
+            | "te" => Self::HOP_BY_HOP,
+            "upgrade" => Self::HOP_BY_HOP | Self::UPGRADE,
             "transfer-encoding" => Self::HOP_BY_HOP | Self::FRAMING,
             "content-length" | "trailer" => Self::FRAMING,
             "expect" | "proxy-authorization" => Self::FOR_GATEWAY,
@@ -75,6 +76,11 @@ impl HeaderSet {
     /// Whether it has any of `kinds`.
     pub fn has(self, kinds: Self) -> bool {
         self.0 & kinds.0 != 0
+    }
+
+    /// `|` for constants.
+    pub const fn with(self, other: Self) -> Self {
+        Self(self.0 | other.0)
     }
 
     /// This set, or else an empty one.

@@ -19,6 +19,7 @@ pub mod named_values;
 pub mod paths;
 pub mod proxy_headers;
 pub mod received;
+pub mod recorded_path;
 pub mod redaction;
 pub mod rejection;
 pub mod replay;

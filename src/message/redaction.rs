@@ -61,7 +61,7 @@ pub fn redact_url(url: &str, credential_parameters: &BTreeSet<String>) -> String
 }
 
 /// Whether a word in `text` begins like a JWT or one of the gateway's API keys. A value may itself be a URL.
-fn holds_credential(text: &str) -> bool {
+pub(crate) fn holds_credential(text: &str) -> bool {
     let mut words = text.split(|char: char| !char.is_ascii_alphanumeric() && char != '_');
     words.any(|word| word.starts_with(JWT_PREFIX) || api_key::has_prefix(word))
 }

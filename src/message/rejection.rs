@@ -8,6 +8,7 @@ mod problem_type;
 mod quota_service;
 #[cfg(test)]
 mod reference;
+mod setting;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ pub use self::account::{AccountRejection, AccountViolation};
 pub use self::contract::{ContractViolation, InputError};
 pub use self::problem_type::{GrpcCode, ProblemType};
 pub use self::quota_service::CallError;
+pub use self::setting::{AddressList, MismatchedSetting, RouteMismatch, UpstreamLimit};
 
 /// Whose fault a rejection is. Determines the log level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -92,6 +94,8 @@ pub enum Rejection {
 
     #[error("no route for {method} {path}")]
     NoRoute { method: Method, path: String },
+    #[error("{}", .0.why)]
+    RouteMismatch(Box<RouteMismatch>),
     #[error("{why}")]
     Misdirected { why: &'static str },
     /// Routes match the host and path, but not the method. `allowed` is sorted and has no duplicates.
@@ -104,9 +108,8 @@ pub enum Rejection {
     #[error("the route has no valid backend for this request")]
     NoBackend,
 
-    /// Only the log shows which `list` of which configuration `key` excludes the client.
-    #[error("the client address is {list} of {key}")]
-    AddressDenied { list: &'static str, key: &'static str },
+    #[error("{list}")]
+    AddressDenied { list: Arc<AddressList> },
     /// The credential is missing, invalid or insufficient.
     #[error(transparent)]
     Auth(AuthError),
@@ -120,6 +123,8 @@ pub enum Rejection {
     LoginRequired { answer: Box<Response<Bytes>> },
     #[error("the identity provider or forward-auth service is unavailable")]
     ProviderDown,
+    #[error("the forward-auth service did not respond in time")]
+    ForwardAuthTimeout,
     /// The provider and the gateway's login settings do not match.
     #[error(transparent)]
     LoginFailed(LoginError),
@@ -157,6 +162,11 @@ pub enum Rejection {
     /// A capacity limit is reached. Only the log shows `what`.
     #[error("overloaded: {what}")]
     Overloaded { what: &'static str },
+    #[error("overloaded: too many quota keys or requests waiting for quotas")]
+    QuotasFull,
+    /// Like `Overloaded`, for a limit of the request's upstream.
+    #[error("overloaded: {what}")]
+    UpstreamFull { what: &'static str, limit: UpstreamLimit },
 
     /// The request was not sent, because this node cannot read the upstream's credential.
     #[error("upstream {upstream}: no credential: {why}")]
@@ -164,10 +174,10 @@ pub enum Rejection {
     #[error("upstream {upstream}: the endpoint set {set} is empty or does not exist")]
     NoEndpoints { upstream: UpstreamName, set: config::ids::EndpointSetName },
     #[error("upstream {upstream}: no connection: {why}")]
-    UpstreamUnreachable { upstream: UpstreamName, why: String },
+    UpstreamUnreachable { upstream: UpstreamName, why: String, limit: Option<UpstreamLimit> },
     /// The connection failed, or the response was not valid HTTP.
     #[error("upstream {upstream}: no valid response: {why}")]
-    UpstreamBroken { upstream: UpstreamName, why: String },
+    UpstreamBroken { upstream: UpstreamName, why: String, limit: Option<UpstreamLimit> },
     /// The response head did not arrive in time.
     #[error("upstream {upstream}: no response within {waited:?}")]
     UpstreamSlow { upstream: UpstreamName, waited: Duration },
@@ -216,9 +226,7 @@ impl From<QuotaError> for Rejection {
             QuotaError::Exceeded { violated, retry_after } => Self::OverQuota { violated, retry_after },
             QuotaError::Undecided { quotas, retry_after } => Self::QuotaUndecided { quotas, retry_after },
             QuotaError::KeysFull { quota, retry_after } => Self::TooManyKeys { quota, retry_after },
-            QuotaError::Overloaded => {
-                Self::Overloaded { what: "too many quota keys or requests waiting for quotas" }
-            }
+            QuotaError::Overloaded => Self::QuotasFull,
         }
     }
 }
@@ -234,6 +242,7 @@ impl Rejection {
             | Self::NotSupported { .. }
             | Self::ExpectationFailed
             | Self::NoRoute { .. }
+            | Self::RouteMismatch(_)
             | Self::Misdirected { .. }
             | Self::MethodNotAllowed { .. }
             | Self::VersionGone { .. }
@@ -256,6 +265,7 @@ impl Rejection {
             | Self::UpstreamSlow { .. }
             | Self::NoBackend
             | Self::ProviderDown
+            | Self::ForwardAuthTimeout
             | Self::LoginFailed(_)
             | Self::QuotaService(_)
             | Self::Fallback { .. } => Fault::Upstream,
@@ -266,6 +276,8 @@ impl Rejection {
             | Self::QuotaUndecided { .. }
             | Self::SlotExpired
             | Self::Overloaded { .. }
+            | Self::QuotasFull
+            | Self::UpstreamFull { .. }
             | Self::Internal { .. } => Fault::Gateway,
         }
     }
@@ -290,6 +302,7 @@ impl Rejection {
             }
             Self::StaleView => ProblemType::StaleView,
             Self::NoRoute { .. } => ProblemType::NoRoute,
+            Self::RouteMismatch(mismatch) => mismatch.problem_type(),
             Self::Misdirected { .. } => ProblemType::MisdirectedRequest,
             Self::MethodNotAllowed { .. } => ProblemType::MethodNotAllowed,
             Self::VersionGone { .. } => ProblemType::VersionGone,
@@ -304,7 +317,7 @@ impl Rejection {
             Self::TenantSuspended { .. } => ProblemType::TenantSuspended,
             Self::ForwardAuthDenied { .. } => ProblemType::NotPermitted,
             Self::LoginRequired { .. } => ProblemType::LogIn,
-            Self::ProviderDown => ProblemType::ProviderDown,
+            Self::ProviderDown | Self::ForwardAuthTimeout => ProblemType::ProviderDown,
             Self::LoginFailed(_) => ProblemType::LoginFailed,
             Self::Contract(violation) => violation.problem_type(),
             Self::Meter(error) => match **error {
@@ -320,7 +333,7 @@ impl Rejection {
             Self::ReservationTooLarge { .. } => ProblemType::ReservationTooLarge,
             Self::SlotExpired => ProblemType::SlotExpired,
             Self::QuotaService(error) => error.problem_type(),
-            Self::Overloaded { .. } => ProblemType::Overloaded,
+            Self::Overloaded { .. } | Self::QuotasFull | Self::UpstreamFull { .. } => ProblemType::Overloaded,
             Self::NoEndpoints { .. } => ProblemType::NoEndpoints,
             Self::UpstreamUnreachable { .. } => ProblemType::UpstreamUnreachable,
             Self::UpstreamBroken { .. } => ProblemType::UpstreamBroken,
@@ -380,12 +393,13 @@ impl Rejection {
     pub fn detail(&self) -> Option<Cow<'static, str>> {
         Some(match self {
             Self::Malformed { why } => (*why).into(),
+            Self::RouteMismatch(mismatch) => mismatch.why.into(),
+            Self::Contract(violation) => violation.client_detail().into(),
             Self::NotSupported { what } => (*what).into(),
             Self::TooManyHeaders { fields_max } => format!("the limit is {fields_max} headers").into(),
             Self::BodyTooLarge { bytes_max } => format!("the limit is {bytes_max} bytes").into(),
             Self::VersionGone { .. }
             | Self::Idempotency(_)
-            | Self::Contract(_)
             | Self::LoginFailed(_)
             | Self::Account(_)
             | Self::ReservationTooLarge { .. } => self.to_string().into(),

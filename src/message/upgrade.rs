@@ -31,6 +31,14 @@ pub fn permits(permitted: &[String], protocol: &str) -> bool {
     permitted.iter().any(|name| name.eq_ignore_ascii_case(protocol))
 }
 
+/// The first requested protocol that a route could permit, if the route permits none of them.
+pub fn not_permitted<'h>(headers: &'h HeaderMap, permitted: &[String]) -> Option<&'h str> {
+    if listed(headers, &header::UPGRADE).any(|offer| permits(permitted, offer)) {
+        return None;
+    }
+    listed(headers, &header::UPGRADE).find(|offer| config::route::Route::can_upgrade_to(offer))
+}
+
 /// The first requested protocol that the route permits. `None`: the request is handled as a normal one.
 ///
 /// Over HTTP/1.1 an upgrade is optional, so it is ignored rather than rejected if it is not permitted, if `Connection:

@@ -112,7 +112,7 @@ fn gateway(services: Services) -> Gateway {
         Pool::new(services.descriptors.for_upstreams(world), file.folder.clone(), services.endpoints.clone());
     let recorder = services.telemetry.recorder();
     let records_max = file.limits.records_max as usize / usize::from(worker_count(world, file));
-    let recent = services.telemetry.recent(world, records_max);
+    let recent = services.telemetry.recent(world, records_max, telemetry::settings::NodeSettings::of(file));
     let tenants = Arc::new(TenantCache::new(services.replica.views()));
     let around = telemetry::observers(
         world,

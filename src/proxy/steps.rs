@@ -22,7 +22,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response};
 use message::body::ClientBody;
 use message::received::{Arrival, Received};
-use message::rejection::Rejection;
+use message::rejection::{MismatchedSetting, Rejection, RouteMismatch};
 use message::variables::Variables;
 use message::{credential, upgrade};
 use quota::QuotaManager;
@@ -169,9 +169,11 @@ impl Routed {
             received.set_variables(variables);
         }
         if received.protocol().is_some_and(|protocol| !upgrade::permits(&rule.route.upgrades, protocol)) {
-            return Err(Rejection::NotSupported {
-                what: "the route does not allow an upgrade to this protocol",
-            });
+            return Err(Rejection::from(RouteMismatch {
+                why: "the route does not allow an upgrade to this protocol",
+                route: rule.route.name.clone(),
+                setting: MismatchedSetting::Upgrades { allowed: rule.route.upgrades.clone() },
+            }));
         }
 
         Ok(Self {

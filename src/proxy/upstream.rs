@@ -31,7 +31,7 @@ use http_body::Body;
 use message::body::RequestEnd;
 use message::head;
 use message::header_set::HeaderSet;
-use message::rejection::Rejection;
+use message::rejection::{Rejection, UpstreamLimit};
 use message::replay::ReplayableBody;
 use telemetry::exchange::Attempts;
 use tokio::time::Instant;
@@ -121,7 +121,10 @@ async fn send(
     };
 
     if upstream.adaptive_concurrency && !pool.endpoints(upstream, traffic).admits(rule.route.importance) {
-        return Err(Rejection::Overloaded { what: "the upstream's adaptive concurrency limit is reached" });
+        return Err(Rejection::UpstreamFull {
+            what: "the upstream's adaptive concurrency limit is reached",
+            limit: UpstreamLimit::AdaptiveConcurrency,
+        });
     }
     let (connection, now) = match pool.try_checkout_idle(upstream, traffic, owner, &constraints, now) {
         Some(connection) => (connection, now),
@@ -257,5 +260,5 @@ fn switch_protocols(
 }
 
 fn broken(outgoing: &Outgoing, why: &str) -> Rejection {
-    Rejection::UpstreamBroken { upstream: outgoing.upstream.name.clone(), why: why.to_owned() }
+    Rejection::UpstreamBroken { upstream: outgoing.upstream.name.clone(), why: why.to_owned(), limit: None }
 }

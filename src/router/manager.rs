@@ -10,6 +10,7 @@
 //! successful `apply` means that the change is active, not merely committed.
 
 mod listeners;
+mod path_rejection;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -304,7 +305,7 @@ impl FindRoute for Routes {
             return Err(why.clone().into());
         }
         if let Some(doubt) = doubt {
-            return Err(Rejection::Malformed { why: doubt.why() });
+            return Err(path_rejection::of(&doubt));
         }
         let none = match found {
             Ok(rule) => return Ok(Found::Route(Arc::clone(rule))),

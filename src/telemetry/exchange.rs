@@ -15,6 +15,7 @@ use message::body::{BodyError, RequestEnd};
 use message::content_coding::AcceptedCoding;
 use message::header_set::HeaderSet;
 use message::received::Arrival;
+use message::recorded_path::RecordedPath;
 use message::rejection::{Fault, Rejection};
 use message::request_id::RequestId;
 use message::trace_context;
@@ -26,6 +27,7 @@ use world::capacity::Owner;
 
 use super::model_calls::ModelAttempts;
 use super::operations::Validation;
+use super::settings::{Dropped, Stall};
 use super::traces::{Trace, Tracer};
 
 /// The status that nginx logs when the client disconnects before the response.
@@ -37,6 +39,9 @@ pub trait ExchangeObserver: Send + Sync {
     /// it is called after the handshake, so that the tunnel's lifetime does not count as latency. Must not
     /// block.
     fn ended(&self, exchange: &Exchange);
+
+    /// See [`Exchange::report_abort`].
+    fn aborted(&self, _exchange: &Exchange) {}
 }
 
 /// See [`Exchange::on_end`].
@@ -62,6 +67,14 @@ pub struct Exchange {
     keyring_checked_at: u64,
     pub arrival: Arrival,
     pub method: Method,
+    pub path: RecordedPath,
+    /// The kinds of headers that the client has sent.
+    pub present: HeaderSet,
+    pub is_grpc: bool,
+    /// `None`: the route's `upgrades` and `accept` drop nothing from the request.
+    pub dropped: Option<Box<Dropped>>,
+    /// Set if a timeout has aborted the response body.
+    pub stall: Option<Stall>,
     /// The client's trace id, or else the request id.
     pub trace: RequestId,
     /// The `Origin` header, for CORS.
@@ -173,6 +186,10 @@ pub enum ResponseEnd {
     TunnelIdle,
     /// One of a tunnel's two connections failed.
     TunnelBroken,
+    /// The head of an HTTP/1.1 request exceeded a size limit.
+    HeadTooLarge,
+    /// The head of an HTTP/1.1 request did not arrive in time.
+    HeadTimeout,
 }
 
 impl ResponseEnd {
@@ -186,6 +203,8 @@ impl ResponseEnd {
             Self::SlotExpired => Some("slot-expired"),
             Self::TunnelIdle => Some("tunnel-idle"),
             Self::TunnelBroken => Some("tunnel-broken"),
+            Self::HeadTooLarge => Some("headers-too-large"),
+            Self::HeadTimeout => Some("header-timeout"),
         }
     }
 }
@@ -210,6 +229,11 @@ impl Exchange {
             trace: RequestId(context.map_or(arrival.id.0, |context| context.trace)),
             arrival,
             method,
+            path: RecordedPath::default(),
+            present,
+            is_grpc: false,
+            dropped: None,
+            stall: None,
             origin: None,
             cors_target: None,
             accepted_coding: None,
@@ -267,6 +291,13 @@ impl Exchange {
         self.target = None;
         self.origin = None;
         self.cors_target = None;
+    }
+
+    /// Reports a failure that does not count as a request in metrics and logs: the gateway has closed a tunnel, or
+    /// has rejected a head that it could not parse.
+    pub fn report_abort(&mut self) {
+        self.are_listeners_notified = true;
+        self.observers.listeners.iter().for_each(|listener| listener.aborted(self));
     }
 
     fn notify_listeners(&mut self) {
@@ -373,7 +404,7 @@ impl Exchange {
         match self.request_end.result() {
             Some(Ok(())) => "whole",
             Some(Err(BodyError::TooLarge { .. })) => "too-large",
-            Some(Err(BodyError::TimedOut)) => "too-slow",
+            Some(Err(BodyError::TimedOut | BodyError::UploadStalled)) => "too-slow",
             Some(Err(BodyError::Malformed)) => "malformed",
             Some(Err(BodyError::Broken)) => "client-left",
             None => "not-read",

@@ -7,6 +7,7 @@ pub mod access_log;
 pub mod canary;
 pub mod debug_log;
 pub mod exchange;
+pub mod failure_list;
 pub mod histogram;
 pub mod history;
 pub mod model_calls;
@@ -16,6 +17,7 @@ mod recent;
 pub mod recorder;
 pub mod records;
 mod removed_routes;
+pub mod settings;
 pub mod slo;
 pub mod tenant_counts;
 pub mod top_tenants;
@@ -43,6 +45,7 @@ pub use recent::RecentActivity;
 use recorder::Tally;
 pub use recorder::{Recorder, ResponseSample};
 use router::charging::tenant_cache::TenantCache;
+use settings::NodeSettings;
 use slo::{SloCounters, SloSnapshots, SloWindows};
 use state::ids::Revision;
 use tenant_counts::TenantCounts;
@@ -99,8 +102,8 @@ impl Telemetry {
     }
 
     /// Registers a store of recent activity for one data-plane thread, with at limit `records_max` request records.
-    pub fn recent(&self, world: &World, records_max: usize) -> Arc<RecentActivity> {
-        let recent = Arc::new(RecentActivity::new(world.clone(), records_max));
+    pub fn recent(&self, world: &World, records_max: usize, node: NodeSettings) -> Arc<RecentActivity> {
+        let recent = Arc::new(RecentActivity::new(world.clone(), records_max, node));
         self.recents.lock().push(recent.clone());
         recent
     }
@@ -128,13 +131,11 @@ impl Telemetry {
     /// Up to `limit` recent failed or rejected requests that match `filter`, newest first.
     pub fn failed_requests(&self, filter: &RequestsQuery, limit: usize) -> Vec<RequestRecord> {
         let recents = self.recents.lock().clone();
-        let mut all: Vec<RequestRecord> = recents
+        let all: Vec<RequestRecord> = recents
             .iter()
             .flat_map(|recent| recent.held.lock().1.failed_or_rejected(filter, limit))
             .collect();
-        all.sort_by_key(|record| std::cmp::Reverse(record.ended_ms));
-        all.truncate(limit);
-        all
+        failure_list::merge(all, filter, limit)
     }
 
     /// The number of stored records, and of requests that sampling skipped.

@@ -6,6 +6,7 @@ use world::World;
 use super::exchange::{Exchange, ExchangeObserver};
 use super::operations::OperationCounts;
 use super::records::Records;
+use super::settings::NodeSettings;
 use super::top_tenants::RollingWindows;
 
 /// Top tenants and route latencies of the last minutes, request records of the last hour, and the callers of operations.
@@ -23,8 +24,8 @@ impl std::fmt::Debug for RecentActivity {
 
 impl RecentActivity {
     /// Keeps at most `records_max` request records.
-    pub fn new(world: World, records_max: usize) -> Self {
-        let held = Mutex::new((RollingWindows::default(), Records::new(records_max)));
+    pub fn new(world: World, records_max: usize, node: NodeSettings) -> Self {
+        let held = Mutex::new((RollingWindows::default(), Records::new(records_max, node)));
         Self { world, held, operations: Mutex::default() }
     }
 }
@@ -42,5 +43,9 @@ impl ExchangeObserver for RecentActivity {
             windows.record_shadow_rejection(now, quota, exchange.tenant());
         }
         records.insert(exchange, now);
+    }
+
+    fn aborted(&self, exchange: &Exchange) {
+        self.held.lock().1.insert(exchange, self.world.clock.wall());
     }
 }

@@ -10,7 +10,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::monitoring::{ExhaustedQuota, MeteredUsage, QuotaCharge, RequestRecord, RequestsQuery};
+use api::monitoring::{
+    ExhaustedQuota, MeteredUsage, QuotaCharge, RequestRecord, RequestsQuery, SettingEffect,
+};
 use config::amount::Unit;
 use config::ids::{QuotaName, RouteName, TenantId, UpstreamName};
 use message::rejection::Rejection;
@@ -23,7 +25,9 @@ use world::UnixMs;
 use world::capacity::{Holdings, Owner, Usage};
 
 use super::exchange::Exchange;
+use super::failure_list::{self, Group};
 use super::model_calls;
+use super::settings::{self, NodeSettings};
 
 /// Retention time, capacity permitting.
 const RETENTION_MS: u64 = 3_600_000;
@@ -38,6 +42,9 @@ struct Record {
     trace: RequestId,
     ended: UnixMs,
     method: Box<str>,
+    /// Redacted. `None` for a request that has succeeded.
+    path: Option<Box<str>>,
+    settings: Box<[SettingEffect]>,
     address: IpAddr,
     route: Option<(RouteName, Revision)>,
     operation: Option<Arc<str>>,
@@ -72,9 +79,13 @@ struct Charge {
     lost: u64,
 }
 
-/// The records of one data-plane thread: failed, rejected and successful requests, in that order.
+/// The records of one data-plane thread.
 #[derive(Debug)]
-pub struct Records([Ring<Record>; 3]);
+pub struct Records {
+    /// Failed, rejected and successful requests, in that order.
+    rings: [Ring<Record>; 3],
+    node: NodeSettings,
+}
 
 #[derive(Debug)]
 struct Ring<R> {
@@ -100,27 +111,28 @@ struct Entry<R> {
 
 impl Records {
     /// Creates a store for at most `capacity` records.
-    pub fn new(capacity: usize) -> Self {
-        Self([(); 3].map(|()| Ring::new(capacity / 3)))
+    pub fn new(capacity: usize, node: NodeSettings) -> Self {
+        Self { rings: [(); 3].map(|()| Ring::new(capacity / 3)), node }
     }
 
     /// Stores a completed request, unless sampling skips it.
     pub fn insert(&mut self, exchange: &Exchange, now: UnixMs) {
         let kind = match exchange.status {
             500.. => 0,
-            // Browsers cancel many requests, so these do not count as failures.
-            499 => 1,
-            _ if exchange.reason().is_some() && exchange.rejection.is_none() => 0,
+            // Browsers cancel many requests, so 499 does not count as a failure either.
             400..=499 => 1,
+            _ if exchange.reason().is_some() && exchange.rejection.is_none() => 0,
+            // The handshake has failed, whatever the upstream made of the plain request.
+            _ if exchange.dropped.as_ref().is_some_and(|dropped| dropped.has_upgrade()) => 1,
             // In report mode, it is the rejection that `explain --tenant` would otherwise show.
             _ if exchange.validation.as_ref().is_some_and(|it| it.violation.is_some()) => 1,
             _ => 2,
         };
-        self.0[kind].offer(exchange.owner(), now, || Record::of(exchange, now));
+        self.rings[kind].offer(exchange.owner(), now, || Record::of(exchange, &self.node, kind < 2, now));
     }
 
     pub fn find(&self, id: RequestId) -> Option<RequestRecord> {
-        let mut all = self.0.iter().flat_map(Ring::oldest_first);
+        let mut all = self.rings.iter().flat_map(Ring::oldest_first);
         all.find(|record| record.id == id).map(Record::to_api)
     }
 
@@ -132,19 +144,22 @@ impl Records {
                 let route = it.route.as_ref().map(|(name, _)| name.as_str());
                 query.matches(it.tenant.as_ref().map(TenantId::as_str), route, it.status, it.reason)
             });
-            matching.take(limit).map(Record::to_api).collect::<Vec<_>>()
+            failure_list::select(matching, Record::group, query, limit)
+                .into_iter()
+                .map(Record::to_api)
+                .collect::<Vec<_>>()
         };
-        self.0[..2].iter().flat_map(newest).collect()
+        self.rings[..2].iter().flat_map(newest).collect()
     }
 
     /// The number of stored records, and of requests skipped since the process started.
     pub fn count(&self) -> (usize, u64) {
         let sum = |(held, out), ring: &Ring<Record>| (held + ring.records.len(), out + ring.skipped);
-        self.0.iter().fold((0, 0), sum)
+        self.rings.iter().fold((0, 0), sum)
     }
 
     pub fn usage(&self) -> Usage {
-        Usage::undivided(self.count().0 as u64, self.0.iter().map(|ring| ring.capacity as u64).sum())
+        Usage::undivided(self.count().0 as u64, self.rings.iter().map(|ring| ring.capacity as u64).sum())
     }
 }
 
@@ -228,7 +243,20 @@ fn truncate(text: &str) -> Box<str> {
 }
 
 impl Record {
-    fn of(exchange: &Exchange, now: UnixMs) -> Self {
+    fn group(&self) -> Group<'_> {
+        let route = self.route.as_ref().map(|(name, _)| name.as_str());
+        Group { caller: self.tenant.as_ref().map(TenantId::as_str).or(route), status: self.status }
+    }
+
+    fn of(exchange: &Exchange, node: &NodeSettings, has_failed: bool, now: UnixMs) -> Self {
+        let settings = settings::effects(exchange, node);
+        let path = (has_failed || !settings.is_empty()).then(|| exchange.path.redacted());
+        let why = exchange.rejection.as_ref().map(|rejection| match rejection {
+            // Its message has the path without redaction.
+            Rejection::NoRoute { .. } => "no route matches the request".into(),
+            rejection => truncate(&rejection.to_string()),
+        });
+
         let violated = match &exchange.rejection {
             Some(Rejection::OverQuota { violated, .. }) => violated.clone().into(),
             _ => Box::default(),
@@ -247,6 +275,8 @@ impl Record {
             trace: exchange.trace,
             ended: now,
             method: truncate(exchange.method.as_str()),
+            path: path.filter(|path| !path.is_empty()).map(Into::into),
+            settings: settings.into(),
             address: exchange.arrival.caller.peer.ip(),
             route: exchange.rule.as_ref().map(|rule| (rule.route.name.clone(), rule.newest_revision())),
             operation: validation.and_then(|it| it.operation.clone()),
@@ -258,7 +288,7 @@ impl Record {
             attempts: exchange.attempts.count,
             status: exchange.status,
             reason: exchange.reason(),
-            why: exchange.rejection.as_ref().map(|rejection| truncate(&rejection.to_string())),
+            why,
             violated,
             rejected_by: exchange.rejection.iter().flat_map(Rejection::quotas).cloned().collect(),
             shadow_rejections: exchange.shadow_rejections().into(),
@@ -296,6 +326,8 @@ impl Record {
             node: String::new(),
             ended_ms: self.ended.0,
             method: self.method.to_string(),
+            path: self.path.as_deref().map(str::to_owned),
+            settings: self.settings.to_vec(),
             address: self.address,
             route: self.route.as_ref().map(|(name, _)| name.to_string()),
             revision: self.route.as_ref().map(|(_, revision)| revision.0),

@@ -9,6 +9,7 @@ mod deployment;
 mod dev;
 mod exit_codes;
 mod explain;
+mod explain_settings;
 mod metrics;
 mod panics;
 mod signals;

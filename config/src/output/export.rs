@@ -69,6 +69,14 @@ pub fn inheritable_settings(route: &Route) -> BTreeMap<&'static str, String> {
     DefaultKey::WORDS.into_iter().filter_map(|(key, _)| Some((key, value(key)?.to_owned()))).collect()
 }
 
+/// The value of one key of `route`, as one line of YAML. `None`: the key is absent, or has its default.
+pub fn route_setting(route: &Route, key: &str) -> Option<String> {
+    let mut keys = Route::keys();
+    keys.retain(|declared| declared.name == key);
+    let line = entries(&json!(route), &Shape::Section(keys)).pop()?;
+    Some(line.split_once(": ")?.1.to_owned())
+}
+
 /// Omits the inherited values and the costs that parsing fills in.
 fn without_implied_values(configuration: &GatewayConfiguration) -> GatewayConfiguration {
     let mut copy = configuration.clone();

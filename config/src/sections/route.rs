@@ -171,6 +171,11 @@ impl Route {
         }
     }
 
+    /// Whether `upgrades` may list this protocol.
+    pub fn can_upgrade_to(protocol: &str) -> bool {
+        parse_protocol(protocol).is_ok()
+    }
+
     /// The prefix that is removed before forwarding.
     pub fn prefix_to_strip(&self) -> Option<&str> {
         match &self.matches.path {
@@ -224,6 +229,10 @@ impl Accept {
         ("empty-segments", Self::EmptySegments),
         ("underscores", Self::Underscores),
     ];
+
+    pub fn as_str(self) -> &'static str {
+        Self::WORDS.iter().find(|(_, accept)| *accept == self).map_or("", |(word, _)| word)
+    }
 }
 
 section! {

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use api::monitoring::RequestRecord;
 use api::operators::Role;
 use api::revocations::RevokeRequest;
 use config::gateway::GatewayConfiguration;
@@ -100,6 +101,24 @@ pub fn check_unresolved(
         .all(|(key, file)| !is_protected(&key.0) || active_files.get(key) == Some(file)))
 }
 
+fn scope_of(team: &TeamName, view: &View) -> Scope {
+    let active = view.configuration.clone().unwrap_or_default();
+    let operators = view.keyring.operators();
+    let other_teams = operators.iter().filter_map(|operator| Some(operator.team.as_ref()?.as_str()));
+    Scope::new(team, other_teams, &active)
+}
+
+/// A team's operator sees only the paths of the team's own routes, because redaction cannot recognize every secret.
+pub fn hide_foreign_paths(principal: &Principal, view: &View, records: &mut [RequestRecord]) {
+    let Some(team) = &principal.team else { return };
+    let scope = scope_of(team, view);
+    for record in records {
+        if !record.route.as_ref().is_some_and(|route| scope.owns(route)) {
+            record.path = None;
+        }
+    }
+}
+
 /// Authorizes replacing the active configuration with `document`.
 pub fn check_change(
     principal: &Principal,
@@ -112,9 +131,7 @@ pub fn check_change(
     }
     let active = view.configuration.clone().unwrap_or_default();
     if let Some(team) = &principal.team {
-        let operators = view.keyring.operators();
-        let other_teams = operators.iter().filter_map(|operator| Some(operator.team.as_ref()?.as_str()));
-        let scope = Scope::new(team, other_teams, &active);
+        let scope = scope_of(team, view);
         check_trial(&scope, view, lasting)?;
         scope.check(&active, document)?;
     }

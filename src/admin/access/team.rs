@@ -186,7 +186,7 @@ impl Scope {
         route.charges.iter().filter(|charge| !self.default_charges.contains(charge))
     }
 
-    fn owns(&self, name: &str) -> bool {
+    pub fn owns(&self, name: &str) -> bool {
         is_named_after(name, self.grants.name.as_str())
             && !self.nested_teams.iter().any(|team| is_named_after(name, team))
     }

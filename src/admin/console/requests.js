@@ -9,19 +9,35 @@ import { amount, limit, plural, time, took } from "./format.js";
  * @typedef {Record<"route" | "tenant" | "client" | "upstream" | "endpoint" | "reason" | "why" | "advice", string | null>
  *   & Record<"id" | "node" | "method" | "address", string> & Record<"ended_ms" | "status" | "attempts", number>
  *   & Record<"revision" | "upstream_us", number | null>
+ *   & {path?: string, settings?: SettingEffect[]}
  *   & {limits: ExhaustedQuota[], shadow_rejections?: string[], charges?: Record<"quota" | "unit" | "reserved" | "used", string>[]}} RequestRecord
+ * @typedef {Record<"key" | "value" | "effect", string> & Record<"cause" | "node_file", boolean>} SettingEffect
  * @typedef {{quota: string, limit: import("./format.js").Limit, left: number, retry_after_ms: number}} ExhaustedQuota
  * @typedef {{requests: RequestRecord[], silent: string[]}} FailedRequests
  */
 
 const EXCERPT_ROWS = 5;
+// A longer value of a setting is shown only in the explanation.
+const CELL_VALUE_MAX = 24;
+
+/** @param {SettingEffect} setting */
+const settingLine = ({ key, value, effect, cause, node_file: isInNodeFile }) =>
+  make("span", {}, cause ? "Caused by " : "Affected by ", make("code", {}, `${key}: ${value}`), `${isInNodeFile ? " (node file)" : ""}. ${plain(effect)}`);
+
+/** @param {RequestRecord} record */
+function causeCell(record) {
+  const cause = record.settings?.find((it) => it.cause);
+  if (!cause) return null;
+  return cause.value.length > CELL_VALUE_MAX ? cause.key : `${cause.key}: ${cause.value}`;
+}
 
 /** @param {RequestRecord} record */
 function explanation(record) {
   const body = [
     make("b", {}, record.reason ?? "Not rejected"),
-    `${record.method} request, status ${record.status} from ${record.node}${record.route ? `; route ${record.route}, revision ${record.revision}` : ""}`,
+    `${record.method} ${record.path ?? "request"}, status ${record.status} from ${record.node}${record.route ? `; route ${record.route}, revision ${record.revision}` : ""}`,
     record.why,
+    ...(record.settings ?? []).map(settingLine),
     ...record.limits.map((it) => `${it.quota}: ${limit(it.limit)}; ${plural(it.left, "token")} left, retry in ${took(it.retry_after_ms * 1000)}`),
     record.shadow_rejections && `In shadow mode, would have been rejected by ${record.shadow_rejections.join(", ")}`,
     ...(record.charges ?? []).map((it) => `${it.quota}: reserved ${amount(it.reserved)}, used ${amount(it.used)} ${it.unit}`),
@@ -40,6 +56,8 @@ export const requestTable = (requests, ifEmpty = "No recent failed or rejected r
   ["Time", (it) => new Date(it.ended_ms).toLocaleTimeString("en-GB")],
   ["Status", (it) => mark(`${it.status}`, it.status >= 500 ? "bad-text" : "care-text")],
   ["Reason", (it) => it.reason ?? "upstream response"],
+  ["Path", (it) => `${it.method} ${it.path ?? ""}`, "name"],
+  ["Setting", causeCell, "name optional"],
   ["Route", (it) => routeLink(it.route), "name"],
   ["Tenant", (it) => it.tenant && tenantLink(it.tenant), "name optional"],
   ["Request", (it) => make("button", { class: "id", click: () => explain(it.id), "aria-label": `Explain request ${it.id}` }, `…${it.id.slice(-8)}`)],
@@ -67,7 +85,7 @@ export function requestsPage(_, filters) {
     "request-list": list.then(({ requests, silent }) => [
       unreachableWarning(silent),
       requestTable(requests, "No recent request matches."),
-      hint("Up to 50 matches, newest first. Busy nodes keep only a sample; the access log has every request."),
+      hint("Up to 50 matches, newest first. Filter by tenant or status to see more than three of a tenant's 429s. Busy nodes keep only a sample; the access log has every request."),
     ]),
     reasons: list.then(({ requests }) => [...new Set(requests.map((it) => it.reason))].sort().map((it) => it && new Option(it)), () => []),
   };

@@ -100,7 +100,8 @@ impl From<StatusFilter> for String {
 /// Recent failed and rejected requests on all nodes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct FailedRequests {
-    /// At most 50, newest first.
+    /// At most 50, newest first. Each combination of tenant and status gets one entry before any gets a second. Without a
+    /// filter by tenant, status or reason, a tenant has at most three with status 429.
     pub requests: Vec<RequestRecord>,
     /// Nodes that did not respond.
     #[serde(rename = "silent")]
@@ -121,6 +122,13 @@ pub struct RequestRecord {
     /// When the request completed, in Unix milliseconds.
     pub ended_ms: u64,
     pub method: String,
+    /// Without the query, and with `...` in place of possible secrets. It is absent if the request has succeeded and no setting
+    /// has affected it, or if the operator belongs to another team than the route.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
+    /// The settings that made the gateway reject the request, abort its response or drop a part of it. Causes come first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub settings: Vec<SettingEffect>,
     /// The client's IP address.
     pub address: IpAddr,
     pub route: Option<String>,
@@ -164,9 +172,33 @@ pub struct RequestRecord {
     pub upstream_us: Option<u64>,
     /// Time from arrival to the response head.
     pub head_us: u64,
-    /// A suggested remedy. Only set when a single record or a single tenant is requested.
+    /// A suggested remedy. The overview has it only for a single tenant.
     #[serde(default)]
     pub advice: Option<String>,
+}
+
+/// What one setting did to a request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SettingEffect {
+    /// Such as `upstreams.shop.response_timeout`.
+    pub key: String,
+    /// The effective value at the time of the request. It may be a default, or inherited.
+    pub value: String,
+    /// Whether the key belongs to the node file instead of the gateway configuration.
+    #[serde(rename = "node_file")]
+    pub is_in_node_file: bool,
+    /// Whether it made the request fail. Otherwise it may have been harmless.
+    #[serde(rename = "cause")]
+    pub is_cause: bool,
+    pub effect: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remedy: Option<String>,
+}
+
+impl SettingEffect {
+    pub fn with_remedy(self, remedy: impl Into<String>) -> Self {
+        Self { remedy: Some(remedy.into()), ..self }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -66,7 +66,8 @@ impl Monitor {
         let alerts: Vec<_> =
             alert_rules::evaluate(&snapshot).into_iter().filter(|alert| !alert.is_fading).collect();
         let tenant = query.tenant.as_ref();
-        let mut near_limits = snapshot.quota_usage;
+        let mut near_limits =
+            quota_usage::merge([snapshot.quota_usage, self.usage_samples.near_limits()].concat());
         near_limits.retain(|usage| tenant.is_none_or(|tenant| *tenant == usage.tenant));
         let requests = match tenant {
             Some(_) => {
@@ -74,7 +75,7 @@ impl Monitor {
                     .await
                     .requests
             }
-            None => requests::newest(failed_requests),
+            None => requests::merge(failed_requests, &RequestsQuery::default()),
         };
         Overview {
             problems: alert_rules::problems(&alerts),

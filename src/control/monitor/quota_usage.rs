@@ -9,6 +9,7 @@ use config::ids::{QuotaName, TenantId};
 use config::quota::Limit;
 use parking_lot::Mutex;
 use quota::Usage;
+use state::accounts::UsageRow;
 use state::ids::{Key, LimitId};
 use state::key::{limit_id, tenant_hash};
 use state::view::View;
@@ -68,6 +69,32 @@ impl Monitor {
         entries.sort_by_key(|entry| Reverse(entry.percent));
         entries.truncate(REPORTED_MAX);
         entries
+    }
+}
+
+/// Collects the fullest accounts of calendar quotas, in bounded memory.
+#[derive(Default)]
+pub(super) struct FullestAccounts(Vec<TenantQuotaUsage>);
+
+impl FullestAccounts {
+    pub(super) fn add(&mut self, row: &UsageRow) {
+        let Some(remaining) = row.remaining else { return };
+        let spent = u128::from(row.used) + u128::from(row.lost);
+        let percent = (100 * spent).checked_div(spent + u128::from(remaining)).unwrap_or(0) as u64;
+        if percent < RESOLVE_PERCENT {
+            return;
+        }
+        let Some(Ok(tenant)) = row.label.tenant().map(TenantId::parse) else { return };
+
+        let quota = row.quota.name.clone();
+        self.0.push(TenantQuotaUsage { tenant, quota, key: row.id.key.value, percent, is_rate: false });
+        if self.0.len() >= 10 * REPORTED_MAX {
+            self.0 = merge(std::mem::take(&mut self.0));
+        }
+    }
+
+    pub(super) fn finish(self) -> Vec<TenantQuotaUsage> {
+        merge(self.0)
     }
 }
 

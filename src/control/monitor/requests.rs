@@ -1,13 +1,15 @@
 //! Cluster-wide lookup of request records, and the advice that `quorumgate explain` prints.
 
-use std::cmp::Reverse;
 use std::fmt;
 
-use api::monitoring::{FailedRequests, RequestRecord, RequestsQuery};
+use api::monitoring::{FailedRequests, RequestRecord, RequestsQuery, SettingEffect};
 use config::gateway::GatewayConfiguration;
 use config::quota::KeyPart;
+use config::units::show_duration;
 use message::request_id::RequestId;
 use serde::{Deserialize, Serialize};
+use state::view::View;
+use telemetry::failure_list;
 
 use super::Monitor;
 use super::fan_out::{FanOutError, MonitorQuery};
@@ -67,7 +69,9 @@ impl Monitor {
             Some(RequestRecord { node: node.clone(), ..record })
         });
         let mut record = found.ok_or(RecordNotFound { searched })?;
-        record.advice = advice(&record, &self.node.replica.view().configuration.clone().unwrap_or_default());
+        let view = self.node.replica.view();
+        record.settings.extend(issuer_settings(&record, &view));
+        record.advice = advice(&record, &view.configuration.clone().unwrap_or_default());
         Ok(record)
     }
 
@@ -75,7 +79,6 @@ impl Monitor {
     pub async fn failed_requests(&self, query: RequestsQuery) -> FailedRequests {
         let local = self.local_failed_requests(&query);
         let RequestsQuery { tenant, reason, route, status } = query.clone();
-        let has_advice = tenant.is_some();
         let mut by_node = Vec::new();
         let mut unreachable = Vec::new();
         for (node, response) in
@@ -97,11 +100,9 @@ impl Monitor {
                 Err(_) => unreachable.push(node),
             }
         }
-        let mut requests = newest(by_node);
-        if has_advice {
-            let configuration = self.node.replica.view().configuration.clone().unwrap_or_default();
-            requests.iter_mut().for_each(|record| record.advice = advice(record, &configuration));
-        }
+        let mut requests = merge(by_node, &query);
+        let configuration = self.node.replica.view().configuration.clone().unwrap_or_default();
+        requests.iter_mut().for_each(|record| record.advice = advice(record, &configuration));
         FailedRequests { requests, unreachable }
     }
 
@@ -116,21 +117,55 @@ impl Monitor {
 }
 
 /// Merges the records of several nodes, newest first, and sets their `node`.
-pub(super) fn newest(by_node: Vec<(String, Vec<RequestRecord>)>) -> Vec<RequestRecord> {
+pub(super) fn merge(by_node: Vec<(String, Vec<RequestRecord>)>, query: &RequestsQuery) -> Vec<RequestRecord> {
     let mut all = Vec::new();
     for (node, records) in by_node {
         all.extend(records.into_iter().map(|record| RequestRecord { node: node.clone(), ..record }));
     }
-    all.sort_by_key(|record| Reverse(record.ended_ms));
-    all.truncate(RECORDS_MAX);
-    all
+    failure_list::merge(all, query, RECORDS_MAX)
+}
+
+/// What the route's issuers require of the token that they have rejected. Empty if the configuration has changed since.
+fn issuer_settings(record: &RequestRecord, view: &View) -> Vec<SettingEffect> {
+    let Some(config) = &view.configuration else { return Vec::new() };
+    if record.reason.as_deref() != Some("invalid-token") || record.revision != Some(view.revision.0) {
+        return Vec::new();
+    }
+    let route = config.routes.iter().find(|route| Some(route.name.as_str()) == record.route.as_deref());
+    let Some(access) = route.and_then(|route| route.access.token()) else { return Vec::new() };
+
+    let mut settings = Vec::new();
+    for issuer in config.issuers.iter().filter(|issuer| access.issuers.contains(&issuer.name)) {
+        let leeway = show_duration(issuer.leeway);
+        let mut value =
+            format!("issuer: {:?}, audiences: {:?}, leeway: {leeway}", issuer.issuer, issuer.audiences);
+        if let Some(lifetime_max) = issuer.lifetime_max {
+            value += &format!(", lifetime_max: {}", show_duration(lifetime_max));
+        }
+        settings.push(SettingEffect {
+            key: format!("issuers.{}", issuer.name),
+            value: format!("{{{value}}}"),
+            is_in_node_file: false,
+            is_cause: false,
+            effect: "A token of this issuer must match these values.".to_owned(),
+            remedy: None,
+        });
+    }
+    settings
 }
 
 const OWN_ERROR_ADVICE: &str = "The route responded without calling an upstream. If it comes from a Kubernetes object, \
                                 `kubectl describe` shows the reason.";
 
-/// A remedy for the record's reason, which is the last part of a problem type.
+/// The remedies of the settings that caused the failure, or else one for the record's reason,
+/// which is the last part of a problem type.
 fn advice(record: &RequestRecord, config: &GatewayConfiguration) -> Option<String> {
+    let remedies: Vec<&str> =
+        record.settings.iter().filter_map(|setting| setting.remedy.as_deref()).collect();
+    if !remedies.is_empty() {
+        return Some(remedies.join(" "));
+    }
+
     let Some(reason) = record.reason.as_deref() else {
         let advice = if record.attempts == 0 {
             OWN_ERROR_ADVICE
@@ -147,11 +182,15 @@ fn advice(record: &RequestRecord, config: &GatewayConfiguration) -> Option<Strin
         "quota-reserved" => {
             "Requests in progress had reserved what is left. The client can retry, or request fewer output tokens."
         }
-        "no-endpoints" | "upstream-unreachable" | "upstream-broken" | "upstream-slow" | "upstream-cut" => {
+        "no-endpoints" | "upstream-unreachable" | "upstream-broken" | "upstream-cut" => {
             return Some(format!(
                 "Run `quorumgate upstreams` against {} to see each endpoint's health.",
                 record.node
             ));
+        }
+        // A node of an older version does not record which timeout has expired.
+        "upstream-slow" => {
+            "If the upstream needs longer, raise its `response_timeout` or the route's `timeout`."
         }
         "no-backend" => OWN_ERROR_ADVICE,
         "stale-view" => {

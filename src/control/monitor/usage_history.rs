@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::monitoring::TenantQuotaUsage;
 use api::usage::{UsageHistory, UsagePoint, UsageSeries};
 use parking_lot::Mutex;
 use state::accounts::{AccountId, Accounts, UsageRow};
@@ -17,6 +18,7 @@ use world::UnixMs;
 use super::Monitor;
 use super::billing_backlog::BillingBacklog;
 use super::fan_out::MonitorQuery;
+use super::quota_usage::FullestAccounts;
 use crate::metrics::PeriodTotals;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
@@ -34,6 +36,7 @@ pub(super) type Curve = Vec<(u64, u64)>;
 pub(super) struct UsageSamples {
     curves: Mutex<BTreeMap<AccountId, Curve>>,
     totals: Mutex<Vec<PeriodTotals>>,
+    near_limits: Mutex<Vec<TenantQuotaUsage>>,
     backlog: Mutex<Arc<BillingBacklog>>,
 }
 
@@ -47,6 +50,10 @@ impl UsageSamples {
         self.totals.lock().clone()
     }
 
+    pub(super) fn near_limits(&self) -> Vec<TenantQuotaUsage> {
+        self.near_limits.lock().clone()
+    }
+
     pub(super) fn backlog(&self) -> Arc<BillingBacklog> {
         self.backlog.lock().clone()
     }
@@ -57,9 +64,11 @@ impl UsageSamples {
         let quotas = accounts.quotas().filter(|(id, _)| active.contains(id));
         let mut quotas: BTreeMap<_, _> =
             quotas.map(|(id, quota)| (id, (PeriodTotals::new(quota), BinaryHeap::new()))).collect();
+        let mut fullest = FullestAccounts::default();
         for row in accounts.usage_where(None, |id| !accounts.has_ended(id)) {
             let Some((totals, highest)) = quotas.get_mut(&row.id.key.limit) else { continue };
             totals.add(&row);
+            fullest.add(&row);
             highest.push(Reverse((billed(&row), row.id)));
             if highest.len() > curves_max {
                 highest.pop();
@@ -67,6 +76,7 @@ impl UsageSamples {
         }
         let (totals, highest): (Vec<_>, Vec<_>) = quotas.into_values().unzip();
         *self.totals.lock() = totals;
+        *self.near_limits.lock() = fullest.finish();
         let mut curves = self.curves.lock();
         let mut before = std::mem::take(&mut *curves);
         for Reverse((billed, id)) in highest.into_iter().flatten() {

@@ -12,6 +12,15 @@ use tokio::time::{Instant, Sleep};
 
 use super::rate::Credit;
 
+#[derive(Debug, thiserror::Error)]
+#[error("the peer stopped reading")]
+struct Stalled;
+
+/// Whether a [`WriteTimeout`] has returned this error, as opposed to the operating system.
+pub fn is_write_timeout(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|source| source.is::<Stalled>())
+}
+
 /// Writes fail with `TimedOut` if the peer reads nothing for `timeout`, or reads too slowly.
 pub struct WriteTimeout<S> {
     stream: S,
@@ -58,7 +67,7 @@ impl<S> WriteTimeout<S> {
             self.since = Some(now);
             timer.as_mut().reset(now + timeout);
         }
-        timer.as_mut().poll(cx).map(|()| io::Error::new(io::ErrorKind::TimedOut, "the peer stopped reading"))
+        timer.as_mut().poll(cx).map(|()| io::Error::new(io::ErrorKind::TimedOut, Stalled))
     }
 }
 

@@ -38,6 +38,17 @@ impl ContractViolation {
         if errors.is_empty() { Ok(()) } else { Err(Self::Invalid(errors).into()) }
     }
 
+    /// The message without the tolerances that would accept the request.
+    pub(super) fn client_detail(&self) -> String {
+        match self {
+            Self::UnexpectedEmptyObject => Self::UnexpectedBody.to_string(),
+            Self::Invalid(errors) => {
+                errors.iter().map(InputError::client_detail).collect::<Vec<_>>().join("; ")
+            }
+            other => other.to_string(),
+        }
+    }
+
     pub(super) fn problem_type(&self) -> ProblemType {
         match self {
             Self::UnknownPath => ProblemType::UnknownOperation,
@@ -66,6 +77,9 @@ pub struct InputError {
     /// A JSON pointer into the body, or into the parameter's value.
     pointer: String,
     detail: String,
+    /// For the operator: the values of `contract.tolerate` that would accept the input.
+    #[serde(skip)]
+    tolerances: Option<Box<str>>,
 }
 
 impl InputError {
@@ -75,29 +89,62 @@ impl InputError {
     /// An error of the body. `detail` is a predicate, such as `is required`.
     pub fn new(pointer: &str, detail: &str) -> Self {
         let truncate = |text: &str| text.chars().take(Self::CHARS_MAX).collect();
-        Self { location: "body", name: None, pointer: truncate(pointer), detail: truncate(detail) }
+        Self {
+            location: "body",
+            name: None,
+            pointer: truncate(pointer),
+            detail: truncate(detail),
+            tolerances: None,
+        }
     }
 
     /// The same error, seen from the value that has the invalid one as its member `name`.
     pub fn within(self, name: &str) -> Self {
-        Self::new(&format!("/{}{}", config::contract::escape(name), self.pointer), &self.detail)
+        let pointer = format!("/{}{}", config::contract::escape(name), self.pointer);
+        Self { tolerances: self.tolerances, ..Self::new(&pointer, &self.detail) }
     }
 
     /// Names the tolerances that would accept the input.
     pub fn suggest(&mut self, tolerances: &[&str]) {
-        self.detail += &format!(" (accepted with `contract.tolerate: [{}]`)", tolerances.join(", "));
+        self.tolerances = Some(tolerances.join(", ").into());
     }
 
     pub fn set_parameter(&mut self, location: Location, name: &str) {
         self.location = location.as_str();
         self.name = Some(name.to_owned());
     }
+
+    fn client_detail(&self) -> String {
+        let name = self.name.as_ref().map(|name| format!(" parameter {name}")).unwrap_or_default();
+        let separator = if self.pointer.is_empty() { "" } else { " " };
+        format!("{}{name}{separator}{} {}", self.location, printable::line(&self.pointer), self.detail)
+    }
 }
 
 impl fmt::Display for InputError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = self.name.as_ref().map(|name| format!(" parameter {name}")).unwrap_or_default();
-        let separator = if self.pointer.is_empty() { "" } else { " " };
-        write!(f, "{}{name}{separator}{} {}", self.location, printable::line(&self.pointer), self.detail)
+        f.write_str(&self.client_detail())?;
+        match &self.tolerances {
+            Some(tolerances) => write!(f, " (accepted with `contract.tolerate: [{tolerances}]`)"),
+            None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_operator_learns_of_a_tolerance() {
+        let mut error = InputError::new("/id", "is not allowed");
+        error.suggest(&["read-only"]);
+        assert!(!serde_json::json!(error).to_string().contains("read-only"));
+
+        for violation in [ContractViolation::Invalid(vec![error]), ContractViolation::UnexpectedEmptyObject] {
+            let rejection = Rejection::from(violation);
+            assert!(rejection.to_string().contains("contract.tolerate"));
+            assert!(!rejection.detail().expect("a detail").contains("tolerate"));
+        }
     }
 }

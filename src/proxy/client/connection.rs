@@ -23,7 +23,7 @@ use gateway_io::lazy_timer::LazyTimer;
 use gateway_io::proxy_protocol;
 use gateway_io::stream::connection_limit::Activity;
 use gateway_io::stream::read_ahead::ReadAhead;
-use gateway_io::stream::stall::WriteTimeout;
+use gateway_io::stream::stall::{WriteTimeout, is_write_timeout};
 use http::header::{self, HeaderValue};
 use http::{StatusCode, Version};
 use http_body::Body;
@@ -35,6 +35,7 @@ use message::body::Incoming;
 use message::caller::{Caller, Proxies};
 use message::interim::Interim;
 use parking_lot::Mutex;
+use telemetry::exchange::ResponseEnd;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout};
 use world::Stream;
@@ -43,6 +44,7 @@ use world::hooks::panic_point;
 use super::configured_port::ConfiguredPort;
 use super::http1::interim::{InterimQueue, InterimWriter};
 use super::http1::linger::Linger;
+use super::http1::rejected_head;
 use super::http1::scan::Progress;
 use super::http1::strict::{ScanControl, Strict};
 use super::protocol_detection::{Detection, ExpectedProtocol, ProtocolDetector};
@@ -394,7 +396,12 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
     .await;
 
     // Not closed cleanly: a truncated response must not look complete.
-    if matches!(&reason, CloseReason::Http1Error(error) if !error.is_parse()) {
+    if let CloseReason::Http1Error(error) = &reason
+        && !error.is_parse()
+    {
+        // hyper still holds the response, whose exchange reads the flag when it is dropped.
+        let cause = std::error::Error::source(error).and_then(|source| source.downcast_ref());
+        caller.has_stopped_reading.store(cause.is_some_and(is_write_timeout), Ordering::Relaxed);
         return ControlFlow::Break(reason);
     }
 
@@ -427,7 +434,10 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
     // All others get a lingering close, so that the client can still read its response.
     drain.activity.set_waiting();
     if let CloseReason::TimedOut(TimeoutKind::Head) = reason {
+        rejected_head::record(gateway, &caller, &parts.read_buf, ResponseEnd::HeadTimeout);
         send_request_timeout(&mut stream, limits.body_idle_timeout).await;
+    } else if matches!(&reason, CloseReason::Http1Error(error) if error.is_parse_too_large()) {
+        rejected_head::record(gateway, &caller, &parts.read_buf, ResponseEnd::HeadTooLarge);
     }
     Box::pin(stream.into_inner().into_inner().into_linger().discard_rest(limits)).await;
     ControlFlow::Break(reason)

@@ -2,5 +2,6 @@
 
 pub(crate) mod interim;
 pub(crate) mod linger;
+pub(crate) mod rejected_head;
 pub(crate) mod scan;
 pub(crate) mod strict;

@@ -10,6 +10,7 @@ use message::caller::Caller;
 use message::grpc;
 use message::header_set::HeaderSet;
 use message::received::{Arrival, Received};
+use message::recorded_path::RecordedPath;
 use message::rejection::Rejection;
 use telemetry::access_log;
 use telemetry::exchange::Exchange;
@@ -64,6 +65,8 @@ pub(super) fn begin_with(
     if let Some(trace) = &mut exchange.attempts.trace {
         trace.received(&parts, caller);
     }
+    exchange.path = RecordedPath::new(parts.uri.path());
+    exchange.is_grpc = grpc.is_some();
     exchange.target = access_log::capture(&parts);
     if present.has(HeaderSet::ORIGIN) {
         exchange.origin = parts.headers.get(header::ORIGIN).cloned();

@@ -9,6 +9,7 @@ use http::{HeaderMap, Response};
 use message::received::Received;
 use message::rejection::Rejection;
 use telemetry::exchange::Exchange;
+use telemetry::settings::Dropped;
 
 use super::{Gateway, acme_challenge, login};
 use crate::steps::Routed;
@@ -64,6 +65,9 @@ pub(super) async fn route(
 
     exchange.rule = Some(routed.rule().clone());
     exchange.variables = routed.received().variables().cloned();
+    if exchange.present.has(Dropped::CANDIDATES) {
+        exchange.dropped = Dropped::of(routed.rule(), routed.received().headers());
+    }
     match routed.preflight() {
         Some(response) => Ok(Break(Box::new(response))),
         None => Ok(Continue(routed)),

@@ -16,6 +16,7 @@ use message::body::BodyError;
 use quota::cost::{Measurement, ResponseMeter};
 use router::charging::settlement::Settlement;
 use telemetry::exchange::{Exchange, ResponseEnd};
+use telemetry::settings::Stall;
 use tokio::time::{Instant, Sleep, sleep};
 use world::BoxFuture;
 use world::capacity::Owner;
@@ -197,6 +198,13 @@ impl ResponseBody {
         Some(Box::new(Tunnel::new(*upstream.take()?, self.exchange.take()?)))
     }
 
+    /// Records which timeout is about to abort the response.
+    pub fn record_stall(&mut self, stall: Stall) {
+        if let Some(exchange) = &mut self.exchange {
+            exchange.stall = Some(stall);
+        }
+    }
+
     /// Hands the exchange to the body.
     pub fn set_exchange(&mut self, exchange: Box<Exchange>) {
         self.exchange = Some(exchange);
@@ -298,7 +306,14 @@ impl Body for ResponseBody {
                 }
             }
             Some(Err(_)) if self.content.has_slot_expired() => self.end(ResponseEnd::SlotExpired),
-            Some(Err(_)) => self.end(ResponseEnd::UpstreamCut),
+            Some(Err(error)) => {
+                match error {
+                    BodyError::TimedOut => self.record_stall(Stall::ResponseBody),
+                    BodyError::UploadStalled => self.record_stall(Stall::Upload),
+                    _ => {}
+                }
+                self.end(ResponseEnd::UpstreamCut);
+            }
             None => self.end(ResponseEnd::Complete),
         }
         Poll::Ready(next)

@@ -163,6 +163,9 @@ fn add_status_headers(headers: &mut HeaderMap, rejection: &Rejection) {
         | Rejection::UpstreamCredential { .. }
         | Rejection::StaleView
         | Rejection::ProviderDown
+        | Rejection::ForwardAuthTimeout
+        | Rejection::QuotasFull
+        | Rejection::UpstreamFull { .. }
         | Rejection::Idempotency(IdempotencyConflict::InProgress | IdempotencyConflict::Undecided)
         | Rejection::Overloaded { .. } => put(header::RETRY_AFTER, "1".to_owned()),
         // The rest of the request is never read, so the connection cannot be reused.
@@ -197,7 +200,9 @@ fn proxy_error(rejection: &Rejection) -> Option<&'static str> {
         }
         Rejection::UpstreamBroken { .. } => Some("http_response_incomplete"),
         Rejection::UpstreamSlow { .. } => Some("http_response_timeout"),
-        Rejection::Overloaded { .. } => Some("connection_limit_reached"),
+        Rejection::Overloaded { .. } | Rejection::QuotasFull | Rejection::UpstreamFull { .. } => {
+            Some("connection_limit_reached")
+        }
         _ => None,
     }
 }
@@ -277,7 +282,10 @@ mod tests {
             ),
             (Rejection::NoRoute { method: Method::POST, path: "/".into() }, "12"),
             (Rejection::QuotaUndecided { quotas: vec![], retry_after }, "14"),
-            (Rejection::UpstreamUnreachable { upstream: upstream(), why: "10.0.0.1".into() }, "14"),
+            (
+                Rejection::UpstreamUnreachable { upstream: upstream(), why: "10.0.0.1".into(), limit: None },
+                "14",
+            ),
             (Rejection::UpstreamSlow { upstream: upstream(), waited: retry_after }, "4"),
             (Rejection::Internal { why: "a bug" }, "13"),
         ] {
@@ -318,7 +326,8 @@ mod tests {
     #[test]
     fn upstream_names_and_addresses_are_not_disclosed() {
         let upstream = config::ids::UpstreamName::parse("secret-name").expect("a valid name");
-        let rejection = Rejection::UpstreamUnreachable { upstream, why: "10.0.0.7:80: refused".into() };
+        let rejection =
+            Rejection::UpstreamUnreachable { upstream, why: "10.0.0.7:80: refused".into(), limit: None };
         let (head, text) = rejected(&Method::GET, &rejection);
         assert_eq!(head.status(), 502);
         assert_eq!(head.headers()["proxy-status"], "quorumgate; error=destination_unavailable");

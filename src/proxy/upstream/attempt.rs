@@ -263,15 +263,18 @@ impl<'t> AttemptContext<'t> {
         match (failure, self.end.result()) {
             // The request body failed, which is not the endpoint's fault.
             (Failure::Broken(_), Some(Err(fault))) => Rejection::from(fault).into(),
-            (Failure::Broken(SendError { why, unsent, is_closed }), _) => {
+            (Failure::Broken(SendError { why, unsent, is_closed, limit }), _) => {
                 // A healthy endpoint may close an idle connection just as it is reused.
                 let was_closed = connection.reused && is_closed;
                 if !was_closed {
                     connection.report_failure();
                 }
 
-                let rejection =
-                    Rejection::UpstreamBroken { upstream, why: format!("{}: {why}", connection.address()) };
+                let rejection = Rejection::UpstreamBroken {
+                    upstream,
+                    why: format!("{}: {why}", connection.address()),
+                    limit,
+                };
                 Box::new(FailedAttempt { rejection, unsent, was_closed, is_final: false, address })
             }
             (Failure::TimedOut(waited), upload) => {

@@ -78,7 +78,10 @@ impl ForwardAuthClient for CachingForwardAuth {
                 Err(why) => {
                     let upstream = &forward_auth.upstream.name;
                     debug!(route = %rule.route.name, %upstream, %why, "forward auth failed");
-                    return Err(Rejection::ProviderDown);
+                    return Err(match why {
+                        SubrequestError::Timeout => Rejection::ForwardAuthTimeout,
+                        _ => Rejection::ProviderDown,
+                    });
                 }
             };
             if !response.status().is_success() {

@@ -23,7 +23,7 @@ use config::upstream::{Protocol, Upstream};
 use gateway_io::fair_semaphore::{FairSemaphore, Permit, QueueFull};
 use gateway_io::stream::tls_client::TlsClient;
 use http::HeaderMap;
-use message::rejection::Rejection;
+use message::rejection::{Rejection, UpstreamLimit};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use world::capacity::{Owner, Usage};
@@ -209,13 +209,12 @@ impl Group {
             return Ok(permit);
         }
 
-        match timeout(self.upstream.connect_timeout, self.permits.acquire(owner)).await {
-            Ok(Ok(permit)) => Ok(permit),
-            Ok(Err(QueueFull)) => {
-                Err(Rejection::Overloaded { what: "too many requests waiting for an upstream connection" })
-            }
-            Err(_) => Err(Rejection::Overloaded { what: "no upstream connection became free in time" }),
-        }
+        let what = match timeout(self.upstream.connect_timeout, self.permits.acquire(owner)).await {
+            Ok(Ok(permit)) => return Ok(permit),
+            Ok(Err(QueueFull)) => "too many requests waiting for an upstream connection",
+            Err(_) => "no upstream connection became free in time",
+        };
+        Err(Rejection::UpstreamFull { what, limit: UpstreamLimit::ConnectionsMax })
     }
 }
 
@@ -258,7 +257,7 @@ impl Pool {
     /// is skipped, which is safe because nothing has been sent yet.
     ///
     /// # Errors
-    /// [`Rejection::Overloaded`] if no connection became free in time, [`Rejection::UpstreamUnreachable`] if
+    /// [`Rejection::UpstreamFull`] if no connection became free in time, [`Rejection::UpstreamUnreachable`] if
     /// no endpoint is reachable, [`Rejection::NoEndpoints`] if there is none.
     pub async fn checkout(
         &self,
@@ -274,6 +273,7 @@ impl Pool {
 
         let mut constraints = constraints.clone();
         let mut why = "no endpoint available".to_owned();
+        let mut limit = None;
         let begun = Instant::now();
         let mut is_first_endpoint = true;
         while let Some(address) = group.endpoints.pick_or_wait(&constraints, || self.world.clock.boot()).await
@@ -293,7 +293,10 @@ impl Pool {
             };
             match opened {
                 Ok(acquired) => return Ok(PooledConnection::new(group, address, acquired, permit)),
-                Err(error) => why = format!("{address}: {error}"),
+                Err(error) => {
+                    why = format!("{address}: {error}");
+                    limit = error.limit();
+                }
             }
 
             constraints.tried.push(address.id);
@@ -307,7 +310,7 @@ impl Pool {
 
         // The endpoint set may have become empty meanwhile, which has an error of its own.
         group.endpoints.require_any()?;
-        Err(Rejection::UpstreamUnreachable { upstream: upstream.name.clone(), why })
+        Err(Rejection::UpstreamUnreachable { upstream: upstream.name.clone(), why, limit })
     }
 
     /// Adds the upstream's credential to a request. `api` is that of the route's meter.

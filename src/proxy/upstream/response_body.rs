@@ -201,7 +201,7 @@ impl Body for UpstreamBody {
             let idle_at = *idle_at.get_or_insert_with(|| Instant::now() + *idle_timeout);
             let expiry = connection.poll_until(deadline.map_or(idle_at, |at| at.min(idle_at)), cx);
             if self.is_upload_timed_out(cx) {
-                return self.fail(BodyError::Broken, cx);
+                return self.fail(BodyError::UploadStalled, cx);
             }
 
             ready!(expiry);

@@ -291,7 +291,7 @@ impl CacheAccess {
             Ok(reply) => {
                 let Some(upstream) = self.rule.upstreams.first() else { return Ok(reply) };
                 let why = format!("status {}", reply.response.status());
-                Rejection::UpstreamBroken { upstream: upstream.name.clone(), why }
+                Rejection::UpstreamBroken { upstream: upstream.name.clone(), why, limit: None }
             }
         };
         Err(Rejection::Fallback { answer: Box::new(stale), why: Box::new(why) })

@@ -108,6 +108,9 @@ impl Tunnel {
             () = revoked(&is_revoked) => ResponseEnd::Revoked,
         };
         open.exchange.end = end;
+        if matches!(end, ResponseEnd::TunnelIdle | ResponseEnd::Revoked | ResponseEnd::SlotExpired) {
+            open.exchange.report_abort();
+        }
     }
 }
 
@@ -221,7 +224,7 @@ fn record_close(recorder: &Recorder, exchange: &Exchange, opened: Instant) {
         ResponseEnd::SlotExpired => "slot-expired",
         ResponseEnd::TunnelIdle => "idle",
         ResponseEnd::TunnelBroken | ResponseEnd::UpstreamCut => "broken",
-        ResponseEnd::ClientLeft => "cut",
+        ResponseEnd::ClientLeft | ResponseEnd::HeadTooLarge | ResponseEnd::HeadTimeout => "cut",
     };
     debug!(
         id = %exchange.arrival.id,

@@ -116,7 +116,7 @@ impl CorsRule {
         response
     }
 
-    fn allows(&self, origin: &HeaderValue) -> bool {
+    pub fn allows(&self, origin: &HeaderValue) -> bool {
         origin.to_str().is_ok_and(|origin| self.origins.iter().any(|origins| origins.has(origin)))
     }
 }

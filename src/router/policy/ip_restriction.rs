@@ -2,10 +2,14 @@
 
 use std::cmp::Reverse;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use config::ip_restriction::IpRestriction;
 use ipnet::IpNet;
-use message::rejection::Rejection;
+use message::rejection::{AddressList, Rejection};
+
+/// How many networks of a list `explain` shows.
+const SHOWN_MAX: usize = 8;
 
 /// A compiled `ip_restriction`.
 #[derive(Debug)]
@@ -13,22 +17,38 @@ pub struct IpRule {
     /// `None`: every address that is not denied.
     allow: Option<Networks>,
     deny: Networks,
-    /// The configuration key, for logs and `explain`.
-    key: &'static str,
+    /// The lists, for logs and `explain`.
+    shown_allow: Arc<AddressList>,
+    shown_deny: Arc<AddressList>,
 }
 
 impl IpRule {
     pub fn of_route(lists: &IpRestriction) -> Self {
-        Self::new(lists, "the route's ip_restriction")
+        Self::new(lists, false)
     }
 
     pub fn top_level(lists: &IpRestriction) -> Self {
-        Self::new(lists, "the top-level ip_restriction")
+        Self::new(lists, true)
     }
 
-    fn new(lists: &IpRestriction, key: &'static str) -> Self {
+    fn new(lists: &IpRestriction, is_top_level: bool) -> Self {
+        let show = |list: &[IpNet], is_deny_list| {
+            let first: Vec<String> = list.iter().take(SHOWN_MAX).map(IpNet::to_string).collect();
+            let rest = if list.len() > SHOWN_MAX { ", ..." } else { "" };
+            Arc::new(AddressList {
+                is_top_level,
+                is_deny_list,
+                networks: format!("[{}{rest}]", first.join(", ")),
+            })
+        };
+
         let allow = (!lists.allow.is_empty()).then(|| Networks::new(&lists.allow));
-        Self { allow, deny: Networks::new(&lists.deny), key }
+        Self {
+            allow,
+            deny: Networks::new(&lists.deny),
+            shown_allow: show(&lists.allow, false),
+            shown_deny: show(&lists.deny, true),
+        }
     }
 
     /// # Errors
@@ -36,13 +56,13 @@ impl IpRule {
     pub fn check(&self, address: IpAddr) -> Result<(), Rejection> {
         let address = address.to_canonical();
         let list = if self.deny.contains(address) {
-            "in the deny list"
+            &self.shown_deny
         } else if self.allow.as_ref().is_some_and(|allow| !allow.contains(address)) {
-            "not in the allow list"
+            &self.shown_allow
         } else {
             return Ok(());
         };
-        Err(Rejection::AddressDenied { list, key: self.key })
+        Err(Rejection::AddressDenied { list: Arc::clone(list) })
     }
 }
 

@@ -57,3 +57,23 @@ fn cross_origin_requests_to_the_admin_api_are_rejected() {
     assert_eq!((get("/", &[]), get("/v1/status", &[])), (200, 200));
     assert_eq!(get("/v1/status", &[("origin", "https://shop.example")]), 403);
 }
+
+#[test]
+fn a_tenant_with_an_exhausted_quota_is_near_its_limit_and_hides_no_other_failure() {
+    // given an old failure, and a tenant that keeps sending after it has used 5 of 5
+    let cluster = Cluster::start(1, &GATEWAY.replace("limit: 5/min", "limit: 5, period: never"));
+    assert_eq!(cluster.get(0, "/missing", None).status, 404);
+    let token = cluster.token("acme", &["orders:read"]);
+    for _ in 0..70 {
+        cluster.decided(0, "/orders", &token);
+    }
+
+    // then the overview has both
+    let is_near = |overview: &crate::support::Response| overview.json()["near_limits"][0]["percent"] == 100;
+    let overview = cluster.wait(0, "/v1/overview", "sampling the usage", is_near).json();
+    assert_eq!(overview["near_limits"][0]["tenant"], "acme");
+    let requests = overview["requests"].as_array().expect("a list");
+    assert_eq!([429, 404].map(|status| requests.iter().filter(|it| it["status"] == status).count()), [3, 1]);
+    let setting = &requests[0]["settings"][0];
+    assert_eq!([&setting["key"], &setting["value"]], ["quotas.five-a-minute.limit", "5"]);
+}

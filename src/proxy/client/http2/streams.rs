@@ -24,6 +24,7 @@ use message::caller::Caller;
 use message::head;
 use message::header_set::HeaderSet;
 use message::interim::Interim;
+use telemetry::settings::Stall;
 use tokio::time::timeout;
 use tracing::{debug, error};
 use world::fatal::panic_message;
@@ -214,7 +215,7 @@ impl ResponseSender {
             match frame.into_data() {
                 Ok(data) => {
                     let is_last = body.is_end_stream();
-                    self.send_data(data, is_last).await?;
+                    self.send_data(data, is_last, &mut body).await?;
                     if is_last {
                         return Ok(());
                     }
@@ -228,7 +229,12 @@ impl ResponseSender {
     }
 
     /// Sends only as much as the client's window allows, so that a slow client is noticed here.
-    async fn send_data(&mut self, mut data: Bytes, is_last: bool) -> Result<(), Reset> {
+    async fn send_data(
+        &mut self,
+        mut data: Bytes,
+        is_last: bool,
+        body: &mut ResponseBody,
+    ) -> Result<(), Reset> {
         if data.is_empty() {
             return Ok(self.to_client.send_data(data, is_last)?);
         }
@@ -238,6 +244,7 @@ impl ResponseSender {
             let is_last = is_last && data.is_empty();
             let Ok(sent) = timeout(self.write_timeout, self.send_piece(piece, is_last)).await else {
                 debug!("stream reset: the client did not read the response in time");
+                body.record_stall(Stall::Http2Client);
                 self.to_client.send_reset(Reason::CANCEL);
                 return Err(Reset);
             };

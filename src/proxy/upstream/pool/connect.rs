@@ -7,6 +7,7 @@ use config::upstream::Protocol;
 use gateway_io::lazy_timer::LazyTimer;
 use gateway_io::stream::stall::WriteTimeout;
 use gateway_io::stream::tls_client::TlsClientError;
+use message::rejection::UpstreamLimit;
 use tokio::time::{Instant, timeout};
 use world::Stream;
 
@@ -31,6 +32,16 @@ pub(super) enum ConnectError {
     Handshake(#[from] hyper::Error),
     #[error("a new HTTP/2 connection has no free stream")]
     NoStream,
+}
+
+impl ConnectError {
+    pub(super) fn limit(&self) -> Option<UpstreamLimit> {
+        match self {
+            Self::AtCapacity => Some(UpstreamLimit::ConnectionsMax),
+            Self::Timeout(_) => Some(UpstreamLimit::ConnectTimeout),
+            Self::Io(_) | Self::Tls(_) | Self::Handshake(_) | Self::NoStream => None,
+        }
+    }
 }
 
 impl Pool {

@@ -12,7 +12,7 @@ use gateway_io::fair_semaphore::Permit;
 use http::response::Parts;
 use http_body::{Body, Frame, SizeHint};
 use message::body::{BodyError, ClientBody, RequestEnd};
-use message::rejection::Rejection;
+use message::rejection::{Rejection, UpstreamLimit};
 use message::upload::Upload;
 use telemetry::exchange::Attempts;
 use tokio::time::Instant;
@@ -126,7 +126,7 @@ impl PooledConnection {
     /// left there, the connection stays where it is.
     ///
     /// # Errors
-    /// [`Rejection::Overloaded`] if it stays, and less than a quarter of `connections_max` is free.
+    /// [`Rejection::UpstreamFull`] if it stays, and less than a quarter of `connections_max` is free.
     pub fn make_long_lived(&mut self, owner: &Owner) -> Result<(), Rejection> {
         self.is_stream = true;
         if matches!(self.transport, Transport::Http2(_)) {
@@ -136,7 +136,10 @@ impl PooledConnection {
         if let Some(permit) = self.group.long_lived.try_acquire(owner) {
             self.slot = Slot::LongLived { _permit: Box::new(permit) };
         } else if self.group.permits.available_permits() < self.group.connections_max() / 4 {
-            return Err(Rejection::Overloaded { what: "too many open streams to the upstream" });
+            return Err(Rejection::UpstreamFull {
+                what: "too many open streams to the upstream",
+                limit: UpstreamLimit::LongLivedMax,
+            });
         }
         Ok(())
     }

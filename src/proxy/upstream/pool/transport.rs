@@ -6,12 +6,14 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use gateway_io::lazy_timer::LazyTimer;
+use gateway_io::stream::stall::is_write_timeout;
 use http::Request;
 use http::response::Parts;
 use http_body::{Body, Frame, SizeHint};
 use hyper::client::conn::TrySendError;
 use message::body::{BodyError, ClientBody};
 use message::head::to_http2;
+use message::rejection::UpstreamLimit;
 use message::upload::Upload;
 use tokio::time::Instant;
 
@@ -57,6 +59,8 @@ pub struct SendError {
     pub unsent: Option<ClientBody>,
     /// The endpoint has closed the connection, or reports that it did not process the request.
     pub is_closed: bool,
+    /// The setting that made the gateway give up.
+    pub limit: Option<UpstreamLimit>,
 }
 
 impl Transport {
@@ -146,7 +150,12 @@ impl From<Http1Error> for SendError {
             Http1Error::Io(io) => is_disconnect(io),
             other => matches!(other, Http1Error::Closed),
         };
-        Self { why: error.to_string(), unsent: None, is_closed }
+        let limit = match &error {
+            Http1Error::TooManyHeaders => Some(UpstreamLimit::ResponseHeadersMax),
+            Http1Error::Io(io) if is_write_timeout(io) => Some(UpstreamLimit::BodyIdleTimeout),
+            _ => None,
+        };
+        Self { why: error.to_string(), unsent: None, is_closed, limit }
     }
 }
 
@@ -155,7 +164,7 @@ impl From<TrySendError<Request<ClientBody>>> for SendError {
         let unsent = failed.take_message().map(Request::into_body);
         let error = failed.into_error();
         let is_closed = unsent.is_some() || error.is_canceled() || error.is_closed() || is_reset(&error);
-        Self { why: error.to_string(), unsent, is_closed }
+        Self { why: error.to_string(), unsent, is_closed, limit: None }
     }
 }
 

@@ -128,3 +128,21 @@ issuers: {main: {issuer: main, audiences: a, keys: [{algorithm: EdDSA, public_ke
         assert_fails(&teams.cluster.apply(&edited.replace(file, "misspelled")), "misspelled");
     }
 }
+
+#[test]
+fn a_team_sees_the_paths_of_its_own_routes_only() {
+    let teams = Teams::start();
+    let pay = teams.add_operator("pay");
+    teams.add_operator("pay-eu");
+
+    for (path, is_shown) in [("/pay/a", true), ("/pay-eu/b", false), ("/shop/c", false), ("/unrouted", false)]
+    {
+        let response = teams.cluster.get(0, path, None);
+        let id = response.header("x-request-id").expect("an ID");
+        teams.cluster.wait(0, &format!("/v1/requests/{id}"), "recording", |it| it.body.contains(path));
+
+        for args in [&["explain", id][..], &["explain"]] {
+            assert_eq!(ok(&teams.run(&pay, "", args)).contains(path), is_shown, "{path}");
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Names the policy or the quota that has rejected a request.
+
+use api::monitoring::{QuotaLimit, SettingEffect};
+use config::export::route_setting;
+use config::units::show_duration;
+use llm::MeterError;
+use message::rejection::{AccountRejection, AccountViolation, AddressList, MismatchedSetting, RouteMismatch};
+use quota::Violation;
+use quota::accounts::RejectionReason;
+
+use super::{Context, Setting, list};
+
+const LIMIT_REACHED: &str =
+    "The caller has reached this limit. The value includes any override by its plan, tenant or API key.";
+
+impl Context<'_> {
+    /// A whole section of the route. `None` if the route lacks it.
+    pub(super) fn policy(&self, key: &str, effect: &str) -> Option<SettingEffect> {
+        let route = self.route?;
+        Some(Setting::of_route(route, key, route_setting(route, key)?).cause(effect))
+    }
+
+    pub(super) fn meter(&self, error: &MeterError) -> Option<SettingEffect> {
+        match error {
+            MeterError::PromptTooLong { tokens_max, .. } => Some(
+                Setting::new("models.*.max_input_tokens", tokens_max)
+                    .cause("The prompt is estimated to be longer."),
+            ),
+            MeterError::NoRoomToThink { output_max } => Some(
+                Setting::new("models.*.max_output_tokens", output_max).cause("A thinking budget needs more."),
+            ),
+            // The caller's plan or API key decides this, and not the route.
+            MeterError::ModelNotAllowed { .. } => None,
+            _ => self.policy("meter", "This meter cannot determine the cost of the request."),
+        }
+    }
+
+    pub(super) fn address_list(&self, list: &AddressList) -> Option<SettingEffect> {
+        let (key, effect) = if list.is_deny_list {
+            ("ip_restriction.deny", "The client's address is in this list.")
+        } else {
+            ("ip_restriction.allow", "The client's address is not in this list.")
+        };
+        let setting = if list.is_top_level {
+            Setting::new(key, &list.networks)
+        } else {
+            Setting::of_route(self.route?, key, &list.networks)
+        };
+        Some(setting.cause(effect))
+    }
+
+    pub(super) fn stale_view(&self) -> Option<SettingEffect> {
+        let route = self.route?;
+        let value = show_duration(route.access.token()?.serve_stale_for);
+        let setting = Setting::of_route(route, "access.serve_stale_for", value);
+        Some(setting.cause("The node had been without a quorum for longer."))
+    }
+}
+
+pub(super) fn route_mismatch(mismatch: &RouteMismatch) -> SettingEffect {
+    let setting = |key: &str, value: &str| Setting::new(format!("routes.{}.{key}", mismatch.route), value);
+    match &mismatch.setting {
+        MismatchedSetting::Accept { accepted, needed } => setting("accept", &list(accepted))
+            .cause("The route does not accept this form of path.")
+            .with_remedy(format!("Add `{needed}` to the route's `accept`.")),
+        MismatchedSetting::Upgrades { allowed } => setting("upgrades", &list(allowed))
+            .cause("The requested protocol is not in this list.")
+            .with_remedy("Add the protocol, such as `websocket`, to the route's `upgrades`."),
+        MismatchedSetting::Path(path) => setting("match.path", path)
+            .cause("An upstream could read the request's path as one of this route, whose policies it would bypass.")
+            .with_remedy("`quorumgate route explain` shows the other interpretation of the path."),
+    }
+}
+
+pub(super) fn rate_limit(violation: &Violation) -> SettingEffect {
+    let status = &violation.status;
+    Setting::new(format!("quotas.{}.limit", status.quota.name), QuotaLimit::from(status.limit))
+        .cause(LIMIT_REACHED)
+}
+
+pub(super) fn accounts(rejection: &AccountRejection) -> Vec<SettingEffect> {
+    if !rejection.is_over_limit() {
+        return Vec::new();
+    }
+
+    let key = if rejection.reason == RejectionReason::ConcurrencyExceeded { "concurrent" } else { "limit" };
+    let cause = |AccountViolation { rule, status, .. }: &AccountViolation| {
+        let setting = Setting::new(format!("quotas.{}.{key}", rule.name), rule.unit.unscale(status.limit?));
+        Some(setting.cause(
+            "The request does not fit this limit. The value includes the caller's overrides and grants.",
+        ))
+    };
+    rejection.violations.iter().filter_map(cause).collect()
+}
